@@ -33,9 +33,9 @@ import time
 from collections.abc import Callable, Iterator
 from functools import partial
 
-from pytest_flux.client.replay import Replay, ReplayedJob, read_trace
-from pytest_flux.instance.replay import replay
-from pytest_flux.protocol.trace import TraceJob
+from pytest_flux.traces.api import replay
+from pytest_flux.traces.formats import TraceJob
+from pytest_flux.traces.on_instance import Replay, ReplayedJob, read_trace
 
 _NODES = 128
 _SEED = 2003

@@ -17,17 +17,16 @@ import pytest_flux
 from pytest_flux import plugin
 from pytest_flux.client.connection import Connection, Rpc
 from pytest_flux.client.jobs import Jobs
-from pytest_flux.client.replay import Replay
-from pytest_flux.faults import BadDay, Broken, Faults, NothingDue
-from pytest_flux.instance import fault
+from pytest_flux.faults import BadDay, Broken, Faults, NothingDue, kinds
 from pytest_flux.instance.brokers import BrokerHandle
-from pytest_flux.instance.clock import InstanceClock
 from pytest_flux.instance.settings import SettingsKeywords
 from pytest_flux.instance.submission import SubmitKeywords
 from pytest_flux.plugin import hooks, options
 from pytest_flux.postmortem.dump import Dump
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.message import NODEID_ANY
+from pytest_flux.simtime.clock import InstanceClock
+from pytest_flux.traces.on_instance import Replay
 
 DOCS = Path(__file__).parent
 DIFFERENCES = DOCS.parent / "tests/parity/differences.py"
@@ -225,9 +224,9 @@ def _functions() -> Iterator[str]:
 
 def _faults() -> Iterator[str]:
     yield _heading("Faults", "-")
-    yield f"From ``pytest_flux.faults``. {_text(fault.Fault)}\n"
-    for kind in vars(fault).values():
-        if isinstance(kind, type) and issubclass(kind, fault.Fault) and kind.__name__.islower():
+    yield f"From ``pytest_flux.faults``. {_text(kinds.Fault)}\n"
+    for kind in vars(kinds).values():
+        if isinstance(kind, type) and issubclass(kind, kinds.Fault) and kind.__name__.islower():
             yield _entry(f"{kind.__name__}{_signature(kind, typed=False)}", kind)
 
 

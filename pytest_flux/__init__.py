@@ -4,6 +4,8 @@ All public classes have this module in ``__module__``, although they are defined
 before the text of an error, and has little room.
 """
 
+from pytest_flux import _moved  # noqa: F401 - installs the aliases
+
 __version__ = "0.1.0"
 
 TYPE_CHECKING = False
@@ -14,17 +16,17 @@ if TYPE_CHECKING:
     from pytest_flux.client.kvs import Kvs
     from pytest_flux.faults.days import bad_day
     from pytest_flux.faults.strategies import bad_days
-    from pytest_flux.instance.awaited import AsyncFluxInstance, AsyncJob
+    from pytest_flux.instance.async_instance import AsyncFluxInstance, AsyncJob
     from pytest_flux.instance.errors import ProgramFailed, ProgramTimeout
     from pytest_flux.instance.flux_instance import FluxInstance, InstanceError, start
-    from pytest_flux.instance.operations import Events, Job, JobLookupError, JobTimeout
-    from pytest_flux.instance.replay import replay
+    from pytest_flux.instance.job import Events, Job, JobLookupError, JobTimeout
     from pytest_flux.instance.settings import Settings, SettingsError
+    from pytest_flux.plugin.fixture_setup import FluxInstanceFactory
     from pytest_flux.plugin.fixtures import define as flux_instance
     from pytest_flux.plugin.fixtures import mark
-    from pytest_flux.plugin.providing import FluxInstanceFactory
     from pytest_flux.postmortem.dump import open_dump
     from pytest_flux.protocol.errors import FluxError
+    from pytest_flux.traces.api import replay
 
 __all__ = [
     "AsyncFlux",
@@ -60,20 +62,20 @@ __all__ = [
 # fast.
 _PLACES = {
     "AsyncFlux": ("pytest_flux.client.aio", "AsyncFlux"),
-    "AsyncFluxInstance": ("pytest_flux.instance.awaited", "AsyncFluxInstance"),
-    "AsyncJob": ("pytest_flux.instance.awaited", "AsyncJob"),
-    "Events": ("pytest_flux.instance.operations", "Events"),
+    "AsyncFluxInstance": ("pytest_flux.instance.async_instance", "AsyncFluxInstance"),
+    "AsyncJob": ("pytest_flux.instance.async_instance", "AsyncJob"),
+    "Events": ("pytest_flux.instance.job", "Events"),
     "Flux": ("pytest_flux.client.handle", "Flux"),
     "FluxError": ("pytest_flux.protocol.errors", "FluxError"),
     "FluxInstance": ("pytest_flux.instance.flux_instance", "FluxInstance"),
-    "FluxInstanceFactory": ("pytest_flux.plugin.providing", "FluxInstanceFactory"),
+    "FluxInstanceFactory": ("pytest_flux.plugin.fixture_setup", "FluxInstanceFactory"),
     "InstanceError": ("pytest_flux.instance.flux_instance", "InstanceError"),
-    "Job": ("pytest_flux.instance.operations", "Job"),
+    "Job": ("pytest_flux.instance.job", "Job"),
     "JobFailed": ("pytest_flux.client.job_follow", "JobFailed"),
-    "JobLookupError": ("pytest_flux.instance.operations", "JobLookupError"),
+    "JobLookupError": ("pytest_flux.instance.job", "JobLookupError"),
     "JobOutput": ("pytest_flux.client.job_follow", "JobOutput"),
     "JobResult": ("pytest_flux.client.job_follow", "JobResult"),
-    "JobTimeout": ("pytest_flux.instance.operations", "JobTimeout"),
+    "JobTimeout": ("pytest_flux.instance.job", "JobTimeout"),
     "Kvs": ("pytest_flux.client.kvs", "Kvs"),
     "ProgramFailed": ("pytest_flux.instance.errors", "ProgramFailed"),
     "ProgramTimeout": ("pytest_flux.instance.errors", "ProgramTimeout"),
@@ -84,7 +86,7 @@ _PLACES = {
     "flux_instance": ("pytest_flux.plugin.fixtures", "define"),
     "mark": ("pytest_flux.plugin.fixtures", "mark"),
     "open_dump": ("pytest_flux.postmortem.dump", "open_dump"),
-    "replay": ("pytest_flux.instance.replay", "replay"),
+    "replay": ("pytest_flux.traces.api", "replay"),
     "start": ("pytest_flux.instance.flux_instance", "start"),
 }
 

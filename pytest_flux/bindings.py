@@ -20,7 +20,7 @@ import sys
 import warnings
 
 from pytest_flux.protocol.release import FOLLOWED, parse_release
-from pytest_flux.reactor import python_path
+from pytest_flux.system import python_path
 
 FLUX_PYTHON = FOLLOWED.rpartition(".")[0]
 """The newest release of `flux-python` with which this replacement was tested."""

@@ -15,7 +15,7 @@ import pytest
 
 import pytest_flux.bindings
 from pytest_flux.protocol.release import parse_release
-from tests.system import lacks
+from tests.capabilities import lacks
 from tests.warm import Template
 
 # How long an example takes says something about the machine; time is looked at in benchmarks/. Each run tries others.

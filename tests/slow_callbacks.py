@@ -15,7 +15,7 @@ import pytest
 
 import pytest_flux
 from pytest_flux.protocol.duration import parse_duration
-from tests.system import lacks
+from tests.capabilities import lacks
 
 LIMIT = 2.0
 """Seconds. On processors that are shared with other programs, processor time passes up to five times as fast, and the

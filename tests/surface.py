@@ -29,14 +29,14 @@ def classes() -> Iterator[type]:
     from pytest_flux.client.connection import Rpc
     from pytest_flux.client.jobs import Jobs
     from pytest_flux.client.kvs import Root, Transaction
-    from pytest_flux.client.replay import Replay, ReplayedJob
     from pytest_flux.instance.brokers import BrokerHandle
-    from pytest_flux.instance.clock import InstanceClock
     from pytest_flux.postmortem.dump import Dump, DumpJob, DumpKvs
     from pytest_flux.protocol.ioencode import StreamData
     from pytest_flux.protocol.message import Message
-    from pytest_flux.protocol.trace import TraceJob
     from pytest_flux.protocol.treeobj import TreeObject
+    from pytest_flux.simtime.clock import InstanceClock
+    from pytest_flux.traces.formats import TraceJob
+    from pytest_flux.traces.on_instance import Replay, ReplayedJob
 
     public = (getattr(pytest_flux, name) for name in pytest_flux.__all__)
     yield from (each for each in public if inspect.isclass(each))
@@ -99,7 +99,7 @@ def of_help(text: str) -> Iterator[str]:
     yield from (f"ini {name}" for name in re.findall(r"^ +(flux_\w+) \(", text, re.MULTILINE))
 
 
-def _signature(function: Any) -> str:  # noqa: ANN401 - of any kind
+def _signature(function: Any) -> str:
     """The parameters, and whether they have defaults."""
     signature = inspect.signature(function)
     parameters = [

@@ -21,7 +21,7 @@ from pytest_flux.instance.settings import NAMES
 from pytest_flux.instance.submission import _OTHER, _SAME
 from pytest_flux.launcher.flux_start import OPTIONS
 from pytest_flux.plugin.options import MARKER
-from pytest_flux.plugin.shapes import FRESH
+from pytest_flux.plugin.resolve_settings import FRESH
 
 ROOT = Path(__file__).parent.parent
 DOCS = ROOT / "docs"
@@ -189,13 +189,13 @@ def test_files_and_functions_exist(page: Path) -> None:
 @pytest.mark.parametrize(
     ("reference", "problem"),
     [
-        ("embedded/broker/router.py", None),
-        ("embedded/broker/router.py:Router.request", None),
+        ("embedded/broker/core/router.py", None),
+        ("embedded/broker/core/router.py:Router.request", None),
         ("tests/test_imports.py:MAY_IMPORT", None),
         ("embedded/broker/kvs/", None),
-        ("embedded/broker/nowhere/router.py", "no such file; router.py is in embedded/broker/router.py"),
-        ("embedded/broker/service.py:Router", "no Router in it; Router is in embedded/broker/router.py"),
-        ("embedded/broker/router.py:Router.nothing", "no Router.nothing in it; Router.nothing is in no file"),
+        ("embedded/broker/nowhere/router.py", "no such file; router.py is in embedded/broker/core/router.py"),
+        ("embedded/broker/core/service.py:Router", "no Router in it; Router is in embedded/broker/core/router.py"),
+        ("embedded/broker/core/router.py:Router.nothing", "no Router.nothing in it; Router.nothing is in no file"),
     ],
 )
 def test_what_does_not_exist_is_found(reference: str, problem: str | None) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import importlib
 import inspect
 import os
 import subprocess
@@ -48,6 +49,27 @@ def test_the_module_of_hooks_has_its_earlier_name() -> None:
     from pytest_flux.plugin.hooks import pytest_flux_settings
 
     assert hooks.pytest_flux_settings is pytest_flux_settings
+
+
+@pytest.mark.parametrize(
+    "path",
+    [
+        *("bindings.check", "bindings.directory", "client.connection.Connection", "client.connection.Rpc"),
+        *("client.jobs.Jobs", "client.replay.Replay", "faults.BadDay", "faults.Broken", "faults.NothingDue"),
+        *("instance.brokers.BrokerHandle", "instance.clock.InstanceClock", "instance.faults.Faults"),
+        *(
+            f"instance.fault.{kind}"
+            for kind in "drain hold kill lose preempt refuse slow stop_queue time_out".split()
+        ),
+        *("postmortem.dump.Dump", "protocol.errors.ProtocolError", "protocol.trace.parse_sacct"),
+    ],
+)
+def test_documented_import_paths_still_work(path):
+    module, _, name = f"pytest_flux.{path}".rpartition(".")
+    found = getattr(importlib.import_module(module), name)
+    assert found.__name__ == name
+    # The same object as in its new home, not one from a second copy of the module.
+    assert getattr(sys.modules[found.__module__], name) is found
 
 
 def _parameters(text: str) -> Iterator[inspect.Parameter]:

@@ -218,7 +218,7 @@ def test_circles_are_found(sources: dict[str, str], circle: bool) -> None:
         ("reactor.stream", "if TYPE_CHECKING:\n    from pytest_flux.launcher.spec import LaunchSpec", False),
         ("launcher.engine", "from pytest_flux.embedded.broker.main import main", False),
         ("launcher.engine", "def late():\n    from pytest_flux.embedded.broker.main import main", True),
-        ("launcher.engine", "def late():\n    from pytest_flux.embedded.broker.local import serve", False),
+        ("launcher.engine", "def late():\n    from pytest_flux.embedded.broker.core.local import serve", False),
         ("launcher.engine", "from pytest_flux.launcher2 import spec", False),
         (
             "embedded.broker.exec",
@@ -250,7 +250,7 @@ def test_the_rules_can_be_broken(importer: str, source: str, allowed: bool) -> N
         # Whatever a session may need, services of jobs included.
         ("from pytest_flux.launcher.forkserver import _preload; _preload()", UNUSED_ANYWHERE),
         ("from pytest_flux.instance import attached, flux_instance, store", {"pytest", "_pytest", "pluggy"}),
-        ("import pytest_flux.plugin", {"pytest_flux.instance.settings", "pytest_flux.plugin.pool"}),
+        ("import pytest_flux.plugin", {"pytest_flux.instance.settings", "pytest_flux.plugin.sharing.pool"}),
     ],
 )
 def test_entry_points_import_nothing_unused(statement: str, unused: set[str]) -> None:

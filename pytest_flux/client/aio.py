@@ -38,7 +38,7 @@ from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.eventlog import decode_eventlog
 from pytest_flux.protocol.job_state import URGENCY_DEFAULT
 from pytest_flux.protocol.message import MATCHTAG_NONE, NODEID_ANY, Message
-from pytest_flux.reactor import waiting
+from pytest_flux.system import waiting
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

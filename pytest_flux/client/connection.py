@@ -22,8 +22,8 @@ from pytest_flux.protocol.message import (
     Message,
     encode_json,
 )
-from pytest_flux.reactor import waiting
-from pytest_flux.reactor.sockets import AF_UNIX, SOCK_STREAM, socket, socketpair
+from pytest_flux.system import waiting
+from pytest_flux.system.sockets import AF_UNIX, SOCK_STREAM, socket, socketpair
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

@@ -7,7 +7,7 @@ import os
 import shutil
 
 from pytest_flux.protocol.rexec import FLAG_STDOUT
-from pytest_flux.reactor import python_path
+from pytest_flux.system import python_path
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

@@ -13,7 +13,7 @@ from pytest_flux.client.handle import Flux
 from pytest_flux.client.job_follow import JobFollower, JobResult
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.job_state import URGENCY_DEFAULT
-from pytest_flux.reactor import waiting
+from pytest_flux.system import waiting
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

@@ -7,7 +7,7 @@ import re
 
 from pytest_flux.protocol.duration import parse_duration
 from pytest_flux.protocol.text import find_look_alike, numbered_lines
-from pytest_flux.reactor.text_file import read_text
+from pytest_flux.system.text_file import read_text
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -387,7 +387,7 @@ def filter_limits(rules: Iterable[str]) -> dict[str, int]:
     ``NAME`` adds our limit of that name, and ``NAME=VALUE`` sets one. Raises ValueError.
     """
     # Import the module only here: most commands submit no jobs, and start faster without it.
-    from pytest_flux.reactor.limits import soft_limits
+    from pytest_flux.system.limits import soft_limits
 
     ours = soft_limits()
     limits = dict(ours)

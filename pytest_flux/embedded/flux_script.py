@@ -6,7 +6,7 @@ import errno
 import os
 
 from pytest_flux.protocol.errors import FluxError
-from pytest_flux.reactor.system import forbids_programs
+from pytest_flux.system.optional_features import forbids_programs
 
 # The longest first line of a script before Linux 5.1. The kernel cuts longer lines without an error.
 _MAX_FIRST_LINE = 127
@@ -33,7 +33,7 @@ if not found:
     sys.path.insert(0, parent)
     import pytest_flux
     sys.path.append(sys.path.pop(0))
-from pytest_flux.reactor.python_path import prefer_installed
+from pytest_flux.system.python_path import prefer_installed
 prefer_installed()
 {preamble}from pytest_flux.embedded.commands.flux import main
 sys.exit(main())

@@ -6,7 +6,8 @@ The text of a :class:`BadDay` is Python code. ``from pytest_flux.faults import *
 from __future__ import annotations
 
 from pytest_flux.faults.days import BadDay, bad_day
-from pytest_flux.instance.fault import (
+from pytest_flux.faults.injector import Broken, Faults
+from pytest_flux.faults.kinds import (
     disconnect,
     drain,
     expire,
@@ -20,8 +21,7 @@ from pytest_flux.instance.fault import (
     stop_queue,
     time_out,
 )
-from pytest_flux.instance.faults import Broken, Faults
-from pytest_flux.instance.following import NothingDue
+from pytest_flux.simtime.follower import NothingDue
 
 __all__ = [
     "BadDay",

@@ -6,9 +6,9 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any
 
-from pytest_flux.instance.clock import Delay
-from pytest_flux.instance.fault import Fault, as_text
-from pytest_flux.instance.faults import tell
+from pytest_flux.faults.injector import tell
+from pytest_flux.faults.kinds import Fault, as_text
+from pytest_flux.simtime.clock import Delay
 
 if TYPE_CHECKING:
     from typing_extensions import Unpack
@@ -76,7 +76,7 @@ class BadDay:
         code of this BadDay, and the faults that have happened.
         """
         from pytest_flux.instance.flux_instance import start
-        from pytest_flux.instance.replacements import find_time_machine
+        from pytest_flux.simtime.patches import find_time_machine
 
         find_time_machine()
         settings = {"size": SIZE, **self.settings, **settings_for_faults(self.settings.get("attrs", {}))}

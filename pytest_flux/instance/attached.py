@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from pytest_flux.instance.brokers import BrokerHandle
-    from pytest_flux.instance.store import Lease
+    from pytest_flux.plugin.sharing.registry import Lease
 
 _INTERVAL = 0.01
 # The limit, in seconds, for getting the log for a report.

@@ -10,7 +10,7 @@ from pytest_flux.client.hints import Hinting
 from pytest_flux.client.jobs import signal_number
 from pytest_flux.instance.log import LogText, by_writer
 from pytest_flux.protocol.errors import FluxError
-from pytest_flux.reactor import waiting
+from pytest_flux.system import waiting
 
 
 class Owner(Protocol):

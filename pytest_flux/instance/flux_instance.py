@@ -16,13 +16,13 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, NoReturn, Protocol, TypeVar
 
 from pytest_flux import bindings
+from pytest_flux.client.control_connection import connect
 from pytest_flux.client.hints import Hinting, nearest
 from pytest_flux.client.kvs import PRIMARY
 from pytest_flux.instance.brokers import BrokerHandle, Brokers
-from pytest_flux.instance.connecting import connect
 from pytest_flux.instance.errors import NamingKvs, ProgramFailed, ProgramTimeout, named, refuse_words
+from pytest_flux.instance.job import Events, Job
 from pytest_flux.instance.log import InstanceLog, LogText, last_words, progress, tail, without_shutdown
-from pytest_flux.instance.operations import Events, Job
 from pytest_flux.instance.ownership import mark
 from pytest_flux.instance.preparation import Preparation, prepare
 from pytest_flux.instance.settings import NAMES, Settings, describe, update, with_size
@@ -32,7 +32,7 @@ from pytest_flux.launcher.spec import LaunchError
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.fluid import write_ascii
 from pytest_flux.protocol.message import NODEID_ANY
-from pytest_flux.reactor import python_path
+from pytest_flux.system import python_path
 
 if TYPE_CHECKING:
     from datetime import timedelta
@@ -43,10 +43,10 @@ if TYPE_CHECKING:
     from pytest_flux.client import Flux
     from pytest_flux.client.jobs import HasJobspec, JobId
     from pytest_flux.client.kvs import Kvs
-    from pytest_flux.instance.clock import InstanceClock
-    from pytest_flux.instance.faults import Faults, History
+    from pytest_flux.faults.injector import Faults, History
     from pytest_flux.instance.settings import SettingsKeywords
     from pytest_flux.instance.submission import Command, SubmitKeywords
+    from pytest_flux.simtime.clock import InstanceClock
 
 OVERLAY_STATUS = ("full", "partial", "degraded", "lost", "offline")
 """States of the overlay network below a rank (flux-core's overlay.c)."""
@@ -639,7 +639,7 @@ class FluxInstance(Hinting):
     @property
     def clock(self) -> InstanceClock:
         """Control over the instance's time, if it was started with ``clock="manual"`` or ``"auto"``."""
-        from pytest_flux.instance.clock import ClockError, InstanceClock
+        from pytest_flux.simtime.clock import ClockError, InstanceClock
 
         if self.settings.clock is None and "clock.mode" not in self.client.lsattr():
             text = 'start it with clock="manual", as in @pytest.mark.flux(clock="manual")'
@@ -650,7 +650,7 @@ class FluxInstance(Hinting):
     def faults(self) -> Faults:
         """Faults on purpose: ``flux_instance.faults.add(drain(rank=2, at="3m"))``. See :mod:`pytest_flux.faults`."""
         if self._faults is None:
-            from pytest_flux.instance.faults import Faults
+            from pytest_flux.faults.injector import Faults
 
             self._faults = Faults(self)
         return self._faults
@@ -701,8 +701,8 @@ class FluxInstance(Hinting):
         time.
         """
         from pytest_flux.client.jobspec import MOCK_COMMAND, set_mock
-        from pytest_flux.instance.clock import seconds_of
         from pytest_flux.instance.submission import Submission
+        from pytest_flux.simtime.clock import seconds_of
 
         submission = Submission(MOCK_COMMAND, how)
         set_mock(submission.jobspec, seconds_of(runtime), status=status, exception=exception)

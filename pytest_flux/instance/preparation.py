@@ -14,7 +14,7 @@ from typing import NamedTuple
 from pytest_flux.instance.settings import Settings
 from pytest_flux.launcher.engine import Engine, find_engine
 from pytest_flux.launcher.spec import LaunchError, LaunchSpec
-from pytest_flux.reactor.directories import make_socket_directory
+from pytest_flux.system.directories import make_socket_directory
 
 CORES_PER_RANK = 2
 """Number of fake cores of each rank in the personality ``job``."""

@@ -1,0 +1,1 @@
+"""``flux-start``: start the brokers of an instance, supervise them, and clean up."""

@@ -9,7 +9,7 @@ from pytest_flux.client.environment import ask_environment, enter
 from pytest_flux.client.handle import Flux
 from pytest_flux.client.uri import resolve
 from pytest_flux.launcher.spec import LaunchError
-from pytest_flux.reactor.sockets import is_served
+from pytest_flux.system.sockets import is_served
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

@@ -19,7 +19,7 @@ from pytest_flux.launcher.stderr import report, write_error
 from pytest_flux.launcher.stopping import ExitReaper, Stopping
 from pytest_flux.reactor.listener import listen
 from pytest_flux.reactor.reactor import Reactor
-from pytest_flux.reactor.sockets import socket, socketpair
+from pytest_flux.system.sockets import socket, socketpair
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

@@ -116,7 +116,7 @@ def broker_environ(
 
 def _drop_stand_in(environ: dict[str, str]) -> None:
     """Remove our replacement bindings from PYTHONPATH: an installed Flux has its own."""
-    from pytest_flux.reactor import python_path
+    from pytest_flux.system import python_path
 
     kept = python_path.without_stand_in(environ)
     del environ["PYTHONPATH"]
@@ -207,7 +207,7 @@ def _check_statedir(path: str, status: os.stat_result) -> None:
 
 def _system_instance_runs(engine: Engine) -> bool:
     """Whether a process listens on the socket of the system instance."""
-    from pytest_flux.reactor.sockets import is_served
+    from pytest_flux.system.sockets import is_served
 
     prefix = engine.prefix(os.environ)
     directories = dict.fromkeys((f"{prefix}/var/run", f"{prefix}/run", "/run"))

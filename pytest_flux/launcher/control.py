@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
     from typing import Any, Protocol
 
-    from pytest_flux.reactor.sockets import socket
+    from pytest_flux.system.sockets import socket
 
     class Brokers(Protocol):
         """The brokers that the service controls."""

@@ -18,7 +18,7 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
-# Import pytest_flux.reactor.processes only in functions that look for processes: most instances end by themselves,
+# Import pytest_flux.system.process_table only in functions that look for processes: most instances end by themselves,
 # and never need it.
 
 _KILL_LIMIT = 5.0
@@ -33,7 +33,7 @@ _OF_JOB = b"FLUX_JOB_TMPDIR="
 
 def signal_descendants(signum: int) -> None:
     """Send a signal once to each of our descendants."""
-    from pytest_flux.reactor.processes import descendants
+    from pytest_flux.system.process_table import descendants
 
     _signal(descendants(), signum)
 
@@ -83,7 +83,7 @@ def _kill_job_shells() -> None:
     If a shell is just starting when its broker dies, it creates its job's directory in TMPDIR instead of the rundir.
     Nobody would remove that directory.
     """
-    from pytest_flux.reactor.processes import descendants, name_of
+    from pytest_flux.system.process_table import descendants, name_of
 
     _signal([pid for pid in descendants() if name_of(pid) == "flux-shell"], signal.SIGKILL)
 
@@ -95,7 +95,7 @@ def kill_marked(*rundirs: str) -> None:
 
 def end_orphans(rundir: str, grace: float) -> None:
     """As :func:`end_descendants`, but for orphans whose parent is process 1, because we are not a subreaper."""
-    from pytest_flux.reactor.processes import parent_of
+    from pytest_flux.system.process_table import parent_of
 
     def find() -> list[int]:
         return [pid for pid in _marked([rundir], _OF_INSTANCE, _OF_JOB) if parent_of(pid) == 1]
@@ -133,7 +133,7 @@ def _signal(processes: Sequence[int], signum: int) -> bool:
 
 
 def _marked(rundirs: Sequence[str], *variables: bytes) -> list[int]:
-    from pytest_flux.reactor.processes import with_environment
+    from pytest_flux.system.process_table import with_environment
 
     paths = [os.fsencode(rundir) for rundir in rundirs if os.path.isabs(rundir)]
     marks = [variable + path + b"/" for path in paths for variable in variables]

@@ -7,7 +7,7 @@ import gc
 import os
 import sys
 
-from pytest_flux.reactor.python_path import prefer_installed
+from pytest_flux.system.python_path import prefer_installed
 
 if __name__ == "__main__" or os.path.basename(sys.argv[0]) == "flux-start":
     # Call this before the imports below: they must not find modules of the user's project.
@@ -20,7 +20,7 @@ from pytest_flux.launcher.engine import EMBEDDED_BROKER, Engine, find_engine
 from pytest_flux.launcher.spec import LaunchError, LaunchSpec, validate
 from pytest_flux.launcher.stderr import report, write_error
 from pytest_flux.protocol.options import Option, OptionExit, OptionParser, Options
-from pytest_flux.reactor.process import end_program
+from pytest_flux.system.current_process import end_program
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

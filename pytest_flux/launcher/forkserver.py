@@ -44,14 +44,14 @@ import threading
 from collections.abc import Mapping
 
 from pytest_flux.launcher.spec import PROCESS_LIMITS, LaunchError, LaunchSpec
-from pytest_flux.reactor.process import surroundings, take_surroundings
-from pytest_flux.reactor.system import name_process, wake_with_parent
+from pytest_flux.system.current_process import surroundings, take_surroundings
+from pytest_flux.system.optional_features import name_process, wake_with_parent
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import NoReturn
 
-    from pytest_flux.reactor.process import Surroundings
+    from pytest_flux.system.current_process import Surroundings
 
 _PROGRAM = """\
 import sys
@@ -319,13 +319,13 @@ _rundirs: list[str] = []
 
 
 def _watch(descriptor: int, guardian: str) -> select.poll:
-    from pytest_flux.launcher import presence
+    from pytest_flux.launcher import liveness_fifo
 
     watch = select.poll()
     watch.register(descriptor, select.POLLIN)
     if guardian:
         try:
-            watch.register(presence.watch(guardian), select.POLLIN)
+            watch.register(liveness_fifo.watch(guardian), select.POLLIN)
         except (FileNotFoundError, ProcessLookupError):
             os._exit(0)
     return watch

@@ -19,7 +19,7 @@ import signal
 
 from pytest_flux.launcher.descendants import kill_descendants, kill_marked
 from pytest_flux.launcher.rundir import Rundir, remove_leftovers
-from pytest_flux.reactor.system import become_subreaper, wake_with_parent
+from pytest_flux.system.optional_features import become_subreaper, wake_with_parent
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

@@ -10,8 +10,8 @@ from pytest_flux.protocol.pmi import encode_line
 from pytest_flux.protocol.pmi_server import Abort, ClientError, Event, Finalized, PmiServer, Reply
 from pytest_flux.protocol.taskmap import Taskmap, decode_taskmap
 from pytest_flux.reactor.reactor import Reactor
-from pytest_flux.reactor.sockets import socket
 from pytest_flux.reactor.stream import Stream
+from pytest_flux.system.sockets import socket
 
 
 def process_mapping(clique: str, size: int) -> str:

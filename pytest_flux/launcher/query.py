@@ -12,8 +12,8 @@ from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.message import NODEID_ANY, REQUEST, FrameDecoder, Message, encode_frame, encode_json
 from pytest_flux.reactor.clock import Timer
 from pytest_flux.reactor.reactor import Reactor
-from pytest_flux.reactor.sockets import AF_UNIX, SOCK_STREAM, socket
 from pytest_flux.reactor.stream import Stream
+from pytest_flux.system.sockets import AF_UNIX, SOCK_STREAM, socket
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

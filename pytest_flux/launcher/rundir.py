@@ -12,7 +12,7 @@ from pytest_flux.launcher.command import CONF_FILE
 from pytest_flux.launcher.spec import LaunchError, LaunchSpec
 from pytest_flux.launcher.stderr import report
 from pytest_flux.protocol.record import NamedTuple
-from pytest_flux.reactor.directories import (
+from pytest_flux.system.directories import (
     MAX_RUNDIR,
     make_directory,
     make_temporary_directory,

@@ -22,14 +22,14 @@ import sys
 
 from pytest_flux.launcher.descendants import end_descendants, kill_marked
 from pytest_flux.launcher.engine import Engine
-from pytest_flux.launcher.orders import Debounce, Links, encode_order
 from pytest_flux.launcher.rundir import Rundir, remove_leftovers
+from pytest_flux.launcher.signal_pipe import Debounce, Links, encode_order
 from pytest_flux.launcher.spec import PROCESS_LIMITS, LaunchError, LaunchSpec
 from pytest_flux.launcher.stderr import report
 from pytest_flux.launcher.sweeper import Sweeper
 from pytest_flux.launcher.terminal import Terminal
-from pytest_flux.reactor.process import flush_output, keep_to_ourselves, open_standard_descriptors
-from pytest_flux.reactor.system import become_subreaper, wait_for_signal
+from pytest_flux.system.current_process import flush_output, keep_to_ourselves, open_standard_descriptors
+from pytest_flux.system.optional_features import become_subreaper, wait_for_signal
 
 # The first order shuts the instance down, and the second kills it. With the third order, the front kills the
 # supervisor, which seems to hang.

@@ -37,8 +37,8 @@ from functools import partial
 from pytest_flux.launcher.engine import Engine
 from pytest_flux.launcher.lifeline import Lifeline
 from pytest_flux.launcher.spec import PROCESS_LIMITS, LaunchError
-from pytest_flux.reactor.process import flush_output, keep_to_ourselves, open_descriptors
-from pytest_flux.reactor.system import name_process
+from pytest_flux.system.current_process import flush_output, keep_to_ourselves, open_descriptors
+from pytest_flux.system.optional_features import name_process
 
 BrokerMain = Callable[[list[str], Lifeline], int]
 

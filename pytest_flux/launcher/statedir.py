@@ -168,7 +168,7 @@ def _others(since: float) -> list[psutil.Process]:
     """Processes of our user that were started after ``since``, and belong to Flux but not to this session."""
     import psutil
 
-    from pytest_flux.reactor.processes import descendants
+    from pytest_flux.system.process_table import descendants
 
     related = {os.getpid(), *descendants(), *(process.pid for process in psutil.Process().parents())}
     found = []

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 
-from pytest_flux.reactor.process import write_all
+from pytest_flux.system.current_process import write_all
 
 
 def report(text: str) -> None:

@@ -40,12 +40,12 @@ from pytest_flux.launcher.brokers import Brokers
 from pytest_flux.launcher.descendants import end_descendants, end_orphans, kill_descendants, kill_marked
 from pytest_flux.launcher.engine import Engine
 from pytest_flux.launcher.lifeline import Lifeline
-from pytest_flux.launcher.orders import STOP_SIGNALS, Debounce, Links, decode_orders
 from pytest_flux.launcher.rundir import Rundir, prepare_rundir, remove_leftovers
+from pytest_flux.launcher.signal_pipe import STOP_SIGNALS, Debounce, Links, decode_orders
 from pytest_flux.launcher.spec import LaunchError, LaunchSpec
 from pytest_flux.launcher.stderr import report
 from pytest_flux.reactor.reactor import Reactor
-from pytest_flux.reactor.system import become_subreaper, name_process, wake_with_parent
+from pytest_flux.system.optional_features import become_subreaper, name_process, wake_with_parent
 
 # Programs that outlive the brokers (daemons) get SIGTERM, and this many seconds later SIGKILL.
 _SWEEP_GRACE = 0.5

@@ -29,7 +29,7 @@ import os
 import sys
 
 from pytest_flux.launcher.rundir import Rundir, remove_leftovers
-from pytest_flux.reactor.posix_spawn import posix_spawn
+from pytest_flux.system.posix_spawn import posix_spawn
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

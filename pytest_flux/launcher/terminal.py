@@ -73,7 +73,7 @@ def _exists(group: int | None) -> bool:
         return False
     except PermissionError:
         return True
-    from pytest_flux.reactor.processes import has_only_zombies
+    from pytest_flux.system.process_table import has_only_zombies
 
     # Ignore zombies: if we are not a subreaper, process 1 must reap them, which may take long.
     return not has_only_zombies(group)

@@ -7,8 +7,10 @@ from typing import Any
 
 import pytest
 
-from pytest_flux.plugin import current, hooks, options, reporting, run, terminal, tracebacks, trial, workers
+from pytest_flux.plugin import current, failure_report, hooks, options, run, terminal, tracebacks
+from pytest_flux.plugin.bad_days import attempt
 from pytest_flux.plugin.fixtures import flux_executor, flux_instance, flux_instance_async, flux_instance_factory
+from pytest_flux.plugin.xdist import shared_instances
 
 __all__ = ["flux_executor", "flux_instance", "flux_instance_async", "flux_instance_factory"]
 
@@ -36,10 +38,10 @@ def pytest_configure(config: pytest.Config) -> None:
     """Check the options, add the markers, and register the plugin that collects data from reports."""
     current.begin_session(config)
     run.check(config)
-    workers.settle_here(config)
+    shared_instances.settle_here(config)
     for marker in (options.MARKER, options.FAULTS_MARKER):
         config.addinivalue_line("markers", marker)
-    config.pluginmanager.register(reporting.Memory(config), "flux-memory")
+    config.pluginmanager.register(failure_report.Memory(config), "flux-memory")
     run.record(config)
     run.search(config)
 
@@ -81,15 +83,15 @@ def pytest_runtestloop(session: pytest.Session) -> Generator[None, Any, None]:
 @pytest.hookimpl(hookwrapper=True, tryfirst=True)
 def pytest_runtest_protocol(item: pytest.Item, nextitem: pytest.Item | None) -> Generator[None, Any, None]:
     """Record which test is running."""
-    reporting.begin(item, nextitem)
+    failure_report.begin(item, nextitem)
     yield
-    reporting.end(item)
+    failure_report.end(item)
 
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_runtest_setup(item: pytest.Item) -> None:
     """Prepare instances of wide scope before anything else is set up for the test."""
-    reporting.begin_run(item)
+    failure_report.begin_run(item)
     run.before(item)
 
 
@@ -139,52 +141,52 @@ def pytest_make_collect_report() -> Generator[None, Any, None]:
     """Add advice to the error of a test module that cannot import flux."""
     outcome = yield
     if outcome.exception is None:
-        reporting.explain_import(outcome.get_result())
+        failure_report.explain_import(outcome.get_result())
 
 
 @pytest.hookimpl(hookwrapper=True)
 def pytest_runtest_makereport(item: pytest.Item, call: pytest.CallInfo[None]) -> Generator[None, Any, None]:
     """Add logs and facts to a report."""
-    reporting.skip_without_bindings(call)
+    failure_report.skip_without_bindings(call)
     if call.excinfo is not None:
         tracebacks.hide(call.excinfo)
     outcome = yield
     pool = run.pool_if_any(item.config)
-    if outcome.exception is not None or trial.is_hidden(item.config):
+    if outcome.exception is not None or attempt.is_hidden(item.config):
         return
     if call.excinfo is not None:
-        reporting.simplify(outcome.get_result(), call.excinfo)
+        failure_report.simplify(outcome.get_result(), call.excinfo)
     if pool is not None:
-        reporting.complete(pool, item, outcome.get_result())
+        failure_report.complete(pool, item, outcome.get_result())
 
 
 @pytest.hookimpl(optionalhook=True)
 def pytest_xdist_auto_num_workers(config: pytest.Config) -> int | None:
     """With ``--flux-workers``, ``-n auto`` means the number of cores in the instance."""
-    return workers.count(config)
+    return shared_instances.count(config)
 
 
 @pytest.hookimpl(optionalhook=True)
 def pytest_xdist_setupnodes(config: pytest.Config, specs: Sequence[Any]) -> None:
     """With ``--flux-workers``, start the workers of pytest-xdist as a job."""
-    workers.start(config, specs)
+    shared_instances.start(config, specs)
 
 
 @pytest.hookimpl(optionalhook=True)
 def pytest_handlecrashitem(report: Any) -> None:  # noqa: ANN401 - of pytest-xdist
     """If a crashed worker was a task of a job, explain how it ended."""
-    workers.explain(report)
+    shared_instances.explain(report)
 
 
 @pytest.hookimpl(optionalhook=True)
 def pytest_configure_node(node: Any) -> None:  # noqa: ANN401 - of pytest-xdist
     """Give a worker of pytest-xdist what it needs to share instances with other workers."""
-    workers.invite(node.config, node.workerinput)
+    shared_instances.invite(node.config, node.workerinput)
 
 
 def pytest_terminal_summary(terminalreporter: Any, config: pytest.Config) -> None:  # noqa: ANN401
     """List what tests have left behind, dumps, and instances that were kept alive."""
-    reporting.summarize(terminalreporter, config)
+    failure_report.summarize(terminalreporter, config)
     terminal.list_kept(terminalreporter, config)
 
 
@@ -200,10 +202,10 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     """If pytest-xdist distributes tests by group, group them by the settings of their instances."""
     is_grouped = getattr(config.option, "loadgroup", False)
     if is_grouped:
-        workers.group(items)
+        shared_instances.group(items)
     yield
     if is_grouped:
-        workers.name_groups(items)
+        shared_instances.name_groups(items)
 
 
 def pytest_unconfigure(config: pytest.Config) -> None:

@@ -143,7 +143,7 @@ def dump(instance: FluxInstance, path: str) -> list[str]:
     Raises FluxError or ProtocolError if the root cannot be read, and OSError.
     """
     from pytest_flux.client.handle import own_time
-    from pytest_flux.postmortem.archive import write_archive
+    from pytest_flux.storage.dump_archive import write_archive
 
     flux, deadline = instance.client, time.monotonic() + _PATIENCE
 
@@ -158,8 +158,8 @@ def dump(instance: FluxInstance, path: str) -> list[str]:
 
 def _dump_remains(statedir: str | None, path: str) -> list[str]:
     """Dump the statedir of an instance whose rank 0 is dead."""
-    from pytest_flux.postmortem.archive import write_archive
     from pytest_flux.postmortem.dump import open_dump
+    from pytest_flux.storage.dump_archive import write_archive
 
     if statedir is None or not os.path.exists(f"{statedir}/content.sqlite"):
         raise FluxError(errno.ENOENT, "rank 0 does not run, and has left nothing behind")

@@ -14,10 +14,10 @@ from pytest_flux.plugin.tracebacks import is_plain
 if TYPE_CHECKING:
     from typing_extensions import Unpack
 
-    from pytest_flux.instance.awaited import AsyncFluxInstance
+    from pytest_flux.instance.async_instance import AsyncFluxInstance
     from pytest_flux.instance.flux_instance import FluxInstance
     from pytest_flux.instance.settings import FixtureKeywords, MarkerKeywords
-    from pytest_flux.plugin.providing import FluxInstanceFactory
+    from pytest_flux.plugin.fixture_setup import FluxInstanceFactory
 
 __tracebackhide__ = is_plain
 
@@ -54,7 +54,7 @@ def flux_executor(flux_instance: FluxInstance) -> Generator[Any, None, None]:
 @pytest.fixture
 def flux_instance_async(flux_instance: FluxInstance) -> Generator[AsyncFluxInstance, None, None]:
     """``flux_instance`` for tests that are coroutines, run by the plugin for asyncio, anyio or trio."""
-    from pytest_flux.instance.awaited import AsyncFluxInstance
+    from pytest_flux.instance.async_instance import AsyncFluxInstance
 
     awaited = AsyncFluxInstance(flux_instance)
     yield awaited
@@ -68,7 +68,7 @@ def flux_instance_factory(request: pytest.FixtureRequest) -> FluxInstanceFactory
     An instance ends with the test or the fixture that started it.
     """
     pool = pool_of(request.config)
-    from pytest_flux.plugin.providing import FluxInstanceFactory
+    from pytest_flux.plugin.fixture_setup import FluxInstanceFactory
 
     return FluxInstanceFactory(pool, request.config)
 
@@ -90,14 +90,14 @@ def define(
     request.getfixturevalue("my_conf")``. With ``autouse``, every test uses the fixture. With ``shared``, all
     pytest-xdist workers use one instance, and the scope is ``session``. Raises UsageError.
     """
-    from pytest_flux.plugin import shapes
+    from pytest_flux.plugin import resolve_settings
 
-    keywords = shapes.with_size(size, given)
-    shapes.check(keywords, "pytest_flux.flux_instance()", ("scope", "shared", "autouse", "name"))
-    axes = shapes.axes_of(keywords)
-    variants = shapes.variants(keywords)
+    keywords = resolve_settings.with_size(size, given)
+    resolve_settings.check(keywords, "pytest_flux.flux_instance()", ("scope", "shared", "autouse", "name"))
+    axes = resolve_settings.axes_of(keywords)
+    variants = resolve_settings.variants(keywords)
     params = variants if axes else None
-    ids = [shapes.identify(variant, axes) for variant in variants] if axes else None
+    ids = [resolve_settings.identify(variant, axes) for variant in variants] if axes else None
     if scope not in options.SCOPES:
         raise pytest.UsageError(f"flux: scope={scope!r}: one of {', '.join(options.SCOPES)} is expected")
 
@@ -129,6 +129,6 @@ def _provide(
     request: pytest.FixtureRequest, given: dict[str, Any], *, shared: bool
 ) -> Generator[FluxInstance, None, None]:
     pool = pool_of(request.config)
-    from pytest_flux.plugin.providing import provide
+    from pytest_flux.plugin.fixture_setup import provide
 
     return provide(pool, request, given, shared=shared)

@@ -8,15 +8,17 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from pytest_flux.plugin import options, reporting, trial, workers
+from pytest_flux.plugin import failure_report, options
+from pytest_flux.plugin.bad_days import attempt
 from pytest_flux.plugin.current import is_forked, surroundings
 from pytest_flux.plugin.tracebacks import is_plain
+from pytest_flux.plugin.xdist import shared_instances
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
     from pytest_flux.instance.settings import Settings
-    from pytest_flux.plugin.pool import Pool
+    from pytest_flux.plugin.sharing.pool import Pool
 
 __tracebackhide__ = is_plain
 _POOL = pytest.StashKey["Pool"]()
@@ -34,7 +36,7 @@ def pool_of(config: pytest.Config) -> Pool:
         # Import late, because most runs of pytest do not use Flux. The fork server does its own imports at the same
         # time.
         _start_fork_server(config)
-        from pytest_flux.plugin.pool import Pool
+        from pytest_flux.plugin.sharing.pool import Pool
 
         pool = config.stash[_POOL] = Pool(config)
     return pool
@@ -46,7 +48,7 @@ def _start_fork_server(config: pytest.Config) -> None:
     from pytest_flux.launcher.spec import LaunchError
 
     forkserver.keep()
-    forkserver.guard(workers.controller(config))
+    forkserver.guard(shared_instances.controller(config))
     if not _uses_those_of_others(config):
         # Ignore errors: the first instance that needs the server will report them.
         with contextlib.suppress(OSError, LaunchError):
@@ -68,18 +70,37 @@ def import_ours() -> None:
 
     If they were imported later, they would import that file instead of the standard module.
     """
-    from pytest_flux.reactor import python_path
+    from pytest_flux.system import python_path
 
     python_path.import_unshadowed(_modules())
+
+
+_IN_PYTEST = (
+    *(
+        "protocol",
+        "system",
+        "reactor",
+        "client",
+        "report",
+        "simtime",
+        "launcher",
+        "traces",
+        "instance",
+        "faults",
+        "plugin",
+    ),
+)
 
 
 def _modules() -> Iterator[str]:
     import pkgutil
 
     root = os.path.dirname(os.path.dirname(__file__))
-    for folder in ("protocol", "reactor", "client", "launcher", "instance", "plugin", "report"):
-        for module in pkgutil.iter_modules([f"{root}/{folder}"], f"pytest_flux.{folder}."):
-            yield module.name
+    for folder in _IN_PYTEST:
+        for module in pkgutil.walk_packages([f"{root}/{folder}"], f"pytest_flux.{folder}."):
+            # Hypothesis is optional, and slow to import.
+            if module.name != "pytest_flux.faults.strategies":
+                yield module.name
 
 
 def enable_bindings() -> None:
@@ -96,11 +117,11 @@ def check(config: pytest.Config) -> None:
     """Raise UsageError for an invalid option or ini setting, before any test runs."""
     for setting in options.RUN:
         options.origin(config, setting)
-    workers.check(config)
+    shared_instances.check(config)
     if options.shape_of(config):
-        from pytest_flux.plugin import shapes
+        from pytest_flux.plugin import resolve_settings
 
-        shapes.of_run(config)
+        resolve_settings.of_run(config)
 
 
 def check_instances(config: pytest.Config) -> None:
@@ -108,7 +129,7 @@ def check_instances(config: pytest.Config) -> None:
     is_given = any(options.value_of(config, name) for name in ("uri", "attach")) or options.shape_of(config)
     # Skip the check in workers of pytest-xdist, because the controller makes it.
     if is_given and not hasattr(config, "workerinput"):
-        from pytest_flux.plugin.providing import check_run
+        from pytest_flux.plugin.fixture_setup import check_run
 
         check_run(config)
 
@@ -116,15 +137,15 @@ def check_instances(config: pytest.Config) -> None:
 def record(config: pytest.Config) -> None:
     """Record the run if ``--flux-report`` is given. Raises UsageError."""
     if options.value_of(config, "report"):
-        from pytest_flux.plugin import recording
+        from pytest_flux.plugin import html_report
 
-        recording.register(config, lambda: pool_if_any(config))
+        html_report.register(config, lambda: pool_if_any(config))
 
 
 def search(config: pytest.Config) -> None:
     """Run tests on days with faults if ``--flux-bad-days`` is given. Raises UsageError."""
     if options.value_of(config, "bad_days"):
-        from pytest_flux.plugin import bad_days
+        from pytest_flux.plugin.bad_days import search as bad_days
 
         bad_days.register(config)
     elif config.getoption("flux_faults") is not None:
@@ -134,9 +155,9 @@ def search(config: pytest.Config) -> None:
 def command(config: pytest.Config) -> int | None:
     """Execute an option that runs no tests, if one is given, and return the exit code."""
     if config.getoption("flux_show_config"):
-        from pytest_flux.plugin import shapes
+        from pytest_flux.plugin import resolve_settings
 
-        shapes.of_run(config)
+        resolve_settings.of_run(config)
         print(options.show(config))
         return 0
     if config.getoption("flux_sweep"):
@@ -186,10 +207,10 @@ def _version(prefix: str) -> str:
 def generate(metafunc: pytest.Metafunc) -> None:
     """Run a test once for each value in the lists of its markers."""
     if "flux_instance" in metafunc.fixturenames:
-        from pytest_flux.plugin import shapes
+        from pytest_flux.plugin import resolve_settings
 
         try:
-            shapes.generate(metafunc)
+            resolve_settings.generate(metafunc)
         except pytest.UsageError as error:
             # Use this exception: for any other one during collection, pytest shows a long traceback of its own calls.
             raise pytest.fail.Exception(str(error), pytrace=False) from None
@@ -199,9 +220,9 @@ def parametrize_id(value: object, name: str) -> str | None:
     """The id of a parameter of the fixture flux_instance; None for other parameters."""
     if name != "flux_instance":
         return None
-    from pytest_flux.plugin import shapes
+    from pytest_flux.plugin import resolve_settings
 
-    return shapes.identify_parameter(value)
+    return resolve_settings.identify_parameter(value)
 
 
 def before(item: pytest.Item) -> None:
@@ -236,12 +257,12 @@ def after(item: pytest.Item, *, failed: bool) -> None:
         return
     if failed:
         for held in pool.used_by(item):
-            reporting.note_end(item, held, failed=True)
+            failure_report.note_end(item, held, failed=True)
     if is_forked(item.config):
         _finish_forked(item, pool)
         return
     _report_late(item.config, pool, everything=False)
-    reporting.add_leaks(item, pool.after(item), strict=pool.strict)
+    failure_report.add_leaks(item, pool.after(item), strict=pool.strict)
 
 
 def _finish_forked(item: pytest.Item, pool: Pool) -> None:
@@ -249,7 +270,7 @@ def _finish_forked(item: pytest.Item, pool: Pool) -> None:
     leaks = pool.after(item)
     late = pool.collect(everything=True)
     pool.close()
-    reporting.add_leaks(item, leaks, strict=pool.strict and not late)
+    failure_report.add_leaks(item, leaks, strict=pool.strict and not late)
     if late:
         pytest.fail("\n".join(each.text for each in late), pytrace=False)
 
@@ -257,7 +278,7 @@ def _finish_forked(item: pytest.Item, pool: Pool) -> None:
 def prestart(item: pytest.Item) -> None:
     """While a test runs, start instances that the next tests will need."""
     pool = pool_if_any(item.config)
-    if pool is None or _uses_those_of_others(item.config) or is_forked(item.config) or trial.current(item.config):
+    if pool is None or _uses_those_of_others(item.config) or is_forked(item.config) or attempt.current(item.config):
         return
     if surroundings() != item.stash[_SURROUNDINGS]:
         # Start no instances: they would inherit the environment or working directory that this test has changed.
@@ -273,7 +294,7 @@ def prestart(item: pytest.Item) -> None:
 
 def _upcoming(item: pytest.Item, count: int) -> list[pytest.Item]:
     """The next tests, at most ``count``. A worker of pytest-xdist knows only one of them."""
-    nextitem = item.stash[reporting.NEXT]
+    nextitem = item.stash[failure_report.NEXT]
     if nextitem is None or hasattr(item.config, "workerinput"):
         return [nextitem] if nextitem is not None else []
     after = item.session.items.index(item) + 1
@@ -288,11 +309,11 @@ def _wide_ahead(pool: Pool, item: pytest.Item, kind: type[pytest.Collector]) -> 
 
 def _settings_ahead(pool: Pool, item: pytest.Item) -> list[Settings]:
     """The settings of the instance that a test will need; none if they are not known yet."""
-    from pytest_flux.plugin import shapes
+    from pytest_flux.plugin import resolve_settings
 
-    if shapes.FIXTURE not in getattr(item, "fixturenames", ()):
+    if resolve_settings.FIXTURE not in getattr(item, "fixturenames", ()):
         return []
-    wanted = shapes.of_item(item)
+    wanted = resolve_settings.of_item(item)
     if wanted is None or wanted.settings.rundir is not None or wanted.settings.recovery:
         return []
     return [pool.settle(wanted.settings, item.nodeid)]
@@ -301,7 +322,7 @@ def _settings_ahead(pool: Pool, item: pytest.Item) -> list[Settings]:
 def plan_faults(item: pytest.Item) -> Callable[[], None]:
     """Plan the faults of a test's marker. Return a function that raises the error of a fault, if there was one."""
     pool = pool_if_any(item.config)
-    given = trial.marked(item)
+    given = attempt.marked(item)
     if given is None or not given.faults or pool is None:
         return lambda: None
     planned = [held.instance.faults for held in pool.used_by(item)]
@@ -324,7 +345,7 @@ def finish_loop(config: pytest.Config) -> None:
 
 def _report_late(config: pytest.Config, pool: Pool, *, everything: bool) -> None:
     for late in pool.collect(everything=everything):
-        reporting.send_late(config, late)
+        failure_report.send_late(config, late)
 
 
 def close(config: pytest.Config) -> None:
@@ -337,6 +358,6 @@ def close(config: pytest.Config) -> None:
     forkserver: Any = sys.modules.get("pytest_flux.launcher.forkserver")
     if forkserver is not None:
         forkserver.close()
-    workers.close(config)
+    shared_instances.close(config)
     if not hasattr(config, "workerinput") and config.pluginmanager.hasplugin("dsession"):
-        workers.stop_shared(config)
+        shared_instances.stop_shared(config)

@@ -16,8 +16,8 @@ from collections.abc import Iterator
 import pytest
 
 from pytest_flux.instance.ownership import MARKER, find_process
-from pytest_flux.instance.store import Store, kept_directory
-from pytest_flux.reactor.directories import check_private
+from pytest_flux.plugin.sharing.registry import Store, kept_directory
+from pytest_flux.system.directories import check_private
 
 _GRACE = 2.0
 

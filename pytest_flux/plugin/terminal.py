@@ -36,7 +36,7 @@ def list_kept(terminalreporter: Any, config: pytest.Config) -> None:  # noqa: AN
     """List the instances that ``--flux-keep-alive`` has kept, with commands to attach to them and to end them."""
     if not options.value_of(config, "keep_alive"):
         return
-    from pytest_flux.instance.store import Store, kept_directory
+    from pytest_flux.plugin.sharing.registry import Store, kept_directory
 
     records = [record for record in Store(kept_directory()).records() if record.process() is not None]
     if not records:

@@ -15,16 +15,16 @@ from pytest_flux.protocol.eventlog import Event, decode_eventlog
 from pytest_flux.protocol.fluid import encode_fluid, kvs_key, parse_fluid
 from pytest_flux.protocol.ioencode import StreamData, decode_io
 from pytest_flux.protocol.job_state import INACTIVE, result_name, state_name
-from pytest_flux.protocol.trace import TraceJob
 from pytest_flux.protocol.treeobj import DIR, DIRREF, SYMLINK, directory
 from pytest_flux.protocol.wait_status import exit_code
+from pytest_flux.traces.formats import TraceJob
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence
     from types import TracebackType
 
-    from pytest_flux.postmortem.content_sqlite import SqliteBacking
     from pytest_flux.protocol.treeobj import TreeObject
+    from pytest_flux.storage.content_sqlite import SqliteBacking
 
 # The jobs of a dump.
 
@@ -330,11 +330,11 @@ class Dump:
     def _provide(self) -> None:
         """Copy the database of a statedir into our temporary directory, or make a database there from an archive."""
         if os.path.isdir(self.path):
-            from pytest_flux.postmortem.statedir import copy_state
+            from pytest_flux.storage.salvage import copy_state
 
             self.problems += copy_state(self.path, self._directory)
             return
-        from pytest_flux.postmortem.archive import unpack
+        from pytest_flux.storage.dump_archive import unpack
 
         with open(self.path, "rb") as file:
             restored = unpack(
@@ -349,8 +349,8 @@ class Dump:
 
     def _open(self) -> None:
         from pytest_flux.embedded.stored import choose_checkpoint
-        from pytest_flux.postmortem.content_sqlite import SqliteBacking
-        from pytest_flux.postmortem.statedir import SALVAGED_MAX
+        from pytest_flux.storage.content_sqlite import SqliteBacking
+        from pytest_flux.storage.salvage import SALVAGED_MAX
 
         backing = SqliteBacking(f"{self._directory}/{_DATABASE}", volatile=True, blob_max=SALVAGED_MAX)
         self._close = backing.close

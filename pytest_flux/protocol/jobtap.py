@@ -1,7 +1,8 @@
 """The plugins that flux-core's job manager has built in: which of them are loaded, and with which settings.
 
 This module only keeps the list. The modules in ``embedded/broker/jobs/`` do the work of each plugin, unless it is
-removed. All other plugins are libraries that only flux-core's job manager can load (``embedded/broker/takeover.py``).
+removed. All other plugins are libraries that only flux-core's job manager can load
+(``embedded/broker/modules/takeover.py``).
 """
 
 from __future__ import annotations

@@ -6,7 +6,7 @@ import errno
 import os
 import stat
 
-from pytest_flux.reactor.sockets import AF_UNIX, SOCK_STREAM, is_served, socket
+from pytest_flux.system.sockets import AF_UNIX, SOCK_STREAM, is_served, socket
 
 _BACKLOG = 128
 

@@ -34,12 +34,12 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import cache, partial
 
 from pytest_flux.protocol.record import NamedTuple
-from pytest_flux.reactor.limits import KINDS
 from pytest_flux.reactor.pipe import PipeReader, PipeWriter
-from pytest_flux.reactor.posix_spawn import posix_spawn
-from pytest_flux.reactor.process import keep_to_ourselves, open_standard_descriptors
 from pytest_flux.reactor.reactor import Reactor
-from pytest_flux.reactor.system import O_PATH
+from pytest_flux.system.current_process import keep_to_ourselves, open_standard_descriptors
+from pytest_flux.system.limits import KINDS
+from pytest_flux.system.optional_features import O_PATH
+from pytest_flux.system.posix_spawn import posix_spawn
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

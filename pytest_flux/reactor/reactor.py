@@ -46,7 +46,7 @@ from collections import deque
 from collections.abc import Callable
 
 from pytest_flux.reactor.clock import Clock, Timer, Timers
-from pytest_flux.reactor.system import epoll
+from pytest_flux.system.optional_features import epoll
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

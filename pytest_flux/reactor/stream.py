@@ -12,8 +12,8 @@ from collections.abc import Callable
 
 from pytest_flux.protocol.limits import UNREAD_IN_MEMORY
 from pytest_flux.reactor.reactor import Reactor
-from pytest_flux.reactor.sockets import socket
-from pytest_flux.reactor.system import open_nameless
+from pytest_flux.system.optional_features import open_nameless
+from pytest_flux.system.sockets import socket
 
 # A queue of bytes in a file, so that data for slow peers does not fill our memory.
 

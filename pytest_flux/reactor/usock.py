@@ -26,8 +26,8 @@ from pytest_flux.protocol.message import (
 )
 from pytest_flux.reactor.listener import listen
 from pytest_flux.reactor.reactor import Reactor
-from pytest_flux.reactor.sockets import accept, peer_credentials, socket
 from pytest_flux.reactor.stream import MAX_UNSENT, Stream
+from pytest_flux.system.sockets import accept, peer_credentials, socket
 
 # Stop reading from a peer that leaves more than _HIGH bytes unread. Resume when it leaves less than _LOW.
 _HIGH, _LOW = 8 << 20, 1 << 20

@@ -14,7 +14,7 @@ import os
 import tempfile
 from typing import Any
 
-from pytest_flux.reactor.system import read_umask
+from pytest_flux.system.optional_features import read_umask
 
 _ESCAPES = {ord("<"): "\\u003c", ord(">"): "\\u003e", ord("&"): "\\u0026"}
 

@@ -8,7 +8,6 @@ from typing import Any
 
 from pytest_flux.embedded.broker.exec.mustache import render
 from pytest_flux.protocol import treeobj
-from pytest_flux.protocol.archive import TarDecoder
 from pytest_flux.protocol.constraint import compile_constraint, parse_constraint
 from pytest_flux.protocol.duration import parse_duration, parse_timestamp
 from pytest_flux.protocol.eventlog import decode_eventlog
@@ -25,6 +24,7 @@ from pytest_flux.protocol.resource_set import ResourceSet, resources_from_config
 from pytest_flux.protocol.signed_jobspec import unwrap_none
 from pytest_flux.protocol.stdlog import decode_entry
 from pytest_flux.protocol.taskmap import decode_taskmap
+from pytest_flux.storage.tar import TarDecoder
 
 _CORES = {"rank": "0-3", "children": {"core": "0-7", "gpu": "0"}}
 _SPEC: dict[str, Any] = {

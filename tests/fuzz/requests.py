@@ -16,7 +16,7 @@ from collections.abc import Iterator
 from typing import Any, NamedTuple
 
 import pytest_flux.embedded.broker.services
-from pytest_flux.embedded.broker.service import Service
+from pytest_flux.embedded.broker.core.service import Service
 from tests.fuzz.work import NUMBERS, SETS, VALUES, Request
 
 _FIELD = re.compile(r"""(?:field\(|json\(\)\.get\(|payload\.get\()\s*"([\w.-]+)"(?:,\s*(\w+))?""")
@@ -109,7 +109,7 @@ def hostile_requests(seed: int) -> Iterator[Request]:
         yield method.topic, text.encode("utf-8", "surrogatepass") + b"\0"
 
 
-def _value(name: str, kind: str, chance: random.Random) -> Any:  # noqa: ANN401 - JSON
+def _value(name: str, kind: str, chance: random.Random) -> Any:
     lot = chance.random()
     if lot < 0.45 and name in _NAMES:
         return chance.choice(_NAMES[name])

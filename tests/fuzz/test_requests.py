@@ -11,8 +11,8 @@ import pytest
 from pytest_flux.client import Flux
 from pytest_flux.instance.flux_instance import FluxInstance
 from pytest_flux.instance.settings import Settings
+from tests.capabilities import peak_memory
 from tests.fuzz.requests import hostile_requests, methods
-from tests.system import peak_memory
 
 COUNTS = [1500, pytest.param(300_000, marks=[pytest.mark.slow, pytest.mark.soak])]
 AT_ONCE = 100

@@ -92,7 +92,7 @@ SERVICES: tuple[tuple[str, dict[str, Any]], ...] = (
 )
 
 
-def mutate(value: Any, chance: random.Random) -> Any:  # noqa: ANN401 - JSON
+def mutate(value: Any, chance: random.Random) -> Any:
     """A value with something wrong somewhere in it."""
     if chance.random() < 0.15 or not isinstance(value, (dict, list)) or not value:
         return chance.choice(VALUES)

@@ -241,7 +241,7 @@ def test_interrupted_start_for_later_runs_leaves_nothing(tmp_path: Path, place: 
 import sys, psutil
 from pytest_flux.instance.ownership import wait_for_end
 from pytest_flux.instance.settings import Settings
-from pytest_flux.instance.store import Store
+from pytest_flux.plugin.sharing.registry import Store
 
 fronts = []
 

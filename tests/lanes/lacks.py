@@ -49,8 +49,8 @@ def _fail(*_: object, **__: object) -> NoReturn:
     raise OSError(errno.ENOSYS, os.strerror(errno.ENOSYS))
 
 
-def _without_setsid(function: Any) -> Any:  # noqa: ANN401
-    def spawn(*arguments: Any, setsid: bool = False, **options: Any) -> Any:  # noqa: ANN401
+def _without_setsid(function: Any) -> Any:
+    def spawn(*arguments: Any, setsid: bool = False, **options: Any) -> Any:
         if setsid:
             raise NotImplementedError("posix_spawn: setsid unavailable on this platform")
         return function(*arguments, **options)

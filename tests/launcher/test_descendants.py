@@ -13,8 +13,8 @@ from tests.launcher.sessions import DEADLINE
 PRELUDE = """
 import os, signal, subprocess, sys, time
 from pytest_flux.launcher.descendants import *
-from pytest_flux.reactor.processes import descendants
-from pytest_flux.reactor.system import become_subreaper
+from pytest_flux.system.process_table import descendants
+from pytest_flux.system.optional_features import become_subreaper
 become_subreaper()
 def wait_for(pipe): assert os.read(pipe, 1)
 reader, writer = os.pipe()

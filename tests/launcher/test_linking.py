@@ -13,7 +13,7 @@ import pytest
 
 import pytest_flux
 from pytest_flux.protocol.release import FOLLOWED
-from pytest_flux.reactor import python_path
+from pytest_flux.system import python_path
 
 ROOT = Path(pytest_flux.__file__).parent.parent
 

@@ -11,7 +11,7 @@ import pytest
 
 from pytest_flux.launcher.rundir import Rundir, prepare_rundir
 from pytest_flux.launcher.spec import LaunchError, LaunchSpec
-from pytest_flux.reactor.directories import MAX_RUNDIR
+from pytest_flux.system.directories import MAX_RUNDIR
 
 AS_ROOT = os.geteuid() == 0
 

@@ -17,8 +17,8 @@ from pytest_flux.launcher.statedir import QUESTIONS, remove_untold_statedir, tem
 from pytest_flux.protocol.message import Message, encode_json
 from pytest_flux.reactor.listener import listen
 from pytest_flux.reactor.reactor import Reactor
-from pytest_flux.reactor.sockets import accept
 from pytest_flux.reactor.usock import Connection, UsockServer
+from pytest_flux.system.sockets import accept
 from tests.launcher.sessions import DEADLINE, PROMPT, Session, Start, start
 
 __all__ = ["start"]

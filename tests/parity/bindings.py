@@ -1,5 +1,5 @@
 # mypy: ignore-errors
-# ruff: noqa: ANN001, ANN002, ANN003, ANN201, ANN202, BLE001
+# ruff: noqa: BLE001
 """Run by the Python that Flux was built for, inside an instance: what its bindings answer, line by line.
 
 ``bindings.py flux.job flux.kvs ...`` runs these parts.

@@ -23,7 +23,7 @@ def flux(engine: Engine) -> Iterator[Flux]:
             yield instance.client
 
 
-def create(flux: Flux, command: str, **particulars: Any) -> int:  # noqa: ANN401 - members of any type
+def create(flux: Flux, command: str, **particulars: Any) -> int:
     entry = {"name": "test", "command": command, "environ": {"PATH": "/usr/bin:/bin"}, **particulars}
     return int(flux.rpc("cron.create", entry).get()["id"])
 

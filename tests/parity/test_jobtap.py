@@ -38,7 +38,7 @@ def ask(instance: pytest_flux.FluxInstance, topic: str, **payload: object) -> st
     return ""
 
 
-def submit(instance: pytest_flux.FluxInstance, **how: Any) -> str:  # noqa: ANN401
+def submit(instance: pytest_flux.FluxInstance, **how: Any) -> str:
     """The reason why a job is refused."""
     try:
         instance.submit(["true"], **{"queue": "a", "time_limit": 60, **how}).cancel()

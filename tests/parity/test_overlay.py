@@ -21,7 +21,7 @@ WAIT = 15.0
 HOST = os.uname().nodename
 
 
-def shape(topology: dict[str, Any]) -> Any:  # noqa: ANN401
+def shape(topology: dict[str, Any]) -> Any:
     """A subtree as nested lists of ranks."""
     children = [shape(child) for child in topology["children"]]
     return [topology["rank"], *children] if children else topology["rank"]
@@ -36,7 +36,7 @@ def shape(topology: dict[str, Any]) -> Any:  # noqa: ANN401
         ("mincrit:2", [0, [1, 3, 5, 7], [2, 4, 6]]),
     ],
 )
-def test_topologies(engine: Engine, topology: str, expected: Any) -> None:  # noqa: ANN401
+def test_topologies(engine: Engine, topology: str, expected: Any) -> None:
     with engine.running("-s8", f"-Stbon.topo={topology}") as running, running.client() as flux:
         answer = flux.rpc("overlay.topology", {"rank": 0}).get(WAIT)
         assert shape(answer) == expected

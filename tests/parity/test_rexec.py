@@ -23,12 +23,12 @@ STDOUT, STDERR, CHANNEL, CREDIT, WAITABLE = 1, 2, 4, 8, 16
 BOTH = STDOUT | STDERR
 
 
-def start(flux: Flux, *argv: str, flags: int = BOTH, rank: int = 1, **options: Any) -> Rpc:  # noqa: ANN401
+def start(flux: Flux, *argv: str, flags: int = BOTH, rank: int = 1, **options: Any) -> Rpc:
     request = {"cmd": describe_command(argv, **{"env": {"PATH": os.environ["PATH"]}, **options}), "flags": flags}
     return flux.rpc("rexec.exec", request, nodeid=rank, streaming=True, timeout=WAIT)
 
 
-def background(flux: Flux, *argv: str, flags: int = 0, rank: int = 1, **options: Any) -> int:  # noqa: ANN401
+def background(flux: Flux, *argv: str, flags: int = 0, rank: int = 1, **options: Any) -> int:
     request = {"cmd": describe_command(argv, **{"env": {"PATH": os.environ["PATH"]}, **options}), "flags": flags}
     answer = flux.rpc("rexec.exec", request, nodeid=rank, timeout=WAIT).get()
     assert answer["type"] == "started"

@@ -136,7 +136,7 @@ def _expect(instance: FluxInstance, *expected: list[Any]) -> None:
     assert _told(instance) == list(expected)
 
 
-def _submit(instance: FluxInstance, *command: str, **how: Any) -> Job:  # noqa: ANN401
+def _submit(instance: FluxInstance, *command: str, **how: Any) -> Job:
     """A job that needs the whole node."""
     return instance.submit(list(command) or ["true"], nodes=1, exclusive=True, flags="novalidate", **how)
 

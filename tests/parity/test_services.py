@@ -20,7 +20,7 @@ from tests.parity.instances import Engine, Running
 UNKNOWN = "No service matching nosuch.x is registered"
 
 
-def ask(flux: Flux, topic: str, payload: dict[str, Any] | None = None, rank: int = NODEID_ANY) -> Any:  # noqa: ANN401
+def ask(flux: Flux, topic: str, payload: dict[str, Any] | None = None, rank: int = NODEID_ANY) -> Any:
     """The answer, or errnum and text of the error."""
     try:
         return flux.rpc(topic, payload, nodeid=rank, timeout=10).get()

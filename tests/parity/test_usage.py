@@ -19,7 +19,7 @@ def instance(engine: Engine) -> Iterator[pytest_flux.FluxInstance]:
             yield started
 
 
-def messages(instance: pytest_flux.FluxInstance, *command: str, **options: Any) -> str:  # noqa: ANN401
+def messages(instance: pytest_flux.FluxInstance, *command: str, **options: Any) -> str:
     """What the shell of a job logs."""
     log = instance.submit(list(command), shell_options=options).output().log
     return "\n".join(f"{entry.get('component')}: {entry['message']}" for entry in log)

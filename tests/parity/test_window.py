@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 import pytest_flux
-from pytest_flux.instance.operations import Job
+from pytest_flux.instance.job import Job
 from tests.parity.instances import Engine
 
 DEADLINE = 60.0

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from pytest_flux.reactor.system import forbids_programs
+from pytest_flux.system.optional_features import forbids_programs
 from tests.plugin.conftest import Run
 
 TEST = """

@@ -20,9 +20,9 @@ from typing import Any
 import pytest
 
 import pytest_flux
-from pytest_flux.postmortem.archive import restore_archive
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.kvs_tree import TreeBuilder
+from pytest_flux.storage.dump_archive import restore_archive
 from tests.postmortem.damage import archive_of, look_at, peak
 from tests.postmortem.test_commands import shell
 
@@ -230,7 +230,7 @@ def test_more_names_than_there_is_memory_for() -> None:
 
     with pytest.MonkeyPatch.context() as patch:
         limited = partial(TreeBuilder, memory_max=100_000)
-        patch.setattr("pytest_flux.postmortem.archive.TreeBuilder", limited)
+        patch.setattr("pytest_flux.storage.dump_archive.TreeBuilder", limited)
         with pytest.raises(ProtocolError, match="too many keys"):
             restore_archive(archive_of(*members), store)
         restored = restore_archive(archive_of(*members), store, partial=True)
@@ -241,9 +241,9 @@ def test_more_names_than_there_is_memory_for() -> None:
 @pytest.mark.slow
 def test_directories_that_contain_each_other_in_many_ways(tmp_path: Path) -> None:
     """Few blobs, and more keys than can be counted: what is looked up is found, and walking takes no memory."""
-    from pytest_flux.postmortem.content_sqlite import SqliteBacking
     from pytest_flux.protocol import treeobj
     from pytest_flux.protocol.blobref import encode_blobref, hasher
+    from pytest_flux.storage.content_sqlite import SqliteBacking
 
     digest = hasher("sha1")
     backing = SqliteBacking(str(tmp_path / "content.sqlite"), volatile=True)

@@ -15,10 +15,10 @@ from typing import Any
 import pytest
 
 import pytest_flux
-from pytest_flux.postmortem.content_sqlite import SqliteBacking
 from pytest_flux.protocol import treeobj
 from pytest_flux.protocol.blobref import encode_blobref, hasher
 from pytest_flux.protocol.errors import FluxError, ProtocolError
+from pytest_flux.storage.content_sqlite import SqliteBacking
 from tests.postmortem.damage import archive_of, look_at, peak
 from tests.postmortem.test_commands import shell
 

@@ -14,10 +14,10 @@ from pathlib import Path
 import pytest
 
 import pytest_flux
-from pytest_flux.postmortem import content_sqlite
-from pytest_flux.postmortem.archive import create
 from pytest_flux.postmortem.dump import Dump
 from pytest_flux.protocol.errors import FluxError, ProtocolError
+from pytest_flux.storage import content_sqlite
+from pytest_flux.storage.dump_archive import create
 
 DATA = Path(__file__).parent.parent / "conformance" / "data"
 RECORDED = DATA / "flux-0.88.0"

@@ -10,9 +10,9 @@ import tarfile
 from pathlib import Path
 
 import pytest_flux
+from tests.capabilities import read_terminal
 from tests.launcher.sessions import DEADLINE
 from tests.postmortem.test_commands import EMBEDDED, RECORDED, shell
-from tests.system import read_terminal
 
 LOOK = "flux resource list -n -o '{state} {nnodes}'; flux jobs -a -n -o '{id}' | wc -l"
 

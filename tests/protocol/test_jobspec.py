@@ -175,7 +175,7 @@ def test_paths() -> None:
 VALUES: tuple[Any, ...] = (None, True, 0, -1, 2**70, 1.5, float("nan"), "", "x", [], [None], {}, {"": None}, [[]])
 
 
-def mutate(value: Any, chance: random.Random) -> Any:  # noqa: ANN401
+def mutate(value: Any, chance: random.Random) -> Any:
     """A value with something wrong somewhere in it."""
     if chance.random() < 0.15 or not isinstance(value, (dict, list)) or not value:
         return chance.choice(VALUES)

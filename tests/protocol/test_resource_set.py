@@ -121,7 +121,7 @@ def test_masks(ids: set[int]) -> None:
         ),
     ],
 )
-def test_malformed(change: Any, complaint: str) -> None:  # noqa: ANN401
+def test_malformed(change: Any, complaint: str) -> None:
     value = json.loads(json.dumps(RECORDED))
     change(value)
     with pytest.raises(ProtocolError, match=complaint):

@@ -131,7 +131,7 @@ sys.exit(os.read(pipes[STDOUT], 100) != b"word")
     assert os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]) == 0
 
 
-def _spawned(*argv: str, inherited: dict[int, int] | None = None, **how: Any) -> str:  # noqa: ANN401
+def _spawned(*argv: str, inherited: dict[int, int] | None = None, **how: Any) -> str:
     """What a program writes that was started by ``spawn``."""
     reading, writing = os.pipe()
     try:

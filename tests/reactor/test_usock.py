@@ -27,8 +27,8 @@ from pytest_flux.protocol.message import (
 )
 from pytest_flux.reactor.listener import listen
 from pytest_flux.reactor.reactor import Reactor
-from pytest_flux.reactor.sockets import accept
 from pytest_flux.reactor.usock import Connection, UsockServer, owner_only
+from pytest_flux.system.sockets import accept
 
 
 class Service:

@@ -15,10 +15,10 @@ import pytest_flux
 from pytest_flux import FluxInstance
 from pytest_flux.client import Flux
 from pytest_flux.client.jobspec import from_command
-from pytest_flux.embedded.broker.config import ConfigError, load_config
-from pytest_flux.embedded.broker.exec.equipment import cpu_map
+from pytest_flux.embedded.broker.core.config import ConfigError, load_config
 from pytest_flux.embedded.broker.exec.mustache import render
 from pytest_flux.embedded.broker.exec.options import ShellFailure
+from pytest_flux.embedded.broker.exec.task_setup import cpu_map
 from pytest_flux.protocol import limits
 from pytest_flux.protocol.constraint import validate_constraint
 from pytest_flux.protocol.errors import FluxError, ProtocolError
@@ -50,7 +50,7 @@ def check(flux: FluxInstance) -> None:
         assert other.rpc("broker.ping", {"a": 1}).get(TIMEOUT)["a"] == 1
 
 
-def request(topic: str, payload: dict[str, object], tag: int = 1, **parts: Any) -> bytes:  # noqa: ANN401
+def request(topic: str, payload: dict[str, object], tag: int = 1, **parts: Any) -> bytes:
     parts = {"routes": [], "aux1": NODEID_ANY, "aux2": tag, **parts}
     return encode_frame(Message(REQUEST, topic, encode_json(payload), **parts))
 

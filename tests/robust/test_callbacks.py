@@ -13,13 +13,13 @@ from typing import Any, NoReturn
 
 import pytest
 
-from pytest_flux.embedded.broker import defaults
-from pytest_flux.embedded.broker.attributes import Attributes
 from pytest_flux.embedded.broker.boot.boot import bootstrap
 from pytest_flux.embedded.broker.broker import Broker
+from pytest_flux.embedded.broker.core import defaults
+from pytest_flux.embedded.broker.core.attributes import Attributes
+from pytest_flux.embedded.broker.core.log import BrokerLog
+from pytest_flux.embedded.broker.core.service import Answer, LazyService, Request, Service, method
 from pytest_flux.embedded.broker.kvs.namespace import Waiter
-from pytest_flux.embedded.broker.log import BrokerLog
-from pytest_flux.embedded.broker.service import Answer, LazyService, Request, Service, method
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.message import REQUEST, FrameDecoder, Message, encode_frame
 from pytest_flux.protocol.stdlog import LOG_INFO, decode_entry

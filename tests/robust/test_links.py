@@ -31,7 +31,7 @@ from pytest_flux.protocol.message import (
     encode_frame,
     encode_json,
 )
-from tests.system import peak_memory
+from tests.capabilities import peak_memory
 
 MEGABYTE = 1 << 20
 LOOKUP = {"key": "big", "flags": 0, "namespace": "primary"}

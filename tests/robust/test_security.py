@@ -16,11 +16,11 @@ import pytest
 import pytest_flux
 from pytest_flux.instance.flux_instance import InstanceError
 from pytest_flux.instance.settings import Settings
-from pytest_flux.instance.store import Store
 from pytest_flux.launcher.rundir import prepare_rundir
 from pytest_flux.launcher.spec import LaunchError, LaunchSpec
+from pytest_flux.plugin.sharing.registry import Store
 from pytest_flux.plugin.sweep import sweep
-from pytest_flux.reactor.directories import check_private, remove_tree
+from pytest_flux.system.directories import check_private, remove_tree
 
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="only root can act as a second user")
 

@@ -14,7 +14,7 @@ import traceback
 from importlib import import_module
 
 from pytest_flux.embedded.bindings.core import ffi, lib
-from pytest_flux.reactor.python_path import NO_FLUX
+from pytest_flux.system.python_path import NO_FLUX
 
 
 def main(path: str) -> int:

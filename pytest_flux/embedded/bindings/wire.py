@@ -22,8 +22,8 @@ from pytest_flux.protocol.message import (
     Message,
     encode_frame,
 )
-from pytest_flux.reactor import waiting
-from pytest_flux.reactor.system import epoll
+from pytest_flux.system import waiting
+from pytest_flux.system.optional_features import epoll
 
 _CHUNK = 1 << 16
 

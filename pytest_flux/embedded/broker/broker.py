@@ -6,23 +6,24 @@ import os
 import time
 from collections.abc import Callable
 
-from pytest_flux.embedded.broker import defaults
-from pytest_flux.embedded.broker.attributes import Attributes
 from pytest_flux.embedded.broker.boot.bizcard import Bizcard
 from pytest_flux.embedded.broker.boot.boot import Boot, BootError
 from pytest_flux.embedded.broker.boot.recovery import is_recovery
-from pytest_flux.embedded.broker.local import Client, LocalConnector
-from pytest_flux.embedded.broker.log import BrokerLog
-from pytest_flux.embedded.broker.module_process import ModuleProcesses
-from pytest_flux.embedded.broker.modules import Modules
+from pytest_flux.embedded.broker.core import defaults
+from pytest_flux.embedded.broker.core.attributes import Attributes
+from pytest_flux.embedded.broker.core.local import Client, LocalConnector
+from pytest_flux.embedded.broker.core.log import BrokerLog
+from pytest_flux.embedded.broker.core.router import Router
+from pytest_flux.embedded.broker.core.service import Service
+from pytest_flux.embedded.broker.lazy_services import Parts
+from pytest_flux.embedded.broker.lifecycle.runat import Runat, program_environ
+from pytest_flux.embedded.broker.lifecycle.state_machine import StateMachine
+from pytest_flux.embedded.broker.modules.process import ModuleProcesses
+from pytest_flux.embedded.broker.modules.table import Modules
 from pytest_flux.embedded.broker.overlay import tbon
 from pytest_flux.embedded.broker.overlay.overlay import Overlay, TorpidWatch
 from pytest_flux.embedded.broker.overlay.peers import Child
 from pytest_flux.embedded.broker.overlay.topology import Topology
-from pytest_flux.embedded.broker.parts import Parts
-from pytest_flux.embedded.broker.router import Router
-from pytest_flux.embedded.broker.runat import Runat, program_environ
-from pytest_flux.embedded.broker.service import Service
 from pytest_flux.embedded.broker.services.broker import (
     AttrService,
     BrokerService,
@@ -38,20 +39,19 @@ from pytest_flux.embedded.broker.services.groups import GroupsService
 from pytest_flux.embedded.broker.services.module import ModuleService
 from pytest_flux.embedded.broker.services.overlay import OverlayService
 from pytest_flux.embedded.broker.services.rexec import RexecService
-from pytest_flux.embedded.broker.state_machine import StateMachine
 from pytest_flux.protocol.duration import format_duration
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.idset import encode_idset
 from pytest_flux.protocol.message import USERID_UNKNOWN, Message, random_uuid
 from pytest_flux.protocol.stdlog import LOG_CRIT, LOG_DEBUG, LOG_ERR, LOG_INFO
 from pytest_flux.reactor.reactor import Reactor
-from pytest_flux.reactor.sockets import gethostname, socket
+from pytest_flux.system.sockets import gethostname, socket
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any
 
-    from pytest_flux.embedded.broker.timekeeper import Timekeeper
+    from pytest_flux.embedded.broker.clock.timekeeper import Timekeeper
     from pytest_flux.reactor.clock import Clock
 
 
@@ -179,8 +179,8 @@ class Broker:
         return self._local.connect(sock, pid)
 
     def _add_clock(self, clock: Clock) -> None:
-        from pytest_flux.embedded.broker.services.clock import ClockFollowService, ClockService
-        from pytest_flux.embedded.broker.timekeeper import Activity, LeadingTimekeeper, Timekeeper
+        from pytest_flux.embedded.broker.clock.service import ClockFollowService, ClockService
+        from pytest_flux.embedded.broker.clock.timekeeper import Activity, LeadingTimekeeper, Timekeeper
         from pytest_flux.reactor.virtual_clock import VirtualClock
 
         assert isinstance(clock, VirtualClock)

@@ -10,8 +10,6 @@ import sys
 from collections.abc import Callable, Sequence
 from functools import partial
 
-from pytest_flux.embedded.broker import defaults
-from pytest_flux.embedded.broker.attributes import Attributes
 from pytest_flux.embedded.broker.boot import recovery
 from pytest_flux.embedded.broker.boot.boot import BootError, bootstrap
 from pytest_flux.embedded.broker.boot.start_up import (
@@ -24,10 +22,12 @@ from pytest_flux.embedded.broker.boot.start_up import (
     take_settings,
 )
 from pytest_flux.embedded.broker.broker import Broker
-from pytest_flux.embedded.broker.log import BrokerLog
-from pytest_flux.embedded.broker.modules import Modules
-from pytest_flux.embedded.broker.parts import preload
-from pytest_flux.embedded.broker.runat import extra_scripts, load_crontabs
+from pytest_flux.embedded.broker.core import defaults
+from pytest_flux.embedded.broker.core.attributes import Attributes
+from pytest_flux.embedded.broker.core.log import BrokerLog
+from pytest_flux.embedded.broker.lazy_services import preload
+from pytest_flux.embedded.broker.lifecycle.runat import extra_scripts, load_crontabs
+from pytest_flux.embedded.broker.modules.table import Modules
 from pytest_flux.protocol.duration import parse_duration
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.hostlist import decode_hostlist, encode_hostlist
@@ -36,11 +36,11 @@ from pytest_flux.protocol.options import Option, OptionExit, OptionParser, Optio
 from pytest_flux.protocol.stdlog import LOG_CRIT, LOG_ERR, LOG_INFO
 from pytest_flux.protocol.taskmap import Taskmap, decode_taskmap
 from pytest_flux.reactor.clock import Clock
-from pytest_flux.reactor.initial_program import initial_program, is_interactive
-from pytest_flux.reactor.limits import raise_open_files
-from pytest_flux.reactor.process import open_standard_descriptors
 from pytest_flux.reactor.reactor import Reactor
-from pytest_flux.reactor.system import name_process
+from pytest_flux.system.current_process import open_standard_descriptors
+from pytest_flux.system.initial_program import initial_program, is_interactive
+from pytest_flux.system.limits import raise_open_files
+from pytest_flux.system.optional_features import name_process
 
 __all__ = ["main", "preload", "prepare"]
 
@@ -90,7 +90,7 @@ def prepare(size: int, rundir: str) -> None:
     decode_hostlist(encode_hostlist(("a0", "a1")))
     decode_taskmap(Taskmap.single(1).encode_pmi())
     if size >= _REHEARSED_SIZE:
-        from pytest_flux.embedded.broker.boot.rehearsal import rehearse
+        from pytest_flux.embedded.broker.boot.warm_up import rehearse
 
         rehearse(rundir)
 
@@ -147,7 +147,7 @@ def _make_clock(attributes: Attributes) -> Clock:
     """Make the clock that the broker attributes ask for. Raises ValueError if they are invalid."""
     if not any(name in attributes for name in ("clock.mode", "clock.start")):
         return Clock()
-    from pytest_flux.embedded.broker.timekeeper import make_clock
+    from pytest_flux.embedded.broker.clock.timekeeper import make_clock
 
     return make_clock(attributes)
 
@@ -248,7 +248,7 @@ def _is_new(attributes: Attributes) -> bool:
 
 def _check_tables(config: dict[str, Any], size: int, log: BrokerLog, *, is_new: bool) -> None:
     """Refuse a configuration with which a module of flux-core would not start."""
-    from pytest_flux.embedded.broker.config import TableError, check_start
+    from pytest_flux.embedded.broker.core.config import TableError, check_start
 
     try:
         check_start(config, size, is_new=is_new)

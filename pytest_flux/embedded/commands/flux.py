@@ -11,7 +11,7 @@ from pytest_flux.embedded.commands.help import FluxParser, similar_commands
 from pytest_flux.embedded.commands.stdio import ClosedInput, await_readers
 from pytest_flux.protocol.fluid import wants_ascii, write_ascii
 from pytest_flux.protocol.options import OptionExit
-from pytest_flux.reactor.process import end_program
+from pytest_flux.system.current_process import end_program
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -126,7 +126,7 @@ def _enter_instance(options: Options) -> int:
     levels = options.count("parent")
     if not levels and not options.has("root"):
         return 0
-    from pytest_flux.embedded.commands.instance.env import enter_parent, enter_root
+    from pytest_flux.embedded.commands.programs.env import enter_parent, enter_root
 
     step = enter_root if options.has("root") else enter_parent
     for _ in range(1 if options.has("root") else levels):
@@ -160,7 +160,7 @@ def _run(name: str, arguments: Sequence[str], *, verbose: bool) -> int:
 
 def _execute(path: str, words: list[str], verbose: bool) -> str:
     """Replace this process by a program. Return the reason if that fails."""
-    from pytest_flux.embedded.commands.instance.env import become
+    from pytest_flux.embedded.commands.programs.env import become
 
     if verbose:
         sys.stderr.write(f"flux: trying to exec {path}\n")
@@ -169,7 +169,7 @@ def _execute(path: str, words: list[str], verbose: bool) -> str:
 
 def _execute_python(path: str, arguments: Sequence[str], verbose: bool) -> str:
     """Run a script with the instance's Python, and ignore its ``#!`` line. Return the error if that fails."""
-    from pytest_flux.embedded.commands.instance.env import become_python
+    from pytest_flux.embedded.commands.programs.env import become_python
 
     if verbose:
         sys.stderr.write(f"flux: trying to exec {sys.executable} {path}\n")

@@ -19,7 +19,7 @@ from pytest_flux.protocol.duration import short_duration
 from pytest_flux.protocol.limits import MAX_FIELD_WIDTH, check_limit
 from pytest_flux.protocol.options import OptionExit
 from pytest_flux.protocol.record import NamedTuple
-from pytest_flux.reactor.text_file import parse_json, read_text
+from pytest_flux.system.text_file import parse_json, read_text
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

@@ -1,5 +1,5 @@
 # mypy: ignore-errors
-# ruff: noqa: ANN001, ANN002, ANN003, ANN201, ANN202, ANN204, PT017, SIM117
+# ruff: noqa: PT017, SIM117
 """Run inside an instance of two brokers by a Python that has `flux`: what each part of its bindings must do.
 
 ``bodies.py ours|c NAME...`` runs the functions of these names, one after another. For each it prints a line of JSON,

@@ -38,7 +38,7 @@ def little_memory() -> Iterator[None]:
         tracemalloc.stop()
 
 
-def _resources(ranks: str, cores: str, hosts: str = "", copies: int = 1, **execution: Any) -> dict[str, Any]:  # noqa: ANN401
+def _resources(ranks: str, cores: str, hosts: str = "", copies: int = 1, **execution: Any) -> dict[str, Any]:
     lite = [{"rank": ranks, "children": {"core": cores}}] * copies
     return {"version": 1, "execution": {"R_lite": lite, "nodelist": [hosts] if hosts else [], **execution}}
 

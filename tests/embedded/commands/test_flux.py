@@ -373,7 +373,7 @@ def test_starting_is_cheap() -> None:
     }
     code = (
         "import sys; from pytest_flux.embedded.commands.flux import main;"
-        "import pytest_flux.embedded.commands.instance.attr;"
+        "import pytest_flux.embedded.commands.broker.attr;"
         "print(*sys.modules)"
     )
     words = (sys.executable, "-SEc", f"import sys; sys.path[:0] = {sys.path!r}; {code}")

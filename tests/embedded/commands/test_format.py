@@ -23,17 +23,17 @@ RECORDED = Path(__file__).parent / "data"
 
 
 class Row:
-    def __init__(self, **values: Any) -> None:  # noqa: ANN401
+    def __init__(self, **values: Any) -> None:
         self._values = values
 
-    def field(self, name: str) -> Any:  # noqa: ANN401
+    def field(self, name: str) -> Any:
         return self._values[name]
 
 
 HEAD = {"a": "A", "long": "LONG HEADING", "t": "T"}
 
 
-def line(form: str, **values: Any) -> str:  # noqa: ANN401
+def line(form: str, **values: Any) -> str:
     return Format(form, HEAD).line(Row(**values))
 
 

@@ -17,7 +17,7 @@ import pytest
 from pytest_flux.embedded.commands import TABLE, manual
 from pytest_flux.embedded.commands.manual import flux_topic
 from pytest_flux.plugin import options
-from tests.system import read_terminal
+from tests.capabilities import read_terminal
 
 ROOT = Path(__file__).parents[3]
 WRITE = runpy.run_path(str(ROOT / "docs" / "manual.py"))["write"]

@@ -1,0 +1,1 @@
+"""Bootstrap: from process start to a known rank, peers, directories and configuration."""

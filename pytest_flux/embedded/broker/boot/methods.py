@@ -126,7 +126,7 @@ class _ConfigStore(_LocalStore):
 
     def initialize(self) -> None:
         from pytest_flux.embedded.broker.boot.table import bootstrap_hosts
-        from pytest_flux.embedded.broker.config import ConfigError
+        from pytest_flux.embedded.broker.core.config import ConfigError
 
         # If the table ``[bootstrap]`` is wrong, report the mistake instead of trying the next method.
         try:

@@ -10,13 +10,13 @@ import errno
 import os
 
 from pytest_flux.embedded.broker.boot.rundir import Cleanup, create_directory
-from pytest_flux.embedded.broker.log import BrokerLog
+from pytest_flux.embedded.broker.core.log import BrokerLog
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.stdlog import LOG_ERR, LOG_INFO
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from pytest_flux.embedded.broker.attributes import Attributes
+    from pytest_flux.embedded.broker.core.attributes import Attributes
 
 _RESTORE = "content.restore"
 _DATABASE = "content.sqlite"
@@ -59,7 +59,7 @@ def _copy_state(attributes: Attributes, log: BrokerLog) -> Cleanup:
     except OSError as error:
         raise _because(error, directory) from None
     if _RESTORE not in attributes and os.path.exists(f"{attributes.get('statedir')}/{_DATABASE}"):
-        from pytest_flux.postmortem.statedir import copy_state
+        from pytest_flux.storage.salvage import copy_state
 
         try:
             for line in copy_state(attributes.get("statedir") or "", directory):
@@ -75,7 +75,7 @@ def restore(attributes: Attributes, log: BrokerLog) -> None:
     path, link = _archive(attributes)
     if path is None:
         return
-    from pytest_flux.postmortem.archive import unpack
+    from pytest_flux.storage.dump_archive import unpack
 
     log.write(LOG_INFO, f"restoring content from {path}")
     database = f"{place(attributes)[0]}/{_DATABASE}"

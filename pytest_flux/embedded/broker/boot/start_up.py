@@ -6,18 +6,18 @@ import os
 import sys
 from collections.abc import Callable
 
-from pytest_flux.embedded.broker import defaults
-from pytest_flux.embedded.broker.attributes import Attributes
 from pytest_flux.embedded.broker.boot import recovery
 from pytest_flux.embedded.broker.boot.boot import Boot, interface_hint, mapping
 from pytest_flux.embedded.broker.boot.rundir import Cleanup, check_directory, create_directory
-from pytest_flux.embedded.broker.log import BrokerLog
+from pytest_flux.embedded.broker.core import defaults
+from pytest_flux.embedded.broker.core.attributes import Attributes
+from pytest_flux.embedded.broker.core.log import BrokerLog
 from pytest_flux.embedded.flux_script import write_flux_script
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.options import Options
 from pytest_flux.protocol.stdlog import LOG_DEBUG, LOG_ERR, LOG_INFO
-from pytest_flux.reactor.directories import temporary_parent
-from pytest_flux.reactor.sockets import gethostname
+from pytest_flux.system.directories import temporary_parent
+from pytest_flux.system.sockets import gethostname
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -58,7 +58,7 @@ def configure(attributes: Attributes, options: Options) -> dict[str, Any]:
     config: dict[str, Any] = {}
     if not path and not options.has("conf"):
         return config
-    from pytest_flux.embedded.broker.config import ConfigError, load_config, update_config
+    from pytest_flux.embedded.broker.core.config import ConfigError, load_config, update_config
 
     if path:
         try:

@@ -9,7 +9,7 @@ import re
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from pytest_flux.embedded.broker.config import Config, ConfigError
+from pytest_flux.embedded.broker.core.config import Config, ConfigError
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.hostlist import decode_hostlist
 from pytest_flux.protocol.record import NamedTuple

@@ -82,9 +82,9 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any
 
-    from pytest_flux.embedded.broker.attributes import Attributes
+    from pytest_flux.embedded.broker.core.attributes import Attributes
+    from pytest_flux.embedded.broker.core.router import Router
     from pytest_flux.embedded.broker.kvs import Kvs
-    from pytest_flux.embedded.broker.router import Router
     from pytest_flux.reactor.clock import Timer
     from pytest_flux.reactor.reactor import Reactor
 

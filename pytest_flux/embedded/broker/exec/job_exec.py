@@ -27,13 +27,13 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any
 
-    from pytest_flux.embedded.broker.attributes import Attributes
+    from pytest_flux.embedded.broker.core.attributes import Attributes
+    from pytest_flux.embedded.broker.core.log import BrokerLog
+    from pytest_flux.embedded.broker.core.router import Router
     from pytest_flux.embedded.broker.exec.shells import Shells
     from pytest_flux.embedded.broker.jobs.job import Job
     from pytest_flux.embedded.broker.jobs.start import Callbacks
     from pytest_flux.embedded.broker.kvs import Kvs
-    from pytest_flux.embedded.broker.log import BrokerLog
-    from pytest_flux.embedded.broker.router import Router
     from pytest_flux.embedded.broker.services.groups import GroupsService
     from pytest_flux.protocol.message import Message
     from pytest_flux.reactor.reactor import Reactor

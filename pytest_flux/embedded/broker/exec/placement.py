@@ -7,8 +7,8 @@ from collections import deque
 from collections.abc import Iterator, Sequence
 from itertools import chain, cycle, islice
 
+from pytest_flux.embedded.broker.core.files import read_regular
 from pytest_flux.embedded.broker.exec.options import ERROR, ShellFailure
-from pytest_flux.embedded.broker.files import read_regular
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.hostlist import HostRange, decode_host_ranges
 from pytest_flux.protocol.jobspec import jobspec_counts

@@ -9,14 +9,14 @@ from pytest_flux.embedded.broker.exec.options import ShellFailure, nested
 from pytest_flux.protocol.pmi import VALLEN_MAX, encode_line
 from pytest_flux.protocol.pmi_server import Abort, ClientError, Event, Finalized, PmiServer, Reply
 from pytest_flux.reactor.reactor import Reactor
-from pytest_flux.reactor.sockets import socket, socketpair
 from pytest_flux.reactor.stream import Stream
+from pytest_flux.system.sockets import socket, socketpair
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any
 
-    from pytest_flux.embedded.broker.attributes import Attributes
+    from pytest_flux.embedded.broker.core.attributes import Attributes
     from pytest_flux.protocol.taskmap import Taskmap
 
 _LOCAL = "local::"

@@ -12,7 +12,6 @@ import signal
 from collections.abc import Callable, Iterator
 
 from pytest_flux.embedded.broker.exec import options
-from pytest_flux.embedded.broker.exec.equipment import Equipment, find_tmpdir, job_text
 from pytest_flux.embedded.broker.exec.messages import (
     CreditRequest,
     ExceptionNote,
@@ -42,8 +41,9 @@ from pytest_flux.embedded.broker.exec.pmi import ShellPmi, pmi_name, pmi_values
 from pytest_flux.embedded.broker.exec.shell_process import ShellProcess, ShellProcesses
 from pytest_flux.embedded.broker.exec.stage_in import Staging, stage_in_options
 from pytest_flux.embedded.broker.exec.task import Task
+from pytest_flux.embedded.broker.exec.task_setup import Equipment, find_tmpdir, job_text
 from pytest_flux.embedded.broker.exec.terminal import Terminal, TerminalOptions, adds_first_task, terminal_options
-from pytest_flux.embedded.broker.runat import program_environ
+from pytest_flux.embedded.broker.lifecycle.runat import program_environ
 from pytest_flux.protocol.resource_set import ResourceSet
 from pytest_flux.protocol.wait_status import exit_code
 
@@ -51,8 +51,8 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any
 
-    from pytest_flux.embedded.broker.attributes import Attributes
-    from pytest_flux.embedded.broker.exec.equipment import Directories
+    from pytest_flux.embedded.broker.core.attributes import Attributes
+    from pytest_flux.embedded.broker.exec.task_setup import Directories
     from pytest_flux.embedded.broker.exec.usage import Usage
     from pytest_flux.reactor.reactor import Reactor
 

@@ -42,12 +42,12 @@ import struct
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence, Set
 
-from pytest_flux.reactor.process import close_all_but
-from pytest_flux.reactor.processes import with_environment
 from pytest_flux.reactor.program import STDIN, Program, close_all, spawn
 from pytest_flux.reactor.reactor import Reactor
-from pytest_flux.reactor.sockets import receive_descriptors, send_descriptors, socket, socketpair
-from pytest_flux.reactor.system import allowed_cpus, name_process, traits, use_cpus
+from pytest_flux.system.current_process import close_all_but
+from pytest_flux.system.optional_features import allowed_cpus, name_process, traits, use_cpus
+from pytest_flux.system.process_table import with_environment
+from pytest_flux.system.sockets import receive_descriptors, send_descriptors, socket, socketpair
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import errno
 from collections.abc import Callable
 
-from pytest_flux.embedded.broker.exec.equipment import Directories
+from pytest_flux.embedded.broker.core.service import Request
 from pytest_flux.embedded.broker.exec.messages import (
     Command,
     Credit,
@@ -30,8 +30,8 @@ from pytest_flux.embedded.broker.exec.messages import (
 from pytest_flux.embedded.broker.exec.options import ShellFailure, reads_file
 from pytest_flux.embedded.broker.exec.shell import Shell
 from pytest_flux.embedded.broker.exec.shell_process import ShellProcesses
+from pytest_flux.embedded.broker.exec.task_setup import Directories
 from pytest_flux.embedded.broker.exec.terminal import LIST, SESSION
-from pytest_flux.embedded.broker.service import Request
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.fluid import f58plain
 from pytest_flux.protocol.idset import decode_idset
@@ -43,10 +43,10 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any
 
-    from pytest_flux.embedded.broker.attributes import Attributes
+    from pytest_flux.embedded.broker.core.attributes import Attributes
+    from pytest_flux.embedded.broker.core.router import Router
     from pytest_flux.embedded.broker.exec.placement import Placement
     from pytest_flux.embedded.broker.jobs.start import Work
-    from pytest_flux.embedded.broker.router import Router
     from pytest_flux.protocol.resource_set import ResourceSet
     from pytest_flux.reactor.reactor import Reactor
 

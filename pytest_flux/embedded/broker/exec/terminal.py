@@ -23,13 +23,13 @@ from pytest_flux.protocol.ioencode import decode_data, encode_data
 from pytest_flux.protocol.limits import MAX_TASKS
 from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.reactor.pipe import PipeWriter
-from pytest_flux.reactor.system import terminals_hang_up
+from pytest_flux.system.optional_features import terminals_hang_up
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any
 
-    from pytest_flux.embedded.broker.service import Request
+    from pytest_flux.embedded.broker.core.service import Request
     from pytest_flux.reactor.reactor import Reactor
 
 SESSION = "terminus.0"

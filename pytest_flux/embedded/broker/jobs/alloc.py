@@ -20,12 +20,12 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any, Protocol
 
+    from pytest_flux.embedded.broker.core.log import BrokerLog
+    from pytest_flux.embedded.broker.core.router import Router
     from pytest_flux.embedded.broker.jobs.housekeeping import Housekeeping
     from pytest_flux.embedded.broker.jobs.job import Job, JobTable
     from pytest_flux.embedded.broker.jobs.queues import Queues
     from pytest_flux.embedded.broker.jobs.store import Batch
-    from pytest_flux.embedded.broker.log import BrokerLog
-    from pytest_flux.embedded.broker.router import Router
     from pytest_flux.reactor.reactor import Reactor
 else:
     Protocol = object

@@ -18,9 +18,9 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any
 
+    from pytest_flux.embedded.broker.core.router import Router
     from pytest_flux.embedded.broker.jobs.job import Job
     from pytest_flux.embedded.broker.jobs.start import Callbacks, Start
-    from pytest_flux.embedded.broker.router import Router
     from pytest_flux.protocol.message import Message
 
 

@@ -6,7 +6,7 @@ import errno
 from collections import deque
 from collections.abc import Callable
 
-from pytest_flux.embedded.broker.flow import WIDE, Flow
+from pytest_flux.embedded.broker.core.flow import WIDE, Flow
 from pytest_flux.embedded.broker.kvs.namespace import PRIMARY
 from pytest_flux.embedded.broker.kvs.tree import STREAM, WAITCREATE, WATCH, WATCH_APPEND, WATCH_INITIAL_SENTINEL
 from pytest_flux.embedded.broker.kvs.watch import Watch
@@ -21,9 +21,9 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any
 
+    from pytest_flux.embedded.broker.core.service import Request
     from pytest_flux.embedded.broker.jobs.job import Job
     from pytest_flux.embedded.broker.kvs import Kvs
-    from pytest_flux.embedded.broker.service import Request
     from pytest_flux.protocol.eventlog import Event
     from pytest_flux.protocol.treeobj import TreeObject
 

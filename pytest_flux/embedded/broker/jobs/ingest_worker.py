@@ -15,15 +15,15 @@ import sys
 from collections import deque
 from collections.abc import Callable
 
-from pytest_flux.embedded.broker.defaults import environ
-from pytest_flux.embedded.broker.runat import program_environ
+from pytest_flux.embedded.broker.core.defaults import environ
+from pytest_flux.embedded.broker.lifecycle.runat import program_environ
 from pytest_flux.reactor.program import Process
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any
 
-    from pytest_flux.embedded.broker.attributes import Attributes
+    from pytest_flux.embedded.broker.core.attributes import Attributes
     from pytest_flux.reactor.reactor import Reactor
 
     Answered = Callable[[dict[str, Any]], None]

@@ -27,7 +27,7 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any
 
-    from pytest_flux.embedded.broker.service import Request
+    from pytest_flux.embedded.broker.core.service import Request
 
 # The data from jobspec and R that job-list shows, read in the same way as in flux-core's job-list/job_data.c.
 

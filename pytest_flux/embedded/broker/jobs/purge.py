@@ -13,10 +13,10 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any
 
+    from pytest_flux.embedded.broker.core.router import Router
+    from pytest_flux.embedded.broker.core.service import Request
     from pytest_flux.embedded.broker.jobs.job import Job, JobTable
     from pytest_flux.embedded.broker.jobs.store import Batch
-    from pytest_flux.embedded.broker.router import Router
-    from pytest_flux.embedded.broker.service import Request
     from pytest_flux.reactor.reactor import Reactor
 
 UNLIMITED = -1

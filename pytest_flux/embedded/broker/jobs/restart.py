@@ -18,8 +18,8 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
     from typing import Any
 
+    from pytest_flux.embedded.broker.core.log import BrokerLog
     from pytest_flux.embedded.broker.jobs.store import Store
-    from pytest_flux.embedded.broker.log import BrokerLog
 
 _LEVELS = 4
 _VISITS_MIN = 10_000

@@ -42,9 +42,9 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any
 
+    from pytest_flux.embedded.broker.core.log import BrokerLog
+    from pytest_flux.embedded.broker.core.router import Router
     from pytest_flux.embedded.broker.jobs.job import Job
-    from pytest_flux.embedded.broker.log import BrokerLog
-    from pytest_flux.embedded.broker.router import Router
 
 _SUCCESS, _ANNOTATE, _DENY, _CANCEL = range(4)
 """The types of answers to ``sched.alloc`` (RFC 27, "Alloc")."""

@@ -17,11 +17,11 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any, Protocol
 
+    from pytest_flux.embedded.broker.core.log import BrokerLog
     from pytest_flux.embedded.broker.jobs.alloc import Alloc
     from pytest_flux.embedded.broker.jobs.events import Events
     from pytest_flux.embedded.broker.jobs.job import Job, JobTable
     from pytest_flux.embedded.broker.jobs.store import Batch
-    from pytest_flux.embedded.broker.log import BrokerLog
     from pytest_flux.protocol.eventlog import Event
     from pytest_flux.reactor.clock import Timer
     from pytest_flux.reactor.reactor import Reactor

@@ -22,13 +22,13 @@ if TYPE_CHECKING:
     from collections.abc import Callable
     from typing import Any
 
+    from pytest_flux.embedded.broker.core.log import BrokerLog
+    from pytest_flux.embedded.broker.core.router import Router
+    from pytest_flux.embedded.broker.core.service import Request
     from pytest_flux.embedded.broker.jobs.events import Events
     from pytest_flux.embedded.broker.jobs.job import Job, JobTable
     from pytest_flux.embedded.broker.jobs.queues import Queues
-    from pytest_flux.embedded.broker.log import BrokerLog
     from pytest_flux.embedded.broker.resource.inventory import Inventory
-    from pytest_flux.embedded.broker.router import Router
-    from pytest_flux.embedded.broker.service import Request
     from pytest_flux.protocol.jobtap import Jobtap
     from pytest_flux.protocol.message import Message
     from pytest_flux.reactor.clock import Clock

@@ -14,10 +14,10 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from pytest_flux.embedded.broker.core.service import Request
     from pytest_flux.embedded.broker.jobs.alloc import Alloc
     from pytest_flux.embedded.broker.jobs.job import Job, JobTable
     from pytest_flux.embedded.broker.jobs.store import Batch
-    from pytest_flux.embedded.broker.service import Request
 
 
 class Waits:

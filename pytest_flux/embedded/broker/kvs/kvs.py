@@ -57,9 +57,9 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
     from typing import Any
 
-    from pytest_flux.embedded.broker.content_store import ContentStore
-    from pytest_flux.embedded.broker.log import BrokerLog
-    from pytest_flux.embedded.broker.router import Router
+    from pytest_flux.embedded.broker.core.log import BrokerLog
+    from pytest_flux.embedded.broker.core.router import Router
+    from pytest_flux.embedded.broker.kvs.content_store import ContentStore
     from pytest_flux.reactor.reactor import Reactor
 
     Publish = Callable[[str, bytes], None]

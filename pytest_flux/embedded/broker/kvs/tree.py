@@ -17,7 +17,7 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from pytest_flux.embedded.broker.content_store import ContentStore
+    from pytest_flux.embedded.broker.kvs.content_store import ContentStore
 
 ENOTRECOVERABLE = getattr(errno, "ENOTRECOVERABLE", 131)
 

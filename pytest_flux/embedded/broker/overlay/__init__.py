@@ -1,0 +1,1 @@
+"""The overlay network, which connects the brokers in a tree."""

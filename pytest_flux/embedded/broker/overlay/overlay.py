@@ -79,9 +79,9 @@ from pytest_flux.reactor.usock import Connection, UsockServer
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from pytest_flux.embedded.broker.attributes import Attributes
-    from pytest_flux.embedded.broker.log import BrokerLog
-    from pytest_flux.embedded.broker.router import Router
+    from pytest_flux.embedded.broker.core.attributes import Attributes
+    from pytest_flux.embedded.broker.core.log import BrokerLog
+    from pytest_flux.embedded.broker.core.router import Router
     from pytest_flux.reactor.reactor import Reactor
 
 

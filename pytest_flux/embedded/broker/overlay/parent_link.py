@@ -6,7 +6,7 @@ import errno
 import os
 from collections.abc import Callable
 
-from pytest_flux.embedded.broker.flow import HIGH, LOW
+from pytest_flux.embedded.broker.core.flow import HIGH, LOW
 from pytest_flux.embedded.broker.overlay.peers import DISCONNECT, HEARTBEAT, STATUS_CHANGE, Peer
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.limits import UNREAD_OF_PEER
@@ -24,14 +24,14 @@ from pytest_flux.protocol.message import (
     encode_json,
 )
 from pytest_flux.protocol.stdlog import LOG_CRIT, LOG_DEBUG, LOG_ERR
-from pytest_flux.reactor.sockets import AF_UNIX, SOCK_STREAM, peer_credentials, socket
 from pytest_flux.reactor.stream import Stream
+from pytest_flux.system.sockets import AF_UNIX, SOCK_STREAM, peer_credentials, socket
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from pytest_flux.embedded.broker.attributes import Attributes
-    from pytest_flux.embedded.broker.ports import Tree
-    from pytest_flux.embedded.broker.router import Router
+    from pytest_flux.embedded.broker.core.attributes import Attributes
+    from pytest_flux.embedded.broker.core.ports import Tree
+    from pytest_flux.embedded.broker.core.router import Router
     from pytest_flux.reactor.reactor import Reactor
 
 # A secret that a parent writes for its children into a file next to its socket, if brokers boot without PMI.

@@ -12,8 +12,8 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any
 
+    from pytest_flux.embedded.broker.core.service import Request
     from pytest_flux.embedded.broker.resource.inventory import Inventory
-    from pytest_flux.embedded.broker.service import Request
 
 
 class Acquisition:

@@ -8,8 +8,8 @@ import socket
 import sys
 from itertools import chain
 
-from pytest_flux.embedded.broker.defaults import LIBEXEC
-from pytest_flux.embedded.broker.files import read_regular
+from pytest_flux.embedded.broker.core.defaults import LIBEXEC
+from pytest_flux.embedded.broker.core.files import read_regular
 from pytest_flux.protocol.duration import parse_duration
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.hostlist import decode_host_ranges, encode_hostlist, expand
@@ -19,7 +19,7 @@ from pytest_flux.protocol.limits import MAX_CONFIG_FILE, MAX_CORES, MAX_NODES, M
 from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.protocol.resource_set import Node, ResourceSet, is_property, resources_from_config
 from pytest_flux.protocol.verification import Verification
-from pytest_flux.reactor.python_path import with_stand_in
+from pytest_flux.system.python_path import with_stand_in
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

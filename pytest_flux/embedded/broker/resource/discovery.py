@@ -8,7 +8,7 @@ import glob
 from pytest_flux.embedded.broker.resource import cgroup
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.idset import decode_idset
-from pytest_flux.reactor.system import allowed_cpus
+from pytest_flux.system.optional_features import allowed_cpus
 
 _CPUS = "/sys/devices/system/cpu"
 

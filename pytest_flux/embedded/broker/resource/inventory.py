@@ -23,11 +23,11 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any
 
-    from pytest_flux.embedded.broker.attributes import Attributes
-    from pytest_flux.embedded.broker.enclosing import Enclosing
+    from pytest_flux.embedded.broker.core.attributes import Attributes
+    from pytest_flux.embedded.broker.core.log import BrokerLog
     from pytest_flux.embedded.broker.jobs.alloc import Alloc
     from pytest_flux.embedded.broker.kvs import Kvs
-    from pytest_flux.embedded.broker.log import BrokerLog
+    from pytest_flux.embedded.broker.lifecycle.enclosing import Enclosing
     from pytest_flux.embedded.broker.services.groups import GroupsService
     from pytest_flux.protocol.eventlog import Event
     from pytest_flux.reactor.clock import Clock

@@ -14,8 +14,8 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
     from typing import Any
 
+    from pytest_flux.embedded.broker.core.service import Request
     from pytest_flux.embedded.broker.kvs import Kvs
-    from pytest_flux.embedded.broker.service import Request
 
 EVENTLOG = "resource.eventlog"
 _BATCH = 100

@@ -5,9 +5,9 @@ from __future__ import annotations
 import errno
 import os
 
-from pytest_flux.embedded.broker.defaults import BUILTIN
-from pytest_flux.embedded.broker.service import ALL, LATER, Answer, Later, Request, Service, method
-from pytest_flux.embedded.broker.state_machine import NUMBER
+from pytest_flux.embedded.broker.core.defaults import BUILTIN
+from pytest_flux.embedded.broker.core.service import ALL, LATER, Answer, Later, Request, Service, method
+from pytest_flux.embedded.broker.lifecycle.state_machine import NUMBER
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.message import EVENT, FLAG_PRIVATE, Message
 from pytest_flux.protocol.stdlog import LOG_ERR, SEVERITY_NAMES, decode_entry
@@ -16,11 +16,11 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from pytest_flux.embedded.broker.attributes import Attributes
-    from pytest_flux.embedded.broker.log import BrokerLog
-    from pytest_flux.embedded.broker.router import Router
-    from pytest_flux.embedded.broker.runat import Runat
-    from pytest_flux.embedded.broker.state_machine import StateMachine
+    from pytest_flux.embedded.broker.core.attributes import Attributes
+    from pytest_flux.embedded.broker.core.log import BrokerLog
+    from pytest_flux.embedded.broker.core.router import Router
+    from pytest_flux.embedded.broker.lifecycle.runat import Runat
+    from pytest_flux.embedded.broker.lifecycle.state_machine import StateMachine
     from pytest_flux.reactor.clock import Clock
 
 
@@ -255,7 +255,7 @@ class StateMachineService(Service):
                 self.release(request)
 
 
-# `event`: publish events by request (RFC 3). The connector handles subscriptions (pytest_flux.embedded.broker.local).
+# `event`: publish events by request (RFC 3). The connector handles subscriptions (core/local.py).
 
 
 class EventService(Service):

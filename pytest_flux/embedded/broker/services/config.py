@@ -6,7 +6,7 @@ import errno
 import json
 from collections.abc import Callable
 
-from pytest_flux.embedded.broker.service import ALL, LATER, Answer, Later, Request, Service, method
+from pytest_flux.embedded.broker.core.service import ALL, LATER, Answer, Later, Request, Service, method
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.stdlog import LOG_CRIT, LOG_DEBUG, LOG_ERR
 
@@ -14,10 +14,10 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any
 
-    from pytest_flux.embedded.broker.attributes import Attributes
-    from pytest_flux.embedded.broker.log import BrokerLog
-    from pytest_flux.embedded.broker.modules import Modules
-    from pytest_flux.embedded.broker.router import Router
+    from pytest_flux.embedded.broker.core.attributes import Attributes
+    from pytest_flux.embedded.broker.core.log import BrokerLog
+    from pytest_flux.embedded.broker.core.router import Router
+    from pytest_flux.embedded.broker.modules.table import Modules
     from pytest_flux.protocol.message import Message
 
 
@@ -97,8 +97,8 @@ class ConfigService(Service):
         Modules that run in their own processes must accept the configuration first. ``done`` is called with None, or
         with the error if the configuration is refused.
         """
-        from pytest_flux.embedded.broker.config import TableError, check_tables
-        from pytest_flux.embedded.broker.modules import BUILTINS
+        from pytest_flux.embedded.broker.core.config import TableError, check_tables
+        from pytest_flux.embedded.broker.modules.table import BUILTINS
 
         def asked(error: FluxError | None) -> None:
             if error is None:
@@ -146,7 +146,7 @@ class ConfigService(Service):
         self._require_rank_0()
         path = self._attributes.get("config.path")
         if path is not None:
-            from pytest_flux.embedded.broker.config import ConfigError, load_config
+            from pytest_flux.embedded.broker.core.config import ConfigError, load_config
 
             try:
                 config = load_config(path)

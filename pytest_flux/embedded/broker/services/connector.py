@@ -1,8 +1,8 @@
-"""`connector-local`: decide who may connect. The module :mod:`pytest_flux.embedded.broker.local` connects clients."""
+"""`connector-local`: decide who may connect. ``core/local.py`` connects clients."""
 
 from __future__ import annotations
 
-from pytest_flux.embedded.broker.service import Answer, Request, Service, method
+from pytest_flux.embedded.broker.core.service import Answer, Request, Service, method
 from pytest_flux.protocol.stdlog import LOG_DEBUG, LOG_ERR
 
 TYPE_CHECKING = False

@@ -9,9 +9,9 @@ from __future__ import annotations
 import errno
 import os
 
-from pytest_flux.embedded.broker.content_store import BlobCache
-from pytest_flux.embedded.broker.files import open_regular
-from pytest_flux.embedded.broker.service import ALL, LATER, Answer, Later, Request, Service, method
+from pytest_flux.embedded.broker.core.files import open_regular
+from pytest_flux.embedded.broker.core.service import ALL, LATER, Answer, Later, Request, Service, method
+from pytest_flux.embedded.broker.kvs.content_store import BlobCache
 from pytest_flux.protocol.blobref import DIGEST_SIZES, decode_blobref
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.message import NODEID_ANY, Message
@@ -21,10 +21,10 @@ if TYPE_CHECKING:
     from collections.abc import Callable
     from typing import Any
 
-    from pytest_flux.embedded.broker.attributes import Attributes
-    from pytest_flux.embedded.broker.content_store import ContentStore
-    from pytest_flux.embedded.broker.log import BrokerLog
-    from pytest_flux.embedded.broker.router import Router
+    from pytest_flux.embedded.broker.core.attributes import Attributes
+    from pytest_flux.embedded.broker.core.log import BrokerLog
+    from pytest_flux.embedded.broker.core.router import Router
+    from pytest_flux.embedded.broker.kvs.content_store import ContentStore
     from pytest_flux.reactor.reactor import Reactor
 
 
@@ -121,7 +121,7 @@ class ContentService(Service):
             raise FluxError(error.errno or errno.EIO, f"{path}: {error.strerror}") from None
         except ValueError as error:
             raise FluxError(errno.EINVAL, str(error)) from None
-        from pytest_flux.postmortem.statedir import data_chunks
+        from pytest_flux.storage.salvage import data_chunks
 
         chunks = data_chunks(descriptor, os.fstat(descriptor).st_size, chunk_size)
 

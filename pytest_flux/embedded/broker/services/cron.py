@@ -12,7 +12,7 @@ import os
 import signal
 from collections.abc import Callable, Mapping
 
-from pytest_flux.embedded.broker.service import Answer, Request, Service, method
+from pytest_flux.embedded.broker.core.service import Answer, Request, Service, method
 from pytest_flux.embedded.broker.services.heartbeat import TOPIC as HEARTBEAT
 from pytest_flux.protocol.duration import parse_duration
 from pytest_flux.protocol.errors import FluxError, ProtocolError
@@ -25,8 +25,8 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any, Protocol
 
-    from pytest_flux.embedded.broker.log import BrokerLog
-    from pytest_flux.embedded.broker.router import Router
+    from pytest_flux.embedded.broker.core.log import BrokerLog
+    from pytest_flux.embedded.broker.core.router import Router
     from pytest_flux.protocol.message import Message
     from pytest_flux.reactor.clock import Timer
     from pytest_flux.reactor.reactor import Reactor

@@ -5,15 +5,15 @@ from __future__ import annotations
 import errno
 from collections.abc import Callable
 
-from pytest_flux.embedded.broker.service import ALL, LATER, Answer, Later, Request, Service, method
+from pytest_flux.embedded.broker.core.service import ALL, LATER, Answer, Later, Request, Service, method
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.idset import decode_idset, encode_idset
 from pytest_flux.protocol.message import ROLE_LOCAL, Message
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from pytest_flux.embedded.broker.log import BrokerLog
-    from pytest_flux.embedded.broker.router import Router
+    from pytest_flux.embedded.broker.core.log import BrokerLog
+    from pytest_flux.embedded.broker.core.router import Router
 
 
 class GroupsService(Service):

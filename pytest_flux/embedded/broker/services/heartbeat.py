@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import errno
 
-from pytest_flux.embedded.broker.service import Answer, Request, Service, method
+from pytest_flux.embedded.broker.core.service import Answer, Request, Service, method
 from pytest_flux.protocol.config_tables import heartbeat_settings
 from pytest_flux.protocol.duration import finite, format_duration, parse_duration
 from pytest_flux.protocol.errors import FluxError, ProtocolError
@@ -14,8 +14,8 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any
 
-    from pytest_flux.embedded.broker.log import BrokerLog
-    from pytest_flux.embedded.broker.router import Router
+    from pytest_flux.embedded.broker.core.log import BrokerLog
+    from pytest_flux.embedded.broker.core.router import Router
     from pytest_flux.protocol.message import Message
     from pytest_flux.reactor.clock import Timer
     from pytest_flux.reactor.reactor import Reactor

@@ -7,9 +7,9 @@ import signal
 from collections.abc import Mapping
 from math import ceil
 
+from pytest_flux.embedded.broker.core.service import ALL, Answer, Later, Request, Service, method
 from pytest_flux.embedded.broker.exec.ending import find_signal, kill_config, wait_config
 from pytest_flux.embedded.broker.exec.messages import Exited, OutputLines, Report, decode_command, encode_report
-from pytest_flux.embedded.broker.service import ALL, Answer, Later, Request, Service, method
 from pytest_flux.protocol.config_tables import EXEC_METHODS
 from pytest_flux.protocol.duration import finite, parse_duration
 from pytest_flux.protocol.errors import FluxError, ProtocolError
@@ -21,11 +21,11 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any
 
+    from pytest_flux.embedded.broker.core.log import BrokerLog
+    from pytest_flux.embedded.broker.core.router import Router
     from pytest_flux.embedded.broker.exec.job_exec import JobExec
     from pytest_flux.embedded.broker.exec.shells import Shells
-    from pytest_flux.embedded.broker.log import BrokerLog
-    from pytest_flux.embedded.broker.modules import Arguments
-    from pytest_flux.embedded.broker.router import Router
+    from pytest_flux.embedded.broker.modules.table import Arguments
 
 
 class JobShellService(Service):

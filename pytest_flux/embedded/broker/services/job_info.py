@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 import json
 
+from pytest_flux.embedded.broker.core.service import ALL, LATER, Answer, Later, Request, Service, method
 from pytest_flux.embedded.broker.jobs.follow import (
     INITIAL_SENTINEL,
     UPDATES,
@@ -15,7 +16,6 @@ from pytest_flux.embedded.broker.jobs.follow import (
     apply_update,
 )
 from pytest_flux.embedded.broker.jobs.job import Job, authorize
-from pytest_flux.embedded.broker.service import ALL, LATER, Answer, Later, Request, Service, method
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.eventlog import decode_eventlog
 from pytest_flux.protocol.fluid import kvs_key
@@ -24,10 +24,10 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any
 
+    from pytest_flux.embedded.broker.core.log import BrokerLog
+    from pytest_flux.embedded.broker.core.router import Router
     from pytest_flux.embedded.broker.jobs.manager import JobManager
     from pytest_flux.embedded.broker.kvs import Kvs
-    from pytest_flux.embedded.broker.log import BrokerLog
-    from pytest_flux.embedded.broker.router import Router
     from pytest_flux.protocol.eventlog import Event
 
 _JSON_DECODE, _CURRENT = 1, 2

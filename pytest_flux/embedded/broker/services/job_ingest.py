@@ -6,11 +6,11 @@ import errno
 import sys
 from functools import partial
 
+from pytest_flux.embedded.broker.core.service import ALL, LATER, Answer, Later, Request, Service, method
 from pytest_flux.embedded.broker.jobs.ingest_worker import IngestWorker
 from pytest_flux.embedded.broker.jobs.job import Job
 from pytest_flux.embedded.broker.jobs.pipeline import Pipeline
 from pytest_flux.embedded.broker.jobs.store import encode_value
-from pytest_flux.embedded.broker.service import ALL, LATER, Answer, Later, Request, Service, method
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.fluid import FluidGenerator, fluid_timestamp
 from pytest_flux.protocol.hostlist import decode_hostlist
@@ -30,11 +30,11 @@ if TYPE_CHECKING:
     from collections.abc import Callable
     from typing import Any
 
-    from pytest_flux.embedded.broker.attributes import Attributes
+    from pytest_flux.embedded.broker.core.attributes import Attributes
+    from pytest_flux.embedded.broker.core.log import BrokerLog
+    from pytest_flux.embedded.broker.core.router import Router
     from pytest_flux.embedded.broker.jobs.manager import JobManager
-    from pytest_flux.embedded.broker.log import BrokerLog
-    from pytest_flux.embedded.broker.modules import Arguments
-    from pytest_flux.embedded.broker.router import Router
+    from pytest_flux.embedded.broker.modules.table import Arguments
     from pytest_flux.protocol.message import Message
     from pytest_flux.reactor.reactor import Reactor
 

@@ -7,6 +7,7 @@ from collections.abc import Iterable, Iterator
 from functools import partial
 from itertools import islice, pairwise
 
+from pytest_flux.embedded.broker.core.service import ALL, LATER, Answer, Later, Request, Service, method
 from pytest_flux.embedded.broker.jobs.job import is_restricted
 from pytest_flux.embedded.broker.jobs.listing import (
     ATTRIBUTES,
@@ -17,7 +18,6 @@ from pytest_flux.embedded.broker.jobs.listing import (
     names_of,
     readers,
 )
-from pytest_flux.embedded.broker.service import ALL, LATER, Answer, Later, Request, Service, method
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.job_state import ACTIVE, INACTIVE, NEW, PENDING, RUNNING
 from pytest_flux.protocol.message import USERID_UNKNOWN
@@ -26,10 +26,10 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any
 
+    from pytest_flux.embedded.broker.core.log import BrokerLog
+    from pytest_flux.embedded.broker.core.router import Router
     from pytest_flux.embedded.broker.jobs.job import Job
     from pytest_flux.embedded.broker.jobs.manager import JobManager
-    from pytest_flux.embedded.broker.log import BrokerLog
-    from pytest_flux.embedded.broker.router import Router
     from pytest_flux.protocol.eventlog import Event
 
 _STATS_DELAY = 0.2

@@ -7,9 +7,9 @@ import re
 import signal
 from functools import partial
 
+from pytest_flux.embedded.broker.core.service import ALL, LATER, Answer, Later, Request, Service, method
 from pytest_flux.embedded.broker.jobs.exec_service import ExecServices
 from pytest_flux.embedded.broker.jobs.job import JOBID_ANY, authorize, is_restricted
-from pytest_flux.embedded.broker.service import ALL, LATER, Answer, Later, Request, Service, method
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.job_state import RUNNING, URGENCY_DEFAULT, URGENCY_MAX, URGENCY_MIN
 from pytest_flux.protocol.jobtap import is_library
@@ -22,10 +22,10 @@ if TYPE_CHECKING:
     from collections.abc import Callable
     from typing import Any
 
+    from pytest_flux.embedded.broker.core.log import BrokerLog
+    from pytest_flux.embedded.broker.core.router import Router
     from pytest_flux.embedded.broker.jobs.job import Job
     from pytest_flux.embedded.broker.jobs.manager import JobManager
-    from pytest_flux.embedded.broker.log import BrokerLog
-    from pytest_flux.embedded.broker.router import Router
     from pytest_flux.protocol.message import Message
 
 _AT_ONCE = 50

@@ -8,12 +8,12 @@ from __future__ import annotations
 import errno
 import itertools
 
-from pytest_flux.embedded.broker.flow import WIDE, Flow
+from pytest_flux.embedded.broker.core.flow import WIDE, Flow
+from pytest_flux.embedded.broker.core.service import ALL, LATER, Answer, Later, Request, Service, method
 from pytest_flux.embedded.broker.kvs.namespace import Waiter
 from pytest_flux.embedded.broker.kvs.transaction import Op, Transaction, decode_op, steps_of
 from pytest_flux.embedded.broker.kvs.tree import TREEOBJ, Credentials, Lookup
 from pytest_flux.embedded.broker.kvs.watch import Watch, check_flags
-from pytest_flux.embedded.broker.service import ALL, LATER, Answer, Later, Request, Service, method
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.limits import MAX_STEPS, Budget, check_limit
 from pytest_flux.protocol.message import FLAG_UPSTREAM, USERID_UNKNOWN, Message
@@ -23,9 +23,9 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any
 
+    from pytest_flux.embedded.broker.core.log import BrokerLog
+    from pytest_flux.embedded.broker.core.router import Router
     from pytest_flux.embedded.broker.kvs import Kvs
-    from pytest_flux.embedded.broker.log import BrokerLog
-    from pytest_flux.embedded.broker.router import Router
 
 
 def credentials_of(request: Request) -> Credentials:

@@ -5,9 +5,9 @@ from __future__ import annotations
 import errno
 import os
 
-from pytest_flux.embedded.broker.module_process import find_module
-from pytest_flux.embedded.broker.modules import BUILTINS, JOB_MODULES, MODULES
-from pytest_flux.embedded.broker.service import ALL, LATER, Answer, Later, Request, Service, method
+from pytest_flux.embedded.broker.core.service import ALL, LATER, Answer, Later, Request, Service, method
+from pytest_flux.embedded.broker.modules.process import find_module
+from pytest_flux.embedded.broker.modules.table import BUILTINS, JOB_MODULES, MODULES
 from pytest_flux.embedded.broker.services.connector import ConnectorService
 from pytest_flux.embedded.broker.services.overlay import Tracer
 from pytest_flux.protocol.errors import FluxError, ProtocolError
@@ -17,10 +17,10 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from pytest_flux.embedded.broker.log import BrokerLog
-    from pytest_flux.embedded.broker.module_process import ModuleProcesses
-    from pytest_flux.embedded.broker.parts import Parts
-    from pytest_flux.embedded.broker.router import Router
+    from pytest_flux.embedded.broker.core.log import BrokerLog
+    from pytest_flux.embedded.broker.core.router import Router
+    from pytest_flux.embedded.broker.lazy_services import Parts
+    from pytest_flux.embedded.broker.modules.process import ModuleProcesses
     from pytest_flux.reactor.clock import Clock
 
 _RUNNING = 1
@@ -95,7 +95,7 @@ class ModuleService(Service):
         if path in JOB_MODULES and any(self._processes.find(other) is not None for other in others):
             # The job modules of flux-core do not work with the built-in ones. So if one job module was loaded from
             # flux-core, load the others from there, too. Only flux-core's scheduler works with both job managers.
-            from pytest_flux.embedded.broker.takeover import find_files
+            from pytest_flux.embedded.broker.modules.takeover import find_files
 
             path = find_files(os.environ).get(path, path)
         if path not in MODULES:

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import errno
 
+from pytest_flux.embedded.broker.core.service import ALL, Answer, Later, Request, Service, method
 from pytest_flux.embedded.broker.overlay import tbon
 from pytest_flux.embedded.broker.overlay.peers import DISCONNECT, HEARTBEAT, OFFLINE, STATUS, STATUS_CHANGE, Child
-from pytest_flux.embedded.broker.service import ALL, Answer, Later, Request, Service, method
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.message import CONTROL, RESPONSE, Message
 from pytest_flux.protocol.stdlog import LOG_CRIT
@@ -16,10 +16,10 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any
 
-    from pytest_flux.embedded.broker.attributes import Attributes
-    from pytest_flux.embedded.broker.log import BrokerLog
+    from pytest_flux.embedded.broker.core.attributes import Attributes
+    from pytest_flux.embedded.broker.core.log import BrokerLog
+    from pytest_flux.embedded.broker.core.router import Router
     from pytest_flux.embedded.broker.overlay.overlay import Overlay
-    from pytest_flux.embedded.broker.router import Router
 
 # The streams of `overlay.trace` and `module.trace`: messages between a broker and its neighbours or its modules.
 

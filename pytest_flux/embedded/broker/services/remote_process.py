@@ -6,7 +6,7 @@ import errno
 import os
 from collections import deque
 
-from pytest_flux.embedded.broker.flow import Flow
+from pytest_flux.embedded.broker.core.flow import Flow
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.ioencode import decode_io, encode_io
 from pytest_flux.protocol.message import encode_json
@@ -22,15 +22,15 @@ from pytest_flux.protocol.rexec import (
 from pytest_flux.protocol.stdlog import LOG_ERR, LOG_INFO
 from pytest_flux.reactor.pipe import LineBuffer
 from pytest_flux.reactor.program import Process
-from pytest_flux.reactor.system import O_PATH
+from pytest_flux.system.optional_features import O_PATH
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable
     from typing import Any, Protocol
 
-    from pytest_flux.embedded.broker.router import Router
-    from pytest_flux.embedded.broker.service import Request
+    from pytest_flux.embedded.broker.core.router import Router
+    from pytest_flux.embedded.broker.core.service import Request
     from pytest_flux.reactor.reactor import Reactor
 
     class ProcessOwner(Protocol):

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import errno
 
+from pytest_flux.embedded.broker.core.service import ALL, Answer, Later, Request, Service, method
 from pytest_flux.embedded.broker.resource.acquire import Acquisition
 from pytest_flux.embedded.broker.resource.config import load_resources, load_topologies
-from pytest_flux.embedded.broker.service import ALL, Answer, Later, Request, Service, method
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.idset import encode_idset
 from pytest_flux.protocol.limits import MAX_NODES
@@ -17,10 +17,10 @@ if TYPE_CHECKING:
     from collections.abc import Callable
     from typing import Any
 
-    from pytest_flux.embedded.broker.log import BrokerLog
+    from pytest_flux.embedded.broker.core.log import BrokerLog
+    from pytest_flux.embedded.broker.core.router import Router
+    from pytest_flux.embedded.broker.core.service import Handler
     from pytest_flux.embedded.broker.resource.inventory import Inventory
-    from pytest_flux.embedded.broker.router import Router
-    from pytest_flux.embedded.broker.service import Handler
 
 
 class ResourceService(Service):

@@ -6,7 +6,7 @@ import errno
 import os
 import signal
 
-from pytest_flux.embedded.broker.service import LATER, Answer, Later, Request, Service, method
+from pytest_flux.embedded.broker.core.service import LATER, Answer, Later, Request, Service, method
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.message import ROLE_LOCAL
 from pytest_flux.protocol.stdlog import LOG_ERR
@@ -16,10 +16,10 @@ if TYPE_CHECKING:
     from collections.abc import Callable
     from typing import Any
 
-    from pytest_flux.embedded.broker.attributes import Attributes
-    from pytest_flux.embedded.broker.log import BrokerLog
-    from pytest_flux.embedded.broker.router import Router
-    from pytest_flux.embedded.broker.runat import Runat
+    from pytest_flux.embedded.broker.core.attributes import Attributes
+    from pytest_flux.embedded.broker.core.log import BrokerLog
+    from pytest_flux.embedded.broker.core.router import Router
+    from pytest_flux.embedded.broker.lifecycle.runat import Runat
     from pytest_flux.embedded.broker.services.remote_process import RemoteProcess
     from pytest_flux.protocol.rexec import Command
     from pytest_flux.reactor.reactor import Reactor

@@ -5,8 +5,8 @@ from __future__ import annotations
 import errno
 from collections.abc import Mapping
 
+from pytest_flux.embedded.broker.core.service import Answer, Request, Service, method
 from pytest_flux.embedded.broker.jobs.scheduler import KEEP_ENDS, WINDOW
-from pytest_flux.embedded.broker.service import Answer, Request, Service, method
 from pytest_flux.protocol.config_tables import QUEUE_POLICIES
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.resource_pool import Infeasible
@@ -15,10 +15,10 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any
 
+    from pytest_flux.embedded.broker.core.log import BrokerLog
+    from pytest_flux.embedded.broker.core.router import Router
     from pytest_flux.embedded.broker.jobs.alloc import Alloc
     from pytest_flux.embedded.broker.jobs.scheduler import Scheduler
-    from pytest_flux.embedded.broker.log import BrokerLog
-    from pytest_flux.embedded.broker.router import Router
 
 
 def read_depth(options: Mapping[str, Any]) -> int | None:

@@ -20,7 +20,7 @@ from pytest_flux.protocol.message import NODEID_ANY
 from pytest_flux.protocol.options import Option
 from pytest_flux.protocol.text import numbered_lines
 from pytest_flux.protocol.treeobj import DIR, DIRREF, VALREF, decode_treeobj
-from pytest_flux.reactor.text_file import read_stdin
+from pytest_flux.system.text_file import read_stdin
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

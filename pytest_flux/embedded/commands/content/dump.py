@@ -19,9 +19,9 @@ if TYPE_CHECKING:
     from typing import IO
 
     from pytest_flux.client import Flux
-    from pytest_flux.postmortem.archive import ArchiveWriter, Item, Restored
     from pytest_flux.protocol.kvs_tree import TreeBuilder
     from pytest_flux.protocol.options import Options
+    from pytest_flux.storage.dump_archive import ArchiveWriter, Item, Restored
 
 DUMP_OPTIONS = (
     Option("verbose", "v", usage="List keys on stderr as they are archived"),
@@ -78,7 +78,7 @@ class Progress:
 
 def dump(options: Options, context: Context) -> int:
     """Write all keys of the KVS to an archive."""
-    from pytest_flux.postmortem.archive import ArchiveWriter, create
+    from pytest_flux.storage.dump_archive import ArchiveWriter, create
 
     path = options.arguments[0]
     if options.integer("maxreqs", 2) <= 0:
@@ -184,7 +184,7 @@ def _open(path: str) -> AbstractContextManager[IO[bytes]]:
 
 
 def _restore(client: BlobClient, file: IO[bytes], options: Options) -> Restored:
-    from pytest_flux.postmortem.archive import SIZE_MAX, restore_archive, too_large
+    from pytest_flux.storage.dump_archive import SIZE_MAX, restore_archive, too_large
 
     limit = options.size("size-limit", "0") or SIZE_MAX
     progress = Progress(client.flux, options, "flux-restore", "restored")

@@ -261,7 +261,7 @@ def query_of(options: Options, context: Context) -> Query:
 
 def parse_since(text: str) -> float:
     """Parse the argument of ``--since``. Raises CommandError, ValueError."""
-    from pytest_flux.embedded.commands.moment import language_hint, parse_moment
+    from pytest_flux.embedded.commands.dates import language_hint, parse_moment
 
     present = present_time()
     try:

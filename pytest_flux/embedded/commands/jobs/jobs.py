@@ -27,7 +27,7 @@ from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.fluid import f58, parse_fluid
 from pytest_flux.protocol.options import Option
 from pytest_flux.protocol.text import numbered_lines
-from pytest_flux.reactor.text_file import read_stdin
+from pytest_flux.system.text_file import read_stdin
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

@@ -21,7 +21,7 @@ from pytest_flux.protocol.options import Option
 from pytest_flux.protocol.proctable import decode_hostpids
 from pytest_flux.protocol.taskmap import Taskmap, decode_taskmap
 from pytest_flux.protocol.text import numbered_lines
-from pytest_flux.reactor.text_file import read_stdin
+from pytest_flux.system.text_file import read_stdin
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

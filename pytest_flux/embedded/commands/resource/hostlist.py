@@ -14,7 +14,7 @@ from pytest_flux.protocol.fluid import parse_fluid
 from pytest_flux.protocol.hostlist import decode_host_lines, decode_hostlist, encode_hostlist, host_order
 from pytest_flux.protocol.idset import decode_idset
 from pytest_flux.protocol.options import Option
-from pytest_flux.reactor.text_file import read_stdin
+from pytest_flux.system.text_file import read_stdin
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

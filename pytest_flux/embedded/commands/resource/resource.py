@@ -30,7 +30,7 @@ from pytest_flux.protocol.hostlist import decode_hostlist, encode_hostlist, host
 from pytest_flux.protocol.idset import decode_idset, encode_idset
 from pytest_flux.protocol.options import Option, OptionExit
 from pytest_flux.protocol.resource_set import ResourceSet
-from pytest_flux.reactor.text_file import parse_json, read_stdin, read_text
+from pytest_flux.system.text_file import parse_json, read_stdin, read_text
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

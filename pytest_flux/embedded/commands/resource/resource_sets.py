@@ -17,7 +17,7 @@ from pytest_flux.protocol.limits import MAX_NODES
 from pytest_flux.protocol.options import Option
 from pytest_flux.protocol.resource_set import Node, ResourceSet, is_property, mask_of, resources_from_config
 from pytest_flux.protocol.verification import STRICT
-from pytest_flux.reactor.text_file import read_input, read_stdin
+from pytest_flux.system.text_file import read_input, read_stdin
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -281,7 +281,7 @@ def set_property(options: Options, context: Context) -> int:
 
 def parse_config(options: Options, context: Context) -> int:
     """Print the resource set that a configuration describes."""
-    from pytest_flux.embedded.broker.config import ConfigError, load_config
+    from pytest_flux.embedded.broker.core.config import ConfigError, load_config
     from pytest_flux.embedded.broker.resource.config import load_json, load_resources
 
     if len(options.arguments) != 1:

@@ -8,12 +8,12 @@ import sys
 
 from pytest_flux.embedded.commands.arguments import ArgumentCommand, positional
 from pytest_flux.embedded.commands.command import CommandError
-from pytest_flux.embedded.commands.instance.env import become
+from pytest_flux.embedded.commands.programs.env import become
 from pytest_flux.protocol.idset import decode_idset
 from pytest_flux.protocol.options import Option
 from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.protocol.text import numbered_lines, split_words
-from pytest_flux.reactor.text_file import read_text
+from pytest_flux.system.text_file import read_text
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

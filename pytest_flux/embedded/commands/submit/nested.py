@@ -25,7 +25,7 @@ from pytest_flux.protocol.idset import decode_idset, encode_idset
 from pytest_flux.protocol.options import Option, OptionExit
 from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.protocol.text import split_words
-from pytest_flux.reactor.text_file import read_stdin, read_text
+from pytest_flux.system.text_file import read_stdin, read_text
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

@@ -12,7 +12,7 @@ from pytest_flux.embedded.commands.command import CommandError
 from pytest_flux.protocol.duration import parse_duration
 from pytest_flux.protocol.idset import decode_idset
 from pytest_flux.protocol.options import Option, OptionExit
-from pytest_flux.reactor.text_file import parse_json, read_text
+from pytest_flux.system.text_file import parse_json, read_text
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -112,7 +112,7 @@ NEST = (
 
 def _begin_time(text: str) -> str:
     from pytest_flux.client.handle import present_time
-    from pytest_flux.embedded.commands.moment import parse_moment
+    from pytest_flux.embedded.commands.dates import parse_moment
 
     return f"begin-time:{parse_moment(text, present_time())}"
 

@@ -23,7 +23,7 @@ from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.fluid import f58
 from pytest_flux.protocol.idset import decode_idset
 from pytest_flux.protocol.options import Option, OptionExit
-from pytest_flux.reactor.text_file import read_input
+from pytest_flux.system.text_file import read_input
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from pytest_flux.embedded.broker.boot.table import Bootstrap, bootstrap_hosts
-from pytest_flux.embedded.broker.config import ConfigError, update_config
+from pytest_flux.embedded.broker.core.config import ConfigError, update_config
 
 
 def bootstrap(text: str, hostname: str = "foo") -> Bootstrap:

@@ -21,7 +21,7 @@ class Runner:
         self.instance = instance
         self.jobs = instance.client.jobs
 
-    def submit(self, *command: str, options: dict[str, Any] | None = None, **how: Any) -> int:  # noqa: ANN401
+    def submit(self, *command: str, options: dict[str, Any] | None = None, **how: Any) -> int:
         """Submit a command with these options of the shell; the others are those of ``from_command``."""
         how.setdefault("environment", dict(self.instance.env))
         jobspec = from_command(list(command), **how)
@@ -29,7 +29,7 @@ class Runner:
         shell.update(options or {})
         return self.jobs.submit(jobspec)
 
-    def run(self, *command: str, options: dict[str, Any] | None = None, **how: Any) -> Ended:  # noqa: ANN401
+    def run(self, *command: str, options: dict[str, Any] | None = None, **how: Any) -> Ended:
         """The same, and wait."""
         return self.ended(self.submit(*command, options=options, **how))
 

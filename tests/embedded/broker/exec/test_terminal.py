@@ -24,7 +24,7 @@ _WINDOW = {"rows": 30, "cols": 100}
 class Attached:
     """A client of a job's terminal."""
 
-    def __init__(self, flux: Flux, *command: str, **options: Any) -> None:  # noqa: ANN401
+    def __init__(self, flux: Flux, *command: str, **options: Any) -> None:
         jobspec = from_command(list(command))
         set_option(jobspec, "pty", {"interactive": 1, **options})
         self.flux = flux
@@ -35,7 +35,7 @@ class Attached:
         self.text = ""
         self.rpc: Rpc | None = None
 
-    def request(self, **request: Any) -> Rpc:  # noqa: ANN401
+    def request(self, **request: Any) -> Rpc:
         return self.flux.rpc(self.topic, request, nodeid=self.context["leader-rank"])
 
     def attach(self, mode: str = "rw") -> Attached:

@@ -9,13 +9,13 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
-from pytest_flux.embedded.broker import defaults
-from pytest_flux.embedded.broker.attributes import Attributes
 from pytest_flux.embedded.broker.boot.boot import bootstrap
 from pytest_flux.embedded.broker.broker import Broker
+from pytest_flux.embedded.broker.core import defaults
+from pytest_flux.embedded.broker.core.attributes import Attributes
+from pytest_flux.embedded.broker.core.log import BrokerLog
 from pytest_flux.embedded.broker.jobs.job import Job
 from pytest_flux.embedded.broker.jobs.start import Callbacks
-from pytest_flux.embedded.broker.log import BrokerLog
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.message import Message
 from pytest_flux.protocol.resource_pool import ResourcePool
@@ -190,7 +190,7 @@ def encode(spec: object) -> bytes:
     return json.dumps(spec).encode()
 
 
-def jobspec(*command: str, nodes: int = 0, slots: int = 1, cores: int = 1, **system: Any) -> dict[str, Any]:  # noqa: ANN401
+def jobspec(*command: str, nodes: int = 0, slots: int = 1, cores: int = 1, **system: Any) -> dict[str, Any]:
     """A jobspec as `flux submit` makes it; ``system`` are members of ``attributes.system``."""
     slot = {"type": "slot", "count": slots, "with": [{"type": "core", "count": cores}], "label": "task"}
     return {

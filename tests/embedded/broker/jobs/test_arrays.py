@@ -28,7 +28,7 @@ def _count_instructions(work: Callable[[], object]) -> int:
     """How many instructions of the broker's code run during ``work``. Lines would not count comprehensions."""
     count = 0
 
-    def trace(frame: FrameType, event: str, _: Any) -> Any:  # noqa: ANN401 - as sys.settrace has it
+    def trace(frame: FrameType, event: str, _: Any) -> Any:
         nonlocal count
         if "/embedded/broker/" not in frame.f_code.co_filename:
             return None

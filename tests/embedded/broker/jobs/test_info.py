@@ -38,7 +38,7 @@ def test_lookup(tmp_path: Path) -> None:
         flux.wait_state(job_id, RUN)
         flux.rpc("job-manager.update", {"id": job_id, "updates": {"attributes.system.duration": 100.0}})
 
-        def look(key: str, flags: int) -> Any:  # noqa: ANN401
+        def look(key: str, flags: int) -> Any:
             answer = flux.rpc("job-info.lookup", {"id": job_id, "keys": [key], "flags": flags})
             assert answer["id"] == job_id
             return answer[key]

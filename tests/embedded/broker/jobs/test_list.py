@@ -17,7 +17,7 @@ from pytest_flux.protocol.message import ROLE_USER
 from tests.embedded.broker.jobs.played import PlayedInstance, jobspec, played_instance
 
 
-def _ids(flux: PlayedInstance, **request: Any) -> list[int]:  # noqa: ANN401
+def _ids(flux: PlayedInstance, **request: Any) -> list[int]:
     payload = {"max_entries": 0, "attrs": [], **request}
     return [job["id"] for job in flux.rpc("job-list.list", payload)["jobs"]]
 

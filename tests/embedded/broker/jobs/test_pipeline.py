@@ -7,13 +7,13 @@ from typing import Any
 
 import pytest
 
-from pytest_flux.embedded.broker.config import TableError, check_tables
+from pytest_flux.embedded.broker.core.config import TableError, check_tables
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.job_state import FLAG_NOVALIDATE
 from tests.embedded.broker.jobs.played import jobspec, played_instance
 
 
-def _ingest(name: str = "validator", **table: Any) -> dict[str, Any]:  # noqa: ANN401
+def _ingest(name: str = "validator", **table: Any) -> dict[str, Any]:
     return {"ingest": {name: table}}
 
 

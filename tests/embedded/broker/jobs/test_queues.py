@@ -12,7 +12,7 @@ from pytest_flux.protocol.job_state import INACTIVE, RUN, SCHED
 from tests.embedded.broker.jobs.played import PlayedInstance, jobspec, played_instance
 
 
-def _load(flux: PlayedInstance, **tables: Any) -> None:  # noqa: ANN401
+def _load(flux: PlayedInstance, **tables: Any) -> None:
     flux.rpc("config.load", tables)
 
 

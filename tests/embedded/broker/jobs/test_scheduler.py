@@ -44,7 +44,7 @@ class _Decisions:
     def _annotate(self, job: Job, annotations: dict[str, Any]) -> None:
         self.estimates[job.id] = annotations["sched"]["t_estimate"]
 
-    def add(self, priority: int = 16, **wanted: Any) -> Job:  # noqa: ANN401
+    def add(self, priority: int = 16, **wanted: Any) -> Job:
         """Add a job; ``wanted`` as for ``jobspec``."""
         job = Job(next(self._ids), jobspec(**wanted))
         job.priority = priority
@@ -331,7 +331,7 @@ def test_named_queues(tmp_path: Path) -> None:
         assert (queues["a"]["job_states"]["run"], queues["b"]["job_states"]["run"]) == (1, 1)
 
 
-def _conf(policy: str, **more: Any) -> dict[str, Any]:  # noqa: ANN401
+def _conf(policy: str, **more: Any) -> dict[str, Any]:
     """Two nodes with a core each, and a policy."""
     return {
         "fake-resources": {"nnodes": 2, "cores-per-node": 1},

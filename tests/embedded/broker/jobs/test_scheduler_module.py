@@ -31,7 +31,7 @@ class Module:
         self.told.append((method, payload["jobs"] if method == "prioritize" else payload["id"]))
         self._flux.broker.reactor.stop()
 
-    def ready(self, **how: Any) -> None:  # noqa: ANN401
+    def ready(self, **how: Any) -> None:
         self._flux.rpc("job-manager.sched-ready", {"mode": "unlimited", **how})
 
     def answer(self, job_id: int, kind: int, **more: object) -> None:

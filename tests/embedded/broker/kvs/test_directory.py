@@ -10,8 +10,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from pytest_flux.embedded.broker.content_store import ContentStore
 from pytest_flux.embedded.broker.kvs import Kvs, Op, put_op
+from pytest_flux.embedded.broker.kvs.content_store import ContentStore
 from pytest_flux.embedded.broker.kvs.directory import Directory
 from pytest_flux.protocol import treeobj
 from pytest_flux.protocol.blobref import decode_blobref

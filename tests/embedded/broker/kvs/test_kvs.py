@@ -14,8 +14,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from pytest_flux.embedded.broker.content_store import ContentStore
 from pytest_flux.embedded.broker.kvs import APPEND, NO_MERGE, SYNC, Kvs, Op, put_op
+from pytest_flux.embedded.broker.kvs.content_store import ContentStore
 from pytest_flux.embedded.broker.kvs.transaction import Statistics
 from pytest_flux.embedded.broker.kvs.tree import (
     READDIR,

@@ -27,7 +27,7 @@ def _refusal(instance: FluxInstance, topic: str, payload: dict[str, Any] | None 
     return caught.value.errnum, caught.value.text
 
 
-def _mock(**test: Any) -> dict[str, Any]:  # noqa: ANN401
+def _mock(**test: Any) -> dict[str, Any]:
     return _mock_of(test)
 
 

@@ -1,0 +1,47 @@
+"""Keep the import paths of earlier releases working after their modules have moved.
+
+An import hook does this without stub files, which would have to import from higher layers. It is last on
+``sys.meta_path``, so Python consults it only for modules that do not exist.
+"""
+
+import sys
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from importlib.machinery import ModuleSpec
+    from types import ModuleType
+
+MOVED = {
+    "pytest_flux.client.replay": "pytest_flux.traces.on_instance",
+    "pytest_flux.instance.clock": "pytest_flux.simtime.clock",
+    "pytest_flux.instance.fault": "pytest_flux.faults.kinds",
+    "pytest_flux.instance.faults": "pytest_flux.faults.injector",
+    "pytest_flux.protocol.lz4": "pytest_flux.storage.lz4",
+    "pytest_flux.protocol.trace": "pytest_flux.traces.formats",
+    "pytest_flux.reactor.processes": "pytest_flux.system.process_table",
+}
+"""The current name of each module, by its earlier name."""
+
+
+class MovedModules:
+    """A finder and loader that makes an earlier name an alias of the same module object."""
+
+    def find_spec(self, name: str, path: object = None, target: object = None) -> "ModuleSpec | None":
+        """Return a spec if ``name`` is the earlier name of a module."""
+        if name not in MOVED:
+            return None
+        from importlib.machinery import ModuleSpec
+
+        return ModuleSpec(name, self)  # type: ignore[arg-type]
+
+    def create_module(self, spec: "ModuleSpec") -> None:
+        """Let Python create a placeholder."""
+
+    def exec_module(self, module: "ModuleType") -> None:
+        """Replace the placeholder. The import system returns whatever ``sys.modules`` holds afterwards."""
+        from importlib import import_module
+
+        sys.modules[module.__name__] = import_module(MOVED[module.__name__])
+
+
+sys.meta_path.append(MovedModules())

@@ -1,0 +1,1 @@
+"""The base of every service: routing, local clients, flow control, attributes, configuration and log."""

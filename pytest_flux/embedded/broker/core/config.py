@@ -1,0 +1,252 @@
+"""The configuration of an instance: TOML files and ``--conf``.
+
+The module accepts the same input as flux-core 0.88 (flux-broker(1), flux-config(5)), and returns the JSON object that
+clients get from ``config.get``. Error texts are Flux's, except those of Python's parsers. TOML is version 1.0, but
+arrays of mixed types are refused, as in flux-core.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+import re
+import sys
+from collections.abc import Callable
+from datetime import date, datetime, time
+
+from pytest_flux.embedded.broker.core.files import read_regular
+from pytest_flux.protocol.errors import ProtocolError
+from pytest_flux.protocol.limits import MAX_CONFIG_FILE
+from pytest_flux.system.text_file import checked_text, read_text
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from typing import Any
+
+Config = dict[str, "Any"]
+
+_INVALID = os.strerror(errno.EINVAL)
+_TOML_PLACE = re.compile(r" \(at (?:line ([0-9]+), column [0-9]+|end of document)\)$")
+
+
+class ConfigError(ValueError):
+    """A configuration that cannot be used."""
+
+
+class TableError(ConfigError):
+    """``module`` refuses a table. The text of the error is the reason."""
+
+    def __init__(self, module: str, reason: str) -> None:
+        super().__init__(reason)
+        self.module = module
+
+
+def check_tables(config: Config, wanted: Callable[[str], bool] = lambda _: True) -> None:
+    """Check the tables of the ``wanted`` modules, by default of all. Raises TableError, in flux-core's words."""
+    from pytest_flux.embedded.broker.resource.config import check_config
+    from pytest_flux.protocol.config_tables import CHECKS
+
+    for name, check in {**CHECKS, "resource": check_config}.items():
+        if wanted(name):
+            _check(name, lambda: check(config))  # noqa: B023 - called at once
+
+
+def check_start(config: Config, size: int, *, is_new: bool = True) -> None:
+    """Check all configuration that an instance with ``size`` brokers reads at its start. Raises TableError.
+
+    ``is_new`` says that neither an earlier run nor an enclosing instance determines the resources. As in flux-core,
+    ``[fake-resources]``, plugins and excluded ranks are checked only in that case, because they are not used
+    otherwise.
+    """
+    from pytest_flux.embedded.broker.resource.config import check_exclude, decode_config
+    from pytest_flux.protocol.jobtap import Jobtap
+
+    check_tables(config)
+    _check("resource", lambda: check_exclude(decode_config(config), size, is_new=is_new))
+    _check("job-manager", lambda: Jobtap().configure(config))
+
+
+def _check(module: str, check: Callable[[], None]) -> None:
+    try:
+        check()
+    except ProtocolError as error:
+        raise TableError(module, str(error)) from None
+
+
+def load_config(path: str, *, waits: bool = False) -> Config:
+    """Read the configuration in ``path``: a file, JSON or TOML by its name, or a directory with ``*.toml`` files.
+
+    The files of a directory are merged in the order of their names. Pipes are only accepted with ``waits``, because
+    reading from them may take time. Raises ConfigError, whose text Flux puts after ``Config file error: ``.
+    """
+    try:
+        os.stat(path)
+    except OSError as error:
+        raise ConfigError(f"stat: {path}: {error.strerror}") from None
+    if not os.path.isdir(path):
+        return _read(path, waits=waits)
+    try:
+        names = sorted(os.listdir(path))
+    except OSError as error:
+        raise ConfigError(f"{path}: {error.strerror}") from None
+    config: Config = {}
+    for name in names:
+        if name.endswith(".toml") and not name.startswith("."):
+            _merge(config, _read(f"{path}/{name}", waits=waits))
+    return config
+
+
+def update_config(config: Config, value: str) -> None:
+    """Change ``config`` as ``--conf=value`` does. An invalid value changes nothing.
+
+    A ``value`` that begins with ``{`` is a JSON object. A value of several lines is TOML. In a value ``KEY=VAL``, KEY
+    is a path with dots, and VAL is JSON or, if it cannot be parsed, a string. Any other value is the path of a TOML
+    or ``.json`` file. Raises ConfigError, whose text Flux puts after ``--conf: ``.
+    """
+    is_long = "\n" in value
+    if (value.lstrip(" \t\r\n") if is_long else value).startswith("{"):
+        try:
+            added = _parse_json(value)
+        except _ParserError as error:
+            raise ConfigError(f"inline JSON: {error}") from None
+        assert isinstance(added, dict)  # JSON that begins with a brace is an object
+        _merge(config, added)
+    elif is_long:
+        try:
+            _merge(config, _parse_toml(value, "converting inline TOML to JSON"))
+        except _ParserError as error:
+            raise ConfigError(f"line {error.line}: {error}") from None
+    elif "=" in value:
+        _set_key(config, *value.split("=", 1))
+    else:
+        _merge(config, _read(value, waits=True))
+
+
+_MAX_DOTS = 1000
+"""The most dots that a key may have. tomllib takes quadratic time: minutes for 30,000 dots."""
+
+
+class _ParserError(Exception):
+    """An error of a parser, with the line."""
+
+    def __init__(self, text: str, line: int) -> None:
+        super().__init__(text)
+        self.line = line
+
+
+def _merge(config: Config, added: Config) -> None:
+    """Merge ``added`` into ``config``: tables are merged recursively, other values are replaced."""
+    for key, value in added.items():
+        present = config.get(key)
+        if isinstance(present, dict) and isinstance(value, dict):
+            _merge(present, value)
+        else:
+            config[key] = value
+
+
+def _read(path: str, *, waits: bool) -> Config:
+    try:
+        text = read_text(path) if waits else checked_text(read_regular(path, MAX_CONFIG_FILE), path)
+    except OSError as error:
+        raise ConfigError(f"{path}: {error.strerror}") from None
+    except ProtocolError as error:
+        raise ConfigError(str(error)) from None
+    try:
+        if path.rpartition(".")[2] != "json":
+            return _parse_toml(text, f"{path}: converting TOML to JSON")
+        value = _parse_json(text)
+    except _ParserError as error:
+        raise ConfigError(f"{path}:{error.line}: {error}") from None
+    if not isinstance(value, dict):
+        raise ConfigError(f"{path}: JSON must be an object")
+    return value
+
+
+def _parse_toml(text: str, conversion: str) -> Config:
+    if sys.version_info >= (3, 11):
+        import tomllib
+    else:
+        import tomli as tomllib
+    if any(word.count(".") > _MAX_DOTS for word in text.replace(",", " ").split()):
+        raise ConfigError(f"{conversion}: nested too deeply")
+    try:
+        table = tomllib.loads(text)
+    except (ValueError, RecursionError) as error:
+        match = _TOML_PLACE.search(str(error))
+        line = match[1] if match else None
+        place = int(line) if line else max(1, len(text.splitlines()))
+        raise _ParserError(_TOML_PLACE.sub("", str(error)), place) from None
+    try:
+        return {key: _as_json(value, f"{conversion}: {key}") for key, value in table.items()}
+    except RecursionError:  # for example, because a key has a thousand dots
+        raise ConfigError(f"{conversion}: nested too deeply") from None
+
+
+def _as_json(value: object, where: str) -> object:
+    """Convert a TOML value to JSON as flux-core does. If that is impossible, the error begins with ``where``."""
+    if isinstance(value, dict):
+        return {key: _as_json(below, f"{where}.{key}") for key, below in value.items()}
+    if isinstance(value, list):
+        # TOML 1.0 allows arrays of mixed types, but flux-core's parser implements an older version.
+        if len({type(element) for element in value}) > 1:
+            raise ConfigError(f"{where}: array type mismatch: all elements must have the same type")
+        return [_as_json(element, where) for element in value]
+    if isinstance(value, datetime):
+        # flux-core ignores the time zone and refuses dates before 1970.
+        if value.year >= 1970:
+            return {"iso-8601-ts": f"{value:%Y-%m-%dT%H:%M:%SZ}"}
+    elif isinstance(value, float):
+        if abs(value) < float("inf"):
+            return value
+    elif isinstance(value, int):
+        if -(2**63) <= value < 2**63:
+            return value
+    elif not isinstance(value, (date, time)):
+        return value
+    raise ConfigError(f"{where}: {_INVALID}")
+
+
+def _parse_json(text: str) -> object:
+    import json
+
+    def integer(digits: str) -> int:
+        number = int(digits)
+        if not -(2**63) <= number < 2**63:
+            raise ValueError("too big integer")
+        return number
+
+    def real(digits: str) -> float:
+        number = float(digits)
+        if not abs(number) < float("inf"):
+            raise ValueError("real number overflow")
+        return number
+
+    try:
+        value: object = json.loads(text, parse_int=integer, parse_float=real, parse_constant=real)
+    except json.JSONDecodeError as error:
+        raise _ParserError(error.msg, error.lineno) from None
+    except (ValueError, RecursionError) as error:
+        raise _ParserError(str(error), 1) from None
+    return value
+
+
+def _set_key(config: Config, path: str, text: str) -> None:
+    if not path:
+        raise ConfigError("value must have a key in KEY=VAL")
+    *tables, key = path.split(".")
+    if not all(tables) or not key:
+        raise ConfigError(f"setting {path}: {_INVALID}")
+    try:
+        value = _parse_json(text)
+    except _ParserError:
+        value = text
+    table: object = config
+    for depth, name in enumerate([*tables, ""]):
+        if not isinstance(table, dict):
+            # ``config`` is still unchanged here. This error cannot occur after the loop has added a table, because
+            # everything below a new table is new, too.
+            raise ConfigError(f"setting {path}: {'.'.join(tables[:depth])} is not a table")
+        if depth == len(tables):
+            table[key] = value
+        else:
+            table = table.setdefault(name, {})

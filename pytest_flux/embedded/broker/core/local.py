@@ -1,0 +1,364 @@
+"""The broker's local socket, to which clients connect (flux-core's connector-local)."""
+
+from __future__ import annotations
+
+import errno
+import os
+from collections import deque
+from collections.abc import Callable
+from functools import partial
+
+from pytest_flux.embedded.broker.core.flow import Ledger, Total
+from pytest_flux.embedded.broker.core.service import Request
+from pytest_flux.protocol.errors import FluxError, ProtocolError
+from pytest_flux.protocol.limits import (
+    MAX_NAME,
+    NAMES_OF_CLIENT,
+    OPEN_REQUESTS_OF_CLIENT,
+    SUBSCRIPTIONS_OF_CLIENT,
+    UNREAD_OF_CLIENT,
+)
+from pytest_flux.protocol.message import (
+    EVENT,
+    FLAG_NORESPONSE,
+    FLAG_PRIVATE,
+    FLAG_UPSTREAM,
+    REQUEST,
+    RESPONSE,
+    ROLE_NONE,
+    ROLE_OWNER,
+    ROLE_USER,
+    USERID_UNKNOWN,
+    Message,
+)
+from pytest_flux.reactor.usock import Connection, UsockServer, owner_only
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from typing import Any
+
+    from pytest_flux.embedded.broker.core.router import Router
+    from pytest_flux.embedded.broker.overlay.overlay import Overlay
+    from pytest_flux.embedded.broker.services.connector import ConnectorService
+    from pytest_flux.reactor.clock import Clock, Timer
+    from pytest_flux.reactor.reactor import Reactor
+    from pytest_flux.system.sockets import socket
+
+# The memory that a subscription needs in addition to its text, in bytes.
+_NAME = 128
+# The most hops that a client's request may have.
+_MAX_RELAYS = 64
+# How many services are notified of a lost client in one round of the reactor.
+_AT_ONCE = 256
+_BEFORE_INIT = frozenset(("state-machine.wait", "state-machine.get", "attr.get", "log.dmesg"))
+
+
+class Client:
+    """A connected client, and everything that must be undone when it disconnects.
+
+    ``receive`` is called with requests to the client's services. If ``is_spared`` is set, the faults that tests cause
+    on purpose do not affect the client.
+    """
+
+    __slots__ = ("connection", "contacted", "is_spared", "ledger", "named", "receive", "services", "subscriptions")
+
+    def __init__(self, connection: Connection, ledger: Ledger) -> None:
+        self.connection = connection
+        self.receive: Callable[[Message], None] = connection.send
+        self.ledger = ledger
+        self.subscriptions: dict[str, int] = {}
+        self.services: set[str] = set()
+        self.contacted: set[tuple[str, int, int]] = set()
+        self.named = 0
+        self.is_spared = False
+
+    def remember(self, name: str) -> None:
+        """Count the bytes of a subscription's or service's name. FluxError if the client's names are too long."""
+        size = len(name) + _NAME
+        if self.named + size > NAMES_OF_CLIENT:
+            raise FluxError(errno.ENOSPC, f"over the limit of {NAMES_OF_CLIENT} bytes of names")
+        self.named += size
+
+    def forget(self, name: str) -> None:
+        """Stop counting the name of a subscription or service that has ended."""
+        self.named -= len(name) + _NAME
+
+
+class Delay:
+    """Delivers each message after ``seconds`` by the instance's clock. Messages keep their order."""
+
+    def __init__(self, clock: Clock) -> None:
+        self.seconds = 0.0
+        self._clock = clock
+        self._late: deque[tuple[Timer, Callable[[], None]]] = deque()
+
+    def deliver(self, receive: Callable[[Message], None], message: Message) -> None:
+        """Pass a message to ``receive`` after the delay."""
+        self._late.append((self._clock.call_later(self.seconds, self._next), partial(receive, message)))
+
+    def _next(self) -> None:
+        self._late.popleft()[1]()
+
+    def change(self, seconds: float) -> None:
+        """Set the delay. Deliver all waiting messages immediately, so that new messages do not overtake them."""
+        self.seconds = seconds
+        while self._late:
+            self._late[0][0].cancel()
+            self._next()
+
+
+class LocalConnector:
+    """The clients of one broker: authentication, subscriptions, services, and clean-up after they disconnect."""
+
+    def __init__(
+        self,
+        path: str,
+        rundir: str,
+        reactor: Reactor,
+        router: Router,
+        overlay: Overlay,
+        config: dict[str, Any],
+        connector: ConnectorService,
+        is_online: Callable[[], bool],
+    ) -> None:
+        self._reactor = reactor
+        self._router = router
+        self._config = config
+        self._connector = connector
+        self._is_online = is_online
+        self._clients: dict[str, Client] = {}
+        self._is_paused = False
+        self._open_requests = Total()
+        self._delay = Delay(reactor.clock)
+        self._intercepted = {
+            "connector-local.disconnect-all": self._disconnect_all,
+            "connector-local.slow": self._slow,
+            "connector-local.spare": self._spare,
+            "event.subscribe": self._subscribe,
+            "event.unsubscribe": self._unsubscribe,
+            "service.add": self._add_service,
+            "service.remove": self._remove_service,
+        }
+        self._server = UsockServer(
+            reactor,
+            path,
+            self._receive,
+            self._forget,
+            self._authorize,
+            limit=UNREAD_OF_CLIENT,
+            spool=rundir,
+            on_connect=self._connected,
+        )
+        router.on_event.append(self._deliver_event)
+        overlay.on_congestion.append(self._pause)
+
+    def close(self) -> None:
+        """Disconnect all clients and remove the socket."""
+        self._server.close()
+
+    def connect(self, sock: socket, pid: int) -> Client:
+        """Serve a child process as a client. ``sock`` is our end of a socket pair."""
+        client = self._client(self._server.admit(sock, os.getuid(), ROLE_OWNER, pid))
+        client.is_spared = True
+        self._route(client)
+        return client
+
+    def _authorize(self, uid: int) -> int:
+        if self._connector.refuses(uid):
+            return ROLE_NONE
+        access = self._config.get("access") or {}
+        if uid == 0 and access.get("allow-root-owner") is True:
+            return ROLE_OWNER
+        if (role := owner_only(uid)) != ROLE_NONE:
+            return role
+        return ROLE_USER if access.get("allow-guest-user") is True else ROLE_NONE
+
+    def _connected(self, connection: Connection) -> None:
+        if connection.rolemask & ROLE_OWNER and self._connector.demotes():
+            connection.userid, connection.rolemask = USERID_UNKNOWN, ROLE_USER
+
+    def _client(self, connection: Connection) -> Client:
+        client = self._clients.get(connection.uuid)
+        if client is None:
+            client = self._clients[connection.uuid] = Client(
+                connection, Ledger(self._router, connection, self._open_requests, self._reactor.call_soon)
+            )
+            self._route(client)
+            if self._is_paused:
+                connection.pause(True)
+        return client
+
+    def _pause(self, paused: bool) -> None:
+        self._is_paused = paused
+        for client in self._clients.values():
+            client.connection.pause(paused)
+
+    def _receive(self, connection: Connection, message: Message) -> None:
+        if message.topic is None:
+            return
+        client = self._client(connection)
+        if message.type == REQUEST:
+            self._request(client, message)
+        elif message.type == RESPONSE:
+            self._router.respond(message)
+        elif message.type == EVENT and message.rolemask & ROLE_OWNER:
+            self._router.send_event(message)
+
+    def _request(self, client: Client, message: Message) -> None:
+        if message.routes is None:
+            message.routes = []
+        is_short = len(message.routes) <= _MAX_RELAYS and max(map(len, message.routes), default=0) <= MAX_NAME
+        message.routes.append(client.connection.uuid)
+        topic = message.topic or ""
+        if len(topic) > MAX_NAME or not is_short:
+            self._router.refuse(message, errno.EPROTO, f"topic or routes over the limit of {MAX_NAME} bytes")
+            return
+        intercepted = self._intercepted.get(topic)
+        if intercepted is not None:
+            request = Request(message, self._router.respond)
+            try:
+                intercepted(client, request)
+                request.respond()
+            except FluxError as error:
+                request.error(error.errnum, error.text)
+            except ProtocolError:
+                request.error(errno.EPROTO)
+            return
+        if not self._is_online() and topic not in _BEFORE_INIT:
+            self._router.refuse(message, errno.EAGAIN, "Upstream Flux broker is offline. Try again later.")
+            return
+        if message.wants_response:
+            if not client.ledger.open(message):
+                text = f"over the limit of {OPEN_REQUESTS_OF_CLIENT} open requests"
+                self._router.refuse(message, errno.EAGAIN, text)
+                return
+            service = topic.rpartition(".")[0], message.nodeid, message.flags & FLAG_UPSTREAM
+            if service not in client.contacted:
+                try:
+                    client.remember(service[0])
+                except FluxError as error:
+                    self._router.refuse(message, error.errnum, error.text)
+                    return
+                client.contacted.add(service)
+            client.ledger.ask(message)
+            return
+        if topic.endswith(".disconnect"):
+            client.ledger.forget(message)
+        self._router.request(message)
+
+    # -- requests that this module answers itself (flux-core's librouter)
+
+    def _subscribe(self, client: Client, request: Request) -> None:
+        topic = request.field("topic", str)
+        if topic not in client.subscriptions and len(client.subscriptions) >= SUBSCRIPTIONS_OF_CLIENT:
+            raise FluxError(errno.ENOSPC, f"over the limit of {SUBSCRIPTIONS_OF_CLIENT} subscriptions")
+        if topic not in client.subscriptions:
+            client.remember(topic)
+        client.subscriptions[topic] = client.subscriptions.get(topic, 0) + 1
+
+    def _unsubscribe(self, client: Client, request: Request) -> None:
+        topic = request.field("topic", str)
+        if topic not in client.subscriptions:
+            raise FluxError(errno.ENOENT)
+        client.subscriptions[topic] -= 1
+        if not client.subscriptions[topic]:
+            del client.subscriptions[topic]
+            client.forget(topic)
+
+    def _add_service(self, client: Client, request: Request) -> None:
+        name = request.field("service", str)
+        # Check the user of the message, not that of the connection: the owner may act for another user.
+        if not request.is_owner and not name.startswith(f"{request.message.userid}-"):
+            raise FluxError(errno.EPERM)
+        if "." in name:
+            raise FluxError(errno.EINVAL)
+        client.remember(name)
+        try:
+            self._router.add_service(name, client.receive)
+        except FluxError:
+            client.forget(name)
+            raise
+        client.services.add(name)
+
+    def _remove_service(self, client: Client, request: Request) -> None:
+        name = request.field("service", str)
+        if name not in client.services:
+            raise FluxError(errno.ENOENT)
+        client.services.remove(name)
+        client.forget(name)
+        del self._router.services[name]
+
+    # -- faults that tests cause on purpose (pytest_flux/faults/kinds.py); flux-core has no such requests
+
+    def _spare(self, client: Client, request: Request) -> None:
+        """``connector-local.spare``: exempt this client from faults. The plugin sends this on its own connections."""
+        _check_owner(request)
+        client.is_spared = True
+        self._route(client)
+
+    def _disconnect_all(self, _: Client, request: Request) -> None:
+        """``connector-local.disconnect-all``: disconnect clients, like a reload of connector-local in flux-core."""
+        _check_owner(request)
+        for connection in list(self._server.connections.values()):
+            client = self._clients.get(connection.uuid)
+            if client is None or not client.is_spared:
+                connection.close()
+
+    def _slow(self, _: Client, request: Request) -> None:
+        """``connector-local.slow {seconds}``: delay all answers to clients by this time; 0 ends the delay."""
+        _check_owner(request)
+        self._delay.change(request.field("seconds", float))
+        for client in self._clients.values():
+            self._route(client)
+
+    def _route(self, client: Client) -> None:
+        """Tell the router how to deliver answers to a client."""
+        deliver = client.ledger.deliver
+        is_late = self._delay.seconds > 0 and not client.is_spared
+        self._router.routes[client.connection.uuid] = partial(self._delay.deliver, deliver) if is_late else deliver
+
+    def _deliver_event(self, message: Message) -> None:
+        topic = message.topic or ""
+        for client in list(self._clients.values()):
+            connection = client.connection
+            if message.flags & FLAG_PRIVATE and not (
+                connection.rolemask & ROLE_OWNER or connection.userid == message.userid
+            ):
+                continue
+            if any(topic.startswith(prefix) for prefix in client.subscriptions):
+                connection.send(message)
+
+    def _forget(self, connection: Connection) -> None:
+        client = self._clients.pop(connection.uuid, None)
+        if client is None:
+            return
+        router = self._router
+        router.routes.pop(connection.uuid, None)
+        client.ledger.close()
+        for name in client.services:
+            del router.services[name]
+        self._disconnect(client)
+
+    def _disconnect(self, client: Client) -> None:
+        """Send a disconnect request to each service that the client has used: some hundreds in each round."""
+        connection = client.connection
+        for _ in range(min(len(client.contacted), _AT_ONCE)):
+            prefix, nodeid, upstream = client.contacted.pop()
+            self._router.request(
+                Message(
+                    REQUEST,
+                    f"{prefix}.disconnect" if prefix else "disconnect",
+                    flags=FLAG_NORESPONSE | upstream,
+                    userid=connection.userid,
+                    rolemask=connection.rolemask,
+                    aux1=nodeid,
+                    routes=[connection.uuid],
+                )
+            )
+        if client.contacted:
+            self._reactor.call_soon(lambda: self._disconnect(client))
+
+
+def _check_owner(request: Request) -> None:
+    if not request.is_owner:
+        raise FluxError(errno.EPERM)

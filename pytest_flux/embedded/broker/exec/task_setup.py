@@ -1,0 +1,546 @@
+"""Prepare everything that a shell gives to its tasks: environment, directory, files, limits, processors, streams."""
+
+from __future__ import annotations
+
+import base64
+import errno
+import json
+import os
+import resource
+from collections.abc import Callable, Iterator, Sequence
+from functools import lru_cache
+
+from pytest_flux.embedded.broker.core import defaults
+from pytest_flux.embedded.broker.exec import options
+from pytest_flux.embedded.broker.exec.mustache import Tags, TagsOfTask, job_name
+from pytest_flux.embedded.broker.exec.options import ERROR, NOTICE, WARNING, ShellFailure, nested, plugin_failure
+from pytest_flux.embedded.broker.exec.output import Output, Send
+from pytest_flux.embedded.broker.exec.placement import Placement
+from pytest_flux.embedded.broker.exec.shell_process import ShellProcess
+from pytest_flux.embedded.broker.resource import discovery
+from pytest_flux.protocol.errors import ProtocolError
+from pytest_flux.protocol.fluid import F58_VARIABLES, f58_for
+from pytest_flux.protocol.idset import decode_idset, encode_idset
+from pytest_flux.protocol.limits import MAX_CORES, Budget, check_limit
+from pytest_flux.protocol.record import NamedTuple
+from pytest_flux.protocol.resource_set import Node, ids_of, text_of
+from pytest_flux.reactor.clock import Clock
+from pytest_flux.reactor.program import Program
+from pytest_flux.system.limits import KINDS
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from typing import Any
+
+    from pytest_flux.embedded.broker.core.attributes import Attributes
+
+_ALIASES = {"ofile": "nofile"}
+
+
+class Equipment:
+    """Everything that the tasks of one shell get. ``outfit`` prepares it before the tasks start."""
+
+    def __init__(
+        self,
+        clock: Clock,
+        attributes: Attributes,
+        rank: int,
+        job_id: int,
+        jobspec: dict[str, Any],
+        placement: Placement,
+        tmpdir: str,
+        send: Send,
+        process: Callable[[], ShellProcess],
+    ) -> None:
+        self._attributes = attributes
+        self._rank = rank
+        self._host = attributes.get("hostname") or ""
+        self._job_id = job_id
+        self._jobspec = jobspec
+        self._options = options.shell_options(jobspec)
+        self._placement = placement
+        self._tmpdir = tmpdir
+        self._shell = placement.ranks.index(rank)
+        self._node = placement.resources.nodes[rank]
+        self.tasks = [TagsOfTask(task, index) for index, task in enumerate(placement.tasks(self._shell))]
+        self._tags = Tags(
+            job_id,
+            job_text(job_id, jobspec),
+            job_name(jobspec),
+            placement.ntasks,
+            lambda shell: placement.describe(shell, attributes.host_of(placement.ranks[shell])),
+            len(placement.ranks),
+            tmpdir,
+            lambda text: self.output.log(ERROR, text),
+        )
+        system = jobspec["attributes"].get("system", {})
+        self._cwd = str(system.get("cwd") or os.getcwd())
+        self.output = Output(
+            clock, options.output_options(self._options), self._tags, self._shell, self._cwd, send, process
+        )
+        self.input_path: str | None = None
+        self._environ: dict[str, str] = {}
+        self._limits: list[tuple[int, int]] = []
+        self._messages: list[options.Message] = []
+        self.job_cpus: Cpus | None = None
+        self.cpus: list[Cpus | None] = []
+
+    def outfit(self) -> None:
+        """Prepare everything for the tasks. Raises ShellFailure; minor problems are reported in the job's output."""
+        self._tell_adjusted()
+        self._enter_directory()
+        self._environ = job_environ(self._attributes, self._job_id, self._jobspec, self._placement, self._tmpdir)
+        if "TMPDIR" in self._environ and find_tmpdir(self._jobspec) != self._environ["TMPDIR"]:
+            text = f"Unable to create TMPDIR={self._environ['TMPDIR']}, resetting TMPDIR=/tmp"
+            self.output.log(WARNING, text, "tmpdir")
+            self._environ["TMPDIR"] = "/tmp"
+        write_files(self._jobspec, self._tmpdir)
+        self._bind()
+        self._limits, complaints = limits(self._options)
+        self._messages += [(WARNING, complaint, "rlimit") for complaint in complaints]
+        self.input_path = self._find_input()
+
+    def log_messages(self) -> None:
+        """Log the messages about affinity and resource limits. Call this after the output files were opened.
+
+        In flux-core, the plugins for affinity and limits run after the plugin that opens the files. So their messages
+        are written to the file for standard error.
+        """
+        for message in self._messages:
+            self.output.log(*message)
+
+    def _tell_adjusted(self) -> None:
+        before = self._placement.allocated.nodes[self._rank]
+        for kind, old, new in (("cores", before.cores, self._node.cores), ("gpus", before.gpus, self._node.gpus)):
+            if old != new:
+                host = self._host
+                self.output.log(WARNING, f"{host}: adjusted {kind} from {text_of(old)} to {text_of(new)}")
+
+    def _enter_directory(self) -> None:
+        if os.path.isdir(self._cwd) and os.access(self._cwd, os.X_OK):
+            return
+        number = errno.ENOENT
+        if os.path.exists(self._cwd):
+            number = errno.EACCES if os.path.isdir(self._cwd) else errno.ENOTDIR
+        host = self._host
+        text = f"host {host}: Could not change dir to {self._cwd}: {os.strerror(number)}. Going to /tmp instead"
+        self.output.log(ERROR, text)
+        self._cwd = self.output.directory = "/tmp"
+
+    def _bind(self) -> None:
+        ntasks = len(self.tasks)
+        chosen = affinity_choice(self._options)
+        for name, complaint in affinity_complaints(self._options):
+            self._messages.append((WARNING, complaint, name))
+        try:
+            self.cpus = bind_tasks(chosen, self._node, discovery.cores(), ntasks)
+            if chosen.option != "off":
+                self.job_cpus = processors(self._node, discovery.cores())
+            if chosen.tells and self.job_cpus is not None:
+                for line in describe_affinity(chosen, self.job_cpus, self.cpus, [task.rank for task in self.tasks]):
+                    self._messages.append((NOTICE, line, "cpu-affinity"))
+        except LookupError:
+            # The tasks cannot be bound, because the configuration lists cores that this machine does not have.
+            cores = self._placement.describe(self._shell, "")["resources"]["cores"]
+            lacking = next(core for core in ids_of(self._node.cores) if core >= len(discovery.cores()))
+            text = f"affinity: failed to get cpuset for cores: {cores}: core {lacking} not found in node topology"
+            self._messages.append((ERROR, text, "cpu-affinity"))
+            text = f"unable to get cpuset for cores {cores}. Disabling affinity"
+            self._messages.append((WARNING, text, "cpu-affinity"))
+            self.cpus = [None] * ntasks
+        if chosen.is_dry:
+            self.job_cpus, self.cpus = None, [None] * ntasks
+
+    def _find_input(self) -> str | None:
+        if not options.reads_file(self._options):
+            return None
+        path = options.nested(self._options, "input", "stdin", "path")
+        if not isinstance(path, str):
+            text = "path for stdin file input not specified"
+            raise plugin_failure("input.file", (ERROR, text, "input.file"))
+        full = os.path.join(self._cwd, path)
+        if not os.access(full, os.R_OK):
+            reason = os.strerror(errno.EACCES if os.path.exists(full) else errno.ENOENT)
+            raise ShellFailure(f"error opening input file '{path}': {reason}", component="input.file")
+        return full
+
+    def program(self, task: TagsOfTask, pmi: int) -> Program:
+        """The program of a task. ``pmi`` is the number of its PMI descriptor; negative if it has none."""
+        rank, index = task
+        environ = {
+            **self._environ,
+            "FLUX_TASK_LOCAL_ID": str(index),
+            "FLUX_TASK_RANK": str(rank),
+            **gpu_environ(self._options, self._node, index, len(self.tasks)),
+        }
+        if "CUDA_VISIBLE_DEVICES" in environ:
+            environ.setdefault("CUDA_DEVICE_ORDER", "PCI_BUS_ID")
+        expanded = self._options.get("env-expand")
+        for name, value in expanded.items() if isinstance(expanded, dict) else ():
+            environ[name] = self._tags.render(str(value), node=self._shell, task=task)
+        if pmi >= 0:
+            environ |= {"PMI_FD": str(pmi), "PMI_RANK": str(rank), "PMI_SIZE": str(self._placement.ntasks)}
+        command = self._jobspec["tasks"][0]["command"]
+        return Program(
+            [self._tags.render(word, node=self._shell, task=task) for word in command],
+            environ,
+            self._cwd,
+            None if options.is_set(self._options, "nosetpgrp") else 0,
+            self._limits,
+        )
+
+
+def job_text(job_id: int, jobspec: dict[str, Any]) -> str:
+    """A job's id as flux-core's shell writes it.
+
+    The id is in ASCII if the broker's locale, the broker's environment or the job's environment requires that.
+    """
+    own = {name: os.environ[name] for name in F58_VARIABLES if name in os.environ}
+    if nested(jobspec, "attributes", "system", "environment", "FLUX_F58_FORCE_ASCII") is not None:
+        own["FLUX_F58_FORCE_ASCII"] = ""
+    return f58_for(job_id, own)
+
+
+def find_tmpdir(jobspec: dict[str, Any]) -> str:
+    """Return the TMPDIR of a job, and create it if necessary. If it is unset or cannot be created, return /tmp."""
+    wanted = nested(jobspec, "attributes", "system", "environment", "TMPDIR")
+    if isinstance(wanted, str):
+        try:
+            os.makedirs(wanted, mode=0o700, exist_ok=True)
+        except OSError:
+            return "/tmp"
+        return wanted
+    return "/tmp"
+
+
+@lru_cache(maxsize=16)
+def _finds_flux(path: str) -> bool:
+    return any(os.access(os.path.join(place, "flux"), os.X_OK) for place in path.split(os.pathsep))
+
+
+def job_environ(
+    attributes: Attributes, job_id: int, jobspec: dict[str, Any], placement: Placement, tmpdir: str
+) -> dict[str, str]:
+    """The environment for all tasks of a shell: that of the jobspec, and the variables of flux-environment(7)."""
+    given = jobspec["attributes"].get("system", {}).get("environment")
+    environ = {str(name): str(value) for name, value in given.items()} if isinstance(given, dict) else {}
+    if "PATH" in environ and not _finds_flux(environ["PATH"]):
+        # The job was submitted outside of the instance, for example by pytest, so its PATH has no `flux`. Add the
+        # variables with which programs find the `flux` of this instance.
+        environ |= defaults.environ(attributes.get("rundir") or "", environ)
+    environ.pop("FLUX_PROXY_REMOTE", None)
+    text = job_text(job_id, jobspec)
+    path = attributes.get("jobid-path") or "/"
+    environ |= {
+        "FLUX_URI": attributes.get("local-uri") or "",
+        "FLUX_KVS_NAMESPACE": f"job-{job_id}",
+        "FLUX_JOB_ID_PATH": f"{'' if path == '/' else path}/{text}",
+        "FLUX_JOB_SIZE": str(placement.ntasks),
+        "FLUX_JOB_NNODES": str(len(placement.ranks)),
+        "FLUX_JOB_ID": text,
+        "FLUX_JOB_TMPDIR": tmpdir,
+        "FLUX_TERMINUS_SESSION": "0",
+    }
+    if "HOSTNAME" in environ:
+        environ["HOSTNAME"] = attributes.get("hostname") or ""
+    if nested(jobspec, "attributes", "system", "shell", "options", "mpi") != "none":
+        # Use a separate directory for Open MPI's shared memory, because several jobs may run on a node.
+        environ["OMPI_MCA_btl_vader_backing_directory"] = tmpdir
+    return environ
+
+
+def write_files(jobspec: dict[str, Any], directory: str) -> None:
+    """Write the files in a jobspec (``attributes.system.files``, RFC 37) to its directory. Raises ShellFailure."""
+    files = jobspec["attributes"].get("system", {}).get("files")
+    if not isinstance(files, dict):
+        return
+    for name, file in files.items():
+        try:
+            _write_file(os.path.join(directory, str(name)), file)
+        except (OSError, ValueError, TypeError, AttributeError) as error:
+            raise ShellFailure(f"shell_init: {name}: {error}") from None
+
+
+def _write_file(path: str, file: dict[str, Any]) -> None:
+    mode = int(file.get("mode", 0o100600))
+    data, encoding = file.get("data", ""), file.get("encoding")
+    os.makedirs(os.path.dirname(path), exist_ok=True)
+    if mode & 0o170000 == 0o120000:
+        os.symlink(data, path)
+        return
+    if mode & 0o170000 == 0o040000:
+        os.makedirs(path, exist_ok=True)
+        return
+    if encoding == "base64":
+        content = base64.b64decode(data, validate=True)
+    elif encoding in (None, "utf-8"):
+        content = data.encode() if isinstance(data, str) else json.dumps(data).encode()
+    else:
+        raise ValueError(f"encoding {encoding} is not known")
+    descriptor = os.open(path, os.O_CREAT | os.O_EXCL | os.O_WRONLY, mode & 0o7777 or 0o600)
+    with os.fdopen(descriptor, "wb") as target:
+        target.write(content)
+
+
+def limits(options: dict[str, Any]) -> tuple[list[tuple[int, int]], list[str]]:
+    """The soft limits to change for the tasks, and messages about those that cannot be set. Raises ShellFailure."""
+    changes, complaints, mistakes = [], [], []
+    wanted = options.get("rlimit")
+    for name, value in wanted.items() if isinstance(wanted, dict) else ():
+        kind = KINDS.get(_ALIASES.get(name) or str(name))
+        if kind is None or not isinstance(value, int) or isinstance(value, bool):
+            mistakes.append((ERROR, f"invalid shell option rlimit.{name}={json.dumps(value)}", "rlimit"))
+            continue
+        soft, hard = resource.getrlimit(kind)
+        value = resource.RLIM_INFINITY if value < 0 else value
+        above = value == resource.RLIM_INFINITY or value > hard
+        if hard != resource.RLIM_INFINITY and above and value != hard:
+            complaints.append(f"{name} exceeds current max, raising value to hard limit")
+            value = hard
+        if value != soft:
+            changes.append((kind, value))
+    if mistakes:
+        raise plugin_failure("rlimit", *mistakes)
+    return changes, complaints
+
+
+# The processors and gpus of each task: the shell options ``cpu-affinity`` and ``gpu-affinity``.
+
+Cpus = frozenset[int]
+
+
+class Choice(NamedTuple):
+    """The option ``cpu-affinity``. With ``tells``, the binding is logged; with ``is_dry``, it is not applied."""
+
+    option: str
+    tells: bool = False
+    is_dry: bool = False
+
+    @property
+    def is_per_task(self) -> bool:
+        """Whether each task gets its own processors."""
+        return self.option == "per-task" or self.option.startswith("map:")
+
+
+def affinity_choice(options: dict[str, Any]) -> Choice:
+    """Read the option ``cpu-affinity``. Its first words may be ``verbose`` and ``dry-run``."""
+    option = options.get("cpu-affinity", "on")
+    if not isinstance(option, str):
+        return Choice("on")
+    tells = is_dry = False
+    while option.startswith(("verbose", "dry-run")):
+        tells = True
+        is_dry |= option.startswith("dry-run")
+        # ``verbose`` and ``dry-run`` both have seven characters.
+        option = option[7:].removeprefix(",")
+    return Choice(option, tells and option != "off", is_dry)
+
+
+def affinity_complaints(options: dict[str, Any]) -> Iterator[tuple[str, str]]:
+    """Yield each option that is ignored because its value is not text, with flux-core's message about it."""
+    for name, text in (
+        ("cpu-affinity", "cpu-affinity: invalid option: on"),
+        ("gpu-affinity", "Failed to get gpu-affinity shell option, ignoring"),
+    ):
+        if not isinstance(options.get(name, ""), str):
+            yield name, text
+
+
+def processors(node: Node, cores: Sequence[Cpus]) -> Cpus:
+    """The processors of a node's cores. LookupError if this machine does not have all of these cores."""
+    return frozenset().union(*(cores[core] for core in ids_of(node.cores)))
+
+
+def describe_affinity(
+    choice: Choice, mine: Cpus, bound: Sequence[Cpus | None], ranks: Sequence[int]
+) -> Iterator[str]:
+    """The lines to log about the binding of tasks to processors."""
+    if choice.tells:
+        yield f"cpus: {encode_idset(mine)}"
+        for rank, cpus in zip(ranks, bound, strict=True):
+            if choice.is_per_task and cpus is not None:
+                yield f"task {rank}: cpus: {encode_idset(cpus)}"
+
+
+def bind_tasks(choice: Choice, node: Node, cores: Sequence[Cpus], ntasks: int) -> list[Cpus | None]:
+    """The processors to which each task is bound; None for tasks that are not bound.
+
+    ``cores`` are the processors of each core of this machine. Raises LookupError if this machine does not have all
+    cores of ``node``, so that tasks cannot be bound.
+    """
+    option = choice.option
+    if option == "off":
+        return [None] * ntasks
+    everything = processors(node, cores)
+    if option == "per-task":
+        return list(distribute_cores([cores[core] for core in ids_of(node.cores)], ntasks))
+    if option.startswith("map:"):
+        # As hwloc does, ignore a set if this broker may not use all its processors. Some may belong to other jobs of
+        # the enclosing instance.
+        usable = frozenset[int]().union(*cores)
+        return [cpus if cpus <= usable else everything for cpus in cpu_map(option[4:], ntasks)]
+    return [everything] * ntasks
+
+
+def distribute_cores(cores: Sequence[Cpus], ntasks: int) -> list[Cpus]:
+    """Distribute cores over tasks evenly and in order, at least one core per task (hwloc_distrib)."""
+    total = sum(map(len, cores))
+    sets: list[Cpus] = []
+    given = 0
+    for core in cores:
+        weight = len(core)
+        chunk = _share(given + weight, ntasks, total) - _share(given, ntasks, total)
+        if chunk:
+            sets.extend([core] * chunk)
+        elif sets:
+            sets[-1] |= core
+        given += weight
+    return sets
+
+
+def _share(weight: int, ntasks: int, total: int) -> int:
+    return (weight * ntasks + total - 1) // total
+
+
+def cpu_map(text: str, ntasks: int) -> list[Cpus]:
+    """Parse sets of processors, separated by semicolons, in any notation of hwloc. Return one set for each task.
+
+    If there are more tasks than sets, the sets are repeated in order.
+    """
+    budget = Budget("cpus in sets", MAX_CORES)
+    sets = []
+    for part in filter(None, text.split(";")):
+        cpus = _cpu_set(part, budget)
+        if not cpus:
+            raise _affinity_failure(f"cpuset {part} contains no cores or is invalid")
+        sets.append(cpus)
+    if not sets:
+        raise _affinity_failure(f"no cpusets found in affinity list {text}")
+    return [sets[index % len(sets)] for index in range(ntasks)]
+
+
+def _affinity_failure(text: str) -> ShellFailure:
+    return plugin_failure("cpu-affinity", (ERROR, text, "cpu-affinity"))
+
+
+def _cpu_set(text: str, budget: Budget) -> Cpus:
+    cpus: set[int] = set()
+    words = text.split(",")
+    try:
+        if text.startswith("0x"):
+            check_limit("words of a mask", len(words), MAX_CORES // 32)
+            mask = 0
+            for word in words:
+                mask = mask << 32 | int(word, 16)
+            cpus.update(ids_of(mask))
+            budget.spend(len(cpus) + 1)
+        else:
+            # Unlike in an idset, the ids may be in any order.
+            for word in words:
+                ids = decode_idset(word, limit=MAX_CORES - budget.spent)
+                budget.spend(len(ids) + 1)
+                cpus.update(ids)
+    except (ProtocolError, ValueError):
+        return frozenset()
+    return frozenset(cpus)
+
+
+def gpu_environ(options: dict[str, Any], node: Node, local_id: int, ntasks: int) -> dict[str, str]:
+    """The environment variables that tell a task's libraries which gpus to use."""
+    option = options.get("gpu-affinity", "on")
+    if option == "off":
+        return {}
+    gpus = ids_of(node.gpus)
+    visible = ",".join(map(str, gpus)) or "-1"
+    if option == "per-task":
+        each = len(gpus) // ntasks
+        visible = ",".join(map(str, gpus[local_id * each : (local_id + 1) * each]))
+    elif isinstance(option, str) and option.startswith("map:"):
+        try:
+            visible = ",".join(map(str, sorted(cpu_map(option[4:], ntasks)[local_id])))
+        except ShellFailure as failure:
+            complaint = (ERROR, f"failed to parse gpu map {option[4:]}", "gpu-affinity")
+            raise plugin_failure("gpu-affinity", failure.messages[0], complaint) from None
+    return {"CUDA_VISIBLE_DEVICES": visible}
+
+
+# The temporary directories of jobs, one for each shell: ``FLUX_JOB_TMPDIR``.
+
+_MAX_SPARE = 64
+
+
+class Directories:
+    """Creates and removes the temporary directories. Unused ones are kept for the next job, which saves time."""
+
+    def __init__(self, rundir: str, rank: int) -> None:
+        self._rundir = rundir
+        self._rank = rank
+        self._untouched: dict[str, tuple[int, int]] = {}
+        self._spare: list[str] = []
+        self._made = 0
+
+    def make(self, job: str, shell: int, tmpdir: str) -> str:
+        """Create a directory, in the rundir or, if that fails, in ``tmpdir``. Raises ShellFailure.
+
+        In ``tmpdir``, the directory gets a random name, so that other users cannot create it in advance. (flux-core
+        accepts an existing directory.)
+        """
+        name = f"jobtmp-{shell}-{job}"
+        try:
+            return self._make_in_rundir(f"{self._rundir}/{name}")
+        except OSError:
+            pass
+        path = f"{tmpdir}/{name}-{os.urandom(8).hex()}"
+        try:
+            os.mkdir(path, 0o700)
+        except OSError as error:
+            raise ShellFailure(f"error creating FLUX_JOB_TMPDIR: {error.strerror}") from None
+        self._untouched[path] = _state(path)
+        return path
+
+    def _make_in_rundir(self, path: str) -> str:
+        if self._spare:
+            os.rename(self._spare.pop(), path)
+        else:
+            os.mkdir(path, 0o700)
+        self._untouched[path] = _state(path)
+        return path
+
+    def remove(self, path: str) -> None:
+        """Remove the directory of a job that has ended, with its content."""
+        state = self._untouched.pop(path, None)
+        try:
+            if state is None or state != _state(path):
+                _remove_tree(path)
+            elif path.startswith(self._rundir) and len(self._spare) < _MAX_SPARE:
+                self._made += 1
+                spare = f"{self._rundir}/.jobtmp-{self._rank}-{self._made}"
+                os.rename(path, spare)
+                self._spare.append(spare)
+            else:
+                os.rmdir(path)
+        except OSError:
+            # `rmdir` fails if a process of the job has just created a file in the directory. `rename` fails if the
+            # rundir is being removed.
+            _remove_tree(path)
+
+    def destroy(self) -> None:
+        """Remove the directories that were kept for further jobs."""
+        for path in self._spare:
+            try:
+                os.rmdir(path)
+            except OSError:
+                _remove_tree(path)
+        self._spare.clear()
+
+
+def _state(path: str) -> tuple[int, int]:
+    status = os.stat(path)
+    return status.st_mtime_ns, status.st_mode
+
+
+def _remove_tree(path: str) -> None:
+    # Import late: importing shutil takes a tenth of the time of an instance's first job, and few jobs leave files.
+    from shutil import rmtree
+
+    rmtree(path, ignore_errors=True)

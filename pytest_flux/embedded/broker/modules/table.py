@@ -1,0 +1,189 @@
+"""The list of loaded modules, with their arguments.
+
+flux-core's broker has few services of its own. All others are modules: libraries that the script rc1 loads into the
+broker with `flux module load`, and that rc3 removes. Here these services are built in. Most instances of a test suite
+never load a module, and need all services from the start. But scripts and tests written for flux-core load, reload
+and remove modules, and rely on the effects: a service answers only while its module is loaded, and otherwise fails
+with ENOSYS.
+
+There were three ways. Accept such requests without effect: but a test that removes the scheduler to make jobs wait
+would fail. Load flux-core's modules: but they need flux-core. Or keep a list of names, and enable services only while
+their module is in the list. We chose the list. Other modules run in their own processes (module_process.py).
+
+* In an instance without ``broker.rc1_path``, all modules are loaded from the start: they are *implicit*. A request to
+  load an implicit module succeeds, and its arguments apply.
+* An instance that was started with ``broker.rc1_path``, even an empty one, begins without modules, as in flux-core.
+  Its scripts may load them. If a module is still loaded at the end, the exit code is 1. In recovery mode all modules
+  are implicit: rc1 may fail there, and users must still be able to inspect the state.
+* The services of a module that is not loaded are not in the router. Nothing else in the broker knows about modules,
+  except the parts that hold state: :class:`~pytest_flux.embedded.broker.lazy_services.Parts` creates and drops those.
+
+What must stay true: the names, arguments and errors are flux-core's. If flux-core has a module that is missing in
+this table, loading it fails with a reason.
+"""
+
+from __future__ import annotations
+
+import errno
+from collections.abc import Iterator, Mapping, Sequence
+
+from pytest_flux.protocol.errors import FluxError
+from pytest_flux.protocol.record import NamedTuple
+
+
+class Module(NamedTuple):
+    """A module of flux-core that is built into this broker.
+
+    ``services`` are the services that it provides on rank 0, in addition to the one with its name. ``options`` are
+    the names of its arguments, with "=" at the end if a value follows.
+    """
+
+    services: tuple[str, ...] = ()
+    options: tuple[str, ...] = ()
+    only_rank_0: bool = False
+
+
+JOB_MODULES = ("job-manager", "job-info", "job-list", "job-ingest", "job-exec", "sched-simple")
+"""Modules that belong together: either all are ours, or all are flux-core's. They are loaded in this order."""
+
+_SCHEDULER = ("mode=", "queue-depth=", "log-level=", "queue-policy=", "test-hello-nopartial")
+_JOB_EXEC = (
+    "job-shell=",
+    "imp=",
+    "service=",
+    "method=",
+    "shell-exit-timeout=",
+    "kill-timeout=",
+    "kill-signal=",
+    "term-signal=",
+    "max-kill-count=",
+    "max-kill-timeout=",
+)
+
+MODULES = {
+    "heartbeat": Module(options=("period=",)),
+    "content": Module(
+        options=("purge-target-size=", "purge-old-entry=", "flush-batch-limit=", "blob-size-limit="),
+    ),
+    "content-sqlite": Module(
+        ("content-backing",), ("journal_mode=", "synchronous=", "max-checkpoints=", "truncate"), only_rank_0=True
+    ),
+    "kvs": Module(options=("initial-rootref=",)),
+    "kvs-watch": Module(),
+    "resource": Module(options=("monitor-force-up", "noverify", "notruncate")),
+    "job-manager": Module(only_rank_0=True),
+    "job-info": Module(),
+    "job-list": Module(only_rank_0=True),
+    "job-ingest": Module(
+        options=(
+            "validator-args=",
+            "validator-plugins=",
+            "disable-validator",
+            "batch-count=",
+            "buffer-size=",
+            "max-fluid-generator-id=",
+            "allow-root-jobs",
+        ),
+    ),
+    "job-exec": Module(options=_JOB_EXEC, only_rank_0=True),
+    "cron": Module(options=("sync=", "sync_epsilon="), only_rank_0=True),
+    "sched-simple": Module(("sched", "feasibility"), _SCHEDULER, only_rank_0=True),
+}
+"""The built-in modules, in the order in which flux-core's rc1 loads them (etc/modprobe/modprobe.toml)."""
+
+BUILTINS = ("config", "connector-local", "groups", "rexec", "overlay")
+"""The modules that flux-core's broker loads by itself (modhash.c)."""
+
+Arguments = dict[str, str]
+"""The arguments of a module: names without "=", and their values. Flags have an empty value."""
+
+
+def decode_arguments(name: str, arguments: Sequence[object]) -> Arguments:
+    """Check the names of a module's arguments, and return them with their values. Raises FluxError EINVAL."""
+    decoded: Arguments = {}
+    for argument in arguments:
+        key, equals, value = str(argument).partition("=")
+        if key + equals not in MODULES[name].options:
+            raise FluxError(errno.EINVAL, f"{name}: unknown option: {argument}")
+        decoded[key] = value
+    return decoded
+
+
+class ModuleConfig(Mapping[str, object]):
+    """The configuration for a module. The module's arguments override the values in its table."""
+
+    def __init__(self, config: Mapping[str, object], table: str, arguments: Arguments) -> None:
+        self._config = config
+        self._table = table
+        self._arguments = arguments
+
+    def __getitem__(self, name: str) -> object:
+        if name != self._table or not self._arguments:
+            return self._config[name]
+        table = self._config.get(name, {})
+        return {**table, **self._arguments} if isinstance(table, dict) else table
+
+    def __iter__(self) -> Iterator[str]:
+        return iter({**self._config, self._table: None} if self._arguments else self._config)
+
+    def __len__(self) -> int:
+        return sum(1 for _ in self)
+
+
+class Modules:
+    """The loaded modules, with their arguments.
+
+    ``is_explicit`` is set if the user has chosen the script rc1, ``has_rc3`` if the user has chosen rc3.
+    """
+
+    def __init__(self, rank: int, *, is_explicit: bool = False, has_rc3: bool = False) -> None:
+        self.is_explicit = is_explicit
+        self._has_rc3 = has_rc3
+        self._loaded: dict[str, Arguments] = {}
+        self._implicit: set[str] = set()
+        if not self.is_explicit:
+            self._implicit = {name for name, module in MODULES.items() if rank == 0 or not module.only_rank_0}
+            self._loaded = {name: {} for name in MODULES if name in self._implicit}
+
+    def __contains__(self, name: object) -> bool:
+        return name in self._loaded
+
+    def names(self) -> list[str]:
+        """The names of the loaded modules, in the order of loading."""
+        return list(self._loaded)
+
+    def arguments(self, name: str) -> Arguments:
+        """The arguments of a module; empty if it is not loaded."""
+        return self._loaded.get(name, {})
+
+    def is_implicit(self, name: str) -> bool:
+        """Whether a module is loaded although no client has requested that."""
+        return name in self._implicit
+
+    def keep(self, name: str) -> None:
+        """Make an implicit module explicit, because a client has asked to load it."""
+        self._implicit.discard(name)
+
+    def restore(self, name: str) -> None:
+        """Make a module implicit again."""
+        self._loaded[name] = {}
+        self._implicit.add(name)
+
+    def add(self, name: str, arguments: Arguments) -> None:
+        """Record that a module is loaded. FluxError EEXIST if it is already loaded."""
+        if name in self._loaded:
+            raise FluxError(errno.EEXIST)
+        self._loaded[name] = arguments
+
+    def remove(self, name: str) -> None:
+        """Record that a module was removed. FluxError ENOENT if it is not loaded, EPERM if it cannot be removed."""
+        if name in BUILTINS:
+            raise FluxError(errno.EPERM)
+        if name not in self._loaded:
+            raise FluxError(errno.ENOENT)
+        del self._loaded[name]
+        self._implicit.discard(name)
+
+    def left_behind(self) -> list[str]:
+        """At the end of the broker, the modules that scripts have loaded and not removed."""
+        return self.names() if self.is_explicit and self._has_rc3 else []

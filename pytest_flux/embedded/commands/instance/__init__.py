@@ -1,1 +1,0 @@
-"""Commands about the instance and its brokers."""

@@ -1,0 +1,54 @@
+"""`flux admin`: commands that run when the instance ends."""
+
+from __future__ import annotations
+
+from pytest_flux.embedded.commands.arguments import ArgumentCommand
+from pytest_flux.embedded.commands.command import CommandError, Context
+from pytest_flux.protocol.text import numbered_lines
+from pytest_flux.system.text_file import read_stdin
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from pytest_flux.protocol.options import Options
+
+
+def cleanup_push(options: Options, context: Context) -> int:
+    """Register a command, or each line of stdin, to run after the initial program.
+
+    If this subcommand is used several times, the commands that were registered last run first.
+    """
+    lines = [" ".join(options.arguments)] if options.arguments else [line for _, line in numbered_lines(read_stdin())]
+    with context.open() as flux:
+        # The broker runs the last registered command first, so register the lines in reverse order.
+        flux.rpc("runat.push", {"name": "cleanup", "commands": lines[::-1]}).get()
+    return 0
+
+
+def system_scripts(options: Options, context: Context) -> int:
+    """Fail, because only an installed flux-core has system scripts."""
+    del options, context
+    raise CommandError("only flux-core has system scripts, which flux-imp runs for jobs of several users")
+
+
+COMMANDS = (
+    ArgumentCommand(
+        "flux-admin",
+        summary="Commands for administrators",
+        subcommands=(
+            ArgumentCommand(
+                "flux-admin cleanup-push",
+                cleanup_push,
+                usage="[COMMAND...]",
+                summary="Run COMMAND, or each line of standard input, when the initial program has ended",
+                permute=False,
+            ),
+            ArgumentCommand(
+                "flux-admin system-scripts",
+                system_scripts,
+                usage="[ARGUMENT...]",
+                summary="Show prologs, epilogs and housekeeping of the system (only in flux-core)",
+                permute=False,
+            ),
+        ),
+    ),
+)

@@ -1,0 +1,1 @@
+"""Commands that run other programs outside of jobs."""

@@ -1,0 +1,207 @@
+"""`flux uri`, `flux proxy` and `flux relay`: find another instance, and connect to it."""
+
+from __future__ import annotations
+
+import os
+import signal
+import sys
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+
+from pytest_flux.client import Flux
+from pytest_flux.client.connection import connect, relay
+from pytest_flux.client.uri import local_uri, remote_uri, resolve
+from pytest_flux.embedded.commands.arguments import ArgumentCommand, positional
+from pytest_flux.embedded.commands.command import Command, CommandError, Context, reason
+from pytest_flux.protocol.errors import FluxError
+from pytest_flux.protocol.options import Option
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    import subprocess
+
+    from pytest_flux.protocol.options import Options
+    from pytest_flux.system.sockets import socket
+
+URI_OPTIONS = (
+    Option("remote", usage="Print it for other hosts"),
+    Option("local", usage="Print it for this host"),
+    Option("wait", usage="Wait until a job has a URI"),
+)
+
+
+def print_uri(options: Options, context: Context) -> int:
+    """Print the URI of an instance."""
+    (target,) = positional(options, context, "TARGET")
+    force_local = "FLUX_URI_RESOLVE_LOCAL" in os.environ
+    uri = resolve(target, wait=options.has("wait"), force_local=force_local)
+    if options.has("remote"):
+        uri = remote_uri(uri)
+    elif options.has("local") or force_local:
+        uri = local_uri(uri)
+    print(uri)
+    return 0
+
+
+PROXY_OPTIONS = (
+    Option("force", "f", usage="Connect whatever the versions are (they are not compared here)"),
+    Option("nohup", "n", usage="Send no SIGHUP to the command if the connection is lost"),
+    Option("reconnect", usage="The same: what the command runs then connects by itself as soon as it can"),
+)
+
+
+def proxy(options: Options, context: Context) -> int:
+    """Run a command or a shell that is connected to another instance, and return its exit code."""
+    target, *words = options.arguments
+    try:
+        uri = resolve(target)
+    except (OSError, ValueError) as error:
+        raise CommandError(f"Unable to resolve {target} to a URI: {error}") from None
+    try:
+        flux = Flux(uri)
+        flux.rpc("state-machine.wait").get()
+    except FluxError as error:
+        raise CommandError(f"state-machine.wait: {reason(error)}") from None
+    except (OSError, ValueError) as error:
+        raise CommandError(f"{uri}: {getattr(error, 'strerror', None) or error}") from None
+    with flux:
+        return _run(flux, words, context, stays=options.has("nohup") or options.has("reconnect"))
+
+
+def _run(flux: Flux, words: list[str], context: Context, *, stays: bool) -> int:
+    import subprocess
+    from tempfile import TemporaryDirectory
+    from threading import Thread
+
+    command = [os.environ.get("SHELL") or "/bin/sh"]
+    if words:
+        command += ["-c", " ".join(words)]
+    temporary = TemporaryDirectory(prefix="flux-proxy-")
+    with temporary as directory, _cleaning(temporary.cleanup):
+        path = os.path.join(directory, "local")
+        _listen(path, flux.uri)
+        environment = {**os.environ, "FLUX_URI": f"local://{path}"}
+        if flux.uri.startswith("ssh://"):
+            environment["FLUX_PROXY_REMOTE"] = flux.uri[len("ssh://") :].partition("/")[0]
+        sys.stdout.flush()
+        with subprocess.Popen(command, env=environment) as process:
+            if not stays:
+                Thread(target=_hang_up, args=(flux, process, context), daemon=True).start()
+            interrupted = False
+            while True:
+                try:
+                    code = process.wait()
+                    break
+                except KeyboardInterrupt:
+                    # After ^C, the terminal sends SIGINT to this process and to the command. Wait for the command,
+                    # because it may continue.
+                    interrupted = True
+        if interrupted and code < 0:
+            raise KeyboardInterrupt
+        return code if code >= 0 else 128 - code
+
+
+@contextmanager
+def _cleaning(clean: Callable[[], None]) -> Iterator[None]:
+    """Call ``clean`` before a signal ends this process, for example because the terminal was closed."""
+
+    def end(signum: int, _: object) -> None:
+        clean()
+        signal.signal(signum, signal.SIG_DFL)
+        os.kill(os.getpid(), signum)
+
+    # Do not catch a signal that is ignored: nohup, for example, ignores SIGHUP.
+    caught = [number for number in (signal.SIGHUP, signal.SIGTERM) if signal.getsignal(number) == signal.SIG_DFL]
+    for number in caught:
+        signal.signal(number, end)
+    try:
+        yield
+    finally:
+        for number in caught:
+            signal.signal(number, signal.SIG_DFL)
+
+
+def _hang_up(flux: Flux, process: subprocess.Popen[bytes], context: Context) -> None:
+    """Wait until the connection ends, then send SIGHUP to the command, as a closed terminal does."""
+    import select
+
+    poll = select.poll()
+    # No request is pending, so the connection becomes readable only when it ends.
+    poll.register(flux, select.POLLIN)
+    poll.poll()
+    context.log("Lost connection to Flux")
+    context.log("Sending SIGHUP to child processes")
+    process.send_signal(signal.SIGHUP)
+    # If the command is stopped, it only handles SIGHUP after SIGCONT.
+    process.send_signal(signal.SIGCONT)
+
+
+def _listen(path: str, uri: str) -> None:
+    """Accept programs on the socket ``path``, and connect each of them to the instance."""
+    import socket
+    from threading import Thread
+
+    listener = socket.socket(socket.AF_UNIX)
+    listener.bind(path)
+    os.chmod(path, 0o600)
+    listener.listen()
+
+    def serve() -> None:
+        while True:
+            client, _ = listener.accept()
+            Thread(target=_serve_client, args=(client, uri), daemon=True).start()
+
+    Thread(target=serve, daemon=True).start()
+
+
+def _serve_client(client: socket, uri: str) -> None:
+    from pytest_flux.client.connection import relay
+
+    try:
+        broker = connect(uri)
+    except (OSError, ValueError):
+        client.close()
+        return
+    relay([(client.fileno(), broker.fileno()), (broker.fileno(), client.fileno())])
+    broker.close()
+    client.close()
+
+
+def relay_broker(options: Options, context: Context) -> int:
+    """Connect stdin and stdout to the broker's socket."""
+    path = options.arguments[0]
+    try:
+        broker = connect(path if "://" in path else f"local://{path}")
+    except (OSError, ValueError) as error:
+        raise CommandError(f"{path}: {getattr(error, 'strerror', None) or error}") from None
+    relay([(0, broker.fileno()), (broker.fileno(), 1)])
+    return 0
+
+
+COMMANDS = (
+    ArgumentCommand(
+        "flux-uri",
+        print_uri,
+        usage="[OPTIONS] TARGET",
+        summary=(
+            "Resolve TARGET to a Flux URI. Supported resolver schemes: jobid (the default) and pid; local and ssh, "
+            "which are URIs already"
+        ),
+        options=URI_OPTIONS,
+    ),
+    Command(
+        "flux proxy",
+        proxy,
+        nargs=(1, None),
+        usage="[OPTIONS] JOBID|URI [COMMAND...]",
+        summary="Run a command in the environment of an instance",
+        options=PROXY_OPTIONS,
+    ),
+    Command(
+        "flux relay",
+        relay_broker,
+        nargs=1,
+        usage="[OPTIONS] path",
+        summary="Relay messages between stdio and a broker",
+    ),
+)

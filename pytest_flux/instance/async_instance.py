@@ -1,0 +1,232 @@
+"""An instance for tests that are coroutines, in an event loop of asyncio or trio, or of anyio on top of either.
+
+Waits for jobs and services use a connection in the test's own event loop. So they can be cancelled, and do not block
+other tasks. For everything else, :meth:`AsyncFluxInstance.call` runs methods of the instance in a thread.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable
+from contextlib import aclosing
+from typing import TYPE_CHECKING, Any, Literal, TypeVar, overload
+
+from pytest_flux.client.aio import AsyncFlux, running_loop
+from pytest_flux.client.control_connection import SPARE
+from pytest_flux.client.hints import Hinting
+from pytest_flux.client.job_follow import JobText, check_event
+from pytest_flux.client.jobs import job_id
+from pytest_flux.instance.job import OTHER_NAMES, JobLookupError
+from pytest_flux.instance.submission import Submission
+from pytest_flux.protocol.errors import FluxError
+from pytest_flux.protocol.fluid import f58
+from pytest_flux.protocol.message import NODEID_ANY
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+    from typing_extensions import Unpack
+
+    from pytest_flux.client.job_follow import JobOutput, JobResult
+    from pytest_flux.client.jobs import JobId
+    from pytest_flux.instance.flux_instance import FluxInstance
+    from pytest_flux.instance.submission import Command, SubmitKeywords
+
+_T = TypeVar("_T")
+
+
+class AsyncJob(Hinting):
+    """A job of the instance, with the methods of Job as coroutines: ``await job.state``.
+
+    Methods have no time limits. Use those of the event loop: ``asyncio.timeout``, ``move_on_after``.
+    """
+
+    _others = OTHER_NAMES
+
+    def __init__(self, jobid: int, instance: AsyncFluxInstance) -> None:
+        self.id = jobid
+        self._instance = instance
+
+    def __repr__(self) -> str:
+        return f"<AsyncJob {self.f58}>"
+
+    def __str__(self) -> str:
+        return self.f58
+
+    @property
+    def f58(self) -> str:
+        """The id of the job in the form that users see."""
+        return f58(self.id)
+
+    @property
+    async def state(self) -> str:
+        """The present state: DEPEND, PRIORITY, SCHED, RUN, CLEANUP, INACTIVE."""
+        return (await self._so_far()).state
+
+    @property
+    async def status(self) -> str:
+        """The status as `flux jobs` shows it: the state; after the end COMPLETED, FAILED, CANCELED or TIMEOUT."""
+        return (await self._so_far()).status
+
+    @property
+    async def returncode(self) -> int | None:
+        """The return code as `flux jobs` shows it; None before the end of the job."""
+        result = await self._so_far()
+        return result.returncode if result.state == "INACTIVE" else None
+
+    async def _so_far(self) -> JobResult:
+        return await (await self._instance.client()).so_far(self.id)
+
+    @overload
+    async def wait(self, state: None = None) -> JobResult: ...
+
+    @overload
+    async def wait(self, state: str) -> None: ...
+
+    async def wait(self, state: str | None = None) -> JobResult | None:
+        """Wait until the job has ended, and return its result.
+
+        With a ``state``, such as ``"RUN"``, wait until the job is or was in that state.
+        """
+        if state is None:
+            return await self.result()
+        try:
+            await (await self._instance.client()).wait_state(self.id, state)
+        except LookupError as error:
+            raise await self._unfulfilled(error) from None
+        return None
+
+    async def result(self) -> JobResult:
+        """Wait until the job has ended, and return its result: ``status``, ``returncode``, ``check()``, ..."""
+        return await (await self._instance.client()).result(self.id)
+
+    @overload
+    async def output(self, *, text: Literal[False] = False) -> JobOutput: ...
+
+    @overload
+    async def output(self, *, text: Literal[True]) -> JobText: ...
+
+    async def output(self, *, text: bool = False) -> JobOutput | JobText:
+        """Wait until the job has ended, and return its output: ``stdout`` and ``stderr``.
+
+        With ``text``, both are str, otherwise bytes.
+        """
+        output = await (await self._instance.client()).output(self.id)
+        return JobText(output) if text else output
+
+    async def wait_event(self, name: str) -> Any:  # noqa: ANN401 - an RFC 18 event
+        """Wait for an event in the job's main log. Raises JobLookupError if the job ends without it."""
+        client = await self._instance.client()
+        try:
+            check_event(name)
+        except LookupError as error:
+            raise await self._unfulfilled(error) from None
+        async with aclosing(client.watch(self.id)) as events:
+            async for event in events:
+                if event["name"] == name:
+                    return event
+        raise await self._unfulfilled(f"no event {name!r}")
+
+    async def _unfulfilled(self, reason: object) -> JobLookupError:
+        return JobLookupError(f"job {self.f58}: {reason}\n{await self.story()}")
+
+    async def cancel(self, note: str | None = None) -> None:
+        """Cancel the job."""
+        await (await self._instance.client()).cancel(self.id, note)
+
+    async def kill(self, signum: int | str = 15) -> None:
+        """Send a signal to every task."""
+        await (await self._instance.client()).kill(self.id, signum)
+
+    async def info(self) -> dict[str, Any]:
+        """The job's attributes from the service `job-list`: ``name``, ``nodelist``, ``t_run``, ..."""
+        return await self._instance.call(lambda flux: flux.job(self.id).info())
+
+    async def story(self) -> str:
+        """A description of the job for people."""
+        return await self._instance.call(lambda flux: flux.job(self.id).story())
+
+
+_BLOCKING = {
+    "call(lambda flux: ...), with a method of the instance": (
+        "run kvs brokers kill dump log environ env events resources clock wait_status stop handle submit_mock"
+    ),
+}
+
+
+class AsyncFluxInstance(Hinting):
+    """The methods of ``instance`` as coroutines. Connects on first use; :meth:`close` disconnects."""
+
+    _others = _BLOCKING
+
+    def __init__(self, instance: FluxInstance) -> None:
+        self.instance = instance
+        self._client: AsyncFlux | None = None
+
+    def __repr__(self) -> str:
+        return f"<AsyncFluxInstance of {self.instance!r}>"
+
+    @property
+    def size(self) -> int:
+        """The number of brokers."""
+        return self.instance.size
+
+    @property
+    def uri(self) -> str:
+        """The FLUX_URI of the instance."""
+        return self.instance.uri
+
+    async def client(self) -> AsyncFlux:
+        """The connection to rank 0: requests, streams, events and jobs."""
+        if self._client is None:
+            client = AsyncFlux(self.uri)
+            await client.open()
+            await client.post(SPARE)
+            if self._client is not None:
+                # Another task has connected in the meantime.
+                client.abort()
+            else:
+                self._client = client
+        return self._client
+
+    async def call(self, function: Callable[[FluxInstance], _T]) -> _T:
+        """Call a function in a thread, with the instance: ``await flux.call(lambda flux: flux.kvs.get("a"))``."""
+
+        def call() -> _T:
+            try:
+                return function(self.instance)
+            finally:
+                # Close the connection of this thread, because the thread may never be used again.
+                self.instance.close_connection()
+
+        return await running_loop().in_thread(call)
+
+    async def rpc(
+        self, topic: str, payload: dict[str, Any] | None = None, *, rank: int = NODEID_ANY
+    ) -> dict[str, Any]:
+        """Send a request to a service, at ``rank`` or the nearest broker. Return its response. Raises FluxError."""
+        return await (await self.client()).rpc(topic, payload, nodeid=rank)
+
+    async def getattr(self, name: str) -> str:
+        """A broker attribute of rank 0. Raises FluxError."""
+        try:
+            return str((await self.rpc("attr.get", {"name": name}))["value"])
+        except FluxError as error:
+            raise FluxError(error.errnum, f"attribute {name!r}: {error.text or os.strerror(error.errnum)}") from None
+
+    async def submit(self, command: Command | Mapping[str, Any], **how: Unpack[SubmitKeywords]) -> AsyncJob:
+        """Submit a command or a jobspec. Keywords are those of :meth:`FluxInstance.submit`."""
+        submission = Submission(command, how)
+        client = await self.client()
+        jobid = await client.submit(submission.jobspec, urgency=submission.urgency, flags=submission.flags)
+        return AsyncJob(jobid, self)
+
+    def job(self, jobid: JobId) -> AsyncJob:
+        """The job with this id, which may have any form (RFC 19)."""
+        return AsyncJob(job_id(jobid), self)
+
+    def close(self) -> None:
+        """Close the connection. This also works when no event loop is running any more."""
+        if self._client is not None:
+            self._client.abort()
+            self._client = None

@@ -1,0 +1,1 @@
+"""``--flux-bad-days``: rerun tests with randomly generated faults."""

@@ -1,0 +1,140 @@
+"""One run of a test on a day with faults. ``bad_days.py`` makes many such runs of each test.
+
+The faults happen in the first instance that a fixture provides to the test. While the fixture holds this instance,
+the whole process uses the instance's virtual clock instead of real time. The clock must apply to more than the test
+function, because other fixtures may start threads of the tested code. These threads need the same time as the test.
+"""
+
+from __future__ import annotations
+
+import math
+import time
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager, suppress
+from dataclasses import fields, replace
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+import pytest
+
+from pytest_flux.plugin.tracebacks import is_plain
+
+if TYPE_CHECKING:
+    from pytest_flux.faults import BadDay
+    from pytest_flux.faults.kinds import Fault
+    from pytest_flux.instance.flux_instance import FluxInstance
+    from pytest_flux.instance.settings import Settings
+
+__tracebackhide__ = is_plain
+_TRIAL = pytest.StashKey["Trial | None"]()
+EMBEDDED = ("auto", "embedded")
+"""The values of ``broker`` that allow an embedded instance. Only its clock can be moved."""
+
+_OF_THE_DAY = ("broker", "clock", "exit_timeout")
+"""Settings that are the same on all days with faults, whatever the test requests."""
+
+_PATIENCE = 2.0
+"""Seconds to wait for the list of jobs."""
+
+
+class Marked(NamedTuple):
+    """What the marker ``flux_faults`` of a test says.
+
+    ``faults`` always happen. ``kinds`` are the kinds of faults that ``--flux-bad-days`` may cause.
+    """
+
+    faults: Sequence[Fault]
+    kinds: Sequence[type[Fault]]
+
+
+def marked(item: pytest.Item) -> Marked | None:
+    """What the nearest marker ``flux_faults`` says; None if there is no marker. Raises UsageError."""
+    marker = item.get_closest_marker("flux_faults")
+    if marker is None:
+        return None
+    from pytest_flux.faults.kinds import Fault
+
+    text = ""
+    kinds = marker.kwargs.get("kinds", ())
+    wrong = [*(value for value in marker.args if not isinstance(value, Fault)), *(marker.kwargs.keys() - {"kinds"})]
+    if wrong:
+        text = f"{wrong[0]!r}: a fault is expected, as drain(rank=2, at='3m')"
+    elif not isinstance(kinds, (list, tuple)) or not all(
+        isinstance(kind, type) and issubclass(kind, Fault) for kind in kinds
+    ):
+        text = f"kinds={kinds!r}: a list of kinds is expected, as kinds=[drain, kill]"
+    if text:
+        raise pytest.UsageError(f"flux: {item.nodeid}: pytest.mark.flux_faults: {text}")
+    return Marked(marker.args, kinds)
+
+
+class Trial:
+    """One run of a test, with the faults of ``day``. If ``is_hidden`` is set, the user sees no reports of the run.
+
+    After the run, ``length`` is the time for which the test had its instance, in seconds by the instance's clock.
+    ``jobs`` is the number of jobs in the instance. ``is_hit`` tells whether a fault has happened.
+    """
+
+    def __init__(self, day: BadDay, *, is_hidden: bool = False) -> None:
+        self.day = day
+        self.is_hidden = is_hidden
+        self.length = 0
+        self.jobs = 0
+        self.is_hit = False
+        self._wanted: Settings | None = None
+        self._changed: Settings | None = None
+
+    @property
+    def has_instance(self) -> bool:
+        """Whether the test has used an instance in which faults can happen."""
+        return self._wanted is not None
+
+    def settings(self) -> dict[str, Any]:
+        """The settings that the test wants, as keywords for ``bad_days``."""
+        wanted = self._wanted
+        assert wanted is not None
+        default = type(wanted)()
+        names = [field.name for field in fields(wanted) if field.name not in _OF_THE_DAY]
+        given = {name: getattr(wanted, name) for name in names if getattr(wanted, name) != getattr(default, name)}
+        # Pass the size even if it is the default of the fixture, because ``bad_days`` has another default.
+        return {"size": wanted.size, **given}
+
+    def prepare(self, settings: Settings) -> Settings:
+        """Change the settings of the first instance, so that faults can happen in it."""
+        if self._wanted is not None or settings.broker not in EMBEDDED:
+            return settings
+        from pytest_flux.faults.days import settings_for_faults
+
+        self._wanted = settings
+        self._changed = replace(settings, **settings_for_faults(settings.attrs))
+        return self._changed
+
+    @contextmanager
+    def live(self, flux: FluxInstance) -> Iterator[None]:
+        """Cause the faults of the day while a fixture holds the test's first instance. Ignore other instances."""
+        if flux.settings != self._changed:
+            yield
+            return
+        with self.day.happen(flux):
+            start = time.time()
+            yield
+            self.length = math.ceil(time.time() - start)
+            with suppress(Exception):
+                # Ignore errors, because the test may have ended the instance.
+                self.jobs = len(flux.client.jobs.list(["state"], timeout=_PATIENCE))
+            self.is_hit = bool(flux.fault_history)
+
+
+def begin(config: pytest.Config, trial: Trial | None) -> None:
+    """Record that a trial begins. Call this with None when the trial has ended."""
+    config.stash[_TRIAL] = trial
+
+
+def current(config: pytest.Config) -> Trial | None:
+    """The trial that is running; None without ``--flux-bad-days``."""
+    return config.stash.get(_TRIAL, None)
+
+
+def is_hidden(config: pytest.Config) -> bool:
+    """Whether nobody will see the reports of the running test."""
+    trial = current(config)
+    return trial is not None and trial.is_hidden

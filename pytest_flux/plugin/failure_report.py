@@ -1,0 +1,379 @@
+"""Add information about instances to reports: logs since the start of the test, failed jobs, leaks, late errors."""
+
+from __future__ import annotations
+
+import inspect
+import os
+import sys
+import time
+from typing import TYPE_CHECKING, Any
+
+import pytest
+
+from pytest_flux.plugin import options
+from pytest_flux.plugin.current import is_subtest, is_teardown, set_item
+from pytest_flux.plugin.tracebacks import is_plain
+
+if TYPE_CHECKING:
+    from collections.abc import Generator, Iterator
+
+    from pytest_flux.instance.flux_instance import FluxInstance
+    from pytest_flux.plugin.sharing.pool import Held, Late, Pool
+
+__tracebackhide__ = is_plain
+NEXT = pytest.StashKey["pytest.Item | None"]()
+"""The successor of a test, if it is known."""
+
+STARTED = pytest.StashKey[float]()
+"""When a test began, in seconds since the epoch."""
+
+_LEAKS = pytest.StashKey[list[str]]()
+_ENDED = pytest.StashKey["dict[Held, list[tuple[str, str]]]"]()
+# Attributes that we add to reports: the name, the title of the section in the summary, and the format of its lines.
+# pytest-xdist passes these attributes to the controller.
+_SUMMARIES = (
+    ("flux_leaks", "flux: left behind by tests, and put right", "{}: {}"),
+    ("flux_dumps", "flux: dumps", "{}:\n  {}"),
+    ("flux_kept", "flux: kept", "{}: {}"),
+)
+_KEPT = pytest.StashKey[set[str]]()
+"""Directories of ``--flux-keep=all`` that have already been reported with a passing test."""
+_REPORTED = pytest.StashKey[dict[str, list[tuple[str, str]]]]()
+_MAX_JOBS = 10
+_JOB_PATIENCE = 2.0
+_MOST_LOG = 100_000
+"""The longest part of a log, in characters, that a report shows."""
+
+# Lines with this text are the launcher's trace of the conversation between brokers and PMI server.
+_PMI = "cmd="
+
+
+def begin(item: pytest.Item, nextitem: pytest.Item | None) -> None:
+    """Record that a test begins."""
+    set_item(item.config, item)
+    item.stash[NEXT] = nextitem
+
+
+def begin_run(item: pytest.Item) -> None:
+    """Record that a run of a test begins. Plugins may run a test several times."""
+    set_item(item.config, item)
+    item.stash[STARTED] = time.time()
+    item.stash[_LEAKS] = []
+    item.stash[_ENDED] = {}
+
+
+def end(item: pytest.Item) -> None:
+    """Record that a test has ended."""
+    set_item(item.config, None)
+
+
+def add_leaks(item: pytest.Item | None, leaks: list[str], *, strict: bool) -> None:
+    """Record what a test has left behind. If ``strict``, fail the test."""
+    if item is None or not leaks:
+        return
+    item.stash[_LEAKS] += leaks
+    if strict:
+        # Use a single line, because pytest's summary shows only the first one.
+        pytest.fail(f"flux: left behind: {'; '.join(leaks)}", pytrace=False)
+
+
+def note_end(item: pytest.Item | None, held: Held, *, failed: bool = False) -> None:
+    """During teardown, record an instance that ends or is restored, together with the present state of its jobs.
+
+    If the teardown fails, its report shows these data. Set ``failed`` if you already know that the teardown has
+    failed: pytest itself reports this only after all fixtures are torn down.
+    """
+    if item is not None and is_teardown(item.config) and held not in item.stash[_ENDED]:
+        is_asked = failed or held.scope != "function" or _is_cleaned_up(item, held.name)
+        item.stash[_ENDED][held] = list(_jobs_if_any(held, _start_of(item, held), failed=failed)) if is_asked else []
+
+
+def _is_cleaned_up(item: pytest.Item, name: str) -> bool:
+    """Whether a test has fixtures that use the fixture ``name`` and have a teardown."""
+    found: Any = getattr(item, "_fixtureinfo", None)
+    definitions = () if found is None else found.name2fixturedefs.values()
+    return any(
+        name in each.argnames and (inspect.isgeneratorfunction(each.func) or "request" in each.argnames)
+        for same_name in definitions
+        for each in same_name
+    )
+
+
+def simplify(report: pytest.TestReport, info: pytest.ExceptionInfo[BaseException]) -> None:
+    """Shorten the report of an error whose text is written for users.
+
+    If the environment variable CI is set, pytest's list of failures shows complete texts. Our texts contain logs, so
+    only their first line, which says what failed, is used there, and as the message in JUnit files. If all frames are
+    hidden, pytest adds a line that advises users to show them. We remove that line.
+    """
+    crash, trace = (getattr(report.longrepr, name, None) for name in ("reprcrash", "reprtraceback"))
+    if crash is not None and type(info.value).__module__.partition(".")[0] == "pytest_flux":
+        crash.message = crash.message.partition("\n")[0]
+    if trace is not None and is_plain(info):
+        trace.extraline = None
+
+
+def complete(pool: Pool, item: pytest.Item, report: pytest.TestReport) -> None:
+    """Add sections to a test's report: faults and jobs before the captured output, everything else after it."""
+    stories: list[tuple[str, str]] = []
+    logs: list[tuple[str, str]] = []
+    if report.when == "teardown" and item.stash.get(_LEAKS, None):
+        leaks = item.stash[_LEAKS]
+        report.sections.append(("flux: left behind", "\n".join(leaks)))
+        report.flux_leaks = leaks  # type: ignore[attr-defined]
+    ended = item.stash.get(_ENDED, {}) if report.when == "teardown" and report.failed else {}
+    for held in pool.used_by(item):
+        if report.when == "call" and not is_subtest(item.config):
+            # Add properties to the test, not to this report: JUnit files use the properties of the test's last
+            # report, which pytest copies from the test.
+            item.user_properties.append((f"flux: {held.name}", facts(held.instance, failed=report.failed)))
+        if report.failed:
+            held.failed = True
+            stories += _faults(held)
+            if held not in ended:
+                stories += _jobs_if_any(held, _start_of(item, held), failed=True)
+                logs += _logs(held, _start_of(item, held))
+    for held, jobs in ended.items():
+        stories += jobs
+        logs += _logs(held, _start_of(item, held))
+    report.sections = [*stories, *report.sections, *logs]
+    if report.when == "call" and not report.failed and options.value_of(item.config, "keep") == "all":
+        # List the kept directories in the summary, because pytest does not show the sections of a passing test.
+        report.flux_kept = list(_newly_kept(pool, item))  # type: ignore[attr-defined]
+    if options.value_of(item.config, "dump") != "no":
+        from pytest_flux.plugin import dumping
+
+        dumping.complete(item, report, [(held.name, held.instance) for held in pool.used_by(item)])
+
+
+def _newly_kept(pool: Pool, item: pytest.Item) -> Iterator[str]:
+    """The instances of a test whose directories are kept. An instance of several tests is listed only once."""
+    told = item.config.stash.setdefault(_KEPT, set())
+    for held in pool.used_by(item):
+        directory = held.instance.directory if held.instance.keep else None
+        if directory and directory not in told:
+            told.add(directory)
+            yield f"{held.name}: {directory}"
+
+
+_VERSIONS: dict[str, str] = {}
+"""Cached versions of engines, by path: the reports of all tests name them."""
+
+
+def facts(instance: FluxInstance, *, failed: bool = True) -> str:
+    """Describe an instance in one line. If ``failed``, also say whether it is suspended."""
+    if not instance.is_running:
+        return repr(instance)
+    engine = _engine(instance)
+    if (failed or engine not in _VERSIONS) and instance.is_suspended:
+        return f"{instance!r}, rank 0 is suspended"
+    version = _VERSIONS.get(engine) or _ask_version(instance)
+    if version is not None:
+        _VERSIONS[engine] = version
+    return f"{engine} {version or '?'}, size {instance.size}, {instance.uri}"
+
+
+def _ask_version(instance: FluxInstance) -> str | None:
+    asked = {"name": "version"}
+    version: str | None = _quietly(lambda: instance.client.rpc("attr.get", asked).get(_JOB_PATIENCE)["value"], None)
+    return version
+
+
+def _engine(instance: FluxInstance) -> str:
+    """The engine that ``auto`` has selected, and the path of its broker. Both are unknown for attached instances."""
+    from pytest_flux.instance.attached import AttachedInstance, SharedInstance
+    from pytest_flux.launcher.engine import find_engine
+    from pytest_flux.launcher.spec import LaunchError
+
+    if isinstance(instance, AttachedInstance) and not isinstance(instance, SharedInstance):
+        return "attached"
+    try:
+        engine = find_engine(instance.settings.broker, os.environ, rehearsal=True)
+    except LaunchError:
+        return instance.settings.broker
+    return f"{engine.kind} ({engine.broker})"
+
+
+def _start_of(item: pytest.Item, held: Held) -> float:
+    """The time at which a test began, by the clock of the instance."""
+    return item.stash.get(STARTED, 0.0) if held.since is None else held.since
+
+
+def _faults(held: Held) -> Iterator[tuple[str, str]]:
+    """Yield a section with the faults that were caused on purpose in an instance, if there were any."""
+    if held.instance.fault_history:
+        from pytest_flux.faults.injector import tell
+
+        yield f"flux: faults ({held.name})", tell(held.instance.fault_history)
+
+
+def _jobs_if_any(held: Held, since: float, *, failed: bool) -> Iterator[tuple[str, str]]:
+    """As _jobs, but empty if the instance does not answer.
+
+    With ``failed``, also detect whether another program has suspended rank 0. That takes time.
+    """
+    instance = held.instance
+    is_suspended = instance.is_suspended if failed else bool(instance.suspended)
+    if instance.is_running and not instance.dead_brokers() and not is_suspended:
+        yield from _quietly(lambda: list(_jobs(instance, held.name, since)), [])
+
+
+def _logs(held: Held, since: float) -> Iterator[tuple[str, str]]:
+    """The output of brokers and launcher since the test began, and the directory in which it is kept."""
+    from pytest_flux.instance.log import LAUNCHER, by_writer, without_boots
+
+    instance, name = held.instance, held.name
+    writers = by_writer(_quietly(lambda: instance.log_since(held.mark, since), ""))
+    trace = [line for line in writers.get(LAUNCHER, []) if _PMI in line]
+    for writer, lines in without_boots(writers).items():
+        lines = [line for line in lines if _PMI not in line] if writer == LAUNCHER else lines
+        if lines:
+            title = f"log of {writer}" if writer != LAUNCHER else f"output of {writer}"
+            yield f"flux: {title} ({name})", _end_of(lines)
+    if trace:
+        yield f"flux: PMI ({name})", _end_of(trace)
+    if instance.keep and instance.directory:
+        yield f"flux: kept ({name})", instance.directory
+
+
+def _end_of(lines: list[str]) -> str:
+    """The last lines of a log. A complete log could be so long that it hides the rest of the report."""
+    text = "\n".join(lines)
+    if len(text) <= _MOST_LOG:
+        return text
+    last = text[-_MOST_LOG:].partition("\n")[2] or text[-_MOST_LOG:]
+    return f"[... {len(lines) - last.count(chr(10)) - 1} lines; --flux-keep=failed keeps them]\n{last}"
+
+
+def _jobs(instance: FluxInstance, name: str, since: float) -> Iterator[tuple[str, str]]:
+    """Descriptions of the jobs that have failed since the test began, and of those that have not ended."""
+    from pytest_flux.client.story import tell
+    from pytest_flux.protocol.fluid import f58
+    from pytest_flux.protocol.job_state import ACTIVE
+
+    listed = instance.client.jobs.list(timeout=_JOB_PATIENCE)
+    failed = [job for job in listed if job.get("success") is False and job.get("t_submit", 0.0) >= since]
+    active = [job for job in listed if job["state"] & ACTIVE]
+    for word, jobs in (("job", failed), ("active job", active)):
+        for job in jobs[:_MAX_JOBS]:
+            yield f"flux: {word} {f58(job['id'])} ({name})", tell(instance.client, job["id"], job)
+        if len(jobs) > _MAX_JOBS:
+            yield f"flux: more ({name})", f"{len(jobs) - _MAX_JOBS} more {word}s"
+
+
+def _quietly(ask: Any, otherwise: Any) -> Any:  # noqa: ANN401
+    """Call ``ask``. If it fails, return ``otherwise``: a report must not fail because an instance does not answer."""
+    try:
+        return ask()
+    except Exception:  # noqa: BLE001 - the instance may fail in any way
+        return otherwise
+
+
+class Memory:
+    """Collects data for the summary from all reports, including those of workers.
+
+    It is a separate plugin, because the hook for reports has no access to the configuration.
+    """
+
+    def __init__(self, config: pytest.Config) -> None:
+        self._config = config
+        self._reported = config.stash.setdefault(_REPORTED, {})
+
+    @pytest.hookimpl(hookwrapper=True, tryfirst=True)
+    def pytest_runtest_logreport(self, report: pytest.TestReport) -> Generator[None, Any, None]:
+        """Collect our attributes of a report. Add our sections to the JUnit file."""
+        for attribute, _, _ in _SUMMARIES:
+            texts = [(report.nodeid, text) for text in getattr(report, attribute, ())]
+            self._reported.setdefault(attribute, []).extend(texts)
+        if self._config.getoption("xmlpath", None):
+            yield from _add_to_junit(self._config, report)
+        else:
+            yield
+
+
+def _add_to_junit(config: pytest.Config, report: pytest.TestReport) -> Generator[None, Any, None]:
+    """Add our sections of a failure to the test's ``system-out``, where viewers of JUnit files show them.
+
+    pytest itself writes only captured output there, and only if ``junit_logging`` is set. At the ``yield``, pytest
+    processes the report: with the last report of a test, it completes the test's XML element.
+    """
+    from xml.etree import ElementTree as ET
+
+    # pytest has no public interface for this. Its fixture record_xml_attribute uses the same names.
+    from _pytest.junitxml import bin_xml_escape, xml_key
+
+    xml = config.stash.get(xml_key, None)
+    sections = [f"{title}\n{text}" for title, text in report.sections if title.startswith("flux: ")]
+    if xml is None or not sections:
+        yield
+        return
+    element = ET.Element("system-out")
+    element.text = bin_xml_escape("\n\n".join(sections) + "\n")
+    reporter, count = xml.node_reporter(report), len(xml.node_reporters_ordered)
+    if report.when != "teardown":
+        reporter.append(element)
+    yield
+    if report.when == "teardown":
+        others = xml.node_reporters_ordered[count:]
+        (others or [reporter])[-1].to_xml().append(element)
+
+
+def summarize(terminalreporter: Any, config: pytest.Config) -> None:  # noqa: ANN401 - private to pytest before 8
+    """List what tests have left behind, and the dumps and directories of tests that have passed."""
+    reported = config.stash.get(_REPORTED, {})
+    for attribute, title, form in _SUMMARIES:
+        if reported.get(attribute):
+            terminalreporter.section(title)
+            for nodeid, text in reported[attribute]:
+                terminalreporter.line(form.format(nodeid, text))
+
+
+def skip_without_bindings(call: pytest.CallInfo[None]) -> None:
+    """Skip a test that needs Flux's own Python bindings if they cannot be imported."""
+    # Do not import the module of BindingsError: if it is not loaded, nobody can have raised that error.
+    instances = sys.modules.get("pytest_flux.instance.flux_instance")
+    if call.excinfo is not None and instances is not None and isinstance(call.excinfo.value, instances.BindingsError):
+        reason = str(call.excinfo.value)
+        call.excinfo = pytest.CallInfo.from_call(lambda: pytest.skip(reason), call.when).excinfo
+
+
+_NO_BINDINGS = ("No module named 'flux'", "libflux-core.so")
+"""Parts of the errors with which `import flux` fails if no Flux is installed."""
+
+
+def explain_import(report: pytest.CollectReport) -> None:
+    """If a test module failed to import flux, add advice to its report."""
+    if report.failed and any(text in str(report.longrepr) for text in _NO_BINDINGS):
+        way = "--flux-bindings lets modules import it without an instance (pip install 'pytest-flux[bindings]')"
+        report.sections.append(("flux: import flux", way))
+
+
+def send_late(config: pytest.Config, late: Late) -> None:
+    """Report an error that was found after its test had ended, as an error of the test's teardown."""
+    from _pytest._code.code import ReprEntryNative, ReprExceptionInfo, ReprFileLocation, ReprTraceback
+
+    location = late.item.location if late.item is not None else (late.nodeid, None, late.nodeid)
+    nodeid = late.item.nodeid if late.item is not None else late.nodeid
+    # Build a complete traceback object, because `simplify` needs one.
+    story = ReprTraceback([ReprEntryNative([f"{late.text}\n"])], None, "native")
+    crash = ReprFileLocation(nodeid.partition("::")[0], location[1] or 0, late.text.partition("\n")[0])
+    report = pytest.TestReport(nodeid, location, {}, "failed", ReprExceptionInfo(story, crash), "teardown", [], 0.0)
+    with_index = _worker_of(config)
+    if with_index is None or late.item is None:
+        config.hook.pytest_runtest_logreport(report=report)
+        return
+    # pytest-xdist identifies tests by their index, and only accepts reports about the running test. So set the index
+    # to that of the earlier test while this report is sent.
+    before = with_index.item_index
+    try:
+        with_index.item_index = late.item.session.items.index(late.item)
+        config.hook.pytest_runtest_logreport(report=report)
+    finally:
+        with_index.item_index = before
+
+
+def _worker_of(config: pytest.Config) -> Any:  # noqa: ANN401 - of pytest-xdist
+    if not hasattr(config, "workerinput"):
+        return None
+    plugins = config.pluginmanager.get_plugins()
+    return next((plugin for plugin in plugins if hasattr(plugin, "item_index")), None)

@@ -1,0 +1,286 @@
+"""Provide the instance for a fixture: start one, attach to one, or skip the test with a reason.
+
+``flux_instance_factory`` starts instances on request, in a test or in a fixture of any scope. The problem: an
+instance must end with the test or fixture that requested it. But pytest gives the factory one scope, and does not
+tell it who calls it. So we record which fixtures are being set up (`current_request`). A call belongs to the
+innermost of them, or if there is none, to the running test.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import os
+import shutil
+from collections.abc import Generator
+from typing import TYPE_CHECKING, Any
+
+import pytest
+
+from pytest_flux.instance.attached import AttachedInstance, KeptInstance
+from pytest_flux.instance.flux_instance import FluxInstance, InstanceError
+from pytest_flux.instance.settings import describe
+from pytest_flux.launcher.engine import find_engine
+from pytest_flux.launcher.spec import LaunchError
+from pytest_flux.plugin import failure_report, options, resolve_settings
+from pytest_flux.plugin.bad_days import attempt
+from pytest_flux.plugin.current import current_item, current_request, is_teardown
+from pytest_flux.plugin.sharing.pool import Place, with_engine
+from pytest_flux.plugin.sharing.registry import Store, kept_directory
+from pytest_flux.plugin.tracebacks import is_plain
+from pytest_flux.plugin.xdist.shared_instances import is_task, shared_maker
+
+if TYPE_CHECKING:
+    from typing_extensions import Unpack
+
+    from pytest_flux.instance.settings import Settings, SettingsKeywords
+    from pytest_flux.plugin.sharing.pool import Held, Maker, Pool
+
+__tracebackhide__ = is_plain
+_DEFINING = ("size", "personality", "recovery", "attrs", "conf", "hosts", "start_mode", "clock")
+
+
+def provide(
+    pool: Pool, request: pytest.FixtureRequest, given: resolve_settings.Given, *, shared: bool
+) -> Generator[FluxInstance, None, None]:
+    """The body of every fixture whose value is an instance."""
+    item = current_item(request.config)
+    given = {name: value(request) if callable(value) else value for name, value in given.items()}
+    held = _hold(pool, request, given, item, shared=shared)
+    held.request = request
+    run = attempt.current(request.config)
+    try:
+        with contextlib.nullcontext() if run is None else run.live(held.instance):
+            yield held.instance
+    finally:
+        # If a second ^C interrupts the teardown, pytest never finishes this fixture. The pool has then stopped the
+        # instance already.
+        if held in pool.held:
+            last = current_item(request.config)
+            failure_report.note_end(last, held)
+            failure_report.add_leaks(last, pool.release(held, last), strict=pool.strict)
+
+
+def _hold(
+    pool: Pool,
+    request: pytest.FixtureRequest,
+    given: resolve_settings.Given,
+    item: pytest.Item | None,
+    *,
+    shared: bool,
+) -> Held:
+    if request.scope == "function" or item is None:
+        return _open(pool, request, given, item, shared=shared)
+    # Register the fixture before its set-up. If the set-up fails, pytest caches the error, and the pool can discard
+    # only what pytest has cached for registered fixtures.
+    place = Place(
+        request, given, resolve_settings.of_item(item, request.fixturename or resolve_settings.FIXTURE, given)
+    )
+    pool.places.append(place)
+    request.addfinalizer(lambda: pool.places.remove(place))
+    try:
+        return _open(pool, request, given, item, shared=shared)
+    except InstanceError:
+        # Let pytest cache this error: another start would probably fail in the same way, and take as long.
+        raise
+    except BaseException:
+        # Do not let pytest cache other errors, such as a timeout of this test: the next test must try again.
+        place.wanted = None
+        raise
+
+
+def _open(
+    pool: Pool,
+    request: pytest.FixtureRequest,
+    given: resolve_settings.Given,
+    item: pytest.Item | None,
+    *,
+    shared: bool,
+) -> Held:
+    node, config, name = _node_of(request), request.config, request.fixturename or resolve_settings.FIXTURE
+    wanted = resolve_settings.of_request(request, given, item)
+    settings = pool.settle(wanted.settings, node.nodeid)
+    run = attempt.current(config)
+    if run is not None:
+        settings = run.prepare(settings)
+    # Never share an instance whose clock can be moved.
+    make = _maker(config, settings, shared=shared and not wanted.is_fresh and settings.clock is None)
+    if make is None:
+        require_engine(config, settings)
+    if request.scope != "function" and not wanted.is_fresh:
+        return pool.take(name, settings, request.scope, node, item, make)
+    nodeid = node.nodeid or (item.nodeid if item is not None else name)
+    return pool.acquire(name, settings, "function", nodeid, item, make)
+
+
+def _node_of(request: pytest.FixtureRequest) -> resolve_settings.Node:
+    """The collection node with which an instance ends.
+
+    pytest treats a function outside of classes as a class of its own. The instance of such a function belongs to the
+    module, so that other tests of the module can use it.
+    """
+    node: resolve_settings.Node = request.node
+    if request.scope == "class" and isinstance(node, pytest.Item):
+        return node.getparent(pytest.Module) or node
+    return node
+
+
+def _maker(config: pytest.Config, settings: Settings, *, shared: bool) -> Maker | None:
+    """A function that attaches to the instance of another process; None if this process starts its own instances."""
+    uri = attached_uri(config)
+    if uri is not None:
+        return lambda settings: _attach(uri, settings)
+    if shared and (attach := shared_maker(config)) is not None:
+        require_engine(config, settings)
+        return attach
+    if options.value_of(config, "keep_alive"):
+        require_engine(config, settings)
+        store = Store(kept_directory(), options.value_of(config, "max_instances"))
+        return lambda settings: KeptInstance(settings, lambda settings: store.lease(settings, -1, alone=True))
+    return None
+
+
+def attached_uri(config: pytest.Config) -> str | None:
+    """The URI of the instance that the whole run must use; None if there is none. Raises UsageError."""
+    uri: str = options.value_of(config, "uri")
+    if uri:
+        # A worker may run on another host. There, FLUX_URI names the socket of the local broker.
+        return os.environ.get("FLUX_URI", uri) if is_task(config) else uri
+    if not options.value_of(config, "attach"):
+        return None
+    uri = os.environ.get("FLUX_URI", "")
+    if not uri:
+        raise pytest.UsageError("--flux-attach: FLUX_URI is not set: run pytest inside of an instance")
+    return uri
+
+
+def check_run(config: pytest.Config) -> None:
+    """Raise UsageError if the options of the run make it impossible to start an instance, or to attach to one."""
+    uri, settings = attached_uri(config), resolve_settings.of_run(config)
+    if uri is None:
+        _check_start(with_engine(settings, config))
+        return
+    if options.value_of(config, "workers"):
+        # Do not try to attach here: each worker attaches on its own host.
+        return
+    instance = AttachedInstance(uri, settings)
+    try:
+        instance.start()
+    except (InstanceError, ValueError) as error:
+        option = "--flux-uri" if options.value_of(config, "uri") else "--flux-attach"
+        raise pytest.UsageError(f"{option}: {str(error).rstrip()}") from None
+    finally:
+        instance.kill()
+
+
+def _check_start(settings: Settings) -> None:
+    spec = settings.spec()
+    try:
+        find_engine(spec.broker, os.environ, rehearsal=True)
+        if spec.wrap and shutil.which(spec.wrap[0]) is None:
+            raise LaunchError(f"{spec.wrap[0]}: {os.strerror(errno.ENOENT)}")
+    except LaunchError as error:
+        # If no Flux is installed, tests are skipped. Everything else is a usage error.
+        if spec.broker != "system":
+            raise pytest.UsageError(f"flux: {describe(settings)}: {error}") from None
+
+
+def refuse_if_attached(config: pytest.Config, what: str) -> None:
+    """Skip a test that starts instances if the run has to use an existing one."""
+    uri = attached_uri(config)
+    if uri is not None:
+        pytest.skip(f"{what} starts instances, and this run is to use the one at {uri}")
+
+
+def _attach(uri: str, settings: Settings) -> FluxInstance:
+    instance = AttachedInstance(uri, settings)
+    default = type(settings)()
+    wanted = [name for name in _DEFINING if getattr(settings, name) != getattr(default, name)]
+    if wanted:
+        try:
+            mode = instance.getattr("clock.mode") if "clock.mode" in instance.client.lsattr() else None
+            found = {"size": int(instance.getattr("size")), "clock": mode}
+        except OSError as error:
+            raise InstanceError(f"instance at {uri}: {error}") from None
+        if any(name not in found or getattr(settings, name) != found[name] for name in wanted):
+            instance.kill()
+            values = ", ".join(f"{name}={getattr(settings, name)!r}" for name in wanted)
+            has = f"size {found['size']}, {found['clock'] or 'no'} clock"
+            pytest.skip(f"{values} is asked for, and the instance at {uri} is what it is ({has})")
+    return instance
+
+
+def require_engine(config: pytest.Config, settings: Settings) -> None:
+    """Skip a test whose engine is missing, and name the searched places. Fail it if the run requires the engine."""
+    required = options.value_of(config, "require")
+    if settings.clock is not None:
+        _require_clock(settings)
+    if settings.broker != "system" and not (required and settings.broker == "auto"):
+        return
+    try:
+        find_engine("system", os.environ, rehearsal=True)
+        return
+    except LaunchError as error:
+        reason = f"no real Flux: {error}"
+    if required:
+        pytest.fail(f"{reason} (--flux-require={required})", pytrace=False)
+    pytest.skip(reason)
+
+
+def _require_clock(settings: Settings) -> None:
+    """Skip a test that moves the clock if it would run on an installed Flux, whose clock cannot be moved."""
+    try:
+        engine = find_engine(settings.broker, os.environ, rehearsal=True)
+    except LaunchError:
+        # Do not report the error here: starting the instance will fail with the same error.
+        return
+    if engine.kind != "embedded":
+        pytest.skip(
+            f"clock={settings.clock!r}: no real Flux can stop or move its time, and {engine.broker} is one"
+            " (broker='embedded' would do)"
+        )
+
+
+NAME = "flux_instance_factory"
+
+
+class FluxInstanceFactory:
+    """Starts instances: ``flux_instance_factory(4)``. Each ends with the test or the fixture that started it."""
+
+    def __init__(self, pool: Pool, config: pytest.Config) -> None:
+        self._pool = pool
+        self._config = config
+
+    def __repr__(self) -> str:
+        running = [f"({describe(held.instance.settings)})" for held in self._pool.held if held.name == NAME]
+        return f"<FluxInstanceFactory, running: {', '.join(running) or 'none'}>"
+
+    def __call__(self, size: int | None = None, /, **given: Unpack[SettingsKeywords]) -> FluxInstance:
+        """Start an instance, and wait until it is running. Keywords are those of Settings."""
+        request = current_request(self._config)
+        item = current_item(self._config)
+        node: Any = item if request is None or request.scope == "function" else request.node
+        refuse_if_attached(self._config, NAME)
+        settings = self._pool.settle(
+            resolve_settings.of_node(node, self._config, resolve_settings.with_size(size, given)), node.nodeid
+        )
+        require_engine(self._config, settings)
+        scope = "function" if request is None else request.scope
+        held = self._pool.acquire(NAME, settings, scope, node.nodeid or NAME, item, None)
+        held.request = request
+        if scope != "function":
+            self._pool.prepare(held, item)
+        if request is not None:
+            request.addfinalizer(lambda: self._release(held))
+        elif item is not None and not is_teardown(self._config):
+            # Finalizers run in reverse order. So an instance that the test started is released before the test's
+            # fixtures are torn down. Their teardown can thus check what the instance has left behind. If a fixture
+            # started the instance, all fixtures that were set up after it are torn down first.
+            item.addfinalizer(lambda: self._release(held))
+        return held.instance
+
+    def _release(self, held: Held) -> None:
+        if held in self._pool.held:
+            last = current_item(self._config)
+            failure_report.note_end(last, held)
+            failure_report.add_leaks(last, self._pool.release(held, last), strict=self._pool.strict)

@@ -1,0 +1,264 @@
+"""Instances that several processes or several runs share. The first user of an instance starts it.
+
+A store is a directory with a record for each instance: a JSON file that is named after a hash of the settings. The
+problem is who starts an instance, and who may end it, since nobody owns the store.
+
+A server process for the store was possible, but it would be one more process that can be killed. Instead we use file
+locks, which the kernel releases when a process ends, for whatever reason:
+
+* ``KEY.lock`` is held while an instance is looked up or started, so one process starts it and the others wait.
+* ``KEY.use`` is held by every user of the instance for as long as it uses it: shared, or exclusively by a user who
+  wants it alone. Instances for exclusive use have numbered keys: if one is in use, the next number is tried.
+* An instance is ended only under the exclusive lock of ``KEY.use``, thus never while somebody uses it.
+* The modification time of ``KEY.use`` is the time of the last use. If there are more instances than a limit allows,
+  unused ones are ended, the least recently used first.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import fcntl
+import hashlib
+import itertools
+import json
+import os
+import signal
+import sys
+import tempfile
+from collections.abc import Iterator
+from typing import Any
+
+import psutil
+
+from pytest_flux.instance.flux_instance import FluxInstance, InstanceError
+from pytest_flux.instance.log import InstanceLog
+from pytest_flux.instance.ownership import find_process, wait_for_end
+from pytest_flux.instance.settings import NAMES, Settings, describe
+from pytest_flux.launcher.engine import find_engine
+from pytest_flux.launcher.spec import LaunchError
+from pytest_flux.system.directories import check_private
+
+_STOP_LIMIT = 30.0
+_FILES = (".json", ".log", ".baseline")
+
+
+class Record:
+    """An instance in a store: its location, a description of its settings, and its process id and creation time."""
+
+    def __init__(self, path: str) -> None:
+        self.path = path
+        with open(f"{path}.json", encoding="utf-8") as file:
+            values: dict[str, Any] = json.load(file)
+        self.rundir: str = values["rundir"]
+        self.log: str = values["log"]
+        self.shape: str = values["shape"]
+        self.uri = f"local://{self.rundir}/local-0"
+        self._pid: int = values["pid"]
+        self._created: float = values["created"]
+
+    def process(self) -> psutil.Process | None:
+        """The front process of the instance's session; None if it has ended."""
+        return find_process(self._pid, self._created)
+
+    def stop(self) -> None:
+        """Shut the instance down in an orderly way, wait until it has ended, and remove its files."""
+        self.begin_stop()
+        self.finish_stop()
+
+    def begin_stop(self) -> None:
+        """Begin an orderly shutdown without waiting for it."""
+        self._signal(signal.SIGTERM)
+
+    def finish_stop(self) -> None:
+        """Wait until the instance has ended, and remove its files."""
+        if not wait_for_end(self._pid, self._created, _STOP_LIMIT):
+            self._signal(signal.SIGKILL)
+        for suffix in _FILES:
+            with contextlib.suppress(OSError):
+                os.unlink(self.path + suffix)
+
+    def _signal(self, signum: int) -> None:
+        process = self.process()
+        if process is not None:
+            with contextlib.suppress(psutil.Error):
+                process.send_signal(signum)
+
+
+class Lease:
+    """The use of an instance, until :meth:`close`. ``is_new`` says that the instance was started for this lease."""
+
+    def __init__(self, record: Record, lock: int, *, is_new: bool) -> None:
+        self.record = record
+        self.is_new = is_new
+        self._lock = lock
+        self._pid = os.getpid()
+
+    def close(self) -> None:
+        """End our use of the instance, which continues to run. A forked child does not end its parent's use."""
+        if self._lock >= 0:
+            if self._pid == os.getpid():
+                _unlock(self._lock)
+            else:
+                os.close(self._lock)
+            self._lock = -1
+
+
+class Store:
+    """A directory of instances. It keeps at most ``limit`` unused instances; 0 means no limit."""
+
+    def __init__(self, directory: str, limit: int = 0) -> None:
+        self.directory = directory
+        self._limit = limit
+
+    def lease(self, settings: Settings, lifeline: int, *, alone: bool = False) -> Lease:
+        """Lease an instance with these settings. It may still be starting. Raises InstanceError.
+
+        A new instance ends when the other end of the descriptor ``lifeline`` is closed. If ``lifeline`` is negative,
+        the instance runs until somebody stops it. With ``alone``, no other process uses the instance at the same
+        time.
+        """
+        os.makedirs(self.directory, mode=0o700, exist_ok=True)
+        try:
+            check_private(self.directory)
+        except PermissionError as error:
+            raise InstanceError(f"{self.directory}: {error.strerror}") from None
+        if not alone:
+            return self._lease_at(f"{self.directory}/{key_of(settings)}", settings, lifeline, fcntl.LOCK_SH)
+        for number in itertools.count():
+            path = f"{self.directory}/{key_of(settings)}-{number}"
+            with contextlib.suppress(BlockingIOError):
+                return self._lease_at(path, settings, lifeline, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        raise AssertionError("unreachable")
+
+    def _lease_at(self, path: str, settings: Settings, lifeline: int, how: int) -> Lease:
+        """Lease the instance with the record ``path``. Raises BlockingIOError if it is in use."""
+        with _locked(f"{path}.lock"):
+            lock = _lock(f"{path}.use", how)
+            try:
+                record = self._load(path)
+                is_new = record is None or record.process() is None
+                if record is None or is_new:
+                    self._make_room(path)
+                    record = self._start(settings, path, lifeline)
+                return Lease(record, lock, is_new=is_new)
+            except BaseException:
+                _unlock(lock)
+                raise
+
+    def _make_room(self, path: str) -> None:
+        """End unused instances, the least recently used first, until there is room for another one."""
+        others = [record for record in self.records() if record.path != path and record.process() is not None]
+        excess = len(others) + 1 - self._limit if self._limit else 0
+        for record in sorted(others, key=_last_use):
+            if excess <= 0:
+                return
+            with contextlib.suppress(OSError):
+                lock = _lock(f"{record.path}.use", fcntl.LOCK_EX | fcntl.LOCK_NB)
+                try:
+                    record.stop()
+                    excess -= 1
+                finally:
+                    _unlock(lock)
+
+    def _start(self, settings: Settings, path: str, lifeline: int) -> Record:
+        for suffix in _FILES:
+            with contextlib.suppress(OSError):
+                os.unlink(path + suffix)
+        log = InstanceLog(f"{path}.log")
+        instance = FluxInstance(settings, output=log, lifeline=lifeline)
+        try:
+            instance.begin()
+            # Write the record before the instance runs: if we are killed during the start, others can still find it.
+            pid, rundir = instance.wait_rundir()
+            values: dict[str, Any] = {"rundir": rundir, "log": f"{path}.log", "pid": pid, "shape": describe(settings)}
+            values["created"] = psutil.Process(pid).create_time()
+            with open(f"{path}.new", "w", encoding="utf-8") as file:
+                json.dump(values, file)
+            os.replace(f"{path}.new", f"{path}.json")
+        except BaseException:
+            # Kill the instance: it has no record, so nobody would find it.
+            instance.kill()
+            raise
+        instance.release()
+        log.close()
+        return Record(path)
+
+    def _load(self, path: str) -> Record | None:
+        try:
+            return Record(path)
+        except (OSError, ValueError, KeyError):
+            return None
+
+    def records(self) -> list[Record]:
+        """All readable records. Raises PermissionError if other users may have written them."""
+        if not os.path.lexists(self.directory):
+            return []
+        check_private(self.directory)
+        names = sorted(name for name in os.listdir(self.directory) if name.endswith(".json"))
+        records = [self._load(f"{self.directory}/{name.removesuffix('.json')}") for name in names]
+        return [record for record in records if record is not None]
+
+    def stop_all(self) -> int:
+        """Stop all instances and remove their records. Return their number. Raises PermissionError."""
+        records = self.records()
+        for record in records:
+            record.begin_stop()
+        for record in records:
+            record.finish_stop()
+        return len(records)
+
+
+def key_of(settings: Settings) -> str:
+    """A key that is equal for runs that need the same instance. It does not depend on the time limit."""
+    shape = {name: getattr(settings, name) for name in NAMES if name != "timeout"}
+    program = [sys.executable, os.environ.get("PATH", ""), *_broker_of(settings)]
+    text = json.dumps([shape, program], sort_keys=True, default=str)
+    return hashlib.sha256(text.encode()).hexdigest()[:16]
+
+
+def _broker_of(settings: Settings) -> tuple[str, int]:
+    """The path and modification time of the broker. They belong to the key, so an upgrade changes the key."""
+    try:
+        broker = find_engine(settings.broker, os.environ, rehearsal=True).broker
+        return broker, os.stat(broker).st_mtime_ns
+    except (LaunchError, OSError):
+        # Ignore the error here: the attempt to start the instance will raise it again.
+        return "", 0
+
+
+def kept_directory() -> str:
+    """The directory of the store with the instances that one run leaves for the next."""
+    return f"{tempfile.gettempdir()}/pytest-flux-{os.getuid()}"
+
+
+def _last_use(record: Record) -> float:
+    try:
+        return os.stat(f"{record.path}.use").st_mtime
+    except OSError:
+        return 0.0
+
+
+def _lock(path: str, how: int) -> int:
+    """Lock a file and update its time. With LOCK_NB in ``how``, raises BlockingIOError if it is locked."""
+    descriptor = os.open(path, os.O_RDWR | os.O_CREAT, 0o600)
+    try:
+        fcntl.flock(descriptor, how)
+        os.utime(descriptor)
+    except BaseException:
+        os.close(descriptor)
+        raise
+    return descriptor
+
+
+def _unlock(descriptor: int) -> None:
+    # A forked child may have a copy of the descriptor, so closing ours does not release the lock.
+    fcntl.flock(descriptor, fcntl.LOCK_UN)
+    os.close(descriptor)
+
+
+@contextlib.contextmanager
+def _locked(path: str) -> Iterator[None]:
+    from filelock import FileLock
+
+    with FileLock(path):
+        yield

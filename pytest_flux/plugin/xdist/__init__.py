@@ -1,0 +1,1 @@
+"""pytest-xdist support: instances shared between workers, and workers that run as a Flux job."""

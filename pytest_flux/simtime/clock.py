@@ -1,0 +1,204 @@
+"""Control the time of an instance that was started with ``clock="manual"`` or ``"auto"``."""
+
+from __future__ import annotations
+
+import math
+import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from datetime import datetime, timedelta, timezone
+from typing import TYPE_CHECKING, Any
+
+from pytest_flux.protocol.duration import parse_duration
+from pytest_flux.protocol.errors import FluxError, ProtocolError
+
+if TYPE_CHECKING:
+    from pytest_flux.client import Flux, Rpc
+
+_GLANCE = 0.01
+"""Seconds between two checks of what processes have done."""
+
+_SHORT = 1.0
+"""The time, in seconds, within which a healthy instance answers a request about its clock."""
+
+Delay = float | str | timedelta
+"""A delay: seconds, a Flux Standard Duration such as "8h" (RFC 23), or a timedelta."""
+
+
+on_time: list[Callable[[float], None]] = []
+"""Functions that get the time of an instance whenever the instance reports it to this process."""
+
+
+class ClockError(Exception):
+    """Time cannot be moved, or not as far as requested. The text gives the reason."""
+
+
+class InstanceClock:
+    """The time of one instance. It stands still until you move it (``manual``), or jumps by itself (``auto``).
+
+    Methods that move time return only when everything that became due has happened, on all ranks, with all its
+    consequences. So the next line of the test need not wait. ``timeout`` is in real seconds.
+    """
+
+    def __init__(self, connect: Callable[[], Flux], timeout: float) -> None:
+        self._connect = connect
+        self._timeout = timeout
+        self._seen: datetime | None = None
+
+    def __repr__(self) -> str:
+        # Do not ask the instance for its time: debuggers and pytest call this method, even if the instance is dead.
+        return f"<InstanceClock, last seen at {self._seen}>" if self._seen else "<InstanceClock>"
+
+    @property
+    def mode(self) -> str:
+        """The mode of the clock, ``manual`` or ``auto``. It can be changed."""
+        return str(self._ask("now")["mode"])
+
+    @mode.setter
+    def mode(self, mode: str) -> None:
+        self._ask("mode", {"mode": mode})
+
+    def now(self) -> datetime:
+        """The time of the instance, in UTC. ``now().timestamp()`` is the time that its event logs show.
+
+        Python's dates end with the year 9999. For later times, this and all other methods return ``datetime.max``, in
+        UTC.
+        """
+        return self._see(self._ask("now"))
+
+    def advance(self, delay: Delay) -> datetime:
+        """Let time pass: seconds, a duration such as ``"8h"`` (RFC 23), or a timedelta. Return the new time."""
+        return self._see(self._ask("advance", {"seconds": seconds_of(delay)}))
+
+    def advance_to(self, moment: datetime) -> datetime:
+        """Let time pass until ``moment``, which must have a time zone. Raises ClockError if it is in the past."""
+        return self._see(self._ask("advance", {"to": _timestamp(moment)}))
+
+    def next_event(self) -> datetime | None:
+        """When the next timer of the instance is due; None if there is none. Timers of heartbeats do not count.
+
+        If it is due after the year 9999, where Python's dates end, this is ``datetime.max``, in UTC.
+        """
+        due = self._ask("next")["next"]
+        return None if due is None else _moment(due)
+
+    def run_until(self, predicate: Callable[[], object], limit: Delay | None = None) -> datetime:
+        """Move time from event to event until ``predicate()`` is true. Return the time.
+
+        If no timer is due but processes of jobs are running, wait for them, in real time.
+
+        Raises ClockError if ``predicate()`` is still false when nothing more is due, when ``limit`` has passed, or
+        when running processes have not made it true within the instance's timeout.
+        """
+        last = None if limit is None else self._ask("now")["now"] + seconds_of(limit)
+        payload = {} if last is None else {"limit": last}
+        self._ask("next")
+        patience = time.monotonic() + self._timeout
+        while not predicate():
+            answer = self._ask("step", payload)
+            if answer["stepped"]:
+                patience = time.monotonic() + self._timeout
+            elif answer["next"] is None and answer["busy"] and time.monotonic() < patience:
+                time.sleep(_GLANCE)
+            elif not predicate():  # Check the condition again, because time may have jumped by itself.
+                reason = "nothing more is due" if answer["next"] is None else f"that takes longer than {limit}"
+                if answer["next"] is None and answer["busy"]:
+                    reason = f"nothing is due, and processes of jobs have not met it within {self._timeout:g} s"
+                raise ClockError(f"run_until: the condition is not met at {self._see(answer)}: {reason}")
+        return self.now()
+
+    @contextmanager
+    def follow(self) -> Iterator[None]:
+        """Within a with statement, let the code of this process use the time of the instance.
+
+        ``time``, ``datetime``, ``sleep`` and the waits of `threading`, `queue`, `asyncio` and `zmq` then use that
+        time, in this thread and in those that it starts. Time moves on when all these threads wait. So a tool that
+        looks at its jobs once a minute needs no real time. Programs that the code starts see real time.
+        """
+        from pytest_flux.client.control_connection import connect
+        from pytest_flux.simtime.patches import follow, follows
+
+        uri = self._connect().uri
+        if follows(uri):
+            yield
+            return
+        with connect(uri) as flux, follow(flux, round(self._ask("now")["now"] * 1e6)):
+            yield
+
+    def _see(self, answer: dict[str, Any]) -> datetime:
+        self._seen = _moment(answer["now"])
+        for see in on_time:
+            see(answer["now"])
+        return self._seen
+
+    def _ask(self, method: str, payload: dict[str, Any] | None = None) -> dict[str, Any]:
+        flux = self._connect()
+        rpc = flux.rpc(f"clock.{method}", payload or {}, nodeid=0)
+        try:
+            return rpc.get(self._timeout)
+        except FluxError as error:
+            raise ClockError(error.text or str(error)) from None
+        except TimeoutError:
+            _withdraw(rpc)
+            raise TimeoutError(f"clock.{method}: {self._describe_wait(flux)}") from None
+        except KeyboardInterrupt:
+            _withdraw(rpc)
+            raise
+
+    def _describe_wait(self, flux: Flux) -> str:
+        """Describe why time has not moved."""
+        text = f"the instance has not come to rest within {self._timeout:g} s"
+        try:
+            state = flux.rpc("clock.now", nodeid=0).get(_SHORT)
+        except TimeoutError:
+            return f"{text}: rank 0 does not respond"
+        if state["waiting"]:
+            ranks = ", ".join(map(str, state["waiting"]))
+            text += f": rank {ranks}, or one below, does not respond or is busy"
+        elif state["unsettled"]:
+            text += ": a job is being started or killed"
+        else:
+            text += ": more was due than it could do"
+        return f"{text}; time has come to {self._see(state)}"
+
+
+def seconds_of(delay: Delay) -> float:
+    """Convert a delay to seconds. Raises ValueError if it is negative, infinite or malformed."""
+    if isinstance(delay, timedelta):
+        seconds = delay.total_seconds()
+    elif isinstance(delay, str):
+        try:
+            # Flux reads an empty text as 0. We replace it by a malformed one, to get an error.
+            seconds = parse_duration(delay or "nothing")
+        except ProtocolError:
+            raise ValueError(f"{delay!r}: a duration is expected, as '90s', '8h' or '7d'") from None
+    elif isinstance(delay, (int, float)):
+        seconds = float(delay)
+    else:
+        raise TypeError(f"{delay!r}: seconds, a duration as '8h', or a timedelta is expected")
+    if seconds < 0:
+        raise ValueError(f"{delay!r}: time does not go back")
+    if not math.isfinite(seconds):
+        raise ValueError(f"{delay!r}: a finite number of seconds is expected")
+    return seconds
+
+
+def _withdraw(rpc: Rpc) -> None:
+    """Cancel a request to move time. Otherwise the instance could still move time after the caller has given up."""
+    rpc.cancel()
+    rpc.abandon()
+
+
+def _moment(timestamp: float) -> datetime:
+    try:
+        return datetime.fromtimestamp(timestamp, timezone.utc)
+    except (OverflowError, ValueError):
+        return datetime.max.replace(tzinfo=timezone.utc)
+
+
+def _timestamp(moment: datetime) -> float:
+    if not isinstance(moment, datetime):
+        raise TypeError(f"{moment!r}: a datetime with a time zone is expected")
+    if moment.tzinfo is None:
+        raise ValueError(f"{moment}: a datetime with a time zone is expected, as {moment}+00:00")
+    return moment.timestamp()

@@ -1,0 +1,1 @@
+"""Data on disk: the SQLite content store, dump archives and their codecs, and salvage of damaged statedirs."""

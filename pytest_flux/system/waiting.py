@@ -1,0 +1,57 @@
+"""The functions with which clients wait for a broker.
+
+A process can follow the time of an instance (``simtime/follower.py``). Such a process replaces the functions of
+this module, so that time can move while its threads wait for a broker.
+"""
+
+from __future__ import annotations
+
+import select
+import time
+from _thread import _local
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Callable, Collection
+
+
+class _RealTime(_local):
+    """Within ``with real_time:``, a thread waits in real time, and does not move the time of an instance."""
+
+    depth = 0
+
+    def __enter__(self) -> None:
+        self.depth += 1
+
+    def __exit__(self, *_: object) -> None:
+        self.depth -= 1
+
+
+real_time = _RealTime()
+
+
+def _poll(
+    poll: select.poll,
+    timeout: float | None,
+    descriptors: Collection[int],
+    *,
+    is_real: bool = False,
+) -> list[tuple[int, int]]:
+    return poll.poll(timeout)
+
+
+def _ignore(topic: str) -> None:
+    del topic
+
+
+sleep: Callable[[float], None] = time.sleep
+"""Clients sleep with this between attempts to connect."""
+
+before_request: Callable[[str], None] = _ignore
+"""Clients call this with the topic before they send a request. It is empty if the request has no topic."""
+
+wait_for_input: Callable[..., list[tuple[int, int]]] = _poll
+"""``wait_for_input(poll, timeout, descriptors, is_real=False)``: as ``poll.poll(timeout)``, in milliseconds.
+
+``descriptors`` are those of ``poll``. With ``is_real``, the timeout is in real time, whatever the process follows.
+"""

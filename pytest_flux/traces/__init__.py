@@ -1,0 +1,1 @@
+"""Replay of job traces: file formats, the simulator, site rules, results and their HTML page."""

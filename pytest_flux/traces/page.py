@@ -1,0 +1,63 @@
+"""The page of a replay: utilisation, waiting jobs and the schedule.
+
+The data of the page has one list for each property of jobs, in the order of their starts. One object for each of
+100,000 jobs would take three times the space. A replay does not know on which processors a job ran, so the page
+chooses them.
+"""
+
+from __future__ import annotations
+
+import os
+from operator import attrgetter
+
+from pytest_flux.report import page
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from typing import Any
+
+    from pytest_flux.traces.on_instance import Replay
+
+_MOST_REFUSED = 1000
+"""The most refused jobs that the page lists."""
+
+
+def write_page(path: str | os.PathLike[str], replay: Replay) -> None:
+    """Write the page of a replay, completely or not at all. Raises OSError."""
+    page.write(os.fspath(path), collect(replay), "replay")
+
+
+def collect(replay: Replay) -> dict[str, Any]:
+    """The data of the page, as ``replay.js`` reads it. Times are seconds."""
+    jobs = sorted(replay.jobs, key=attrgetter("start"))
+    users = {user: number for number, user in enumerate(dict.fromkeys(job.user for job in jobs))}
+    refused = list(zip(replay.refused, replay.reasons, strict=True))
+    return {
+        "about": f"Jobs: {len(jobs):,}. Processors: {replay.processors:,}.",
+        "facts": _facts(replay),
+        "processors": replay.processors,
+        "users": list(users),
+        "name": [job.name for job in jobs],
+        "user": [users[job.user] for job in jobs],
+        "size": [job.processors for job in jobs],
+        **{name: [_short(getattr(job, name)) for job in jobs] for name in ("submit", "start", "end")},
+        "refused": refused[:_MOST_REFUSED],
+    }
+
+
+def _facts(replay: Replay) -> dict[str, str]:
+    summary = replay.summary()
+    return {
+        "utilisation": f"{summary['utilisation']:.1%}",
+        "makespan": f"{summary['makespan'] / 3600:,.1f} h",
+        "mean wait": f"{summary['wait']:,.0f} s",
+        "mean turnaround": f"{summary['turnaround']:,.0f} s",
+        "mean bounded slowdown": f"{summary['bounded_slowdown']:,.2f}",
+        "refused jobs": str(summary["refused"]),
+        "interrupted jobs": str(len(replay.interrupted)),
+    }
+
+
+def _short(seconds: float) -> float:
+    """Shorten a time for JSON: whole seconds become an integer, others are rounded to milliseconds."""
+    return int(seconds) if seconds == int(seconds) else round(seconds, 3)

@@ -1,0 +1,242 @@
+"""Replay a trace with the scheduler alone.
+
+The result is the same as in an instance, but there are no messages, event logs or processes.
+
+The broker's own ``Scheduler`` makes the decisions. If jobs do nothing but take time, the rest of the job manager is
+small: a heap has the times at which jobs end, and the trace has the times of submissions. At each time, everything
+happens in the same order as in an instance (``embedded/broker/clock/service.py``): jobs end, the scheduler runs,
+jobs are submitted, the scheduler runs. A second heap has the events that only some replays have: failures and repairs
+of nodes, and submissions that depend on the end of another job. At each time, these events come first.
+
+In Standard Workload Format, job B can follow job A: the user waited for the end of A, thought for a while, and then
+submitted B. If A ends earlier or later in the replay than in the trace, B is submitted earlier or later, too. So the
+jobs that follow others must be known from the start (``set_aside``).
+
+All jobs of a replay request the same kind of resources: either single cores on any nodes, or whole nodes. So it does
+not matter which cores are free, and the pool only counts them, unless nodes can fail.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Iterable, Iterator
+from functools import partial
+from heapq import heapify, heappop, heappush
+from typing import cast
+
+from pytest_flux.embedded.broker.jobs.job import Job
+from pytest_flux.embedded.broker.jobs.scheduler import UNLIMITED, Grant, Request, Scheduler, make_request
+from pytest_flux.protocol.job_state import URGENCY_DEFAULT
+from pytest_flux.protocol.resource_pool import CountingPool, ResourcePool
+from pytest_flux.protocol.resource_set import Node, ResourceSet
+from pytest_flux.reactor.clock import Clock
+from pytest_flux.reactor.virtual_clock import MICROSECONDS
+from pytest_flux.traces.cluster import Cluster
+from pytest_flux.traces.formats import TraceJob
+from pytest_flux.traces.on_instance import ReplayedJob, ReplayOptions
+from pytest_flux.traces.site_rules import SiteRules
+
+_START = 946684800 * MICROSECONDS
+"""The start of an instance with a virtual clock. It must be the same here: it affects the last digits of floats."""
+
+
+class _Clock(Clock):
+    """A clock for the scheduler. ``now`` is set directly, in microseconds since the start."""
+
+    __slots__ = ("now",)
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.now = 0
+
+    def time(self) -> float:
+        """The simulated time, in seconds since 1970."""
+        return (_START + self.now) / MICROSECONDS
+
+
+class _Job(Job):
+    """The part of a job that the scheduler uses. ``id`` is the position in the order of submission."""
+
+    __slots__ = ("place", "resources", "submit", "traced")
+
+    def __init__(self, number: int, place: int, traced: TraceJob, submit: int) -> None:
+        # Leave the other fields unset: setting them would take more time than everything else that is done for a job.
+        self.id = number
+        self.priority = URGENCY_DEFAULT
+        self.place = place
+        self.traced = traced
+        self.submit = submit
+        self.resources: ResourceSet
+
+
+class Simulation:
+    """A cluster that runs the jobs of one trace.
+
+    ``interrupted`` has the names of jobs that a failure has ended, in the order of the failures.
+    """
+
+    def __init__(self, cluster: Cluster, policy: str, options: ReplayOptions) -> None:
+        # If all jobs use whole nodes, the number of cores in a node does not matter: simulate nodes with one core.
+        kept = (1 << (1 if options.whole_nodes else cluster.cores)) - 1
+        resources = ResourceSet({rank: Node(f"fake{rank}", kept, 0) for rank in range(cluster.nodes)})
+        self._clock = _Clock()
+        self._options = options
+        self._scheduler = Scheduler(self._clock, self._allocated, self._denied, lambda job, annotations: None)
+        self._scheduler.configure(policy, UNLIMITED if cluster.depth == "unlimited" else cluster.depth)
+        self._pool = ResourcePool(resources) if cluster.failures else CountingPool(resources)
+        self._scheduler.pool = self._pool
+        self._rules: SiteRules | None = None
+        if cluster.priority is not None or cluster.limits:
+            self._rules = SiteRules(cluster.priority, cluster.limits or {})
+            self._scheduler.is_held = self._is_held
+        self.processors = resources.count("core")
+        self._requests: dict[int, Request] = {}
+        self._count = 0
+        self._ends: list[tuple[int, int, _Job, int]] = []
+        self._events: list[tuple[int, int, Callable[[], None]]] = []
+        self._followers: dict[str, list[tuple[int, TraceJob]]] = {}
+        self._refused: list[tuple[int, tuple[str, str]]] = []
+        self._requeues = cluster.requeue
+        self._requeued: set[int] = set()
+        self.interrupted: list[str] = []
+        for order, (rank, down, up) in enumerate(cluster.failures, 1):
+            self._plan(round(down * MICROSECONDS), -order, partial(self._fail, rank))
+            if up < math.inf:
+                # At the same moment, repairs come before failures.
+                order += len(cluster.failures)
+                self._plan(round(up * MICROSECONDS), -order, partial(self._pool.mark_up, [rank]))
+
+    def set_aside(self, jobs: Iterable[tuple[int, TraceJob]]) -> list[tuple[int, TraceJob]]:
+        """Set aside the jobs that follow an earlier job of the list, and return all others.
+
+        When the earlier job has ended, ``run`` submits the jobs that follow it.
+        """
+        others, earlier = [], set()
+        for place, traced in jobs:
+            if traced.after in earlier:
+                self._followers.setdefault(traced.after, []).append((place, traced))
+            else:
+                others.append((place, traced))
+            earlier.add(traced.name)
+        return others
+
+    def run(self, jobs: Iterable[tuple[int, TraceJob]]) -> Iterator[tuple[int, ReplayedJob]]:
+        """Run jobs in the order of their submission. When a job ends, yield its position in the trace and the job."""
+        clock = self._clock
+        for place, traced in jobs:
+            submit = round(traced.submit * MICROSECONDS)
+            if submit > clock.now:
+                yield from self._run_until(submit)
+                clock.now = submit
+            self._submit(place, traced, submit)
+        yield from self._run_until(math.inf)
+        while (stuck := next(iter(self._scheduler), None)) is not None:
+            # Give up only one job at a time: the other jobs may be able to run without it.
+            self._scheduler.remove(stuck)
+            self._denied(stuck, "not enough nodes are up, and none will be repaired")
+            yield from self._run_until(math.inf)
+
+    def refused(self) -> list[tuple[str, str]]:
+        """The jobs that can never run here, in the order of the trace: their names, and the reasons."""
+        return [refused for _, refused in sorted(self._refused)]
+
+    def _run_until(self, moment: float) -> Iterator[tuple[int, ReplayedJob]]:
+        """Start jobs, and process everything that happens up to a moment."""
+        clock, ends, events = self._clock, self._ends, self._events
+        schedule = self._scheduler.schedule if self._rules is None else self._schedule_by_rules
+        schedule()
+        while ends or events:
+            now = ends[0][0] if ends else events[0][0]
+            if events and events[0][0] < now:
+                now = events[0][0]
+            if now > moment:
+                return
+            clock.now = now
+            while events and events[0][0] == now:
+                heappop(events)[2]()
+            while ends and ends[0][0] == now:
+                _, _, job, start = heappop(ends)
+                self._scheduler.free(job)
+                traced = job.traced
+                if self._rules is not None:
+                    self._rules.change(traced, -1, now / MICROSECONDS)
+                if self._followers and job.id not in self._requeued:
+                    self._submit_followers(traced.name, has_run=True)
+                times = (job.submit / MICROSECONDS, start / MICROSECONDS, now / MICROSECONDS)
+                yield job.place, ReplayedJob(traced.name, traced.user, traced.processors, traced.limit, *times)
+            schedule()
+
+    def _schedule_by_rules(self) -> None:
+        """Run the scheduler. If there are free cores, first calculate the priorities of all waiting jobs."""
+        rules, scheduler, pool = self._rules, self._scheduler, self._scheduler.pool
+        if rules is not None and rules.priority is not None and pool is not None and pool.free_cores:
+            now = self._clock.now / MICROSECONDS
+            for job in scheduler:
+                assert isinstance(job, _Job)
+                # The scheduler only compares priorities, so they may have fractions here.
+                job.priority = cast("int", rules.priority_of(job.traced, job.submit / MICROSECONDS, now))
+            scheduler.reorder()
+        scheduler.schedule()
+
+    def _plan(self, moment: int, order: int, event: Callable[[], None]) -> None:
+        """Call a function at a moment. Events of the same moment are sorted by ``order``, which must be unique."""
+        heappush(self._events, (moment, order, event))
+
+    def _submit(self, place: int, traced: TraceJob, submit: int) -> None:
+        self._count += 1
+        job = _Job(self._count, place, traced, submit)
+        reason = None if self._rules is None else self._rules.reason_against(traced)
+        if reason is None:
+            self._scheduler.add(job, self._request(traced))
+        else:
+            self._denied(job, reason)
+
+    def _submit_followers(self, name: str, *, has_run: bool) -> None:
+        """A job has ended or was refused: plan the submission of the jobs that follow it."""
+        now = self._clock.now
+        for place, traced in self._followers.pop(name, ()):
+            if has_run and traced.think >= 0:
+                submit = now + round(traced.think * MICROSECONDS)
+            else:
+                submit = max(now, round(traced.submit * MICROSECONDS))
+            self._plan(submit, place, partial(self._submit, place, traced, submit))
+
+    def _fail(self, rank: int) -> None:
+        """Let a node fail. The jobs on it end now."""
+        now = self._clock.now
+        self._pool.mark_down([rank])
+        interrupted = []
+        for index, (end, job_id, job, start) in enumerate(self._ends):
+            if end > now and rank in job.resources:
+                self._ends[index] = now, job_id, job, start
+                interrupted.append((job_id, job.traced.name))
+                if self._requeues:
+                    self._requeued.add(job_id)
+                    self._plan(now, job.place, partial(self._submit, job.place, job.traced, now))
+        self.interrupted += [name for _, name in sorted(interrupted)]
+        heapify(self._ends)
+
+    def _request(self, traced: TraceJob) -> Request:
+        """The request of a job. Jobs with the same number of processors share it, except for the time limit."""
+        request = self._requests.get(traced.processors)
+        if request is None:
+            request = self._requests[traced.processors] = make_request(self._options.jobspec(traced))
+        return request._replace(duration=self._options.duration(traced))
+
+    def _is_held(self, job: Job) -> bool:
+        assert isinstance(job, _Job)
+        assert self._rules is not None
+        return self._rules.is_held(job.traced)
+
+    def _allocated(self, job: Job, grant: Grant) -> None:
+        assert isinstance(job, _Job)
+        job.resources = grant.resources
+        now = self._clock.now
+        if self._rules is not None:
+            self._rules.change(job.traced, 1, now / MICROSECONDS)
+        heappush(self._ends, (now + round(job.traced.runtime * MICROSECONDS), job.id, job, now))
+
+    def _denied(self, job: Job, note: str) -> None:
+        assert isinstance(job, _Job)
+        self._refused.append((job.place, (job.traced.name, note)))
+        self._submit_followers(job.traced.name, has_run=False)

@@ -1,0 +1,45 @@
+"""Programs that a broker runs by itself."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+from pytest_flux.embedded.broker.lifecycle.runat import extra_scripts
+
+WAIT = 60
+
+
+def script(path: Path, body: str, mode: int = 0o755) -> None:
+    path.parent.mkdir(parents=True, exist_ok=True)
+    path.write_text(f"#!/bin/sh\n{body}\n")
+    path.chmod(mode)
+
+
+def start(tmp_path: Path) -> subprocess.CompletedProcess[str]:
+    command = [sys.executable, "-m", "pytest_flux.launcher.flux_start", "--broker=embedded", "-s1", "echo", "rc2"]
+    environ = {**os.environ, "FLUX_RC_EXTRA": f"{tmp_path}/none:{tmp_path}/a:{tmp_path}/b"}
+    return subprocess.run(command, env=environ, capture_output=True, text=True, timeout=WAIT, check=False)
+
+
+def test_scripts_of_rc_extra(tmp_path: Path) -> None:
+    """In the order of FLUX_RC_EXTRA, then of names; flux-core's rc1 runs them last, and so does its rc3."""
+    notes = tmp_path / "notes"
+    for name in ("b/rc1.d/1", "a/rc1.d/2", "a/rc1.d/1", "a/rc3.d/1"):
+        script(tmp_path / name, f"echo {name} >>{notes}; flux getattr rank >/dev/null")
+    script(tmp_path / "a/rc1.d/README", "exit 1", mode=0o644)
+    assert extra_scripts("rc1", {"FLUX_RC_EXTRA": f"{tmp_path}/a:"}) == [f"{tmp_path}/a/rc1.d/{n}" for n in (1, 2)]
+    assert extra_scripts("rc1", {}) == []
+    done = start(tmp_path)
+    assert (done.returncode, done.stdout) == (0, "rc2\n")
+    assert notes.read_text().split() == ["a/rc1.d/1", "a/rc1.d/2", "b/rc1.d/1", "a/rc3.d/1"]
+
+
+def test_a_script_that_fails(tmp_path: Path) -> None:
+    """There is no rc2 then."""
+    script(tmp_path / "a/rc1.d/1", "echo sorry >&2; exit 3")
+    done = start(tmp_path)
+    assert (done.returncode, done.stdout) == (3, "")
+    assert "rc1.0: sorry\n" in done.stderr

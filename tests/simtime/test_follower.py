@@ -1,0 +1,257 @@
+"""The code of this process in the time of an instance: clocks, sleeps, threads, and programs that it starts."""
+
+from __future__ import annotations
+
+import asyncio
+import multiprocessing.connection
+import queue
+import subprocess
+import sys
+import threading
+import time
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from datetime import datetime, timedelta, timezone
+from time import monotonic, sleep
+
+import pytest
+
+from pytest_flux import flux_instance, start
+from pytest_flux.faults import NothingDue
+from pytest_flux.instance.flux_instance import FluxInstance
+from pytest_flux.simtime.patches import interrupt
+
+pytest.importorskip("time_machine")
+
+instance = flux_instance(broker="embedded", clock="manual", scope="module")
+
+
+def now() -> datetime:
+    return datetime.now(timezone.utc)
+
+
+def test_clocks(instance: FluxInstance) -> None:
+    """Also those that were imported by name, as here."""
+    real, clocks = time.time(), (time.sleep, time.monotonic, threading.Thread.start)
+    with instance.clock.follow():
+        begin, started = now(), monotonic()
+        assert begin == instance.clock.now()
+        sleep(3600.25)
+        assert (now() - begin).total_seconds() == 3600.25
+        assert monotonic() - started == pytest.approx(3600.25)
+        assert instance.clock.now() == now()
+        instance.clock.advance("1h")
+        assert (now() - begin).total_seconds() == 7200.25
+    assert real <= time.time() < real + 3600
+    assert clocks == (time.sleep, time.monotonic, threading.Thread.start)
+
+
+def test_a_tool_that_polls_sees_each_minute(instance: FluxInstance) -> None:
+    with instance.clock.follow():
+        job, polls = instance.submit_mock("2h", nodes=1), 0
+        while job.state != "INACTIVE":
+            sleep(60)
+            polls += 1
+        assert polls == 120
+        assert instance.submit_mock("1h").wait() == 0
+        assert now().timestamp() == job.info()["t_inactive"] + 3600
+
+
+def test_threads_that_poll_look_less_often_if_nothing_happens(instance: FluxInstance) -> None:
+    """Also if another one looks every few seconds."""
+    with instance.clock.follow():
+        end, looks = monotonic() + 12 * 3600, 0
+
+        def look() -> None:
+            while monotonic() < end:
+                sleep(5)
+
+        thread = threading.Thread(target=look)
+        thread.start()
+        while monotonic() < end:
+            sleep(0.01)
+            looks += 1
+            assert looks < 2000
+        thread.join()
+
+
+def test_a_second_is_a_second(instance: FluxInstance) -> None:
+    """Shorter waits may take longer if nothing happens."""
+    with instance.clock.follow():
+        begin = now()
+        for _ in range(2000):
+            sleep(1)
+        assert now() - begin == timedelta(seconds=2000)
+
+
+def test_threads(instance: FluxInstance) -> None:
+    with instance.clock.follow():
+        begin, results = now(), queue.Queue[float]()
+
+        def work(hours: float) -> None:
+            sleep(hours * 3600)
+            results.put((now() - begin).total_seconds() / 3600)
+
+        with ThreadPoolExecutor(3) as pool:
+            futures = [pool.submit(work, hours) for hours in (3, 1, 2)]
+            assert [results.get(timeout=86400) for _ in futures] == [1, 2, 3]
+        thread = threading.Thread(target=work, args=(10,))
+        thread.start()
+        thread.join(timeout=3600)
+        assert thread.is_alive()
+        thread.join()
+        assert results.get() == 13
+        with pytest.raises(queue.Empty):
+            results.get(timeout=3600)
+        assert (now() - begin).total_seconds() == 14 * 3600
+
+
+def test_a_thread_outlives_the_statement(instance: FluxInstance) -> None:
+    """Its deadlines are hours away on the real clock."""
+    clock, stop, nothing = time.monotonic, threading.Event(), queue.Queue[None]()
+
+    def work() -> None:
+        while not stop.is_set():
+            with suppress(queue.Empty):
+                nothing.get(timeout=0.1)
+
+    thread = threading.Thread(target=work, daemon=True)
+    with instance.clock.follow():
+        thread.start()
+        sleep(3600)
+    stop.set()
+    thread.join(timeout=30)
+    assert not thread.is_alive()
+    assert time.monotonic is clock
+
+
+def test_an_error_while_a_thread_begins(instance: FluxInstance) -> None:
+    """The thread runs all the same, and its end does not end the replacement of the clocks."""
+    clock = time.monotonic
+    with instance.clock.follow():
+        thread = threading.Thread(target=sleep, args=(3600,))
+        begin = now()
+        interrupt(ConnectionError("the instance has ended"))
+        with suppress(ConnectionError):
+            thread.start()
+            # If the thread began before we waited for it, this wait gets the error.
+            thread.join()
+        thread.join()
+        assert now() - begin == timedelta(hours=1)
+        assert time.monotonic is not clock
+    assert time.monotonic is clock
+
+
+def test_asyncio(instance: FluxInstance) -> None:
+    async def work() -> None:
+        await asyncio.gather(*(asyncio.sleep(hours * 3600) for hours in range(5)))
+        with pytest.raises(asyncio.TimeoutError):
+            await asyncio.wait_for(asyncio.Event().wait(), 3600)
+
+    with instance.clock.follow():
+        begin = now()
+        asyncio.run(work())
+        assert (now() - begin).total_seconds() == pytest.approx(5 * 3600, abs=1)
+
+
+@pytest.mark.needs("exact processor time")
+def test_zmq(instance: FluxInstance) -> None:
+    """pyzmq waits in C, as do its polls."""
+    zmq = pytest.importorskip("zmq")
+    with instance.clock.follow(), zmq.Context() as context:
+        begin, server, client = now(), context.socket(zmq.PAIR), context.socket(zmq.PAIR)
+
+        def answer() -> None:
+            sleep(3600)
+            client.send(client.recv() + b" and answer")
+            client.close()
+
+        thread = threading.Thread(target=answer)
+        thread.start()
+        port = server.bind_to_random_port("tcp://127.0.0.1")
+        client.connect(f"tcp://127.0.0.1:{port}")
+        server.send(b"question")
+        assert server.poll(600_000) == 0
+        assert now() - begin == timedelta(minutes=10)
+        assert server.recv() == b"question and answer"
+        assert now() - begin == timedelta(hours=1)
+        thread.join()
+        server.setsockopt(zmq.RCVTIMEO, 3_600_000)
+        with pytest.raises(zmq.Again):
+            server.recv()
+        assert now() - begin == timedelta(hours=2)
+        server.close()
+
+
+def test_programs(instance: FluxInstance) -> None:
+    """Time stands still while a program starts, and moves on when it waits for the instance."""
+    with instance.clock.follow():
+        begin = now()
+        jobid = subprocess.check_output(["flux", "submit", "--mock=5h", "true"], env=instance.env, text=True).strip()
+        assert now() == begin
+        subprocess.run(
+            ["flux", "job", "wait-event", jobid, "clean"], env=instance.env, check=True, capture_output=True
+        )
+        sleep(1)
+        assert (now() - begin).total_seconds() == 5 * 3600 + 1
+
+
+def test_waits_for_input_end_later_than_their_deadline(instance: FluxInstance) -> None:
+    """`multiprocessing` tries again until then."""
+    reader, _writer = multiprocessing.Pipe()
+    with instance.clock.follow():
+        begin = monotonic()
+        assert not any(multiprocessing.connection.wait([reader], seconds) for seconds in range(1, 50))
+        assert monotonic() - begin == pytest.approx(sum(range(1, 50)))
+
+
+def test_a_forked_process_lives_in_real_time(instance: FluxInstance) -> None:
+    def work() -> None:
+        with ThreadPoolExecutor() as pool:
+            pool.submit(sleep, 0.001).result()
+        sys.exit(now().year == 2000)
+
+    with instance.clock.follow():
+        process = multiprocessing.get_context("fork").Process(target=work)
+        process.start()
+        process.join(30)
+        process.kill()
+        assert process.exitcode == 0
+
+
+def test_a_wait_without_end_fails(instance: FluxInstance) -> None:
+    with instance.clock.follow(), pytest.raises(NothingDue, match="nothing more is due"):
+        threading.Event().wait()
+
+
+def test_idle_threads_of_an_older_pool_wait(instance: FluxInstance) -> None:
+    """Otherwise, this test would not end."""
+    with ThreadPoolExecutor(2) as pool:
+        with instance.clock.follow():
+            assert pool.submit(now).result().year == 2000
+            with pytest.raises(NothingDue):
+                threading.Event().wait()
+        assert pool.submit(now).result().year > 2000
+
+
+def test_one_instance_at_a_time(instance: FluxInstance) -> None:
+    with start(broker="embedded", clock="manual") as other, instance.clock.follow():
+        with instance.clock.follow():
+            sleep(3600)
+        begin = now()
+        sleep(3600)
+        assert (now() - begin).total_seconds() == 3600
+        with pytest.raises(RuntimeError, match="follows the time of an instance already"):
+            other.clock.follow().__enter__()
+
+
+def test_each_wait_fails_after_the_end_of_the_instance() -> None:
+    """Otherwise, a tool that tries again after each error would never end."""
+    with start(broker="embedded", clock="manual") as flux, flux.clock.follow():
+        flux.brokers[0].kill()
+        flux.brokers[0].wait()
+        for _ in range(3):
+            with pytest.raises(ConnectionError):
+                sleep(60)
+        with pytest.raises(ConnectionError):
+            queue.Queue[None]().get(timeout=60)
