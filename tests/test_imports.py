@@ -249,7 +249,7 @@ def test_the_rules_can_be_broken(importer: str, source: str, allowed: bool) -> N
         ("import pytest_flux.launcher.supervisor, pytest_flux.embedded.broker.main", UNUSED_BY_BROKERS),
         # Whatever a session may need, services of jobs included.
         ("from pytest_flux.launcher.forkserver import _preload; _preload()", UNUSED_ANYWHERE),
-        ("from pytest_flux.instance import attached, flux_instance, store", {"pytest", "_pytest", "pluggy"}),
+        ("from pytest_flux.instance import attached, flux_instance", {"pytest", "_pytest", "pluggy"}),
         ("import pytest_flux.plugin", {"pytest_flux.instance.settings", "pytest_flux.plugin.sharing.pool"}),
     ],
 )

@@ -19,28 +19,28 @@ IN_INSTANCE_TIME = {
     "embedded.broker.jobs.purge": "ages",
     "embedded.broker.jobs.start": "time limits of jobs",
     "embedded.broker.kvs.kvs": "checkpoint-period",
-    "embedded.broker.local": "slow answers, a fault that tests cause",
-    "embedded.broker.services.clock": "requests that a replay sends ahead",
+    "embedded.broker.core.local": "slow answers, a fault that tests cause",
+    "embedded.broker.clock.service": "requests that a replay sends ahead",
     "embedded.broker.services.cron": "flux cron",
     "embedded.broker.services.heartbeat": "the heartbeat",
 }
 
 IN_REAL_TIME = {
-    "embedded.broker.boot.rehearsal": "brokers of a rehearsal",
-    "embedded.broker.content_store": "writing to disk",
+    "embedded.broker.boot.warm_up": "brokers of a rehearsal",
+    "embedded.broker.kvs.content_store": "writing to disk",
     "embedded.broker.exec.ending": "the kill ladder",
     "embedded.broker.exec.execution": "shells that hang",
     "embedded.broker.exec.guest": "gathering lines",
     "embedded.broker.exec.shell_process": "the end of a process",
     "embedded.broker.jobs.manager": "the clean-up at the end",
     "embedded.broker.kvs.kvs": "a checkpoint that a full disk has prevented",
-    "embedded.broker.module_process": "modules that hang at the end",
+    "embedded.broker.modules.process": "modules that hang at the end",
     "embedded.broker.overlay.parent_link": "connecting to a socket",
     "embedded.broker.overlay.overlay": "neighbours that do not respond",
-    "embedded.broker.parts": "the first heartbeat of an instance that was just started",
+    "embedded.broker.lazy_services": "the first heartbeat of an instance that was just started",
     "embedded.broker.services.rexec": "the clean-up at the end",
-    "embedded.broker.state_machine": "warnings about a missing quorum, and the clean-up at the end",
-    "embedded.broker.timekeeper": "what may never come to rest, or to an end",
+    "embedded.broker.lifecycle.state_machine": "warnings about a missing quorum, and the clean-up at the end",
+    "embedded.broker.clock.timekeeper": "what may never come to rest, or to an end",
 }
 
 CLOCKS = frozenset({"time", "time_ns", "monotonic", "monotonic_ns", "perf_counter", "perf_counter_ns"})

@@ -217,7 +217,7 @@ def remember(rundir: str) -> None:
 
 
 def guard(path: str) -> None:
-    """Also end sessions when the process that created the file ``path`` ends (see presence.py)."""
+    """Also end sessions when the process that created the file ``path`` ends (see liveness_fifo.py)."""
     global _guardian  # noqa: PLW0603 - for the process, as the server is
     _guardian = path
 

@@ -22,7 +22,7 @@ _ESCAPES = {ord("<"): "\\u003c", ord(">"): "\\u003e", ord("&"): "\\u0026"}
 def write(path: str, data: dict[str, Any], kind: str = "page") -> None:
     """Write the page for ``data`` to ``path``, completely or not at all. Raises OSError.
 
-    ``kind`` is ``page`` for a run, whose data page.js describes, or ``replay`` for a replay (see schedule.py).
+    ``kind`` is ``page`` for a run, whose data page.js describes, or ``replay`` for a replay (see traces/page.py).
     """
     directory = os.path.dirname(os.path.abspath(path))
     descriptor, temporary = tempfile.mkstemp(dir=directory, prefix=".flux-report-")

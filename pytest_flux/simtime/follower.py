@@ -5,7 +5,7 @@ real time, but everything that the instance does in it must have happened. So th
 
 *When every followed thread waits.* The followed threads are the one that enters the with statement, and those that
 followed threads start. A thread waits in ``sleep``, in a wait of `threading`, `queue`, `selectors` (which asyncio
-uses) or `zmq`, or for a response of a broker. ``replacements.py`` replaces these waits, so we know of each thread
+uses) or `zmq`, or for a response of a broker. ``patches.py`` replaces these waits, so we know of each thread
 whether it runs, and until when it wants to wait. A thread counts as running from the moment at which somebody wakes
 it, not only when the system lets it run: otherwise time could move in between.
 

@@ -1,4 +1,4 @@
-"""The clocks and waits of the standard library, in the time of an instance: see ``following.py``.
+"""The clocks and waits of the standard library, in the time of an instance: see ``follower.py``.
 
 time-machine moves the clocks of `time` and `datetime`, wherever they were imported. It leaves monotonic clocks and
 waits alone, so we replace these ourselves, in all modules but our own and those of pytest, whose deadlines are in

@@ -1,4 +1,4 @@
-"""Let the waits of pyzmq use the time of an instance (see ``following.py``).
+"""Let the waits of pyzmq use the time of an instance (see ``follower.py``).
 
 pyzmq waits in C. So a thread that waits for a message would seem to run, and its timeouts would be in real time. Our
 replacements first ask for messages without waiting. If there are none, they wait for the descriptors of the sockets.

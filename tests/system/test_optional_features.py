@@ -15,7 +15,7 @@ import pytest
 import pytest_flux
 
 PACKAGE = Path(pytest_flux.__file__).parent
-HOME = PACKAGE / "reactor"
+HOME = PACKAGE / "system"
 
 FAIL = """
 import errno, os
@@ -34,7 +34,7 @@ def run(lacking: str, code: str) -> str:
 
 
 def test_only_one_place_asks_what_a_system_has() -> None:
-    """``hasattr(os, "fork")`` and the like stand in ``reactor/``, where each has its fallback."""
+    """``hasattr(os, "fork")`` and the like stand in ``system/``, where each has its fallback."""
     question = re.compile(r"\b(hasattr|getattr)\((os|select|signal|_?socket|resource|fcntl|time), \"")
     found = [
         f"{path.relative_to(PACKAGE)}:{number}: {line.strip()}"
@@ -135,7 +135,7 @@ def test_processes_are_found_without_proc() -> None:
     lacking = "import psutil, sys; platform, sys.platform = sys.platform, 'darwin'"
     code = """
 import subprocess
-from pytest_flux.reactor import processes
+from pytest_flux.system import process_table as processes
 environ = {"PATH": os.environ["PATH"], "MARK": "of-this"}
 child = subprocess.Popen(["sh", "-c", "sleep 60 & echo; wait"], env=environ, stdout=subprocess.PIPE)
 child.stdout.readline()

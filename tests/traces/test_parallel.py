@@ -75,7 +75,7 @@ def _run_forever(item: int) -> None:
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGKILL])
 def test_an_interrupt_leaves_nothing(number: signal.Signals) -> None:
     program = """\
-from tests.instance import test_parallel
+from tests.traces import test_parallel
 test_parallel.parallel.allowed_cpus = lambda: {0, 1}
 test_parallel.parallel.call_each(test_parallel._run_forever, [1, 2, 3])
 """

@@ -4,7 +4,7 @@ Most instances of a test suite run for a few milliseconds, with one job or none.
 not imported or created before a request needs them. The class Parts has a property for each such part, which creates
 the part on first use, and a method for each service. The broker itself creates all other parts, at its start.
 
-If a request loads a module (see modules.py), the module's part is created immediately: if the part cannot be created,
+If a request loads a module (see modules/table.py), the module's part is created immediately: if the part cannot be created,
 the request must fail. Removing a module drops its part.
 
 Rank 0 has the content store, the KVS, the job manager with scheduler, executor and resources. Every rank has job

@@ -78,7 +78,7 @@ PARSER = OptionParser(
 
 _GC_THRESHOLD = (10_000, 20, 20)
 _DEADLY = (signal.SIGHUP, signal.SIGINT, signal.SIGQUIT, signal.SIGTERM, signal.SIGALRM)
-# Instances with at least this many brokers start faster with a rehearsal (boot/rehearsal.py).
+# Instances with at least this many brokers start faster with a rehearsal (boot/warm_up.py).
 _REHEARSED_SIZE = 4
 
 

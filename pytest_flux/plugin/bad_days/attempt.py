@@ -1,4 +1,4 @@
-"""One run of a test on a day with faults. ``bad_days.py`` makes many such runs of each test.
+"""One run of a test on a day with faults. ``search.py`` makes many such runs of each test.
 
 The faults happen in the first instance that a fixture provides to the test. While the fixture holds this instance,
 the whole process uses the instance's virtual clock instead of real time. The clock must apply to more than the test

@@ -1,6 +1,6 @@
 """Modules that run in their own processes: those of sites and users, in Python or in C (RFC 5).
 
-The modules that flux-core loads at its start are built into this broker (modules.py). Any other module needs libflux
+The modules that flux-core loads at its start are built into this broker (table.py). Any other module needs libflux
 or Flux's Python bindings. flux-core can run such a module outside of the broker, in a process called the loader:
 ``flux module-exec PATH`` or ``flux module-python-exec PATH``. The loader is a client that connects to the broker
 through a socket, so it also works with this broker. We use the loader of an installed flux-core. If there is none,

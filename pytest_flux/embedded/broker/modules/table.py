@@ -8,7 +8,7 @@ with ENOSYS.
 
 There were three ways. Accept such requests without effect: but a test that removes the scheduler to make jobs wait
 would fail. Load flux-core's modules: but they need flux-core. Or keep a list of names, and enable services only while
-their module is in the list. We chose the list. Other modules run in their own processes (module_process.py).
+their module is in the list. We chose the list. Other modules run in their own processes (process.py).
 
 * In an instance without ``broker.rc1_path``, all modules are loaded from the start: they are *implicit*. A request to
   load an implicit module succeeds, and its arguments apply.

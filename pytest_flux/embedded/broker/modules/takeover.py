@@ -1,7 +1,7 @@
 """Replace our job manager by flux-core's, for jobtap plugins in C.
 
 Such a plugin calls functions of flux-core's job manager, so it can only be loaded there. If flux-core is installed,
-its modules can run next to this broker (module_process.py). The modules that deal with jobs must all be replaced
+its modules can run next to this broker (process.py). The modules that deal with jobs must all be replaced
 together: ours call one another directly, but flux-core's send messages (RFC 27 and 32). Ended jobs are not lost:
 flux-core's modules find them in the KVS.
 """

@@ -1,4 +1,4 @@
-"""`module`: load, remove and list modules: built-in ones (broker/modules.py), and others (module_process.py)."""
+"""`module`: load, remove and list modules: built-in ones (modules/table.py), and others (modules/process.py)."""
 
 from __future__ import annotations
 
