@@ -122,8 +122,12 @@ class InstanceClock:
         if follows(uri):
             yield
             return
-        with connect(uri) as flux, follow(flux, round(self._ask("now")["now"] * 1e6)):
-            yield
+        with connect(uri) as flux, follow(flux, round(self._ask("now")["now"] * 1e6)) as follower:
+            on_time.append(follower.see)
+            try:
+                yield
+            finally:
+                on_time.remove(follower.see)
 
     def _see(self, answer: dict[str, Any]) -> datetime:
         self._seen = _moment(answer["now"])

@@ -20,7 +20,6 @@ from contextlib import ExitStack, contextmanager, suppress
 from datetime import timedelta
 from typing import TYPE_CHECKING, Any
 
-from pytest_flux.simtime import clock
 from pytest_flux.simtime.follower import MICROSECONDS, FollowedThread, Follower
 from pytest_flux.simtime.zmq_patches import zmq_places
 from pytest_flux.system import waiting
@@ -436,7 +435,7 @@ def follows(uri: str) -> bool:
 
 
 @contextmanager
-def follow(flux: Flux, now: int) -> Iterator[None]:
+def follow(flux: Flux, now: int) -> Iterator[Follower]:
     """Let this thread, and those that it starts, use the time of an instance.
 
     ``now`` is the present time of the instance, in microseconds since the epoch. ``flux`` is a connection that nobody
@@ -460,13 +459,11 @@ def follow(flux: Flux, now: int) -> Iterator[None]:
             with _replaced():
                 _followers.append(follower)
                 _here.thread = follower.leader
-                clock.on_time.append(follower.see)
-                yield
+                yield follower
         finally:
             _here.thread = None
             with suppress(ValueError):
                 _followers.remove(follower)
-                clock.on_time.remove(follower.see)
             follower.stop()
             follower.remove(follower.leader)
             _clocks.leave()
