@@ -1,7 +1,7 @@
 """Sockets for brokers, launcher and client, directly from `_socket`, the C part of the module `socket`.
 
 Importing `socket` itself turns hundreds of constants into enums. That takes a tenth of the run time of `flux
-getattr`, and costs each broker memory.
+getattr`, and costs each broker memory. It is also the module that tests patch (see ``unpatched.py``).
 """
 
 from __future__ import annotations
@@ -16,9 +16,8 @@ from _socket import (
     SCM_RIGHTS,
     SOCK_STREAM,
     SOL_SOCKET,
+    getdefaulttimeout,
     gethostname,
-    socket,
-    socketpair,
 )
 
 TYPE_CHECKING = False
@@ -50,6 +49,23 @@ TCP_KEEPIDLE: int = getattr(_socket, "TCP_KEEPIDLE", 0) or getattr(_socket, "TCP
 _INT = struct.calcsize("i")
 
 
+class socket(_socket.socket):  # noqa: N801 - named like its base class
+    """A socket that starts out blocking, whatever a test has passed to ``socket.setdefaulttimeout()``."""
+
+    __slots__ = ()
+
+    def __init__(self, family: int = -1, type: int = -1, *, fileno: int | None = None) -> None:
+        super().__init__(family, type, -1, fileno)
+        if getdefaulttimeout() is not None:
+            self.setblocking(True)
+
+
+def socketpair(family: int = AF_UNIX, type: int = SOCK_STREAM) -> tuple[socket, socket]:
+    """Return two connected, blocking sockets."""
+    one, other = _socket.socketpair(family, type)
+    return socket(family, type, fileno=one.detach()), socket(family, type, fileno=other.detach())
+
+
 def accept(listener: socket) -> socket:
     """Accept the next client, and return its connection. Raises OSError; BlockingIOError if there is none."""
     # `socket.socket.accept` would also return the address, which nobody needs here.
@@ -74,7 +90,8 @@ def is_served(path: str) -> bool:
 def peer_credentials(connection: socket) -> tuple[int, int]:
     """User id and process id of the peer of a connected UNIX socket. The process id is 0 if it is unknown."""
     if _PEER_CREDENTIALS:
-        pid, uid, _ = struct.unpack("3i", connection.getsockopt(SOL_SOCKET, _PEER_CREDENTIALS, 12))
+        # struct ucred {pid_t pid; uid_t uid; gid_t gid}: only the process id is signed.
+        pid, uid, _ = struct.unpack("iII", connection.getsockopt(SOL_SOCKET, _PEER_CREDENTIALS, 12))
         return uid, pid
     # macOS and the BSDs: struct xucred {u_int version; uid_t uid; ...}, level SOL_LOCAL = 0, LOCAL_PEERCRED = 1.
     _, uid = struct.unpack("=II", connection.getsockopt(0, 1, 76)[:8])

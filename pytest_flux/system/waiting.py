@@ -6,9 +6,9 @@ this module, so that time can move while its threads wait for a broker.
 
 from __future__ import annotations
 
-import select
-import time
 from _thread import _local
+
+from pytest_flux.system.unpatched import select, time
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -40,11 +40,15 @@ def _poll(
     return poll.poll(timeout)
 
 
+def _sleep(seconds: float) -> None:
+    time.sleep(seconds)
+
+
 def _ignore(topic: str) -> None:
     del topic
 
 
-sleep: Callable[[float], None] = time.sleep
+sleep: Callable[[float], None] = _sleep
 """Clients sleep with this between attempts to connect."""
 
 before_request: Callable[[str], None] = _ignore

@@ -1,0 +1,115 @@
+"""The standard library as it was before any test patched it.
+
+Our code runs in the process of the tests it serves, and tests patch clocks, files and processes all the time. Code
+that can run inside pytest therefore imports these modules from here, and uses them as usual::
+
+    from pytest_flux.system.unpatched import open, os, time
+
+pytest protects its own timing with ``from time import time``. That is not enough here, for two reasons. freezegun,
+pyfakefs and pytest-subprocess search ``sys.modules`` for references to the originals, and replace those too. And
+functions written in Python, such as ``shutil.rmtree``, look up ``os`` each time they run. So when the plugin is
+loaded, we copy each module. The copies are not in ``sys.modules``, and their functions refer only to other copies.
+Constants, exceptions and ``os.environ`` are shared with the originals.
+
+Do not keep a function of a copy in a global variable (``sleep = time.sleep``): those libraries would find it there.
+Sockets come from ``sockets.py``. Our own tests inject failures by patching the copies.
+
+Outside pytest, in brokers and commands, these names are the real modules and cost nothing.
+"""
+
+from __future__ import annotations
+
+import builtins
+import sys
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    import fcntl
+    import os
+    import select
+    import shutil
+    import signal
+    import subprocess
+    import tempfile
+    import time
+    from builtins import open  # noqa: UP029 - exported
+    from collections.abc import Callable
+    from types import ModuleType
+    from typing import Any
+
+__all__ = ["fcntl", "open", "os", "select", "shutil", "signal", "subprocess", "tempfile", "time"]
+
+_MODULES = [name for name in __all__ if name != "open"]
+_USED_BY_MODULES = ["builtins", "genericpath", "io", "posixpath"]
+_CLOCKS = ["time", "time_ns", "monotonic", "monotonic_ns"]
+
+
+def _copy_modules() -> dict[str, ModuleType]:
+    """Return a copy of each module, by name."""
+    from types import FunctionType, ModuleType
+
+    originals = {name: __import__(name) for name in _MODULES + _USED_BY_MODULES}
+    copies = {name: ModuleType(f"{__name__}.{name}") for name in originals}
+    namespaces = {id(vars(original)): vars(copies[name]) for name, original in originals.items()}
+    # gevent may have run before pytest loaded its plugins. It remembers what it replaced.
+    before_gevent = getattr(sys.modules.get("gevent.monkey"), "saved", {})
+
+    def import_copy(name: str, *arguments: Any) -> ModuleType:  # noqa: ANN401
+        return copies.get(name) or __import__(name, *arguments)
+
+    def rebind(value: Any) -> Any:  # noqa: ANN401
+        if isinstance(value, ModuleType):
+            return copies.get(value.__name__, value)
+        if isinstance(value, FunctionType) and id(value.__globals__) in namespaces:
+            namespace = namespaces[id(value.__globals__)]
+            function = FunctionType(value.__code__, namespace, None, value.__defaults__, value.__closure__)
+            function.__kwdefaults__ = value.__kwdefaults__
+            vars(function).update(vars(value))
+            return function
+        return value
+
+    # A function reads __builtins__ when it is created, so all namespaces need it first.
+    for copy in copies.values():
+        vars(copy)["__builtins__"] = vars(copies["builtins"])
+    for name, original in originals.items():
+        for key, value in (vars(original) | before_gevent.get(name, {})).items():
+            if key not in ("__name__", "__builtins__"):
+                vars(copies[name])[key] = rebind(value)
+    vars(copies["builtins"])["__import__"] = import_copy
+
+    popen = copies["subprocess"].Popen
+    methods = {key: rebind(value) for key, value in vars(popen).items() if isinstance(value, FunctionType)}
+    vars(copies["subprocess"])["Popen"] = type("Popen", (popen,), methods)
+    for name in _CLOCKS:
+        vars(copies["time"])[name] = _escape_time_machine(name, getattr(copies["time"], name))
+    return copies
+
+
+def _escape_time_machine(name: str, read: Callable[[], float]) -> Callable[[], float]:
+    """Wrap a clock. time-machine changes the C code behind a function, so it reaches every reference to it."""
+
+    def read_real_clock() -> float:
+        hatch = getattr(sys.modules.get("time_machine"), "escape_hatch", None)
+        if hatch is not None and hatch.is_travelling():
+            return getattr(hatch.time, name, read)()
+        return read()
+
+    return read_real_clock
+
+
+if not TYPE_CHECKING:
+    if "pytest" in sys.modules:
+        _copies = _copy_modules()
+        globals().update({name: _copies[name] for name in _MODULES})
+
+        def open(*arguments: object, **options: object) -> object:
+            """Call the built-in function. pyfakefs would replace a direct reference to it."""
+            return _copies["builtins"].open(*arguments, **options)
+
+    else:
+        open = builtins.open
+
+        def __getattr__(name: str) -> ModuleType:
+            if name not in _MODULES:
+                raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+            return __import__(name)
