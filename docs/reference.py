@@ -93,87 +93,34 @@ EMBEDDED = """\
 The embedded broker
 ===================
 
-If Flux is not installed, this broker in Python runs. It is for tests on one host. It speaks flux-core's protocols, so
-flux-core's tools, its Python bindings and MPI programs work with it. Unsupported features fail with a clear error.
+When Flux is not installed, tests run on this Python broker. It runs on one host and speaks flux-core's protocols, so
+flux-core's tools, its Python bindings and MPI programs work with it. With flux-core 0.88's commands, it passes all
+but {lost} of the {tests:,} tests in {files} files of flux-core's own suite.
 
-These differences from flux-core can change the result of a test:
+This page lists the known differences by their effect on a test (the classification is model-labelled). Differences
+in wording and statistics are only listed in ``tests/parity/differences.py``.
 
-{results}
-Other differences
------------------
+Lenient and undetected
+----------------------
 
-flux-core 0.88 has {tests:,} tests in {files} files. With its own commands and embedded brokers, all but {lost} pass.
-These tests, and ours, have found the differences below. ``docs/reference.py`` writes them from
-``tests/parity/differences.py``, which also has those that only change the words or numbers of a message.
-"""
-RESULTS = (
-    "losses are noticed at once",
-    "shells have their logs at once",
-    "no rc1 unless it is named",
-    "hosts of --test-hosts are believed",
-    "no plugins of shells and brokers",
-)
-"""The differences that change the result of tests which users write."""
+A test that relies on one of these can pass here and fail on a cluster, **without a report, even in pedantic mode**.
+
+{undetected}
+Lenient and reported
+--------------------
+
+The terminal summary names the tests that rely on these. Pedantic mode removes the differences,
+and also exposes the races that embedded brokers hide by answering sooner.
+
+{lenient}
+Strict
+------
+
+A test that needs one of these fails here although it can pass on a cluster.
+
+{strict}"""
 _ALIAS = re.compile(r"As :attr:`\w+`\.")
 """The docstring of an earlier name, which pages leave out."""
-MINOR = (
-    "JSON is read by Python",
-    "descriptors are numbered as they come",
-    "fewer hops",
-    "help is in our words",
-    "long texts are whole",
-    "no LD_LIBRARY_PATH",
-    "no hooks for tests",
-    "no shell plugins",
-    "service errors have texts",
-    "the heartbeat begins later",
-    "what is missed first",
-    "words of a few complaints",
-)
-"""The differences in words and numbers, which the page leaves out."""
-GROUPS = {
-    "Jobs": (
-        "signals reach what a task has left",
-        "nothing outlives an instance",
-        "tasks end with their shell",
-        "jobs may have bytes that are not UTF-8",
-        "mock jobs can be killed",
-        "jobspecs have version 1",
-        "numbers are bounded",
-        "exit code of a job shell that gives up",
-        "the job shell cannot be replaced",
-        "no debuggers",
-        "no libpmi",
-        "directories in /tmp have random names",
-        "system.batch is not read",
-        "submission plugins",
-        "jobs are validated in the broker",
-        "J is read after a restart only",
-        "event logs come in few pieces",
-    ),
-    "Commands": (
-        "an interrupted wait is no success",
-        "a lost answer is an error",
-        "the reader of the output has left",
-        "input for a job that has ended",
-        "output of exec is whole",
-        "no rexec in job shells",
-        "dates in plain English",
-        "ssh is not needed for the own host",
-        "files are read as people save them",
-        "units of cron",
-        "crontabs are read from files",
-        "no values below values",
-        "fsck beside the KVS",
-        "mapped files are copied",
-        "pstree counts",
-        "filemap",
-        "job cancel",
-        "certificates and plugins",
-        "recovery shows all jobs",
-    ),
-}
-"""The other differences by topic. Those that are not listed are about brokers."""
 
 
 def render() -> dict[str, str]:
@@ -183,29 +130,34 @@ def render() -> dict[str, str]:
 
 def _embedded() -> str:
     known = runpy.run_path(str(DIFFERENCES))
-    differences = known["DIFFERENCES"]
-    lost = sum(len(difference.lost_tests()) for difference in differences.values())
-    results = "\n".join(_definition(name, differences[name].describe()) for name in RESULTS)
-    head = EMBEDDED.format(files=known["FILES"], tests=known["TESTS"], lost=lost, results=results)
-    return "\n".join(
-        [
-            head,
-            *_groups({name: each.describe() for name, each in differences.items() if name not in (*RESULTS, *MINOR)}),
-        ]
+    differences = known["DIFFERENCES"].values()
+
+    def table(kind: str) -> str:
+        rows = [(each.here, each.there + _releases(each.since)) for each in differences if each.kind == kind]
+        cells = (
+            _item("   * - ", here) + _item("     - ", there) for here, there in [("Embedded", "flux-core"), *rows]
+        )
+        return ".. list-table::\n   :header-rows: 1\n\n" + "".join(cells)
+
+    return EMBEDDED.format(
+        files=known["FILES"],
+        tests=known["TESTS"],
+        lost=sum(len(each.lost_tests()) for each in differences),
+        undetected=table("undetected"),
+        lenient=table("lenient"),
+        strict="".join(_item("* ", each.here) for each in differences if each.kind == "strict"),
     )
 
 
-def _groups(reasons: dict[str, str]) -> Iterator[str]:
-    groups = {title: {name: reasons.pop(name) for name in names} for title, names in GROUPS.items()}
-    for title, group in {**groups, "Brokers and services": reasons}.items():
-        yield _heading(title, "~")
-        yield from (_definition(name, reason) for name, reason in group.items())
+def _releases(since: str) -> str:
+    return f" (Since {since}.)" if since else ""
 
 
-def _definition(term: str, text: str) -> str:
-    # Names and commands have one backtick there.
+def _item(bullet: str, text: str) -> str:
+    """A list item. ``text`` marks code with single backticks."""
     marked = re.sub("`([^`]+)`", r"``\1``", text)
-    return f"{term}\n{textwrap.indent(textwrap.fill(marked, 114, break_on_hyphens=False), '    ')}\n"
+    indent = " " * len(bullet)
+    return textwrap.fill(marked, 118, initial_indent=bullet, subsequent_indent=indent, break_on_hyphens=False) + "\n"
 
 
 def _reference() -> str:
