@@ -7,9 +7,6 @@ Rpc waits through the connection.
 from __future__ import annotations
 
 import errno
-import os
-import select
-import time
 from collections import deque
 
 from pytest_flux.client.core import NODEID_UPSTREAM, Call, ClientCore
@@ -24,6 +21,7 @@ from pytest_flux.protocol.message import (
 )
 from pytest_flux.system import waiting
 from pytest_flux.system.sockets import AF_UNIX, SOCK_STREAM, socket, socketpair
+from pytest_flux.system.unpatched import os, select, time
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

@@ -7,7 +7,6 @@ waits for the socket. Its users wait: :mod:`pytest_flux.client.handle` blocks, :
 from __future__ import annotations
 
 import errno
-import os
 from collections import deque
 
 from pytest_flux.protocol.errors import FluxError
@@ -27,6 +26,7 @@ from pytest_flux.protocol.message import (
     Message,
     encode_frame,
 )
+from pytest_flux.system.unpatched import os
 
 NODEID_UPSTREAM = 0xFFFFFFFE
 """The parent of the broker that the client is connected to. In messages it is a flag, not a rank."""

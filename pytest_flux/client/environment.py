@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 import itertools
-import os
-import shutil
 
 from pytest_flux.protocol.rexec import FLAG_STDOUT
 from pytest_flux.system import python_path
+from pytest_flux.system.unpatched import os, shutil
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import os
-import select
 import threading
 from collections import deque
 from concurrent.futures import Executor, Future
@@ -14,6 +12,7 @@ from pytest_flux.client.job_follow import JobFollower, JobResult
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.job_state import URGENCY_DEFAULT
 from pytest_flux.system import waiting
+from pytest_flux.system.unpatched import os, select
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

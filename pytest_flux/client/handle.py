@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import errno
-import time
 
 from pytest_flux.client.connection import Connection, encode_payload
 from pytest_flux.client.hints import Hinting
 from pytest_flux.client.releases import ask
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.message import FLAG_PRIVATE, Message
+from pytest_flux.system.unpatched import time
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

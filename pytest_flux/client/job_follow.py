@@ -129,7 +129,7 @@ class JobResult(Hinting):
         """
         if self.waitstatus is None:
             return 1
-        import os
+        from pytest_flux.system.unpatched import os
 
         return os.waitstatus_to_exitcode(self.waitstatus)
 

@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import json
-import os
-import time
 
 from pytest_flux.protocol.duration import short_duration
 from pytest_flux.protocol.errors import ProtocolError
@@ -20,6 +18,7 @@ from pytest_flux.protocol.job_state import (
     result_name,
     state_name,
 )
+from pytest_flux.system.unpatched import os, time
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -269,7 +268,7 @@ def _describe_dependency(text: str) -> str:
 
 def _describe_exit(code: int | str) -> str:
     """Describe why a job ended, from its return code."""
-    import signal
+    from pytest_flux.system.unpatched import signal
 
     if isinstance(code, int) and code > 128:
         try:

@@ -8,8 +8,6 @@ or a request that comes too late, EPERM for another user's job.
 from __future__ import annotations
 
 import errno
-import os
-import time
 
 from pytest_flux.client.hints import Hinting, nearest
 from pytest_flux.client.job_follow import (
@@ -32,6 +30,7 @@ from pytest_flux.protocol.fluid import f58
 from pytest_flux.protocol.job_state import URGENCY_DEFAULT, with_names
 from pytest_flux.protocol.message import encode_json
 from pytest_flux.protocol.signed_jobspec import sign_none
+from pytest_flux.system.unpatched import os, time
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -95,7 +94,7 @@ def signal_number(signum: int | str) -> int:
     """The number of a signal, which may be given as number or name (``TERM``, ``SIGTERM``). Raises ValueError."""
     if isinstance(signum, int):
         return int(signum)
-    import signal
+    from pytest_flux.system.unpatched import signal
 
     names = signal.Signals.__members__
     name = f"SIG{signum.upper().removeprefix('SIG')}"

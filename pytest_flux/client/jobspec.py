@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import os
 import re
 
 from pytest_flux.protocol.duration import parse_duration
 from pytest_flux.protocol.text import find_look_alike, numbered_lines
 from pytest_flux.system.text_file import read_text
+from pytest_flux.system.unpatched import open, os
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import errno
 import json
-import os
 
 from pytest_flux.client.hints import Hinting
 from pytest_flux.protocol import treeobj
@@ -19,6 +18,7 @@ from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.json_value import compact
 from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.protocol.treeobj import DIR, SYMLINK, VALREF, TreeObject, decode_treeobj, join_key
+from pytest_flux.system.unpatched import os
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

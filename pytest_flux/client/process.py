@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import errno
-import os
 
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.ioencode import decode_io, encode_io
 from pytest_flux.protocol.rexec import FLAG_WRITE_CREDIT, FLAGS_OUTPUT
+from pytest_flux.system.unpatched import os
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

@@ -30,7 +30,7 @@ def remote_uri(uri: str, host: str | None = None) -> str:
     if not uri.startswith(_LOCAL):
         raise ValueError(f"Cannot convert JobURI with scheme {uri.partition(':')[0]} to remote")
     if host is None:
-        import os
+        from pytest_flux.system.unpatched import os
 
         host = os.uname().nodename
     return _SSH + host + _path(uri[len(_LOCAL) :])

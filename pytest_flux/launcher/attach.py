@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-import os
-import tempfile
-
 from pytest_flux.client.environment import ask_environment, enter
 from pytest_flux.client.handle import Flux
 from pytest_flux.client.uri import resolve
 from pytest_flux.launcher.spec import LaunchError
 from pytest_flux.system.sockets import is_served
+from pytest_flux.system.unpatched import os, tempfile
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

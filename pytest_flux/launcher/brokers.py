@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import os
-import signal
 from collections.abc import Callable, Collection
 from functools import partial
 
@@ -20,6 +18,7 @@ from pytest_flux.launcher.stopping import ExitReaper, Stopping
 from pytest_flux.reactor.listener import listen
 from pytest_flux.reactor.reactor import Reactor
 from pytest_flux.system.sockets import socket, socketpair
+from pytest_flux.system.unpatched import os, signal
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

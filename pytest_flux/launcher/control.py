@@ -6,7 +6,6 @@ Requests and errors are those of flux-core's `flux start`, whose own tests use t
 from __future__ import annotations
 
 import errno
-import os
 
 from pytest_flux.launcher.spec import LaunchError
 from pytest_flux.launcher.stderr import report
@@ -14,6 +13,7 @@ from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.message import REQUEST, ROLE_OWNER, Message, encode_json
 from pytest_flux.reactor.reactor import Reactor
 from pytest_flux.reactor.usock import Connection, UsockServer
+from pytest_flux.system.unpatched import os
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

@@ -10,9 +10,7 @@ systems without subreapers (macOS, gVisor) are found in the same way, unless the
 
 from __future__ import annotations
 
-import os
-import signal
-import time
+from pytest_flux.system.unpatched import os, signal, time
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

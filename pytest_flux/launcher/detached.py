@@ -6,15 +6,12 @@ session is killed. The session is a child of the fork server (see :mod:`pytest_f
 
 from __future__ import annotations
 
-import os
-import select
-import signal
-import time
 import weakref
 from collections.abc import Callable, Mapping
 
 from pytest_flux.launcher import forkserver
 from pytest_flux.launcher.spec import LaunchError, LaunchSpec
+from pytest_flux.system.unpatched import os, select, signal, time
 
 _KILLED = 128 + signal.SIGKILL
 # The time, in seconds, within which a killed session must end. The supervisor gives its brokers less time.

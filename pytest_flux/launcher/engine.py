@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import errno
-import os
 
 from pytest_flux.launcher.spec import LaunchError
 from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.protocol.release import FOLLOWED, parse_release
+from pytest_flux.system.unpatched import os
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -215,8 +215,7 @@ def _ask(command: str, argv: list[str], environ: Mapping[str, str]) -> bytes:
 
 def _read_all(reader: int) -> bytes:
     """Read up to the end of the file; return nothing if that takes too long, or if there is too much data."""
-    import select
-    import time
+    from pytest_flux.system.unpatched import select, time
 
     poll = select.poll()
     poll.register(reader, select.POLLIN)

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import errno
 import gc
-import os
 import sys
 
 from pytest_flux.system.python_path import prefer_installed
+from pytest_flux.system.unpatched import os
 
 if __name__ == "__main__" or os.path.basename(sys.argv[0]) == "flux-start":
     # Call this before the imports below: they must not find modules of the user's project.
@@ -273,7 +273,7 @@ def _become_broker(spec: LaunchSpec, engine: Engine) -> int:
 
 def _execute(argv: list[str], environ: dict[str, str]) -> NoReturn:
     """Execute a program as C's execvp does."""
-    import signal
+    from pytest_flux.system.unpatched import signal
 
     # Python ignores these signals. Reset them: otherwise the program would ignore them, too.
     for number in (signal.SIGPIPE, signal.SIGXFSZ):

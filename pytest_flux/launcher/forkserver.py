@@ -35,10 +35,6 @@ from __future__ import annotations
 
 import errno
 import marshal
-import os
-import select
-import signal
-import socket
 import sys
 import threading
 from collections.abc import Mapping
@@ -46,6 +42,8 @@ from collections.abc import Mapping
 from pytest_flux.launcher.spec import PROCESS_LIMITS, LaunchError, LaunchSpec
 from pytest_flux.system.current_process import surroundings, take_surroundings
 from pytest_flux.system.optional_features import name_process, wake_with_parent
+from pytest_flux.system.sockets import receive_descriptors, send_descriptors, socket, socketpair
+from pytest_flux.system.unpatched import os, select, signal
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -88,9 +86,9 @@ class ForkServer:
     """
 
     def __init__(self) -> None:
-        import subprocess
+        from pytest_flux.system.unpatched import subprocess
 
-        self._socket, theirs = socket.socketpair()
+        self._socket, theirs = socketpair()
         program = _PROGRAM.format(
             path=[place for place in sys.path if os.path.isabs(place)],
             package=_PACKAGE,
@@ -123,7 +121,7 @@ class ForkServer:
         descriptors = [output, status, *([lifeline] if lifeline >= 0 else [])]
         request = marshal.dumps((tuple(spec), dict(environ), surroundings()))
         try:
-            socket.send_fds(self._socket, [len(request).to_bytes(_LENGTH, "big")], descriptors)
+            send_descriptors(self._socket, len(request).to_bytes(_LENGTH, "big"), descriptors)
             self._socket.sendall(request)
             answer = _receive(self._socket, _LENGTH)
         except OSError as error:
@@ -265,7 +263,7 @@ os.register_at_fork(after_in_child=_forget)
 def serve(descriptor: int, guardian: str) -> NoReturn:
     """Serve requests until the socket is closed. If the process behind ``guardian`` ends, kill all sessions."""
     name_process("flux-forkserver")
-    connection = socket.socket(fileno=descriptor)
+    connection = socket(fileno=descriptor)
     os.set_inheritable(descriptor, False)
     signal.signal(signal.SIGCHLD, _reap)
     signal.signal(signal.SIGINT, signal.SIG_IGN)
@@ -279,7 +277,7 @@ def serve(descriptor: int, guardian: str) -> NoReturn:
             _end_programs()
             os._exit(0)
         try:
-            header, descriptors, _, _ = socket.recv_fds(connection, _LENGTH, _MAX_DESCRIPTORS)
+            header, descriptors = receive_descriptors(connection, _LENGTH, _MAX_DESCRIPTORS)
             request = _receive(connection, int.from_bytes(header, "big"))
         except OSError:
             header = request = b""
@@ -426,7 +424,7 @@ def _run_session(spec: LaunchSpec, lifeline: int | None, status: int) -> int:
         return 1
 
 
-def _receive(connection: socket.socket, size: int) -> bytes:
+def _receive(connection: socket, size: int) -> bytes:
     """Receive ``size`` bytes; fewer if the stream ends."""
     data = b""
     while len(data) < size:

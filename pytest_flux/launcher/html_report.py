@@ -12,16 +12,13 @@ signals only to this program, which passes them on to the command.
 
 from __future__ import annotations
 
-import os
 import shlex
-import signal
-import subprocess
-import time
 
 from pytest_flux import __version__
 from pytest_flux.client import Flux
 from pytest_flux.launcher.stderr import report
 from pytest_flux.report import collect, page
+from pytest_flux.system.unpatched import os, signal, subprocess, time
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

@@ -13,13 +13,10 @@ harm, because SIGCONT has no effect on a process that is running.
 
 from __future__ import annotations
 
-import os
-import select
-import signal
-
 from pytest_flux.launcher.descendants import kill_descendants, kill_marked
 from pytest_flux.launcher.rundir import Rundir, remove_leftovers
 from pytest_flux.system.optional_features import become_subreaper, wake_with_parent
+from pytest_flux.system.unpatched import os, select, signal
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-import os
-import shutil
-import subprocess
 import sys
 
 from pytest_flux.launcher.engine import EMBEDDED_BROKER, installed_flux
 from pytest_flux.launcher.spec import LaunchError
 from pytest_flux.system import python_path
+from pytest_flux.system.unpatched import os, shutil, subprocess
 
 _PLATFORM = "manylinux_2_17_x86_64"
 # The range of minor versions of Python 3 for which flux-python may have a wheel.

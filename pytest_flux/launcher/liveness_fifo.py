@@ -8,7 +8,8 @@ file can never refer to another process.
 from __future__ import annotations
 
 import errno
-import os
+
+from pytest_flux.system.unpatched import os
 
 
 def announce(path: str) -> int:

@@ -5,7 +5,6 @@ Only real brokers need this. Embedded brokers report to the launcher by themselv
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable
 
 from pytest_flux.protocol.errors import ProtocolError
@@ -14,6 +13,7 @@ from pytest_flux.reactor.clock import Timer
 from pytest_flux.reactor.reactor import Reactor
 from pytest_flux.reactor.stream import Stream
 from pytest_flux.system.sockets import AF_UNIX, SOCK_STREAM, socket
+from pytest_flux.system.unpatched import time
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

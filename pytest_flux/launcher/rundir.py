@@ -5,7 +5,6 @@ Its path must be short, because the path of a UNIX socket has at most 107 bytes,
 
 from __future__ import annotations
 
-import os
 import stat
 
 from pytest_flux.launcher.command import CONF_FILE
@@ -19,6 +18,7 @@ from pytest_flux.system.directories import (
     remove_tree,
     temporary_parent,
 )
+from pytest_flux.system.unpatched import os
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -48,7 +48,7 @@ class Rundir(NamedTuple):
 
     def claim(self) -> None:
         """Lock the directory for this session until this process ends. LaunchError if another session uses it."""
-        import fcntl
+        from pytest_flux.system.unpatched import fcntl
 
         descriptor = os.open(self.location, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
         try:

@@ -16,8 +16,6 @@ from __future__ import annotations
 
 import gc
 import marshal
-import os
-import signal
 import sys
 
 from pytest_flux.launcher.descendants import end_descendants, kill_marked
@@ -30,6 +28,7 @@ from pytest_flux.launcher.sweeper import Sweeper
 from pytest_flux.launcher.terminal import Terminal
 from pytest_flux.system.current_process import flush_output, keep_to_ourselves, open_standard_descriptors
 from pytest_flux.system.optional_features import become_subreaper, wait_for_signal
+from pytest_flux.system.unpatched import open, os, signal
 
 # The first order shuts the instance down, and the second kills it. With the third order, the front kills the
 # supervisor, which seems to hang.

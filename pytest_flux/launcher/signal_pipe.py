@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-import signal
-import time
-
 from pytest_flux.protocol.record import NamedTuple
+from pytest_flux.system.unpatched import signal, time
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

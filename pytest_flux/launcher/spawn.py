@@ -28,9 +28,7 @@ from __future__ import annotations
 
 import errno
 import gc
-import os
 import resource
-import signal
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 
@@ -39,6 +37,7 @@ from pytest_flux.launcher.lifeline import Lifeline
 from pytest_flux.launcher.spec import PROCESS_LIMITS, LaunchError
 from pytest_flux.system.current_process import flush_output, keep_to_ourselves, open_descriptors
 from pytest_flux.system.optional_features import name_process
+from pytest_flux.system.unpatched import open, os, signal
 
 BrokerMain = Callable[[list[str], Lifeline], int]
 

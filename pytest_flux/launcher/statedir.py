@@ -10,13 +10,12 @@ Embedded brokers keep a temporary statedir in the run directory.
 
 from __future__ import annotations
 
-import os
 import stat
-import time
 from collections.abc import Callable
 
 from pytest_flux.launcher.rundir import Rundir
 from pytest_flux.reactor.reactor import Reactor
+from pytest_flux.system.unpatched import os, time
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-import os
-
 from pytest_flux.system.current_process import write_all
+from pytest_flux.system.unpatched import os
 
 
 def report(text: str) -> None:

@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 import math
-import os
-import signal
 from collections.abc import Callable, Collection
 
 from pytest_flux.launcher.descendants import kill_jobs
 from pytest_flux.launcher.stderr import report
 from pytest_flux.reactor.clock import Timer
 from pytest_flux.reactor.reactor import Reactor
+from pytest_flux.system.unpatched import os, signal
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

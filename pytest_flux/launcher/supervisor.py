@@ -32,9 +32,6 @@ from __future__ import annotations
 
 import gc
 import marshal
-import os
-import select
-import signal
 
 from pytest_flux.launcher.brokers import Brokers
 from pytest_flux.launcher.descendants import end_descendants, end_orphans, kill_descendants, kill_marked
@@ -46,6 +43,7 @@ from pytest_flux.launcher.spec import LaunchError, LaunchSpec
 from pytest_flux.launcher.stderr import report
 from pytest_flux.reactor.reactor import Reactor
 from pytest_flux.system.optional_features import become_subreaper, name_process, wake_with_parent
+from pytest_flux.system.unpatched import os, select, signal
 
 # Programs that outlive the brokers (daemons) get SIGTERM, and this many seconds later SIGKILL.
 _SWEEP_GRACE = 0.5

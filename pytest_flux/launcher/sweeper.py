@@ -25,11 +25,11 @@ What must stay true:
 
 from __future__ import annotations
 
-import os
 import sys
 
 from pytest_flux.launcher.rundir import Rundir, remove_leftovers
 from pytest_flux.system.posix_spawn import posix_spawn
+from pytest_flux.system.unpatched import os
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -115,9 +115,8 @@ class Sweeper:
 
 def main(orders: Sequence[str]) -> None:
     """Carry out the lines that `mark` and `remove` have written."""
-    import time
-
     from pytest_flux.launcher.descendants import kill_marked
+    from pytest_flux.system.unpatched import time
 
     time.sleep(_PATIENCE)
     for order in orders:

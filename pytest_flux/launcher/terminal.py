@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-import os
-import signal
+from pytest_flux.system.unpatched import os, signal
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

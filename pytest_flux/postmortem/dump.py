@@ -4,9 +4,6 @@ from __future__ import annotations
 
 import errno
 import json
-import os
-import shutil
-import tempfile
 from typing import TYPE_CHECKING, Any
 
 from pytest_flux.protocol.blobref import decode_blobref, encode_blobref, hasher
@@ -17,6 +14,7 @@ from pytest_flux.protocol.ioencode import StreamData, decode_io
 from pytest_flux.protocol.job_state import INACTIVE, result_name, state_name
 from pytest_flux.protocol.treeobj import DIR, DIRREF, SYMLINK, directory
 from pytest_flux.protocol.wait_status import exit_code
+from pytest_flux.system.unpatched import open, os, shutil, tempfile
 from pytest_flux.traces.formats import TraceJob
 
 if TYPE_CHECKING:

@@ -19,9 +19,10 @@ from __future__ import annotations
 
 import heapq
 import math
-import time
 from collections.abc import Callable
 from itertools import count
+
+from pytest_flux.system.unpatched import time
 
 
 class Timer:

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import errno
-import os
 import stat
 
 from pytest_flux.system.sockets import AF_UNIX, SOCK_STREAM, is_served, socket
+from pytest_flux.system.unpatched import os
 
 _BACKLOG = 128
 

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-import os
 from collections.abc import Callable
 
 from pytest_flux.reactor.reactor import Reactor
+from pytest_flux.system.unpatched import os
 
 CHUNK = 65536
 """Bytes that a pipe holds on Linux."""

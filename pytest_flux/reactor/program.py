@@ -26,9 +26,7 @@ What must stay true:
 from __future__ import annotations
 
 import errno
-import os
 import resource
-import signal
 import stat
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import cache, partial
@@ -40,6 +38,7 @@ from pytest_flux.system.current_process import keep_to_ourselves, open_standard_
 from pytest_flux.system.limits import KINDS
 from pytest_flux.system.optional_features import O_PATH
 from pytest_flux.system.posix_spawn import posix_spawn
+from pytest_flux.system.unpatched import os, signal
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

@@ -38,15 +38,12 @@ this moment.
 from __future__ import annotations
 
 import math
-import os
-import select
-import signal
-import time
 from collections import deque
 from collections.abc import Callable
 
 from pytest_flux.reactor.clock import Clock, Timer, Timers
 from pytest_flux.system.optional_features import epoll
+from pytest_flux.system.unpatched import os, select, signal, time
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

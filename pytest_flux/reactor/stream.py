@@ -7,13 +7,13 @@ bytes unread is cut off.
 
 from __future__ import annotations
 
-import os
 from collections.abc import Callable
 
 from pytest_flux.protocol.limits import UNREAD_IN_MEMORY
 from pytest_flux.reactor.reactor import Reactor
 from pytest_flux.system.optional_features import open_nameless
 from pytest_flux.system.sockets import socket
+from pytest_flux.system.unpatched import os
 
 # A queue of bytes in a file, so that data for slow peers does not fill our memory.
 

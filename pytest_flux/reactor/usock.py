@@ -6,7 +6,6 @@ The launcher uses it for its `start` service, and the embedded broker for its lo
 from __future__ import annotations
 
 import errno
-import os
 import resource
 from collections import deque
 from collections.abc import Callable
@@ -28,6 +27,7 @@ from pytest_flux.reactor.listener import listen
 from pytest_flux.reactor.reactor import Reactor
 from pytest_flux.reactor.stream import MAX_UNSENT, Stream
 from pytest_flux.system.sockets import accept, peer_credentials, socket
+from pytest_flux.system.unpatched import os
 
 # Stop reading from a peer that leaves more than _HIGH bytes unread. Resume when it leaves less than _LOW.
 _HIGH, _LOW = 8 << 20, 1 << 20

@@ -16,10 +16,10 @@ with the same ``state`` agree to the microsecond.
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable
 
 from pytest_flux.reactor.clock import Clock, Timer, Timers
+from pytest_flux.system.unpatched import time
 
 MICROSECONDS = 1_000_000
 

@@ -8,7 +8,6 @@ ranks are sent at once: the total time is that of the slowest answer, not the su
 from __future__ import annotations
 
 import errno
-import time
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from typing import Any
@@ -21,6 +20,7 @@ from pytest_flux.protocol.hostlist import decode_hostlist
 from pytest_flux.protocol.job_state import ACTIVE, result_name, state_name
 from pytest_flux.protocol.stdlog import LOG_INFO, decode_entry
 from pytest_flux.protocol.wait_status import exit_code
+from pytest_flux.system.unpatched import time
 
 TIMES = ("t_submit", "t_depend", "t_priority", "t_sched", "t_run", "t_cleanup", "t_inactive")
 """When a job entered each state, in the order of the states (RFC 21). The page relies on this order."""

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import errno
 import json
-import os
 import sqlite3
 from contextlib import contextmanager
 
@@ -16,6 +15,7 @@ from pytest_flux.protocol.blobref import DIGEST_SIZES, decode_blobref, hasher
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.json_value import compact_ascii
 from pytest_flux.storage.lz4 import decompress_block
+from pytest_flux.system.unpatched import os
 
 try:
     import lz4.block as fast_lz4  # type: ignore[import-untyped]

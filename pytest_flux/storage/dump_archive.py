@@ -6,7 +6,6 @@ Archives may be compressed. Values are processed one by one. Only names are kept
 from __future__ import annotations
 
 import errno
-import os
 from contextlib import contextmanager
 from typing import IO, TYPE_CHECKING, Any, NamedTuple, cast
 
@@ -16,6 +15,7 @@ from pytest_flux.protocol.kvs_tree import TreeBuilder
 from pytest_flux.protocol.treeobj import SYMLINK as LINK
 from pytest_flux.protocol.treeobj import VAL, VALREF
 from pytest_flux.storage.tar import END, FILE, SYMLINK, Member, TarDecoder, encode_member, padding
+from pytest_flux.system.unpatched import open, os
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator

@@ -8,8 +8,6 @@ hashes may be damaged.
 from __future__ import annotations
 
 import errno
-import fcntl
-import os
 import sqlite3
 import stat
 from typing import TYPE_CHECKING, Any
@@ -23,6 +21,7 @@ from pytest_flux.storage.content_sqlite import (
     decode_object,
     remove_database,
 )
+from pytest_flux.system.unpatched import fcntl, open, os
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

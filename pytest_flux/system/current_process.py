@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-import os
-import select
 import sys
 
 from pytest_flux.system.optional_features import allowed_cpus, read_umask, room_for_writing, use_cpus
+from pytest_flux.system.unpatched import open, os, select
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -57,7 +56,7 @@ def open_standard_descriptors() -> None:
         if not _is_open(descriptor):
             os.set_inheritable(os.open(os.devnull, os.O_RDWR), True)
             if getattr(sys, name) is None:
-                setattr(sys, name, open(descriptor, mode, encoding="utf-8", closefd=False))  # noqa: SIM115
+                setattr(sys, name, open(descriptor, mode, encoding="utf-8", closefd=False))
 
 
 def _is_open(descriptor: int) -> bool:
@@ -105,7 +104,7 @@ def end_program(status: int) -> int:
         flush_output()
     except OSError:
         return status
-    os._exit(status & 0xFF)
+    return os._exit(status & 0xFF)
 
 
 def flush_output() -> None:

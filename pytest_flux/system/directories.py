@@ -6,9 +6,10 @@ Launcher and brokers both use this module, because each of them removes the dire
 from __future__ import annotations
 
 import errno
-import os
 import stat
 import sys
+
+from pytest_flux.system.unpatched import os
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -72,7 +73,7 @@ def make_temporary_directory(parent: str) -> str:
 
 def make_socket_directory() -> str:
     """Make a new directory in $TMPDIR, or in /tmp if the paths of sockets would not fit. Raises OSError."""
-    import tempfile
+    from pytest_flux.system.unpatched import tempfile
 
     parent = os.fsencode(tempfile.gettempdir())
     # The path must be valid UTF-8, because configuration files contain it.

@@ -12,11 +12,10 @@ process of an instance imports it.
 
 from __future__ import annotations
 
-import os
-import select
-import signal
 import sys
 from functools import cache
+
+from pytest_flux.system.unpatched import open, os, select, signal
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -110,8 +109,9 @@ def room_for_writing(descriptor: int) -> int:
     The result is at most PIPE_BUF, which POSIX promises for pipes. gVisor reports a pipe as writable when it has room
     for a single byte.
     """
-    import fcntl
     import termios
+
+    from pytest_flux.system.unpatched import fcntl
 
     try:
         size = fcntl.fcntl(descriptor, fcntl.F_GETPIPE_SZ)

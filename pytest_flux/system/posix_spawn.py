@@ -9,9 +9,9 @@ harm.
 from __future__ import annotations
 
 import errno
-import os
-import signal
 from collections.abc import Callable, Mapping, Sequence
+
+from pytest_flux.system.unpatched import open, os, signal
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -95,7 +95,7 @@ def _fork(path: str, execute: Callable[[], None], free: int) -> int:
 
 
 def _become(execute: Callable[[], None], report: int, free: int) -> NoReturn:
-    import fcntl
+    from pytest_flux.system.unpatched import fcntl
 
     failure = errno.EINVAL
     try:

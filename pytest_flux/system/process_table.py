@@ -6,9 +6,10 @@ no processes are found.
 
 from __future__ import annotations
 
-import os
 import sys
 from _thread import get_native_id
+
+from pytest_flux.system.unpatched import open, os
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

@@ -17,10 +17,10 @@ Launcher, brokers and commands import this module, so it must be cheap to import
 
 from __future__ import annotations
 
-import os
 import sys
 
 from pytest_flux.protocol.release import FOLLOWED
+from pytest_flux.system.unpatched import os
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

@@ -82,6 +82,7 @@ def _copy_modules() -> dict[str, ModuleType]:
     vars(copies["subprocess"])["Popen"] = type("Popen", (popen,), methods)
     for name in _CLOCKS:
         vars(copies["time"])[name] = _escape_time_machine(name, getattr(copies["time"], name))
+    _follow_tempdir(originals["tempfile"], copies["tempfile"], copies["posixpath"].isdir)
     return copies
 
 
@@ -95,6 +96,14 @@ def _escape_time_machine(name: str, read: Callable[[], float]) -> Callable[[], f
         return read()
 
     return read_real_clock
+
+
+def _follow_tempdir(original: ModuleType, copy: ModuleType, is_directory: Callable[[str], bool]) -> None:
+    """Let the copy honour ``tempfile.tempdir``, which is a documented setting, unless it names a fake directory."""
+    default = copy.gettempdir
+    vars(copy)["gettempdir"] = lambda: (
+        original.tempdir if isinstance(original.tempdir, str) and is_directory(original.tempdir) else default()
+    )
 
 
 if not TYPE_CHECKING:

@@ -16,7 +16,7 @@ def test_orders_arrive_as_they_were_given() -> None:
 
 def test_copy_is_told_from_a_second_signal(monkeypatch: pytest.MonkeyPatch) -> None:
     now = 0.0
-    monkeypatch.setattr("time.monotonic", lambda: now)
+    monkeypatch.setattr("pytest_flux.system.unpatched.time.monotonic", lambda: now)
     debounce = Debounce()
     assert debounce.is_new(signal.SIGTERM)
     now = 0.05
