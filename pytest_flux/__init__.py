@@ -17,10 +17,12 @@ if TYPE_CHECKING:
     from pytest_flux.faults.days import bad_day
     from pytest_flux.faults.strategies import bad_days
     from pytest_flux.instance.async_instance import AsyncFluxInstance, AsyncJob
-    from pytest_flux.instance.errors import ProgramFailed, ProgramTimeout
-    from pytest_flux.instance.flux_instance import FluxInstance, InstanceError, start
-    from pytest_flux.instance.job import Events, Job, JobLookupError, JobTimeout
+    from pytest_flux.instance.errors import InstanceError, ProgramFailed, ProgramTimeout
+    from pytest_flux.instance.events import Events
+    from pytest_flux.instance.flux_instance import FluxInstance
+    from pytest_flux.instance.job import Job, JobLookupError, JobTimeout
     from pytest_flux.instance.settings import Settings, SettingsError
+    from pytest_flux.instance.standalone import start
     from pytest_flux.plugin.fixture_setup import FluxInstanceFactory
     from pytest_flux.plugin.fixtures import define as flux_instance
     from pytest_flux.plugin.fixtures import mark
@@ -64,12 +66,12 @@ _PLACES = {
     "AsyncFlux": ("pytest_flux.client.aio", "AsyncFlux"),
     "AsyncFluxInstance": ("pytest_flux.instance.async_instance", "AsyncFluxInstance"),
     "AsyncJob": ("pytest_flux.instance.async_instance", "AsyncJob"),
-    "Events": ("pytest_flux.instance.job", "Events"),
+    "Events": ("pytest_flux.instance.events", "Events"),
     "Flux": ("pytest_flux.client.handle", "Flux"),
     "FluxError": ("pytest_flux.protocol.errors", "FluxError"),
     "FluxInstance": ("pytest_flux.instance.flux_instance", "FluxInstance"),
     "FluxInstanceFactory": ("pytest_flux.plugin.fixture_setup", "FluxInstanceFactory"),
-    "InstanceError": ("pytest_flux.instance.flux_instance", "InstanceError"),
+    "InstanceError": ("pytest_flux.instance.errors", "InstanceError"),
     "Job": ("pytest_flux.instance.job", "Job"),
     "JobFailed": ("pytest_flux.client.job_follow", "JobFailed"),
     "JobLookupError": ("pytest_flux.instance.job", "JobLookupError"),
@@ -87,7 +89,7 @@ _PLACES = {
     "mark": ("pytest_flux.plugin.fixtures", "mark"),
     "open_dump": ("pytest_flux.postmortem.dump", "open_dump"),
     "replay": ("pytest_flux.traces.api", "replay"),
-    "start": ("pytest_flux.instance.flux_instance", "start"),
+    "start": ("pytest_flux.instance.standalone", "start"),
 }
 
 _OTHER_NAMES = {

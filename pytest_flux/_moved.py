@@ -1,7 +1,7 @@
-"""Keep the import paths of earlier releases working after their modules have moved.
+"""Keep the names of earlier releases working after they have moved.
 
-An import hook does this without stub files, which would have to import from higher layers. It is last on
-``sys.meta_path``, so Python consults it only for modules that do not exist.
+For modules, an import hook does this without stub files, which would have to import from higher layers. It is
+last on ``sys.meta_path``, so Python consults it only for modules that do not exist.
 """
 
 import sys
@@ -21,6 +21,16 @@ MOVED = {
     "pytest_flux.reactor.processes": "pytest_flux.system.process_table",
 }
 """The current name of each module, by its earlier name."""
+
+MOVED_TO_LIFECYCLE = frozenset(
+    {
+        *("await_killed", "begin", "begin_stop", "can_be_restored", "close_connection", "dead_brokers"),
+        *("expected_ends", "failed_brokers", "fault_history", "finish_stop", "forget_faults", "has_ended"),
+        *("has_full_disk", "is_stopping", "killed", "log_since", "output", "patience", "release", "renew"),
+        *("suspended", "wait_rundir"),
+    }
+)
+"""Earlier attributes of FluxInstance, which it forwards to its Lifecycle."""
 
 
 class MovedModules:

@@ -74,10 +74,22 @@ def of_classes(kinds: Iterable[type]) -> Iterator[str]:
         for base in reversed([base for base in kind.__mro__ if base.__module__.startswith("pytest_flux")]):
             members.update(dict.fromkeys(_assigned(base)))
             members.update(vars(base))
+        if kind is pytest_flux.FluxInstance:
+            members.update(_forwarded())
         for name, member in members.items():
             if not name.startswith("_"):
                 function = member.__func__ if isinstance(member, (classmethod, staticmethod)) else member
                 yield f"{kind.__name__}.{name}{_signature(function) if isinstance(function, FunctionType) else ''}"
+
+
+def _forwarded() -> dict[str, Any]:
+    """The earlier attributes of FluxInstance that still resolve. Methods are unbound."""
+    from pytest_flux._moved import MOVED_TO_LIFECYCLE
+
+    instance = pytest_flux.FluxInstance()
+    values = {name: getattr(instance, name) for name in MOVED_TO_LIFECYCLE}
+    instance.kill()
+    return {name: getattr(value, "__func__", value) for name, value in values.items()}
 
 
 def of_plugin(fixtures: object, hooks: object, options: Iterable[Any]) -> Iterator[str]:

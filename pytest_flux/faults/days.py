@@ -75,7 +75,7 @@ class BadDay:
         instance after each event in the instance. If an exception ends the block, the exception gets a note with the
         code of this BadDay, and the faults that have happened.
         """
-        from pytest_flux.instance.flux_instance import start
+        from pytest_flux.instance.standalone import start
         from pytest_flux.simtime.patches import find_time_machine
 
         find_time_machine()

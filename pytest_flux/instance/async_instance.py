@@ -197,7 +197,7 @@ class AsyncFluxInstance(Hinting):
                 return function(self.instance)
             finally:
                 # Close the connection of this thread, because the thread may never be used again.
-                self.instance.close_connection()
+                self.instance.lifecycle.close_connection()
 
         return await running_loop().in_thread(call)
 

@@ -7,24 +7,23 @@ import time
 from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING
 
-from pytest_flux.instance.flux_instance import FluxInstance, InstanceError
-from pytest_flux.instance.log import InstanceLog
+from pytest_flux.instance.errors import InstanceError
+from pytest_flux.instance.flux_instance import FluxInstance
+from pytest_flux.instance.lifecycle import Lifecycle
+from pytest_flux.instance.log import InstanceLog, LogText
 from pytest_flux.instance.settings import Settings
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.stdlog import decode_entry, format_stderr, format_timestamp
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
-
     from pytest_flux.instance.brokers import BrokerHandle
-    from pytest_flux.plugin.sharing.registry import Lease
 
 _INTERVAL = 0.01
 # The limit, in seconds, for getting the log for a report.
 _PATIENCE = 2.0
 
 
-class AttachedInstance(FluxInstance):
+class AttachedLifecycle(Lifecycle):
     """The instance at ``uri``. ``start`` waits until it runs; ``stop`` only closes our connections.
 
     ``log`` is the file with the instance's output, if known. Operations that would harm the instance are refused
@@ -56,7 +55,7 @@ class AttachedInstance(FluxInstance):
                 ):
                     raise InstanceError(f"instance at {self.uri}: {error}\n{self.log_tail()}") from None
             time.sleep(_INTERVAL)
-        self._size = self.client.size
+        self.size = self.client.size
 
     @property
     def _may_be_starting(self) -> bool:
@@ -71,7 +70,8 @@ class AttachedInstance(FluxInstance):
         """Close our copy of the log."""
         self._end()
 
-    def _kill(self) -> None:
+    def kill(self) -> None:
+        """Close our connections and our copy of the log."""
         self._close_connections()
         self._end()
 
@@ -93,7 +93,7 @@ class AttachedInstance(FluxInstance):
     @property
     def rundir(self) -> str:
         """The directory of the instance's sockets."""
-        return os.path.dirname(self._uri.removeprefix("local://")) if self._is_ours else self.getattr("rundir")
+        return os.path.dirname(self._uri.removeprefix("local://")) if self._is_ours else self.client.getattr("rundir")
 
     @property
     def uri(self) -> str:
@@ -111,11 +111,12 @@ class AttachedInstance(FluxInstance):
         """Always empty: we are not notified when brokers end."""
         return {}
 
-    def _read_log(self) -> str:
+    @property
+    def log(self) -> LogText:
         """The output of the instance if we know its file, else the log that rank 0 has in memory."""
         if self.output.path is not None or not self.is_running:
-            return super()._read_log()
-        return "\n".join(self._dmesg(0.0, self.settings.timeout))
+            return super().log
+        return LogText("\n".join(self._dmesg(0.0, self.settings.timeout)))
 
     def log_since(self, position: int, started: float) -> str:
         """The output since ``position`` in the log file; if there is no file, the log of rank 0 since ``started``."""
@@ -139,61 +140,6 @@ class AttachedInstance(FluxInstance):
                 yield format_stderr(entry, local=True)
 
 
-# Instances from a store: shared with other processes, or left by one run of tests for the next.
-
-
-class SharedInstance(AttachedInstance):
-    """An instance that other processes use at the same time.
-
-    ``take`` leases an instance that has the given settings. ``lease`` is our lease of this instance.
-    """
-
-    def __init__(self, settings: Settings, take: Callable[[Settings], Lease]) -> None:
-        self._take = take
-        self.lease = take(settings)
-        super().__init__(self.lease.record.uri, settings, log=self.lease.record.log, is_ours=True)
-
-    @property
-    def has_ended(self) -> bool:
-        """Whether somebody has ended the instance. Then all its users need another one."""
-        return self.lease.record.process() is None
-
-    def renew(self) -> None:
-        """Lease a new instance, or one that others have started meanwhile."""
-        self._kill()
-        self.lease = self._take(self.settings)
-        self._uri = self.lease.record.uri
-        self._reset(InstanceLog(self.lease.record.log))
-
-    def _end(self) -> str | None:
-        kept = super()._end()
-        self.lease.close()
-        return kept
-
-
-class KeptInstance(SharedInstance):
-    """An instance that an earlier run has left. No other process uses it now."""
-
-    @property
-    def _may_be_starting(self) -> bool:
-        return self.is_new
-
-    @property
-    def can_be_restored(self) -> bool:
-        """Always True: the plugin can restore this instance like one that it has started itself."""
-        return True
-
-    @property
-    def is_new(self) -> bool:
-        """Whether the instance was started for this run, so that no earlier run has used it."""
-        return self.lease.is_new
-
-    @property
-    def baseline(self) -> str:
-        """The file with the instance's state as it was when the instance was new."""
-        return f"{self.lease.record.path}.baseline"
-
-    def renew(self) -> None:
-        """End the instance and lease a new one."""
-        self.lease.record.stop()
-        super().renew()
+def attached_instance(uri: str, settings: Settings) -> FluxInstance:
+    """Return an object for the existing instance at ``uri``. Its ``start()`` connects to the instance."""
+    return FluxInstance(lifecycle=AttachedLifecycle(uri, settings))

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import errno
 import signal
-from typing import Any, Protocol, SupportsIndex, overload
+from typing import TYPE_CHECKING, Any, SupportsIndex, overload
 
 from pytest_flux.client.hints import Hinting
 from pytest_flux.client.jobs import signal_number
@@ -12,23 +12,8 @@ from pytest_flux.instance.log import LogText, by_writer
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.system import waiting
 
-
-class Owner(Protocol):
-    """The methods of an instance that the handles of its brokers need."""
-
-    expected_ends: set[int]
-    killed: set[int]
-    suspended: set[int]
-
-    @property
-    def rundir(self) -> str: ...  # noqa: D102 - as FluxInstance's
-
-    def patience(self, timeout: float | None) -> float: ...  # noqa: D102
-
-    def dead_brokers(self) -> dict[int, int]: ...  # noqa: D102
-
-    @property
-    def log(self) -> str: ...  # noqa: D102
+if TYPE_CHECKING:
+    from pytest_flux.instance.lifecycle import Lifecycle
 
 
 _OTHER_NAMES = {
@@ -48,9 +33,9 @@ class BrokerHandle(Hinting):
 
     _others = _OTHER_NAMES
 
-    def __init__(self, instance: Owner, rank: int) -> None:
+    def __init__(self, lifecycle: Lifecycle, rank: int) -> None:
         self.rank = rank
-        self._instance = instance
+        self._lifecycle = lifecycle
 
     def __repr__(self) -> str:
         pid = self.pid
@@ -59,14 +44,14 @@ class BrokerHandle(Hinting):
     def _ask(self, topic: str, payload: dict[str, Any], timeout: float | None = None) -> dict[str, Any]:
         from pytest_flux.client.connection import Connection
 
-        uri = f"local://{self._instance.rundir}/start"
+        uri = f"local://{self._lifecycle.rundir}/start"
         waiting.before_request("")
         with waiting.real_time, Connection(uri) as connection:
-            return connection.rpc(topic, payload).get(self._instance.patience(timeout))
+            return connection.rpc(topic, payload).get(self._lifecycle.patience(timeout))
 
     def _ended_with(self, error: OSError) -> int:
         """Return the exit code if the end of the session has caused ``error``. Otherwise raise ``error``."""
-        code = self._instance.dead_brokers().get(self.rank)
+        code = self._lifecycle.dead_brokers().get(self.rank)
         if code is None or isinstance(error, (FluxError, TimeoutError)):
             raise error
         return code
@@ -102,25 +87,25 @@ class BrokerHandle(Hinting):
     def kill(self, signum: int | str = signal.SIGKILL) -> None:
         """Kill the broker. If the instance then ends with an error, the error is not reported."""
         signum = signal_number(signum)
-        self._instance.expected_ends.add(self.rank)
+        self._lifecycle.expected_ends.add(self.rank)
         if signum == signal.SIGKILL:
-            self._instance.killed.add(self.rank)
-            self._instance.suspended.discard(self.rank)
+            self._lifecycle.killed.add(self.rank)
+            self._lifecycle.suspended.discard(self.rank)
         self.send_signal(signum)
 
     def stop(self) -> None:
         """Suspend the broker (SIGSTOP). It then answers no requests."""
         self.send_signal(signal.SIGSTOP)
-        self._instance.suspended.add(self.rank)
+        self._lifecycle.suspended.add(self.rank)
 
     def cont(self) -> None:
         """Resume a suspended broker (SIGCONT)."""
         self.send_signal(signal.SIGCONT)
-        self._instance.suspended.discard(self.rank)
+        self._lifecycle.suspended.discard(self.rank)
 
     def start(self) -> None:
         """Start the broker again after :meth:`kill`. Raises FluxError EEXIST if it is running."""
-        if self.rank in self._instance.killed:
+        if self.rank in self._lifecycle.killed:
             # Wait for the end of the killed broker: until then, it cannot be started again.
             self.wait()
         try:
@@ -129,7 +114,7 @@ class BrokerHandle(Hinting):
             if error.errnum != errno.EEXIST:
                 raise
             raise FluxError(errno.EEXIST, f"broker {self.rank} runs already (pid {self.pid})") from None
-        self._instance.killed.discard(self.rank)
+        self._lifecycle.killed.discard(self.rank)
 
     def wait(self, timeout: float | None = None) -> int:
         """Wait until the broker ends, and return its exit code, 128 + n for signal n. Raises TimeoutError."""
@@ -141,7 +126,7 @@ class BrokerHandle(Hinting):
     @property
     def log(self) -> LogText:
         """The lines that the broker has logged to standard error so far."""
-        return LogText("\n".join(by_writer(self._instance.log).get(f"rank {self.rank}", [])))
+        return LogText("\n".join(by_writer(self._lifecycle.log).get(f"rank {self.rank}", [])))
 
 
 class Brokers(list[BrokerHandle]):

@@ -17,6 +17,16 @@ _T = TypeVar("_T")
 _MOST_OUTPUT = 4000
 
 
+class InstanceError(Exception):
+    """An instance did not start, or ended with an error. The text has the last log lines of each rank."""
+
+    __module__ = "pytest_flux"
+
+
+class BindingsError(ImportError):
+    """Flux's own Python bindings cannot be imported."""
+
+
 class ProgramFailed(subprocess.CalledProcessError):
     """A program ended with a non-zero exit code. The text has the program's output."""
 

@@ -1,8 +1,8 @@
-"""The jobs and events of an instance."""
+"""A job of an instance."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Literal, TypeVar, overload
 
 from pytest_flux.client.hints import Hinting
@@ -12,11 +12,8 @@ from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.fluid import f58
 
 if TYPE_CHECKING:
-    from types import TracebackType
-
     from pytest_flux.client import Flux
     from pytest_flux.client.job_follow import JobOutput, JobResult
-    from pytest_flux.protocol.message import Message
 
 
 _T = TypeVar("_T")
@@ -187,40 +184,3 @@ class Job(Hinting):
             raise JobTimeout(f"{text}\n{self.story()}") from None
         except LookupError as error:
             raise JobLookupError(f"job {self.f58}: {error}\n{self.story()}") from None
-
-
-class Events:
-    """A subscription to events. Iterate over it, or call :meth:`next`. The end of the with statement unsubscribes."""
-
-    def __init__(self, client: Flux, topic: str, timeout: float) -> None:
-        self._client = client
-        self._topic = topic
-        self._timeout = timeout
-        client.subscribe(topic)
-
-    def __repr__(self) -> str:
-        return f"<Events {self._topic!r}>"
-
-    def __enter__(self) -> Events:
-        return self
-
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
-    ) -> None:
-        self.close()
-
-    def __iter__(self) -> Iterator[Message]:
-        while True:
-            yield self.next()
-
-    def next(self, timeout: float | None = None) -> Message:
-        """Wait for the next event. Raises TimeoutError."""
-        patience = self._timeout if timeout is None else timeout
-        try:
-            return self._client.event_recv(patience)
-        except TimeoutError:
-            raise TimeoutError(f"no event {self._topic!r} within {patience:g} s") from None
-
-    def close(self) -> None:
-        """Unsubscribe."""
-        self._client.close()

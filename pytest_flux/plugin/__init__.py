@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from pytest_flux.plugin import current, failure_report, hooks, options, run, terminal, tracebacks
+from pytest_flux.plugin import current, failure_report, hooks, junit, options, run, summary, terminal, tracebacks
 from pytest_flux.plugin.bad_days import attempt
 from pytest_flux.plugin.fixtures import flux_executor, flux_instance, flux_instance_async, flux_instance_factory
 from pytest_flux.plugin.xdist import shared_instances
@@ -41,7 +41,8 @@ def pytest_configure(config: pytest.Config) -> None:
     shared_instances.settle_here(config)
     for marker in (options.MARKER, options.FAULTS_MARKER):
         config.addinivalue_line("markers", marker)
-    config.pluginmanager.register(failure_report.Memory(config), "flux-memory")
+    config.pluginmanager.register(summary.Summary(), "flux-summary")
+    config.pluginmanager.register(junit.JUnitSections(config), "flux-junit")
     run.record(config)
     run.search(config)
 
@@ -185,8 +186,7 @@ def pytest_configure_node(node: Any) -> None:  # noqa: ANN401 - of pytest-xdist
 
 
 def pytest_terminal_summary(terminalreporter: Any, config: pytest.Config) -> None:  # noqa: ANN401
-    """List what tests have left behind, dumps, and instances that were kept alive."""
-    failure_report.summarize(terminalreporter, config)
+    """List the instances that were kept alive."""
     terminal.list_kept(terminalreporter, config)
 
 

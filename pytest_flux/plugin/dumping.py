@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from pytest_flux.plugin import options
+from pytest_flux.plugin import options, summary
 from pytest_flux.plugin.current import is_subtest
 from pytest_flux.plugin.terminal import program
 from pytest_flux.protocol.blobref import decode_blobref
@@ -81,7 +81,7 @@ def complete(item: pytest.Item, report: pytest.TestReport, used: Iterable[tuple[
             _remove(item.config, made.path)
     if is_all and not report.failed:
         # pytest does not show report sections of passed tests, so hand the paths to the summary.
-        report.flux_dumps = [made.text for made in item.stash.get(_MADE, [])]  # type: ignore[attr-defined]
+        summary.add(report, "dumps", [made.text for made in item.stash.get(_MADE, [])])
     if report.when == "teardown":
         # Reset the list, because plugins may run a test several times.
         item.stash[_MADE] = []
@@ -114,7 +114,7 @@ def _write(instance: FluxInstance, path: str) -> list[str]:
 
     Raises FluxError, ProtocolError, OSError.
     """
-    if instance.is_running and 0 not in instance.dead_brokers():
+    if instance.is_running and 0 not in instance.lifecycle.dead_brokers():
         try:
             if instance.is_suspended:
                 raise FluxError(errno.ETIMEDOUT, "it is suspended")

@@ -10,12 +10,12 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from pytest_flux.plugin import options
+from pytest_flux.plugin import options, summary
 from pytest_flux.plugin.current import is_subtest, is_teardown, set_item
 from pytest_flux.plugin.tracebacks import is_plain
 
 if TYPE_CHECKING:
-    from collections.abc import Generator, Iterator
+    from collections.abc import Iterator
 
     from pytest_flux.instance.flux_instance import FluxInstance
     from pytest_flux.plugin.sharing.pool import Held, Late, Pool
@@ -29,16 +29,8 @@ STARTED = pytest.StashKey[float]()
 
 _LEAKS = pytest.StashKey[list[str]]()
 _ENDED = pytest.StashKey["dict[Held, list[tuple[str, str]]]"]()
-# Attributes that we add to reports: the name, the title of the section in the summary, and the format of its lines.
-# pytest-xdist passes these attributes to the controller.
-_SUMMARIES = (
-    ("flux_leaks", "flux: left behind by tests, and put right", "{}: {}"),
-    ("flux_dumps", "flux: dumps", "{}:\n  {}"),
-    ("flux_kept", "flux: kept", "{}: {}"),
-)
 _KEPT = pytest.StashKey[set[str]]()
 """Directories of ``--flux-keep=all`` that have already been reported with a passing test."""
-_REPORTED = pytest.StashKey[dict[str, list[tuple[str, str]]]]()
 _MAX_JOBS = 10
 _JOB_PATIENCE = 2.0
 _MOST_LOG = 100_000
@@ -120,7 +112,7 @@ def complete(pool: Pool, item: pytest.Item, report: pytest.TestReport) -> None:
     if report.when == "teardown" and item.stash.get(_LEAKS, None):
         leaks = item.stash[_LEAKS]
         report.sections.append(("flux: left behind", "\n".join(leaks)))
-        report.flux_leaks = leaks  # type: ignore[attr-defined]
+        summary.add(report, "leaks", leaks)
     ended = item.stash.get(_ENDED, {}) if report.when == "teardown" and report.failed else {}
     for held in pool.used_by(item):
         if report.when == "call" and not is_subtest(item.config):
@@ -139,7 +131,7 @@ def complete(pool: Pool, item: pytest.Item, report: pytest.TestReport) -> None:
     report.sections = [*stories, *report.sections, *logs]
     if report.when == "call" and not report.failed and options.value_of(item.config, "keep") == "all":
         # List the kept directories in the summary, because pytest does not show the sections of a passing test.
-        report.flux_kept = list(_newly_kept(pool, item))  # type: ignore[attr-defined]
+        summary.add(report, "kept", _newly_kept(pool, item))
     if options.value_of(item.config, "dump") != "no":
         from pytest_flux.plugin import dumping
 
@@ -181,11 +173,12 @@ def _ask_version(instance: FluxInstance) -> str | None:
 
 def _engine(instance: FluxInstance) -> str:
     """The engine that ``auto`` has selected, and the path of its broker. Both are unknown for attached instances."""
-    from pytest_flux.instance.attached import AttachedInstance, SharedInstance
+    from pytest_flux.instance.attached import AttachedLifecycle
     from pytest_flux.launcher.engine import find_engine
     from pytest_flux.launcher.spec import LaunchError
+    from pytest_flux.plugin.sharing.leased import SharedLifecycle
 
-    if isinstance(instance, AttachedInstance) and not isinstance(instance, SharedInstance):
+    if isinstance(instance.lifecycle, AttachedLifecycle) and not isinstance(instance.lifecycle, SharedLifecycle):
         return "attached"
     try:
         engine = find_engine(instance.settings.broker, os.environ, rehearsal=True)
@@ -201,10 +194,10 @@ def _start_of(item: pytest.Item, held: Held) -> float:
 
 def _faults(held: Held) -> Iterator[tuple[str, str]]:
     """Yield a section with the faults that were caused on purpose in an instance, if there were any."""
-    if held.instance.fault_history:
+    if held.instance.lifecycle.fault_history:
         from pytest_flux.faults.injector import tell
 
-        yield f"flux: faults ({held.name})", tell(held.instance.fault_history)
+        yield f"flux: faults ({held.name})", tell(held.instance.lifecycle.fault_history)
 
 
 def _jobs_if_any(held: Held, since: float, *, failed: bool) -> Iterator[tuple[str, str]]:
@@ -213,8 +206,8 @@ def _jobs_if_any(held: Held, since: float, *, failed: bool) -> Iterator[tuple[st
     With ``failed``, also detect whether another program has suspended rank 0. That takes time.
     """
     instance = held.instance
-    is_suspended = instance.is_suspended if failed else bool(instance.suspended)
-    if instance.is_running and not instance.dead_brokers() and not is_suspended:
+    is_suspended = instance.is_suspended if failed else bool(instance.lifecycle.suspended)
+    if instance.is_running and not instance.lifecycle.dead_brokers() and not is_suspended:
         yield from _quietly(lambda: list(_jobs(instance, held.name, since)), [])
 
 
@@ -223,7 +216,7 @@ def _logs(held: Held, since: float) -> Iterator[tuple[str, str]]:
     from pytest_flux.instance.log import LAUNCHER, by_writer, without_boots
 
     instance, name = held.instance, held.name
-    writers = by_writer(_quietly(lambda: instance.log_since(held.mark, since), ""))
+    writers = by_writer(_quietly(lambda: instance.lifecycle.log_since(held.mark, since), ""))
     trace = [line for line in writers.get(LAUNCHER, []) if _PMI in line]
     for writer, lines in without_boots(writers).items():
         lines = [line for line in lines if _PMI not in line] if writer == LAUNCHER else lines
@@ -269,70 +262,11 @@ def _quietly(ask: Any, otherwise: Any) -> Any:  # noqa: ANN401
         return otherwise
 
 
-class Memory:
-    """Collects data for the summary from all reports, including those of workers.
-
-    It is a separate plugin, because the hook for reports has no access to the configuration.
-    """
-
-    def __init__(self, config: pytest.Config) -> None:
-        self._config = config
-        self._reported = config.stash.setdefault(_REPORTED, {})
-
-    @pytest.hookimpl(hookwrapper=True, tryfirst=True)
-    def pytest_runtest_logreport(self, report: pytest.TestReport) -> Generator[None, Any, None]:
-        """Collect our attributes of a report. Add our sections to the JUnit file."""
-        for attribute, _, _ in _SUMMARIES:
-            texts = [(report.nodeid, text) for text in getattr(report, attribute, ())]
-            self._reported.setdefault(attribute, []).extend(texts)
-        if self._config.getoption("xmlpath", None):
-            yield from _add_to_junit(self._config, report)
-        else:
-            yield
-
-
-def _add_to_junit(config: pytest.Config, report: pytest.TestReport) -> Generator[None, Any, None]:
-    """Add our sections of a failure to the test's ``system-out``, where viewers of JUnit files show them.
-
-    pytest itself writes only captured output there, and only if ``junit_logging`` is set. At the ``yield``, pytest
-    processes the report: with the last report of a test, it completes the test's XML element.
-    """
-    from xml.etree import ElementTree as ET
-
-    # pytest has no public interface for this. Its fixture record_xml_attribute uses the same names.
-    from _pytest.junitxml import bin_xml_escape, xml_key
-
-    xml = config.stash.get(xml_key, None)
-    sections = [f"{title}\n{text}" for title, text in report.sections if title.startswith("flux: ")]
-    if xml is None or not sections:
-        yield
-        return
-    element = ET.Element("system-out")
-    element.text = bin_xml_escape("\n\n".join(sections) + "\n")
-    reporter, count = xml.node_reporter(report), len(xml.node_reporters_ordered)
-    if report.when != "teardown":
-        reporter.append(element)
-    yield
-    if report.when == "teardown":
-        others = xml.node_reporters_ordered[count:]
-        (others or [reporter])[-1].to_xml().append(element)
-
-
-def summarize(terminalreporter: Any, config: pytest.Config) -> None:  # noqa: ANN401 - private to pytest before 8
-    """List what tests have left behind, and the dumps and directories of tests that have passed."""
-    reported = config.stash.get(_REPORTED, {})
-    for attribute, title, form in _SUMMARIES:
-        if reported.get(attribute):
-            terminalreporter.section(title)
-            for nodeid, text in reported[attribute]:
-                terminalreporter.line(form.format(nodeid, text))
-
-
 def skip_without_bindings(call: pytest.CallInfo[None]) -> None:
     """Skip a test that needs Flux's own Python bindings if they cannot be imported."""
     # Do not import the module of BindingsError: if it is not loaded, nobody can have raised that error.
-    instances = sys.modules.get("pytest_flux.instance.flux_instance")
-    if call.excinfo is not None and instances is not None and isinstance(call.excinfo.value, instances.BindingsError):
+    errors = sys.modules.get("pytest_flux.instance.errors")
+    if call.excinfo is not None and errors is not None and isinstance(call.excinfo.value, errors.BindingsError):
         reason = str(call.excinfo.value)
         call.excinfo = pytest.CallInfo.from_call(lambda: pytest.skip(reason), call.when).excinfo
 

@@ -13,18 +13,21 @@ import errno
 import os
 import shutil
 from collections.abc import Generator
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from pytest_flux.instance.attached import AttachedInstance, KeptInstance
-from pytest_flux.instance.flux_instance import FluxInstance, InstanceError
+from pytest_flux.instance.attached import attached_instance
+from pytest_flux.instance.errors import InstanceError
+from pytest_flux.instance.flux_instance import FluxInstance
 from pytest_flux.instance.settings import describe
 from pytest_flux.launcher.engine import find_engine
 from pytest_flux.launcher.spec import LaunchError
 from pytest_flux.plugin import failure_report, options, resolve_settings
 from pytest_flux.plugin.bad_days import attempt
 from pytest_flux.plugin.current import current_item, current_request, is_teardown
+from pytest_flux.plugin.sharing.leased import KeptLifecycle
 from pytest_flux.plugin.sharing.pool import Place, with_engine
 from pytest_flux.plugin.sharing.registry import Store, kept_directory
 from pytest_flux.plugin.tracebacks import is_plain
@@ -136,7 +139,8 @@ def _maker(config: pytest.Config, settings: Settings, *, shared: bool) -> Maker 
     if options.value_of(config, "keep_alive"):
         require_engine(config, settings)
         store = Store(kept_directory(), options.value_of(config, "max_instances"))
-        return lambda settings: KeptInstance(settings, lambda settings: store.lease(settings, -1, alone=True))
+        take = partial(store.lease, lifeline=-1, alone=True)
+        return lambda settings: FluxInstance(lifecycle=KeptLifecycle(settings, take))
     return None
 
 
@@ -163,7 +167,7 @@ def check_run(config: pytest.Config) -> None:
     if options.value_of(config, "workers"):
         # Do not try to attach here: each worker attaches on its own host.
         return
-    instance = AttachedInstance(uri, settings)
+    instance = attached_instance(uri, settings)
     try:
         instance.start()
     except (InstanceError, ValueError) as error:
@@ -193,7 +197,7 @@ def refuse_if_attached(config: pytest.Config, what: str) -> None:
 
 
 def _attach(uri: str, settings: Settings) -> FluxInstance:
-    instance = AttachedInstance(uri, settings)
+    instance = attached_instance(uri, settings)
     default = type(settings)()
     wanted = [name for name in _DEFINING if getattr(settings, name) != getattr(default, name)]
     if wanted:

@@ -33,7 +33,7 @@ from urllib.parse import quote
 import pytest
 
 from pytest_flux import __version__
-from pytest_flux.instance.attached import AttachedInstance
+from pytest_flux.instance.attached import AttachedLifecycle
 from pytest_flux.instance.log import LAUNCHER, by_writer
 from pytest_flux.instance.settings import describe
 from pytest_flux.plugin import options
@@ -77,7 +77,7 @@ class _Use:
     def is_answering(self) -> bool:
         """Whether rank 0 can answer requests."""
         instance = self.instance
-        return instance.is_running and 0 not in instance.dead_brokers() and not instance.is_suspended
+        return instance.is_running and 0 not in instance.lifecycle.dead_brokers() and not instance.is_suspended
 
     def note_time(self) -> None:
         """Update ``now``, and the end of the latest test."""
@@ -100,7 +100,7 @@ class _Use:
         """Add new jobs, and update known ones."""
         self.jobs.update({job["number"]: job for job in asked["jobs"]})
         self.stories.update(asked["stories"])
-        self.faults.update({(time.timestamp(), what): None for time, what in self.instance.fault_history})
+        self.faults.update({(time.timestamp(), what): None for time, what in self.instance.lifecycle.fault_history})
 
 
 class Recorder:
@@ -128,7 +128,7 @@ class Recorder:
         """Record that a test uses an instance, and return the key of the instance."""
         use = self._find(held)
         if use is None:
-            is_shared = isinstance(held.instance, AttachedInstance)
+            is_shared = isinstance(held.instance.lifecycle, AttachedLifecycle)
             # Use a random key: plugins may fork a process for each test, and counters would then repeat.
             key = held.instance.uri if is_shared else os.urandom(8).hex()
             use = _Use(key, held.name, held.instance, item.nodeid)
@@ -332,7 +332,7 @@ def _collect(use: _Use) -> dict[str, Any]:
 
     instance = use.instance
     asked: dict[str, Any] = {"size": instance.size, "hosts": [], "overlay": [], "jobs": [], "stories": {}, "log": []}
-    dead = instance.dead_brokers()
+    dead = instance.lifecycle.dead_brokers()
     if not use.is_answering():
         asked["notes"] = ["rank 0 does not run: jobs, overlay and times are not known"]
         about = {"size": str(instance.size)}
@@ -364,7 +364,7 @@ def _collect(use: _Use) -> dict[str, Any]:
 
 def _output(use: _Use) -> Iterator[list[Any]]:
     """The output of the instance as log lines without times, each with the test that was running."""
-    output = use.instance.output
+    output = use.instance.lifecycle.output
     bounds = [*use.marks, (output.position(), "")]
     bounds[0] = (0 if output.path is None else bounds[0][0], bounds[0][1])
     for (start, nodeid), (end, _) in itertools.pairwise(bounds):

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from pytest_flux.instance.flux_instance import start
+from pytest_flux.instance.standalone import start
 from pytest_flux.protocol.release import parse_release
 from tests.conftest import system_version
 from tests.launcher.sessions import DEADLINE

@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 import pytest_flux
-from pytest_flux.instance.flux_instance import InstanceError
+from pytest_flux.instance.errors import InstanceError
 from pytest_flux.instance.settings import Settings
 from pytest_flux.launcher.rundir import prepare_rundir
 from pytest_flux.launcher.spec import LaunchError, LaunchSpec

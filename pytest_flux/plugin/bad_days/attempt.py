@@ -121,7 +121,7 @@ class Trial:
             with suppress(Exception):
                 # Ignore errors, because the test may have ended the instance.
                 self.jobs = len(flux.client.jobs.list(["state"], timeout=_PATIENCE))
-            self.is_hit = bool(flux.fault_history)
+            self.is_hit = bool(flux.lifecycle.fault_history)
 
 
 def begin(config: pytest.Config, trial: Trial | None) -> None:

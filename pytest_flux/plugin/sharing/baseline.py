@@ -312,7 +312,7 @@ class Baseline:
         # The original state, and the state after the set-up of each fixture of wide scope that has not ended yet. The
         # last state is the baseline.
         self._states = [self._ask() if path is None else _load(path)]
-        self._dead = instance.dead_brokers()
+        self._dead = instance.lifecycle.dead_brokers()
         self.is_due = False
 
     @property
@@ -366,9 +366,11 @@ class Baseline:
         verdict = Verdict()
         with suppress(FluxError, OSError):
             # Ignore errors: if the instance does not answer, the checks below find that.
-            self._instance.forget_faults(repair=True)
-        self._instance.await_killed(_KILL_PATIENCE)
-        dead = {rank: code for rank, code in self._instance.dead_brokers().items() if rank not in self._dead}
+            self._instance.lifecycle.forget_faults(repair=True)
+        self._instance.lifecycle.await_killed(_KILL_PATIENCE)
+        dead = {
+            rank: code for rank, code in self._instance.lifecycle.dead_brokers().items() if rank not in self._dead
+        }
         if dead:
             verdict.leaks = [f"broker {rank} has ended with exit code {dead[rank]}" for rank in sorted(dead)]
             verdict.broken = verdict.leaks[0]
@@ -382,7 +384,7 @@ class Baseline:
         return verdict
 
     def _resume(self, leaks: list[str]) -> None:
-        for rank in sorted(self._instance.suspended):
+        for rank in sorted(self._instance.lifecycle.suspended):
             leaks.append(f"broker {rank}, which was stopped (SIGSTOP)")
             self._instance.brokers[rank].cont()
 

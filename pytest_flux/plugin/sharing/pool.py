@@ -34,14 +34,15 @@ from typing import Any, NamedTuple, Protocol
 import pytest
 
 from pytest_flux.client.hints import nearest
-from pytest_flux.instance.attached import KeptInstance, SharedInstance
-from pytest_flux.instance.flux_instance import FluxInstance, InstanceError
+from pytest_flux.instance.errors import InstanceError
+from pytest_flux.instance.flux_instance import FluxInstance
 from pytest_flux.instance.settings import Settings
 from pytest_flux.launcher.engine import find_engine
 from pytest_flux.launcher.spec import LaunchError
 from pytest_flux.plugin import dumping, failure_report, options, resolve_settings
 from pytest_flux.plugin.current import current_item, is_teardown, surroundings, tear_down
 from pytest_flux.plugin.sharing.baseline import Baseline, Verdict
+from pytest_flux.plugin.sharing.leased import KeptLifecycle, SharedLifecycle
 from pytest_flux.plugin.tracebacks import is_plain
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.simtime.clock import ClockError
@@ -214,33 +215,33 @@ class Pool:
         instance = self._take_ready(settings) if make is None else make(settings)
         held = Held(name, instance, scope, nodeid)
         held.user = item
-        if isinstance(instance, KeptInstance):
-            held.baseline = self._put_right(instance, nodeid)
+        if isinstance(instance.lifecycle, KeptLifecycle):
+            held.baseline = self._restore_kept(instance, instance.lifecycle, nodeid)
         else:
             self._start(instance, nodeid)
-        if isinstance(instance, SharedInstance) and not instance.lease.is_new:
-            held.mark = instance.output.position()
+        if isinstance(instance.lifecycle, SharedLifecycle) and not instance.lifecycle.lease.is_new:
+            held.mark = instance.lifecycle.output.position()
         self.held.append(held)
         return held
 
-    def _put_right(self, instance: KeptInstance, nodeid: str) -> Baseline:
+    def _restore_kept(self, instance: FluxInstance, kept: KeptLifecycle, nodeid: str) -> Baseline:
         """Restore an instance that was used before. If that fails, start another. Raises InstanceError."""
-        if not instance.is_new:
+        if not kept.is_new:
             try:
                 if instance.is_suspended:
                     raise InstanceError("rank 0 is suspended")
                 instance.start()
-                baseline = Baseline(instance, instance.baseline)
+                baseline = Baseline(instance, kept.baseline)
                 if not baseline.check().broken:
                     self._greet(instance, nodeid)
                     return baseline
             except (InstanceError, FluxError, OSError, ValueError):
                 # The instance was killed, or its baseline is missing: start it again.
                 pass
-            instance.renew()
+            instance.lifecycle.renew()
         self._start(instance, nodeid)
         baseline = Baseline(instance)
-        baseline.save(instance.baseline)
+        baseline.save(kept.baseline)
         return baseline
 
     def take(
@@ -259,7 +260,7 @@ class Pool:
             self._make_room()
             held = self.acquire(name, settings, scope, node.nodeid or name, item, make)
             # Do not stop shared instances at the end of the collection node, because other processes use them.
-            held.node = node if held.instance.can_be_restored else None
+            held.node = node if held.instance.lifecycle.can_be_restored else None
             held.shape = shape
             self._has_grown = make is None
             self._remember(held)
@@ -331,7 +332,7 @@ class Pool:
             else:
                 match = self.make(settings)
                 try:
-                    match.begin()
+                    match.lifecycle.begin()
                 except InstanceError:
                     # Ignore the error: the test that needs the instance will try again, and report it.
                     continue
@@ -364,7 +365,7 @@ class Pool:
             if not place.suits(item):
                 place.finish()
         for held in self._wide_for(item):
-            if (held.broken or held.instance.has_ended) and held in self.held:
+            if (held.broken or held.instance.lifecycle.has_ended) and held in self.held:
                 self._replace(held, item.nodeid)
                 self._set_up_again(held)
         for held in self._wide_for(item):
@@ -381,7 +382,7 @@ class Pool:
         if held.broken:
             self._replace(held, held.nodeid if item is None else item.nodeid)
         elif not held.is_new:
-            held.mark = held.instance.output.position()
+            held.mark = held.instance.lifecycle.output.position()
             if held.since is not None:
                 with contextlib.suppress(OSError, ClockError):
                     held.since = held.instance.clock.now().timestamp()
@@ -392,7 +393,7 @@ class Pool:
         self._observe_end(held)
         held.baseline = None
         held.instance.keep = self._is_kept(held)
-        held.instance.renew()
+        held.instance.lifecycle.renew()
         held.failed = False
         self._start(held.instance, nodeid)
         held.broken = ""
@@ -422,7 +423,7 @@ class Pool:
     @staticmethod
     def _remember(held: Held) -> None:
         """Record the state to which the instance is restored after each test."""
-        if held.baseline is None and held.instance.can_be_restored:
+        if held.baseline is None and held.instance.lifecycle.can_be_restored:
             held.baseline = Baseline(held.instance)
 
     def adopt(self, request: pytest.FixtureRequest) -> None:
@@ -454,7 +455,7 @@ class Pool:
         """
         leaks, self._leaks = self._leaks, []
         for held in [held for held in self.everything() if held.scope != "function" and not held.broken]:
-            if held.instance.failed_brokers():
+            if held.instance.lifecycle.failed_brokers():
                 # Blame this test even if it does not use the instance: the brokers died while the test was running.
                 held.user = item
             if held.user is item:
@@ -497,7 +498,7 @@ class Pool:
         else:
             self._check_after_fixtures(held)
         self.held.remove(held)
-        if held.node in self._nodes and not held.broken and not held.instance.failed_brokers():
+        if held.node in self._nodes and not held.broken and not held.instance.lifecycle.failed_brokers():
             self._idle.append(held)
         else:
             self._stop(held, item, is_reported=bool(leaks))
@@ -511,14 +512,14 @@ class Pool:
             dumping.before_end(item, held.name, instance)
         self._observe_end(held)
         instance.keep = self._is_kept(held)
-        died = instance.failed_brokers()
+        died = instance.lifecycle.failed_brokers()
         if held.broken or (died and is_reported):
             # Do not report the failure again: it was reported for the test that caused it.
             self._kill(instance, held.nodeid)
         elif died:
             self._finish(instance, held.nodeid)
         else:
-            instance.begin_stop()
+            instance.lifecycle.begin_stop()
             self._stopping.append((instance, held.nodeid, held.last or item))
 
     def _is_kept(self, held: Held) -> bool:
@@ -535,7 +536,7 @@ class Pool:
 
     def _finish(self, instance: FluxInstance, nodeid: str) -> None:
         try:
-            instance.finish_stop()
+            instance.lifecycle.finish_stop()
         except InstanceError as error:
             self._call_stopped(instance, nodeid, error)
             raise
@@ -551,7 +552,7 @@ class Pool:
         everything = everything or len(self._stopping) > _MAX_STOPPING
         for entry in list(self._stopping):
             instance, nodeid, item = entry
-            if not everything and instance.is_stopping:
+            if not everything and instance.lifecycle.is_stopping:
                 continue
             # Remove the entry first, so that it is finished only once even if a hook raises an error.
             self._stopping.remove(entry)

@@ -30,7 +30,8 @@ from typing import Any
 
 import psutil
 
-from pytest_flux.instance.flux_instance import FluxInstance, InstanceError
+from pytest_flux.instance.errors import InstanceError
+from pytest_flux.instance.lifecycle import Lifecycle
 from pytest_flux.instance.log import InstanceLog
 from pytest_flux.instance.ownership import find_process, wait_for_end
 from pytest_flux.instance.settings import NAMES, Settings, describe
@@ -165,11 +166,11 @@ class Store:
             with contextlib.suppress(OSError):
                 os.unlink(path + suffix)
         log = InstanceLog(f"{path}.log")
-        instance = FluxInstance(settings, output=log, lifeline=lifeline)
+        lifecycle = Lifecycle(settings, output=log, lifeline=lifeline)
         try:
-            instance.begin()
+            lifecycle.begin()
             # Write the record before the instance runs: if we are killed during the start, others can still find it.
-            pid, rundir = instance.wait_rundir()
+            pid, rundir = lifecycle.wait_rundir()
             values: dict[str, Any] = {"rundir": rundir, "log": f"{path}.log", "pid": pid, "shape": describe(settings)}
             values["created"] = psutil.Process(pid).create_time()
             with open(f"{path}.new", "w", encoding="utf-8") as file:
@@ -177,9 +178,9 @@ class Store:
             os.replace(f"{path}.new", f"{path}.json")
         except BaseException:
             # Kill the instance: it has no record, so nobody would find it.
-            instance.kill()
+            lifecycle.kill()
             raise
-        instance.release()
+        lifecycle.release()
         log.close()
         return Record(path)
 

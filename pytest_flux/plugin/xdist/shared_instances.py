@@ -22,7 +22,7 @@ from pytest_flux.plugin import options
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
-    from pytest_flux.instance.attached import SharedInstance
+    from pytest_flux.instance.flux_instance import FluxInstance
     from pytest_flux.instance.settings import Settings
     from pytest_flux.plugin.sharing.registry import Lease
     from pytest_flux.plugin.xdist.worker_job import FluxWorkers
@@ -172,7 +172,7 @@ def settle_here(config: pytest.Config) -> None:
         option.basetemp = None
 
 
-def shared_maker(config: pytest.Config) -> Callable[[Settings], SharedInstance] | None:
+def shared_maker(config: pytest.Config) -> Callable[[Settings], FluxInstance] | None:
     """A function that attaches to the shared instance with given settings; None outside of workers.
 
     If no worker has started the instance yet, the function starts it. It raises InstanceError. No shared instance
@@ -211,10 +211,11 @@ def shared_maker(config: pytest.Config) -> Callable[[Settings], SharedInstance] 
         finally:
             os.close(descriptor)
 
-    def attach(settings: Settings) -> SharedInstance:
-        from pytest_flux.instance.attached import SharedInstance
+    def attach(settings: Settings) -> FluxInstance:
+        from pytest_flux.instance.flux_instance import FluxInstance
+        from pytest_flux.plugin.sharing.leased import SharedLifecycle
 
-        return SharedInstance(settings, take)
+        return FluxInstance(lifecycle=SharedLifecycle(settings, take))
 
     return attach
 

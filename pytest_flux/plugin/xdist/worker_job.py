@@ -31,8 +31,8 @@ from pytest_flux.client import Flux
 from pytest_flux.client.job_follow import JobFollower
 from pytest_flux.client.resources import ResourceList
 from pytest_flux.client.story import tell
-from pytest_flux.instance.attached import AttachedInstance
-from pytest_flux.instance.flux_instance import InstanceError
+from pytest_flux.instance.attached import attached_instance
+from pytest_flux.instance.errors import InstanceError
 from pytest_flux.instance.settings import Settings
 from pytest_flux.plugin import options
 from pytest_flux.plugin.tracebacks import is_plain
@@ -154,7 +154,7 @@ class FluxWorkers:
     def __init__(self, config: pytest.Config, uri: str) -> None:
         self._config = config
         self._uri = uri
-        self._instance = AttachedInstance(uri, Settings())
+        self._instance = attached_instance(uri, Settings())
         self._rendezvous: Rendezvous | None = None
         self._job: Job | None = None
         self._group: Any = None

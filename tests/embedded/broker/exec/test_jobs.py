@@ -14,7 +14,8 @@ import psutil
 import pytest
 
 from pytest_flux.client.jobspec import from_command
-from pytest_flux.instance.flux_instance import FluxInstance, start
+from pytest_flux.instance.flux_instance import FluxInstance
+from pytest_flux.instance.standalone import start
 from pytest_flux.protocol.fluid import f58, f58plain
 from tests.embedded.broker.exec.conftest import DEADLINE, Runner
 

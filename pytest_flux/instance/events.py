@@ -1,0 +1,49 @@
+"""A subscription to the events of an instance."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from types import TracebackType
+
+    from pytest_flux.client import Flux
+    from pytest_flux.protocol.message import Message
+
+
+class Events:
+    """A subscription to events. Iterate over it, or call :meth:`next`. The end of the with statement unsubscribes."""
+
+    def __init__(self, client: Flux, topic: str, timeout: float) -> None:
+        self._client = client
+        self._topic = topic
+        self._timeout = timeout
+        client.subscribe(topic)
+
+    def __repr__(self) -> str:
+        return f"<Events {self._topic!r}>"
+
+    def __enter__(self) -> Events:
+        return self
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
+    ) -> None:
+        self.close()
+
+    def __iter__(self) -> Iterator[Message]:
+        while True:
+            yield self.next()
+
+    def next(self, timeout: float | None = None) -> Message:
+        """Wait for the next event. Raises TimeoutError."""
+        patience = self._timeout if timeout is None else timeout
+        try:
+            return self._client.event_recv(patience)
+        except TimeoutError:
+            raise TimeoutError(f"no event {self._topic!r} within {patience:g} s") from None
+
+    def close(self) -> None:
+        """Unsubscribe."""
+        self._client.close()

@@ -1,0 +1,428 @@
+"""The lifecycle of an instance: its processes, files and connections, from start to stop.
+
+Users hold a FluxInstance, which owns a Lifecycle. The plugin works with the Lifecycle directly, because it needs
+finer steps than users do: it starts and stops instances in the background, and reuses them for several tests.
+"""
+
+from __future__ import annotations
+
+import os
+import select
+import sys
+import threading
+import time
+from collections.abc import Mapping, Sequence
+from typing import TYPE_CHECKING
+
+from pytest_flux.client.control_connection import connect
+from pytest_flux.instance.brokers import BrokerHandle, Brokers
+from pytest_flux.instance.errors import InstanceError
+from pytest_flux.instance.log import InstanceLog, LogText, last_words, progress, tail, without_shutdown
+from pytest_flux.instance.ownership import mark
+from pytest_flux.instance.preparation import Preparation, prepare
+from pytest_flux.instance.settings import Settings
+from pytest_flux.launcher.detached import DetachedSession
+from pytest_flux.launcher.spec import LaunchError
+from pytest_flux.protocol.errors import FluxError
+from pytest_flux.protocol.fluid import write_ascii
+
+if TYPE_CHECKING:
+    from pytest_flux.client import Flux
+    from pytest_flux.faults.injector import Faults, History
+
+_STOPPED_BY_US = 128 + 15
+_LOST_PARENT = 1
+# The interval, in seconds, between attempts to connect to a broker that does not report when it accepts clients.
+_INTERVAL = 0.01
+# The time, in seconds, within which a broker that no longer answers must exit.
+_END_LIMIT = 5.0
+
+
+class Lifecycle:
+    """An instance that this process starts and stops. FluxInstance documents the arguments."""
+
+    def __init__(
+        self,
+        settings: Settings,
+        *,
+        keep: bool = False,
+        durable: bool = False,
+        trace: bool = False,
+        output: InstanceLog | None = None,
+        lifeline: int | None = None,
+    ) -> None:
+        # In an ASCII locale, write job ids without the letter ƒ.
+        write_ascii(not sys.getfilesystemencoding().startswith("utf"))
+        self.settings = settings
+        self.size = self.settings.size
+        self.keep = self._keeps_errors = keep
+        self.kept_at: str | None = None
+        self.output = output or InstanceLog()
+        # Ranks that were killed on purpose (expected_ends), those of them that received SIGKILL (killed), and ranks
+        # that are suspended by SIGSTOP.
+        self.expected_ends: set[int] = set()
+        # If the instance ends while the disk of rank 0 is full, rank 0 loses data and exits with an error. This error
+        # is not reported.
+        self.has_full_disk = False
+        self.killed: set[int] = set()
+        self.suspended: set[int] = set()
+        self._durable = durable
+        self._trace = trace
+        self._lifeline = lifeline
+        # The length of the log at the moment when we began to stop the instance; None until then.
+        self._stopped_at: int | None = None
+        self._session: DetachedSession | None = None
+        self._preparation: Preparation | None = None
+        self._clients: dict[tuple[int, int], Flux] = {}
+        self._variables: dict[str, str] | None = None
+        self.faults: Faults | None = None
+
+    # -- start and stop
+
+    def begin(self) -> None:
+        """Start the instance without waiting for it. Raises InstanceError."""
+        if self.output.is_closed:
+            # The instance has run before: begin a new log.
+            self._reset(InstanceLog())
+        environ = {name: value for name, value in os.environ.items() if name != "FLUX_URI"}
+        try:
+            keep = self.keep or self._durable
+            self._preparation = prepare(self.settings, environ, keep=keep, trace=self._trace)
+            spec, output = self._preparation.spec, self.output.fileno()
+            self._session = DetachedSession(spec, self._preparation.environ, output, lifeline=self._lifeline)
+        except (LaunchError, OSError) as error:
+            raise self._failure(str(error)) from None
+        except BaseException:
+            self._end()
+            raise
+
+    def wait_rundir(self) -> tuple[int, str]:
+        """Wait until a starting instance has a rundir. Return the process id of its front process, and the rundir.
+
+        Raises InstanceError.
+        """
+        assert self._session is not None
+        try:
+            return self._session.pid, self._session.wait_rundir(self.settings.timeout)
+        except (LaunchError, TimeoutError) as error:
+            self._session.kill()
+            self._session = None
+            raise self._failure(str(error) or "no rundir") from None
+
+    def release(self) -> None:
+        """Give up control of the instance, which continues to run."""
+        session, self._session = self._session, None
+        if session is not None:
+            session.release()
+
+    def start(self) -> None:
+        """Start the instance, and wait until it is running. Raises InstanceError."""
+        if self._session is None:
+            self.begin()
+        assert self._session is not None
+        deadline = time.monotonic() + self.settings.timeout
+        try:
+            self._wait_for_clients(self._session, deadline)
+            made = self.rundir if self.settings.rundir is None else self.directory
+            if made is not None and self._preparation is not None:
+                mark(made, self._session.pid, kept=self.keep)
+            self.client.rpc("state-machine.wait").get(max(deadline - time.monotonic(), 0))
+        except (LaunchError, FluxError, OSError) as error:
+            reason = str(error)
+            if isinstance(error, TimeoutError):
+                limit = self.settings.timeout
+                reason = f"not running after {limit:g} s; for more time: timeout={2 * limit or 1:g}"
+                reason += f"\n{progress(self.output.text(), self.size)}"
+            elif not isinstance(error, LaunchError):
+                # The broker is exiting, or has closed our connection. Ask the launcher for the reason.
+                reason = _reason_of(self._session, reason)
+            elif words := last_words(self.output.text()):
+                reason = f"{words}\n{reason}"
+            self._close_connections()
+            self._session.kill()
+            self._session = None
+            raise self._failure(reason) from None
+        except BaseException:
+            self.kill()
+            raise
+
+    def _wait_for_clients(self, session: DetachedSession, deadline: float) -> None:
+        """Wait until rank 0 accepts clients. Raises LaunchError, TimeoutError."""
+        if self.settings.personality != "system":
+            session.wait_booted(0, deadline - time.monotonic())
+            return
+        # Retry until rank 0 accepts clients: the brokers of a system instance bootstrap from a file, not with PMI, so
+        # the launcher does not know when they have booted.
+        while True:
+            session.check()
+            try:
+                if session.rundir is not None:
+                    self.client.flush()
+                    return
+            except OSError:
+                if time.monotonic() >= deadline:
+                    raise TimeoutError from None
+            select.select([session] if session.fileno() >= 0 else [], [], [], _INTERVAL)
+
+    def stop(self) -> None:
+        """Shut the instance down in an orderly way. Raises InstanceError if it ends with an error."""
+        try:
+            self.begin_stop()
+        except BaseException:
+            # The stop was interrupted. Kill the instance, so that it does not stay behind.
+            self.kill()
+            raise
+        self.finish_stop()
+
+    def begin_stop(self) -> None:
+        """Begin an orderly shutdown without waiting for it."""
+        self._close_connections()
+        if self._session is not None:
+            self._stopped_at = self.output.position()
+            self._session.terminate()
+
+    def finish_stop(self) -> None:
+        """Wait for the shutdown that :meth:`begin_stop` has begun. Raises the same errors as :meth:`stop`."""
+        if self._session is None:
+            return
+        session = self._session
+        try:
+            code = session.wait(self.settings.timeout)
+        except TimeoutError:
+            code = session.kill()
+        except BaseException:
+            # The wait was interrupted. Kill the instance, so that it does not stay behind.
+            self.kill()
+            raise
+        self._session = None
+        failed = {rank: code for rank, code in self._unexpected(session.exit_codes).items() if code}
+        if failed or (code not in (0, _STOPPED_BY_US) and not self._excused()):
+            self.keep = self._keeps_errors
+            raise InstanceError(f"{self._name()} {_ended(failed, code)}\n{self.log_tail()}{_kept(self._end())}")
+        self._end()
+
+    def kill(self) -> None:
+        """Kill the instance immediately, without reporting an error."""
+        self._close_connections()
+        session, self._session = self._session, None
+        if session is not None:
+            session.kill()
+        self._end()
+
+    def renew(self) -> None:
+        """Kill the instance and prepare to start a new one."""
+        self.kill()
+        self.keep = self._keeps_errors
+        self._reset(InstanceLog())
+
+    def _reset(self, output: InstanceLog) -> None:
+        self.output = output
+        self._stopped_at = None
+        self.expected_ends.clear()
+        self.has_full_disk = False
+        self.killed.clear()
+        self.suspended.clear()
+
+    @property
+    def can_be_restored(self) -> bool:
+        """Whether the plugin may restore state that a test has changed."""
+        return True
+
+    def _excused(self) -> set[int]:
+        """Ranks whose errors are not reported."""
+        return self.expected_ends | ({0} if self.has_full_disk else set())
+
+    def _unexpected(self, exit_codes: Mapping[int, int]) -> dict[int, int]:
+        """Drop the exit codes of ranks that were killed on purpose, or that exited because they lost their parent."""
+        excused = self._excused()
+        first = min(excused, default=self.size)
+        return {
+            rank: code
+            for rank, code in exit_codes.items()
+            if rank not in excused and not (code == _LOST_PARENT and rank > first)
+        }
+
+    def _end(self) -> str | None:
+        """Remove the files of the instance, or keep them and return their directory."""
+        if self._preparation is not None:
+            self.kept_at = self._preparation.finish(self.output.text() if self.keep else "", keep=self.keep)
+            self._preparation = None
+        self.output.close()
+        return self.kept_at
+
+    def _failure(self, reason: str) -> InstanceError:
+        text = tail(self.output.text())
+        return InstanceError(f"{self._name()}: {reason}\n{text}{_kept(self._end())}")
+
+    def _name(self) -> str:
+        return f"instance of {self.size} broker" + "s" * (self.size > 1)
+
+    @property
+    def is_stopping(self) -> bool:
+        """Whether processes of the instance may still run."""
+        return self._session is not None and self._session.poll() is None
+
+    @property
+    def has_ended(self) -> bool:
+        """Whether another process has ended the instance. For single brokers see :meth:`dead_brokers`."""
+        return False
+
+    def dead_brokers(self) -> dict[int, int]:
+        """Exit codes, by rank, of the brokers that have ended."""
+        if self._session is None:
+            return {}
+        self._session.poll()
+        return dict(self._session.exit_codes)
+
+    def failed_brokers(self) -> dict[int, int]:
+        """Exit codes, by rank, of the brokers that have ended without being killed on purpose."""
+        return self._unexpected(self.dead_brokers())
+
+    def await_killed(self, timeout: float) -> None:
+        """Wait up to ``timeout`` seconds until all brokers that received SIGKILL have ended."""
+        deadline = time.monotonic() + timeout
+        if self._session is None:
+            return
+        for rank in self.killed:
+            try:
+                self._session.wait_ended(rank, max(deadline - time.monotonic(), 0))
+            except TimeoutError:
+                return
+
+    # -- properties
+
+    @property
+    def directory(self) -> str | None:
+        """The directory that was created for the instance and may be kept; None if there is none."""
+        return self._preparation.directory if self._preparation is not None else None
+
+    @property
+    def statedir(self) -> str | None:
+        """The directory with the instance's state; None if the state is lost when rank 0 ends."""
+        settings = self._preparation.spec.setattrs if self._preparation is not None else ()
+        named = [setting.partition("=")[2] for setting in settings if setting.startswith("statedir=")]
+        return named[-1] if named else None
+
+    @property
+    def is_running(self) -> bool:
+        """Whether the instance has been started and not stopped."""
+        return self._session is not None and self._session.rundir is not None
+
+    @property
+    def is_suspended(self) -> bool:
+        """Whether rank 0 is known to be suspended (SIGSTOP). Requests to it would only time out."""
+        try:
+            return self.brokers[0].is_suspended
+        except (OSError, InstanceError):
+            return False
+
+    @property
+    def rundir(self) -> str:
+        """The directory of the instance's sockets."""
+        if self._session is None or self._session.rundir is None:
+            raise InstanceError("the instance is not running")
+        return self._session.rundir
+
+    @property
+    def uri(self) -> str:
+        """The FLUX_URI of this instance: the address at which rank 0 accepts clients."""
+        return f"local://{self.rundir}/local-0"
+
+    @property
+    def brokers(self) -> Sequence[BrokerHandle]:
+        """The brokers, by rank: to kill, stop, start and inspect."""
+        return Brokers([BrokerHandle(self, rank) for rank in range(self.size)])
+
+    @property
+    def log(self) -> LogText:
+        """The output of brokers and launcher so far."""
+        return LogText(self.output.text())
+
+    def log_since(self, position: int, started: float) -> str:
+        """The output since ``position``. If we have stopped the instance, messages of a normal shutdown are left out.
+
+        Only AttachedLifecycle uses ``started``.
+        """
+        if self._stopped_at is None:
+            return self.output.text(position)
+        # Filter only the messages since we began to stop the instance. An earlier SIGTERM in the log came from a
+        # test.
+        return self.output.text(position, self._stopped_at) + without_shutdown(self.output.text(self._stopped_at))
+
+    def log_tail(self) -> str:
+        """The last lines of each rank, and of the launcher."""
+        return tail(self.log)
+
+    # -- connections
+
+    def patience(self, timeout: float | None) -> float:
+        """The time to wait, in seconds: ``timeout`` if given, else that of the settings."""
+        return self.settings.timeout if timeout is None else timeout
+
+    @property
+    def client(self) -> Flux:
+        """A connection to rank 0, created on first use. Each thread and each forked process has its own."""
+        key = (os.getpid(), threading.get_ident())
+        if key in self._clients and self._clients[key].interrupted:
+            self.close_connection()
+        if key not in self._clients:
+            self._clients[key] = connect(self.uri, self.settings.timeout)
+        client = self._clients[key]
+        # Update the time limit: tests that share an instance may have different ones.
+        client.timeout = self.settings.timeout
+        return client
+
+    @property
+    def fault_history(self) -> History:
+        """The faults that have happened since :meth:`forget_faults` was called."""
+        return [] if self.faults is None else self.faults.history
+
+    def forget_faults(self, *, repair: bool = False) -> None:
+        """Cause no more faults. With ``repair``, end the faults that still have an effect, such as drained nodes."""
+        faults, self.faults = self.faults, None
+        if faults is not None:
+            faults.close()
+            if repair:
+                faults.end()
+
+    def close_connection(self) -> None:
+        """Close the connection of this thread, if there is one. The next use creates a new one."""
+        client = self._clients.pop((os.getpid(), threading.get_ident()), None)
+        if client is not None:
+            client.close()
+
+    def _close_connections(self) -> None:
+        self._variables = None
+        self.forget_faults()
+        while self._clients:
+            self._clients.popitem()[1].close()
+
+    def variables(self) -> dict[str, str]:
+        """The environment variables that the instance sets for programs that run inside it."""
+        from pytest_flux.client.environment import ask_environment
+
+        if self._variables is None:
+            self._variables = ask_environment(self.client, self.settings.timeout)
+        return self._variables
+
+
+def _reason_of(session: DetachedSession, otherwise: str) -> str:
+    """Why a session ended while it was starting; ``otherwise`` if it does not end soon."""
+    try:
+        session.wait(_END_LIMIT)
+        session.check()
+    except TimeoutError:
+        return otherwise
+    except LaunchError as error:
+        return str(error)
+    return otherwise
+
+
+def _kept(directory: str | None) -> str:
+    """The last lines of an error's text: where state and log are, if they were kept."""
+    return f"\n--- kept ---\n{directory}" if directory else ""
+
+
+def _ended(failed: dict[int, int], code: int) -> str:
+    ranks = ", ".join(f"rank {rank} with exit code {failed[rank]}" for rank in sorted(failed))
+    return f"ended: {ranks}" if failed else f"ended with exit code {code}"

@@ -1,0 +1,58 @@
+"""``pytest_flux.start()``: an instance for scripts and other programs that run outside pytest."""
+
+from __future__ import annotations
+
+import atexit
+import os
+from typing import TYPE_CHECKING
+
+from pytest_flux.instance.flux_instance import FluxInstance
+from pytest_flux.instance.lifecycle import Lifecycle
+from pytest_flux.instance.settings import Settings, update, with_size
+from pytest_flux.launcher import forkserver
+
+if TYPE_CHECKING:
+    from typing_extensions import Unpack
+
+    from pytest_flux.instance.settings import SettingsKeywords
+
+
+class StandaloneLifecycle(Lifecycle):
+    """An instance that is stopped when the program exits, if it is still running."""
+
+    def begin(self) -> None:
+        """Start the instance without waiting for it. Raises InstanceError."""
+        _running.add(self)
+        super().begin()
+
+    def _end(self) -> str | None:
+        kept = super()._end()
+        _running.discard(self)
+        if not _running:
+            forkserver.close_unless_kept()
+        return kept
+
+
+_running: set[StandaloneLifecycle] = set()
+# Forget the instances in a forked child: they belong to the parent.
+os.register_at_fork(after_in_child=_running.clear)
+
+
+@atexit.register
+def _stop_all() -> None:
+    for lifecycle in list(_running):
+        lifecycle.begin_stop()
+    for lifecycle in list(_running):
+        lifecycle.finish_stop()
+
+
+def start(size: int | None = None, /, **given: Unpack[SettingsKeywords]) -> FluxInstance:
+    """Start an instance: ``flux = pytest_flux.start(size=4)``, or ``with pytest_flux.start(size=4) as flux:``.
+
+    It runs until ``flux.stop()``, the end of the with statement, or the end of the program. Keywords are those of
+    Settings. Raises SettingsError, and InstanceError if the instance does not come up or ends with an error.
+    """
+    settings = update(Settings(), with_size(size, given), "pytest_flux.start()")
+    instance = FluxInstance(lifecycle=StandaloneLifecycle(settings))
+    instance.start()
+    return instance
