@@ -34,8 +34,9 @@ from collections.abc import Callable, Iterator
 from functools import partial
 
 from pytest_flux.traces.api import replay
+from pytest_flux.traces.files import read_trace
 from pytest_flux.traces.formats import TraceJob
-from pytest_flux.traces.on_instance import Replay, ReplayedJob, read_trace
+from pytest_flux.traces.result import Replay, ReplayedJob
 
 _NODES = 128
 _SEED = 2003

@@ -13,14 +13,14 @@ from typing import TYPE_CHECKING, Literal, NamedTuple, TypedDict, overload
 
 from pytest_flux.protocol.config_tables import QUEUE_POLICIES
 from pytest_flux.traces.cluster import Cluster, Priority
-from pytest_flux.traces.formats import TraceJob
-from pytest_flux.traces.on_instance import JobFile, Path, Replay, ReplayedJob, ReplayOptions, iterate_trace
+from pytest_flux.traces.files import iterate_trace
+from pytest_flux.traces.job import TraceJob
+from pytest_flux.traces.options import ReplayOptions
+from pytest_flux.traces.result import JobFile, Path, Replay, ReplayedJob
 
 if TYPE_CHECKING:
     from typing_extensions import Unpack
 
-_CHECK = 1000
-"""The number of jobs between two checks of the time."""
 _QUIET = 1.0
 """Seconds between two lines of progress, and before the first one."""
 
@@ -127,6 +127,7 @@ def replay(
             "csv=... reads one job at a time: leave out dependencies=True, or use write_csv() of the result"
         )
     study = _Study(cluster, options, dependencies, timeout, time.monotonic(), is_shown)
+    jobs = study.in_time(jobs)
     if policies is None:
         return study.run(jobs, policy, csv)
     if csv is not None or policy != "easy":
@@ -154,7 +155,7 @@ class _Study(NamedTuple):
         """Replay jobs. With ``csv``, only those that wait or run are in memory."""
         from pytest_flux.traces.simulation import Simulation
 
-        simulation = Simulation(self.cluster, policy, self.options)
+        simulation = Simulation(self.cluster, policy, self.options, self.check_timeout)
         if csv is None:
             jobs = list(jobs)
             self._check_queues(jobs)
@@ -176,16 +177,24 @@ class _Study(NamedTuple):
                 names = ", ".join(map(repr, sorted(known)[:10]))
                 raise ValueError(f"limits: no job of the trace is in queue {queue!r}: there is {names}")
 
+    def check_timeout(self) -> None:
+        """Raise TimeoutError if the replay has run for too long."""
+        if time.monotonic() > self.begin + self.timeout:
+            raise TimeoutError(f"the replay did not finish within timeout={self.timeout:g} seconds")
+
+    def in_time(self, jobs: Iterable[TraceJob]) -> Iterator[TraceJob]:
+        """Apply the timeout to reading the trace, too."""
+        for job in jobs:
+            self.check_timeout()
+            yield job
+
     def _watch(self, ended: Iterator[tuple[int, ReplayedJob]]) -> Iterator[tuple[int, ReplayedJob]]:
-        """Yield the jobs that have ended, and show their number if ``is_shown``. Raises TimeoutError."""
-        deadline = self.begin + self.timeout
+        """Yield the jobs that have finished, and show their number if ``is_shown``."""
         shown = time.monotonic() + _QUIET if self.is_shown else math.inf
         text = ""
         try:
             for number, job in enumerate(ended):
-                if number % _CHECK == 0 and (now := time.monotonic()) > min(deadline, shown):
-                    if now > deadline:
-                        raise TimeoutError(f"the replay has not ended after timeout={self.timeout:g} seconds")
+                if (now := time.monotonic()) > shown:
                     text = f"\r{number:,} jobs replayed"
                     sys.stderr.write(text)
                     sys.stderr.flush()

@@ -8,7 +8,7 @@ from itertools import pairwise
 
 from pytest_flux.protocol.limits import MAX_CORES, MAX_NODES
 from pytest_flux.protocol.record import NamedTuple
-from pytest_flux.traces.formats import TraceJob
+from pytest_flux.traces.job import TraceJob
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

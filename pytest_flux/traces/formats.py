@@ -27,7 +27,7 @@ import re
 from collections.abc import Callable, Iterable, Iterator
 
 from pytest_flux.protocol.errors import ProtocolError
-from pytest_flux.protocol.record import NamedTuple
+from pytest_flux.traces.job import SHORTEST, TraceJob, checked
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -72,68 +72,6 @@ _COLUMN_NAMES = {
 _HEADER = "jobid"
 
 _NO_DATE = ("Unknown", "None", "")
-# The longest time is three centuries. The shortest is one microsecond, the resolution of virtual clocks.
-_MOST_SECONDS, _LEAST_SECONDS = 1e10, 1e-6
-_MOST_PROCESSORS = 2**31 - 1
-
-
-class TraceJob(NamedTuple):
-    """A job of a trace. ``submit`` is in the trace's own time.
-
-    If ``limit`` is 0, the job has no time limit. If ``nodes`` is 0, the number of nodes is unknown. ``after`` is the
-    name of an earlier job: the user waited for its end before submitting this one. ``think`` is the time between that
-    end and this submission, or less than 0 if unknown. ``queue`` is a queue of Flux, a partition of Slurm, or a
-    number in SWF.
-    """
-
-    name: str
-    submit: float
-    runtime: float
-    processors: int
-    limit: float = 0.0
-    user: str = ""
-    nodes: int = 0
-    after: str = ""
-    think: float = -1.0
-    queue: str = ""
-
-    def check(self) -> None:
-        """Raise ProtocolError, with name and field, for a job that cannot be replayed."""
-        for field, value, least, most in (
-            ("submit", self.submit, -_MOST_SECONDS, _MOST_SECONDS),
-            ("runtime", self.runtime, _LEAST_SECONDS, _MOST_SECONDS),
-            ("limit", self.limit, 0, _MOST_SECONDS),
-            ("processors", self.processors, 1, _MOST_PROCESSORS),
-            ("think", self.think, -_MOST_SECONDS, _MOST_SECONDS),
-        ):
-            # Keep this form of the test: NaN makes every comparison false, so "value < least" would accept NaN.
-            if not least <= value <= most:
-                raise ProtocolError(
-                    f"job {self.name[:40]} of the trace: {field} is {value:g}: it must be from {least:g} to {most:g}"
-                )
-
-
-class UnfitJob(TraceJob):
-    """A job that cannot be replayed. It is an error only if the user chooses this job.
-
-    ``problem`` is the text of the error, with the line.
-    """
-
-    problem = ""
-
-    def check(self) -> None:
-        """Raise ProtocolError, because this job cannot be replayed."""
-        raise ProtocolError(self.problem)
-
-
-def _found(job: TraceJob, number: int) -> TraceJob:
-    """Check the job found in this line. If it cannot be replayed, return an UnfitJob that names the line."""
-    try:
-        job.check()
-    except ProtocolError as error:
-        job = UnfitJob(*job)
-        job.problem = f"line {number}: {error}"
-    return job
 
 
 def parse_trace(lines: Iterable[str], kind: str) -> Iterator[TraceJob]:
@@ -170,7 +108,7 @@ def parse_swf(lines: Iterable[str]) -> Iterator[TraceJob]:
             _swf_number(words, column, number) for column in _SWF_OF_ALL
         ]
         if runtime == 0 and status in _HAS_RUN:
-            runtime = _LEAST_SECONDS
+            runtime = SHORTEST
         processors = requested if requested > 0 else allocated
         if runtime > 0 and processors > 0 and submit >= 0 and status not in _PARTIAL:
             user, queue = (word if word != "-1" else "" for word in (words[11], words[14]))
@@ -179,7 +117,7 @@ def parse_swf(lines: Iterable[str]) -> Iterator[TraceJob]:
                 after, think = words[16], _swf_number(words, 18, number)
             limit = limit if limit > 0 else runtime
             job = TraceJob(words[0], submit, runtime, int(processors), limit, user, 0, after, think, queue)
-            yield _found(job, number)
+            yield checked(job, number)
 
 
 def _swf_number(words: list[str], column: int, number: int) -> float:
@@ -226,7 +164,7 @@ def parse_sacct(lines: Iterable[str]) -> Iterator[TraceJob]:
         except ProtocolError as error:
             raise ProtocolError(f"line {number} of sacct is malformed: {error}") from None
         if job.runtime > 0 and job.processors > 0:
-            yield _found(job, number)
+            yield checked(job, number)
     if steps and not jobs:
         raise ProtocolError("sacct: each JobID has a dot, as only those of steps have: did a program round them?")
 
@@ -291,7 +229,7 @@ def _fit(words: list[str], header: list[str], delimiter: str, number: int) -> li
 def _from_row(row: dict[str, str]) -> TraceJob:
     runtime = _read(row, "ElapsedRaw", _whole) if "ElapsedRaw" in row else _read(row, "Elapsed", _slurm_time)
     if runtime == 0 and row.get("State", "").upper().startswith(("COMPLETED", "FAILED")):
-        runtime = _LEAST_SECONDS
+        runtime = SHORTEST
     limit = _read(row, "TimelimitRaw", _whole_or_word) * 60 or _read(row, "Timelimit", _slurm_time)
     if not limit and "UNLIMITED" not in (row.get(name, "").upper() for name in ("TimelimitRaw", "Timelimit")):
         limit = runtime
@@ -341,7 +279,7 @@ def parse_flux(lines: Iterable[str]) -> Iterator[TraceJob]:
             for values in jobs:
                 jobid, job = int(values["id"]), _from_list(values)
                 if job is not None:
-                    found.append((jobid, _found(job, number)))
+                    found.append((jobid, checked(job, number)))
         except json.JSONDecodeError as error:
             raise ProtocolError(
                 f"line {number + error.lineno - 1}: not JSON: {error.msg}", line[:80].strip()

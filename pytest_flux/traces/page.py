@@ -16,7 +16,7 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any
 
-    from pytest_flux.traces.on_instance import Replay
+    from pytest_flux.traces.result import Replay
 
 _MOST_REFUSED = 1000
 """The most refused jobs that the page lists."""

@@ -22,18 +22,18 @@ import math
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from heapq import heapify, heappop, heappush
-from typing import cast
 
 from pytest_flux.embedded.broker.jobs.job import Job
 from pytest_flux.embedded.broker.jobs.scheduler import UNLIMITED, Grant, Request, Scheduler, make_request
-from pytest_flux.protocol.job_state import URGENCY_DEFAULT
 from pytest_flux.protocol.resource_pool import CountingPool, ResourcePool
 from pytest_flux.protocol.resource_set import Node, ResourceSet
 from pytest_flux.reactor.clock import Clock
 from pytest_flux.reactor.virtual_clock import MICROSECONDS
 from pytest_flux.traces.cluster import Cluster
-from pytest_flux.traces.formats import TraceJob
-from pytest_flux.traces.on_instance import ReplayedJob, ReplayOptions
+from pytest_flux.traces.job import TraceJob
+from pytest_flux.traces.options import ReplayOptions
+from pytest_flux.traces.result import ReplayedJob
+from pytest_flux.traces.site_queue import ReplayQueue, SimulatedJob, SiteQueue
 from pytest_flux.traces.site_rules import SiteRules
 
 _START = 946684800 * MICROSECONDS
@@ -54,45 +54,35 @@ class _Clock(Clock):
         return (_START + self.now) / MICROSECONDS
 
 
-class _Job(Job):
-    """The part of a job that the scheduler uses. ``id`` is the position in the order of submission."""
-
-    __slots__ = ("place", "resources", "submit", "traced")
-
-    def __init__(self, number: int, place: int, traced: TraceJob, submit: int) -> None:
-        # Leave the other fields unset: setting them would take more time than everything else that is done for a job.
-        self.id = number
-        self.priority = URGENCY_DEFAULT
-        self.place = place
-        self.traced = traced
-        self.submit = submit
-        self.resources: ResourceSet
-
-
 class Simulation:
     """A cluster that runs the jobs of one trace.
 
     ``interrupted`` has the names of jobs that a failure has ended, in the order of the failures.
+    ``check_timeout`` is called frequently, and may raise an exception to abort the simulation.
     """
 
-    def __init__(self, cluster: Cluster, policy: str, options: ReplayOptions) -> None:
+    def __init__(
+        self, cluster: Cluster, policy: str, options: ReplayOptions, check_timeout: Callable[[], None]
+    ) -> None:
         # If all jobs use whole nodes, the number of cores in a node does not matter: simulate nodes with one core.
         kept = (1 << (1 if options.whole_nodes else cluster.cores)) - 1
         resources = ResourceSet({rank: Node(f"fake{rank}", kept, 0) for rank in range(cluster.nodes)})
         self._clock = _Clock()
         self._options = options
-        self._scheduler = Scheduler(self._clock, self._allocated, self._denied, lambda job, annotations: None)
+        self._check_timeout = check_timeout
+        self._rules: SiteRules | None = None
+        self._queue = ReplayQueue(check_timeout)
+        if cluster.priority is not None or cluster.limits:
+            self._rules = SiteRules(cluster.priority, cluster.limits or {})
+            self._queue = SiteQueue(check_timeout, self._rules)
+        self._scheduler = Scheduler(self._clock, self._allocated, self._denied, lambda *_: None, self._queue)
         self._scheduler.configure(policy, UNLIMITED if cluster.depth == "unlimited" else cluster.depth)
         self._pool = ResourcePool(resources) if cluster.failures else CountingPool(resources)
         self._scheduler.pool = self._pool
-        self._rules: SiteRules | None = None
-        if cluster.priority is not None or cluster.limits:
-            self._rules = SiteRules(cluster.priority, cluster.limits or {})
-            self._scheduler.is_held = self._is_held
         self.processors = resources.count("core")
         self._requests: dict[int, Request] = {}
         self._count = 0
-        self._ends: list[tuple[int, int, _Job, int]] = []
+        self._ends: list[tuple[int, int, SimulatedJob, int]] = []
         self._events: list[tuple[int, int, Callable[[], None]]] = []
         self._followers: dict[str, list[tuple[int, TraceJob]]] = {}
         self._refused: list[tuple[int, tuple[str, str]]] = []
@@ -123,6 +113,8 @@ class Simulation:
     def run(self, jobs: Iterable[tuple[int, TraceJob]]) -> Iterator[tuple[int, ReplayedJob]]:
         """Run jobs in the order of their submission. When a job ends, yield its position in the trace and the job."""
         clock = self._clock
+        # Nodes that fail at time 0 must be down before the first job arrives.
+        yield from self._run_until(0)
         for place, traced in jobs:
             submit = round(traced.submit * MICROSECONDS)
             if submit > clock.now:
@@ -130,8 +122,10 @@ class Simulation:
                 clock.now = submit
             self._submit(place, traced, submit)
         yield from self._run_until(math.inf)
-        while (stuck := next(iter(self._scheduler), None)) is not None:
-            # Give up only one job at a time: the other jobs may be able to run without it.
+        while self._queue:
+            # Give up only the first job: the others may be able to run without it. With all nodes down, none is
+            # first.
+            stuck = next((job for job, _ in self._queue.first(1)), None) or next(iter(self._queue))
             self._scheduler.remove(stuck)
             self._denied(stuck, "not enough nodes are up, and none will be repaired")
             yield from self._run_until(math.inf)
@@ -143,8 +137,7 @@ class Simulation:
     def _run_until(self, moment: float) -> Iterator[tuple[int, ReplayedJob]]:
         """Start jobs, and process everything that happens up to a moment."""
         clock, ends, events = self._clock, self._ends, self._events
-        schedule = self._scheduler.schedule if self._rules is None else self._schedule_by_rules
-        schedule()
+        self._schedule()
         while ends or events:
             now = ends[0][0] if ends else events[0][0]
             if events and events[0][0] < now:
@@ -164,19 +157,13 @@ class Simulation:
                     self._submit_followers(traced.name, has_run=True)
                 times = (job.submit / MICROSECONDS, start / MICROSECONDS, now / MICROSECONDS)
                 yield job.place, ReplayedJob(traced.name, traced.user, traced.processors, traced.limit, *times)
-            schedule()
+            self._schedule()
 
-    def _schedule_by_rules(self) -> None:
-        """Run the scheduler. If there are free cores, first calculate the priorities of all waiting jobs."""
-        rules, scheduler, pool = self._rules, self._scheduler, self._scheduler.pool
-        if rules is not None and rules.priority is not None and pool is not None and pool.free_cores:
-            now = self._clock.now / MICROSECONDS
-            for job in scheduler:
-                assert isinstance(job, _Job)
-                # The scheduler only compares priorities, so they may have fractions here.
-                job.priority = cast("int", rules.priority_of(job.traced, job.submit / MICROSECONDS, now))
-            scheduler.reorder()
-        scheduler.schedule()
+    def _schedule(self) -> None:
+        self._check_timeout()
+        if isinstance(self._queue, SiteQueue):
+            self._queue.begin_pass(self._clock.now / MICROSECONDS, has_room=self._pool.free_cores > 0)
+        self._scheduler.schedule()
 
     def _plan(self, moment: int, order: int, event: Callable[[], None]) -> None:
         """Call a function at a moment. Events of the same moment are sorted by ``order``, which must be unique."""
@@ -184,7 +171,7 @@ class Simulation:
 
     def _submit(self, place: int, traced: TraceJob, submit: int) -> None:
         self._count += 1
-        job = _Job(self._count, place, traced, submit)
+        job = SimulatedJob(self._count, place, traced, submit)
         reason = None if self._rules is None else self._rules.reason_against(traced)
         if reason is None:
             self._scheduler.add(job, self._request(traced))
@@ -223,13 +210,8 @@ class Simulation:
             request = self._requests[traced.processors] = make_request(self._options.jobspec(traced))
         return request._replace(duration=self._options.duration(traced))
 
-    def _is_held(self, job: Job) -> bool:
-        assert isinstance(job, _Job)
-        assert self._rules is not None
-        return self._rules.is_held(job.traced)
-
     def _allocated(self, job: Job, grant: Grant) -> None:
-        assert isinstance(job, _Job)
+        assert isinstance(job, SimulatedJob)
         job.resources = grant.resources
         now = self._clock.now
         if self._rules is not None:
@@ -237,6 +219,6 @@ class Simulation:
         heappush(self._ends, (now + round(job.traced.runtime * MICROSECONDS), job.id, job, now))
 
     def _denied(self, job: Job, note: str) -> None:
-        assert isinstance(job, _Job)
+        assert isinstance(job, SimulatedJob)
         self._refused.append((job.place, (job.traced.name, note)))
         self._submit_followers(job.traced.name, has_run=False)

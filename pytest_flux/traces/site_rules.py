@@ -12,11 +12,11 @@ then ``u' = p - r u``. This equation has an exact solution, so ``u`` is only cal
 from __future__ import annotations
 
 import math
-from collections.abc import Mapping
+from collections.abc import Hashable, Mapping
 
 from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.traces.cluster import Priority
-from pytest_flux.traces.formats import TraceJob
+from pytest_flux.traces.job import TraceJob
 
 _DECAY = math.log(2) / (7 * 86400)
 
@@ -69,19 +69,33 @@ class SiteRules:
 
     def priority_of(self, job: TraceJob, submit: float, now: float) -> float:
         """The priority of a waiting job. Raises ValueError if it is not a number."""
-        assert self.priority is not None
+        if self.priority is None:
+            return 0.0
         usage = self._usage.get(job.user)
         found = self.priority(job, now - submit, 0.0 if usage is None else usage.at(now))
         if not _is_number(found):
             raise ValueError(f"the function for priority returned {found!r} for job {job.name}: a number is expected")
         return found
 
-    def is_held(self, job: TraceJob) -> bool:
-        """Whether a job must wait because of its queue's limits."""
+    def is_limited(self, queue: str) -> bool:
+        """Whether a queue has limits."""
+        return queue in self._limits
+
+    def room_in(self, queue: str | None) -> float:
+        """The size of the largest job that a queue's limits allow to start now."""
+        if queue is None or queue not in self._limits:
+            return math.inf
+        (jobs, processors), (most_jobs, most_processors) = self._running[queue], self._limits[queue]
+        return most_processors - processors if jobs < most_jobs else 0
+
+    def lane_of(self, job: TraceJob, number: int) -> Hashable:
+        """A key shared by jobs that always have the same priority, and that limits always treat alike."""
+        if self.priority is not None and self.priority is not _fair_share:
+            return number
+        user = job.user if self.priority is not None else None
         if job.queue not in self._limits:
-            return False
-        (jobs, processors), (most_jobs, most_processors) = self._running[job.queue], self._limits[job.queue]
-        return jobs >= most_jobs or processors + job.processors > most_processors
+            return (user,)
+        return user, job.queue, job.processors if self._limits[job.queue][1] < math.inf else 0
 
     def reason_against(self, job: TraceJob) -> str | None:
         """Why a job can never run, in flux-core's words; None if it can."""

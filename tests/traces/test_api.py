@@ -14,8 +14,10 @@ import pytest
 import pytest_flux
 from pytest_flux.embedded.commands.jobs.replay import _bank
 from pytest_flux.protocol.errors import FluxError, ProtocolError
+from pytest_flux.traces.files import read_trace
 from pytest_flux.traces.formats import TraceJob
-from pytest_flux.traces.on_instance import ReplayOptions, read_trace, replay_on
+from pytest_flux.traces.on_instance import replay_on
+from pytest_flux.traces.options import ReplayOptions
 
 # Submitted, runtime, processors, limit: a wide job behind a long one, and a short and a long narrow one behind both.
 JOBS = [

@@ -20,7 +20,7 @@ from pytest_flux.embedded.commands.flux import main
 from pytest_flux.embedded.commands.format import load_file
 from pytest_flux.embedded.commands.programs.cron import read_crontab
 from pytest_flux.protocol.errors import ProtocolError
-from pytest_flux.traces.on_instance import read_trace
+from pytest_flux.traces.files import read_trace
 
 Capture = pytest.CaptureFixture[str]
 

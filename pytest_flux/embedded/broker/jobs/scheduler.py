@@ -27,9 +27,9 @@ What must stay true:
 * After a pass, no further job can start until something changes. Starting a job can change which nodes another job
   would get, so that the other job can start, too. In this case, the pass tries all jobs again.
 * Three rules limit the time of a pass. ``queue-depth`` limits how many jobs backfill tries. In a shorter queue,
-  backfill skips jobs that need more cores than are free (``_fitting``). If a request did not fit, equal requests
-  (``Request.key``) are not tried in the same pass. To find out whether a request can ever be satisfied, all nodes
-  must be checked. This is done once for each kind of request.
+  backfill skips jobs that need more cores than are free (``waiting_jobs.py``). If a request did not fit, equal
+  requests (``Request.key``) are not tried in the same pass. To find out whether a request can ever be satisfied, all
+  nodes must be checked. This is done once for each kind of request.
 * The scheduler only knows jobs, resources and the clock. It reports its decisions to the job manager with three
   callbacks. Each of them may add or remove jobs, so the queue is read again after each call. ``debug`` is a function
   that logs the debug messages of flux-core's sched-simple; None if these messages are not wanted.
@@ -44,9 +44,9 @@ import os
 import sys
 from bisect import bisect_left, insort
 from collections.abc import Callable, Iterator
-from itertools import islice
 
 from pytest_flux.embedded.broker.jobs.plan import ALL_RANKS, Plan
+from pytest_flux.embedded.broker.jobs.waiting_jobs import WaitingJobs
 from pytest_flux.protocol.config_tables import QUEUE_POLICIES
 from pytest_flux.protocol.constraint import Matcher, Node, compile_constraint
 from pytest_flux.protocol.errors import ProtocolError
@@ -121,11 +121,6 @@ def make_request(jobspec: dict[str, Any]) -> Request:
     return Request(need, matcher, counts.duration, repr(need) + constraint_key, constraint_key)
 
 
-def _by_size(key: tuple[int, int], request: Request) -> tuple[int, tuple[int, int], float]:
-    """The entry of a waiting job in the list ``_by_cores``, which is sorted by the number of cores."""
-    return request.need.least_cores(1), key, request.duration
-
-
 class Grant(NamedTuple):
     """An allocation. ``expiration`` is 0 if it has no end.
 
@@ -156,18 +151,15 @@ class Scheduler:
         allocated: Callable[[Job, Grant], None],
         denied: Denied,
         annotate: Callable[[Job, dict[str, Any]], None],
+        queue: WaitingJobs | None = None,
     ) -> None:
         self._clock = clock
         self.pool: ResourcePool | None = None
         self._allocated = allocated
         self._denied = denied
         self._annotate = annotate
-        self._order: list[tuple[int, int]] = []
-        self._jobs: dict[int, tuple[tuple[int, int], Job, Request]] = {}
-        # The next two are only used for backfill. ``_by_cores`` has the waiting jobs, sorted by the least number of
-        # cores that they need: (cores, key in ``_order``, time limit). ``_unchecked`` has the jobs for which nobody
-        # has checked yet whether they can ever run here.
-        self._by_cores: list[tuple[int, tuple[int, int], float]] = []
+        self._queue = WaitingJobs() if queue is None else queue
+        # With backfill: the jobs whose feasibility has not been checked yet.
         self._unchecked: list[int] = []
         # ``_running`` has the resources and the end time of each running job; 0 means no end. ``_ends`` has all end
         # times in ascending order; infinity means no end.
@@ -190,26 +182,13 @@ class Scheduler:
         self.window: int | None = WINDOW
         self.knows_parts = True
         self.debug: Callable[[str], None] | None = None
-        # Tells whether a job must wait, although there may be resources for it.
-        self.is_held: Callable[[Job], bool] | None = None
 
     def configure(self, policy: str | None, depth: int | None) -> None:
         """Set the policy and the queue depth. None means the default. ``depth`` may be UNLIMITED."""
         self.policy = policy or QUEUE_POLICIES[0]
         self.depth = depth or QUEUE_DEPTH
-        self._sort_by_cores()
-        self._unchecked = list(self._jobs) if self._backfills else []
-
-    def reorder(self) -> None:
-        """Apply new priorities of waiting jobs."""
-        for job_id, (_, job, request) in self._jobs.items():
-            self._jobs[job_id] = (-job.priority, job_id), job, request
-        self._order = sorted(key for key, _, _ in self._jobs.values())
-        self._sort_by_cores()
-
-    def _sort_by_cores(self) -> None:
-        waiting = self._jobs.values() if self._backfills else ()
-        self._by_cores = sorted(_by_size(key, request) for key, _, request in waiting)
+        self._queue.index_by_size(self._backfills)
+        self._unchecked = list(self._queue.entries) if self._backfills else []
 
     @property
     def _backfills(self) -> bool:
@@ -225,13 +204,13 @@ class Scheduler:
         """The number of jobs in the window (window.py)."""
         if not self.is_online:
             return 0
-        return len(self._order) if self.window is None else min(len(self._order), self.window)
+        return len(self._queue) if self.window is None else min(len(self._queue), self.window)
 
     def __len__(self) -> int:
-        return len(self._order)
+        return len(self._queue)
 
     def __iter__(self) -> Iterator[Job]:
-        return (self._jobs[key[1]][1] for key in list(self._order))
+        return iter(self._queue)
 
     def add(self, job: Job, request: Request | None = None) -> None:
         """Add a job that waits for resources. ``request`` is the request in its jobspec, if the caller has it."""
@@ -240,21 +219,13 @@ class Scheduler:
         except ProtocolError as error:
             self._denied(job, f"cannot parse jobspec: {error}")
             return
-        key = (-job.priority, job.id)
-        self._jobs[job.id] = (key, job, request)
-        insort(self._order, key)
+        self._queue.add(job, request)
         if self._backfills:
-            insort(self._by_cores, _by_size(key, request))
             self._unchecked.append(job.id)
 
     def remove(self, job: Job) -> None:
         """Remove a job that no longer waits."""
-        entry = self._jobs.pop(job.id, None)
-        if entry is not None:
-            key, _, request = entry
-            del self._order[bisect_left(self._order, key)]
-            if self._backfills:
-                del self._by_cores[bisect_left(self._by_cores, _by_size(key, request))]
+        self._queue.remove(job)
         if self._estimated is not None and self._estimated[0] is job:
             self._estimated = None
 
@@ -343,29 +314,17 @@ class Scheduler:
         Backfill would not refuse these jobs, because it skips all jobs that do not fit now.
         """
         if self._feasible[0] is not pool.resources:
-            self._unchecked = list(self._jobs)
+            self._unchecked = list(self._queue.entries)
         unchecked, self._unchecked = self._unchecked, []
         for job_id in unchecked:
-            if job_id in self._jobs:
-                self._refuse(*self._jobs[job_id][1:], pool)
-
-    def _waiting(self, place: int, count: int) -> Iterator[tuple[int, Job, Request]]:
-        """Yield ``count`` waiting jobs with their places, from ``place`` on. Jobs that start are not counted."""
-        last = place + count
-        while place < min(len(self._order), last):
-            key = self._order[place]
-            yield place, *self._jobs[key[1]][1:]
-            # If the job has started, the next job is now at the same place.
-            if self._order[place : place + 1] == [key]:
-                place += 1
+            if job_id in self._queue.entries:
+                self._refuse(*self._queue.entries[job_id][1:], pool)
 
     def _look_in_order(self, pool: ResourcePool) -> bool:
         """Start jobs in order until one does not fit, then those that EASY allows. Return whether to try again."""
         self._forget_last_look()
-        for place, job, request in self._waiting(0, self.depth + 1):
+        for job, request in self._queue.first(self.depth + 1):
             if request.key in self._unknown or self._refuse(job, request, pool) or self._is_closed(request, pool):
-                continue
-            if self.is_held is not None and self.is_held(job):
                 continue
             found = pool.find(request.need, self._wanted(request, pool))
             if found is not None:
@@ -374,7 +333,7 @@ class Scheduler:
                 return False
             elif (estimate := self._estimate(pool, request)) is not None:
                 self._head = job, estimate[0]
-                return self._backfill(pool, place, request, *estimate)
+                return self._backfill(pool, job, request, *estimate)
             elif self._set_aside(request, pool):
                 return False
         return False
@@ -464,7 +423,7 @@ class Scheduler:
     def _note_estimate(self) -> None:
         """Annotate the head with its estimated start time. Remove this annotation from the previous head."""
         before, now = self._estimated, self._head
-        if now is not None and now[0].id not in self._jobs:
+        if now is not None and now[0].id not in self._queue.entries:
             now = None
         self._estimated = now
         if before is not None and (now is None or now[0] is not before[0]):
@@ -474,25 +433,22 @@ class Scheduler:
 
     # -- EASY
 
-    def _backfill(self, pool: ResourcePool, place: int, request: Request, begin: float, shadow: ResourcePool) -> bool:
+    def _backfill(self, pool: ResourcePool, head: Job, request: Request, begin: float, shadow: ResourcePool) -> bool:
         """Start jobs that do not delay the head. Return whether to try again.
 
-        ``place`` and ``request`` are those of the head. The head can start at ``begin``, when the resources in
+        ``request`` is that of the head. The head can start at ``begin``, when the resources in
         ``shadow`` are free.
         """
-        head = self._jobs[self._order[place][1]][1]
         time_left = begin - self._clock.time()
         # The number of cores that are still free when the head has started. Backfilled jobs may still use them then.
         extra = shadow.free_cores - request.need.least_cores(1)
         blocked: set[tuple[str, bool]] = set()
         is_refused = is_changed = False
-        for job, wanted in self._fitting(place, pool, time_left, extra):
+        for job, wanted in self._queue.backfill_candidates(head, self.depth, pool.free_cores, time_left, extra):
             if not pool.free_cores:
                 return False
             is_short = 0 < wanted.duration <= time_left
             if (wanted.key, is_short) in blocked or (wanted.key, True) in blocked or self._refuse(job, wanted, pool):
-                continue
-            if self.is_held is not None and self.is_held(job):
                 continue
             found = pool.find(wanted.need, self._wanted(wanted, pool))
             if found is None:
@@ -506,18 +462,6 @@ class Scheduler:
                 blocked.add((wanted.key, False))
                 is_refused = True
         return is_changed
-
-    def _fitting(self, place: int, pool: ResourcePool, time_left: float, extra: int) -> Iterator[tuple[Job, Request]]:
-        """The jobs after ``place`` in the queue that could start now, judged by number of cores and time limit."""
-        if len(self._order) - place - 1 > self.depth:
-            yield from ((job, request) for _, job, request in self._waiting(place + 1, self.depth))
-            return
-        head = self._order[place]
-        small = islice(self._by_cores, bisect_left(self._by_cores, (pool.free_cores + 1,)))
-        found = [key for cores, key, limit in small if (cores <= extra or 0 < limit <= time_left) and key > head]
-        for key in sorted(found):
-            if key[1] in self._jobs:
-                yield self._jobs[key[1]][1:]
 
     def _leaves_room(self, shadow: ResourcePool, request: Request, found: ResourceSet) -> bool:
         """Whether the head can start on time while ``found`` is in use. If so, take ``found`` out of ``shadow``."""
@@ -567,10 +511,8 @@ class Scheduler:
         self._forget_last_look()
         plan: Plan | None = None
         is_changed = False
-        for _, job, request in self._waiting(0, self.depth + 1):
+        for job, request in self._queue.first(self.depth + 1):
             if request.key in self._unknown or self._refuse(job, request, pool) or self._is_closed(request, pool):
-                continue
-            if self.is_held is not None and self.is_held(job):
                 continue
             if plan is None:
                 found = pool.find(request.need, self._wanted(request, pool))
@@ -592,7 +534,7 @@ class Scheduler:
                 is_changed = is_changed or plan.is_chosen
             elif self._head is None:
                 self._head = job, begin
-            if self._head is not None and self._by_cores[0][0] > pool.free_cores:
+            if self._head is not None and self._queue.fewest_cores > pool.free_cores:
                 # Too few cores are free for any other job. The next pass makes a new plan.
                 return False
         return is_changed

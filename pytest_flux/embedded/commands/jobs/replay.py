@@ -10,8 +10,10 @@ import sys
 from pytest_flux.embedded.commands.command import Command, CommandError, Context, reason
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.options import Option
+from pytest_flux.traces.files import read_trace
 from pytest_flux.traces.formats import FORMATS, TraceJob
-from pytest_flux.traces.on_instance import ReplayOptions, read_trace, replay_on
+from pytest_flux.traces.on_instance import replay_on
+from pytest_flux.traces.options import ReplayOptions
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

@@ -1,0 +1,51 @@
+"""Read a trace file, whatever its compression, encoding and format."""
+
+from __future__ import annotations
+
+import codecs
+import gzip
+import io
+import itertools
+import os
+import zlib
+from collections.abc import Iterator
+
+from pytest_flux.protocol.errors import ProtocolError
+from pytest_flux.protocol.text import decode_names, encoding_of
+from pytest_flux.traces.formats import guess_format, parse_trace
+from pytest_flux.traces.job import TraceJob, UnfitJob
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    pass
+
+_BEGIN = 50
+"""Lines of a file that are read to find its format. There may be a title above the names of the columns."""
+_NAMES = "pytest_flux.names"
+codecs.register_error(_NAMES, decode_names)
+
+
+def read_trace(path: str | os.PathLike[str], kind: str | None = None) -> list[TraceJob]:
+    """Read a trace, which may be compressed by gzip. Raises OSError, ProtocolError."""
+    return list(iterate_trace(path, kind))
+
+
+def iterate_trace(path: str | os.PathLike[str], kind: str | None = None) -> Iterator[TraceJob]:
+    """Read a trace job by job. Raises OSError, ProtocolError."""
+    with open(path, "rb") as start:
+        is_compressed = start.peek(2)[:2] == b"\x1f\x8b"
+        plain = gzip.GzipFile(fileobj=start) if is_compressed else start
+        try:
+            lines = io.TextIOWrapper(plain, encoding=encoding_of(plain.peek(4)), errors=_NAMES)
+            begin = list(itertools.islice(lines, _BEGIN))
+            if any("\0" in line for line in begin):
+                how = "pass open_dump(path).trace(), or use `flux replay --format=dump`"
+                raise ProtocolError(f"not the text of a trace; if it is a dump, {how}")
+            for job in parse_trace(itertools.chain(begin, lines), kind or guess_format("".join(begin))):
+                if isinstance(job, UnfitJob):
+                    job.problem = f"{os.fspath(path)}: {job.problem}"
+                yield job
+        except ProtocolError as error:
+            raise ProtocolError(f"{os.fspath(path)}: {error}") from None
+        except (EOFError, zlib.error, gzip.BadGzipFile) as error:
+            raise ProtocolError(f"{os.fspath(path)}: not a whole gzip file: {error}") from None

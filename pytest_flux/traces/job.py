@@ -1,0 +1,70 @@
+"""A job as a trace records it, in any format."""
+
+from __future__ import annotations
+
+from pytest_flux.protocol.errors import ProtocolError
+from pytest_flux.protocol.record import NamedTuple
+
+SHORTEST = 1e-6
+"""The run time of a job that is recorded with 0 seconds: the resolution of a virtual clock."""
+_MOST_SECONDS = 1e10  # three centuries
+_MOST_PROCESSORS = 2**31 - 1
+
+
+class TraceJob(NamedTuple):
+    """A job of a trace. ``submit`` is in the trace's own time.
+
+    If ``limit`` is 0, the job has no time limit. If ``nodes`` is 0, the number of nodes is unknown. ``after`` is the
+    name of an earlier job: the user waited for its end before submitting this one. ``think`` is the time between that
+    end and this submission, or less than 0 if unknown. ``queue`` is a queue of Flux, a partition of Slurm, or a
+    number in SWF.
+    """
+
+    name: str
+    submit: float
+    runtime: float
+    processors: int
+    limit: float = 0.0
+    user: str = ""
+    nodes: int = 0
+    after: str = ""
+    think: float = -1.0
+    queue: str = ""
+
+    def check(self) -> None:
+        """Raise ProtocolError, with name and field, for a job that cannot be replayed."""
+        for field, value, least, most in (
+            ("submit", self.submit, -_MOST_SECONDS, _MOST_SECONDS),
+            ("runtime", self.runtime, SHORTEST, _MOST_SECONDS),
+            ("limit", self.limit, 0, _MOST_SECONDS),
+            ("processors", self.processors, 1, _MOST_PROCESSORS),
+            ("think", self.think, -_MOST_SECONDS, _MOST_SECONDS),
+        ):
+            # Keep this form of the test: NaN makes every comparison false, so "value < least" would accept NaN.
+            if not least <= value <= most:
+                raise ProtocolError(
+                    f"job {self.name[:40]} of the trace: {field} is {value:g}: it must be from {least:g} to {most:g}"
+                )
+
+
+class UnfitJob(TraceJob):
+    """A job that cannot be replayed. It is an error only if the user chooses this job.
+
+    ``problem`` is the text of the error, with the line.
+    """
+
+    problem = ""
+
+    def check(self) -> None:
+        """Raise ProtocolError, because this job cannot be replayed."""
+        raise ProtocolError(self.problem)
+
+
+def checked(job: TraceJob, number: int) -> TraceJob:
+    """Check the job found in this line. If it cannot be replayed, return an UnfitJob that names the line."""
+    try:
+        job.check()
+    except ProtocolError as error:
+        job = UnfitJob(*job)
+        job.problem = f"line {number}: {error}"
+    return job

@@ -1,0 +1,195 @@
+"""The result of a replay: its jobs, statistics, and CSV file."""
+
+from __future__ import annotations
+
+import csv
+import os
+from collections.abc import Iterable, Iterator, Sequence
+
+from pytest_flux.protocol.record import NamedTuple
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from typing import Any, TextIO
+
+
+_SHORT = 10.0
+"""The bounded slowdown (Feitelson and Rudolph) treats shorter jobs as if they had run for this many seconds."""
+
+_DERIVED = ("wait", "turnaround", "bounded_slowdown")
+"""Computed columns of the table, in addition to the fields of ReplayedJob."""
+
+Path = str | os.PathLike[str]
+
+
+class ReplayedJob(NamedTuple):
+    """The result of one job of the trace. Times are seconds from the start of the replay."""
+
+    name: str
+    user: str
+    processors: int
+    limit: float
+    submit: float
+    start: float
+    end: float
+
+    # Names that `flux jobs` and dumps use for the same values.
+
+    @property
+    def t_submit(self) -> float:
+        """The same as ``submit``."""
+        return self.submit
+
+    @property
+    def t_run(self) -> float:
+        """The same as ``start``."""
+        return self.start
+
+    @property
+    def t_cleanup(self) -> float:
+        """The same as ``end``."""
+        return self.end
+
+    @property
+    def duration(self) -> float:
+        """The same as ``limit``."""
+        return self.limit
+
+    @property
+    def wait(self) -> float:
+        """Seconds from submission to start."""
+        return self.start - self.submit
+
+    @property
+    def turnaround(self) -> float:
+        """Seconds from submission to end."""
+        return self.end - self.submit
+
+    @property
+    def bounded_slowdown(self) -> float:
+        """The turnaround divided by the runtime, where jobs under ten seconds count as ten seconds; at least 1."""
+        return max(self.turnaround / max(self.end - self.start, _SHORT), 1.0)
+
+
+_TABLE = (*ReplayedJob._fields, *_DERIVED)
+
+
+class JobFile(Sequence[ReplayedJob]):
+    """Jobs in a table of comma-separated values, which is written job by job and read again whenever it is needed."""
+
+    def __init__(self, path: Path) -> None:
+        self._path = path
+        self._count = 0
+        self._file = open(path, "w", newline="", encoding="utf-8")  # noqa: SIM115 - see close()
+        self._writer = csv.writer(self._file, lineterminator="\n")
+        self._writer.writerow(_TABLE)
+
+    def append(self, job: ReplayedJob) -> None:
+        """Write a job."""
+        self._count += 1
+        self._writer.writerow((*job, *[getattr(job, name) for name in _DERIVED]))
+
+    def close(self) -> None:
+        """Close the file. It can be read from now on."""
+        self._file.close()
+
+    def __len__(self) -> int:
+        return self._count
+
+    def __iter__(self) -> Iterator[ReplayedJob]:
+        with open(self._path, newline="", encoding="utf-8") as file:
+            rows = csv.reader(file)
+            next(rows)
+            for name, user, processors, *times in rows:
+                limit, submit, start, end = map(float, times[:4])
+                yield ReplayedJob(name, user, int(processors), limit, submit, start, end)
+
+    def __getitem__(self, index: Any) -> Any:  # noqa: ANN401 - a job for a number, a list for a slice
+        return list(self)[index]
+
+
+class Replay:
+    """The result of a replay: ``jobs`` in the order of the trace, and values computed from them.
+
+    ``processors`` is the number of all processors. ``refused`` has the names of jobs that could never run in this
+    instance, also in the order of the trace, and ``reasons`` has the reasons. ``interrupted`` has the names of jobs
+    that ended because a node failed. If such a job was submitted again, ``jobs`` has an entry for each run.
+    """
+
+    def __init__(
+        self,
+        jobs: Sequence[ReplayedJob],
+        refused: list[tuple[str, str]],
+        processors: int,
+        interrupted: Iterable[str] = (),
+    ) -> None:
+        self.jobs = jobs
+        self.refused = [name for name, _ in refused]
+        self.reasons = [reason for _, reason in refused]
+        self.processors = processors
+        self.interrupted = list(interrupted)
+
+    def __repr__(self) -> str:
+        return f"<Replay of {len(self.jobs)} jobs>"
+
+    @property
+    def makespan(self) -> float:
+        """Seconds from the first submission to the last end."""
+        if not self.jobs:
+            return 0.0
+        return max(job.end for job in self.jobs) - min(job.submit for job in self.jobs)
+
+    def summary(self) -> dict[str, float]:
+        """Numbers and means: ``jobs, refused, makespan, wait, turnaround, bounded_slowdown, utilisation``."""
+        totals, busy = dict.fromkeys(_DERIVED, 0.0), 0.0
+        for job in self.jobs:
+            busy += (job.end - job.start) * job.processors
+            for name in _DERIVED:
+                totals[name] += getattr(job, name)
+        makespan = self.makespan
+        return {
+            "jobs": len(self.jobs),
+            "refused": len(self.refused),
+            "makespan": makespan,
+            **{name: total / max(len(self.jobs), 1) for name, total in totals.items()},
+            "utilisation": busy / (makespan * self.processors) if makespan else 0.0,
+        }
+
+    def utilisation(self) -> list[tuple[float, float]]:
+        """The share of busy processors over time: pairs of a time at which it changes, and its new value."""
+        changes: dict[float, int] = {}
+        for job in self.jobs:
+            changes[job.start] = changes.get(job.start, 0) + job.processors
+            changes[job.end] = changes.get(job.end, 0) - job.processors
+        busy, steps = 0, []
+        for moment, change in sorted(changes.items()):
+            busy += change
+            if change:
+                steps.append((moment, busy / self.processors))
+        return steps
+
+    def table(self) -> list[dict[str, Any]]:
+        """One dictionary for each job: the fields of ReplayedJob, and wait, turnaround and bounded_slowdown."""
+        return [{**job._asdict(), **{name: getattr(job, name) for name in _DERIVED}} for job in self.jobs]
+
+    def write_csv(self, file: TextIO | Path) -> None:
+        """Write the table as comma-separated values, to a path or an open file."""
+        if isinstance(file, (str, os.PathLike)):
+            with open(file, "w", newline="", encoding="utf-8") as opened:
+                self.write_csv(opened)
+            return
+        writer = csv.DictWriter(file, _TABLE, lineterminator="\n")
+        writer.writeheader()
+        writer.writerows(self.table())
+
+    def write_html(self, path: Path) -> None:
+        """Write an HTML page with the utilisation, the waiting jobs and the schedule. It loads no other files."""
+        from pytest_flux.traces.page import write_page
+
+        write_page(path, self)
+
+    def to_frame(self) -> Any:  # noqa: ANN401 - pandas is optional
+        """The table as a ``pandas.DataFrame``. Raises ImportError if pandas is not installed."""
+        import pandas  # type: ignore[import-untyped,unused-ignore]
+
+        return pandas.DataFrame(self.table())
