@@ -15,7 +15,6 @@ from __future__ import annotations
 
 import asyncio
 import errno
-import socket
 import sys
 from contextlib import aclosing
 
@@ -39,6 +38,7 @@ from pytest_flux.protocol.eventlog import decode_eventlog
 from pytest_flux.protocol.job_state import URGENCY_DEFAULT
 from pytest_flux.protocol.message import MATCHTAG_NONE, NODEID_ANY, Message
 from pytest_flux.system import waiting
+from pytest_flux.system.sockets import SHUT_RDWR, socket
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -71,12 +71,12 @@ class AsyncioLoop:
         """Make an event that tasks can wait for."""
         return asyncio.Event()
 
-    async def until_readable(self, connection: socket.socket) -> None:
+    async def until_readable(self, connection: socket) -> None:
         """Wait for input."""
         loop = asyncio.get_running_loop()
         await self._until(lambda wake: loop.add_reader(connection, wake), lambda: loop.remove_reader(connection))
 
-    async def until_writable(self, connection: socket.socket) -> None:
+    async def until_writable(self, connection: socket) -> None:
         """Wait for room for output."""
         loop = asyncio.get_running_loop()
         await self._until(lambda wake: loop.add_writer(connection, wake), lambda: loop.remove_writer(connection))
@@ -104,13 +104,13 @@ class TrioLoop:
         signal: _Signal = trio.Event()
         return signal
 
-    async def until_readable(self, connection: socket.socket) -> None:
+    async def until_readable(self, connection: socket) -> None:
         """Wait for input."""
         import trio
 
         await trio.lowlevel.wait_readable(connection)
 
-    async def until_writable(self, connection: socket.socket) -> None:
+    async def until_writable(self, connection: socket) -> None:
         """Wait for room for output."""
         import trio
 
@@ -139,7 +139,7 @@ class AsyncFlux:
         # The rank of our broker. It is requested before the first request to the parent.
         self._own_rank = 0
         self._error: OSError | None = None
-        self._socket: socket.socket | None = None
+        self._socket: socket | None = None
         self._loop: AsyncioLoop | TrioLoop
         # Whether a task is reading from the socket, whether a task is writing to the socket, and the event of asyncio
         # or trio that wakes the waiting tasks.
@@ -161,8 +161,7 @@ class AsyncFlux:
         """Connect. Raises OSError."""
         self._loop = running_loop()
         # Connect in a thread: if the broker is just starting, this takes several attempts.
-        connected = await self._loop.in_thread(lambda: connect(self.uri))
-        self._socket = socket.socket(fileno=connected.detach())
+        self._socket = await self._loop.in_thread(lambda: connect(self.uri))
         self._socket.setblocking(False)
         try:
             await self._wait_for(lambda: self._core.ready)
@@ -181,7 +180,7 @@ class AsyncFlux:
             return
         if self._reading or self._writing:
             # Wake the tasks that use the socket. The last of them closes it.
-            self._socket.shutdown(socket.SHUT_RDWR)
+            self._socket.shutdown(SHUT_RDWR)
         else:
             self._socket.close()
         self._wake()
@@ -318,7 +317,7 @@ class AsyncFlux:
         await self._wait_for(lambda: bool(call.responses))
         return call.responses.popleft()
 
-    def _check(self) -> socket.socket:
+    def _check(self) -> socket:
         if self._error is not None:
             raise self._error
         if self._socket is None:
@@ -361,7 +360,7 @@ class AsyncFlux:
                 self._reading = False
                 self._settle()
 
-    def _receive(self, connection: socket.socket) -> None:
+    def _receive(self, connection: socket) -> None:
         try:
             data = connection.recv(_CHUNK)
             if data:

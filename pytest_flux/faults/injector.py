@@ -12,8 +12,6 @@ from __future__ import annotations
 
 import heapq
 import itertools
-import os
-import select
 import threading
 from collections.abc import Callable
 from contextlib import suppress
@@ -25,6 +23,7 @@ from pytest_flux.faults.kinds import Fault, Instance, Lasting, OfJob, time_of
 from pytest_flux.simtime.clock import seconds_of
 from pytest_flux.simtime.patches import interrupt
 from pytest_flux.system import waiting
+from pytest_flux.system.unpatched import os, select
 
 if TYPE_CHECKING:
     from pytest_flux.client import Rpc

@@ -7,7 +7,6 @@ with the requests that an administrator, or Flux itself, would send on a cluster
 from __future__ import annotations
 
 import errno
-import time
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, fields
@@ -19,6 +18,7 @@ from pytest_flux.protocol.eventlog import decode_eventlog
 from pytest_flux.protocol.job_state import RUN, URGENCY_HOLD
 from pytest_flux.simtime.clock import ClockError, Delay, seconds_of
 from pytest_flux.simtime.patches import expect_late_answers, outlive
+from pytest_flux.system.unpatched import time
 
 Instance = Any
 """A FluxInstance. We do not import this type, because its module imports ours."""

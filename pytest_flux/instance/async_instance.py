@@ -6,7 +6,6 @@ other tasks. For everything else, :meth:`AsyncFluxInstance.call` runs methods of
 
 from __future__ import annotations
 
-import os
 from collections.abc import Callable
 from contextlib import aclosing
 from typing import TYPE_CHECKING, Any, Literal, TypeVar, overload
@@ -21,6 +20,7 @@ from pytest_flux.instance.submission import Submission
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.fluid import f58
 from pytest_flux.protocol.message import NODEID_ANY
+from pytest_flux.system.unpatched import os
 
 if TYPE_CHECKING:
     from collections.abc import Mapping

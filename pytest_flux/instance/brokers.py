@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 import errno
-import signal
 from typing import TYPE_CHECKING, Any, SupportsIndex, overload
 
 from pytest_flux.client.hints import Hinting
 from pytest_flux.client.jobs import signal_number
 from pytest_flux.instance.log import LogText, by_writer
 from pytest_flux.protocol.errors import FluxError
-from pytest_flux.system import waiting
+from pytest_flux.system import process_table, waiting
+from pytest_flux.system.unpatched import signal
 
 if TYPE_CHECKING:
     from pytest_flux.instance.lifecycle import Lifecycle
@@ -73,12 +73,7 @@ class BrokerHandle(Hinting):
     @property
     def is_suspended(self) -> bool:
         """Whether the broker's process is suspended (SIGSTOP), by us or by others."""
-        import psutil
-
-        try:
-            return bool(psutil.Process(self.pid).status() == psutil.STATUS_STOPPED)
-        except (psutil.Error, ValueError):
-            return False
+        return process_table.is_suspended(self.pid)
 
     def send_signal(self, signum: int | str) -> None:
         """Send a signal to the broker. If the broker is not running, do nothing."""

@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-import os
-import subprocess
 from collections.abc import Callable, Iterator, Sequence
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from pytest_flux.client.kvs import PRIMARY, TREEOBJ, Kvs
 from pytest_flux.protocol.errors import FluxError
+from pytest_flux.system.unpatched import os, subprocess
 
 if TYPE_CHECKING:
     from pytest_flux.protocol.treeobj import TreeObject

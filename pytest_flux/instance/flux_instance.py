@@ -5,10 +5,7 @@ from __future__ import annotations
 import contextlib
 import difflib
 import errno
-import os
-import subprocess
 import sys
-import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, NoReturn, Protocol, TypeVar
 
@@ -27,6 +24,7 @@ from pytest_flux.instance.settings import NAMES, Settings, describe
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.message import NODEID_ANY
 from pytest_flux.system import python_path
+from pytest_flux.system.unpatched import os, subprocess, time
 
 if TYPE_CHECKING:
     from datetime import timedelta
@@ -297,7 +295,7 @@ class FluxInstance(Hinting):
         if options["text"] and "encoding" not in options:
             options.setdefault("errors", "replace")
         try:
-            done = subprocess.run(argv, **options)  # noqa: PLW1510
+            done = subprocess.run(argv, **options)
         except subprocess.TimeoutExpired as error:
             raise ProgramTimeout(error.cmd, error.timeout, error.stdout, error.stderr) from None
         if check and done.returncode:

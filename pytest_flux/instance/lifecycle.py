@@ -6,11 +6,8 @@ finer steps than users do: it starts and stops instances in the background, and 
 
 from __future__ import annotations
 
-import os
-import select
 import sys
 import threading
-import time
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING
 
@@ -25,6 +22,7 @@ from pytest_flux.launcher.detached import DetachedSession
 from pytest_flux.launcher.spec import LaunchError
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.fluid import write_ascii
+from pytest_flux.system.unpatched import os, select, time
 
 if TYPE_CHECKING:
     from pytest_flux.client import Flux

@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-import os
 import re
-import tempfile
 from collections.abc import Iterator
 
 from pytest_flux.protocol.idset import encode_idset
+from pytest_flux.system.unpatched import open, os, tempfile
 
 LAUNCHER = "launcher and programs"
 """The writer of lines that are not marked with a rank."""
@@ -52,9 +51,9 @@ class InstanceLog:
     def __init__(self, path: str | None = None) -> None:
         self.path = path
         if path is None:
-            self._file = tempfile.TemporaryFile(buffering=0)  # noqa: SIM115 - as long as we are
+            self._file = tempfile.TemporaryFile(buffering=0)
         else:
-            self._file = open(path, "a+b", buffering=0, opener=_open)  # noqa: SIM115 - as long as we are
+            self._file = open(path, "a+b", buffering=0, opener=_open)
         self._final: bytes | None = None
 
     def fileno(self) -> int:

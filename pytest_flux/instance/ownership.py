@@ -3,14 +3,9 @@
 from __future__ import annotations
 
 import json
-import time
 
-import psutil
-
-if not hasattr(psutil, "Process"):
-    # A file of the user, also named psutil, was imported instead of the package. We cannot import the package under
-    # another name, because the package itself reads sys.modules["psutil"].
-    raise ImportError(f"{psutil.__file__} hides the package psutil, which pytest-flux needs: rename the file")
+from pytest_flux.system import process_table
+from pytest_flux.system.unpatched import open, time
 
 MARKER = ".pytest-flux"
 """The name of the file that marks a run directory."""
@@ -21,23 +16,21 @@ def mark(rundir: str, pid: int, *, kept: bool) -> None:
 
     The owner is the front process of the session, with the process id ``pid``.
     """
+    created = process_table.start_time(pid)
+    if created is None:
+        return
     try:
-        values = {"pid": pid, "created": psutil.Process(pid).create_time(), "rundir": rundir, "kept": kept}
         with open(f"{rundir}/{MARKER}", "w", encoding="utf-8") as file:
-            json.dump(values, file)
-    except (OSError, psutil.Error):
+            json.dump({"pid": pid, "created": created, "rundir": rundir, "kept": kept}, file)
+    except OSError:
         # The session has ended and removed its directory.
         return
 
 
-def find_process(pid: int, created: float) -> psutil.Process | None:
-    """The process with this id and creation time (seconds since 1970); None if it has ended."""
-    try:
-        process = psutil.Process(pid)
-        is_same = abs(process.create_time() - created) < 1 and process.status() != psutil.STATUS_ZOMBIE
-    except psutil.Error:
-        return None
-    return process if is_same else None
+def is_running(pid: int, created: float) -> bool:
+    """Whether the process with this id and creation time (seconds since 1970) is still running."""
+    started = process_table.start_time(pid)
+    return started is not None and abs(started - created) < 1 and not process_table.has_exited(pid)
 
 
 def wait_for_end(pid: int, created: float, limit: float) -> bool:
@@ -46,7 +39,7 @@ def wait_for_end(pid: int, created: float, limit: float) -> bool:
     A zombie counts as ended: in many containers, init never reaps zombies, so they would stay for ever.
     """
     deadline, pause = time.monotonic() + limit, 0.001
-    while find_process(pid, created) is not None:
+    while is_running(pid, created):
         if time.monotonic() > deadline:
             return False
         time.sleep(pause)

@@ -4,10 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import json
-import os
-import shutil
-import socket
-import subprocess
 from collections.abc import Mapping
 from typing import NamedTuple
 
@@ -15,6 +11,8 @@ from pytest_flux.instance.settings import Settings
 from pytest_flux.launcher.engine import Engine, find_engine
 from pytest_flux.launcher.spec import LaunchError, LaunchSpec
 from pytest_flux.system.directories import make_socket_directory
+from pytest_flux.system.sockets import gethostname
+from pytest_flux.system.unpatched import open, os, shutil, subprocess
 
 CORES_PER_RANK = 2
 """Number of fake cores of each rank in the personality ``job``."""
@@ -116,7 +114,7 @@ def _with_services(settings: Settings, spec: LaunchSpec, rundir: str, environ: d
 
 def _with_fake_cores(settings: Settings, spec: LaunchSpec, rundir: str) -> LaunchSpec:
     """Make the instance read R from a file, because a configuration cannot list the same host for several ranks."""
-    hosts = settings.hosts or ",".join([socket.gethostname()] * settings.size)
+    hosts = settings.hosts or ",".join([gethostname()] * settings.size)
     os.makedirs(rundir, mode=0o700, exist_ok=True)
     _write(f"{rundir}/R", json.dumps(_resources(hosts, settings.size, CORES_PER_RANK)))
     path = json.dumps(f"{rundir}/R")
@@ -156,7 +154,7 @@ def _make_certificate(engine: Engine, rundir: str, environ: Mapping[str, str]) -
         _write(path)
         return path
     command = ["flux", "keygen", "--name=pytest-flux", path]
-    done = subprocess.run(command, env=engine.apply(environ), capture_output=True, text=True)  # noqa: PLW1510
+    done = subprocess.run(command, env=engine.apply(environ), capture_output=True, text=True)
     if done.returncode:
         raise LaunchError(f"flux keygen: {done.stderr.strip()}")
     return path

@@ -11,7 +11,6 @@ from __future__ import annotations
 import difflib
 import functools
 import json
-import os
 import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, fields, replace
@@ -20,6 +19,7 @@ from typing import Any, TypedDict, TypeVar
 from pytest_flux.client.hints import nearest
 from pytest_flux.instance import PERSONALITIES
 from pytest_flux.launcher.spec import CLOCK_MODES, START_MODES, LaunchError, LaunchSpec, hostnames
+from pytest_flux.system.unpatched import os
 
 Type = tuple[type, ...]
 _T = TypeVar("_T")

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import atexit
-import os
 from typing import TYPE_CHECKING
 
 from pytest_flux.instance.flux_instance import FluxInstance
 from pytest_flux.instance.lifecycle import Lifecycle
 from pytest_flux.instance.settings import Settings, update, with_size
 from pytest_flux.launcher import forkserver
+from pytest_flux.system.unpatched import os
 
 if TYPE_CHECKING:
     from typing_extensions import Unpack

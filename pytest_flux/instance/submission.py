@@ -8,7 +8,6 @@ the nearest one. If we ignored it, the job would run without the intended settin
 from __future__ import annotations
 
 import datetime
-import os
 from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, TypedDict
 
@@ -17,6 +16,7 @@ from pytest_flux.client.jobspec import from_command, set_attribute, set_option
 from pytest_flux.instance.settings import Path
 from pytest_flux.protocol.duration import parse_duration
 from pytest_flux.protocol.job_state import URGENCY_DEFAULT, URGENCY_EXPEDITE, URGENCY_HOLD
+from pytest_flux.system.unpatched import os
 
 if TYPE_CHECKING:
     from pytest_flux.client.jobs import HasJobspec

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import contextlib
-import os
 from collections.abc import Iterator
 from typing import Any
 from weakref import WeakKeyDictionary
 
 import pytest
+
+from pytest_flux.system.unpatched import os
 
 _ITEM = pytest.StashKey["pytest.Item | None"]()
 _IS_ENDING = pytest.StashKey[bool]()

@@ -4,11 +4,8 @@ from __future__ import annotations
 
 import contextlib
 import errno
-import os
 import re
 import shlex
-import tempfile
-import time
 from typing import TYPE_CHECKING
 
 import pytest
@@ -18,6 +15,7 @@ from pytest_flux.plugin.current import is_subtest
 from pytest_flux.plugin.terminal import program
 from pytest_flux.protocol.blobref import decode_blobref
 from pytest_flux.protocol.errors import FluxError, ProtocolError
+from pytest_flux.system.unpatched import os, tempfile, time
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator

@@ -10,8 +10,6 @@ from __future__ import annotations
 
 import contextlib
 import errno
-import os
-import shutil
 from collections.abc import Generator
 from functools import partial
 from typing import TYPE_CHECKING, Any
@@ -32,6 +30,7 @@ from pytest_flux.plugin.sharing.pool import Place, with_engine
 from pytest_flux.plugin.sharing.registry import Store, kept_directory
 from pytest_flux.plugin.tracebacks import is_plain
 from pytest_flux.plugin.xdist.shared_instances import is_task, shared_maker
+from pytest_flux.system.unpatched import os, shutil
 
 if TYPE_CHECKING:
     from typing_extensions import Unpack

@@ -23,10 +23,8 @@ from __future__ import annotations
 import contextlib
 import itertools
 import json
-import os
 import re
 import shlex
-import time
 from typing import TYPE_CHECKING, Any
 from urllib.parse import quote
 
@@ -41,6 +39,7 @@ from pytest_flux.plugin.bad_days import attempt
 from pytest_flux.plugin.current import is_subtest
 from pytest_flux.plugin.failure_report import STARTED, facts
 from pytest_flux.protocol.stdlog import LOG_INFO, SEVERITY_NAMES
+from pytest_flux.system.unpatched import os, time
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Generator, Iterator

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import os
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -13,6 +12,7 @@ from pytest_flux.plugin.bad_days import attempt
 from pytest_flux.plugin.current import is_forked, surroundings
 from pytest_flux.plugin.tracebacks import is_plain
 from pytest_flux.plugin.xdist import shared_instances
+from pytest_flux.system.unpatched import open, os
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -70,9 +70,9 @@ def import_ours() -> None:
 
     If they were imported later, they would import that file instead of the standard module.
     """
-    from pytest_flux.system import python_path
+    from pytest_flux.system import shadowing
 
-    python_path.import_unshadowed(_modules())
+    shadowing.import_unshadowed(_modules())
 
 
 _IN_PYTEST = (

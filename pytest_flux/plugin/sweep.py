@@ -8,16 +8,14 @@ from __future__ import annotations
 
 import errno
 import json
-import os
-import shutil
-import tempfile
 from collections.abc import Iterator
 
 import pytest
 
-from pytest_flux.instance.ownership import MARKER, find_process
+from pytest_flux.instance.ownership import MARKER, is_running
 from pytest_flux.plugin.sharing.registry import Store, kept_directory
 from pytest_flux.system.directories import check_private
+from pytest_flux.system.unpatched import open, os, shutil, tempfile
 
 _GRACE = 2.0
 
@@ -58,7 +56,7 @@ def _orphaned(directory: str, *, kept: bool) -> Iterator[str]:
             # have one.
             if values.get("kept", os.path.exists(f"{path}/log")) and not kept:
                 continue
-            if values["rundir"] == path and find_process(values["pid"], values["created"]) is None:
+            if values["rundir"] == path and not is_running(values["pid"], values["created"]):
                 yield path
         except (OSError, ValueError, KeyError, TypeError):
             continue

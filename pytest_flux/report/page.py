@@ -10,11 +10,10 @@ as text, and the page's Content-Security-Policy forbids it to load or send anyth
 from __future__ import annotations
 
 import json
-import os
-import tempfile
 from typing import Any
 
 from pytest_flux.system.optional_features import read_umask
+from pytest_flux.system.unpatched import open, os, tempfile
 
 _ESCAPES = {ord("<"): "\\u003c", ord(">"): "\\u003e", ord("&"): "\\u0026"}
 

@@ -22,7 +22,7 @@ from typing import TYPE_CHECKING, Any
 
 from pytest_flux.simtime.follower import MICROSECONDS, FollowedThread, Follower
 from pytest_flux.simtime.zmq_patches import zmq_places
-from pytest_flux.system import waiting
+from pytest_flux.system import unpatched, waiting
 
 if TYPE_CHECKING:
     from pytest_flux.client import Flux
@@ -382,6 +382,8 @@ def _places() -> Iterator[tuple[Any, str, object]]:
         pool = pools.ThreadPoolExecutor
         yield pool, "_adjust_thread_count", _see_idle_threads(pool._adjust_thread_count)
     yield subprocess.Popen, "_execute_child", _execute_child
+    # Time also moves while the test waits for FluxInstance.run(), so let it use the functions that we replace.
+    yield unpatched.subprocess, "run", subprocess.run
     yield waiting, "wait_for_input", _wait_for_input
     yield waiting, "before_request", _before_request
     yield waiting, "sleep", _sleep_between_attempts

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from pytest_flux.system.python_path import import_standard
+from pytest_flux.system.shadowing import import_standard
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

@@ -1,7 +1,7 @@
 """Information about other processes of this host: from /proc on Linux, elsewhere from psutil.
 
-On Linux, psutil reads the same files, but importing it takes longer than a short job. In a container without /proc,
-no processes are found.
+On Linux, psutil reads the same files, but importing it takes longer than a short job, and tests' patches reach it
+(see ``unpatched.py``). In a container without /proc, no processes are found.
 """
 
 from __future__ import annotations
@@ -141,10 +141,39 @@ def name_of(pid: int) -> str:
         return ""
 
 
+def start_time(pid: int) -> float | None:
+    """The start of a process in seconds since 1970, as psutil computes it; None if the process is gone."""
+    if _HAS_PROC:
+        fields = _status(pid)
+        if not fields:
+            return None
+        with open("/proc/stat", "rb") as file:
+            boot = next(int(line.split()[1]) for line in file if line.startswith(b"btime"))
+        return boot + int(fields[19]) / os.sysconf("SC_CLK_TCK")
+    import psutil
+
+    try:
+        return psutil.Process(pid).create_time()
+    except psutil.Error:
+        return None
+
+
+def is_suspended(pid: int) -> bool:
+    """Whether a process was stopped by a signal."""
+    if _HAS_PROC:
+        return _status(pid)[:1] == [b"T"]
+    import psutil
+
+    try:
+        return psutil.Process(pid).status() == psutil.STATUS_STOPPED
+    except (psutil.Error, ValueError):
+        return False
+
+
 def has_only_zombies(group: int) -> bool:
     """Whether a process group has only zombies: processes that have ended, but were not reaped by their parents."""
     members = [pid for pid in process_ids() if _group_of(pid) == group]
-    return bool(members) and all(map(_is_zombie, members))
+    return bool(members) and all(map(has_exited, members))
 
 
 def _group_of(pid: int) -> int:
@@ -154,7 +183,8 @@ def _group_of(pid: int) -> int:
         return 0
 
 
-def _is_zombie(pid: int) -> bool:
+def has_exited(pid: int) -> bool:
+    """Whether a process is gone or a zombie."""
     if _HAS_PROC:
         return _status(pid)[:1] in ([b"Z"], [b"X"], [])
     import psutil

@@ -48,7 +48,9 @@ def _copy_modules() -> dict[str, ModuleType]:
     """Return a copy of each module, by name."""
     from types import FunctionType, ModuleType
 
-    originals = {name: __import__(name) for name in _MODULES + _USED_BY_MODULES}
+    from pytest_flux.system.shadowing import import_standard
+
+    originals = {name: import_standard(name) for name in _MODULES + _USED_BY_MODULES}
     copies = {name: ModuleType(f"{__name__}.{name}") for name in originals}
     namespaces = {id(vars(original)): vars(copies[name]) for name, original in originals.items()}
     # gevent may have run before pytest loaded its plugins. It remembers what it replaced.
@@ -82,6 +84,7 @@ def _copy_modules() -> dict[str, ModuleType]:
     vars(copies["subprocess"])["Popen"] = type("Popen", (popen,), methods)
     for name in _CLOCKS:
         vars(copies["time"])[name] = _escape_time_machine(name, getattr(copies["time"], name))
+    vars(copies["select"])["poll"] = _yield_to_greenlets(copies["select"].poll)
     _follow_tempdir(originals["tempfile"], copies["tempfile"], copies["posixpath"].isdir)
     return copies
 
@@ -98,6 +101,18 @@ def _escape_time_machine(name: str, read: Callable[[], float]) -> Callable[[], f
     return read_real_clock
 
 
+def _yield_to_greenlets(new_poll: Callable[[], object]) -> Callable[[], object]:
+    """Wrap ``select.poll``. If gevent has turned threads into greenlets, a real wait in one would stop them all."""
+
+    def poll() -> object:
+        monkey = sys.modules.get("gevent.monkey")
+        if monkey is not None and monkey.is_module_patched("threading"):
+            return __import__("gevent.select").select.poll()
+        return new_poll()
+
+    return poll
+
+
 def _follow_tempdir(original: ModuleType, copy: ModuleType, is_directory: Callable[[str], bool]) -> None:
     """Let the copy honour ``tempfile.tempdir``, which is a documented setting, unless it names a fake directory."""
     default = copy.gettempdir
@@ -108,6 +123,9 @@ def _follow_tempdir(original: ModuleType, copy: ModuleType, is_directory: Callab
 
 if not TYPE_CHECKING:
     if "pytest" in sys.modules:
+        from pytest_flux.system.own_modules import OwnModules
+
+        sys.meta_path.insert(0, OwnModules())
         _copies = _copy_modules()
         globals().update({name: _copies[name] for name in _MODULES})
 

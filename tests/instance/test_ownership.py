@@ -6,7 +6,7 @@ import subprocess
 
 import psutil
 
-from pytest_flux.instance.ownership import find_process, wait_for_end
+from pytest_flux.instance.ownership import is_running, wait_for_end
 
 
 def test_a_process_that_nobody_has_reaped_has_ended() -> None:
@@ -17,5 +17,5 @@ def test_a_process_that_nobody_has_reaped_has_ended() -> None:
         assert process.stdin is not None
         process.stdin.close()
         assert wait_for_end(process.pid, created, 30)
-        assert find_process(process.pid, created) is None
+        assert not is_running(process.pid, created)
         assert psutil.Process(process.pid).status() == psutil.STATUS_ZOMBIE

@@ -34,11 +34,11 @@ def test_modules_of_the_tests_are_none_of_the_instances(pytester: pytest.Pyteste
     pytester.runpytest_subprocess("--flux-broker=embedded", "-p", "no:cacheprovider").assert_outcomes(passed=1)
 
 
+@pytest.mark.skipif(sys.platform != "linux", reason="other systems need psutil to look at processes")
 def test_a_project_with_a_psutil_of_its_own(pytester: pytest.Pytester) -> None:
     pytester.makepyfile(psutil="mine = 1", test_it="def test_it(flux_instance): pass")
     result = pytester.runpytest_subprocess("-p", "no:cacheprovider", "-p", "no:xdist")
-    result.assert_outcomes(errors=1)
-    result.stdout.fnmatch_lines(["E*ImportError: */psutil.py hides the package psutil, *: rename the file"])
+    result.assert_outcomes(passed=1)
 
 
 def test_a_project_with_names_of_the_standard_library(

@@ -26,7 +26,6 @@ What must stay true:
 from __future__ import annotations
 
 import random
-import time
 from collections.abc import Callable, Generator, Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial
@@ -39,6 +38,7 @@ from pytest_flux.plugin import options
 from pytest_flux.plugin.bad_days import attempt as trial
 from pytest_flux.plugin.bad_days.attempt import Trial
 from pytest_flux.simtime.patches import find_time_machine, leave
+from pytest_flux.system.unpatched import time
 
 if TYPE_CHECKING:
     from pytest_flux.faults import BadDay

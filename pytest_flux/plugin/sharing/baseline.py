@@ -30,9 +30,6 @@ from __future__ import annotations
 
 import errno
 import json
-import os
-import signal
-import time
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
@@ -42,6 +39,7 @@ from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.fluid import f58
 from pytest_flux.protocol.job_state import CANCELED, INACTIVE
 from pytest_flux.protocol.treeobj import decode_treeobj
+from pytest_flux.system.unpatched import open, os, signal, time
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping

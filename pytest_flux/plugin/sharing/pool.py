@@ -26,7 +26,6 @@ from __future__ import annotations
 import contextlib
 import dataclasses
 import inspect
-import os
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from typing import Any, NamedTuple, Protocol
@@ -46,6 +45,7 @@ from pytest_flux.plugin.sharing.leased import KeptLifecycle, SharedLifecycle
 from pytest_flux.plugin.tracebacks import is_plain
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.simtime.clock import ClockError
+from pytest_flux.system.unpatched import os
 
 __tracebackhide__ = is_plain
 _NAMED_ENGINES = ("auto", "system", "embedded")

@@ -17,27 +17,23 @@ locks, which the kernel releases when a process ends, for whatever reason:
 from __future__ import annotations
 
 import contextlib
-import fcntl
 import hashlib
 import itertools
 import json
-import os
-import signal
 import sys
-import tempfile
 from collections.abc import Iterator
 from typing import Any
-
-import psutil
 
 from pytest_flux.instance.errors import InstanceError
 from pytest_flux.instance.lifecycle import Lifecycle
 from pytest_flux.instance.log import InstanceLog
-from pytest_flux.instance.ownership import find_process, wait_for_end
+from pytest_flux.instance.ownership import is_running, wait_for_end
 from pytest_flux.instance.settings import NAMES, Settings, describe
 from pytest_flux.launcher.engine import find_engine
 from pytest_flux.launcher.spec import LaunchError
+from pytest_flux.system import process_table
 from pytest_flux.system.directories import check_private
+from pytest_flux.system.unpatched import fcntl, open, os, signal, tempfile
 
 _STOP_LIMIT = 30.0
 _FILES = (".json", ".log", ".baseline")
@@ -57,9 +53,9 @@ class Record:
         self._pid: int = values["pid"]
         self._created: float = values["created"]
 
-    def process(self) -> psutil.Process | None:
-        """The front process of the instance's session; None if it has ended."""
-        return find_process(self._pid, self._created)
+    def process(self) -> int | None:
+        """The id of the front process of the instance's session; None if it has exited."""
+        return self._pid if is_running(self._pid, self._created) else None
 
     def stop(self) -> None:
         """Shut the instance down in an orderly way, wait until it has ended, and remove its files."""
@@ -79,10 +75,9 @@ class Record:
                 os.unlink(self.path + suffix)
 
     def _signal(self, signum: int) -> None:
-        process = self.process()
-        if process is not None:
-            with contextlib.suppress(psutil.Error):
-                process.send_signal(signum)
+        if self.process() is not None:
+            with contextlib.suppress(ProcessLookupError):
+                os.kill(self._pid, signum)
 
 
 class Lease:
@@ -172,7 +167,7 @@ class Store:
             # Write the record before the instance runs: if we are killed during the start, others can still find it.
             pid, rundir = lifecycle.wait_rundir()
             values: dict[str, Any] = {"rundir": rundir, "log": f"{path}.log", "pid": pid, "shape": describe(settings)}
-            values["created"] = psutil.Process(pid).create_time()
+            values["created"] = process_table.start_time(pid) or 0.0
             with open(f"{path}.new", "w", encoding="utf-8") as file:
                 json.dump(values, file)
             os.replace(f"{path}.new", f"{path}.json")
@@ -259,7 +254,8 @@ def _unlock(descriptor: int) -> None:
 
 @contextlib.contextmanager
 def _locked(path: str) -> Iterator[None]:
-    from filelock import FileLock
-
-    with FileLock(path):
+    descriptor = _lock(path, fcntl.LOCK_EX)
+    try:
         yield
+    finally:
+        _unlock(descriptor)

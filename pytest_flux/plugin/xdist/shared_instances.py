@@ -9,8 +9,6 @@ They share an instance with the other workers on their node, and the last of the
 from __future__ import annotations
 
 import contextlib
-import fcntl
-import os
 import re
 import threading
 from typing import TYPE_CHECKING, Any
@@ -18,6 +16,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from pytest_flux.plugin import options
+from pytest_flux.system.unpatched import fcntl, os
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -244,9 +243,8 @@ class _Node:
 
     def leave(self) -> None:
         """Stop the instances and remove the directory, unless another worker is still using them."""
-        import shutil
-
         from pytest_flux.plugin.sharing.registry import Store
+        from pytest_flux.system.unpatched import shutil
 
         try:
             with contextlib.suppress(BlockingIOError):

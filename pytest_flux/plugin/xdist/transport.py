@@ -19,18 +19,12 @@ workers can reach. Each worker uses the first address that answers with the righ
 from __future__ import annotations
 
 import contextlib
-import fcntl
 import hashlib
 import json
-import os
 import queue
 import secrets
-import select
-import shutil
 import socket
-import tempfile
 import threading
-import time
 from collections.abc import Iterator
 from multiprocessing import AuthenticationError
 from multiprocessing.connection import Connection, answer_challenge, deliver_challenge
@@ -38,6 +32,7 @@ from typing import Any, NamedTuple
 
 from pytest_flux.system.directories import make_socket_directory
 from pytest_flux.system.sockets import TCP_KEEPIDLE, is_served
+from pytest_flux.system.unpatched import fcntl, os, select, shutil, tempfile, time
 
 ENVIRONMENT = "PYTEST_FLUX_RENDEZVOUS"
 """The environment variable with the address for tasks."""

@@ -14,15 +14,11 @@ has fewer cores than workers, the job takes whole nodes, and spreads the workers
 from __future__ import annotations
 
 import contextlib
-import os
 import queue
 import shlex
-import shutil
 import socket
-import subprocess
 import sys
 import threading
-import time
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -42,6 +38,7 @@ from pytest_flux.protocol.fluid import f58
 from pytest_flux.protocol.hostlist import decode_hostlist
 from pytest_flux.protocol.idset import decode_idset
 from pytest_flux.protocol.ioencode import decode_io
+from pytest_flux.system.unpatched import os, shutil, subprocess, time
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

@@ -12,15 +12,12 @@ connection instead of the pipes. The worker needs a parent, this process, for th
 from __future__ import annotations
 
 import contextlib
-import os
-import select
-import signal
 import socket
-import subprocess
 import sys
 
 from pytest_flux.plugin.xdist.transport import ENVIRONMENT, clean_up, dial
 from pytest_flux.system.optional_features import HUNG_UP
+from pytest_flux.system.unpatched import os, select, signal, subprocess
 
 _DIAL_LIMIT = 60.0
 # Kill a worker that is still running this many seconds after pytest has disconnected. execnet interrupts the test

@@ -1,0 +1,73 @@
+"""Import the standard library even if the user's project has files of the same names, such as ``signal.py``."""
+
+from __future__ import annotations
+
+import os
+import sys
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable
+    from types import ModuleType
+    from typing import TypeVar
+
+    _T = TypeVar("_T")
+
+
+def import_standard(name: str) -> ModuleType:
+    """Import a module of the standard library, even if the user's project has another module of that name.
+
+    Later imports by the user's code still find the user's module.
+    """
+    return _without_users({name}, lambda: __import__(name))
+
+
+def import_unshadowed(names: Iterable[str]) -> None:
+    """Import modules of ours now, if the user's project has modules with names of the standard library.
+
+    If our modules were imported later, they would get the project's modules instead of the standard ones. If the
+    project has no such modules, nothing is imported, because most runs need few of our modules.
+    """
+    shadowed = _shadowed()
+    if shadowed:
+        _without_users(shadowed, lambda: [__import__(name) for name in names])
+
+
+def _shadowed() -> set[str]:
+    """Names of the standard library that Python would import from PYTHONPATH or the current directory."""
+    library, found = os.path.dirname(os.__file__), set()
+    # Many projects have a package `test`. It hides only Python's own tests, which we do not import.
+    standard = sys.stdlib_module_names - {"test"}
+    for place in sys.path[: sys.path.index(library)] if library in sys.path else ():
+        try:
+            entries = os.listdir(place or os.curdir)
+        except OSError:
+            # This place is no directory: it may be the zip file of the standard library.
+            continue
+        for entry in entries:
+            name = entry.removesuffix(".py")
+            if name in standard and (name != entry or os.path.isfile(os.path.join(place, name, "__init__.py"))):
+                found.add(name)
+    return found
+
+
+def _without_users(names: Iterable[str], load: Callable[[], _T]) -> _T:
+    """Call ``load``. During this call, imports of ``names`` find the standard library, not the user's modules."""
+    library = os.path.dirname(os.__file__)
+    hidden = {}
+    for name in names:
+        loaded = sys.modules.get(name)
+        if loaded is None or not (getattr(loaded, "__file__", None) or library).startswith(library):
+            hidden[name] = loaded
+    path = list(sys.path)
+    for name in hidden:
+        sys.modules.pop(name, None)
+    sys.path[:0] = [library, os.path.join(library, "lib-dynload")]
+    try:
+        return load()
+    finally:
+        sys.path[:] = path
+        for name, loaded in hidden.items():
+            sys.modules.pop(name, None)
+            if loaded is not None:
+                sys.modules[name] = loaded
