@@ -26,7 +26,7 @@ IN_INSTANCE_TIME = {
 }
 
 IN_REAL_TIME = {
-    "embedded.broker.boot.warm_up": "brokers of a rehearsal",
+    "embedded.broker.warm_up": "the brokers of the warm-up",
     "embedded.broker.kvs.content_store": "writing to disk",
     "embedded.broker.exec.ending": "the kill ladder",
     "embedded.broker.exec.execution": "shells that hang",
@@ -37,7 +37,7 @@ IN_REAL_TIME = {
     "embedded.broker.modules.process": "modules that hang at the end",
     "embedded.broker.overlay.parent_link": "connecting to a socket",
     "embedded.broker.overlay.overlay": "neighbours that do not respond",
-    "embedded.broker.lazy_services": "the first heartbeat of an instance that was just started",
+    "embedded.broker.subsystems": "the first heartbeat of an instance that was just started",
     "embedded.broker.services.rexec": "the clean-up at the end",
     "embedded.broker.lifecycle.state_machine": "warnings about a missing quorum, and the clean-up at the end",
     "embedded.broker.clock.timekeeper": "what may never come to rest, or to an end",

@@ -1,5 +1,5 @@
-"""A replacement for flux-core if it is not installed: a broker, the `flux` command, and a C module for `flux`.
+"""A replacement for flux-core: a broker, the `flux` command, and the layer below `import flux`.
 
-Only two packages use this one directly: the launcher starts brokers, and `postmortem` reads stored jobs and keys with
-the broker's code. All other packages communicate with the broker by Flux's protocols, as with a real one.
+The three subpackages are separate layers (docs/architecture/layers.rst): the commands use the launcher, which starts
+the broker.
 """

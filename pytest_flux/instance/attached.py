@@ -33,7 +33,7 @@ class AttachedLifecycle(Lifecycle):
     def __init__(self, uri: str, settings: Settings, *, log: str | None = None, is_ours: bool = False) -> None:
         super().__init__(settings, output=InstanceLog(log))
         self._uri = uri
-        self._is_ours = is_ours
+        self.is_ours = is_ours
 
     def begin(self) -> None:
         """Do nothing: the instance has already been started."""
@@ -60,7 +60,7 @@ class AttachedLifecycle(Lifecycle):
     @property
     def _may_be_starting(self) -> bool:
         """Whether another process may still be starting the instance."""
-        return self._is_ours
+        return self.is_ours
 
     def begin_stop(self) -> None:
         """Close our connections."""
@@ -93,7 +93,7 @@ class AttachedLifecycle(Lifecycle):
     @property
     def rundir(self) -> str:
         """The directory of the instance's sockets."""
-        return os.path.dirname(self._uri.removeprefix("local://")) if self._is_ours else self.client.getattr("rundir")
+        return os.path.dirname(self._uri.removeprefix("local://")) if self.is_ours else self.client.getattr("rundir")
 
     @property
     def uri(self) -> str:
@@ -103,7 +103,7 @@ class AttachedLifecycle(Lifecycle):
     @property
     def brokers(self) -> Sequence[BrokerHandle]:
         """The brokers, by rank. Raises InstanceError if the instance is not ours."""
-        if not self._is_ours:
+        if not self.is_ours:
             raise InstanceError(f"brokers of {self.uri}: this instance was not started for tests, and is left alone")
         return super().brokers
 

@@ -10,6 +10,7 @@ import pytest
 from pytest_flux.plugin import current, failure_report, hooks, junit, options, run, summary, terminal, tracebacks
 from pytest_flux.plugin.bad_days import attempt
 from pytest_flux.plugin.fixtures import flux_executor, flux_instance, flux_instance_async, flux_instance_factory
+from pytest_flux.plugin.sharing import kept_summary
 from pytest_flux.plugin.xdist import shared_instances
 
 __all__ = ["flux_executor", "flux_instance", "flux_instance_async", "flux_instance_factory"]
@@ -187,7 +188,7 @@ def pytest_configure_node(node: Any) -> None:  # noqa: ANN401 - of pytest-xdist
 
 def pytest_terminal_summary(terminalreporter: Any, config: pytest.Config) -> None:  # noqa: ANN401
     """List the instances that were kept alive."""
-    terminal.list_kept(terminalreporter, config)
+    kept_summary.list_kept(terminalreporter, config)
 
 
 def pytest_enter_pdb(config: pytest.Config) -> None:

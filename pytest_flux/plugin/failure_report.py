@@ -176,9 +176,8 @@ def _engine(instance: FluxInstance) -> str:
     from pytest_flux.instance.attached import AttachedLifecycle
     from pytest_flux.launcher.engine import find_engine
     from pytest_flux.launcher.spec import LaunchError
-    from pytest_flux.plugin.sharing.leased import SharedLifecycle
 
-    if isinstance(instance.lifecycle, AttachedLifecycle) and not isinstance(instance.lifecycle, SharedLifecycle):
+    if isinstance(instance.lifecycle, AttachedLifecycle) and not instance.lifecycle.is_ours:
         return "attached"
     try:
         engine = find_engine(instance.settings.broker, os.environ, rehearsal=True)

@@ -1,4 +1,4 @@
-"""Print commands for another terminal: to attach to an instance, and to end one that was kept alive."""
+"""Commands with which users can attach to an instance from another terminal."""
 
 from __future__ import annotations
 
@@ -7,8 +7,6 @@ import shlex
 import shutil
 import sys
 from typing import TYPE_CHECKING, Any
-
-from pytest_flux.plugin import options
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -30,22 +28,6 @@ def program() -> str:
 def attach_command(uri: str) -> str:
     """The command that opens a shell inside an instance."""
     return f"{program()} --attach {shlex.quote(uri)}"
-
-
-def list_kept(terminalreporter: Any, config: pytest.Config) -> None:  # noqa: ANN401 - private to pytest before 8
-    """List the instances that ``--flux-keep-alive`` has kept, with commands to attach to them and to end them."""
-    if not options.value_of(config, "keep_alive"):
-        return
-    from pytest_flux.plugin.sharing.registry import Store, kept_directory
-
-    records = [record for record in Store(kept_directory()).records() if record.process() is not None]
-    if not records:
-        return
-    terminalreporter.section("flux: kept alive for the next run")
-    for record in records:
-        terminalreporter.line(f"{record.uri}  ({record.shape})")
-        terminalreporter.line(f"  attach: {attach_command(record.uri)}")
-    terminalreporter.line("  end all: pytest --flux-sweep")
 
 
 def show_in_debugger(config: pytest.Config, used: Iterable[tuple[str, FluxInstance]]) -> None:

@@ -6,6 +6,8 @@ import errno
 import json
 from typing import TYPE_CHECKING, Any
 
+from pytest_flux.embedded.broker.jobs.restart import JobWalk, replay_job
+from pytest_flux.embedded.broker.kvs.tree import READDIR, READLINK, TREEOBJ, Lookup, Tree
 from pytest_flux.protocol.blobref import decode_blobref, encode_blobref, hasher
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.eventlog import Event, decode_eventlog
@@ -64,8 +66,6 @@ class DumpJob:
     def __init__(
         self, kvs: DumpKvs, job_id: int, *, eventlog: bytes, jobspec: bytes, resources: bytes | None
     ) -> None:
-        from pytest_flux.embedded.stored import replay_job
-
         self._kvs = kvs
         job = replay_job(job_id, eventlog, jobspec, resources)
         self.id = job_id
@@ -136,7 +136,6 @@ class DumpJob:
 
 def read_jobs(kvs: DumpKvs, complain: Callable[[str], None]) -> Iterator[DumpJob]:
     """All jobs. ``complain`` gets a line for each job that cannot be read."""
-    from pytest_flux.embedded.stored import JobWalk
 
     def list_names(key: str) -> list[str]:
         try:
@@ -177,7 +176,7 @@ def _optional(kvs: DumpKvs, key: str) -> bytes | None:
 
 
 class _Blobs:
-    """The part of a content store that :class:`~pytest_flux.embedded.stored.Tree` uses."""
+    """The part of a content store that :class:`~pytest_flux.embedded.broker.kvs.tree.Tree` uses."""
 
     def __init__(self, backing: SqliteBacking) -> None:
         self.load = backing.load
@@ -200,8 +199,6 @@ class DumpKvs:
     """
 
     def __init__(self, backing: SqliteBacking) -> None:
-        from pytest_flux.embedded.stored import Tree
-
         self._backing = backing
         self.tree = Tree(_Blobs(backing))  # type: ignore[arg-type]
         self.root = ""
@@ -219,14 +216,10 @@ class DumpKvs:
 
     def get_treeobj(self, key: str) -> dict[str, Any]:
         """The tree object of a key, which shows how its value is stored (RFC 11)."""
-        from pytest_flux.embedded.stored import TREEOBJ
-
         return self._found(key, TREEOBJ).json()
 
     def readlink(self, key: str) -> str:
         """The target of a link; ``NAMESPACE::KEY`` if it is in another namespace. EINVAL if the key is not a link."""
-        from pytest_flux.embedded.stored import READLINK
-
         data = self._found(key, READLINK).data
         return str(data["target"]) if data.get("namespace") is None else f"{data['namespace']}::{data['target']}"
 
@@ -252,8 +245,6 @@ class DumpKvs:
 
     def list(self, key: str = ".") -> list[str]:
         """The names in a directory, sorted."""
-        from pytest_flux.embedded.stored import READDIR
-
         return sorted(self._found(key, READDIR).data)
 
     def keys(self) -> Iterator[str]:
@@ -265,8 +256,6 @@ class DumpKvs:
                 yield ".".join(found.path)
 
     def __contains__(self, key: str) -> bool:
-        from pytest_flux.embedded.stored import TREEOBJ
-
         try:
             return self._find(key, TREEOBJ) is not None
         except FluxError:
@@ -290,8 +279,6 @@ class DumpKvs:
         return found
 
     def _find(self, key: str, flags: int) -> TreeObject | None:
-        from pytest_flux.embedded.stored import Lookup
-
         def elsewhere(namespace: str) -> str:
             raise FluxError(errno.ENOTSUP, f"{key}: it is in the namespace {namespace}, which was not kept")
 

@@ -245,14 +245,14 @@ def maker(rig: Rig) -> None:
 
 
 def commit(rig: Rig) -> None:
-    kvs, done = rig.broker.parts.kvs, list[object]()
+    kvs, done = rig.broker.subsystems.kvs, list[object]()
     kvs.commit([], done=rig.raises)
     kvs.commit([], done=done.append)
     rig.run_until(lambda: done == [None])
 
 
 def version(rig: Rig) -> None:
-    kvs, done = rig.broker.parts.kvs, list[object]()
+    kvs, done = rig.broker.subsystems.kvs, list[object]()
     primary = kvs.namespace("primary")
     for callback in (rig.raises, done.append):
         primary.waiters[Waiter(primary.sequence + 1, callback)] = None
@@ -261,7 +261,7 @@ def version(rig: Rig) -> None:
 
 
 def watcher(rig: Rig) -> None:
-    kvs, seen, ends = rig.broker.parts.kvs, list[bytes](), list[int]()
+    kvs, seen, ends = rig.broker.subsystems.kvs, list[bytes](), list[int]()
     kvs.watch("w", rig.raises, lambda error: ends.append(error.errnum if error else 0))
     kvs.watch("w", seen.append, lambda _: None)
     kvs.put("w", "b")

@@ -15,7 +15,7 @@ from pytest_flux.embedded.broker.core.local import Client, LocalConnector
 from pytest_flux.embedded.broker.core.log import BrokerLog
 from pytest_flux.embedded.broker.core.router import Router
 from pytest_flux.embedded.broker.core.service import Service
-from pytest_flux.embedded.broker.lazy_services import Parts
+from pytest_flux.embedded.broker.lazy_services import LazyServices
 from pytest_flux.embedded.broker.lifecycle.runat import Runat, program_environ
 from pytest_flux.embedded.broker.lifecycle.state_machine import StateMachine
 from pytest_flux.embedded.broker.modules.process import ModuleProcesses
@@ -39,6 +39,7 @@ from pytest_flux.embedded.broker.services.groups import GroupsService
 from pytest_flux.embedded.broker.services.module import ModuleService
 from pytest_flux.embedded.broker.services.overlay import OverlayService
 from pytest_flux.embedded.broker.services.rexec import RexecService
+from pytest_flux.embedded.broker.subsystems import Subsystems
 from pytest_flux.protocol.duration import format_duration
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.idset import encode_idset
@@ -100,7 +101,9 @@ class Broker:
         self.state_machine = StateMachine(
             self, reactor, self.router, attributes, log, self.overlay, self.runat, self.groups
         )
-        self.parts = Parts(reactor, self.router, attributes, config, log, self.groups, modules or Modules(boot.rank))
+        modules = modules or Modules(boot.rank)
+        self.subsystems = Subsystems(reactor, self.router, attributes, config, log, self.groups, modules)
+        self._lazy = LazyServices(reactor, self.router, attributes, log, self.subsystems)
         self._add_services()
         self.overlay.on_change.append(self._child_changed)
         log.add_follower(self._logged)
@@ -109,7 +112,7 @@ class Broker:
         self._slow_file = os.environ.get(_WATCH)
         if self._slow_file:
             reactor.stopwatch = time.thread_time
-        self.parts.find_state()
+        self.subsystems.find_state()
 
     def _add_services(self) -> None:
         router, log, attributes, machine = self.router, self.log, self.attributes, self.state_machine
@@ -135,7 +138,7 @@ class Broker:
             self._module_processes.configure,
             self._configure,
             lambda: machine.is_online,
-            self.parts.modules,
+            self.subsystems.modules,
         )
         self._rexec = RexecService(
             router, log, self.reactor, attributes, self.config, self.runat, self._program_environ
@@ -153,7 +156,15 @@ class Broker:
             self._config_service,
             self._connector,
             EventService(router, log),
-            ModuleService(router, log, self.parts, self._module_processes, self._service_names, self.reactor.clock),
+            ModuleService(
+                router,
+                log,
+                self.subsystems,
+                self._lazy,
+                self._module_processes,
+                self._service_names,
+                self.reactor.clock,
+            ),
             RunatService(router, log, self.runat),
         ]
         clock = self.reactor.clock
@@ -161,10 +172,10 @@ class Broker:
             self._add_clock(clock)
         for service in self._services:
             router.add_service(service.name, service.receive)
-        self.parts.enable_services()
+        self._lazy.enable()
 
     def _service_names(self) -> set[str]:
-        return {service.name for service in self._services} | {lazy.name for lazy in self.parts.services}
+        return {service.name for service in self._services} | {lazy.name for lazy in self._lazy.services}
 
     def _configure(self, config: dict[str, Any]) -> None:
         try:
@@ -172,7 +183,7 @@ class Broker:
         except FluxError as error:
             raise FluxError(error.errnum, f"error updating overlay: {error.text}") from None
         self._connector.configure(config)
-        self.parts.configure(config)
+        self.subsystems.configure(config)
 
     def _connect_child(self, sock: socket, pid: int) -> Client:
         assert self._local is not None, "requests come from clients"
@@ -186,7 +197,9 @@ class Broker:
         assert isinstance(clock, VirtualClock)
         router, log = self.router, self.log
         activity = Activity(
-            lambda: self._rexec.is_busy or self.parts.is_busy, lambda: not self.parts.is_settled, self.parts.helpers
+            lambda: self._rexec.is_busy or self.subsystems.is_busy,
+            lambda: not self.subsystems.is_settled,
+            self.subsystems.helpers,
         )
         kind = LeadingTimekeeper if router.rank == 0 else Timekeeper
         keeper = self._timekeeper = kind(clock, self.reactor, router, self.overlay, self.attributes, activity)
@@ -276,7 +289,7 @@ class Broker:
 
     def settle(self, done: Callable[[], None]) -> None:
         """End the running jobs, because the instance is about to end. Then call ``done``."""
-        self.parts.settle(done)
+        self.subsystems.settle(done)
 
     def state_changed(self, state: str) -> None:
         """Tell the parts of the broker that the broker has entered ``state``."""
@@ -284,15 +297,15 @@ class Broker:
         if self._timekeeper is not None:
             self._timekeeper.state_changed(state)
         if state == "run":
-            self.parts.begin_to_run()
+            self.subsystems.begin_to_run()
         if state == "init" and self.router.rank == 0 and self.attributes.get("parent-uri"):
-            enclosing = self.parts.enclosing
+            enclosing = self.subsystems.enclosing
             if enclosing is not None:
                 enclosing.introduce()
         if state == "goodbye":
             # Write the dump first: the archive must exist when the client that requested the shutdown gets its
             # answer.
-            self.parts.dump()
+            self.subsystems.dump()
             self._check_goodbye()
 
     def _check_goodbye(self) -> None:
@@ -315,10 +328,11 @@ class Broker:
             # Log errors and continue, because the KVS must still be written.
             self.reactor.call(programs.destroy)
         machine = self.state_machine
-        left_behind = self.parts.modules.left_behind() if machine.state == "unload-builtins" else ()
+        left_behind = self.subsystems.modules.left_behind() if machine.state == "unload-builtins" else ()
         for name in left_behind:
             self.log.write(LOG_ERR, f"broker module '{name}' was not properly shut down")
-        if not self.parts.close() or left_behind:
+        self._lazy.close()
+        if not self.subsystems.close() or left_behind:
             machine.exit_code = machine.exit_code or 1
         if self._local is not None:
             self._local.close()
@@ -380,7 +394,7 @@ class Broker:
         if not child.is_online:
             ranks = [child.rank, *self.router.topology.descendants(child.rank)]
             self.groups.lose(encode_idset(sorted(ranks)))
-            made = [lazy.service for lazy in self.parts.services if lazy.service is not None]
+            made = [lazy.service for lazy in self._lazy.services if lazy.service is not None]
             for service in (*self._services, *made):
                 service.forget_lost()
         self.state_machine.check_children()

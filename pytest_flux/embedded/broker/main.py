@@ -78,8 +78,8 @@ PARSER = OptionParser(
 
 _GC_THRESHOLD = (10_000, 20, 20)
 _DEADLY = (signal.SIGHUP, signal.SIGINT, signal.SIGQUIT, signal.SIGTERM, signal.SIGALRM)
-# Instances with at least this many brokers start faster with a rehearsal (boot/warm_up.py).
-_REHEARSED_SIZE = 4
+# Instances with at least this many brokers start faster with a warm-up (warm_up.py).
+_WARM_UP_SIZE = 4
 
 
 def prepare(size: int, rundir: str) -> None:
@@ -89,10 +89,10 @@ def prepare(size: int, rundir: str) -> None:
     decode_idset("0")
     decode_hostlist(encode_hostlist(("a0", "a1")))
     decode_taskmap(Taskmap.single(1).encode_pmi())
-    if size >= _REHEARSED_SIZE:
-        from pytest_flux.embedded.broker.boot.warm_up import rehearse
+    if size >= _WARM_UP_SIZE:
+        from pytest_flux.embedded.broker.warm_up import warm_up
 
-        rehearse(rundir)
+        warm_up(rundir)
 
 
 def main(argv: Sequence[str] | None = None, lifeline: Lifeline | None = None) -> int:
@@ -259,7 +259,7 @@ def _check_tables(config: dict[str, Any], size: int, log: BrokerLog, *, is_new: 
 
 # Cleanup commands of flux-core's rc1, in reverse order, for instances that are jobs. The commands take a moment. So a
 # batch job is still running just after its script has ended, as with flux-core, and programs have time to find or
-# cancel the job. In other instances, Parts.settle ends the jobs without these commands.
+# cancel the job. In other instances, Subsystems.settle ends the jobs without these commands.
 _CLEANUP = (
     "flux queue idle --quiet",
     "flux cancel --user=all --quiet --states RUN",

@@ -11,7 +11,6 @@ import os
 from collections.abc import Callable
 from itertools import count
 
-from pytest_flux.embedded.broker.overlay.topology import Topology
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.message import (
     EVENT,
@@ -32,6 +31,8 @@ from pytest_flux.protocol.message import (
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any
+
+    from pytest_flux.embedded.broker.overlay.topology import Topology
 
 Receiver = Callable[[Message], None]
 EventCallback = Callable[[Message], None]

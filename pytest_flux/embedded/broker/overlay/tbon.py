@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import errno
 
-from pytest_flux.embedded.broker.boot.boot import Boot
 from pytest_flux.embedded.broker.core.attributes import Attributes
 from pytest_flux.embedded.broker.overlay.parent_link import IPC
 from pytest_flux.embedded.broker.overlay.topology import Topology, custom_parents
@@ -15,6 +14,8 @@ from pytest_flux.protocol.json_value import kind_of
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any
+
+    from pytest_flux.embedded.broker.boot.boot import Boot
 
 _TIMES = {"connect_timeout": "30s", "tcp_user_timeout": "20s", "torpid_min": "5s", "torpid_max": "30s"}
 _NUMBERS = ("zmqdebug", "zmq_io_threads", "child_rcvhwm", "prefertcp")

@@ -19,8 +19,9 @@ if TYPE_CHECKING:
 
     from pytest_flux.embedded.broker.core.log import BrokerLog
     from pytest_flux.embedded.broker.core.router import Router
-    from pytest_flux.embedded.broker.lazy_services import Parts
+    from pytest_flux.embedded.broker.lazy_services import LazyServices
     from pytest_flux.embedded.broker.modules.process import ModuleProcesses
+    from pytest_flux.embedded.broker.subsystems import Subsystems
     from pytest_flux.reactor.clock import Clock
 
 _RUNNING = 1
@@ -40,14 +41,16 @@ class ModuleService(Service):
         self,
         router: Router,
         log: BrokerLog,
-        parts: Parts,
+        subsystems: Subsystems,
+        services: LazyServices,
         processes: ModuleProcesses,
         service_names: Callable[[], set[str]],
         clock: Clock,
     ) -> None:
         super().__init__(router, log)
-        self._parts = parts
-        self._modules = parts.modules
+        self._subsystems = subsystems
+        self._services = services
+        self._modules = subsystems.modules
         self._processes = processes
         self._service_names = service_names
         self._clock = clock
@@ -110,7 +113,7 @@ class ModuleService(Service):
             raise FluxError(errno.ENOTSUP, f"{path} cannot be loaded as {name}: {_WAY_OUT}")
         name = path
         try:
-            self._parts.load(name, arguments)
+            self._services.load(name, arguments)
         except FluxError as error:
             if error.text and error.text != os.strerror(error.errnum):
                 self._log.write(LOG_ERR, error.text, name)
@@ -125,7 +128,7 @@ class ModuleService(Service):
         if (process := self._processes.find(name)) is not None:
             self._processes.remove(request, process, cancel=request.field("cancel", bool, default=False))
             return LATER
-        self._parts.remove(name)
+        self._services.remove(name)
         self._log.write(LOG_DEBUG, f"rmmod {name}")
         self._log.write(LOG_DEBUG, f"module {name} exited")
         return None
@@ -143,7 +146,7 @@ class ModuleService(Service):
                 process.defer(deferred=deferred)
         elif name == "sched-simple" and name in self._modules:
             if deferred is not None:
-                self._parts.run_jobs().alloc.defer(deferred=deferred)
+                self._subsystems.run_jobs().alloc.defer(deferred=deferred)
         elif name not in BUILTINS and name not in self._modules:
             raise FluxError(errno.ENOENT)
         return None

@@ -110,7 +110,7 @@ class PlayedInstance:
 
     def __init__(self, broker: Broker, ranks: int = 2) -> None:
         self.broker = broker
-        self.manager = broker.parts.play_jobs()
+        self.manager = broker.subsystems.play_jobs()
         self.executor = Executor()
         self.manager.events.listen(lambda *_: broker.reactor.stop())
         resources = {
@@ -227,7 +227,7 @@ def played_instance(
     try:
         yield PlayedInstance(broker, ranks)
     finally:
-        broker.parts.kvs.close()
-        broker.parts.content.close()
+        broker.subsystems.kvs.close()
+        broker.subsystems.content.close()
         reactor.close()
         boot.close()

@@ -80,7 +80,7 @@ def test_job_costs_the_same_work_if_twice_as_many_wait(tmp_path: Path, policy: s
 def test_each_job_of_an_array_is_written_once_after_its_end(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(store, "_MOST_HELD_BACK_OF_VIRTUAL", (sys.maxsize, 10))
     with played_instance(tmp_path, clock=VirtualClock(0.0), is_temporary=True) as instance:
-        kvs = instance.broker.parts.kvs
+        kvs = instance.broker.subsystems.kvs
 
         def written() -> int:
             counts = kvs.counts.json()

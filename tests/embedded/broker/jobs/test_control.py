@@ -200,7 +200,7 @@ def test_purge(tmp_path: Path) -> None:
 def test_purged_jobs_leave_no_directories(tmp_path: Path) -> None:
     """Their ids have levels in the KVS, which other jobs may share."""
     with played_instance(tmp_path) as flux:
-        kvs = flux.broker.parts.kvs
+        kvs = flux.broker.subsystems.kvs
         ids = [flux.submit(jobspec()) for _ in range(4)]
         flux.wait_end(*ids)
         for job_id in ids[:-1]:
@@ -215,7 +215,7 @@ def test_the_order_of_events_in_the_kvs_while_jobs_are_purged(tmp_path: Path) ->
     with played_instance(tmp_path) as flux:
         purged, held = flux.submit(jobspec()), flux.submit(jobspec(), urgency=0)
         flux.wait_end(purged)
-        manager, kvs = flux.manager, flux.broker.parts.kvs
+        manager, kvs = flux.manager, flux.broker.subsystems.kvs
         kvs.commit([put_op("a", "1")], done=lambda _: manager.events.post(flux.job(held), "memo", {"order": 2}))
         manager.events.post(flux.job(held), "memo", {"order": 1})
         manager.purge.remove([flux.job(purged)])

@@ -279,7 +279,7 @@ def test_what_is_refused(tmp_path: Path, dependency: dict[str, str], text: str) 
             flux.submit(jobspec(dependencies=[dependency]))
         assert text in (caught.value.text or "")
         assert not flux.manager.table.active
-        assert not flux.broker.parts.kvs.list("job")
+        assert not flux.broker.subsystems.kvs.list("job")
 
 
 def test_begin_time(tmp_path: Path) -> None:

@@ -115,7 +115,7 @@ def test_cancelling(tmp_path: Path) -> None:
 
 def _write(flux: PlayedInstance, key: str, number: int, namespace: str = "primary") -> None:
     op = Op(key, treeobj.val((LINE % number).encode()), APPEND)
-    flux.broker.parts.kvs.commit([op], namespace=namespace)
+    flux.broker.subsystems.kvs.commit([op], namespace=namespace)
 
 
 def test_events_come_one_by_one_or_in_batches(tmp_path: Path) -> None:
@@ -127,7 +127,7 @@ def test_events_come_one_by_one_or_in_batches(tmp_path: Path) -> None:
         flux.wait_end(job_id)
         log = "".join(LINE % number for number in range(3))
         key = kvs_key(job_id, "guest.output")
-        flux.broker.parts.kvs.commit([Op(key, treeobj.val(log.encode()), APPEND)], namespace="primary")
+        flux.broker.subsystems.kvs.commit([Op(key, treeobj.val(log.encode()), APPEND)], namespace="primary")
         request = {"id": job_id, "path": "guest.output", "flags": 0}
         for more, expected in (({}, log.splitlines(keepends=True)), ({"batch": True}, [log])):
             call = flux.call("job-info.eventlog-watch", {**request, **more}, streaming=True)
@@ -140,7 +140,7 @@ def test_events_come_one_by_one_or_in_batches(tmp_path: Path) -> None:
 def test_guest_logs(tmp_path: Path, *, own_namespace: bool, early: bool) -> None:
     """Wherever they are while the job runs, and whenever one begins to look; nothing comes twice."""
     with played_instance(tmp_path) as flux:
-        kvs = flux.broker.parts.kvs
+        kvs = flux.broker.subsystems.kvs
         job_id = flux.submit(jobspec("sleep"), urgency=0)
         calls = [_watch(flux, job_id, "guest.output", 1)] if early else []
         namespace, key = "primary", kvs_key(job_id, "guest.output")

@@ -134,7 +134,7 @@ def test_queues_are_stopped_by_a_restart(tmp_path: Path) -> None:
         _start(flux)
         flux.manager.save()
         flux.settle()
-        flux.broker.parts.kvs.preserve()
+        flux.broker.subsystems.kvs.preserve()
     with played_instance(tmp_path, config) as flux:
         reason = "Automatically stopped due to restart"
         assert _status(flux, "a") == {"enable": True, "start": False, "stop_reason": reason}

@@ -74,8 +74,8 @@ def test_a_singleton_that_waited_for_a_job_that_is_gone(tmp_path: Path) -> None:
     with played_instance(tmp_path) as flux:
         gone = flux.submit(jobspec("sleep", job={"name": "one"}))
         alone = flux.submit(jobspec(job={"name": "one"}, dependencies=[{"scheme": "singleton", "value": ""}]))
-        flux.broker.parts.kvs.put(kvs_key(gone, "eventlog"), "nonsense\n")
-        flux.broker.parts.kvs.settle()
+        flux.broker.subsystems.kvs.put(kvs_key(gone, "eventlog"), "nonsense\n")
+        flux.broker.subsystems.kvs.settle()
     with played_instance(tmp_path) as flux:
         flux.wait_end(alone)
         assert flux.job(alone).succeeded
@@ -102,8 +102,8 @@ def test_a_log_that_makes_no_sense(tmp_path: Path) -> None:
     with played_instance(tmp_path) as flux:
         good, bad = flux.submit(jobspec()), flux.submit(jobspec())
         flux.wait_end(good, bad)
-        flux.broker.parts.kvs.put(kvs_key(bad, "eventlog"), "nonsense\n")
-        flux.broker.parts.kvs.settle()
+        flux.broker.subsystems.kvs.put(kvs_key(bad, "eventlog"), "nonsense\n")
+        flux.broker.subsystems.kvs.settle()
     with played_instance(tmp_path) as flux:
         assert list(flux.manager.table.inactive) == [good]
 
@@ -113,7 +113,7 @@ def test_a_log_from_before_flux_core_0_48(tmp_path: Path) -> None:
     with played_instance(tmp_path) as flux:
         job_id = flux.submit(jobspec())
         flux.wait_end(job_id)
-        kvs, key = flux.broker.parts.kvs, kvs_key(job_id, "eventlog")
+        kvs, key = flux.broker.subsystems.kvs, kvs_key(job_id, "eventlog")
         events = [event for event in decode_eventlog(kvs.lookup(key).decode()) if event["name"] != "validate"]
         del events[0]["context"]["version"]
         kvs.put(key, "".join(map(encode_event, events)))
@@ -129,7 +129,7 @@ def test_a_log_with_a_gap(tmp_path: Path, name: str) -> None:
     with played_instance(tmp_path) as flux:
         job_id = flux.submit(jobspec())
         flux.wait_end(job_id)
-        kvs, key = flux.broker.parts.kvs, kvs_key(job_id, "eventlog")
+        kvs, key = flux.broker.subsystems.kvs, kvs_key(job_id, "eventlog")
         lines = kvs.lookup(key).splitlines(keepends=True)
         kvs.put(key, b"".join(line for line in lines if f'"{name}"'.encode() not in line))
         kvs.settle()
@@ -153,7 +153,7 @@ def test_a_job_without_priority(tmp_path: Path) -> None:
     """The broker was killed before that event was in the KVS."""
     with played_instance(tmp_path) as flux:
         job_id = flux.submit(jobspec(), urgency=0)
-        kvs, key = flux.broker.parts.kvs, kvs_key(job_id, "eventlog")
+        kvs, key = flux.broker.subsystems.kvs, kvs_key(job_id, "eventlog")
         lines = kvs.lookup(key).splitlines(keepends=True)
         assert b"priority" in lines[-1]
         kvs.put(key, b"".join(lines[:-1]))
@@ -169,10 +169,10 @@ def test_a_job_whose_environment_cannot_be_read(tmp_path: Path, spec: dict[str, 
     """It fails, and says why; the next one runs."""
     with played_instance(tmp_path) as flux:
         bad = flux.submit(jobspec(), urgency=0)
-        flux.broker.parts.kvs.put(kvs_key(bad, "J"), sign_none(encode(spec), os.getuid()))
-        flux.broker.parts.kvs.settle()
+        flux.broker.subsystems.kvs.put(kvs_key(bad, "J"), sign_none(encode(spec), os.getuid()))
+        flux.broker.subsystems.kvs.settle()
     with played_instance(tmp_path) as flux:
-        flux.manager.start.use(flux.broker.parts.executor)
+        flux.manager.start.use(flux.broker.subsystems.executor)
         flux.rpc("job-manager.urgency", {"id": bad, "urgency": 16})
         flux.wait_end(bad)
         assert flux.job(bad).exception_note.startswith("job start failure: ")

@@ -126,7 +126,7 @@ def test_a_scheduler_that_cannot_be_reached(flux: PlayedInstance) -> None:
 
 @pytest.mark.parametrize("lite", [[], [{"rank": "", "children": {"core": "0"}}]], ids=["no entry", "no rank"])
 def test_a_job_that_is_given_nothing_fails(flux: PlayedInstance, lite: list[dict[str, Any]]) -> None:
-    flux.manager.start.use(flux.broker.parts.executor)
+    flux.manager.start.use(flux.broker.subsystems.executor)
     module = Module(flux)
     module.ready()
     job_id = flux.submit(jobspec())
@@ -135,4 +135,4 @@ def test_a_job_that_is_given_nothing_fails(flux: PlayedInstance, lite: list[dict
     flux.wait_end(job_id)
     assert "R_lite has no ranks" in flux.job(job_id).exception_note
     module.expect(("free", job_id))
-    assert [namespace.name for namespace in flux.broker.parts.kvs.namespaces()] == ["primary"]
+    assert [namespace.name for namespace in flux.broker.subsystems.kvs.namespaces()] == ["primary"]

@@ -1,4 +1,4 @@
-"""Two brokers rehearse in this process, and leave nothing of it."""
+"""Two brokers warm_up in this process, and leave nothing of it."""
 
 from __future__ import annotations
 
@@ -11,8 +11,8 @@ from pathlib import Path
 
 import pytest
 
-from pytest_flux.embedded.broker.boot.warm_up import rehearse
 from pytest_flux.embedded.broker.overlay.overlay import Overlay
+from pytest_flux.embedded.broker.warm_up import warm_up
 
 
 def test_instance_comes_up_and_leaves_nothing(capfd: pytest.CaptureFixture[str]) -> None:
@@ -20,7 +20,7 @@ def test_instance_comes_up_and_leaves_nothing(capfd: pytest.CaptureFixture[str])
     descriptors = os.listdir("/dev/fd")
     # Not pytest's directory: its path is too long for sockets.
     with tempfile.TemporaryDirectory() as rundir:
-        assert rehearse(rundir)
+        assert warm_up(rundir)
         assert os.listdir(rundir) == []
     assert os.listdir("/dev/fd") == descriptors
     assert dict(os.environ) == environ
@@ -35,18 +35,18 @@ def test_failure_is_silent_and_quick(monkeypatch: pytest.MonkeyPatch, capfd: pyt
     monkeypatch.setattr(Overlay, "bind", fail)
     with tempfile.TemporaryDirectory() as rundir:
         started = time.monotonic()
-        assert not rehearse(rundir)
+        assert not warm_up(rundir)
         assert time.monotonic() - started < 0.4
         assert os.listdir(rundir) == []
     assert capfd.readouterr() == ("", "")
 
 
-def test_long_path_is_no_place_to_rehearse(tmp_path: Path) -> None:
+def test_long_path_is_no_place_to_warm_up(tmp_path: Path) -> None:
     rundir = tmp_path / ("long" * 30)
     rundir.mkdir()
-    assert not rehearse(str(rundir))
+    assert not warm_up(str(rundir))
     assert list(rundir.iterdir()) == []
 
 
-def test_missing_directory_is_no_place_to_rehearse(tmp_path: Path) -> None:
-    assert not rehearse(str(tmp_path / "missing"))
+def test_missing_directory_is_no_place_to_warm_up(tmp_path: Path) -> None:
+    assert not warm_up(str(tmp_path / "missing"))

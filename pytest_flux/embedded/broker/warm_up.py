@@ -1,8 +1,8 @@
-"""Start a small instance for practice, in the process from which brokers are forked, to save memory.
+"""Start a small throwaway instance in the process from which brokers are forked, to save memory.
 
 When Python runs code for the first time, it specialises the code for the types that it finds, caches the places of
-attributes, and creates the tables of keys that the objects of a class share. After a rehearsal, all this is in memory
-that the brokers share. The rehearsal takes a tenth of the time of a broker's start, and saves 0.2 MiB in each broker.
+attributes, and creates the tables of keys that the objects of a class share. After a warm-up, all this is in memory
+that the brokers share. The warm-up takes a tenth of the time of a broker's start, and saves 0.2 MiB in each broker.
 """
 
 from __future__ import annotations
@@ -26,18 +26,18 @@ from pytest_flux.system.sockets import gethostname
 _SIZE = 2
 _LAST_STATE = "run"
 _RISING = frozenset(("load-builtins", "join", "config-sync", "init", "quorum", _LAST_STATE))
-# Seconds after which a rehearsal is given up. On an idle machine, it takes four milliseconds.
+# Seconds after which the warm-up is abandoned. On an idle machine, it takes four milliseconds.
 _TIMEOUT = 0.5
 _INTERVAL = 0.001
 
 
-def rehearse(rundir: str) -> bool:
+def warm_up(rundir: str) -> bool:
     """Start an instance of two brokers, with its sockets below ``rundir``, and drop it again.
 
     Return whether the instance started. A failure, for example because ``rundir`` has a very long path, does no harm:
     brokers then only use more memory.
     """
-    directory = f"{rundir}/rehearsal"
+    directory = f"{rundir}/warm-up"
     if len(os.fsencode(directory)) > MAX_RUNDIR:
         return False
     try:
@@ -47,7 +47,7 @@ def rehearse(rundir: str) -> bool:
     reactor = Reactor()
     brokers: list[Broker] = []
     try:
-        _perform(reactor, directory, brokers)
+        _boot(reactor, directory, brokers)
         return brokers[-1].state_machine.state == _LAST_STATE
     except (BootError, FluxError, OSError):
         return False
@@ -58,7 +58,7 @@ def rehearse(rundir: str) -> bool:
         os.rmdir(directory)
 
 
-def _perform(reactor: Reactor, directory: str, brokers: list[Broker]) -> None:
+def _boot(reactor: Reactor, directory: str, brokers: list[Broker]) -> None:
     cards = {str(rank): _card(directory, rank) for rank in range(_SIZE)}
     brokers += (_broker(reactor, directory, rank, cards) for rank in range(_SIZE))
     for broker in brokers:
