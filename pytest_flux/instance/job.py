@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any, Literal, TypeVar, overload
 
 from pytest_flux.client.hints import Hinting
 from pytest_flux.client.job_follow import JobText
+from pytest_flux.instance import job_sync
 from pytest_flux.instance.errors import named
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.fluid import f58
@@ -98,7 +99,7 @@ class Job(Hinting):
         return result.returncode if result.state == "INACTIVE" else None
 
     def _so_far(self) -> JobResult:
-        return self._name(lambda flux: flux.jobs.so_far(self.id, self._timeout))
+        return self._name(lambda flux: job_sync.progress(flux, self.id, self._timeout))
 
     @overload
     def wait(self, state: None = None, timeout: float | None = None) -> JobResult: ...
@@ -110,11 +111,14 @@ class Job(Hinting):
         """Wait until the job has ended, and return its result: ``assert job.wait() == 0``.
 
         With a ``state``, wait until the job is or was in that state: ``job.wait("RUN")``. Raises JobLookupError if
-        the job ends without reaching it, and ValueError for an unknown state.
+        the job ends without reaching it, and ValueError for an unknown state. Waiting for RUN also gives the tasks
+        up to 3 seconds to start.
         """
         if state is None:
             return self.result(timeout)
-        return self._wait(f"been {state}", timeout, lambda flux, left: flux.jobs.wait_state(self.id, state, left))
+        self._wait(f"been {state}", timeout, lambda flux, left: flux.jobs.wait_state(self.id, state, left))
+        self._name(lambda flux: job_sync.settle(flux, self.id, state, timeout))
+        return None
 
     def result(self, timeout: float | None = None) -> JobResult:
         """Wait until the job has ended, and return its result: ``status``, ``returncode``, ``check()``, ..."""
@@ -143,17 +147,19 @@ class Job(Hinting):
         return self._wait(f"had the event {name!r}", timeout, wait)
 
     def cancel(self, note: str | None = None) -> None:
-        """Cancel the job."""
-        self._name(lambda flux: flux.jobs.cancel(self.id, note))
+        """Cancel the job, and wait until its status is CANCELED.
+
+        A job that is slow to stop, such as one that ignores SIGTERM, is left in CLEANUP after 3 seconds.
+        """
+        self._name(lambda flux: job_sync.cancel(flux, self.id, note, self._timeout))
 
     def kill(self, signum: int | str = 15) -> None:
-        """Send a signal to every task: a number, or a name such as ``"TERM"``. FluxError if the job does not run.
+        """Send a signal to every task: a number, or a name such as ``"TERM"``.
 
-        In a real Flux, a signal is lost if the job is in RUN but its tasks have not started yet. To be sure, wait for
-        the event ``shell.start`` in ``guest.exec.eventlog``, or use :meth:`cancel`.
+        Waits for all tasks to start, so that none misses the signal. Raises FluxError if the job is not running.
         """
         try:
-            self._name(lambda flux: flux.jobs.kill(self.id, signum))
+            self._wait("started its tasks", None, lambda flux, left: job_sync.kill(flux, self.id, signum, left))
         except FluxError as error:
             if "not running" not in str(error):
                 raise
@@ -162,7 +168,7 @@ class Job(Hinting):
 
     def info(self) -> dict[str, Any]:
         """The job's attributes from the service `job-list`: ``name``, ``nodelist``, ``t_run``, ..."""
-        return self._name(lambda flux: flux.jobs.get(self.id))
+        return self._name(lambda flux: job_sync.info(flux, self.id, self._timeout))
 
     def story(self) -> str:
         """A description of the job for people: state, reason for waiting, command, exceptions, output so far."""

@@ -1,0 +1,93 @@
+"""Job operations that return only once their effect is visible.
+
+Flux answers a request before it has finished acting on it. The event log is committed in batches, so a job is still
+NEW just after its submission or cancellation. A job enters RUN before its shells listen for signals. The service
+job-list follows the job manager asynchronously. The client exposes these races, as Flux's own API does; the methods
+of ``Job`` close them with the functions in this module, so that they behave the same on every broker.
+"""
+
+from __future__ import annotations
+
+import errno
+import json
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any
+
+from pytest_flux.client.job_follow import EXEC
+from pytest_flux.client.jobs import signal_number
+from pytest_flux.protocol.errors import FluxError
+from pytest_flux.protocol.job_state import STATES, with_names
+from pytest_flux.system import waiting
+
+if TYPE_CHECKING:
+    from pytest_flux.client import Flux
+    from pytest_flux.client.job_follow import JobResult
+
+GRACE = 3.0
+"""Seconds to wait for a step that normally takes milliseconds, but that a test may be delaying on purpose.
+
+Examples are a prolog, a suspended broker and a task that ignores SIGTERM. The value is below Flux's default
+``kill-timeout`` of 5 seconds, so that such a task is still alive when ``cancel`` returns.
+"""
+
+
+def progress(flux: Flux, jobid: int, timeout: float) -> JobResult:
+    """Return the job's state and result so far. The state is never NEW, which Flux does not show to users either."""
+    result = flux.jobs.so_far(jobid, timeout)
+    if result.state != "NEW":
+        return result
+    with waiting.real_time:
+        flux.jobs.wait_state(jobid, "ACTIVE", timeout)
+    return flux.jobs.so_far(jobid, timeout)
+
+
+def info(flux: Flux, jobid: int, timeout: float) -> dict[str, Any]:
+    """Return the job's attributes once job-list has caught up with the event log."""
+    request = {"id": jobid, "attrs": ["all"], "state": STATES[progress(flux, jobid, timeout).state]}
+    with waiting.real_time:
+        return with_names(flux.rpc("job-list.list-id", request).get(timeout)["job"])
+
+
+def settle(flux: Flux, jobid: int, state: str, timeout: float | None) -> None:
+    """Finish a wait for ``state``: in RUN, give the tasks up to GRACE seconds, or ``timeout``, to start."""
+    if state.upper() in ("RUN", "R", "RUNNING"):
+        with waiting.real_time, suppress(TimeoutError):
+            _wait_for_tasks(flux, jobid, GRACE if timeout is None else min(GRACE, timeout))
+
+
+def cancel(flux: Flux, jobid: int, note: str | None, timeout: float) -> None:
+    """Cancel the job, wait until its event log says so, and give it up to GRACE seconds to become inactive."""
+    flux.jobs.cancel(jobid, note)
+    with waiting.real_time:
+        flux.jobs.wait_state(jobid, "CLEANUP", timeout)
+        with suppress(TimeoutError):
+            flux.jobs.result(jobid, GRACE)
+
+
+def kill(flux: Flux, jobid: int, signum: int | str, timeout: float) -> None:
+    """Signal the job's tasks once they exist. Raises FluxError EINVAL if the job is not running."""
+    signum = signal_number(signum)
+    state = progress(flux, jobid, timeout).state
+    if state in ("DEPEND", "PRIORITY", "SCHED"):
+        # The job manager may be ahead of the event log. It would then accept the request and lose the signal.
+        raise FluxError(errno.EINVAL, "job is not running")
+    if state == "RUN":
+        _wait_for_tasks(flux, jobid, timeout)
+    flux.jobs.kill(jobid, signum)
+
+
+def _wait_for_tasks(flux: Flux, jobid: int, timeout: float) -> None:
+    """Wait until all tasks have started, or the job has finished without starting them."""
+    with suppress(LookupError):
+        flux.jobs.wait_event(jobid, "start", timeout=timeout)
+        if not _is_mock(flux, jobid):
+            flux.jobs.wait_event(jobid, "shell.start", EXEC, timeout)
+
+
+def _is_mock(flux: Flux, jobid: int) -> bool:
+    """Whether the job runs without shells, because of its jobspec or the ``exec.mock`` setting."""
+    jobspec = json.loads(flux.jobs.lookup(jobid, "jobspec")["jobspec"])
+    execution = jobspec["attributes"].get("system", {}).get("exec")
+    if isinstance(execution, dict) and "test" in execution:
+        return True
+    return "mock" in flux.rpc("config.get", {}, nodeid=0).get().get("exec", {})
