@@ -10,6 +10,7 @@ import errno
 from collections import deque
 
 from pytest_flux.client.core import NODEID_UPSTREAM, Call, ClientCore
+from pytest_flux.client.timeouts import optional_seconds
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.message import (
     FLAG_NORESPONSE,
@@ -193,6 +194,8 @@ if TYPE_CHECKING:
 
     from typing_extensions import Self
 
+    from pytest_flux.client.timeouts import Timeout
+
     Payload = dict[str, Any] | bytes | None
 
 _CHUNK = 1 << 16
@@ -203,9 +206,9 @@ _HUNG_UP = "the broker has hung up"
 class Connection:
     """The base class of :class:`~pytest_flux.client.handle.Flux`. It sends requests and receives responses."""
 
-    def __init__(self, uri: str | None = None, *, timeout: float | None = None) -> None:
+    def __init__(self, uri: str | None = None, *, timeout: Timeout | None = None) -> None:
         self.uri = uri or default_uri()
-        self.timeout = timeout
+        self.timeout = optional_seconds(timeout)
         # True during each system call, until its result has been recorded. If a signal handler raises an exception
         # meanwhile (KeyboardInterrupt, or the time limit of pytest-timeout), the value stays true. The connection is
         # then unusable, because the position in the stream is lost.
@@ -257,7 +260,7 @@ class Connection:
         *,
         nodeid: int = NODEID_ANY,
         streaming: bool = False,
-        timeout: float | None = None,
+        timeout: Timeout | None = None,
     ) -> Rpc:
         """Send a request, and return an :class:`Rpc` with which to read its responses.
 
@@ -283,14 +286,14 @@ class Connection:
         """Drop all responses of ``rpc``: those that have arrived, and those that are still to come."""
         self._core.abandon(rpc)
 
-    def dispatch(self, timeout: float | None = 0) -> None:
+    def dispatch(self, timeout: Timeout | None = 0) -> None:
         """Send and receive without waiting, then call the callbacks that were set with ``Rpc.then``.
 
         If there is nothing to do yet, wait up to ``timeout`` seconds (None: for ever). Raises ConnectionError if the
         broker is gone and no callback is left to call.
         """
         try:
-            self._exchange(0 if self._answered else timeout)
+            self._exchange(0 if self._answered else optional_seconds(timeout))
         except ConnectionError:
             if not self._answered:
                 raise
@@ -309,8 +312,9 @@ class Connection:
         self._send()
         self.wait_for(lambda: not self._core.output, self.timeout, "the broker has not taken all that was sent")
 
-    def wait_for(self, is_done: Callable[[], bool], timeout: float | None, complaint: str) -> None:
+    def wait_for(self, is_done: Callable[[], bool], timeout: Timeout | None, complaint: str) -> None:
         """Send and receive until ``is_done()`` is true. Raises TimeoutError, whose text begins with ``complaint``."""
+        timeout = optional_seconds(timeout)
         deadline = None if timeout is None else time.monotonic() + timeout
         while not is_done():
             left = None if deadline is None else deadline - time.monotonic()
@@ -410,15 +414,15 @@ class Rpc(Call):
         nodeid: int,
         *,
         streaming: bool = False,
-        timeout: float | None = None,
+        timeout: Timeout | None = None,
     ) -> None:
         super().__init__(topic, nodeid, streaming=streaming)
-        self.timeout = timeout
+        self.timeout = optional_seconds(timeout)
         self.callback: Callable[[Rpc], None] | None = None
         self._connection = connection
         self._last: Message | None = None
 
-    def get(self, timeout: float | None = None) -> dict[str, Any]:
+    def get(self, timeout: Timeout | None = None) -> dict[str, Any]:
         """The response's JSON object; empty if it has no payload.
 
         Raises FluxError if the response is an error, TimeoutError if none came, ConnectionError if the broker is
@@ -427,22 +431,22 @@ class Rpc(Call):
         message = self.get_message(timeout)
         return message.json() if message.payload else {}
 
-    def get_bytes(self, timeout: float | None = None) -> bytes:
+    def get_bytes(self, timeout: Timeout | None = None) -> bytes:
         """The response's payload, unchanged; empty if there is none. Raises the same errors as :meth:`get`."""
         return self.get_message(timeout).payload or b""
 
-    def get_text(self, timeout: float | None = None) -> str:
+    def get_text(self, timeout: Timeout | None = None) -> str:
         """The response's payload as text, without its NUL. Bytes that are not UTF-8 become surrogates."""
         return self.get_bytes(timeout).rstrip(b"\0").decode("utf-8", "surrogateescape")
 
-    def get_message(self, timeout: float | None = None) -> Message:
+    def get_message(self, timeout: Timeout | None = None) -> Message:
         """The whole response. Raises the same errors as :meth:`get`, except those about the payload."""
         message = self.take(timeout)
         if message.errnum:
             raise FluxError(message.errnum, message.text())
         return message
 
-    def take(self, timeout: float | None = None) -> Message:
+    def take(self, timeout: Timeout | None = None) -> Message:
         """The response, even if it is an error. Raises TimeoutError and ConnectionError."""
         if self._last is not None and (not self.streaming or self._last.errnum):
             return self._last

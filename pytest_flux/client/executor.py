@@ -9,6 +9,7 @@ from contextlib import suppress
 
 from pytest_flux.client.handle import Flux
 from pytest_flux.client.job_follow import JobFollower, JobResult
+from pytest_flux.client.timeouts import optional_seconds
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.job_state import URGENCY_DEFAULT
 from pytest_flux.system import waiting
@@ -21,6 +22,7 @@ if TYPE_CHECKING:
 
     from pytest_flux.client.connection import Rpc
     from pytest_flux.client.jobs import Jobspec
+    from pytest_flux.client.timeouts import Timeout
     from pytest_flux.protocol.eventlog import Event
 
     EventCallback = Callable[["JobFuture", Event], object]
@@ -44,12 +46,20 @@ class JobFuture(Future[int]):
         self._callbacks: dict[str | None, list[EventCallback]] = {}
         self._lock = threading.Lock()
 
-    def jobid(self, timeout: float | None = None) -> int:
+    def jobid(self, timeout: Timeout | None = None) -> int:
         """The job's id, once it is submitted.
 
         Raises TimeoutError and CancelledError of `concurrent.futures`, and FluxError if the job was refused.
         """
-        return self._jobid.result(timeout)
+        return self._jobid.result(optional_seconds(timeout))
+
+    def result(self, timeout: Timeout | None = None) -> int:
+        """Wait for the job, and return its return code."""
+        return super().result(optional_seconds(timeout))
+
+    def exception(self, timeout: Timeout | None = None) -> BaseException | None:
+        """Wait for the job, and return the error that kept it from running, if any."""
+        return super().exception(optional_seconds(timeout))
 
     def add_jobid_callback(self, callback: Callable[[JobFuture], object]) -> None:
         """Call back when the id is known, or when the submission has failed; at once if that has already happened."""

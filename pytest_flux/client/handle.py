@@ -18,6 +18,7 @@ if TYPE_CHECKING:
 
     from pytest_flux.client.connection import Payload
     from pytest_flux.client.jobs import Jobs
+    from pytest_flux.client.timeouts import Timeout
 
 _ATTRIBUTE_IMMUTABLE = 1
 
@@ -37,8 +38,8 @@ class Flux(Hinting, Connection):
     unanswered at a time, and answers come in any order. Raises OSError, whose text has the URI, if the broker cannot
     be reached or refuses us (PermissionError), and ValueError for a malformed URI.
 
-    ``timeout`` is the limit, in seconds, of each wait for a response that has no timeout of its own (TimeoutError);
-    None waits for ever. It does not apply to waits for events and requests.
+    ``timeout`` is the default timeout for responses (TimeoutError), but not for events and requests; None waits
+    forever. Every timeout may be seconds, a duration such as ``"90s"``, or a timedelta.
 
     As in flux-core, ``FLUX_HANDLE_USERID`` and ``FLUX_HANDLE_ROLEMASK`` replace our credentials in messages. Brokers
     accept them from the instance's owner, so that tests can act as guests.
@@ -46,7 +47,7 @@ class Flux(Hinting, Connection):
 
     _others = _OTHER_NAMES
 
-    def __init__(self, uri: str | None = None, *, timeout: float | None = None) -> None:
+    def __init__(self, uri: str | None = None, *, timeout: Timeout | None = None) -> None:
         super().__init__(uri, timeout=timeout)
         self._attributes: dict[str, str] = {}
 
@@ -117,7 +118,7 @@ class Flux(Hinting, Connection):
         self._core.publish(topic, encode_payload(payload), private=private)
         self.flush()
 
-    def event_recv(self, timeout: float | None = None) -> Message:
+    def event_recv(self, timeout: Timeout | None = None) -> Message:
         """Wait for the next event that we are subscribed to. Raises TimeoutError."""
         self.wait_for(lambda: bool(self._core.events), timeout, "no event")
         return self._core.events.popleft()
@@ -133,7 +134,7 @@ class Flux(Hinting, Connection):
         """Unregister the service."""
         self.rpc("service.remove", {"service": name}).get()
 
-    def request_recv(self, timeout: float | None = None) -> Message:
+    def request_recv(self, timeout: Timeout | None = None) -> Message:
         """Wait for the next request to one of our services. Raises TimeoutError."""
         self.wait_for(lambda: bool(self._core.requests), timeout, "no request")
         return self._core.requests.popleft()

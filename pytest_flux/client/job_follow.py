@@ -44,8 +44,16 @@ _OTHER_NAMES = {
 }
 
 
+def _status_name(word: str) -> str:
+    """Normalize a status as a user may write it to Flux's spelling."""
+    return "CANCELED" if word.upper() == "CANCELLED" else word.upper()
+
+
 class JobResult(Hinting):
-    """The result of a job. It can be compared with a return code: ``job.wait() == 0``.
+    """The result of a job. It is true if the job succeeded: ``assert job.wait()``.
+
+    It also compares equal to its return code and to its status: ``job.wait() == 0``, ``job.wait() == "FAILED"``. In
+    a set or as a dict key it counts as its return code only, so write ``result.status in {"FAILED", "TIMEOUT"}``.
 
     :meth:`add` updates the result with each event; the result is complete once the job is inactive. ``values`` has
     the members of flux-core's result object: ``id``, ``t_submit``, ``t_run``, ``t_cleanup``, ``waitstatus``,
@@ -64,7 +72,17 @@ class JobResult(Hinting):
         end = f", exit code {self.exit_code}" if self._state == INACTIVE else ""
         return f"<JobResult {self.f58}: {self.status.lower()}{end}>"
 
+    def __bool__(self) -> bool:
+        return self.success
+
     def __eq__(self, other: object) -> bool:
+        if isinstance(other, str):
+            return self.status == _status_name(other)
+        # True equals 1, the return code of many failed jobs, and so does the number of COMPLETED.
+        if isinstance(other, bool):
+            return self.success == other
+        if isinstance(other, Result):
+            return self.result == other
         return self.returncode == (other.returncode if isinstance(other, JobResult) else other)
 
     def __hash__(self) -> int:
@@ -215,6 +233,9 @@ class JobFailed(RuntimeError):
         super().__init__(f"job {f58(result.id)} {result.name.lower()}" + (f" ({how})" if how else ""))
         self.result = result
 
+    def __reduce__(self) -> tuple[type[JobFailed], tuple[JobResult], dict[str, Any]]:
+        return type(self), (self.result,), self.__dict__
+
 
 _OTHER_OUTPUT = {
     "job.result()": "returncode exit_code success status check_returncode",
@@ -350,8 +371,10 @@ def reaching(state: str) -> Callable[[JobResult], bool]:
     Raises ValueError for an unknown state.
     """
     if not isinstance(state, str):
-        raise TypeError(f"wait({state!r}): a state such as 'RUN' is expected; a time limit is timeout={state!r}")
-    word = "CANCELED" if state.upper() == "CANCELLED" else state.upper()
+        raise TypeError(f"wait({state!r}): expected a state such as 'RUN'; for a timeout, write timeout={state!r}")
+    if state[:1].isdigit():
+        raise ValueError(f"wait({state!r}): expected a state such as 'RUN'; for a timeout, write timeout={state!r}")
+    word = _status_name(state)
     if word in RESULTS:
         return lambda job: job.status == word
     try:

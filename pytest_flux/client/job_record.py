@@ -175,7 +175,7 @@ class JobRecord:
         waitstatus = self.values["waitstatus"]
         if isinstance(waitstatus, int):
             return os.waitstatus_to_exitcode(waitstatus)
-        return {CANCELED: -128, FAILED: 1}.get(self.values["result"], "")
+        return {CANCELED: -128, FAILED: 1}.get(int(self.values["result"] or 0), "")
 
     @property
     def dependencies(self) -> str:

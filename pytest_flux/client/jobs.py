@@ -12,6 +12,7 @@ import errno
 from pytest_flux.client.hints import Hinting, nearest
 from pytest_flux.client.job_follow import (
     CANCEL_TOPIC,
+    EXEC,
     MAIN,
     WAIT_FOR_CREATION,
     JobFollower,
@@ -24,6 +25,7 @@ from pytest_flux.client.job_follow import (
     watch_log,
 )
 from pytest_flux.client.releases import answers_of_job_list
+from pytest_flux.client.timeouts import optional_seconds
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.eventlog import decode_eventlog
 from pytest_flux.protocol.fluid import f58
@@ -34,10 +36,11 @@ from pytest_flux.system.unpatched import os, time
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator, Mapping
+    from collections.abc import Iterable, Iterator, Mapping, Sequence
     from typing import Any, Protocol
 
     from pytest_flux.client.connection import Connection, Rpc
+    from pytest_flux.client.timeouts import Timeout
     from pytest_flux.protocol.eventlog import Event
 
     class HasId(Protocol):
@@ -59,6 +62,10 @@ if TYPE_CHECKING:
 
 ANY_USER = 0xFFFFFFFF
 ANY_JOB = -1
+
+_LAST_EVENTS = {MAIN: "clean", EXEC: "done"}
+_LAST_LOOK = 2.0
+"""Seconds for the last request of a wait that has timed out, which checks whether the job has finished anyway."""
 
 
 def signed_request(jobspec: Jobspec, urgency: int, flags: int) -> dict[str, Any]:
@@ -130,14 +137,15 @@ class Jobs(Hinting):
         """Submit a job. Returns its id."""
         return int(self.begin_submit(jobspec, urgency=urgency, flags=flags).get()["id"])
 
-    def run(self, command: list[str], *, timeout: float | None = None, **how: Any) -> JobOutput:  # noqa: ANN401
+    def run(self, command: list[str], *, timeout: Timeout | None = None, **how: Any) -> JobOutput:  # noqa: ANN401
         """Run a command as a job, and return its output. Raises JobFailed, and TimeoutError.
 
-        ``timeout`` is in seconds; the default is that of the handle. After a timeout, the job continues to run.
+        The default ``timeout`` is that of the handle. After a timeout, the job continues to run.
         ``how`` are arguments of :func:`pytest_flux.client.jobspec.from_command`.
         """
         from pytest_flux.client.jobspec import from_command
 
+        timeout = optional_seconds(timeout)
         follower, output, result = self._collect(self.submit(from_command(command, **how)))
         self._finish(follower, timeout)
         result.check()
@@ -146,12 +154,14 @@ class Jobs(Hinting):
     # -- watching
 
     def watch(
-        self, jobid: JobId, path: str = MAIN, *, wait: bool = False, timeout: float | None = None
+        self, jobid: JobId, path: str = MAIN, *, wait: bool = False, timeout: Timeout | None = None
     ) -> Iterator[Event]:
-        """The events of one log of the job, until the log is complete. TimeoutError after ``timeout`` seconds.
+        """The events of one log of the job, until the log is complete. Raises TimeoutError after ``timeout``.
 
-        With ``wait``, the log need not exist yet. Leaving the iteration ends the request.
+        With ``wait``, the log need not exist yet. Leaving the iteration ends the request. Events that have already
+        happened are yielded even if ``timeout`` is 0.
         """
+        timeout, seen = optional_seconds(timeout), 0
         deadline = None if timeout is None else time.monotonic() + timeout
         rpc = watch_log(self.flux, job_id(jobid), path, WAIT_FOR_CREATION if wait else 0)
         try:
@@ -169,15 +179,29 @@ class Jobs(Hinting):
                 except TimeoutError:
                     if timeout is None:
                         raise
+                    past = self._past_events(jobid, path)
+                    yield from past[seen:]
+                    if past and past[-1]["name"] == _LAST_EVENTS.get(path):
+                        return
                     text = f"the log of job {f58(job_id(jobid))} is not complete within {timeout:g} s"
                     raise TimeoutError(text) from None
-                yield from events_of(answer)
+                events = events_of(answer)
+                seen += len(events)
+                yield from events
         finally:
             if not rpc.finished:
                 rpc.cancel(CANCEL_TOPIC)
                 rpc.abandon()
 
-    def wait_event(self, jobid: JobId, name: str, path: str = MAIN, timeout: float | None = None) -> Event:
+    def _past_events(self, jobid: JobId, path: str) -> Sequence[Event]:
+        """The events that a log contains now; none if it does not exist or the broker does not respond."""
+        request = {"id": job_id(jobid), "keys": [path], "flags": 0}
+        try:
+            return decode_eventlog(self.flux.rpc("job-info.lookup", request).get(_LAST_LOOK)[path])
+        except (FluxError, TimeoutError):
+            return ()
+
+    def wait_event(self, jobid: JobId, name: str, path: str = MAIN, timeout: Timeout | None = None) -> Event:
         """Wait for the first event named ``name``. Raises LookupError if the log ends without it, or TimeoutError."""
         if path == MAIN:
             check_event(name)
@@ -186,14 +210,14 @@ class Jobs(Hinting):
                 return event
         raise LookupError(f"event '{name}' never received")
 
-    def result(self, jobid: JobId, timeout: float | None = None) -> JobResult:
+    def result(self, jobid: JobId, timeout: Timeout | None = None) -> JobResult:
         """Wait until the job is inactive. Returns its result."""
         result = JobResult(job_id(jobid))
         for event in self.watch(jobid, timeout=timeout):
             result.add(event)
         return result
 
-    def wait_state(self, jobid: JobId, state: str, timeout: float | None = None) -> None:
+    def wait_state(self, jobid: JobId, state: str, timeout: Timeout | None = None) -> None:
         """Wait until the job is or was in a state, such as ``RUN``, or has a result, such as ``FAILED``.
 
         Raises LookupError if the job ends without reaching that state or result, and TimeoutError.
@@ -205,7 +229,7 @@ class Jobs(Hinting):
                 return
         raise LookupError(f"never {state}: {result.status}")
 
-    def so_far(self, jobid: JobId, timeout: float | None = None) -> JobResult:
+    def so_far(self, jobid: JobId, timeout: Timeout | None = None) -> JobResult:
         """The present state and result of the job."""
         result = JobResult(job_id(jobid))
         request = {"id": result.id, "keys": [MAIN], "flags": 0}
@@ -213,7 +237,7 @@ class Jobs(Hinting):
             result.add(event)
         return result
 
-    def output(self, jobid: JobId, timeout: float | None = None) -> JobOutput:
+    def output(self, jobid: JobId, timeout: Timeout | None = None) -> JobOutput:
         """Wait until the job is inactive. Returns its output."""
         follower, output, _ = self._collect(jobid)
         self._finish(follower, timeout)
@@ -226,19 +250,24 @@ class Jobs(Hinting):
         follower.start()
         return follower, output.output, result
 
-    def _finish(self, follower: JobFollower, timeout: float | None) -> None:
-        timeout = self.flux.timeout if timeout is None else timeout
+    def _finish(self, follower: JobFollower, timeout: Timeout | None, *, has_finished: bool = False) -> None:
+        timeout = self.flux.timeout if timeout is None else optional_seconds(timeout)
         deadline = None if timeout is None else time.monotonic() + timeout
         while not follower.done:
             left = None if deadline is None else deadline - time.monotonic()
             if left is not None and left <= 0:
+                past = () if has_finished else self._past_events(follower.jobid, MAIN)
+                if past and past[-1]["name"] == _LAST_EVENTS[MAIN]:
+                    # Only reading the output takes longer, and that has the timeout of any other response.
+                    self._finish(follower, None, has_finished=True)
+                    return
                 follower.detach()
                 raise TimeoutError(f"job {f58(follower.jobid)} has not ended within {timeout:g} s")
             self.flux.dispatch(left)
         if follower.error is not None:
             raise follower.error
 
-    def wait(self, jobid: JobId = ANY_JOB, timeout: float | None = None) -> dict[str, Any]:
+    def wait(self, jobid: JobId = ANY_JOB, timeout: Timeout | None = None) -> dict[str, Any]:
         """Wait for a job that was submitted as WAITABLE, and return ``{id, success, errstr}``.
 
         Raises FluxError ECHILD if there is no such job.
@@ -294,7 +323,8 @@ class Jobs(Hinting):
     def get(self, jobid: JobId, attrs: Iterable[str] = ("all",)) -> dict[str, Any]:
         """The attributes of one job, from `job-list`.
 
-        The numbers ``state`` and ``result`` also compare equal to their names: ``state == "RUN"``.
+        The numbers ``state`` and ``result`` also compare equal to their names, and hash like them:
+        ``state == "RUN"``, ``state in {"RUN", "CLEANUP"}``.
         """
         request = {"id": job_id(jobid), "attrs": list(attrs)}
         found: dict[str, Any] = self.flux.rpc("job-list.list-id", request).get()["job"]
@@ -307,7 +337,7 @@ class Jobs(Hinting):
         constraint: Mapping[str, Any] | None = None,
         max_entries: int = 0,
         since: float = 0.0,
-        timeout: float | None = None,
+        timeout: Timeout | None = None,
     ) -> list[dict[str, Any]]:
         """The attributes of jobs that match a constraint (RFC 31), from `job-list`.
 

@@ -26,6 +26,7 @@ if TYPE_CHECKING:
     from typing import Any
 
     from pytest_flux.client.connection import Connection, Rpc
+    from pytest_flux.client.timeouts import Timeout
 
     Json = Any
 
@@ -170,13 +171,13 @@ class Kvs(Hinting):
         append: bool = False,
         full: bool = False,
         uniq: bool = False,
-        timeout: float | None = None,
+        timeout: Timeout | None = None,
     ) -> Iterator[bytes]:
         """Yield the value, and yield it again whenever it is written. Ends with ENOENT when the key is removed.
 
         With ``wait``, the key need not exist yet. ``append`` yields only the added data. ``uniq`` yields only values
         that differ from the previous one. ``full`` also notices when a new link or parent directory changes the
-        value. ``timeout`` is the limit of each wait, in seconds (TimeoutError). Leaving the iteration ends the
+        value. ``timeout`` applies to each wait (TimeoutError). Leaving the iteration ends the
         request.
         """
         flags = WATCH | wait * WAITCREATE | append * WATCH_APPEND | full * WATCH_FULL | uniq * WATCH_UNIQ
@@ -191,7 +192,7 @@ class Kvs(Hinting):
                 rpc.cancel()
                 rpc.abandon()
 
-    def wait_create(self, key: str, timeout: float | None = None) -> bytes:
+    def wait_create(self, key: str, timeout: Timeout | None = None) -> bytes:
         """Wait until a key exists, and return its value."""
         return value_of(self.lookup(key, WAITCREATE).get(timeout)).value()
 
@@ -257,7 +258,7 @@ class Kvs(Hinting):
         """The answer of `kvs.getroot`: ``{owner, rootseq, rootref, flags, namespace}``."""
         return self.flux.rpc("kvs.getroot", {"namespace": self.namespace, "flags": 0}).get()
 
-    def wait_version(self, sequence: int, timeout: float | None = None) -> Root:
+    def wait_version(self, sequence: int, timeout: Timeout | None = None) -> Root:
         """Wait until the root has at least this sequence number."""
         request = {"rootseq": sequence, "namespace": self.namespace}
         answer = self.flux.rpc("kvs.wait-version", request).get(timeout)

@@ -13,6 +13,7 @@ from pytest_flux.system import process_table, waiting
 from pytest_flux.system.unpatched import signal
 
 if TYPE_CHECKING:
+    from pytest_flux.client.timeouts import Timeout
     from pytest_flux.instance.lifecycle import Lifecycle
 
 
@@ -41,7 +42,7 @@ class BrokerHandle(Hinting):
         pid = self.pid
         return f"<broker {self.rank}, {'not running' if pid < 0 else f'pid {pid}'}>"
 
-    def _ask(self, topic: str, payload: dict[str, Any], timeout: float | None = None) -> dict[str, Any]:
+    def _ask(self, topic: str, payload: dict[str, Any], timeout: Timeout | None = None) -> dict[str, Any]:
         from pytest_flux.client.connection import Connection
 
         uri = f"local://{self._lifecycle.rundir}/start"
@@ -111,7 +112,7 @@ class BrokerHandle(Hinting):
             raise FluxError(errno.EEXIST, f"broker {self.rank} runs already (pid {self.pid})") from None
         self._lifecycle.killed.discard(self.rank)
 
-    def wait(self, timeout: float | None = None) -> int:
+    def wait(self, timeout: Timeout | None = None) -> int:
         """Wait until the broker ends, and return its exit code, 128 + n for signal n. Raises TimeoutError."""
         try:
             return int(self._ask("start.wait", {"rank": self.rank}, timeout)["exit_rc"])

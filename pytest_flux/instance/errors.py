@@ -6,10 +6,12 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from pytest_flux.client.kvs import PRIMARY, TREEOBJ, Kvs
+from pytest_flux.client.timeouts import to_seconds
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.system.unpatched import os, subprocess
 
 if TYPE_CHECKING:
+    from pytest_flux.client.timeouts import Timeout
     from pytest_flux.protocol.treeobj import TreeObject
 
 _T = TypeVar("_T")
@@ -86,12 +88,12 @@ class NamingKvs(Kvs):
         """The value of a key. If the key does not exist, return ``default`` if it is given."""
         return self._named(key, lambda: super(NamingKvs, self).get(key, *default))
 
-    def wait_create(self, key: str, timeout: float | None = None) -> bytes:
+    def wait_create(self, key: str, timeout: Timeout | None = None) -> bytes:
         """Wait until a key exists, and return its value."""
         try:
             return self._named(key, lambda: super(NamingKvs, self).wait_create(key, timeout))
         except TimeoutError:
-            limit = self.flux.timeout if timeout is None else timeout
+            limit = self.flux.timeout if timeout is None else to_seconds(timeout)
             raise TimeoutError(f"Kvs key {key!r} was not created within {limit:g} s") from None
 
     def watch(self, key: str, **how: Any) -> Iterator[bytes]:  # noqa: ANN401 - as Kvs has it

@@ -5,10 +5,13 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
+from pytest_flux.client.timeouts import to_seconds
+
 if TYPE_CHECKING:
     from types import TracebackType
 
     from pytest_flux.client import Flux
+    from pytest_flux.client.timeouts import Timeout
     from pytest_flux.protocol.message import Message
 
 
@@ -36,9 +39,9 @@ class Events:
         while True:
             yield self.next()
 
-    def next(self, timeout: float | None = None) -> Message:
+    def next(self, timeout: Timeout | None = None) -> Message:
         """Wait for the next event. Raises TimeoutError."""
-        patience = self._timeout if timeout is None else timeout
+        patience = self._timeout if timeout is None else to_seconds(timeout)
         try:
             return self._client.event_recv(patience)
         except TimeoutError:

@@ -14,6 +14,7 @@ from pytest_flux._moved import MOVED_TO_LIFECYCLE
 from pytest_flux.client.control_connection import connect
 from pytest_flux.client.hints import Hinting, nearest
 from pytest_flux.client.kvs import PRIMARY
+from pytest_flux.client.timeouts import optional_seconds
 from pytest_flux.instance.brokers import BrokerHandle
 from pytest_flux.instance.errors import BindingsError, NamingKvs, ProgramFailed, ProgramTimeout, named, refuse_words
 from pytest_flux.instance.events import Events
@@ -35,6 +36,7 @@ if TYPE_CHECKING:
     from pytest_flux.client import Flux
     from pytest_flux.client.jobs import HasJobspec, JobId
     from pytest_flux.client.kvs import Kvs
+    from pytest_flux.client.timeouts import Timeout
     from pytest_flux.faults.injector import Faults
     from pytest_flux.instance.settings import SettingsKeywords
     from pytest_flux.instance.submission import Command, SubmitKeywords
@@ -285,6 +287,7 @@ class FluxInstance(Hinting):
         if "input" in options:
             del defaults["stdin"]
         check = options.pop("check", False)
+        options["timeout"] = optional_seconds(options.get("timeout"))
         options = {**defaults, **options}
         if options["env"] is None:
             options["env"] = self.env
@@ -314,7 +317,7 @@ class FluxInstance(Hinting):
         payload: dict[str, Any] | None = None,
         *,
         rank: int = NODEID_ANY,
-        timeout: float | None = None,
+        timeout: Timeout | None = None,
     ) -> dict[str, Any]:
         """Send a request to a service, at ``rank`` or the nearest broker. Return its response. Raises FluxError."""
         wait = self.lifecycle.patience(timeout)
@@ -340,7 +343,7 @@ class FluxInstance(Hinting):
             hint = f": did you mean {near[0]!r}?" if near else ""
             raise FluxError(errno.ENOENT, f"attribute {name!r}: {os.strerror(errno.ENOENT)}{hint}") from None
 
-    def events(self, topic: str = "", timeout: float | None = None) -> Events:
+    def events(self, topic: str = "", timeout: Timeout | None = None) -> Events:
         """Subscribe to the events whose topic begins with ``topic``, on a separate connection."""
         return Events(connect(self.uri, self.lifecycle.patience(timeout)), topic, self.lifecycle.patience(timeout))
 
@@ -437,7 +440,7 @@ class FluxInstance(Hinting):
             raise BindingsError(f"no Python bindings of Flux: `import flux` says {error}") from None
         return flux.Flux(self.uri)
 
-    def wait_status(self, status: str, *, rank: int = 0, timeout: float | None = None) -> None:
+    def wait_status(self, status: str, *, rank: int = 0, timeout: Timeout | None = None) -> None:
         """Wait until the overlay network below ``rank`` is full, partial, degraded, lost or offline.
 
         Raises TimeoutError, which names the present status, and ValueError for an unknown status.

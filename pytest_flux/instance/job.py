@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any, Literal, TypeVar, overload
 
 from pytest_flux.client.hints import Hinting
 from pytest_flux.client.job_follow import JobText
+from pytest_flux.client.timeouts import to_seconds
 from pytest_flux.instance import job_sync
 from pytest_flux.instance.errors import named
 from pytest_flux.protocol.errors import FluxError
@@ -15,6 +16,7 @@ from pytest_flux.protocol.fluid import f58
 if TYPE_CHECKING:
     from pytest_flux.client import Flux
     from pytest_flux.client.job_follow import JobOutput, JobResult
+    from pytest_flux.client.timeouts import Timeout
 
 
 _T = TypeVar("_T")
@@ -48,7 +50,7 @@ OTHER_NAMES = {
 
 
 class Job(Hinting):
-    """A job of the instance. ``timeout``, in seconds, is the limit of every wait (TimeoutError).
+    """A job of the instance. Timeouts are seconds, durations such as ``"90s"``, or timedeltas.
 
     In text, a job is shown as its id, so that it can be used in commands: ``f"flux job info {job} R"``.
     """
@@ -102,12 +104,12 @@ class Job(Hinting):
         return self._name(lambda flux: job_sync.progress(flux, self.id, self._timeout))
 
     @overload
-    def wait(self, state: None = None, timeout: float | None = None) -> JobResult: ...
+    def wait(self, state: None = None, timeout: Timeout | None = None) -> JobResult: ...
 
     @overload
-    def wait(self, state: str, timeout: float | None = None) -> None: ...
+    def wait(self, state: str, timeout: Timeout | None = None) -> None: ...
 
-    def wait(self, state: str | None = None, timeout: float | None = None) -> JobResult | None:
+    def wait(self, state: str | None = None, timeout: Timeout | None = None) -> JobResult | None:
         """Wait until the job has ended, and return its result: ``assert job.wait() == 0``.
 
         With a ``state``, wait until the job is or was in that state: ``job.wait("RUN")``. Raises JobLookupError if
@@ -120,17 +122,17 @@ class Job(Hinting):
         self._name(lambda flux: job_sync.settle(flux, self.id, state, timeout))
         return None
 
-    def result(self, timeout: float | None = None) -> JobResult:
+    def result(self, timeout: Timeout | None = None) -> JobResult:
         """Wait until the job has ended, and return its result: ``status``, ``returncode``, ``check()``, ..."""
         return self._wait("ended", timeout, lambda flux, patience: flux.jobs.result(self.id, patience))
 
     @overload
-    def output(self, timeout: float | None = None, *, text: Literal[False] = False) -> JobOutput: ...
+    def output(self, timeout: Timeout | None = None, *, text: Literal[False] = False) -> JobOutput: ...
 
     @overload
-    def output(self, timeout: float | None = None, *, text: Literal[True]) -> JobText: ...
+    def output(self, timeout: Timeout | None = None, *, text: Literal[True]) -> JobText: ...
 
-    def output(self, timeout: float | None = None, *, text: bool = False) -> JobOutput | JobText:
+    def output(self, timeout: Timeout | None = None, *, text: bool = False) -> JobOutput | JobText:
         """Wait until the job has ended, and return its output: ``stdout`` and ``stderr``.
 
         With ``text``, both are str, otherwise bytes.
@@ -138,7 +140,7 @@ class Job(Hinting):
         output = self._wait("ended", timeout, lambda flux, patience: flux.jobs.output(self.id, patience))
         return JobText(output) if text else output
 
-    def wait_event(self, name: str, timeout: float | None = None) -> Any:  # noqa: ANN401 - an RFC 18 event
+    def wait_event(self, name: str, timeout: Timeout | None = None) -> Any:  # noqa: ANN401 - an RFC 18 event
         """Wait for an event in the job's main log: ``start``, ``finish``, ``clean``, ``exception``, ... (RFC 21)."""
 
         def wait(flux: Flux, patience: float) -> Any:  # noqa: ANN401
@@ -180,9 +182,9 @@ class Job(Hinting):
         """Call ``ask``, which sends a request about the job. If it raises an error, add the job id to the text."""
         return named(f"job {self.f58}", lambda: ask(self._connect()))
 
-    def _wait(self, what: str, timeout: float | None, ask: Callable[[Flux, float], _T]) -> _T:
+    def _wait(self, what: str, timeout: Timeout | None, ask: Callable[[Flux, float], _T]) -> _T:
         """Wait for ``ask`` to succeed. If it fails or times out, the error names ``what`` and describes the job."""
-        patience = self._timeout if timeout is None else timeout
+        patience = self._timeout if timeout is None else to_seconds(timeout)
         try:
             return self._name(lambda flux: ask(flux, patience))
         except TimeoutError:

@@ -12,6 +12,7 @@ from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING
 
 from pytest_flux.client.control_connection import connect
+from pytest_flux.client.timeouts import to_seconds
 from pytest_flux.instance.brokers import BrokerHandle, Brokers
 from pytest_flux.instance.errors import InstanceError
 from pytest_flux.instance.log import InstanceLog, LogText, last_words, progress, tail, without_shutdown
@@ -26,6 +27,7 @@ from pytest_flux.system.unpatched import os, select, time
 
 if TYPE_CHECKING:
     from pytest_flux.client import Flux
+    from pytest_flux.client.timeouts import Timeout
     from pytest_flux.faults.injector import Faults, History
 
 _STOPPED_BY_US = 128 + 15
@@ -353,9 +355,9 @@ class Lifecycle:
 
     # -- connections
 
-    def patience(self, timeout: float | None) -> float:
+    def patience(self, timeout: Timeout | None) -> float:
         """The time to wait, in seconds: ``timeout`` if given, else that of the settings."""
-        return self.settings.timeout if timeout is None else timeout
+        return self.settings.timeout if timeout is None else to_seconds(timeout)
 
     @property
     def client(self) -> Flux:

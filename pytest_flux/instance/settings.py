@@ -13,13 +13,18 @@ import functools
 import json
 import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field, fields, replace
-from typing import Any, TypedDict, TypeVar
+from typing import TYPE_CHECKING, Any, TypedDict, TypeVar
 
 from pytest_flux.client.hints import nearest
+from pytest_flux.client.timeouts import to_seconds
 from pytest_flux.instance import PERSONALITIES
 from pytest_flux.launcher.spec import CLOCK_MODES, START_MODES, LaunchError, LaunchSpec, hostnames
 from pytest_flux.system.unpatched import os
+
+if TYPE_CHECKING:
+    from pytest_flux.client.timeouts import Timeout
 
 Type = tuple[type, ...]
 _T = TypeVar("_T")
@@ -180,9 +185,9 @@ class SettingsKeywords(TypedDict, total=False):
     conf: Mapping[str, Any]
     hosts: str | None
     start_mode: str
-    exit_timeout: float
+    exit_timeout: Timeout
     wrap: str | Sequence[str]
-    timeout: float
+    timeout: Timeout
     clock: str | None
 
 
@@ -198,9 +203,9 @@ class MarkerKeywords(TypedDict, total=False):
     conf: Mapping[str, Any] | Sequence[Mapping[str, Any]]
     hosts: str | list[str] | None
     start_mode: str | list[str]
-    exit_timeout: float | list[float]
+    exit_timeout: Timeout | list[Timeout]
     wrap: str | Sequence[str]
-    timeout: float | list[float]
+    timeout: Timeout | list[Timeout]
     clock: str | list[str | None] | None
     fresh: bool
 
@@ -221,9 +226,9 @@ class FixtureKeywords(TypedDict, total=False):
     conf: Mapping[str, Any] | Sequence[Mapping[str, Any]] | Callable[[Any], Mapping[str, Any]]
     hosts: str | list[str] | Callable[[Any], str | None] | None
     start_mode: str | list[str] | Callable[[Any], str]
-    exit_timeout: float | list[float] | Callable[[Any], float]
+    exit_timeout: Timeout | list[Timeout] | Callable[[Any], Timeout]
     wrap: str | Sequence[str] | Callable[[Any], str | Sequence[str]]
-    timeout: float | list[float] | Callable[[Any], float]
+    timeout: Timeout | list[Timeout] | Callable[[Any], Timeout]
     clock: str | list[str | None] | Callable[[Any], str | None] | None
 
 
@@ -299,9 +304,7 @@ class Settings:
             if "clock.mode" in self.attrs:
                 raise SettingsError(f"clock={self.clock!r}, attrs={{'clock.mode': ...}}: two words for one thing")
         for name in _SECONDS:
-            value = getattr(self, name)
-            if type(value) not in (int, float) or not value >= 0:
-                raise SettingsError(f"{name}={value!r}: a number of seconds is expected")
+            object.__setattr__(self, name, _seconds(name, getattr(self, name)))
         if self.personality == "system":
             if self.hosts is not None:
                 raise SettingsError("hosts=, personality='system': that personality has host names of its own")
@@ -346,6 +349,13 @@ class Settings:
 
 
 NAMES = tuple(item.name for item in fields(Settings))
+
+
+def _seconds(name: str, value: Timeout) -> float:
+    with suppress(TypeError, ValueError):
+        if not isinstance(value, bool) and (seconds := to_seconds(value)) >= 0:
+            return seconds
+    raise SettingsError(f"{name}={value!r}: expected seconds, a duration such as '90s', or a timedelta")
 
 
 def _choose(name: str, value: object, choices: Sequence[str]) -> None:

@@ -36,10 +36,12 @@ class _Setting(NamedTuple):
     def convert(self, value: Any) -> Any:  # noqa: ANN401 - what pytest has
         """Convert the value of an option or ini setting to the type of its default. Raises UsageError."""
         kind: Callable[[Any], Any] = type(self.default)
+        if self.metavar == "SECONDS":
+            kind = _seconds
         try:
             converted = _truth(value) if kind is bool else kind(value)
         except (TypeError, ValueError):
-            what = "true or false is expected" if kind is bool else "a number is expected"
+            what = _EXPECTED.get(kind, "a number is expected")
         else:
             if self.choices and converted not in self.choices:
                 what = f"one of {', '.join(filter(None, self.choices))} is expected"
@@ -60,6 +62,17 @@ def _truth(value: bool | str) -> bool:
         raise ValueError(value)
     return word in _TRUE
 
+
+def _seconds(value: float | str) -> float:
+    from pytest_flux.client.timeouts import to_seconds
+
+    return float(to_seconds(value))
+
+
+_EXPECTED: dict[object, str] = {
+    bool: "true or false is expected",
+    _seconds: "expected seconds, or a duration such as 90s",
+}
 
 SHAPE = (
     _Setting("size", "N", 1, "number of brokers of a Flux instance, unless a test says otherwise"),

@@ -41,7 +41,8 @@ PRIORITY_MIN, PRIORITY_MAX = 0, 4294967295
 class _Named(int):
     """A number that also equals its name, in any letter case. Flux's services answer ``16``; users write ``"RUN"``.
 
-    JSON and f-strings show the number.
+    JSON and f-strings show the number. An object has only one hash, and ours is that of the name, so that
+    ``state in {"RUN"}`` works. To look one up in a set or dict of numbers, use ``int(state)``.
     """
 
     _names: Mapping[int, str] = {}
@@ -52,7 +53,9 @@ class _Named(int):
     def __ne__(self, other: object) -> bool:
         return not self == other
 
-    __hash__ = int.__hash__
+    def __hash__(self) -> int:
+        return hash(self._names.get(int(self), int(self)))
+
     __str__ = int.__repr__
 
     def __repr__(self) -> str:
@@ -79,11 +82,15 @@ def with_names(job: dict[str, Any]) -> dict[str, Any]:
     return job
 
 
+def _number(value: int) -> int:
+    return int(value) if isinstance(value, _Named) else value
+
+
 def state_name(state: int) -> str:
     """The name of one state. Raises ProtocolError for an unknown number."""
-    if state not in _STATE_NAMES:
+    if _number(state) not in _STATE_NAMES:
         raise ProtocolError("not a job state", str(state))
-    return _STATE_NAMES[state]
+    return _STATE_NAMES[int(state)]
 
 
 def parse_state(name: str) -> int:
@@ -100,9 +107,9 @@ def parse_state(name: str) -> int:
 
 def result_name(result: int) -> str:
     """The name of a result. Raises ProtocolError for an unknown number."""
-    if result not in _RESULT_NAMES:
+    if _number(result) not in _RESULT_NAMES:
         raise ProtocolError("not a job result", str(result))
-    return _RESULT_NAMES[result]
+    return _RESULT_NAMES[int(result)]
 
 
 def parse_result(name: str) -> int:

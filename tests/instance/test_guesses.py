@@ -76,7 +76,9 @@ def test_numbers_of_flux_equal_their_names(flux: Flux) -> None:
     assert info["result"] == "completed"
     assert f"{info['result']}" == "1"
     listed = flux.client.jobs.list(constraint={"states": [64]})
-    assert {each["state"] for each in listed} == {64}
+    assert {each["state"] for each in listed} == {"INACTIVE"}
+    assert info["result"] in {"COMPLETED", "FAILED"}
+    assert {int(each["state"]) for each in listed} == {64}
 
 
 def test_jobs_in_the_place_of_ids(flux: Flux) -> None:

@@ -177,7 +177,7 @@ def test_fixtures_of_a_class(run: Run) -> None:
         ("personality='ful'", "personality='ful': did you mean 'full'?"),
         ("start_mode='leeder'", "start_mode='leeder': did you mean 'leader'?"),
         ("hosts='a,b', size=3", "hosts='a,b', size=3: that is 2 hosts: did you mean size=2?"),
-        ("exit_timeout=-1", "exit_timeout=-1: a number of seconds is expected"),
+        ("exit_timeout=-1", "exit_timeout=-1: expected seconds, a duration"),
         ("attrs=1", "attrs=1: a mapping is expected"),
         ("size=[]", "::test: size=[[]]: an empty list leaves no test"),
         ("frsh=True", "unknown keyword 'frsh': did you mean 'fresh'?"),

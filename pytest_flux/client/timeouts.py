@@ -1,0 +1,40 @@
+"""Timeouts as users write them: seconds, a duration such as ``"90s"`` (RFC 23), or a timedelta."""
+
+from __future__ import annotations
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from datetime import timedelta
+
+    Timeout = float | str | timedelta
+
+
+def to_seconds(timeout: Timeout) -> float:
+    """Convert a timeout to seconds. Raises TypeError or ValueError if it is not a duration."""
+    if isinstance(timeout, (int, float)):
+        return timeout
+    # Imported late, because the `flux` command passes only numbers and must start fast.
+    from datetime import timedelta
+
+    from pytest_flux.protocol.duration import parse_duration
+    from pytest_flux.protocol.errors import ProtocolError
+
+    if isinstance(timeout, timedelta):
+        return timeout.total_seconds()
+    problem = f"invalid timeout {timeout!r}: expected seconds, a duration such as '90s', or a timedelta"
+    if not isinstance(timeout, str):
+        if not hasattr(timeout, "__float__"):
+            raise TypeError(problem)
+        return float(timeout)
+    # Flux reads a string without a number, such as "" or "s", as 0; we reject it.
+    if timeout.strip() in ("", "ms", "s", "m", "h", "d"):
+        raise ValueError(problem)
+    try:
+        return parse_duration(timeout)
+    except ProtocolError:
+        raise ValueError(problem) from None
+
+
+def optional_seconds(timeout: Timeout | None) -> float | None:
+    """Like :func:`to_seconds`, but None stays None."""
+    return None if timeout is None else to_seconds(timeout)
