@@ -6,8 +6,8 @@ The text of a :class:`BadDay` is Python code. ``from pytest_flux.faults import *
 from __future__ import annotations
 
 from pytest_flux.faults.days import BadDay, bad_day
-from pytest_flux.faults.injector import Broken, Faults
-from pytest_flux.faults.kinds import (
+from pytest_flux.injection.injector import Broken, Faults
+from pytest_flux.injection.kinds import (
     disconnect,
     drain,
     expire,

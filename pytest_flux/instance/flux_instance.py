@@ -37,7 +37,7 @@ if TYPE_CHECKING:
     from pytest_flux.client.jobs import HasJobspec, JobId
     from pytest_flux.client.kvs import Kvs
     from pytest_flux.client.timeouts import Timeout
-    from pytest_flux.faults.injector import Faults
+    from pytest_flux.injection.injector import Faults
     from pytest_flux.instance.settings import SettingsKeywords
     from pytest_flux.instance.submission import Command, SubmitKeywords
     from pytest_flux.simtime.clock import InstanceClock
@@ -361,7 +361,7 @@ class FluxInstance(Hinting):
     def faults(self) -> Faults:
         """Faults on purpose: ``flux_instance.faults.add(drain(rank=2, at="3m"))``. See :mod:`pytest_flux.faults`."""
         if self.lifecycle.faults is None:
-            from pytest_flux.faults.injector import Faults
+            from pytest_flux.injection.injector import Faults
 
             self.lifecycle.faults = Faults(self)
         return self.lifecycle.faults

@@ -27,7 +27,7 @@ from pytest_flux.faults import (
     stop_queue,
     time_out,
 )
-from pytest_flux.faults.kinds import OfJob
+from pytest_flux.injection.kinds import OfJob
 from pytest_flux.instance.flux_instance import FluxInstance
 from pytest_flux.protocol.job_state import RUN
 from tests.parity.instances import eventually

@@ -20,7 +20,7 @@ from pytest_flux.plugin.tracebacks import is_plain
 
 if TYPE_CHECKING:
     from pytest_flux.faults import BadDay
-    from pytest_flux.faults.kinds import Fault
+    from pytest_flux.injection.kinds import Fault
     from pytest_flux.instance.flux_instance import FluxInstance
     from pytest_flux.instance.settings import Settings
 
@@ -51,7 +51,7 @@ def marked(item: pytest.Item) -> Marked | None:
     marker = item.get_closest_marker("flux_faults")
     if marker is None:
         return None
-    from pytest_flux.faults.kinds import Fault
+    from pytest_flux.injection.kinds import Fault
 
     text = ""
     kinds = marker.kwargs.get("kinds", ())

@@ -288,7 +288,7 @@ class LocalConnector:
         client.forget(name)
         del self._router.services[name]
 
-    # -- faults that tests cause on purpose (pytest_flux/faults/kinds.py); flux-core has no such requests
+    # -- faults that tests cause on purpose (pytest_flux/injection/kinds.py); flux-core has no such requests
 
     def _spare(self, client: Client, request: Request) -> None:
         """``connector-local.spare``: exempt this client from faults. The plugin sends this on its own connections."""

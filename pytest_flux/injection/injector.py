@@ -19,7 +19,7 @@ from datetime import datetime, timezone
 from functools import partial
 from typing import TYPE_CHECKING
 
-from pytest_flux.faults.kinds import Fault, Instance, Lasting, OfJob, time_of
+from pytest_flux.injection.kinds import Fault, Instance, Lasting, OfJob, time_of
 from pytest_flux.simtime.clock import seconds_of
 from pytest_flux.simtime.patches import interrupt
 from pytest_flux.system import waiting
