@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any
 
 from pytest_flux.client.job_follow import EXEC
 from pytest_flux.client.jobs import signal_number
+from pytest_flux.client.timeouts import to_seconds
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.job_state import STATES, with_names
 from pytest_flux.system import waiting
@@ -22,6 +23,7 @@ from pytest_flux.system import waiting
 if TYPE_CHECKING:
     from pytest_flux.client import Flux
     from pytest_flux.client.job_follow import JobResult
+    from pytest_flux.client.timeouts import Timeout
 
 GRACE = 3.0
 """Seconds to wait for a step that normally takes milliseconds, but that a test may be delaying on purpose.
@@ -48,11 +50,11 @@ def info(flux: Flux, jobid: int, timeout: float) -> dict[str, Any]:
         return with_names(flux.rpc("job-list.list-id", request).get(timeout)["job"])
 
 
-def settle(flux: Flux, jobid: int, state: str, timeout: float | None) -> None:
+def settle(flux: Flux, jobid: int, state: str, timeout: Timeout | None) -> None:
     """Finish a wait for ``state``: in RUN, give the tasks up to GRACE seconds, or ``timeout``, to start."""
     if state.upper() in ("RUN", "R", "RUNNING"):
         with waiting.real_time, suppress(TimeoutError):
-            _wait_for_tasks(flux, jobid, GRACE if timeout is None else min(GRACE, timeout))
+            _wait_for_tasks(flux, jobid, GRACE if timeout is None else min(GRACE, to_seconds(timeout)))
 
 
 def cancel(flux: Flux, jobid: int, note: str | None, timeout: float) -> None:

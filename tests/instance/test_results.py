@@ -43,7 +43,7 @@ def test_zero_timeout(engine):
         with pytest.raises(pytest_flux.JobLookupError):
             job.wait("FAILED", timeout=0)
         running = flux.submit(["sleep", "inf"])
-        running.wait("RUN")
+        running.wait("RUN", timeout="1m")
         running.wait("RUN", timeout=0)
         for wait in running.wait, running.output:
             with pytest.raises(pytest_flux.JobTimeout):
