@@ -13,18 +13,25 @@ from pytest_flux.embedded.commands import completion, manual
 from pytest_flux.plugin import options
 
 ABOUT = """\
-The plugin gives tests instances of Flux. A test that names flux_instance as an argument gets one for itself. The
-marker flux, as in @pytest.mark.flux(size=4), sets its shape. Afterwards nothing is left: no process, no socket, no
-directory. If Flux is not installed, an embedded broker in Python runs.
+The plugin provides Flux instances to tests. A test that requests the flux_instance fixture gets its own instance,
+configured by the flux marker, as in @pytest.mark.flux(size=4). All processes, sockets and directories are removed
+afterwards. If Flux is not installed, the plugin uses an embedded broker written in Python.
 
-The other pages of the manual are in docs/ of the repository."""
+Inside an embedded instance, flux help COMMAND shows the manual page of a command. The full manual is in the docs/
+directory of the repository."""
 
 
 def write(directory: Path) -> None:
     """Write all files below a directory, as they lie below the prefix of an installation."""
-    pages = {f"man1/{name}": text for name, text in manual.pages()}
-    pages["man7/pytest-flux.7"] = plugin_page()
-    for name, text in {**{f"man/{name}": text for name, text in pages.items()}, **dict(completion.scripts())}.items():
+    # flux-core may be installed in the same prefix. pip would overwrite its files of the same names, such as
+    # flux-start.1, and delete them on uninstall. So only names that flux-core does not use go to the standard places.
+    files = {f"pytest-flux/man/man1/{name}": text for name, text in manual.pages()}
+    files["man/man7/pytest-flux.7"] = plugin_page()
+    for name, text in completion.scripts():
+        files[f"pytest-flux/{name}"] = text
+        if "flux-start" in name:
+            files[name] = text
+    for name, text in files.items():
         path = directory / "share" / name
         path.parent.mkdir(parents=True, exist_ok=True)
         path.write_text(text, encoding="utf-8")

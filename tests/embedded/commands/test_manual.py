@@ -37,13 +37,24 @@ def unescaped(text: str) -> str:
 
 
 def test_every_command_has_a_page(installed: Path) -> None:
-    pages = {path.name for path in (installed / "man/man1").iterdir()}
+    pages = {path.name for path in (installed / "pytest-flux/man/man1").iterdir()}
     assert pages == {"flux.1", "flux-start.1", *(f"flux-{entry.name}.1" for entry in TABLE)}
     for topic in flux_topic().subtopics:
-        text = unescaped((installed / f"man/man1/{topic.name.replace(' ', '-')}.1").read_text(encoding="utf-8"))
+        page = installed / f"pytest-flux/man/man1/{topic.name.replace(' ', '-')}.1"
+        text = unescaped(page.read_text(encoding="utf-8"))
         for each in topic.walk():
             for option in each.options:
                 assert option.hidden or not option.name or f"--{option.name}" in text, (each.name, option.name)
+
+
+def test_no_file_has_a_name_that_flux_core_uses(installed: Path) -> None:
+    files = {str(path.relative_to(installed)) for path in installed.rglob("*") if path.is_file()}
+    assert {name for name in files if not name.startswith("pytest-flux/")} == {
+        "man/man7/pytest-flux.7",
+        "bash-completion/completions/flux-start",
+        "zsh/site-functions/_flux-start",
+        "fish/vendor_completions.d/flux-start.fish",
+    }
 
 
 def test_pages_are_written_before_our_dependencies_are_installed(tmp_path: Path) -> None:
@@ -67,7 +78,7 @@ def test_page_of_the_plugin_has_every_option(installed: Path) -> None:
 
 @pytest.mark.skipif(shutil.which("groff") is None, reason="no groff on PATH")
 def test_pages_are_without_mistakes(installed: Path) -> None:
-    pages = [str(path) for path in sorted((installed / "man").glob("man*/*"))]
+    pages = [str(path) for path in sorted(installed.glob("**/man[0-9]/*"))]
     done = subprocess.run(["groff", "-man", "-Tutf8", "-ww", "-z", *pages], capture_output=True, text=True)
     assert (done.returncode, done.stderr) == (0, "")
 
@@ -111,11 +122,11 @@ def test_wheel_installs_them(tmp_path: Path) -> None:
     names = zipfile.ZipFile(wheel).namelist()
     data = wheel.name.partition("-py3")[0] + ".data/data/share"
     wanted = [
-        *("man/man1/flux-start.1", "man/man1/flux-run.1", "man/man7/pytest-flux.7"),
+        *("pytest-flux/man/man1/flux-start.1", "pytest-flux/man/man1/flux-run.1", "man/man7/pytest-flux.7"),
         *(
-            "bash-completion/completions/flux",
+            "pytest-flux/bash-completion/completions/flux",
             "zsh/site-functions/_flux-start",
-            "fish/vendor_completions.d/flux.fish",
+            "pytest-flux/fish/vendor_completions.d/flux.fish",
         ),
     ]
     assert [name for name in wanted if f"{data}/{name}" not in names] == []
