@@ -175,7 +175,9 @@ class lose(Lasting):  # noqa: N801
     rank: int
 
     def begin(self, flux: Instance) -> None:
-        """Kill the broker."""
+        """Kill the broker, or switch the fake node off."""
+        if self._switch_fake_node(flux, on=False):
+            return
         broker = flux.brokers[self.rank]
         if broker.is_running:
             broker.kill()
@@ -183,10 +185,19 @@ class lose(Lasting):  # noqa: N801
 
     def end(self, flux: Instance) -> None:
         """Start the broker again, and wait until jobs can run on the node."""
+        if self._switch_fake_node(flux, on=True):
+            return
         broker = flux.brokers[self.rank]
         if not broker.is_running:
             broker.start()
             flux.rpc("resource.monitor-waitup", {"up": flux.size - len(flux.killed)}, rank=0)
+
+    def _switch_fake_node(self, flux: Instance, *, on: bool) -> bool:
+        """Switch the node on or off, and return True, if the instance has fake nodes."""
+        if flux.settings.cluster is None and "fake-resources" not in flux.settings.conf:
+            return False
+        self.ask_embedded(flux, "resource.fake-power", {"rank": self.rank, "on": on})
+        return True
 
 
 @dataclass(frozen=True, kw_only=True, repr=False)

@@ -21,7 +21,7 @@ from pytest_flux.instance.events import Events
 from pytest_flux.instance.job import Job
 from pytest_flux.instance.lifecycle import Lifecycle
 from pytest_flux.instance.log import InstanceLog, LogText
-from pytest_flux.instance.settings import NAMES, Settings, describe
+from pytest_flux.instance.settings import NAMES, Settings, describe, wrap_words
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.message import NODEID_ANY
 from pytest_flux.system import python_path
@@ -236,7 +236,7 @@ class FluxInstance(Hinting):
         from pytest_flux.client.environment import enter
 
         # `wrap` may contain `env NAME=VALUE`. Then NAME has that value in the brokers, so programs get it as well.
-        wrapped = [word.partition("=")[0] for word in self.settings.spec().wrap if "=" in word]
+        wrapped = [word.partition("=")[0] for word in wrap_words(self.settings) if "=" in word]
         return enter(environ, self.uri, self.lifecycle.variables(), wrapped)
 
     @contextlib.contextmanager

@@ -1,14 +1,7 @@
-"""The settings of one instance: an immutable value, which is checked here, wherever it comes from.
-
-We check the tables of a broker's configuration (flux-config(5)) before a broker gets them. A broker ignores unknown
-tables: ``conf={"queue": {...}}`` would start an instance without queues, and the test would fail far from the cause.
-But we cannot refuse all unknown tables, because modules of sites may have tables of any name. So we refuse unknown
-names that are similar to known ones, and values of the wrong type.
-"""
+"""The settings of one instance: an immutable value, which is checked here, wherever it comes from."""
 
 from __future__ import annotations
 
-import difflib
 import functools
 import json
 import re
@@ -21,149 +14,13 @@ from pytest_flux.client.hints import nearest
 from pytest_flux.client.timeouts import to_seconds
 from pytest_flux.instance import PERSONALITIES
 from pytest_flux.launcher.spec import CLOCK_MODES, START_MODES, LaunchError, LaunchSpec, hostnames
+from pytest_flux.protocol.config_names import find_mistake
 from pytest_flux.system.unpatched import os
 
 if TYPE_CHECKING:
     from pytest_flux.client.timeouts import Timeout
 
-Type = tuple[type, ...]
 _T = TypeVar("_T")
-
-_TABLE: Type = (Mapping,)
-_TEXT: Type = (str,)
-_TRUTH: Type = (bool,)
-_NUMBER: Type = (int,)
-_ARRAY: Type = (list, tuple)
-_DURATION: Type = (str, int, float)
-_ANY: Type = (object,)
-_WORDS = {_TABLE: "a table", _TEXT: "text", _TRUTH: "true or false", _NUMBER: "an integer", _ARRAY: "a list"}
-_WORDS[_DURATION] = "a duration"
-
-_TABLES: dict[str, dict[str, Type]] = {
-    "access": {
-        "allow-guest-user": _TRUTH,
-        "allow-root-owner": _TRUTH,
-        "private-mode": _ANY,
-        "roles": _TABLE,
-    },
-    "bootstrap": {
-        "curve_cert": _TEXT,
-        "default_bind": _TEXT,
-        "default_connect": _TEXT,
-        "default_port": _NUMBER,
-        "enable_ipv6": _TRUTH,
-        "hosts": _ARRAY,
-    },
-    "exec": {
-        "barrier-timeout": _DURATION,
-        "imp": _TEXT,
-        "job-shell": _TEXT,
-        "kill-signal": _ANY,
-        "kill-timeout": _DURATION,
-        "max-kill-count": _NUMBER,
-        "max-kill-timeout": _DURATION,
-        "max-start-delay-percent": _ANY,
-        "method": _TEXT,
-        "sdexec-constrain-resources": _ANY,
-        "sdexec-properties": _TABLE,
-        "sdexec-stop-timer-sec": _ANY,
-        "sdexec-stop-timer-signal": _ANY,
-        "service": _TEXT,
-        "service-override": _ANY,
-        "shell-exit-timeout": _DURATION,
-        "term-signal": _ANY,
-        "testexec": _TABLE,
-    },
-    "heartbeat": {"period": _DURATION, "timeout": _DURATION, "warn_thresh": _NUMBER},
-    "ingest": {
-        "batch-count": _NUMBER,
-        "buffer-size": _ANY,
-        "frobnicator": _TABLE,
-        "validator": _TABLE,
-    },
-    "job-manager": {
-        "epilog": _TABLE,
-        "housekeeping": _TABLE,
-        "inactive-age-limit": _DURATION,
-        "inactive-num-limit": _NUMBER,
-        "perilog": _TABLE,
-        "plugins": _ARRAY,
-        "prolog": _TABLE,
-        "stop-queues-on-restart": _TRUTH,
-    },
-    "kvs": {"checkpoint-period": _DURATION, "gc-threshold": _NUMBER},
-    "policy": {"access": _TABLE, "jobspec": _TABLE, "limits": _TABLE, "scheduler": _TABLE},
-    "queues": {},
-    "resource": {
-        "config": _ARRAY,
-        "exclude": _TEXT,
-        "history": _ANY,
-        "journal-max": _NUMBER,
-        "norestrict": _TRUTH,
-        "noverify": _TRUTH,
-        "path": _TEXT,
-        "rediscover": _TRUTH,
-        "scheduling": _TEXT,
-        "verify": _ANY,
-    },
-    "sched-fluxion-qmanager": {},
-    "sched-fluxion-resource": {},
-    "sched-simple": {"queue-depth": _ANY, "queue-policy": _TEXT},
-    "systemd": {"enable": _TRUTH, "sdbus-debug": _TRUTH, "sdexec-debug": _TRUTH},
-    "tbon": {
-        "child_rcvhwm": _NUMBER,
-        "connect_timeout": _DURATION,
-        "interface-hint": _TEXT,
-        "tcp_user_timeout": _DURATION,
-        "topo": _TEXT,
-        "torpid_max": _DURATION,
-        "torpid_min": _DURATION,
-        "zmq_io_threads": _NUMBER,
-        "zmqdebug": _ANY,
-    },
-}
-_QUEUE: dict[str, Type] = {"parent": _TEXT, "policy": _TABLE, "requires": _ARRAY}
-# An unknown name that is at least this similar to a known one counts as a typing error.
-_NEAR = 0.75
-
-
-def find_mistake(conf: Mapping[str, Any]) -> str:
-    """Describe the first mistake in a configuration; '' if there is none."""
-    for name, table in conf.items():
-        if name not in _TABLES:
-            near = difflib.get_close_matches(str(name), _TABLES, n=1, cutoff=_NEAR)
-            if near:
-                return f"conf: unknown table {name!r}: did you mean {near[0]!r}?"
-            continue
-        if not isinstance(table, Mapping):
-            return f"conf: {name}={table!r}: a table is expected"
-        if name == "queues":
-            mistakes = (
-                _in_table(f"queues.{queue}", values, _QUEUE)
-                if isinstance(values, Mapping)
-                else f"conf: queues.{queue}={values!r}: a table is expected"
-                for queue, values in table.items()
-            )
-            mistake = next(filter(None, mistakes), "")
-        else:
-            mistake = _in_table(name, table, _TABLES[name])
-        if mistake:
-            return mistake
-    return ""
-
-
-def _in_table(name: str, table: Mapping[str, Any], known: Mapping[str, Type]) -> str:
-    for key, value in table.items():
-        if key in known:
-            types = known[key]
-            # Check for bool separately: it is a subclass of int.
-            is_wrong = isinstance(value, bool) and not {bool, object} & {*types}
-            if is_wrong or not isinstance(value, types):
-                return f"conf: {name}.{key}={value!r}: {_WORDS[types]} is expected"
-        elif near := difflib.get_close_matches(str(key), known, n=1, cutoff=_NEAR):
-            return f"conf: unknown key {name}.{key}: did you mean {near[0]!r}?"
-    return ""
-
 
 _CHOICES = {"personality": PERSONALITIES, "start_mode": START_MODES}
 _PLAIN_NAME = re.compile(r"[^.=]+")
@@ -171,6 +28,7 @@ _SECONDS = ("exit_timeout", "timeout")
 
 
 Path = str | os.PathLike[str]
+Cluster = Path | tuple[Path, ...]
 
 
 class SettingsKeywords(TypedDict, total=False):
@@ -189,6 +47,7 @@ class SettingsKeywords(TypedDict, total=False):
     wrap: str | Sequence[str]
     timeout: Timeout
     clock: str | None
+    cluster: Cluster | None
 
 
 class MarkerKeywords(TypedDict, total=False):
@@ -207,6 +66,7 @@ class MarkerKeywords(TypedDict, total=False):
     wrap: str | Sequence[str]
     timeout: Timeout | list[Timeout]
     clock: str | list[str | None] | None
+    cluster: Cluster | Sequence[Cluster | None] | None
     fresh: bool
 
 
@@ -230,6 +90,7 @@ class FixtureKeywords(TypedDict, total=False):
     wrap: str | Sequence[str] | Callable[[Any], str | Sequence[str]]
     timeout: Timeout | list[Timeout] | Callable[[Any], Timeout]
     clock: str | list[str | None] | Callable[[Any], str | None] | None
+    cluster: Cluster | Sequence[Cluster | None] | Callable[[Any], Cluster | None] | None
 
 
 class SettingsError(ValueError):
@@ -271,6 +132,8 @@ class Settings:
     * ``wrap``: words to put before a broker's command line: a sequence, or a string with commas.
     * ``clock``: ``manual`` or ``auto`` if the test controls the time, with ``flux_instance.clock`` (embedded brokers
       only); None for the system's time.
+    * ``cluster``: the Flux configuration of a site, whose nodes, queues and limits the instance gets: a file, a
+      directory, or a tuple of them. ``conf`` overrides single values.
     * ``timeout``: the limit, in seconds, for the start, for the stop, and by default for each other wait.
     """
 
@@ -287,6 +150,7 @@ class Settings:
     wrap: str | Sequence[str] = ()
     timeout: float = 60.0
     clock: str | None = None
+    cluster: Cluster | None = None
 
     def __post_init__(self) -> None:
         if type(self.size) is not int or self.size < 1:
@@ -296,7 +160,7 @@ class Settings:
                 raise SettingsError(f"{name}={getattr(self, name)!r}: a mapping is expected")
         mistake = find_mistake(self.conf)
         if mistake:
-            raise SettingsError(mistake)
+            raise SettingsError(f"conf: {mistake}")
         for name, choices in _CHOICES.items():
             _choose(name, getattr(self, name), choices)
         if self.clock is not None:
@@ -315,6 +179,29 @@ class Settings:
             raise SettingsError(f"start_mode='leader', personality={self.personality!r}: {text}")
         if self.hosts is not None:
             self._check_hosts(self.hosts)
+        if self.cluster is not None:
+            self._check_cluster(self.cluster)
+
+    def _check_cluster(self, cluster: Cluster) -> None:
+        paths = cluster if isinstance(cluster, tuple) else (cluster,)
+        if not paths or not all(isinstance(path, (str, os.PathLike)) and os.fspath(path) for path in paths):
+            raise SettingsError(f"cluster={cluster!r}: expected the path of a file or directory, or a tuple of paths")
+        if self.personality != "full":
+            raise SettingsError(f"cluster and personality={self.personality!r} are mutually exclusive")
+        # The test may change its working directory before the instance starts.
+        absolute = tuple(os.path.abspath(path) for path in paths)
+        object.__setattr__(self, "cluster", absolute if isinstance(cluster, tuple) else absolute[0])
+
+    def _cluster_conf(self) -> tuple[str, ...]:
+        if self.cluster is None:
+            return ()
+        from pytest_flux.launcher.cluster import cluster_conf
+
+        paths = self.cluster if isinstance(self.cluster, tuple) else (self.cluster,)
+        try:
+            return cluster_conf([os.fspath(path) for path in paths])
+        except LaunchError as error:
+            raise SettingsError(f"cluster: {error}") from None
 
     def _check_hosts(self, hosts: str) -> None:
         try:
@@ -337,15 +224,21 @@ class Settings:
             rundir_create=self.rundir is not None,
             broker=self.broker,
             setattrs=tuple(f"{name}={value}" for name, value in attrs.items()),
-            conf=tuple(_assignments(self.conf, "")),
+            conf=(*self._cluster_conf(), *_assignments(self.conf, "")),
             recovery=bool(self.recovery),
             recovery_target=target,
             hosts=self.hosts,
             start_mode=self.start_mode,
             exit_timeout=float(self.exit_timeout),
             clock=self.clock,
-            wrap=tuple(self.wrap.split(",")) if isinstance(self.wrap, str) and self.wrap else tuple(self.wrap),
+            wrap=wrap_words(self),
         )
+
+
+def wrap_words(settings: Settings) -> tuple[str, ...]:
+    """The words of the setting ``wrap``."""
+    wrap = settings.wrap
+    return tuple(wrap.split(",")) if isinstance(wrap, str) and wrap else tuple(wrap)
 
 
 NAMES = tuple(item.name for item in fields(Settings))
@@ -388,7 +281,7 @@ _OTHER_NAMES = {
     "'attrs'": "attributes setattr attr",
     "'broker'": "engine backend kind",
     "'hosts'": "hostnames nodelist",
-    "'conf', with a table resource": "cores gpus resources",
+    "'cluster'": "site machine cores gpus resources",
     "pytest.mark.flux_faults(...), or flux_instance.faults": "faults fault",
 }
 """Other names that people try for the settings."""

@@ -105,6 +105,14 @@ OPTIONS = (
         " auto jumps to what is next whenever nothing runs",
     ),
     Option(
+        "cluster",
+        argument="PATH",
+        exact=True,
+        group=3,
+        usage="Model a site: take its nodes, queues and limits from its Flux configuration, a file or a directory;"
+        " may be repeated, and implies --test-size=1",
+    ),
+    Option(
         "attach",
         argument="URI|PID|last",
         exact=True,
@@ -204,13 +212,18 @@ def _make_spec(options: Options) -> LaunchSpec:
         exit_timeout = options.duration("killer-timeout", exit_timeout)
     verbose = options.integer("verbose", 0)
     size = options.integer("test-size", -1) if options.has("test-size") else None
+    cluster: tuple[str, ...] = ()
+    if options.has("cluster"):
+        from pytest_flux.launcher.cluster import cluster_conf
+
+        cluster, size = cluster_conf(options.all("cluster")), 1 if size is None else size
     return LaunchSpec(
         command=_command(options),
         size=size,
         setattrs=tuple(options.all("setattr")),
         broker_opts=tuple(options.all("broker-opts")),
         config_path=options.get("config-path"),
-        conf=tuple(options.all("conf")),
+        conf=(*cluster, *options.all("conf")),
         recovery=options.has("recovery"),
         recovery_target=options.get("recovery"),
         sysconfig=options.has("sysconfig"),

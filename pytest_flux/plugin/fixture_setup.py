@@ -19,7 +19,7 @@ import pytest
 from pytest_flux.instance.attached import attached_instance
 from pytest_flux.instance.errors import InstanceError
 from pytest_flux.instance.flux_instance import FluxInstance
-from pytest_flux.instance.settings import describe
+from pytest_flux.instance.settings import SettingsError, describe
 from pytest_flux.launcher.engine import find_engine
 from pytest_flux.launcher.spec import LaunchError
 from pytest_flux.plugin import failure_report, options, resolve_settings
@@ -36,10 +36,11 @@ if TYPE_CHECKING:
     from typing_extensions import Unpack
 
     from pytest_flux.instance.settings import Settings, SettingsKeywords
+    from pytest_flux.launcher.spec import LaunchSpec
     from pytest_flux.plugin.sharing.pool import Held, Maker, Pool
 
 __tracebackhide__ = is_plain
-_DEFINING = ("size", "personality", "recovery", "attrs", "conf", "hosts", "start_mode", "clock")
+_DEFINING = ("size", "personality", "recovery", "attrs", "conf", "hosts", "start_mode", "clock", "cluster")
 
 
 def provide(
@@ -176,8 +177,16 @@ def check_run(config: pytest.Config) -> None:
         instance.kill()
 
 
+def _spec_of(settings: Settings) -> LaunchSpec:
+    """The launch spec. A mistake in the files of ``cluster`` is a usage error."""
+    try:
+        return settings.spec()
+    except SettingsError as error:
+        raise pytest.UsageError(f"flux: {error}") from None
+
+
 def _check_start(settings: Settings) -> None:
-    spec = settings.spec()
+    spec = _spec_of(settings)
     try:
         find_engine(spec.broker, os.environ, rehearsal=True)
         if spec.wrap and shutil.which(spec.wrap[0]) is None:
@@ -216,6 +225,8 @@ def _attach(uri: str, settings: Settings) -> FluxInstance:
 def require_engine(config: pytest.Config, settings: Settings) -> None:
     """Skip a test whose engine is missing, and name the searched places. Fail it if the run requires the engine."""
     required = options.value_of(config, "require")
+    if settings.cluster is not None:
+        _spec_of(settings)
     if settings.clock is not None:
         _require_clock(settings)
     if settings.broker != "system" and not (required and settings.broker == "auto"):

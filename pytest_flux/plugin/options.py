@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 
 MARKER = (
     "flux(size=, broker=, personality=, rundir=, recovery=, attrs=, conf=, hosts=, start_mode=, exit_timeout=, wrap=,"
-    " timeout=, clock=, fresh=): what the instance of flux_instance is like; lists multiply the test"
+    " timeout=, clock=, cluster=, fresh=): what the instance of flux_instance is like; lists multiply the test"
 )
 FAULTS_MARKER = (
     "flux_faults(drain(rank=1, at='3m'), ..., kinds=[]): what goes wrong in the instance while the test runs, and"
@@ -78,6 +78,7 @@ SHAPE = (
     _Setting("size", "N", 1, "number of brokers of a Flux instance, unless a test says otherwise"),
     _Setting("broker", "auto|system|embedded|PATH", "auto", "what runs as broker; auto: a real Flux if there is one"),
     _Setting("personality", "NAME", "full", "services: full, job, minimal, kvs or system", PERSONALITIES),
+    _Setting("cluster", "PATH", "", "model a site, given its Flux configuration (a TOML file or a directory)"),
     _Setting("recovery", "PATH", "", "begin with what an instance left behind: a dump archive or a state directory"),
     _Setting("start_mode", "all|leader", "all", "brokers to start", ("all", "leader")),
     _Setting("exit_timeout", "SECONDS", 20.0, "how long brokers may survive the first that exits"),
@@ -226,6 +227,10 @@ def shape_of(config: pytest.Config) -> dict[str, Any]:
     """The settings of instances that options and ini files set, under the names of Settings."""
     said = {setting.name: origin(config, setting) for setting in SHAPE}
     shape = {name: value for name, (value, place) in said.items() if place != "default"}
+    if "cluster" in shape:
+        is_ini = said["cluster"][1] == "ini"
+        base = config.inipath.parent if is_ini and config.inipath else config.invocation_params.dir
+        shape["cluster"] = str(base / shape["cluster"])
     attributes = {name: value for name, (value, _) in pairs(config, "attr").items()}
     tables = {"attrs": attributes, "conf": conf_of(config)}
     return {**shape, **{name: table for name, table in tables.items() if table}}

@@ -41,6 +41,12 @@ MAX_STEPS = 1 << 17
 MAX_TASKS = 1 << 14
 """Tasks of one job. All of them run on this machine."""
 
+MAX_FAKE_TASKS = 1 << 10
+"""Real tasks that run on the fake nodes of an instance at the same time."""
+
+MAX_FAKE_BROKERS = 1 << 7
+"""Brokers of nested instances that run on the fake nodes of an instance at the same time. Each needs about 20 MB."""
+
 MAX_SHELLS = 1 << 14
 """Shells of one job. Each has at least one task."""
 

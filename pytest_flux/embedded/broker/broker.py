@@ -87,6 +87,7 @@ class Broker:
         self._timekeeper: Timekeeper | None = None
         attributes.setdefault("hostname", gethostname())
         self.router = Router(random_uuid(), boot.rank, self._configured_topology(), reactor.call)
+        self.router.has_fake_nodes = attributes.has_fake_nodes
         self.runat = Runat(reactor, attributes, log, self._program_environ)
         self.overlay = Overlay(
             reactor,

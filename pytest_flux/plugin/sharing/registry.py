@@ -207,6 +207,9 @@ class Store:
 def key_of(settings: Settings) -> str:
     """A key that is equal for runs that need the same instance. It does not depend on the time limit."""
     shape = {name: getattr(settings, name) for name in NAMES if name != "timeout"}
+    if settings.cluster is not None:
+        # The files may have been edited since the instance was started.
+        shape["cluster"] = settings.spec().conf
     program = [sys.executable, os.environ.get("PATH", ""), *_broker_of(settings)]
     text = json.dumps([shape, program], sort_keys=True, default=str)
     return hashlib.sha256(text.encode()).hexdigest()[:16]

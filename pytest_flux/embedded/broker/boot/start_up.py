@@ -16,6 +16,7 @@ from pytest_flux.embedded.flux_script import write_flux_script
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.options import Options
 from pytest_flux.protocol.stdlog import LOG_DEBUG, LOG_ERR, LOG_INFO
+from pytest_flux.system import fake_node
 from pytest_flux.system.directories import temporary_parent
 from pytest_flux.system.sockets import gethostname
 
@@ -44,8 +45,10 @@ def take_settings(attributes: Attributes, options: Options) -> None:
         except FluxError as error:
             raise StartError(f"{name}: {error.strerror}") from None
     verbose = options.integer("verbose", 0)
+    attributes.has_fake_nodes = fake_node.HOST in os.environ
+    os.environ.pop(fake_node.RANK, None)
     if "hostname" not in attributes:
-        attributes.set("hostname", gethostname())
+        attributes.set("hostname", os.environ.get(fake_node.HOST) or gethostname())
     if verbose and "log-stderr-mode" not in attributes:
         attributes.set("log-stderr-mode", "local")
     if "log-stderr-level" not in attributes:
@@ -71,6 +74,7 @@ def configure(attributes: Attributes, options: Options) -> dict[str, Any]:
             update_config(config, value)
         except ConfigError as error:
             raise StartError(f"--conf: {error}") from None
+    attributes.has_fake_nodes |= "fake-resources" in config
     return config
 
 

@@ -15,6 +15,10 @@ from pytest_flux.protocol.duration import parse_duration
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.hostlist import decode_hostlist
 
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from pytest_flux.protocol.resource_set import ResourceSet
+
 # The value never changes once it is set, so clients may cache it. ``attr.get`` returns this flag.
 IMMUTABLE = 1
 # The attribute cannot be set on the command line.
@@ -125,9 +129,14 @@ def registered_flags(name: str) -> int | None:
 
 
 class Attributes:
-    """The attributes of one broker. Errors are FluxError, with Flux's text if Flux has one."""
+    """The attributes of one broker. Errors are FluxError, with Flux's text if Flux has one.
+
+    ``has_fake_nodes`` says that the instance's hosts and cores are not those of this machine: it has
+    ``[fake-resources]``, or runs on the fake nodes of an enclosing instance.
+    """
 
     def __init__(self) -> None:
+        self.has_fake_nodes = False
         self._values: dict[str, str | None] = {}
         self._hostlist = ""
         self._hosts: list[str] = []
@@ -221,6 +230,10 @@ class Attributes:
         """
         value = self.get(name)
         return -1.0 if value is None or value == "none" else parse_duration(value)
+
+    def host_in(self, resources: ResourceSet, rank: int) -> str:
+        """The host name of a rank of a job. Only R knows the names of fake nodes."""
+        return (self.has_fake_nodes and resources.nodes[rank].hostname) or self.host_of(rank)
 
     def host_of(self, rank: int) -> str:
         """The host name of a rank; "?" while the attribute ``hostlist`` is not known."""

@@ -151,15 +151,23 @@ def _read(path: str, *, waits: bool) -> Config:
         raise ConfigError(f"{path}: {error.strerror}") from None
     except ProtocolError as error:
         raise ConfigError(str(error)) from None
+    if path.rpartition(".")[2] != "json":
+        return parse_toml(text, path)
     try:
-        if path.rpartition(".")[2] != "json":
-            return _parse_toml(text, f"{path}: converting TOML to JSON")
         value = _parse_json(text)
     except _ParserError as error:
         raise ConfigError(f"{path}:{error.line}: {error}") from None
     if not isinstance(value, dict):
         raise ConfigError(f"{path}: JSON must be an object")
     return value
+
+
+def parse_toml(text: str, path: str) -> Config:
+    """Parse the text of a TOML file. Raises ConfigError, whose text starts with ``path``."""
+    try:
+        return _parse_toml(text, f"{path}: converting TOML to JSON")
+    except _ParserError as error:
+        raise ConfigError(f"{path}:{error.line}: {error}") from None
 
 
 def _parse_toml(text: str, conversion: str) -> Config:

@@ -65,6 +65,7 @@ class Router:
         self.rank = rank
         self.topology = topology
         self.size = topology.size
+        self.has_fake_nodes = False
         self.parent = topology.parent(rank)
         self.services: dict[str, Receiver] = {}
         self.routes: dict[str, Receiver] = {uuid: self._receive_own}
@@ -77,6 +78,10 @@ class Router:
         """Called before a request goes to a local service. True means that it will route the request later."""
         self._matchtags = count(1)
         self._sequence = 0
+
+    def broker_of(self, rank: int) -> int:
+        """The broker that runs the processes of a rank: rank 0 for a fake node without a broker."""
+        return 0 if self.has_fake_nodes and rank >= self.size else rank
 
     # -- requests and responses
 
@@ -96,6 +101,10 @@ class Router:
                 self._serve(service, message)
             else:
                 self._refuse_unknown(message)
+        elif self.broker_of(nodeid) != nodeid and "-shell-" in (message.topic or "").partition(".")[0]:
+            # Rank 0 runs the job shells of fake nodes, and so has their services.
+            message.aux1 = 0
+            self.request(message)
         else:
             hop = self.topology.next_hop(self.rank, nodeid)
             peer = self.peers.get(hop) if hop is not None else None

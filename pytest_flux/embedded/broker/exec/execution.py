@@ -193,6 +193,9 @@ class Execution:
         """Whether the job goes on if the module job-exec is loaded again (RFC 50)."""
         return self._method == "bgexec" and not self._not_running
 
+    def _host_of(self, rank: int) -> str:
+        return self._attributes.host_in(self._resources, rank)
+
     def _enter(self, state: State) -> None:
         if state not in _AFTER[self._state]:
             raise AssertionError(f"a job in {self._state.name} cannot enter {state.name}")
@@ -214,6 +217,11 @@ class Execution:
         self._enter(State.RECORDING)
         self._work.callbacks.started(self._start_shells)
 
+    def reject(self, note: str) -> None:
+        """Fail the job instead of starting it."""
+        self._guest.log("init")
+        self._fail_to_start(note)
+
     def _test_option(self, name: str) -> object:
         """The value of an option for flux-core's tests: ``attributes.system.exec.METHOD.NAME`` in the jobspec."""
         return nested(self._work.jobspec, "attributes", "system", "exec", self._method, name)
@@ -223,7 +231,7 @@ class Execution:
         return self._test_option("mock_exception")
 
     def _fail_to_start(self, note: str) -> None:
-        """Raise an exception and end the job before any shell is started, as a test option of flux-core requests."""
+        """Raise an exception and end the job before any shell is started."""
         self._enter(State.OVER)
         self._work.callbacks.exception("exec", 0, note)
         self._work.callbacks.finished(1 << 8)
@@ -371,7 +379,7 @@ class Execution:
         if self._state in (*_DOOMED, State.OVER):
             return
         active = [rank for rank in self._active if rank != self._leader]
-        hosts = encode_hostlist(map(self._attributes.host_of, active))
+        hosts = encode_hostlist(map(self._host_of, active))
         where = f"{hosts} (rank{'s' if len(active) > 1 else ''} {encode_idset(active)})"
         limit = format_duration(self._waits.shell_exit)
         self._fail(f"job shells still active on {where} {limit} after leader shell exit")
@@ -402,7 +410,7 @@ class Execution:
             info = ended.info
             self._guest.log("shell.task-exit", info)
             shell = self._placement.taskmap.node_of(info["rank"])
-            host = self._attributes.host_of(self._placement.ranks[shell])
+            host = self._host_of(self._placement.ranks[shell])
             self._exit_policy.check(self._program, "task", info["rank"], host, info["wait_status"])
             if self._placement.ntasks == 1:
                 # All tasks have ended, so cancel the time limit. The job's terminal may still wait for a client, and
@@ -523,12 +531,12 @@ class Execution:
         self._critical = {rank for shell, rank in enumerate(self._links) if shell in shells}
 
     def lose(self, rank: int) -> None:
-        """Called when the connection to a broker with a shell of this job was lost."""
+        """Called when a node with a shell of this job was lost."""
         link = self._links.get(rank)
         if link is None or rank in self._statuses or self._state is State.OVER:
             return
         link.cut()
-        shell, host = list(self._links).index(rank), self._attributes.host_of(rank)
+        shell, host = list(self._links).index(rank), self._host_of(rank)
         text = f"node failure on {host} (shell rank {shell})"
         if rank in self._critical:
             if rank != self._leader:
@@ -550,7 +558,7 @@ class Execution:
         Before the first barrier, this ends the job, because the other shells are waiting for this one (flux-core's
         job-exec/bulkexec.c). After the barrier, the other shells continue without it (shell/exception.c).
         """
-        shell, host = list(self._links).index(rank), self._attributes.host_of(rank)
+        shell, host = list(self._links).index(rank), self._host_of(rank)
         if rank in self._not_ready:
             text = f"{host} (ranks {rank}) terminated before first barrier"
             self._work.callbacks.exception("exec", 0, text)
@@ -600,7 +608,7 @@ class Execution:
         if self._state is State.ENDING:
             self._enter(State.DRAINING)
         elif os.WIFSIGNALED(status) and self._state is not State.DRAINING:
-            note = f"shell rank 0 (on {self._attributes.host_of(self._leader)}): {signal_text(os.WTERMSIG(status))}"
+            note = f"shell rank 0 (on {self._host_of(self._leader)}): {signal_text(os.WTERMSIG(status))}"
             self._fail(note)
 
     def _complete(self) -> None:

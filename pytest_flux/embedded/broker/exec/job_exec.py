@@ -10,6 +10,7 @@ from math import inf
 
 from pytest_flux.embedded.broker.exec.ending import is_time_limit
 from pytest_flux.embedded.broker.exec.execution import Execution, method_of
+from pytest_flux.embedded.broker.exec.fake_nodes import ProcessLimit
 from pytest_flux.embedded.broker.exec.guest import Guest
 from pytest_flux.embedded.broker.exec.options import nested
 from pytest_flux.embedded.broker.exec.shells import signal_for
@@ -19,6 +20,7 @@ from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.fluid import f58_for, kvs_key
 from pytest_flux.protocol.idset import decode_idset
 from pytest_flux.protocol.json_value import unpack
+from pytest_flux.protocol.resource_set import ResourceSet
 from pytest_flux.protocol.stdlog import LOG_DEBUG, LOG_ERR
 from pytest_flux.protocol.wait_status import exit_code
 from pytest_flux.reactor.clock import Timer
@@ -248,6 +250,8 @@ class JobExec:
         self._online: set[int] = set()
         self._watches = False
         self._has_mocks = False
+        self._powered_off: set[int] = set()
+        self._limit = ProcessLimit() if attributes.has_fake_nodes else None
 
     def configure(self, config: Mapping[str, Any]) -> None:
         """Apply new settings to the next jobs, because the module job-exec was loaded again."""
@@ -297,9 +301,15 @@ class JobExec:
             execution = self._executions[job_id] = self._make(work)
             if isinstance(execution, Execution):
                 self._real[job_id] = execution
+                if self._limit is not None and (excess := self._limit.admit(work)):
+                    execution.reject(excess)
+                    return
             execution.begin()
             if exception is not None:
                 execution.terminate(*exception)
+            # A fake node may have failed since it was allocated, for example during the prolog.
+            for rank in self._powered_off:
+                execution.lose(rank)
         except Exception as error:  # noqa: BLE001
             # Unchecked jobspecs, schedulers and damaged stores can cause any kind of error. End only this job.
             self._fail(job_id, callbacks, error)
@@ -328,7 +338,7 @@ class JobExec:
                 self._kvs,
                 work,
                 work.jobspec["attributes"]["system"]["exec"]["test"] if has_test else {"run_duration": runtime},
-                self._attributes.host_of,
+                lambda rank: self._attributes.host_in(ResourceSet.decode(work.resources), rank),
                 lambda text: self._log.write(LOG_ERR, text, "job-exec"),
             )
         self._check_shell(work.jobspec)
@@ -384,6 +394,8 @@ class JobExec:
     def _ended(self, job_id: int) -> None:
         self._executions.pop(job_id, None)
         self._real.pop(job_id, None)
+        if self._limit is not None:
+            self._limit.release(job_id)
 
     def terminate(self, job_id: int, kind: str, wait_status: int | None) -> None:
         """See Executor."""
@@ -427,7 +439,19 @@ class JobExec:
             raise FluxError(errno.EPERM, "Permission denied")
         execution.override(event, status)
 
-    # -- lost brokers
+    # -- lost nodes
+
+    def power(self, rank: int, *, on: bool) -> None:
+        """Switch a fake node on or off. Its jobs then lose it, as if its broker had died."""
+        if on:
+            self._powered_off.discard(rank)
+        else:
+            self._powered_off.add(rank)
+            self._lose(rank)
+
+    def _lose(self, rank: int) -> None:
+        for execution in list(self._executions.values()):
+            execution.lose(rank)
 
     def _watch(self) -> None:
         if not self._watches:
@@ -437,6 +461,5 @@ class JobExec:
     def _members_changed(self, members: str) -> None:
         online = set(decode_idset(members))
         for rank in self._online - online:
-            for execution in list(self._executions.values()):
-                execution.lose(rank)
+            self._lose(rank)
         self._online = online

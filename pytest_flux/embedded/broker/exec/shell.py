@@ -1,4 +1,4 @@
-"""The job shell: it runs all tasks of a job at one broker.
+"""The job shell: it runs all tasks of a job on one node.
 
 It first makes all preparations, then starts the tasks on command. So no task starts before all shells are ready.
 ``report`` is called with the messages to the job on rank 0: see messages.py.
@@ -314,7 +314,7 @@ class Shell:
                 self._start_next(others)
                 return
             code = {errno.ENOENT: 127, errno.EACCES: 126, errno.EPERM: 126}.get(errnum, 1)
-            where = f"task {task.tags.rank} (host {self.attributes.get('hostname')})"
+            where = f"task {task.tags.rank} (host {self.attributes.host_in(self._resources, self._rank)})"
             self.die(ShellFailure(f"{where}: start failed: {program.argv[0]}: {os.strerror(errnum)}", code))
 
         cpus = self._equipment.cpus[task.tags.local_id]

@@ -77,7 +77,9 @@ def signal_for(message: Message) -> tuple[int, object]:
 
 
 class Shells:
-    """The shells of one broker, by job id. Signals from users arrive as events ``shell-<id>.kill``.
+    """The shells of one broker, by job id and rank. Signals from users arrive as events ``shell-<id>.kill``.
+
+    A job has one shell here, except at rank 0, which also runs the shells of fake nodes (see fake_nodes.py).
 
     Output that rank 0 has not stored yet takes memory. If the shells of this broker together have too much unstored
     output, all of them stop reading from their tasks. (In flux-core, each job shell stops when too many of its own
@@ -90,15 +92,19 @@ class Shells:
         self._attributes = attributes
         self._directories = Directories(attributes.get("rundir") or "", router.rank)
         self._processes = ShellProcesses(reactor)
-        self._shells: dict[int, Shell] = {}
+        self._shells: dict[int, dict[int, Shell]] = {}
         self._stdins: dict[int, StdinService] = {}
         self._unstored: dict[int, int] = {}
         self._is_paused = False
         router.subscribe("shell-", self._event)
 
+    def _all(self) -> list[Shell]:
+        return [shell for of_job in self._shells.values() for shell in of_job.values()]
+
     def start(
         self,
         job_id: int,
+        rank: int,
         userid: int,
         jobspec: dict[str, Any],
         resources: ResourceSet,
@@ -106,16 +112,17 @@ class Shells:
         placement: Placement | None = None,
     ) -> None:
         """Start a shell, which calls ``report`` with its reports. Without ``placement``, the shell computes it."""
+        is_leader = next(iter(resources), None) == rank
 
         def reported(told: Report) -> None:
             if isinstance(told, Exited):
-                self._forget(job_id)
+                self._forget(job_id, rank, is_leader=is_leader)
             report(told)
 
-        shell = self._shells[job_id] = Shell(
+        shell = self._shells.setdefault(job_id, {})[rank] = Shell(
             self._reactor,
             self._attributes,
-            self._router.rank,
+            rank,
             self._directories,
             self._processes,
             job_id,
@@ -125,7 +132,7 @@ class Shells:
             placement,
         )
         shell.pause(self._is_paused)
-        if next(iter(resources), None) == self._router.rank:
+        if is_leader:
             self._stdins[job_id] = StdinService(self._router, job_id, userid, shell)
         shell.prepare()
 
@@ -144,20 +151,21 @@ class Shells:
         paused = unstored > (_WINDOW // 2 if self._is_paused else _WINDOW)
         if paused != self._is_paused:
             self._is_paused = paused
-            for shell in list(self._shells.values()):
+            for shell in self._all():
                 shell.pause(paused)
 
-    def _forget(self, job_id: int) -> None:
-        self._shells.pop(job_id, None)
+    def _forget(self, job_id: int, rank: int, *, is_leader: bool) -> None:
+        del self._shells[job_id][rank]
+        if not self._shells[job_id]:
+            del self._shells[job_id]
         if self._unstored.pop(job_id, None) is not None:
             self._check_pause()
-        stdin = self._stdins.pop(job_id, None)
-        if stdin is not None:
-            stdin.close()
+        if is_leader:
+            self._stdins.pop(job_id).close()
 
-    def command(self, job_id: int, command: Command) -> None:
-        """Carry out a command from a job to its shell."""
-        shell = self._shells.get(job_id)
+    def command(self, job_id: int, rank: int, command: Command) -> None:
+        """Carry out a command from a job to its shell on ``rank``."""
+        shell = self._shells.get(job_id, {}).get(rank)
         if shell is None:
             return
         if isinstance(command, Run):
@@ -192,13 +200,12 @@ class Shells:
 
     def _event(self, message: Message) -> None:
         job_id, signum = signal_for(message)
-        shell = self._shells.get(job_id)
-        if shell is not None:
+        for shell in list(self._shells.get(job_id, {}).values()):
             shell.kill_event(signum)
 
     def destroy(self) -> None:
         """End all shells and all their processes, because the broker is ending."""
-        for shell in list(self._shells.values()):
+        for shell in self._all():
             shell.destroy()
         self._processes.destroy()
         self._directories.destroy()
@@ -324,7 +331,7 @@ class Link:
         self.rank = rank
         self._job_id = job_id
         self._router = router
-        self._shells = shells if rank == router.rank else None
+        self._shells = shells if router.broker_of(rank) == router.rank else None
         self._report = report
         self._lost = lost
         self._is_over = False
@@ -334,7 +341,7 @@ class Link:
         """Start the shell. If it runs at this broker, it uses ``resources`` and ``placement``, to save time."""
         userid, jobspec = work.userid, work.jobspec
         if self._shells is not None:
-            self._shells.start(self._job_id, userid, jobspec, resources, self._reported, placement)
+            self._shells.start(self._job_id, self.rank, userid, jobspec, resources, self._reported, placement)
             return
         request = {"id": self._job_id, "userid": userid, "jobspec": jobspec, "R": work.resources}
         self._router.rpc("job-shell.start", request, self._answered, nodeid=self.rank, streaming=True)
@@ -344,13 +351,17 @@ class Link:
         if self._is_over:
             return
         if self._shells is not None:
-            self._shells.command(self._job_id, command)
+            self._shells.command(self._job_id, self.rank, command)
             return
         self._router.rpc("job-shell.command", encode_command(self._job_id, command), nodeid=self.rank)
 
     def cut(self) -> None:
-        """Ignore all further reports."""
+        """Ignore all further reports, because the node is lost. On a fake node, the tasks must still be killed."""
         self._is_over = True
+        if self._shells is not None:
+            self._shells.command(self._job_id, self.rank, Destroy())
+        elif self._router.has_fake_nodes:
+            self._router.rpc("job-shell.command", encode_command(self._job_id, Destroy()), nodeid=self.rank)
 
     def _answered(self, message: Message) -> None:
         if not message.errnum:

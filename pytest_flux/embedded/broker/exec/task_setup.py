@@ -54,7 +54,7 @@ class Equipment:
     ) -> None:
         self._attributes = attributes
         self._rank = rank
-        self._host = attributes.get("hostname") or ""
+        self._host = attributes.host_in(placement.allocated, rank)
         self._job_id = job_id
         self._jobspec = jobspec
         self._options = options.shell_options(jobspec)
@@ -68,7 +68,7 @@ class Equipment:
             job_text(job_id, jobspec),
             job_name(jobspec),
             placement.ntasks,
-            lambda shell: placement.describe(shell, attributes.host_of(placement.ranks[shell])),
+            lambda shell: placement.describe(shell, attributes.host_in(placement.allocated, placement.ranks[shell])),
             len(placement.ranks),
             tmpdir,
             lambda text: self.output.log(ERROR, text),
@@ -94,6 +94,10 @@ class Equipment:
             text = f"Unable to create TMPDIR={self._environ['TMPDIR']}, resetting TMPDIR=/tmp"
             self.output.log(WARNING, text, "tmpdir")
             self._environ["TMPDIR"] = "/tmp"
+        if self._attributes.has_fake_nodes:
+            from pytest_flux.embedded.broker.exec.fake_nodes import node_environ
+
+            self._environ |= node_environ(self._host, self._rank, self._environ.get("PATH"))
         write_files(self._jobspec, self._tmpdir)
         self._bind()
         self._limits, complaints = limits(self._options)
@@ -132,6 +136,10 @@ class Equipment:
         chosen = affinity_choice(self._options)
         for name, complaint in affinity_complaints(self._options):
             self._messages.append((WARNING, complaint, name))
+        if self._attributes.has_fake_nodes:
+            # The cores of a fake node do not exist, so its tasks are not bound.
+            self.cpus = [None] * ntasks
+            return
         try:
             self.cpus = bind_tasks(chosen, self._node, discovery.cores(), ntasks)
             if chosen.option != "off":

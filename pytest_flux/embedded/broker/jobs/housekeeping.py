@@ -108,7 +108,7 @@ class Housekeeping:
         self._tell(LOG_DEBUG, f"{cleaning.name} started")
         for rank in cleaning.resources:
             follow = partial(self._follow, cleaning, rank)
-            self._router.rpc("rexec.exec", request, follow, nodeid=rank, streaming=True)
+            self._router.rpc("rexec.exec", request, follow, nodeid=self._router.broker_of(rank), streaming=True)
         return True
 
     def kill(self, signum: int, job_id: int | None, ranks: Iterable[int] | None) -> None:
@@ -118,7 +118,9 @@ class Housekeeping:
             if job_id in (None, cleaning.job.id):
                 for rank, pid in cleaning.pending.items():
                     if pid and (chosen is None or rank in chosen):
-                        self._router.rpc("rexec.kill", {"pid": pid, "signum": signum}, nodeid=rank)
+                        self._router.rpc(
+                            "rexec.kill", {"pid": pid, "signum": signum}, nodeid=self._router.broker_of(rank)
+                        )
 
     def unclean(self) -> list[tuple[Job, ResourceSet]]:
         """The jobs that are in housekeeping, with the resources that they have already released."""

@@ -74,6 +74,10 @@ class Queues:
         self._changed = changed
         self._stops_on_restart = False
         self.configure(config)
+        if (config.get("fake-resources") or {}).get("start-queues"):
+            # On the site, an administrator has started the queues long ago.
+            for queue in self._named.values():
+                queue.is_started = queue.is_started_sticky = True
 
     def configure(self, config: dict[str, Any]) -> None:
         """Apply ``[queues]`` from a configuration that was checked. Existing queues keep their state.

@@ -24,7 +24,7 @@ from pytest_flux.protocol.message import (
 from pytest_flux.protocol.resource_set import ResourceSet
 from pytest_flux.protocol.stdlog import LOG_ERR
 from pytest_flux.reactor.stream import Stream
-from pytest_flux.system.sockets import AF_UNIX, SOCK_STREAM, socket
+from pytest_flux.system.sockets import AF_UNIX, SOCK_STREAM, gethostname, socket
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -75,7 +75,9 @@ class Enclosing:
         """Publish the URI of this instance, and its critical ranks."""
         attributes = self._attributes
         path = (attributes.get("local-uri") or "").removeprefix("local://")
-        memo = {"uri": f"ssh://{attributes.get('hostname')}{path}"}
+        # Never publish the name of a fake node: clients would try to log in to the site's host of that name.
+        host = gethostname() if attributes.has_fake_nodes else attributes.get("hostname")
+        memo = {"uri": f"ssh://{host}{path}"}
         self._rpc("job-manager.memo", {"id": self._jobid, "memo": memo}, _ignore)
         ranks = attributes.get("broker.critical-ranks") or ""
         self._rpc("job-exec.critical-ranks", {"id": self._jobid, "ranks": ranks}, _ignore)

@@ -6,6 +6,7 @@ import json
 import os
 import socket
 import sys
+from functools import lru_cache
 from itertools import chain
 
 from pytest_flux.embedded.broker.core.defaults import LIBEXEC
@@ -47,7 +48,8 @@ _HISTORY = "90d"
 class ResourceConfig(NamedTuple):
     """The settings for resources. If ``resources`` is None, brokers discover their own resources.
 
-    Events are kept in the KVS for ``history`` seconds. ``verify`` is None if it is not configured.
+    Events are kept in the KVS for ``history`` seconds. ``verify`` is None if it is not configured. ``method`` is the
+    origin of ``resources``, as flux-core names it. With ``fake``, all nodes are up, whether they have brokers or not.
     """
 
     resources: ResourceSet | None
@@ -58,6 +60,7 @@ class ResourceConfig(NamedTuple):
     journal_max: int
     history: float
     fake: bool
+    method: str
 
 
 def check_config(config: dict[str, Any]) -> None:
@@ -65,13 +68,19 @@ def check_config(config: dict[str, Any]) -> None:
 
     Raises ProtocolError, with flux-core's message, if the table is invalid.
     """
+    _checked_resources(config)
+
+
+def _checked_resources(config: dict[str, Any]) -> ResourceSet | None:
+    """Check the table ``[resource]``, and return the resources that it describes, if any."""
     table = config.get("resource", {})
     try:
         unpack(table, _KINDS)
     except ProtocolError as error:
         raise ProtocolError(f"error parsing [resource] configuration: {error}") from None
+    resources = None
     if "config" in table:
-        _configured(table)
+        resources = _configured(table)
     elif "path" in table:
         load_json(table["path"])
     if "scheduling" in table:
@@ -84,22 +93,27 @@ def check_config(config: dict[str, Any]) -> None:
         raise ProtocolError("invalid history time") from None
     if "verify" in table:
         Verification.decode(table["verify"])
+    return resources
 
 
 def decode_config(config: dict[str, Any]) -> ResourceConfig:
     """Check and read the tables ``[resource]`` and ``[fake-resources]``. Raises ProtocolError."""
-    check_config(config)
     table = config.get("resource", {})
-    fake = _fake_resources(config.get("fake-resources"))
+    configured = _checked_resources(config) or _configured(table)
+    is_fake = "fake-resources" in config
+    if is_fake and not isinstance(config["fake-resources"], dict):
+        raise ProtocolError("[fake-resources] must be a table")
+    # As in flux-core, configured resources win, and [fake-resources] then only keeps their nodes up.
     return ResourceConfig(
-        _configured(table) if fake is None else fake,
+        configured or _fake_resources(config.get("fake-resources")),
         table.get("exclude", ""),
         Verification.decode(table["verify"]) if "verify" in table else None,
-        table.get("noverify", False) or fake is not None,
+        table.get("noverify", False) or is_fake,
         table.get("rediscover", False),
         table.get("journal-max", JOURNAL_MAX),
         parse_duration(table.get("history", _HISTORY)),
-        fake is not None,
+        is_fake,
+        "configuration" if configured else "kvs",
     )
 
 
@@ -127,11 +141,23 @@ def check_exclude(decoded: ResourceConfig, size: int, *, is_new: bool) -> None:
         raise ProtocolError(f"exclude set {decoded.exclude} is out of range")
 
 
+def configured_resources(entries: object) -> ResourceSet:
+    """The resources that ``[[resource.config]]`` describes. Raises ProtocolError."""
+    # Return a copy of the cached set, because callers change its times.
+    return _parse_entries(json.dumps(entries)).replace(starttime=0.0, expiration=0.0)
+
+
+@lru_cache(maxsize=1)
+def _parse_entries(text: str) -> ResourceSet:
+    # A start reads the same entries several times, and they may describe 100,000 nodes.
+    return resources_from_config(json.loads(text))
+
+
 def _configured(table: dict[str, Any]) -> ResourceSet | None:
     resources = None
     if "config" in table:
         try:
-            resources = resources_from_config(table["config"])
+            resources = configured_resources(table["config"])
         except ProtocolError as error:
             raise ProtocolError(f"error parsing [resource.config] array: {error}") from None
     elif "path" in table:
@@ -188,17 +214,17 @@ def load_json(path: str, prefix: str | None = None) -> object:
 _FAKE_KINDS = frozenset(("nnodes", "cores-per-node", "gpus-per-node", "host-prefix", "properties", "hwloc-xml-path"))
 
 
-def _fake_resources(table: object) -> ResourceSet | None:
+def _fake_resources(table: dict[str, Any] | None) -> ResourceSet | None:
     """Read ``[fake-resources]``, which describes one kind of nodes.
 
     As our extension, the table may instead contain ``kinds``: a list of tables that describe one kind each.
+    Another extension, ``start-queues``, is read by the job manager.
     """
     if table is None:
         return None
-    if not isinstance(table, dict):
-        raise ProtocolError("[fake-resources] must be a table")
     table = dict(table)
     amender = table.pop("amend-r", None)
+    table.pop("start-queues", None)
     kinds = table.get("kinds", [table])
     if not isinstance(kinds, list) or not kinds or ("kinds" in table and len(table) > 1):
         raise ProtocolError("[fake-resources] kinds must be a list of tables, beside which nothing else may stand")

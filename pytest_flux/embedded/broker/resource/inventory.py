@@ -199,6 +199,7 @@ class Inventory:
         self.torpid: set[int] = set()
         self.excluded: set[int] = set()
         self.lost: set[int] = set()
+        self._powered_off: set[int] = set()
         self.is_muted = self._watching = False
         self._since = since
         self.journal = Journal(kvs, self._time)
@@ -274,8 +275,7 @@ class Inventory:
         if self._config.resources is not None:
             if self._config.fake:
                 self.online = set(self._config.resources)
-                return self._config.resources, "kvs"
-            return self._config.resources, "configuration"
+            return self._config.resources, self._config.method
         inherited = self._inherited()
         if inherited is not None and not self._config.rediscover:
             return inherited, "job-info"
@@ -418,7 +418,7 @@ class Inventory:
     # -- online and offline brokers
 
     def _online_changed(self, members: str) -> None:
-        now = set(decode_idset(members)) | self._forced()
+        now = (set(decode_idset(members)) | self._forced()) - self._powered_off
         if not self.online and 0 in now:
             # As in flux-core, first report that only rank 0 is online, even if other ranks are online already.
             self._compare(self.online, {0}, "online", "offline")
@@ -437,7 +437,7 @@ class Inventory:
         known.clear()
         known.update(now)
         if joined == "online":
-            self.lost = (self.lost | gone) - new
+            self.lost = (self.lost | gone) - new - self._powered_off
         for name, ranks in ((joined, new), (left, gone)):
             if ranks:
                 self.journal.post(name, {"idset": encode_idset(ranks)}, commit=False)
@@ -447,6 +447,18 @@ class Inventory:
     def force_down(self, ranks: set[int]) -> None:
         """Mark these ranks as offline until their brokers join again."""
         self._compare(self.online, self.online - ranks, "online", "offline")
+
+    def power(self, rank: int, *, on: bool) -> None:
+        """Switch a fake node on or off. Raises FluxError: ENOENT without fake nodes, EINVAL for an unknown rank."""
+        if not self._config.fake:
+            raise FluxError(errno.ENOENT, "the instance has no fake nodes")
+        if rank not in self.resources:
+            raise FluxError(errno.EINVAL, f"invalid rank {rank}: the fake nodes have ranks {self.resources.ranks}")
+        if on:
+            self._powered_off.discard(rank)
+        else:
+            self._powered_off.add(rank)
+        self._compare(self.online, (self.online | {rank}) - self._powered_off, "online", "offline")
 
     def _changed(self) -> None:
         for callback in self.on_change if self._watching else ():

@@ -54,13 +54,13 @@ class JobShellService(Service):
                 self.release(request)
                 request.finish()
 
-        self._shells.start(job_id, userid, jobspec, resources, report)
+        self._shells.start(job_id, self.router.rank, userid, jobspec, resources, report)
         return later
 
     @method("command")
     def command(self, request: Request) -> Answer:
         """``{id, command, particulars}``: send a command to a shell. There is no response."""
-        self._shells.command(request.field("id", int), decode_command(request.json()))
+        self._shells.command(request.field("id", int), self.router.rank, decode_command(request.json()))
         return None
 
 
@@ -93,6 +93,12 @@ class JobExecService(Service):
         """``{jobid, event, status?}``: start or finish a mock job that has ``exec.test.override`` set."""
         event, job_id = request.field("event", str), request.field("jobid", int)
         self._exec.override(job_id, event, request.field("status", int, 0), request.message.userid)
+        return None
+
+    @method("fake-power")
+    def fake_power(self, request: Request) -> Answer:
+        """``{rank, on}``: the part of ``resource.fake-power`` that concerns running jobs."""
+        self._exec.power(request.field("rank", int), on=request.field("on", bool))
         return None
 
     @method("stats-get")

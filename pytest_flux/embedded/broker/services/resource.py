@@ -21,6 +21,7 @@ if TYPE_CHECKING:
     from pytest_flux.embedded.broker.core.router import Router
     from pytest_flux.embedded.broker.core.service import Handler
     from pytest_flux.embedded.broker.resource.inventory import Inventory
+    from pytest_flux.protocol.message import Message
 
 
 class ResourceService(Service):
@@ -143,6 +144,23 @@ class ResourceService(Service):
         """``{ranks}`` → empty: mark ranks as offline, whatever the state of their brokers. For tests."""
         self._inventory.force_down(request.idset("ranks", MAX_NODES))
         return None
+
+    @method("fake-power")
+    def fake_power(self, request: Request) -> Later:
+        """``{rank, on}`` → empty: switch a fake node off, which ends its jobs, or on again. Not in flux-core.
+
+        ENOENT if the instance has no ``[fake-resources]``, EINVAL if it has no such rank.
+        """
+        rank, on = request.field("rank", int), request.field("on", bool)
+        self._inventory.power(rank, on=on)
+
+        def done(_: Message) -> None:
+            self.release(request)
+            request.respond()
+
+        later = self.hold(request)
+        self.router.rpc("job-exec.fake-power", {"rank": rank, "on": on}, done)
+        return later
 
     def _online_changed(self) -> None:
         for request in self.held_for("resource.monitor-waitup"):

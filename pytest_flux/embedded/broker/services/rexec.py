@@ -10,6 +10,7 @@ from pytest_flux.embedded.broker.core.service import LATER, Answer, Later, Reque
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.message import ROLE_LOCAL
 from pytest_flux.protocol.stdlog import LOG_ERR
+from pytest_flux.system import fake_node
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -79,6 +80,10 @@ class RexecService(Service):
         environ["FLUX_URI"] = self._attributes.get("local-uri") or ""
         for name in _NEVER_PASSED_ON:
             environ.pop(name, None)
+        if fake_node.HOST in os.environ:
+            # The command may come from another fake node, whose name and rank are in its environment.
+            environ[fake_node.HOST] = environ["HOSTNAME"] = os.environ[fake_node.HOST]
+            environ.pop(fake_node.RANK, None)
         return environ
 
     @method("exec")

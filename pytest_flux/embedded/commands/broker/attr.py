@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import os
+
 from pytest_flux.embedded.commands.command import Command, Context, explaining, naming
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.options import Option
+from pytest_flux.system import fake_node
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -16,8 +19,16 @@ def get_attribute(options: Options, context: Context) -> int:
     """Print the value of an attribute."""
     name = options.arguments[0]
     with context.open() as flux, naming(f"{name}"):
-        print(flux.getattr(name))
+        print(_of_fake_node(name, flux) or flux.getattr(name))
     return 0
+
+
+def _of_fake_node(name: str, flux: Flux) -> str | None:
+    """The rank or host name of a task's fake node. The broker would answer with its own."""
+    variable = {"rank": fake_node.RANK, "hostname": fake_node.HOST}.get(name)
+    if variable is None or fake_node.RANK not in os.environ or flux.uri != os.environ.get("FLUX_URI"):
+        return None
+    return os.environ.get(variable)
 
 
 SETATTR_OPTIONS = (Option("force", "f", usage="Set it even if it is not meant to change at run time"),)

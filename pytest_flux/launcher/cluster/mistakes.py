@@ -1,0 +1,138 @@
+"""Check a site's configuration, and report a mistake with its file, line and key.
+
+The checks are those of the broker, whose messages mirror flux-core and name no line; TOML parsers do not report
+positions either. So we search: the wrong key is the one whose removal removes the error, and its line is the first
+that a parser must read to see the key. Both searches only run after a check has failed.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from bisect import bisect_left
+
+from pytest_flux.embedded.broker.core.config import ConfigError, check_start, parse_toml
+from pytest_flux.launcher.cluster.files import Document, Key, Site, has_key
+from pytest_flux.launcher.spec import LaunchError
+from pytest_flux.protocol.config_names import find_mistake
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from typing import Any
+
+_MAX_SIBLINGS = 200
+"""The search tries at most this many keys of one table, because each try checks the whole configuration."""
+
+
+def check(site: Site, config: dict[str, Any]) -> None:
+    """Raise LaunchError if a broker would reject ``config``, which was derived from ``site``."""
+    text = _mistake(config)
+    if text:
+        key = _culprit(config, text)
+        added = len(_entries(config)) - len(_entries(site.config))
+        if key[:2] == ("resource", "config") and len(key) > 2 and isinstance(key[2], int):
+            key = (*key[:2], key[2] - added, *key[3:])
+        raise error_at(site, key, text)
+
+
+def _entries(config: dict[str, Any]) -> list[object]:
+    entries = config["resource"]["config"] if has_key(config, ("resource", "config")) else []
+    return entries if isinstance(entries, list) else []
+
+
+def _mistake(config: dict[str, Any]) -> str:
+    if text := find_mistake(config):
+        return text
+    try:
+        check_start(config, 1)
+    except ConfigError as error:
+        return str(error)
+    return ""
+
+
+def _culprit(config: dict[str, Any], text: str) -> Key:
+    """The innermost key without which the error ``text`` does not occur."""
+    key: Key = ()
+    value: Any = config
+    while isinstance(value, dict) or (isinstance(value, list) and all(isinstance(item, dict) for item in value)):
+        parts: list[Any] = list(value if isinstance(value, dict) else range(len(value)))
+        if isinstance(value, list) and (found := re.search(r"\[(\d+)\]", text)) and int(found[1]) in parts:
+            # Removing an earlier entry would also change a message that contains an index.
+            parts = [int(found[1])]
+        results = {part: _mistake(_without(config, (*key, part))) for part in parts[:_MAX_SIBLINGS]}
+        suspects = [part for part, result in results.items() if result != text]
+        if not suspects:
+            break
+        # Removing a correct key can cause another error that hides this one, so prefer keys that leave no error, and
+        # then keys whose name or value is in the message.
+        part = min(suspects, key=lambda part: (bool(results[part]), not _is_named(part, value[part], text)))
+        if results[part] and key and not _is_named(part, value[part], text):
+            break
+        key, value = (*key, part), value[part]
+    return key
+
+
+def _is_named(part: object, value: object, text: str) -> bool:
+    return str(part) in text or (isinstance(value, str) and value in text)
+
+
+def _without(value: Any, key: Key) -> Any:  # noqa: ANN401 - JSON
+    """A copy of nested tables and arrays without one key."""
+    changed = value.copy()
+    if len(key) == 1:
+        del changed[key[0]]
+    else:
+        changed[key[0]] = _without(value[key[0]], key[1:])
+    return changed
+
+
+def error_at(site: Site, key: Key, text: str) -> LaunchError:
+    """An error of the form ``FILE:LINE: KEY: text``."""
+    while key and site.defining(key) is None:
+        key = key[:-1]
+    document = site.defining(key)
+    if not key or document is None:
+        return LaunchError(f"{site.name}: {text}")
+    name = "".join(f"[{part}]" if isinstance(part, int) else f".{part}" for part in key)[1:]
+    line = _json_line(document, key) if document.is_json else _toml_line(document, key)
+    return LaunchError(f"{document.path}:{line}: {name}: {text}")
+
+
+def _toml_line(document: Document, key: Key) -> int:
+    lines = document.text.split("\n")
+
+    def is_defined(count: int) -> bool:
+        # A cut in the middle of a value cannot be parsed. Read on to its end, which finds the value's first line.
+        for end in range(count, len(lines) + 1):
+            try:
+                return has_key(parse_toml("\n".join(lines[:end]), document.path), key)
+            except ConfigError:
+                continue
+        return True
+
+    return bisect_left(range(len(lines) + 1), True, key=is_defined)
+
+
+def _json_line(document: Document, key: Key) -> int:
+    text, decoder = document.text, json.JSONDecoder()
+    gap = re.compile(r"[\s,:]*")
+
+    def next_token(position: int) -> int:
+        found = gap.match(text, position)
+        return found.end() if found else position
+
+    start = value = 0
+    for part in key:
+        position, index = next_token(value + 1), 0
+        while text[position] not in "]}":
+            name: object = index
+            start = position
+            if isinstance(part, str):
+                name, position = decoder.raw_decode(text, position)
+            value = next_token(position)
+            if name == part:
+                break
+            position, index = next_token(decoder.raw_decode(text, value)[1]), index + 1
+        else:
+            break
+    return document.line + text.count("\n", 0, start)

@@ -1,0 +1,88 @@
+"""The settings that only work on the site itself. docs/cluster.rst lists them for users."""
+
+from __future__ import annotations
+
+import copy
+
+from pytest_flux.protocol.config_tables import has_own_plugins
+from pytest_flux.protocol.jobtap import is_library
+from pytest_flux.system.unpatched import os, shutil
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from typing import Any
+
+TABLES = ("access", "bootstrap", "pam", "sdexec", "systemd", "tbon")
+"""Tables about the site's users, network and services."""
+
+KEYS = {
+    "exec": ("imp", "job-shell", "service", "service-override"),
+    "resource": ("path", "scheduling", "verify", "rediscover"),
+}
+"""Keys that name the site's programs, files and hardware. The keys ``exec.sdexec-*`` are left out as well."""
+
+_SCRIPTS = ("prolog", "epilog", "housekeeping")
+
+
+def without_site_only(site: dict[str, Any]) -> dict[str, Any]:
+    """A copy of a site's configuration that works on this machine. Invalid values are kept for the later check."""
+    config = copy.deepcopy({name: table for name, table in site.items() if name not in TABLES})
+    for name, keys in KEYS.items():
+        table = _table(config, name)
+        for key in [key for key in table if key in keys or key.startswith("sdexec-")]:
+            del table[key]
+    _drop_scripts(_table(config, "job-manager"))
+    _drop_plugins(_table(config, "job-manager"))
+    for name in ("validator", "frobnicator"):
+        _drop_ingest_plugins(name, _table(_table(config, "ingest"), name))
+    return {name: table for name, table in config.items() if table != {}}
+
+
+def _table(parent: dict[str, Any], name: str) -> dict[str, Any]:
+    table = parent.get(name)
+    return table if isinstance(table, dict) else {}
+
+
+def _drop_scripts(manager: dict[str, Any]) -> None:
+    """Drop the scripts that the IMP runs, which have no command, and those that are not installed here."""
+    for name in _SCRIPTS:
+        if isinstance(manager.get(name), dict):
+            command = manager[name].get("command")
+            program = command[0] if isinstance(command, list) and command else None
+            if command is None or (isinstance(program, str) and not _is_installed(program, command)):
+                del manager[name]
+
+
+def _is_installed(program: str, command: list[Any]) -> bool:
+    if os.path.basename(program) == "flux":
+        # Older sites run their scripts with `flux perilog-run`, which needs the IMP.
+        return command[1:2] != ["perilog-run"]
+    return os.path.basename(program) != "flux-imp" and shutil.which(program) is not None
+
+
+def _drop_plugins(manager: dict[str, Any]) -> None:
+    """Drop the job manager's plugins in C, such as flux-accounting's. Keep the one for prologs and epilogs."""
+    plugins = manager.get("plugins")
+    if not isinstance(plugins, list):
+        return
+    manager["plugins"] = []
+    for entry in plugins:
+        path = entry.get("load") if isinstance(entry, dict) else None
+        if not isinstance(path, str) or not is_library(path):
+            manager["plugins"].append(entry)
+        elif os.path.basename(path) == "perilog.so" and manager.keys() & {"prolog", "epilog"}:
+            manager["plugins"].append({**entry, "load": "perilog.so"})
+
+
+def _drop_ingest_plugins(name: str, worker: dict[str, Any]) -> None:
+    """Drop the site's own validators or frobnicators, with their arguments, unless they are files that exist here."""
+    plugins = worker.get("plugins")
+    if not isinstance(plugins, list) or not all(isinstance(plugin, str) for plugin in plugins):
+        return
+    kept = [plugin for plugin in plugins if not has_own_plugins(name, [plugin], []) or os.path.isfile(plugin)]
+    if kept != plugins:
+        worker["plugins"] = kept
+        if isinstance(worker.get("args"), list):
+            worker["args"] = [text for text in worker["args"] if not has_own_plugins(name, [], [str(text)])]
+        if not kept:
+            del worker["plugins"]
