@@ -7,6 +7,7 @@ import json
 from typing import TYPE_CHECKING, Any
 
 from pytest_flux.embedded.broker.jobs.restart import JobWalk, replay_job
+from pytest_flux.embedded.broker.kvs.namespace import choose_checkpoint
 from pytest_flux.embedded.broker.kvs.tree import READDIR, READLINK, TREEOBJ, Lookup, Tree
 from pytest_flux.protocol.blobref import decode_blobref, encode_blobref, hasher
 from pytest_flux.protocol.errors import FluxError, ProtocolError
@@ -333,7 +334,6 @@ class Dump:
             self.problems.append(f"{restored.problem}: only {restored.keys} keys were read")
 
     def _open(self) -> None:
-        from pytest_flux.embedded.stored import choose_checkpoint
         from pytest_flux.storage.content_sqlite import SqliteBacking
         from pytest_flux.storage.salvage import SALVAGED_MAX
 
