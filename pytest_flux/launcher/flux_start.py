@@ -273,6 +273,11 @@ def _become_broker(spec: LaunchSpec, engine: Engine) -> int:
     spec = with_conf_file(spec, engine, None)
     argv = broker_argv(spec, engine, None, "")
     write_error(announcement(spec, argv, None))
+    if "PMIX_RANK" in os.environ:
+        from pytest_flux.launcher.pmix import pmix_warning
+
+        if warning := pmix_warning(spec, engine, os.environ):
+            report(warning)
     if spec.noexec:
         return 0
     environ = broker_environ(spec, engine, None, "", os.environ)
