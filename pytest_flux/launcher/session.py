@@ -21,7 +21,7 @@ import sys
 from pytest_flux.launcher.descendants import end_descendants, kill_marked
 from pytest_flux.launcher.engine import Engine
 from pytest_flux.launcher.rundir import Rundir, remove_leftovers
-from pytest_flux.launcher.signal_pipe import Debounce, Links, encode_order
+from pytest_flux.launcher.signal_pipe import Debounce, Links, encode_signal
 from pytest_flux.launcher.spec import PROCESS_LIMITS, LaunchError, LaunchSpec
 from pytest_flux.launcher.stderr import report
 from pytest_flux.launcher.sweeper import Sweeper
@@ -30,9 +30,9 @@ from pytest_flux.system.current_process import flush_output, keep_to_ourselves, 
 from pytest_flux.system.optional_features import become_subreaper, wait_for_signal
 from pytest_flux.system.unpatched import open, os, signal
 
-# The first order shuts the instance down, and the second kills it. With the third order, the front kills the
+# The first signal shuts the instance down, and the second kills it. With the third one, the front kills the
 # supervisor, which seems to hang.
-_MAX_ORDERS = 3
+_MAX_SIGNALS = 3
 # If the supervisor has died, the remaining processes get SIGTERM, and this many seconds later SIGKILL.
 _GRACE = 0.5
 
@@ -65,7 +65,7 @@ def run_session(spec: LaunchSpec, engine: Engine, *, lifeline: int | None = None
         signals.add(signal.SIGHUP)
     before = signal.pthread_sigmask(signal.SIG_BLOCK, signals)
     flush_output()
-    orders, give_orders = os.pipe()
+    signal_reader, signal_writer = os.pipe()
     take_notes, notes = os.pipe()
     # Brokers inherit the reading end. It reaches the end of file when both this process and the supervisor are dead.
     watch, _ = os.pipe()
@@ -78,13 +78,13 @@ def run_session(spec: LaunchSpec, engine: Engine, *, lifeline: int | None = None
     except OSError as error:
         raise LaunchError(f"cannot fork a supervisor: {error.strerror} {PROCESS_LIMITS}") from None
     if pid == 0:
-        os.close(give_orders)
+        os.close(signal_writer)
         os.close(take_notes)
-        _supervise(spec, engine, Links(orders, notes, group, terminal, lifeline, status, watch, sweeper))
-    for theirs in (orders, notes, watch):
+        _supervise(spec, engine, Links(signal_reader, notes, group, terminal, lifeline, status, watch, sweeper))
+    for theirs in (signal_reader, notes, watch):
         os.close(theirs)
     try:
-        return _Front(pid, engine, signals, give_orders, take_notes, terminal, sweeper).run()
+        return _Front(pid, engine, signals, signal_writer, take_notes, terminal, sweeper).run()
     finally:
         signal.pthread_sigmask(signal.SIG_SETMASK, before)
 
@@ -113,7 +113,7 @@ class _Front:
         pid: int,
         engine: Engine,
         signals: set[signal.Signals],
-        orders: int,
+        signal_writer: int,
         notes: int,
         terminal: Terminal | None,
         sweeper: Sweeper,
@@ -121,7 +121,7 @@ class _Front:
         self._pid = pid
         self._engine = engine
         self._signals = signals
-        self._orders = orders
+        self._signal_writer = signal_writer
         self._notes = notes
         self._terminal = terminal
         self._sweeper = sweeper
@@ -145,10 +145,10 @@ class _Front:
             if debounce.is_new(signum):
                 given += 1
                 try:
-                    os.write(self._orders, encode_order(signum, from_terminal))
+                    os.write(self._signal_writer, encode_signal(signum, from_terminal))
                 except BrokenPipeError:
                     continue
-                if given >= _MAX_ORDERS:
+                if given >= _MAX_SIGNALS:
                     os.kill(self._pid, signal.SIGKILL)
 
     def _end(self, code: int) -> int:

@@ -22,7 +22,7 @@ _DEBOUNCE = 0.1
 class Links(NamedTuple):
     """The descriptors that the supervisor gets from the front.
 
-    ``orders`` transmits orders, and is a lifeline: when it is closed, the whole session is killed. ``lifeline``, if
+    ``signals`` forwards stop signals, and is a lifeline: closing it kills the whole session. ``lifeline``, if
     given, is a second lifeline. To ``notes`` the supervisor writes what the front must remove if the supervisor dies.
     To ``status``, if given, it writes lines for waiting programs: ``rundir PATH``, ``booted RANK``, ``ended RANK
     CODE``. Brokers join the process group ``group``. If that is 0, because the group is outside of our container and
@@ -30,7 +30,7 @@ class Links(NamedTuple):
     writing end is inherited, too.
     """
 
-    orders: int
+    signals: int
     notes: int
     group: int
     terminal: Terminal | None
@@ -40,14 +40,14 @@ class Links(NamedTuple):
     sweeper: Sweeper
 
 
-def encode_order(signum: int, delivered: bool) -> bytes:
-    """Encode an order. ``delivered`` says that the terminal has already sent the signal to the brokers."""
+def encode_signal(signum: int, delivered: bool) -> bytes:
+    """Encode a signal. ``delivered`` says that the terminal has already sent the signal to the brokers."""
     return bytes([signum | (_DELIVERED if delivered else 0)])
 
 
-def decode_orders(data: bytes) -> list[tuple[int, bool]]:
-    """Decode orders as pairs: a signal's number, and whether the terminal has already sent it to the brokers."""
-    return [(order & ~_DELIVERED, bool(order & _DELIVERED)) for order in data]
+def decode_signals(data: bytes) -> list[tuple[int, bool]]:
+    """Decode signals as pairs: a signal's number, and whether the terminal has already sent it to the brokers."""
+    return [(byte & ~_DELIVERED, bool(byte & _DELIVERED)) for byte in data]
 
 
 class Debounce:

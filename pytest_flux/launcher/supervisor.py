@@ -10,7 +10,7 @@ late, and pids are reused. A separate process that holds a pipe (s6, testcontain
 whatever its reason. We chose the pipe, and the process that holds it does all the work.
 
 So `flux-start` is two processes that watch each other. The front (`session.py`) is the parent of the supervisor and
-sees its end by SIGCHLD; the supervisor sees the front's end by the end of the pipe ``orders``. The survivor kills and
+sees its end by SIGCHLD; the supervisor sees the front's end by EOF on the pipe ``signals``. The survivor kills and
 removes everything. If both are killed at the same moment, the brokers do this (`lifeline.py`), or else the sweeper
 (`sweeper.py`).
 
@@ -19,10 +19,10 @@ What must stay true:
 * The supervisor is in a separate process group: a signal to the group of the brokers, from a terminal or a test
   runner, does not reach it.
 * It is a subreaper (Linux): processes of the instance that daemonize become its children, and are found at the end.
-* Only the supervisor and the front hold the ends of ``orders``, and the writing ends of the lifeline of the brokers
+* Only the supervisor and the front hold the ends of ``signals``, and the writing ends of the lifeline of the brokers
   and of the sweeper's pipe; brokers must not inherit them.
 * A suspended supervisor cannot clean up. So it gets SIGCONT when the front dies, and the front sends it SIGCONT with
-  every order.
+  every signal.
 * The front is told about a directory before anything is put into it.
 * All waits have a limit: a stop first requests the shutdown, then signals, then kills, then verifies (`stopping.py`,
   `descendants.py`).
@@ -38,7 +38,7 @@ from pytest_flux.launcher.descendants import end_descendants, end_orphans, kill_
 from pytest_flux.launcher.engine import Engine
 from pytest_flux.launcher.lifeline import Lifeline
 from pytest_flux.launcher.rundir import Rundir, prepare_rundir, remove_leftovers
-from pytest_flux.launcher.signal_pipe import STOP_SIGNALS, Debounce, Links, decode_orders
+from pytest_flux.launcher.signal_pipe import STOP_SIGNALS, Debounce, Links, decode_signals
 from pytest_flux.launcher.spec import LaunchError, LaunchSpec
 from pytest_flux.launcher.stderr import report
 from pytest_flux.reactor.reactor import Reactor
@@ -114,11 +114,11 @@ class Supervisor:
         for signum in STOP_SIGNALS:
             self._reactor.on_signal(signum, self._take_signal)
         signal.pthread_sigmask(signal.SIG_SETMASK, ())
-        os.set_blocking(self._links.orders, False)
-        self._reactor.on_readable(self._links.orders, self._take_orders)
+        os.set_blocking(self._links.signals, False)
+        self._reactor.on_readable(self._links.signals, self._read_signals)
         if self._links.lifeline is not None:
             self._reactor.on_readable(self._links.lifeline, self._read_lifeline)
-        self._take_orders()
+        self._read_signals()
 
     def _remember(self, directory: Rundir) -> None:
         """Record a directory that must be removed at the end, by us, by the front or by the sweeper."""
@@ -127,7 +127,7 @@ class Supervisor:
         try:
             os.write(self._links.notes, marshal.dumps(tuple(directory)))
         except BrokenPipeError:
-            # The front is dead. We will notice that when ``orders`` ends.
+            # The front is dead. We will notice that when ``signals`` ends.
             return
 
     def _notify(self, line: str) -> bool:
@@ -142,14 +142,14 @@ class Supervisor:
     def _take_signal(self, signum: int) -> None:
         self._stop(signum, delivered=False)
 
-    def _take_orders(self) -> None:
+    def _read_signals(self) -> None:
         try:
-            orders = os.read(self._links.orders, 4096)
+            data = os.read(self._links.signals, 4096)
         except BlockingIOError:
             return
-        if not orders:
+        if not data:
             self._perish()
-        for signum, delivered in decode_orders(orders):
+        for signum, delivered in decode_signals(data):
             self._stop(signum, delivered=delivered)
 
     def _stop(self, signum: int, *, delivered: bool) -> None:
@@ -177,7 +177,7 @@ class Supervisor:
 
     def _perish(self) -> None:
         """Kill everything at once, because the front, or the owner of the lifeline, is gone."""
-        self._reactor.on_readable(self._links.orders, None)
+        self._reactor.on_readable(self._links.signals, None)
         if self._links.lifeline is not None:
             self._reactor.on_readable(self._links.lifeline, None)
         if self._brokers is None:

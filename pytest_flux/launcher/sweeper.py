@@ -113,16 +113,16 @@ class Sweeper:
             return
 
 
-def main(orders: Sequence[str]) -> None:
+def main(instructions: Sequence[str]) -> None:
     """Carry out the lines that `mark` and `remove` have written."""
     from pytest_flux.launcher.descendants import kill_marked
     from pytest_flux.system.unpatched import time
 
     time.sleep(_PATIENCE)
-    for order in orders:
-        if order.startswith("mark "):
-            kill_marked(order.removeprefix("mark "))
-    for order in orders:
-        if order.startswith("remove "):
-            _, device, inode, path = order.split(" ", 3)
+    for instruction in instructions:
+        if instruction.startswith("mark "):
+            kill_marked(instruction.removeprefix("mark "))
+    for instruction in instructions:
+        if instruction.startswith("remove "):
+            _, device, inode, path = instruction.split(" ", 3)
             remove_leftovers([Rundir(path, True, path, (int(device), int(inode)))])

@@ -11,9 +11,12 @@ from pytest_flux.plugin import current, failure_report, hooks, junit, options, r
 from pytest_flux.plugin.bad_days import attempt
 from pytest_flux.plugin.fixtures import flux_executor, flux_instance, flux_instance_async, flux_instance_factory
 from pytest_flux.plugin.sharing import kept_summary
-from pytest_flux.plugin.xdist import shared_instances
+from pytest_flux.plugin.xdist import flux_workers, groups, shared_instances
 
 __all__ = ["flux_executor", "flux_instance", "flux_instance_async", "flux_instance_factory"]
+
+# Exceptions of tests and fixtures pass through the wrappers below. Keep these frames out of their tracebacks.
+__tracebackhide__ = True
 
 
 def pytest_addhooks(pluginmanager: pytest.PytestPluginManager) -> None:
@@ -39,7 +42,7 @@ def pytest_configure(config: pytest.Config) -> None:
     """Check the options, add the markers, and register the plugin that collects data from reports."""
     current.begin_session(config)
     run.check(config)
-    shared_instances.settle_here(config)
+    flux_workers.fix_basetemp(config)
     for marker in (options.MARKER, options.FAULTS_MARKER):
         config.addinivalue_line("markers", marker)
     config.pluginmanager.register(summary.Summary(), "flux-summary")
@@ -75,19 +78,23 @@ def pytest_make_parametrize_id(val: object, argname: str) -> str | None:
     return run.parametrize_id(val, argname)
 
 
-@pytest.hookimpl(hookwrapper=True)
-def pytest_runtestloop(session: pytest.Session) -> Generator[None, Any, None]:
+@pytest.hookimpl(wrapper=True)
+def pytest_runtestloop(session: pytest.Session) -> Generator[None, object, object]:
     """After the last test, wait for instances that are stopping: their errors must still affect the exit code."""
-    yield
-    run.finish_loop(session.config)
+    try:
+        return (yield)
+    finally:
+        run.finish_loop(session.config)
 
 
-@pytest.hookimpl(hookwrapper=True, tryfirst=True)
-def pytest_runtest_protocol(item: pytest.Item, nextitem: pytest.Item | None) -> Generator[None, Any, None]:
+@pytest.hookimpl(wrapper=True, tryfirst=True)
+def pytest_runtest_protocol(item: pytest.Item, nextitem: pytest.Item | None) -> Generator[None, object, object]:
     """Record which test is running."""
     failure_report.begin(item, nextitem)
-    yield
-    failure_report.end(item)
+    try:
+        return (yield)
+    finally:
+        failure_report.end(item)
 
 
 @pytest.hookimpl(tryfirst=True)
@@ -97,87 +104,88 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
     run.before(item)
 
 
-@pytest.hookimpl(hookwrapper=True)
+@pytest.hookimpl(wrapper=True)
 def pytest_fixture_setup(
     fixturedef: pytest.FixtureDef[Any], request: pytest.FixtureRequest
-) -> Generator[None, Any, None]:
+) -> Generator[None, object, object]:
     """If a fixture of wide scope changes a shared instance, keep the changes for all tests that use the fixture."""
     if request.scope != "function":
         run.clear(request)
     with current.setting_up(request, fixturedef):
-        outcome = yield
-    # Adopt what the fixture has changed as the baseline for its tests, unless the fixture failed.
-    if request.scope != "function" and outcome.exception is None:
+        value = yield
+    if request.scope != "function":
+        # The fixture's changes become the baseline for its tests.
         run.adopt(request)
+    return value
 
 
-@pytest.hookimpl(hookwrapper=True)
-def pytest_runtest_call(item: pytest.Item) -> Generator[None, Any, None]:
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_call(item: pytest.Item) -> Generator[None, object, object]:
     """While the test runs, start instances for the next tests, and cause the faults of its marker."""
     run.prestart(item)
     check_faults = run.plan_faults(item)
     with current.calling(item.config):
-        outcome = yield
-    if outcome.exception is None:
-        try:
-            check_faults()
-        except Exception as error:  # noqa: BLE001 - handed on
-            outcome.force_exception(error)
+        result = yield
+    check_faults()
+    return result
 
 
-@pytest.hookimpl(hookwrapper=True)
-def pytest_runtest_teardown(item: pytest.Item) -> Generator[None, Any, None]:
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_teardown(item: pytest.Item) -> Generator[None, object, object]:
     """After the fixtures of the test are torn down, check what the test has left behind."""
     current.begin_teardown(item.config)
-    outcome = yield
     try:
-        run.after(item, failed=outcome.exception is not None)
-    except BaseException as error:  # noqa: BLE001 - handed on
-        # Keep the first error. But KeyboardInterrupt and pytest.exit() must replace it.
-        if outcome.exception is None or isinstance(error, (KeyboardInterrupt, pytest.exit.Exception)):
-            outcome.force_exception(error)
+        result = yield
+    except BaseException:
+        run.after_failure(item)
+        raise
+    run.after(item, failed=False)
+    return result
 
 
-@pytest.hookimpl(hookwrapper=True)
-def pytest_make_collect_report() -> Generator[None, Any, None]:
+@pytest.hookimpl(wrapper=True)
+def pytest_make_collect_report() -> Generator[None, pytest.CollectReport, pytest.CollectReport]:
     """Add advice to the error of a test module that cannot import flux."""
-    outcome = yield
-    if outcome.exception is None:
-        failure_report.explain_import(outcome.get_result())
+    report = yield
+    failure_report.explain_import(report)
+    return report
 
 
-@pytest.hookimpl(hookwrapper=True)
-def pytest_runtest_makereport(item: pytest.Item, call: pytest.CallInfo[None]) -> Generator[None, Any, None]:
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_makereport(
+    item: pytest.Item, call: pytest.CallInfo[None]
+) -> Generator[None, pytest.TestReport, pytest.TestReport]:
     """Add logs and facts to a report."""
     failure_report.skip_without_bindings(call)
     if call.excinfo is not None:
         tracebacks.hide(call.excinfo)
-    outcome = yield
+    report = yield
     pool = run.pool_if_any(item.config)
-    if outcome.exception is not None or attempt.is_hidden(item.config):
-        return
+    if attempt.is_hidden(item.config):
+        return report
     if call.excinfo is not None:
-        failure_report.simplify(outcome.get_result(), call.excinfo)
+        failure_report.simplify(report, call.excinfo)
     if pool is not None:
-        failure_report.complete(pool, item, outcome.get_result())
+        failure_report.complete(pool, item, report)
+    return report
 
 
 @pytest.hookimpl(optionalhook=True)
 def pytest_xdist_auto_num_workers(config: pytest.Config) -> int | None:
     """With ``--flux-workers``, ``-n auto`` means the number of cores in the instance."""
-    return shared_instances.count(config)
+    return flux_workers.count(config)
 
 
 @pytest.hookimpl(optionalhook=True)
 def pytest_xdist_setupnodes(config: pytest.Config, specs: Sequence[Any]) -> None:
     """With ``--flux-workers``, start the workers of pytest-xdist as a job."""
-    shared_instances.start(config, specs)
+    flux_workers.start(config, specs)
 
 
 @pytest.hookimpl(optionalhook=True)
 def pytest_handlecrashitem(report: Any) -> None:  # noqa: ANN401 - of pytest-xdist
     """If a crashed worker was a task of a job, explain how it ended."""
-    shared_instances.explain(report)
+    flux_workers.explain(report)
 
 
 @pytest.hookimpl(optionalhook=True)
@@ -198,15 +206,16 @@ def pytest_enter_pdb(config: pytest.Config) -> None:
         terminal.show_in_debugger(config, [(held.name, held.instance) for held in pool.held])
 
 
-@pytest.hookimpl(hookwrapper=True, tryfirst=True)
-def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> Generator[None, Any, None]:
+@pytest.hookimpl(wrapper=True, tryfirst=True)
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> Generator[None, object, object]:
     """If pytest-xdist distributes tests by group, group them by the settings of their instances."""
     is_grouped = getattr(config.option, "loadgroup", False)
     if is_grouped:
-        shared_instances.group(items)
-    yield
+        groups.group(items)
+    result = yield
     if is_grouped:
-        shared_instances.name_groups(items)
+        groups.name_groups(items)
+    return result
 
 
 def pytest_unconfigure(config: pytest.Config) -> None:

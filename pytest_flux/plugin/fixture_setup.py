@@ -29,7 +29,8 @@ from pytest_flux.plugin.sharing.leased import KeptLifecycle
 from pytest_flux.plugin.sharing.pool import Place, with_engine
 from pytest_flux.plugin.sharing.registry import Store, kept_directory
 from pytest_flux.plugin.tracebacks import is_plain
-from pytest_flux.plugin.xdist.shared_instances import is_task, shared_maker
+from pytest_flux.plugin.xdist.flux_workers import is_task
+from pytest_flux.plugin.xdist.shared_instances import shared_maker
 from pytest_flux.system.unpatched import os, shutil
 
 if TYPE_CHECKING:

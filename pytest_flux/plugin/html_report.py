@@ -164,13 +164,12 @@ class Recorder:
 
     # -- hooks
 
-    @pytest.hookimpl(hookwrapper=True)
-    def pytest_runtest_makereport(self, item: pytest.Item) -> Generator[None, Any, None]:
+    @pytest.hookimpl(wrapper=True)
+    def pytest_runtest_makereport(self, item: pytest.Item) -> Generator[None, Any, Any]:
         """Add data about a test, and about instances that have ended, to the test's reports."""
-        outcome = yield
-        if outcome.exception is not None or attempt.is_hidden(item.config):
-            return
-        report: Any = outcome.get_result()
+        report = yield
+        if attempt.is_hidden(item.config):
+            return report
         pool = self._pool()
         used: list[str] = []
         if pool is not None and not (report.skipped and report.when == "setup"):
@@ -192,6 +191,7 @@ class Recorder:
             link = f"{self._path}#test={quote(item.nodeid, safe='')}"
             report.sections.append(("flux: report", link))
             self._link_html(report, link)
+        return report
 
     def _link_html(self, report: Any, link: str) -> None:  # noqa: ANN401 - with attributes of pytest-html
         path = getattr(self._config.option, "htmlpath", None)

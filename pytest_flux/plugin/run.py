@@ -11,7 +11,7 @@ from pytest_flux.plugin import failure_report, options
 from pytest_flux.plugin.bad_days import attempt
 from pytest_flux.plugin.current import is_forked, surroundings
 from pytest_flux.plugin.tracebacks import is_plain
-from pytest_flux.plugin.xdist import shared_instances
+from pytest_flux.plugin.xdist import flux_workers, shared_instances, threads
 from pytest_flux.system.unpatched import open, os
 
 if TYPE_CHECKING:
@@ -117,7 +117,8 @@ def check(config: pytest.Config) -> None:
     """Raise UsageError for an invalid option or ini setting, before any test runs."""
     for setting in options.RUN:
         options.origin(config, setting)
-    shared_instances.check(config)
+    threads.check_threads(config)
+    flux_workers.check(config)
     if options.shape_of(config):
         from pytest_flux.plugin import resolve_settings
 
@@ -247,6 +248,16 @@ def adopt(request: pytest.FixtureRequest) -> None:
         pool.adopt(request)
 
 
+def after_failure(item: pytest.Item) -> None:
+    """Like :func:`after`, after a teardown that has failed. Only ^C and ``pytest.exit()`` replace its error."""
+    try:
+        after(item, failed=True)
+    except (KeyboardInterrupt, pytest.exit.Exception):
+        raise
+    except BaseException:  # noqa: BLE001 - including pytest.fail()
+        pass
+
+
 def after(item: pytest.Item, *, failed: bool) -> None:
     """Check instances of wide scope after a test's teardown. With ``--flux-strict``, leftovers fail the test.
 
@@ -358,6 +369,7 @@ def close(config: pytest.Config) -> None:
     forkserver: Any = sys.modules.get("pytest_flux.launcher.forkserver")
     if forkserver is not None:
         forkserver.close()
-    shared_instances.close(config)
+    flux_workers.close(config)
+    shared_instances.leave(config)
     if not hasattr(config, "workerinput") and config.pluginmanager.hasplugin("dsession"):
         shared_instances.stop_shared(config)

@@ -82,13 +82,14 @@ def _kill_processes(rundir: str) -> list[tuple[int, str]]:
     """Kill brokers and their children: the processes whose environment names this directory's control service."""
     import psutil
 
-    killed = []
+    killed: dict[psutil.Process, str] = {}
     for process in psutil.process_iter():
         try:
             if process.environ().get("FLUX_START_URI") == f"local://{rundir}/start" and process.pid != os.getpid():
-                killed.append((process.pid, process.name()))
+                killed[process] = process.name()
                 process.kill()
         except (psutil.Error, OSError):
             continue
-    psutil.wait_procs([], timeout=_GRACE)
-    return killed
+    # Wait, so that none of them writes to the directory while it is being removed.
+    psutil.wait_procs(list(killed), timeout=_GRACE)
+    return [(process.pid, name) for process, name in killed.items()]

@@ -1,4 +1,4 @@
-"""Orders from front to supervisor."""
+"""Signals that the front forwards to the supervisor."""
 
 from __future__ import annotations
 
@@ -6,12 +6,12 @@ import signal
 
 import pytest
 
-from pytest_flux.launcher.signal_pipe import STOP_SIGNALS, Debounce, decode_orders, encode_order
+from pytest_flux.launcher.signal_pipe import STOP_SIGNALS, Debounce, decode_signals, encode_signal
 
 
-def test_orders_arrive_as_they_were_given() -> None:
-    orders = [(signum, delivered) for signum in STOP_SIGNALS for delivered in (False, True)]
-    assert decode_orders(b"".join(encode_order(*order) for order in orders)) == orders
+def test_signals_arrive_as_they_were_given() -> None:
+    signals = [(signum, delivered) for signum in STOP_SIGNALS for delivered in (False, True)]
+    assert decode_signals(b"".join(encode_signal(*pair) for pair in signals)) == signals
 
 
 def test_copy_is_told_from_a_second_signal(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -1,0 +1,36 @@
+"""Explain the failure if pytest-xdist cannot start threads."""
+
+from __future__ import annotations
+
+import threading
+from typing import TYPE_CHECKING
+
+import pytest
+
+if TYPE_CHECKING:
+    pass
+
+
+def check_threads(config: pytest.Config) -> None:
+    """Raise UsageError if a plugin needs threads, but none can start. Otherwise the plugin would show a traceback.
+
+    Threads cannot start in old container runtimes, which forbid clone3(2), and at the limit of processes.
+    """
+    if hasattr(config, "workerinput") or not config.pluginmanager.hasplugin("xdist"):
+        return
+    users = {}
+    if config.getoption("numprocesses", None) or config.getoption("tx", None):
+        users["pytest-xdist"] = "-n0"
+    if config.pluginmanager.hasplugin("rerunfailures"):
+        # pytest-rerunfailures starts a thread whenever pytest-xdist is installed.
+        users["pytest-rerunfailures"] = "-p no:rerunfailures"
+    try:
+        if users:
+            thread = threading.Thread(target=int)
+            thread.start()
+            thread.join()
+    except RuntimeError:
+        raise pytest.UsageError(
+            f"no thread can start here, but {' and '.join(users)} need threads: add {' '.join(users.values())}, or"
+            " raise `ulimit -u`, or use a newer container runtime (older ones forbid clone3)"
+        ) from None
