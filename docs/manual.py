@@ -23,12 +23,13 @@ directory of the repository."""
 
 def write(directory: Path) -> None:
     """Write all files below a directory, as they lie below the prefix of an installation."""
-    # flux-core may be installed in the same prefix. pip would overwrite its files of the same names, such as
-    # flux-start.1, and delete them on uninstall. So only names that flux-core does not use go to the standard places.
-    files = {f"pytest-flux/man/man1/{name}": text for name, text in manual.pages()}
+    # flux-core may be installed in the same prefix. pip would overwrite its files of the same names, and delete them
+    # on uninstall. So the completion of `flux` stays out of the standard places.
+    files = {f"man/man1/{name}": text for name, text in manual.pages()}
     files["man/man7/pytest-flux.7"] = plugin_page()
     for name, text in completion.scripts():
-        files[f"pytest-flux/{name}"] = text
+        suffix = ".bash" if name.startswith("bash") else ""
+        files[f"pytest-flux/completion/{Path(name).name}{suffix}"] = text
         if "flux-start" in name:
             files[name] = text
     for name, text in files.items():
@@ -52,7 +53,7 @@ def plugin_page() -> str:
     lines += [".SH OPTIONS", "On the command line as below, in the ini file as \\fBflux_NAME\\fR."]
     for option, text in _options():
         lines += manual.entry(_bold(option), text)
-    return manual.finish([*lines, *manual.see_also("flux-start(1)", "flux(1)", "pytest(1)")])
+    return manual.finish([*lines, *manual.see_also("pytest-flux-start(1)", "pytest-flux-commands(1)", "pytest(1)")])
 
 
 def _settings() -> list[str]:

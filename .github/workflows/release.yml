@@ -37,7 +37,7 @@ jobs:
           python -m venv fresh
           fresh/bin/pip install dist/*.whl
           fresh/bin/flux-start -s2 flux run -N2 hostname
-          test -e fresh/share/pytest-flux/man/man1/flux-start.1
+          test -e fresh/share/man/man1/pytest-flux-start.1
       - uses: actions/upload-artifact@bbbca2ddaa5d8feaa63e36b76fdaad77386f024f # v7.0.0
         with:
           name: dist

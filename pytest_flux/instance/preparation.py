@@ -10,7 +10,7 @@ from typing import NamedTuple
 from pytest_flux.instance.settings import Settings
 from pytest_flux.launcher.engine import Engine, find_engine
 from pytest_flux.launcher.spec import LaunchError, LaunchSpec
-from pytest_flux.system.directories import make_socket_directory
+from pytest_flux.system.directories import KEPT_STATE, make_socket_directory
 from pytest_flux.system.sockets import gethostname
 from pytest_flux.system.unpatched import open, os, shutil, subprocess
 
@@ -56,6 +56,8 @@ def prepare(settings: Settings, environ: Mapping[str, str], *, keep: bool, trace
     """Prepare the launch of an instance with these settings. Raises LaunchError."""
     spec, directory = settings.spec(), None
     environ = dict(environ)
+    # Inside environ(), this variable would put our rundir into that of the other instance, which may stop first.
+    environ.pop("FLUX_START_URI", None)
     if trace:
         spec = spec._replace(verbose=2)
     if settings.personality == "system" or (settings.rundir is None and (keep or settings.personality == "job")):
@@ -82,8 +84,8 @@ def prepare(settings: Settings, environ: Mapping[str, str], *, keep: bool, trace
 def _with_statedir(spec: LaunchSpec, directory: str) -> LaunchSpec:
     if any(setting.startswith("statedir=") for setting in spec.setattrs):
         return spec
-    os.makedirs(f"{directory}/state", mode=0o700, exist_ok=True)
-    return _with_attributes(spec, {"statedir": f"{directory}/state"})
+    os.makedirs(f"{directory}/{KEPT_STATE}", mode=0o700, exist_ok=True)
+    return _with_attributes(spec, {"statedir": f"{directory}/{KEPT_STATE}"})
 
 
 def _with_attributes(spec: LaunchSpec, attributes: Mapping[str, str]) -> LaunchSpec:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import stat
 
 from pytest_flux.launcher.spec import LaunchError, hostnames
+from pytest_flux.system.directories import find_statedir
 from pytest_flux.system.unpatched import open, os
 
 TYPE_CHECKING = False
@@ -165,6 +166,7 @@ def _recovery_options(spec: LaunchSpec, engine: Engine) -> list[str]:
         target = SYSTEM_STATEDIR
         if _system_instance_runs(engine):
             raise LaunchError("system instance is already running")
+    target = find_statedir(target)
     try:
         status = os.stat(target)
     except OSError as error:

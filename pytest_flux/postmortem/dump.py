@@ -17,6 +17,7 @@ from pytest_flux.protocol.ioencode import StreamData, decode_io
 from pytest_flux.protocol.job_state import INACTIVE, result_name, state_name
 from pytest_flux.protocol.treeobj import DIR, DIRREF, SYMLINK, directory
 from pytest_flux.protocol.wait_status import exit_code
+from pytest_flux.system.directories import find_statedir
 from pytest_flux.system.unpatched import open, os, shutil, tempfile
 from pytest_flux.traces.formats import TraceJob
 
@@ -318,7 +319,7 @@ class Dump:
         if os.path.isdir(self.path):
             from pytest_flux.storage.salvage import copy_state
 
-            self.problems += copy_state(self.path, self._directory)
+            self.problems += copy_state(find_statedir(self.path), self._directory)
             return
         from pytest_flux.storage.dump_archive import unpack
 

@@ -19,6 +19,9 @@ if TYPE_CHECKING:
 #: brokers have the same limit.
 MAX_RUNDIR = (104 if sys.platform == "darwin" else 108) - len("/local-9999") - 1
 
+KEPT_STATE = "state"
+"""The name of the statedir inside a directory that ``--flux-keep`` has kept."""
+
 # The longest TMPDIR that leaves room for the names of sockets. pytest's tmp_path can be longer.
 _LONGEST_PARENT = 60
 _LETTERS = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789"
@@ -69,6 +72,13 @@ def make_temporary_directory(parent: str) -> str:
             continue
         return path
     raise FileExistsError(errno.EEXIST, os.strerror(errno.EEXIST), path)
+
+
+def find_statedir(path: str) -> str:
+    """Return the statedir inside ``path`` if that is a kept directory; otherwise ``path`` itself."""
+    inner = os.path.join(path, KEPT_STATE)
+    is_kept = not os.path.lexists(f"{path}/content.sqlite") and os.path.lexists(f"{inner}/content.sqlite")
+    return inner if is_kept else path
 
 
 def make_socket_directory() -> str:

@@ -127,9 +127,9 @@ def test_broker_that_cannot_be_executed_is_named(start: Start, interpreter: str,
 
 
 def test_started_brokers_are_stopped_if_another_cannot_be_executed(start: Start) -> None:
-    # The first broker makes the script unusable for the next ones.
+    # The first broker makes the script unusable for the next ones. Those that have started must still read it.
     wrapper = start.directory / "wrapper"
-    wrapper.write_text(f"#!/bin/sh\necho started; chmod 0 {wrapper}; exec tail -f /dev/null\n")
+    wrapper.write_text(f"#!/bin/sh\necho started; chmod a-x {wrapper}; exec tail -f /dev/null\n")
     wrapper.chmod(0o755)
     ended = start("-s64", f"--wrap={wrapper}", broker="").end()
     assert ended.code == 1

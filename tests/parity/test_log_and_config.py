@@ -119,16 +119,20 @@ def test_file_of_the_log(engine: Engine, tmp_path: Path) -> None:
             "local-uri=local:///nonexistent/x",
             "broker.crit[0]: local-uri directory cannot stat /nonexistent: No such file or directory",
         ),
-        (
-            "local-uri=local:///proc/x",
-            "broker.crit[0]: local-uri directory /proc does not have owner=rwx permissions",
-        ),
     ],
 )
 def test_bad_attributes(engine: Engine, setting: str, complaint: str) -> None:
     outcome = engine.run("-s1", *(f"-S{one}" for one in setting.split(",")), "true")
     assert outcome.code == 1
     assert outcome.log[0] == complaint
+
+
+def test_local_uri_in_a_read_only_directory(engine: Engine, tmp_path_factory: pytest.TempPathFactory) -> None:
+    directory = tmp_path_factory.mktemp("ro")
+    directory.chmod(0o500)
+    outcome = engine.run("-s1", f"-Slocal-uri=local://{directory}/x", "true")
+    assert outcome.code == 1
+    assert outcome.log[0] == f"broker.crit[0]: local-uri directory {directory} does not have owner=rwx permissions"
 
 
 def test_attributes_at_run_time(flux: Flux, engine: Engine) -> None:

@@ -120,3 +120,16 @@ def test_fixture_that_is_the_first_to_ask_for_the_factory(run: Run) -> None:
         """
     )
     result.assert_outcomes(passed=2)
+
+
+def test_an_instance_started_inside_environ_outlives_the_other(run: Run) -> None:
+    source = """
+        import os, pytest_flux
+
+        def test_it(flux_instance_factory):
+            with pytest_flux.start(broker="embedded") as outer, outer.environ():
+                inner = flux_instance_factory()
+            assert os.path.isdir(inner.rundir)
+            assert inner.run("flux run echo alive").stdout == "alive\\n"
+    """
+    run(source).assert_outcomes(passed=1)

@@ -342,3 +342,19 @@ def test_wider_scopes_and_workers(run: Run) -> None:
     result.assert_outcomes(passed=1, failed=1)
     assert sorted(look(command, "name") for command in commands(result)) == ["one", "two"]
     result.stdout.fnmatch_lines(["*flux: dumps*", "*::test_one:"])
+
+
+def test_a_kept_directory_opens(run: Run) -> None:
+    source = """
+        import pytest_flux, shutil
+
+        def test_it():
+            with pytest_flux.FluxInstance(pytest_flux.Settings(broker="embedded"), keep=True) as first:
+                first.kvs.put("answer", 42)
+            with pytest_flux.open_dump(first.kept_at) as dump:
+                assert dump.kvs.get("answer") == 42
+            with pytest_flux.start(broker="embedded", recovery=first.kept_at) as second:
+                assert second.kvs.get("answer") == 42
+            shutil.rmtree(first.kept_at)
+    """
+    run(source).assert_outcomes(passed=1)

@@ -109,13 +109,13 @@ instance down in order; the second one kills it. Nothing is left, even after SIG
 
 
 def pages() -> Iterator[tuple[str, str]]:
-    """Yield the file name and the text of each manual page."""
+    """Yield the file name and the text of each manual page. The prefix keeps them apart from flux-core's pages."""
     flux = flux_topic()
-    yield "flux.1", _flux_page(flux)
-    yield "flux-start.1", command_page(flux_start_topic())
+    yield "pytest-flux-commands.1", _flux_page(flux)
+    yield "pytest-flux-start.1", command_page(flux_start_topic())
     for topic in flux.subtopics:
         if topic.name != "flux start":
-            yield f"{topic.name.replace(' ', '-')}.1", command_page(topic)
+            yield f"pytest-{topic.name.replace(' ', '-')}.1", command_page(topic)
 
 
 def command_page(topic: Topic) -> str:
@@ -131,15 +131,15 @@ def command_page(topic: Topic) -> str:
     ]
     for leaf in _leaves(topic):
         parts += [f".SH {quoted(leaf.name)}", *paragraphs(_sentence(leaf.summary)), *_options(leaf.options, ".SS")]
-    return finish([*parts, *see_also("flux(1)", "flux-start(1)", "pytest-flux(7)")])
+    return finish([*parts, *see_also("pytest-flux-commands(1)", "pytest-flux-start(1)", "pytest-flux(7)")])
 
 
 def _flux_page(flux: Topic) -> str:
     parts = [*head("flux", 1, flux.summary), *_synopsis([flux]), ".SH DESCRIPTION", *paragraphs(_ABOUT_FLUX)]
     parts += [*_options(flux.options, ".SH"), ".SH COMMANDS"]
     for topic in flux.subtopics:
-        parts += entry(f"\\fB{escaped(topic.name.replace(' ', '-'))}\\fR(1)", _sentence(topic.summary))
-    return finish([*parts, *see_also("flux-start(1)", "pytest-flux(7)")])
+        parts += entry(f"\\fB{escaped('pytest-' + topic.name.replace(' ', '-'))}\\fR(1)", _sentence(topic.summary))
+    return finish([*parts, *see_also("pytest-flux-start(1)", "pytest-flux(7)")])
 
 
 def _leaves(topic: Topic) -> list[Topic]:

@@ -37,10 +37,10 @@ def unescaped(text: str) -> str:
 
 
 def test_every_command_has_a_page(installed: Path) -> None:
-    pages = {path.name for path in (installed / "pytest-flux/man/man1").iterdir()}
-    assert pages == {"flux.1", "flux-start.1", *(f"flux-{entry.name}.1" for entry in TABLE)}
+    pages = {path.name for path in (installed / "man/man1").iterdir()}
+    assert pages == {"pytest-flux-commands.1", *(f"pytest-flux-{entry.name}.1" for entry in TABLE)}
     for topic in flux_topic().subtopics:
-        page = installed / f"pytest-flux/man/man1/{topic.name.replace(' ', '-')}.1"
+        page = installed / f"man/man1/pytest-{topic.name.replace(' ', '-')}.1"
         text = unescaped(page.read_text(encoding="utf-8"))
         for each in topic.walk():
             for option in each.options:
@@ -49,8 +49,7 @@ def test_every_command_has_a_page(installed: Path) -> None:
 
 def test_no_file_has_a_name_that_flux_core_uses(installed: Path) -> None:
     files = {str(path.relative_to(installed)) for path in installed.rglob("*") if path.is_file()}
-    assert {name for name in files if not name.startswith("pytest-flux/")} == {
-        "man/man7/pytest-flux.7",
+    assert {name for name in files if "pytest-flux" not in name} == {
         "bash-completion/completions/flux-start",
         "zsh/site-functions/_flux-start",
         "fish/vendor_completions.d/flux-start.fish",
@@ -122,11 +121,11 @@ def test_wheel_installs_them(tmp_path: Path) -> None:
     names = zipfile.ZipFile(wheel).namelist()
     data = wheel.name.partition("-py3")[0] + ".data/data/share"
     wanted = [
-        *("pytest-flux/man/man1/flux-start.1", "pytest-flux/man/man1/flux-run.1", "man/man7/pytest-flux.7"),
+        *("man/man1/pytest-flux-start.1", "man/man1/pytest-flux-run.1", "man/man7/pytest-flux.7"),
         *(
-            "pytest-flux/bash-completion/completions/flux",
+            "pytest-flux/completion/flux.bash",
             "zsh/site-functions/_flux-start",
-            "pytest-flux/fish/vendor_completions.d/flux.fish",
+            "pytest-flux/completion/flux.fish",
         ),
     ]
     assert [name for name in wanted if f"{data}/{name}" not in names] == []
