@@ -350,11 +350,11 @@ def test_a_kept_directory_opens(run: Run) -> None:
 
         def test_it():
             with pytest_flux.FluxInstance(pytest_flux.Settings(broker="embedded"), keep=True) as first:
-                first.kvs.put("answer", 42)
+                first.kvs.put("answer", "42")
             with pytest_flux.open_dump(first.kept_at) as dump:
-                assert dump.kvs.get("answer") == 42
+                assert dump.kvs.get_text("answer") == "42"
             with pytest_flux.start(broker="embedded", recovery=first.kept_at) as second:
-                assert second.kvs.get("answer") == 42
+                assert second.kvs.get_text("answer") == "42"
             shutil.rmtree(first.kept_at)
     """
     run(source).assert_outcomes(passed=1)
