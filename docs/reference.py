@@ -17,7 +17,8 @@ import pytest_flux
 from pytest_flux import plugin
 from pytest_flux.client.connection import Connection, Rpc
 from pytest_flux.client.jobs import Jobs
-from pytest_flux.faults import BadDay, Broken, Faults, NothingDue, kinds
+from pytest_flux.faults import BadDay, Broken, Faults, NothingDue
+from pytest_flux.injection import kinds
 from pytest_flux.instance.brokers import BrokerHandle
 from pytest_flux.instance.settings import SettingsKeywords
 from pytest_flux.instance.submission import SubmitKeywords

@@ -2,7 +2,8 @@
 
 The standard library does not support LZ4, and the package `lz4` has no wheel for some systems, such as Alpine. So
 that package is an optional extra, and this module replaces it where it is missing. The module decompresses about 40
-MB/s, and compresses about 4 MB/s.
+MB/s, and compresses about 4 MB/s. cramjam 2.15 has wheels everywhere, but cannot replace it: its incremental
+decompressor has no output limit, so a small hostile archive could exhaust memory.
 
 A block is a list of sequences. Each has literal bytes, and a match, which repeats earlier bytes:
 https://github.com/lz4/lz4/blob/dev/doc/lz4_Block_format.md. A frame is a header and blocks: lz4_Frame_format.md in
@@ -190,13 +191,15 @@ class FrameDecoder:
         is_plain, size = size >= _NOT_COMPRESSED, size % _NOT_COMPRESSED
         if size > self._block_max:
             raise ProtocolError(f"an LZ4 block of {size} bytes")
-        has_checksum = self._flags & (16 if size else 4)
+        # Only the value 0 is the end mark. 0x80000000 is an empty uncompressed block.
+        is_end = not size and not is_plain
+        has_checksum = self._flags & (4 if is_end else 16)
         end = 4 + size + (4 if has_checksum else 0)
         if len(self._input) < max(end, 4):
             return False
         data = bytes(self._input[4 : 4 + size])
         del self._input[:end]
-        if not size:
+        if is_end:
             self._has_ended = True
             return True
         block = data if is_plain else decompress_block(data, self._block_max, self._before)

@@ -1,6 +1,10 @@
 """Tar archives as `flux dump` writes them (ustar and pax headers, POSIX.1-2017 pax): bytes in, members out.
 
 Member names are KVS keys with slashes. They are never paths of any file system.
+
+Why not tarfile: it takes a damaged header, or a file that is cut off between members, for the end of the archive, so
+a restore would lose keys silently. With 30,000 small members it also took twice as long to read, and four times as
+long to write.
 """
 
 from __future__ import annotations

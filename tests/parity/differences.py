@@ -178,9 +178,6 @@ DIFFERENCES = {
     "help is in our words": Difference(
         COSMETIC, "Help texts differ, and `flux kvs --help` exits with 0.", "Exits with 1."
     ),
-    "dates in plain English": Difference(
-        STRICT, "Unusual dates in `--begin-time` and `--since` need the dateparser package."
-    ),
     "the reader of the output has left": Difference(
         UNDETECTED, "`flux submit --wait` survives a closed stdout.", "May exit with 1 or 120."
     ),

@@ -51,7 +51,6 @@ DIFFERENCES = {
     "a group names the command that it does not know": ["flux kvs nope", "flux kvs dropcache", "flux R nope"],
     "manual pages of flux-core are often not installed": ["flux help nope"],
     "an error names the line of a file that is no text": ["flux batch -n1 /bin/true"],
-    "it says how more dates are understood": ["flux jobs --since=bad", "flux submit --begin-time=bad true"],
     "a job without a URI has no parts of one, and that is no error": ["flux jobs -an -o '{uri} {uri.local}'"],
     "a list of hosts can be cut to a width": ["flux resource list -no '{ranks} {nodelist:.2}'"],
     "options may stand after arguments": ["flux job wait-event -v -c 2 $held submit -t 0.1 | cut -d' ' -f2"],

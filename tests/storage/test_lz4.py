@@ -59,6 +59,19 @@ def test_frames_of_the_package(options: dict[str, int]) -> None:
     assert frame.decompress(encoder.compress(LONG) + encoder.flush()) == LONG
 
 
+@pytest.mark.parametrize(
+    "frame",
+    [
+        "04224d18 604082 00000080 02000080 6869 00000000",
+        # With block checksums. The empty block has one, too.
+        "04224d18 7040ad 00000080 055dcc02 02000080 6869 64a5a7da 00000000",
+    ],
+)
+@pytest.mark.parametrize("step", [1, 100])
+def test_an_empty_uncompressed_block_does_not_end_the_frame(frame, step):
+    assert decode(bytes.fromhex(frame) + b"rest", step) == (b"hi", b"rest")
+
+
 @given(TEXTS, st.data())
 def test_damage(text: bytes, data: st.DataObject) -> None:
     """A damaged block is refused, or has other content, which its hash reveals."""

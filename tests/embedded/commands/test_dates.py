@@ -1,42 +1,61 @@
-"""Moments as users write them."""
+"""Dates as users write them."""
 
 from __future__ import annotations
 
+import subprocess
 from datetime import datetime
 
 import pytest
 
-from pytest_flux.embedded.commands.dates import parse_moment
+from pytest_flux.embedded.commands.dates import parse_date, parse_iso_or_date
 
 NOW = datetime(2024, 3, 1, 10, 0).timestamp()  # noqa: DTZ001 - users mean their own time
 
 
-@pytest.mark.parametrize(
-    ("text", "expected"),
-    [
-        ("3pm", "2024-03-01 15:00"),
-        ("tomorrow 15:30", "2024-03-02 15:30"),
-        ("2030-01-31 12:00", "2030-01-31 12:00"),
-        ("March 3", "2024-03-03 00:00"),
-        ("Mar 3 3pm", "2024-03-03 15:00"),
-        ("Tomorrow 3pm", "2024-03-02 15:00"),
-        # The next such day: a job that begins then does not begin at once.
-        ("Mar 1", "2024-03-01 00:00"),
-        ("Jan 31", "2025-01-31 00:00"),
-        ("feb 3 2025", "2025-02-03 00:00"),
-        ("1h", "2024-03-01 11:00"),
-        ("2.5d", "2024-03-03 22:00"),
-        ("in 10 m", "2024-03-01 10:10"),
-        ("1 hour ago", "2024-03-01 09:00"),
-        # strptime's own year has no such day.
-        ("Feb 29", "2028-02-29 00:00"),
-    ],
-)
+DATES = [
+    ("3pm", "2024-03-01 15:00"),
+    ("tomorrow 15:30", "2024-03-02 15:30"),
+    ("2030-01-31 12:00", "2030-01-31 12:00"),
+    ("March 3", "2024-03-03 10:00"),
+    ("Mar 3 3pm", "2024-03-03 15:00"),
+    ("Tomorrow 3pm", "2024-03-02 15:00"),
+    # The next such day: a job that begins then does not begin at once.
+    ("Mar 1", "2024-03-01 10:00"),
+    ("Jan 31", "2025-01-31 10:00"),
+    ("feb 3 2025", "2025-02-03 10:00"),
+    ("1h", "2024-03-01 11:00"),
+    ("2.5d", "2024-03-03 22:00"),
+    ("in 10 m", "2024-03-01 10:10"),
+    ("1 hour ago", "2024-03-01 09:00"),
+    ("next monday", "2024-03-04 00:00"),
+    ("-90m", "2024-03-01 08:30"),
+    # flux-core reads the year as a time of day.
+    ("2030-01-31T12:00:00", "2024-03-01 20:30"),
+]
+
+
+@pytest.mark.parametrize(("text", "expected"), DATES)
 def test_dates(text: str, expected: str) -> None:
-    assert parse_moment(text, NOW) == datetime.fromisoformat(expected).timestamp()
+    assert parse_date(text, NOW) == datetime.fromisoformat(expected).timestamp()
 
 
 @pytest.mark.parametrize("text", ["5", "10ms", "1hs", "1h30m"])
 def test_what_is_no_duration(text: str) -> None:
     with pytest.raises(ValueError, match=f'Invalid datetime: "{text}"'):
-        parse_moment(text, NOW)
+        parse_date(text, NOW)
+
+
+@pytest.mark.system_flux
+def test_flux_core_reads_the_same_dates(system_flux):
+    program = (
+        "import datetime, sys, flux.util\n"
+        f"for text in sys.argv[1:]: print(flux.util.parse_datetime(text, datetime.datetime.fromtimestamp({NOW})))"
+    )
+    command = [system_flux, "python", "-c", program, *(text for text, _ in DATES)]
+    lines = subprocess.run(command, check=True, capture_output=True, text=True).stdout.splitlines()
+    assert [line[:16] for line in lines] == [expected for _, expected in DATES]
+
+
+def test_our_own_commands_read_iso_8601():
+    assert parse_iso_or_date("1970-01-02T02:00:00+02:00", NOW) == parse_iso_or_date("1970-01-02T00:00Z", NOW) == 86400
+    assert parse_iso_or_date("in 10 m", NOW) == NOW + 600

@@ -6,7 +6,7 @@ import errno
 import math
 
 from pytest_flux.embedded.commands.command import Command, CommandError, Context, reason
-from pytest_flux.embedded.commands.dates import parse_moment
+from pytest_flux.embedded.commands.dates import parse_iso_or_date
 from pytest_flux.protocol.duration import parse_duration
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.options import Option
@@ -71,7 +71,7 @@ def _advance(flux: Flux, text: str) -> dict[str, Any]:
     except ProtocolError:
         pass
     try:
-        moment = parse_moment(text, _ask(flux, "now")["now"])
+        moment = parse_iso_or_date(text, _ask(flux, "now")["now"])
     except ValueError:
         raise CommandError(
             f"{text}: a duration such as 8h, or a time such as 2030-01-31T12:00, is expected"

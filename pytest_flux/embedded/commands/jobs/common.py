@@ -261,16 +261,13 @@ def query_of(options: Options, context: Context) -> Query:
 
 def parse_since(text: str) -> float:
     """Parse the argument of ``--since``. Raises CommandError, ValueError."""
-    from pytest_flux.embedded.commands.dates import language_hint, parse_moment
+    from pytest_flux.embedded.commands.dates import parse_date
 
     present = present_time()
     try:
-        since = parse_moment(text, present)
+        since = parse_date(text, present)
     except ValueError:
-        try:
-            since = float(text)
-        except ValueError:
-            raise ValueError(f"could not convert string to float: '{text}'{language_hint()}") from None
+        since = float(text)
     if since > present:
         raise CommandError(f"--since={text} appears to be in the future")
     return since

@@ -112,9 +112,9 @@ NEST = (
 
 def _begin_time(text: str) -> str:
     from pytest_flux.client.handle import present_time
-    from pytest_flux.embedded.commands.dates import parse_moment
+    from pytest_flux.embedded.commands.dates import parse_date
 
-    return f"begin-time:{parse_moment(text, present_time())}"
+    return f"begin-time:{parse_date(text, present_time())}"
 
 
 def _same(text: str) -> str:

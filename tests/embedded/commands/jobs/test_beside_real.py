@@ -228,9 +228,7 @@ def test_same(case: str, uri: str, job: str, system_flux: str, flux: Commands, t
     words = [word.replace("JOB", job).replace("SELF", str(os.getpid())) for word in case.split(" ")]
     real = Commands((system_flux,), uri, tmp_path)
     code, output, errors = flux(*words).shown
-    # Ours says how more dates are understood, where that package is missing.
-    errors = errors.replace(' (more is understood after "pip install dateparser")', "")
-    # And ours names what it has read.
+    # Ours names what it has read.
     errors = errors.replace("ERROR: stdin: ", "ERROR: ")
     expected = real(*words).shown
     if case in UNDO:
