@@ -61,7 +61,7 @@ def test_names() -> None:
     """Long and short, in any case."""
     for name, state in STATES.items():
         assert state_name(state) == name
-        assert parse_state(name.lower()) == parse_state(name[0]) == state or name == "RUN"
+        assert parse_state(name.lower()) == parse_state(name[0]) == state
     assert parse_state("active") == 62
     assert parse_state("pd") == 14
     assert parse_state("Running") == 48

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import time
+import sys
 
 import pytest
 from hypothesis import given, settings
@@ -163,10 +163,22 @@ def test_nothing_is_given_twice(
     assert not len(pool.allocated())
 
 
-def test_thousands_of_ranks_cost_little() -> None:
-    pool = _pool(*[(64, 4)] * 4096)
-    begun = time.perf_counter()
-    for _ in range(2000):
-        assert _take(pool, Need(0, 1, 1))
-    # A scan of all ranks for each job would take several seconds.
-    assert time.perf_counter() - begun < 2.0
+def _lines_to_take_a_core(ranks):
+    """The number of Python lines that it takes to place 100 jobs. Unlike time, it does not depend on the load."""
+    pool, lines, previous = _pool(*[(64, 4)] * ranks), [], sys.gettrace()
+
+    def count(frame, event, argument):
+        lines.append(event)
+        return count
+
+    sys.settrace(count)
+    try:
+        for _ in range(100):
+            assert _take(pool, Need(0, 1, 1))
+    finally:
+        sys.settrace(previous)
+    return len(lines)
+
+
+def test_placing_a_job_does_not_scan_all_ranks():
+    assert _lines_to_take_a_core(4096) < 2 * _lines_to_take_a_core(128)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from pathlib import Path
 
 from tests.embedded.bindings.differences import DIFFERENCES
@@ -11,4 +12,5 @@ PAGE = Path(__file__).parents[3] / "docs" / "python.rst"
 
 def test_page_has_every_difference() -> None:
     _, _, section = PAGE.read_text(encoding="utf-8").partition("Differences from the C module\n")
-    assert section.count("\n* ") == len(DIFFERENCES)
+    bullets = re.findall(r"^\* (.*\n(?:  .*\n)*)", section, re.MULTILINE)
+    assert [" ".join(bullet.split()) for bullet in bullets] == list(DIFFERENCES.values())

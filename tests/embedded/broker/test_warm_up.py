@@ -6,7 +6,6 @@ import errno
 import os
 import signal
 import tempfile
-import time
 from pathlib import Path
 
 import pytest
@@ -15,8 +14,9 @@ from pytest_flux.embedded.broker.overlay.overlay import Overlay
 from pytest_flux.embedded.broker.warm_up import warm_up
 
 
-def test_instance_comes_up_and_leaves_nothing(capfd: pytest.CaptureFixture[str]) -> None:
+def test_instance_comes_up_and_leaves_nothing(monkeypatch, capfd):
     environ, handlers = dict(os.environ), [signal.getsignal(number) for number in signal.valid_signals()]
+    monkeypatch.setattr("pytest_flux.embedded.broker.warm_up._TIMEOUT", 60)
     descriptors = os.listdir("/dev/fd")
     # Not pytest's directory: its path is too long for sockets.
     with tempfile.TemporaryDirectory() as rundir:
@@ -28,15 +28,17 @@ def test_instance_comes_up_and_leaves_nothing(capfd: pytest.CaptureFixture[str])
     assert capfd.readouterr() == ("", "")
 
 
-def test_failure_is_silent_and_quick(monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]) -> None:
+def test_failure_is_silent_and_needs_no_timeout(
+    monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
+) -> None:
     def fail(*_: object, **_options: object) -> None:
         raise OSError(errno.EACCES, os.strerror(errno.EACCES))
 
     monkeypatch.setattr(Overlay, "bind", fail)
+    # A failure must be noticed by itself, not through the timeout. Otherwise this test would hang.
+    monkeypatch.setattr("pytest_flux.embedded.broker.warm_up._TIMEOUT", 86400)
     with tempfile.TemporaryDirectory() as rundir:
-        started = time.monotonic()
         assert not warm_up(rundir)
-        assert time.monotonic() - started < 0.4
         assert os.listdir(rundir) == []
     assert capfd.readouterr() == ("", "")
 

@@ -19,6 +19,14 @@ from pytest_flux.embedded.commands.jobs.job import TABLE as JOB_TABLE
 
 # These start other programs, or need no instance.
 _LEFT_OUT = ("broker", "start", "relay", "pmi", "env", "version", "help", "fsck", "python")
+# Command lines that need no instance, with their exit code and whether they print something. Stdin is empty.
+_OFFLINE = {
+    **dict.fromkeys(("R encode", "R encode f1", "R encode f1 x", "R encode a=1", "hostlist a=1"), (0, True)),
+    **dict.fromkeys(("job id f1", "job namespace f1", "lptest"), (0, True)),
+    **dict.fromkeys(("cron tab", "hostlist", "job namespace"), (0, False)),
+    # As in flux-core, which fails silently if stdin has no ids.
+    "job id": (1, False),
+}
 _ROOT = Path(__file__).parents[3]
 _WORDS = (
     "",
@@ -85,16 +93,19 @@ def no_instance(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("uri", ["local:///nonexistent/local-0", "foo://x", "ssh://", "local://" + "x" * 200])
 def test_no_instance(uri: str, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]) -> None:
-    """Every command says so."""
+    """Every command that needs an instance fails with a message."""
     monkeypatch.setenv("FLUX_URI", uri)
     for names, _ in LEAVES:
         for arguments in ([], ["f1"], ["f1", "x"], ["a=1"]):
             status = main([*names, *arguments])
             out, err = capfd.readouterr()
-            assert status in (0, 1, 2), (names, arguments, err)
             assert "Traceback" not in err
-            # As in flux-core, which finds no ids on its stdin and leaves it at that.
-            assert status == 0 or out or err or names == ["job", "id"], (names, arguments)
+            line = " ".join([*names, *arguments])
+            if line in _OFFLINE:
+                assert (status, bool(out), err) == (*_OFFLINE[line], ""), line
+            else:
+                assert status in (1, 2), line
+                assert err, line
 
 
 @pytest.mark.parametrize("seed", range(3))

@@ -141,9 +141,7 @@ def test_the_depth_bounds_what_is_tried() -> None:
     wanted = (Wanted(0, 1, 10, 10), Wanted(1, 2, 10, 10), Wanted(1, 2, 10, 10), Wanted(1, 1, 5, 5))
     for policy in ("easy", "conservative"):
         assert starts(policy, 2, *wanted, depth=2) == [0, 10, 20, 1]
-        assert (
-            starts(policy, 2, *wanted, depth=1) == [0, 10, 20, 20 + 10] or starts(policy, 2, *wanted, depth=1)[3] > 1
-        )
+        assert starts(policy, 2, *wanted, depth=1) == [0, 10, 20, 30]
 
 
 NODES = 4
