@@ -48,6 +48,7 @@ class SettingsKeywords(TypedDict, total=False):
     timeout: Timeout
     clock: str | None
     cluster: Cluster | None
+    pedantic: bool
 
 
 class MarkerKeywords(TypedDict, total=False):
@@ -67,6 +68,7 @@ class MarkerKeywords(TypedDict, total=False):
     timeout: Timeout | list[Timeout]
     clock: str | list[str | None] | None
     cluster: Cluster | Sequence[Cluster | None] | None
+    pedantic: bool | list[bool]
     fresh: bool
 
 
@@ -91,6 +93,7 @@ class FixtureKeywords(TypedDict, total=False):
     timeout: Timeout | list[Timeout] | Callable[[Any], Timeout]
     clock: str | list[str | None] | Callable[[Any], str | None] | None
     cluster: Cluster | Sequence[Cluster | None] | Callable[[Any], Cluster | None] | None
+    pedantic: bool | list[bool] | Callable[[Any], bool]
 
 
 class SettingsError(ValueError):
@@ -134,6 +137,7 @@ class Settings:
       only); None for the system's time.
     * ``cluster``: the Flux configuration of a site, whose nodes, queues and limits the instance gets: a file, a
       directory, or a tuple of them. ``conf`` overrides single values.
+    * ``pedantic``: make embedded brokers reject what flux-core rejects, and lose every race that it has.
     * ``timeout``: the limit, in seconds, for the start, for the stop, and by default for each other wait.
     """
 
@@ -151,6 +155,7 @@ class Settings:
     timeout: float = 60.0
     clock: str | None = None
     cluster: Cluster | None = None
+    pedantic: bool = False
 
     def __post_init__(self) -> None:
         if type(self.size) is not int or self.size < 1:
@@ -163,6 +168,8 @@ class Settings:
             raise SettingsError(f"conf: {mistake}")
         for name, choices in _CHOICES.items():
             _choose(name, getattr(self, name), choices)
+        if not isinstance(self.pedantic, bool):
+            raise SettingsError(f"pedantic={self.pedantic!r}: expected True or False")
         if self.clock is not None:
             _choose("clock", self.clock, CLOCK_MODES)
             if "clock.mode" in self.attrs:
@@ -231,6 +238,7 @@ class Settings:
             start_mode=self.start_mode,
             exit_timeout=float(self.exit_timeout),
             clock=self.clock,
+            pedantic=self.pedantic,
             wrap=wrap_words(self),
         )
 

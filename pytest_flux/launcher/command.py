@@ -99,6 +99,10 @@ def broker_environ(
 
         # embedded/libexec/flux-broker is a script, which must find the Python that has this package.
         environ["PYTEST_FLUX_PYTHON"] = sys.executable
+        if spec.pedantic:
+            from pytest_flux import pedantic
+
+            environ[pedantic.VARIABLE] = "1"
     elif "PYTHONPATH" in environ:
         _drop_stand_in(environ)
     if spec.caliper_profile is not None:

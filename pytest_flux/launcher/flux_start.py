@@ -113,6 +113,12 @@ OPTIONS = (
         " may be repeated, and implies --test-size=1",
     ),
     Option(
+        "pedantic",
+        exact=True,
+        group=3,
+        usage="Make embedded brokers reject what flux-core rejects, and lose every race that flux-core has",
+    ),
+    Option(
         "attach",
         argument="URI|PID|last",
         exact=True,
@@ -239,6 +245,7 @@ def _make_spec(options: Options) -> LaunchSpec:
         caliper_profile=options.get("caliper-profile"),
         broker=options.get("broker", "auto") or "",
         clock=options.get("clock"),
+        pedantic=options.has("pedantic"),
         verbose=verbose,
         noexec=options.has("noexec"),
         test_options=tuple(

@@ -28,6 +28,7 @@ class LaunchSpec(NamedTuple):
     always removed.
 
     ``clock`` selects a clock that stops and jumps (see CLOCK_MODES); None means the system's time.
+    ``pedantic`` makes embedded brokers as unforgiving as flux-core; real brokers need no such option.
 
     ``test_options`` names the given options that need a ``size``, in Flux's order. Without a ``size``, these
     options are refused, even if they repeat a default. If the caller does not know which options were given,
@@ -58,6 +59,7 @@ class LaunchSpec(NamedTuple):
     verbose: int = 0
     noexec: bool = False
     test_options: tuple[str, ...] | None = None
+    pedantic: bool = False
 
 
 def validate(spec: LaunchSpec) -> None:

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
+from pytest_flux import pedantic
 from pytest_flux.plugin import options, summary
 from pytest_flux.plugin.current import is_subtest, is_teardown, set_item
 from pytest_flux.plugin.tracebacks import is_plain
@@ -128,6 +129,8 @@ def complete(pool: Pool, item: pytest.Item, report: pytest.TestReport) -> None:
     for held, jobs in ended.items():
         stories += jobs
         logs += _logs(held, _start_of(item, held))
+    for held in dict.fromkeys((*pool.used_by(item), *item.stash.get(_ENDED, ()))):
+        summary.add(report, "lenient", pedantic.find_reports(held.instance.lifecycle.output.text(held.mark)))
     report.sections = [*stories, *report.sections, *logs]
     if report.when == "call" and not report.failed and options.value_of(item.config, "keep") == "all":
         # List the kept directories in the summary, because pytest does not show the sections of a passing test.

@@ -220,6 +220,12 @@ def _attach(uri: str, settings: Settings) -> FluxInstance:
             values = ", ".join(f"{name}={getattr(settings, name)!r}" for name in wanted)
             has = f"size {found['size']}, {found['clock'] or 'no'} clock"
             pytest.skip(f"{values} is asked for, and the instance at {uri} is what it is ({has})")
+    if settings.pedantic:
+        from pytest_flux.pedantic.reporter import is_lenient
+
+        if is_lenient(uri):
+            instance.kill()
+            pytest.skip(f"pedantic=True, but the instance at {uri} was started without --pedantic")
     return instance
 
 

@@ -13,7 +13,8 @@ if TYPE_CHECKING:
 
 MARKER = (
     "flux(size=, broker=, personality=, rundir=, recovery=, attrs=, conf=, hosts=, start_mode=, exit_timeout=, wrap=,"
-    " timeout=, clock=, cluster=, fresh=): what the instance of flux_instance is like; lists multiply the test"
+    " timeout=, clock=, cluster=, pedantic=, "
+    "fresh=): what the instance of flux_instance is like; lists multiply the test"
 )
 FAULTS_MARKER = (
     "flux_faults(drain(rank=1, at='3m'), ..., kinds=[]): what goes wrong in the instance while the test runs, and"
@@ -78,6 +79,7 @@ SHAPE = (
     _Setting("size", "N", 1, "number of brokers of a Flux instance, unless a test says otherwise"),
     _Setting("broker", "auto|system|embedded|PATH", "auto", "what runs as broker; auto: a real Flux if there is one"),
     _Setting("personality", "NAME", "full", "services: full, job, minimal, kvs or system", PERSONALITIES),
+    _Setting("pedantic", "", False, "make embedded brokers reject what flux-core rejects, and lose its races"),
     _Setting("cluster", "PATH", "", "model a site, given its Flux configuration (a TOML file or a directory)"),
     _Setting("recovery", "PATH", "", "begin with what an instance left behind: a dump archive or a state directory"),
     _Setting("start_mode", "all|leader", "all", "brokers to start", ("all", "leader")),

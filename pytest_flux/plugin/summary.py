@@ -12,11 +12,15 @@ from typing import Any
 import pytest
 
 SECTIONS = {
+    "lenient": ("flux: may not pass on a real Flux (try --flux-pedantic)", "{nodeid}: {text}"),
     "leaks": ("flux: left behind by tests, and put right", "{nodeid}: {text}"),
     "dumps": ("flux: dumps", "{nodeid}:\n  {text}"),
     "kept": ("flux: kept", "{nodeid}: {text}"),
 }
 """The title of each section and the format of its entries."""
+
+_MOST_REPEATS = 5
+"""Without ``-v``, a leniency is listed for this many tests. One environment variable may affect thousands."""
 
 
 def add(report: pytest.TestReport, section: str, texts: Iterable[str]) -> None:
@@ -28,18 +32,33 @@ class Summary:
     """A plugin that collects the entries from all reports and prints them."""
 
     def __init__(self) -> None:
-        self._entries: dict[str, list[str]] = {section: [] for section in SECTIONS}
+        self._entries: dict[str, list[tuple[str, str]]] = {section: [] for section in SECTIONS}
 
     def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
         """Collect the entries of a report."""
-        for section, (_, form) in SECTIONS.items():
-            texts = getattr(report, f"flux_{section}", ())
-            self._entries[section] += [form.format(nodeid=report.nodeid, text=text) for text in texts]
+        for section, entries in self._entries.items():
+            entries += [(report.nodeid, text) for text in getattr(report, f"flux_{section}", ())]
 
     def pytest_terminal_summary(self, terminalreporter: Any) -> None:  # noqa: ANN401 - private to pytest before 8
         """Print the sections that have entries."""
-        for section, (title, _) in SECTIONS.items():
-            if self._entries[section]:
+        for section, (title, form) in SECTIONS.items():
+            entries = self._entries[section]
+            if section == "lenient":
+                entries = _grouped(entries, None if terminalreporter.verbosity > 0 else _MOST_REPEATS)
+            if entries:
                 terminalreporter.section(title)
-                for entry in self._entries[section]:
-                    terminalreporter.line(entry)
+                for nodeid, text in entries:
+                    terminalreporter.line(form.format(nodeid=nodeid, text=text))
+
+
+def _grouped(entries: list[tuple[str, str]], most: int | None) -> list[tuple[str, str]]:
+    """Drop duplicates, group the entries by text, and keep at most ``most`` tests for each."""
+    tests: dict[str, list[str]] = {}
+    for nodeid, text in dict.fromkeys(entries):
+        tests.setdefault(text, []).append(nodeid)
+    grouped = []
+    for text, nodeids in tests.items():
+        grouped += [(nodeid, text) for nodeid in nodeids[:most]]
+        if most is not None and len(nodeids) > most:
+            grouped.append((f"{len(nodeids) - most} more (-v lists them)", text))
+    return grouped

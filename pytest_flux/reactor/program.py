@@ -83,12 +83,13 @@ def start_program(
     discard: bool = False,
     group: bool = False,
     to_sh: bool = True,
+    make_pipe: Callable[[], tuple[int, int]] | None = None,
 ) -> tuple[int, dict[int, int]]:
     """Start a program. Return its pid, and our ends of the pipes that replace the streams in ``pipes``.
 
     The program inherits our other standard streams, or gets /dev/null if ``discard``. With ``group`` it leads a
-    process group. For ``to_sh`` see Program. Raises OSError if the program cannot be executed or ``cwd`` cannot be
-    entered.
+    process group. For ``to_sh`` see Program. ``make_pipe`` replaces ``os.pipe``. Raises OSError if the program
+    cannot be executed or ``cwd`` cannot be entered.
     """
     # Open closed standard streams first: otherwise a pipe would get one of their numbers.
     _settle_descriptors()
@@ -97,7 +98,7 @@ def start_program(
     try:
         for stream in (STDIN, STDOUT, STDERR):
             if stream in pipes:
-                reading, writing = os.pipe()
+                reading, writing = (make_pipe or os.pipe)()
                 theirs[stream], ours[stream] = (reading, writing) if stream == STDIN else (writing, reading)
             elif discard:
                 theirs[stream] = os.open(os.devnull, os.O_RDWR)
@@ -252,6 +253,7 @@ class Process:
         group: bool = True,
         discard: bool = False,
         to_sh: bool = True,
+        make_pipe: Callable[[], tuple[int, int]] | None = None,
     ) -> None:
         self._on_exit = exited
         self._ended = ended
@@ -268,6 +270,7 @@ class Process:
             discard=discard,
             group=group,
             to_sh=to_sh,
+            make_pipe=make_pipe,
         )
         reactor.on_child(self.pid, self._exited, stopped)
         self.stdin = PipeWriter(reactor, pipes[STDIN], on_stdin) if STDIN in pipes else None

@@ -60,6 +60,15 @@ def work_of_others() -> dict[int, float] | None:
     return work
 
 
+def is_runnable(pid: int) -> bool:
+    """Whether any thread of a process is using or waiting for a CPU. Always False without /proc."""
+    try:
+        threads = os.listdir(f"/proc/{pid}/task")
+    except OSError:
+        return False
+    return any(_status(f"{pid}/task/{thread}")[:1] in ([b"R"], [b"D"]) for thread in threads)
+
+
 def _work_by_psutil() -> dict[int, float] | None:
     import psutil
 

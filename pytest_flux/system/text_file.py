@@ -33,6 +33,9 @@ def checked_text(data: bytes, name: str) -> str:
     """Decode the text of a file. Print a note to stderr if flux-core cannot read it, or reads it differently."""
     text = decode_text(data, name)
     if encoding_of(data) != "utf-8":
+        from pytest_flux import pedantic
+
+        pedantic.check("files are read as people save them", path=name)
         note(name, "it begins with a byte order mark, which flux-core takes for text: save it as UTF-8 without one")
     return text
 

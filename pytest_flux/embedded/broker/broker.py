@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 
 from pytest_flux.embedded.broker.boot.bizcard import Bizcard
 from pytest_flux.embedded.broker.boot.boot import Boot, BootError
@@ -14,7 +14,7 @@ from pytest_flux.embedded.broker.core.attributes import Attributes
 from pytest_flux.embedded.broker.core.local import Client, LocalConnector
 from pytest_flux.embedded.broker.core.log import BrokerLog
 from pytest_flux.embedded.broker.core.router import Router
-from pytest_flux.embedded.broker.core.service import Service
+from pytest_flux.embedded.broker.core.service import Request, Service
 from pytest_flux.embedded.broker.lazy_services import LazyServices
 from pytest_flux.embedded.broker.lifecycle.runat import Runat, program_environ
 from pytest_flux.embedded.broker.lifecycle.state_machine import StateMachine
@@ -174,6 +174,16 @@ class Broker:
         for service in self._services:
             router.add_service(service.name, service.receive)
         self._lazy.enable()
+
+    def open_requests(self) -> Iterator[Request]:
+        """Yield the requests that services have not finished answering."""
+        for service in (*self._services, *(lazy.service for lazy in self._lazy.services)):
+            if service is not None:
+                yield from service.open_requests()
+
+    def pid_of(self, request: Message) -> int:
+        """Return the process id of a request's sender, or 0 if it is not a client of this broker."""
+        return 0 if self._local is None else self._local.pid_of(request)
 
     def _service_names(self) -> set[str]:
         return {service.name for service in self._services} | {lazy.name for lazy in self._lazy.services}

@@ -10,6 +10,7 @@ from functools import partial
 
 from pytest_flux.embedded.broker.core.flow import Ledger, Total
 from pytest_flux.embedded.broker.core.service import Request
+from pytest_flux.pedantic import reporter
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.limits import (
     MAX_NAME,
@@ -132,6 +133,7 @@ class LocalConnector:
         self._delay = Delay(reactor.clock)
         self._intercepted = {
             "connector-local.disconnect-all": self._disconnect_all,
+            reporter.TOPIC: self._report_leniency,
             "connector-local.slow": self._slow,
             "connector-local.spare": self._spare,
             "event.subscribe": self._subscribe,
@@ -162,6 +164,11 @@ class LocalConnector:
         client.is_spared = True
         self._route(client)
         return client
+
+    def pid_of(self, request: Message) -> int:
+        """Return the process id of a request's sender, or 0 if it is not a client of this broker."""
+        client = self._clients.get((request.routes or [""])[0])
+        return 0 if client is None else client.connection.pid
 
     def _authorize(self, uid: int) -> int:
         if self._connector.refuses(uid):
@@ -287,6 +294,10 @@ class LocalConnector:
         client.services.remove(name)
         client.forget(name)
         del self._router.services[name]
+
+    def _report_leniency(self, _: Client, request: Request) -> None:
+        _check_owner(request)
+        reporter.answer(request)
 
     # -- faults that tests cause on purpose (pytest_flux/injection/kinds.py); flux-core has no such requests
 

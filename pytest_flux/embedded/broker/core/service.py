@@ -243,6 +243,10 @@ class Service:
         request.forget_json()
         return LATER
 
+    def open_requests(self) -> Iterator[Request]:
+        """Yield the unfinished requests. Override this if the service keeps requests elsewhere."""
+        return iter(self.held)
+
     def held_for(self, topic: str) -> Iterator[Request]:
         """The kept requests with this topic. The caller may release them while iterating."""
         return iter([request for request in self.held if request.topic == topic])

@@ -30,6 +30,7 @@ import signal
 from collections.abc import Callable, Mapping
 from enum import Enum, auto
 
+from pytest_flux import pedantic
 from pytest_flux.embedded.broker.exec.ending import (
     ExitPolicy,
     KillLadder,
@@ -215,7 +216,7 @@ class Execution:
             return
         self._guest.log("starting")
         self._enter(State.RECORDING)
-        self._work.callbacks.started(self._start_shells)
+        self._work.callbacks.started(lambda: pedantic.delay(pedantic.START, self._work.job_id, self._start_shells))
 
     def reject(self, note: str) -> None:
         """Fail the job instead of starting it."""

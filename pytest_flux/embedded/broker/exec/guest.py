@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from pytest_flux import pedantic
 from pytest_flux.embedded.broker.exec.options import (
     OUTPUT_LIMIT,
     WARNING,
@@ -60,6 +61,7 @@ class Guest:
         self._kvs = kvs
         self._reactor = reactor
         self._clock = reactor.clock
+        self.job_id = work.job_id
         self._userid = work.userid
         self._put = work.callbacks.put
         self._key = kvs_key(work.job_id, "guest")
@@ -186,10 +188,12 @@ class Streams:
                 return
             self._log(WARNING, f"{stream} will be truncated, {self._limit} limit exceeded", "output.kvs")
             text = cut(text, self._limit - before)
-        self._guest.append("output", text)
+        pedantic.delay(pedantic.OUTPUT, self._guest.job_id, lambda: self._guest.append("output", text))
 
     def end(self) -> None:
         """After the end of all output, log how much was truncated."""
+        if pedantic.races is not None:
+            pedantic.races.flush_output(self._guest.job_id)
         for stream in ("stderr", "stdout"):
             size = self._sizes.get(stream, 0)
             if size > self._limit:

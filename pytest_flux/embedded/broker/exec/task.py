@@ -8,10 +8,12 @@ import os
 import signal
 from collections.abc import Callable, Mapping
 
+from pytest_flux import pedantic
 from pytest_flux.embedded.broker.exec.mustache import TagsOfTask
 from pytest_flux.embedded.broker.exec.output import Output
 from pytest_flux.embedded.broker.exec.shell_process import ShellProcess
 from pytest_flux.embedded.broker.exec.terminal import Terminal
+from pytest_flux.pedantic.stdio import make_stream
 from pytest_flux.protocol.wait_status import exit_code
 from pytest_flux.reactor.pipe import CHUNK, LineBuffer, PipeReader, PipeWriter
 from pytest_flux.reactor.program import STDERR, STDIN, STDOUT, Program, close_all
@@ -133,9 +135,9 @@ class Task:
         try:
             if self.terminal is None:
                 for stream in (STDOUT, STDERR):
-                    self._ends[stream], streams[stream] = os.pipe()
+                    self._ends[stream], streams[stream] = make_stream()
                 if input_path is None:
-                    streams[STDIN], end = os.pipe()
+                    streams[STDIN], end = make_stream()
                     self._stdin = PipeWriter(self.owner.reactor, end)
         except OSError as error:
             close_all((*streams.values(), *inherited.values()))
@@ -210,10 +212,19 @@ class Task:
         Background processes that the job is waiting for get the signal, too, even if the task itself has ended.
         flux-core does not signal such processes, so its cancelled jobs continue until their shells are killed.
         """
-        if self.is_running or (self.pid and self.is_open):
+        if self.is_running or (self.pid and self.is_open and self._signals_leftovers()):
             self._kill(signum)
         elif not self.pid:
             self._early_signals.append(signum)
+
+    def _signals_leftovers(self) -> bool:
+        """Whether to signal the process group of a task that has exited."""
+        try:
+            os.killpg(self.pid, 0)
+        except OSError:
+            # Nothing is left; we have just not read the end of the output yet.
+            return False
+        return pedantic.tolerate("signals reach what a task has left")
 
     def _kill(self, signum: int) -> None:
         with contextlib.suppress(ProcessLookupError, PermissionError):

@@ -6,6 +6,7 @@ import errno
 from collections import deque
 from collections.abc import Callable
 
+from pytest_flux import pedantic
 from pytest_flux.embedded.broker.core.flow import WIDE, Flow
 from pytest_flux.embedded.broker.kvs.namespace import PRIMARY
 from pytest_flux.embedded.broker.kvs.tree import STREAM, WAITCREATE, WATCH, WATCH_APPEND, WATCH_INITIAL_SENTINEL
@@ -164,8 +165,9 @@ class GuestFollower(Follower):
     _is_complete = False
 
     def _look(self, namespace: str, key: str, flags: int) -> None:
-        # Job shells create this log a moment after the start of the job, so wait until the log exists.
-        if self.path in _OF_SHELLS and not self._is_complete:
+        # Job shells create this log a moment after the start of the job, so wait until the log exists. flux-core
+        # does not.
+        if self.path in _OF_SHELLS and not self._is_complete and not pedantic.is_enabled():
             flags |= WAITCREATE
         super()._look(namespace, key, flags)
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 from collections import OrderedDict, deque
 
+from pytest_flux import pedantic
 from pytest_flux.embedded.broker.jobs.job import JOBID_ANY
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.job_state import FLAG_WAITABLE, RUNNING
@@ -12,7 +13,7 @@ from pytest_flux.protocol.wait_status import describe_failure, exit_code
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Iterator
 
     from pytest_flux.embedded.broker.core.service import Request
     from pytest_flux.embedded.broker.jobs.alloc import Alloc
@@ -46,6 +47,8 @@ class Waits:
         """Called when a job has become inactive."""
         if job.flags & FLAG_WAITABLE:
             self._waitables -= 1
+            if pedantic.races is not None:
+                pedantic.races.hide_event(job.id, "clean")
             if job.waiter is not None:
                 self._respond(job.waiter, job)
                 job.waiter = None
@@ -94,6 +97,12 @@ class Waits:
             return
         status = job.wait_status
         request.respond({"id": job.id, "success": exit_code(status) == 0, "errstr": describe_failure(status)})
+
+    def requests(self) -> Iterator[Request]:
+        """Yield the requests that are waiting."""
+        yield from (*self._anybody, *self._drains, *self._idles)
+        if self._waiters:
+            yield from (job.waiter for job in self._table.active.values() if job.waiter is not None)
 
     def forget(self, is_gone: Callable[[Request], bool]) -> None:
         """Drop the requests of clients that have disconnected."""

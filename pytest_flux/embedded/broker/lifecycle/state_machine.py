@@ -28,6 +28,7 @@ import re
 from collections import deque
 from collections.abc import Callable, Iterable
 
+from pytest_flux import pedantic
 from pytest_flux.protocol.duration import format_duration
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.hostlist import encode_hostlist
@@ -351,6 +352,8 @@ class StateMachine:
             self._timers.pop().cancel()
         getattr(self, "_enter_" + following.replace("-", "_"))()
         self._life.state_changed(following)
+        if pedantic.races is not None:
+            pedantic.races.state_changed(following)
 
     def _after(self, delay: float, callback: Callable[[], None]) -> None:
         """Call ``callback`` after ``delay`` seconds, unless the state changes first. A negative delay means never."""
@@ -373,7 +376,13 @@ class StateMachine:
 
     def _enter_init(self) -> None:
         self.is_online = True
-        if not self._runat.start("rc1", self._rc1_done):
+        if self._attributes.get("parent-uri"):
+            pedantic.delay(pedantic.SERVICES, 0, self._run_rc1)
+        else:
+            self._run_rc1()
+
+    def _run_rc1(self) -> None:
+        if self.state == "init" and not self._runat.start("rc1", self._rc1_done):
             self.post("rc1-none")
 
     def _rc1_done(self, code: int) -> None:

@@ -6,6 +6,7 @@ import contextlib
 import errno
 from collections.abc import Callable, Iterable
 
+from pytest_flux import pedantic
 from pytest_flux.embedded.broker.boot.recovery import is_recovery
 from pytest_flux.embedded.broker.resource.config import JOURNAL_MAX, decode_config
 from pytest_flux.embedded.broker.resource.discovery import core_count, gpu_count
@@ -18,6 +19,7 @@ from pytest_flux.protocol.resource_pool import ResourcePool
 from pytest_flux.protocol.resource_set import Node, ResourceSet
 from pytest_flux.protocol.stdlog import LOG_ERR, LOG_INFO
 from pytest_flux.protocol.verification import DEFAULT
+from pytest_flux.system.sockets import gethostname
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -322,7 +324,12 @@ class Inventory:
         if self.method == "job-info" and modes is None:
             return
         modes = modes or DEFAULT
-        for rank, actual in self._discover().nodes.items():
+        host, found = gethostname(), self._discover().nodes
+        fake = {node.hostname for node in found.values()} & {node.hostname for node in self.resources.nodes.values()}
+        is_fake = modes.hostname == "strict" and bool(fake - {host})
+        if is_fake and not pedantic.tolerate("hosts of --test-hosts are believed"):
+            found = {rank: node._replace(hostname=host) for rank, node in found.items()}
+        for rank, actual in found.items():
             expected = self.resources.nodes.get(rank)
             if expected is None:
                 complaint = f"rank {rank} not found in expected ranks"

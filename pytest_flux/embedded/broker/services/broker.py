@@ -8,6 +8,7 @@ import os
 from pytest_flux.embedded.broker.core.defaults import BUILTIN
 from pytest_flux.embedded.broker.core.service import ALL, LATER, Answer, Later, Request, Service, method
 from pytest_flux.embedded.broker.lifecycle.state_machine import NUMBER
+from pytest_flux.pedantic.ignored import check_attribute
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.message import EVENT, FLAG_PRIVATE, Message
 from pytest_flux.protocol.stdlog import LOG_ERR, SEVERITY_NAMES, decode_entry
@@ -167,6 +168,7 @@ class AttrService(Service):
         """``{name, value, force?}`` → empty."""
         name, value = request.field("name", str), request.field("value", str)
         force = request.field("force", bool, False)
+        check_attribute(name, value)
         if name == "log-stderr-level" and not force:
             self._log.set_attribute(name, value)
         self._attributes.update(name, value, force=force)

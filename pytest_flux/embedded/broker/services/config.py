@@ -7,6 +7,7 @@ import json
 from collections.abc import Callable
 
 from pytest_flux.embedded.broker.core.service import ALL, LATER, Answer, Later, Request, Service, method
+from pytest_flux.pedantic.ignored import check_config
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.stdlog import LOG_CRIT, LOG_DEBUG, LOG_ERR
 
@@ -165,5 +166,6 @@ class ConfigService(Service):
         if self._is_known(config):
             done(None)
         else:
+            check_config(config, self._config)
             self._take(config, done)
         return LATER

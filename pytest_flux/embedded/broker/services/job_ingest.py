@@ -6,11 +6,13 @@ import errno
 import sys
 from functools import partial
 
+from pytest_flux import pedantic
 from pytest_flux.embedded.broker.core.service import ALL, LATER, Answer, Later, Request, Service, method
 from pytest_flux.embedded.broker.jobs.ingest_worker import IngestWorker
 from pytest_flux.embedded.broker.jobs.job import Job
 from pytest_flux.embedded.broker.jobs.pipeline import Pipeline
 from pytest_flux.embedded.broker.jobs.store import encode_value
+from pytest_flux.pedantic.ignored import check_job
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.fluid import FluidGenerator, fluid_timestamp
 from pytest_flux.protocol.hostlist import decode_hostlist
@@ -191,6 +193,7 @@ class JobIngestService(Service):
         environment = system_attributes(jobspec).pop("environment", None)
         # Do not sort the members, because flux-core does not either.
         encoded = encode_value(jobspec)
+        check_job(system_attributes(jobspec), encoded, environment)
         if encoded != self._latest[1]:
             self._latest = jobspec, encoded
         job = Job(self._fluids.generate(self._now()), *self._latest)
@@ -198,6 +201,8 @@ class JobIngestService(Service):
         self._manager.submit(job, request.message.userid, urgency, flags)
         self._batch.put_of_job(job.id, "J", signed.encode())
         self._batch.put_of_job(job.id, "jobspec", encoded)
+        if pedantic.races is not None:
+            pedantic.races.submitted(job.id)
 
         def committed(errnum: int) -> None:
             if errnum:

@@ -7,6 +7,7 @@ from collections.abc import Iterable, Iterator
 from functools import partial
 from itertools import islice, pairwise
 
+from pytest_flux import pedantic
 from pytest_flux.embedded.broker.core.service import ALL, LATER, Answer, Later, Request, Service, method
 from pytest_flux.embedded.broker.jobs.job import is_restricted
 from pytest_flux.embedded.broker.jobs.listing import (
@@ -53,7 +54,7 @@ class JobListService(Service):
         self._is_paused = False
         # By default, tools request the jobs of their own user. In recovery mode, such requests return the jobs of all
         # users: a saved instance is often inspected on another machine, where the user has another user id.
-        self._everybody = manager.owner if manager.is_recovery else USERID_UNKNOWN
+        self._everybody = manager.owner if manager.is_recovery and _shows_other_users(manager) else USERID_UNKNOWN
         manager.events.listen(self._event)
 
     # -- lists
@@ -219,6 +220,11 @@ class JobListService(Service):
             "idsync": {"lookups": 0, "waits": len(self._waiting)},
             "stats_watchers": sum(1 for _ in self.held_for("job-list.job-stats")),
         }
+
+
+def _shows_other_users(manager: JobManager) -> bool:
+    jobs = (*manager.table.active.values(), *manager.table.inactive.values())
+    return any(job.userid != manager.owner for job in jobs) and pedantic.tolerate("recovery shows all jobs")
 
 
 def _respond(request: Request, answer: dict[str, Any], _: int) -> None:

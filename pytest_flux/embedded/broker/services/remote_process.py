@@ -7,6 +7,8 @@ import os
 from collections import deque
 
 from pytest_flux.embedded.broker.core.flow import Flow
+from pytest_flux.pedantic.ignored import check_command
+from pytest_flux.pedantic.stdio import make_stream
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.ioencode import decode_io, encode_io
 from pytest_flux.protocol.message import encode_json
@@ -101,6 +103,8 @@ class RemoteProcess:
 
     def _start(self, reactor: Reactor, environ: dict[str, str], cwd: str | None, local_flags: int) -> Process:
         own = not local_flags & LOCAL_PASS_THROUGH
+        if own:
+            check_command(" ".join(self.command.cmdline).encode(errors="replace"))
         return Process(
             reactor,
             self.command.cmdline,
@@ -114,6 +118,7 @@ class RemoteProcess:
             on_stderr=self._reader("stderr", FLAG_STDERR) if own else None,
             group=not local_flags & LOCAL_SAME_GROUP,
             discard=own,
+            make_pipe=make_stream,
         )
 
     def _reader(self, stream: str, flag: int) -> Callable[[bytes], None] | None:

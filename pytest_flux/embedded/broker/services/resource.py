@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 
+from pytest_flux import pedantic
 from pytest_flux.embedded.broker.core.service import ALL, Answer, Later, Request, Service, method
 from pytest_flux.embedded.broker.resource.acquire import Acquisition
 from pytest_flux.embedded.broker.resource.config import load_resources, load_topologies
@@ -106,6 +107,8 @@ class ResourceService(Service):
         if self._acquisition is not None:
             # An external scheduler cannot switch to other resources, because RFC 28 has no message for that.
             raise FluxError(errno.EBUSY, "resources are busy (unload scheduler?)")
+        if "sched" in self.router.services:
+            pedantic.check("resources change under the scheduler")
         self._inventory.define(resources, "reload")
         return None
 

@@ -8,6 +8,7 @@ import re
 import sys
 import time
 
+from pytest_flux import pedantic
 from pytest_flux.client.handle import instance_time
 from pytest_flux.embedded.commands.command import Command, CommandError, Context, explaining, naming
 from pytest_flux.embedded.commands.stdio import write
@@ -382,6 +383,8 @@ def fsck(options: Options, context: Context) -> int:
     """Check the newest checkpoint, or the given root directory."""
     with context.open() as flux:
         client = BlobClient(flux, bypass=True)
+        if options.has("repair") and any(each["name"] == "kvs" for each in flux.rpc("module.list").get()["mods"]):
+            pedantic.check("fsck beside the KVS")
         check = Check(client, options, context)
         ref = options.get("rootref")
         if ref is None:

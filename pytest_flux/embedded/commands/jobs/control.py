@@ -175,6 +175,9 @@ def raise_exception(options: Options, context: Context) -> int:
 
 def cancel(options: Options, context: Context) -> int:
     """Cancel jobs."""
+    from pytest_flux import pedantic
+
+    pedantic.check("job cancel")
     return _raise(options, context, "cancel", 0, "cancel")
 
 

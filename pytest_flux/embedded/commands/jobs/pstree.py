@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import sys
 
+from pytest_flux import pedantic
 from pytest_flux.client import Flux
 from pytest_flux.client.job_record import JobRecord
 from pytest_flux.embedded.commands.arguments import ArgumentCommand, connect, integer, job_ids, warn
@@ -112,6 +113,8 @@ class _Tree:
         self.prefix = _format(details) if details else None
         self._filter = "pending,running,inactive" if every else options.get("filter", "running") or ""
         self._count = integer(options, context, "count", 1000)
+        if options.has("count") and not pedantic.tolerate("pstree counts"):
+            self._count = 1000
         self._levels = integer(options, context, "level", _ALL_LEVELS)
         self._combine = not options.has("no-combine")
 

@@ -157,7 +157,12 @@ def eventlog(options: Options, context: Context) -> int:
     if options.has("follow"):
         waiting = _Wait(options, context, name, _LAST_EVENTS.get(_path(options)))
         waiting.verbose, waiting.flags = True, WAIT_FOR_CREATION
-        return waiting.run()
+        status = waiting.run()
+        if _path(options) != MAIN:
+            from pytest_flux import pedantic
+
+            pedantic.check("logs are followed to their end", path=options.get("path"))
+        return status
     jobid = parse_id(name)
     path = _path(options)
     formatter = _formatter(options, context)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import time
 
+from pytest_flux import pedantic
 from pytest_flux.client.handle import own_time, present_time
 from pytest_flux.embedded.commands.command import Command, CommandError, Context, reason
 from pytest_flux.protocol.errors import FluxError
@@ -190,7 +191,10 @@ def _tell_date(context: Context, entry: Entry) -> None:
 
 def tab(options: Options, context: Context) -> int:
     """Create an entry for each line of a crontab."""
-    for line in read_crontab(options.arguments[0] if options.arguments else "-"):
+    path = options.arguments[0] if options.arguments else "-"
+    if path != "-" and not pedantic.tolerate(_CRONTABS, what="a file", instead="ignores it and reads stdin"):
+        path = "-"
+    for line in read_crontab(path):
         try:
             entry = _create(options, context, "datetime", {"second": 0, **line.fields}, [line.command])
         except CommandError as error:
@@ -199,6 +203,7 @@ def tab(options: Options, context: Context) -> int:
     return 0
 
 
+_CRONTABS = "crontabs are read from files"
 _FIELDS = ("minute", "hour", "mday", "month", "weekday")
 
 
@@ -234,6 +239,7 @@ def read_crontab(path: str) -> list[Line]:
             raise CommandError(f"{place}{hint}")
         lines.append(Line(place, dict(zip(_FIELDS, words, strict=True)), command))
     if lines and len(lines) <= text.rstrip("\n").count("\n"):
+        pedantic.check(_CRONTABS, what="comments or empty lines", instead="rejects them")
         note(name, "flux-core refuses a crontab with lines that are empty or comments")
     return lines
 

@@ -7,7 +7,9 @@ import os
 import signal
 import sys
 import time
+from functools import cache
 
+from pytest_flux import pedantic
 from pytest_flux.client.process import (
     EXITED,
     FAILED,
@@ -140,6 +142,8 @@ class ExecSession:
         if process.complete:
             return
         for stream, data in process.take_output():
+            if b"\0" in data and not _prints_nul():
+                data = b"".join(line.partition(b"\0")[0] for line in data.splitlines(keepends=True))
             out = sys.stderr.buffer if stream == "stderr" else sys.stdout.buffer
             out.write(b"%d: %s" % (process.rank, data) if self._label_output else data)
         if process.complete:
@@ -205,6 +209,11 @@ class ExecSession:
         if self._verbose:
             sys.stderr.write(f"{(time.monotonic() - self._started) * 1000:03f}ms: {text}\n")
             sys.stderr.flush()
+
+
+@cache
+def _prints_nul() -> bool:
+    return pedantic.tolerate("output of exec is whole")
 
 
 def _bracketed(ranks: Iterable[int]) -> str:

@@ -1,0 +1,97 @@
+"""Report the behaviour that embedded brokers allow and flux-core does not, or remove it (pedantic mode).
+
+Brokers and commands call :func:`check` or :func:`tolerate` wherever they are about to be more forgiving than
+flux-core. By default the leniency is reported and the operation continues. In pedantic mode it fails, or behaves as
+it does in flux-core. Brokers call :func:`delay` wherever flux-core takes a step later than we do.
+
+* ``leniencies``: the catalogue of messages. ``ignored``: the settings and jobspecs that are checked.
+* ``reporter``: how a report reaches the stderr of the outermost instance, where the pytest plugin also finds it.
+* ``windows``: how long a race stays open. ``races``: which races there are. ``stale``: the outdated KVS views.
+* ``stdio``: sockets instead of pipes.
+
+As with the ``warnings`` module, the state is per process, because the call sites are spread over all subsystems and
+each process is one broker or one command. Every broker imports this file, so it imports the others on demand.
+"""
+
+from __future__ import annotations
+
+import os
+
+from pytest_flux.protocol.errors import FluxError
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from pytest_flux.pedantic.races import Races
+
+VARIABLE = "PYTEST_FLUX_PEDANTIC"
+"""The variable that makes a broker pedantic. Tasks get it too, so that nested instances inherit the mode."""
+
+PREFIX = "flux-start: not portable: "
+"""The start of each report on stderr."""
+
+SCHEDULE, START, OUTPUT, RELEASE, SERVICES = "schedule", "start", "output", "release", "services"
+"""The steps that :func:`delay` can hold back. ``races`` explains them."""
+
+races: Races | None = None
+"""The races of this process, if it is rank 0 of a pedantic instance."""
+
+report: Callable[[str], None] | None = None
+"""Reports a message, if this process is a broker. Other processes ask the broker at FLUX_URI."""
+
+
+def is_enabled() -> bool:
+    """Return whether this process is pedantic."""
+    return os.environ.get(VARIABLE, "0") not in ("", "0")
+
+
+def environ() -> dict[str, str]:
+    """Return the variables that pass this process's mode on to a task."""
+    return {VARIABLE: "1"} if is_enabled() else {}
+
+
+def check(name: str, **values: object) -> None:
+    """Report the leniency ``name``, whose message contains ``values``. In pedantic mode, raise FluxError instead."""
+    from pytest_flux.pedantic.leniencies import LENIENCIES
+
+    errnum, template = LENIENCIES[name]
+    text = template.format(**values)
+    if not allows(text):
+        raise FluxError(errnum, f"{text} (pedantic mode)")
+
+
+def tolerate(name: str, **values: object) -> bool:
+    """Like :func:`check`, but return False in pedantic mode, so that the caller can do what flux-core does."""
+    try:
+        check(name, **values)
+    except FluxError:
+        return False
+    return True
+
+
+def allows(text: str) -> bool:
+    """Report ``text`` and return True, or return False in pedantic mode."""
+    if is_enabled():
+        return False
+    if report is not None:
+        report(text)
+        return True
+    from pytest_flux.pedantic.reporter import ask
+
+    return ask(os.environ.get("FLUX_URI"), text) is not False
+
+
+def find_reports(stderr: str) -> list[str]:
+    """Return the reports in the output of an instance."""
+    if PREFIX not in stderr:
+        return []
+    return list(dict.fromkeys(part.partition("\n")[0] for part in stderr.split(PREFIX)[1:]))
+
+
+def delay(step: str, job_id: int, proceed: Callable[[], None]) -> None:
+    """Call ``proceed`` now, or in pedantic mode once clients have had the chance to lose their race with ``step``."""
+    if races is None:
+        proceed()
+    else:
+        races.delay(step, job_id, proceed)

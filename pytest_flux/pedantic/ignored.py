@@ -1,0 +1,180 @@
+"""Find the settings and jobspec contents that flux-core treats differently.
+
+The tables cover flux-environment(7), flux-broker-attributes(7) and flux-config(5) of flux-core 0.88. Remove a line
+when embedded brokers start to honour the setting. Unknown tables are left alone, because they may belong to a module.
+"""
+
+from __future__ import annotations
+
+import os
+
+from pytest_flux import pedantic
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+    from typing import Any
+
+    from pytest_flux.embedded.broker.core.attributes import Attributes
+
+_SYSTEMD = "uses it to run jobs under systemd"
+_SHELL_RC = "runs the Lua scripts there in each job shell"
+_MODPROBE = "loads modules and runs rc tasks from it"
+_TUNING = "tunes performance or networking with it"
+"""The effect of settings that cannot change a test's result on one host. Even pedantic mode only reports these."""
+
+VARIABLES = {
+    "FLUX_FRIPP_STATSD": "sends metrics there",
+    "FLUX_IPADDR_HOSTNAME": _TUNING,
+    "FLUX_IPADDR_INTERFACE": _TUNING,
+    "FLUX_IPADDR_V6": _TUNING,
+    "FLUX_MODPROBE_PATH": _MODPROBE,
+    "FLUX_MODPROBE_PATH_APPEND": _MODPROBE,
+    "FLUX_MODPROBE_PATH_PREPEND": _MODPROBE,
+    "FLUX_PMI_CLIENT_SEARCHPATH": "loads PMI plugins from it",
+    "FLUX_SCHED_MODULE": "loads that scheduler",
+    "FLUX_SHELL_RC_PATH": _SHELL_RC,
+    "HWLOC_SYNTHETIC": "takes its topology from it",
+    "HWLOC_XMLFILE": "takes its topology from it",
+}
+
+ATTRIBUTES = {
+    "broker.sd-notify": "reports its state to systemd",
+    "conf.shell_initrc": "runs that Lua script in each job shell",
+    "conf.shell_pluginpath": "loads job shell plugins from it",
+    "tbon.child_rcvhwm": _TUNING,
+    "tbon.tcp_user_timeout": _TUNING,
+    "tbon.zmq_io_threads": _TUNING,
+    "tbon.zmqdebug": _TUNING,
+}
+
+CONFIG = {
+    "access.roles": "grants users those roles",
+    "bootstrap.enable_ipv6": _TUNING,
+    "exec.max-start-delay-percent": _TUNING,
+    "exec.sdexec-constrain-resources": _SYSTEMD,
+    "exec.sdexec-properties": _SYSTEMD,
+    "exec.sdexec-stop-timer-sec": _SYSTEMD,
+    "exec.sdexec-stop-timer-signal": _SYSTEMD,
+    "exec.service": "launches job shells with that service",
+    "exec.service-override": "lets jobs choose the service that launches them",
+    "ingest.batch-count": _TUNING,
+    "ingest.buffer-size": _TUNING,
+    "job-manager.housekeeping.exit-on-first-error": "stops at the first failing housekeeping script",
+    "modules": "chooses and configures its modules with it",
+    "sdexec": _SYSTEMD,
+    "systemd.enable": _SYSTEMD,
+    "tbon.child_rcvhwm": _TUNING,
+    "tbon.tcp_user_timeout": _TUNING,
+    "tbon.zmq_io_threads": _TUNING,
+    "tbon.zmqdebug": _TUNING,
+}
+
+_HONOURED = {
+    "broker.sd-notify": "0",
+    "exec.service": "rexec",
+    "modules": {"alternatives": {"sched": "sched-simple"}},
+}
+"""Values that describe what embedded brokers do anyway."""
+
+_STREAMS = (b"/dev/stdin", b"/dev/stdout", b"/dev/stderr")
+
+
+def check_start(attributes: Attributes, config: Mapping[str, Any]) -> None:
+    """Check the settings with which an instance starts. Raises FluxError in pedantic mode."""
+    # An rc1 of the user's may run flux-core's `flux modprobe`, which honours these.
+    has_rc1 = bool(attributes.get("broker.rc1_path"))
+    for name, effect in VARIABLES.items():
+        if not (has_rc1 and effect == _MODPROBE):
+            _check(name, os.environ.get(name), effect)
+    for name in ATTRIBUTES:
+        check_attribute(name, attributes.get(name))
+    check_config({name: table for name, table in config.items() if not (has_rc1 and name == "modules")}, {})
+    shell = os.environ.get("SHELL", "")
+    if shell.startswith("/") and not os.path.exists(shell):
+        pedantic.check("a start without a shell", shell=shell)
+
+
+def check_attribute(name: str, value: str | None) -> None:
+    """Check a broker attribute that is being set. Raises FluxError in pedantic mode."""
+    if name in ATTRIBUTES:
+        _check(name, value, ATTRIBUTES[name])
+
+
+def check_config(config: Mapping[str, Any], before: Mapping[str, Any]) -> None:
+    """Check the keys that differ from the configuration ``before``. Raises FluxError in pedantic mode."""
+    if not config:
+        return
+    for key, effect in CONFIG.items():
+        if (value := _lookup(config, key)) != _lookup(before, key):
+            _check(key, value, effect)
+    queues = config.get("queues")
+    if isinstance(queues, dict) and queues != before.get("queues"):
+        for name, table in queues.items():
+            if isinstance(table, dict) and "parent" in table:
+                pedantic.check("virtual queues", queue=name)
+
+
+def _lookup(table: object, key: str) -> object:
+    for name in key.split("."):
+        table = table.get(name) if isinstance(table, dict) else None
+    return table
+
+
+def _check(name: str, value: object, effect: str) -> None:
+    if not value or value == _HONOURED.get(name):
+        return
+    setting = f"{name}={value}" if isinstance(value, str) else name
+    if effect != _TUNING:
+        pedantic.check("ignored settings", setting=setting, effect=effect)
+    elif pedantic.report is not None:
+        from pytest_flux.pedantic.leniencies import LENIENCIES
+
+        pedantic.report(LENIENCIES["ignored settings"][1].format(setting=setting, effect=effect))
+
+
+def check_job(system: Mapping[str, Any], encoded: bytes, environment: object) -> None:
+    """Check a job that is being submitted. Raises FluxError in pedantic mode.
+
+    ``system`` are its system attributes and ``encoded`` is its jobspec as JSON, both without the ``environment``.
+    """
+    if "batch" in system:
+        pedantic.check("system.batch is not read")
+    check_command(encoded)
+    if not encoded.isascii():
+        _check_utf8(encoded.decode("utf-8", "surrogatepass"))
+    if isinstance(environment, dict):
+        _check_environment(environment)
+
+
+def check_command(command: bytes) -> None:
+    """Report a command or script that mentions a path such as /dev/stderr. In pedantic mode, opening it will fail."""
+    if b"/dev/std" in command:
+        for path in _STREAMS:
+            if path in command:
+                pedantic.tolerate("standard streams are pipes", path=path.decode())
+
+
+def _check_environment(environment: dict[str, Any]) -> None:
+    name = "FLUX_SHELL_RC_PATH"
+    if name in environment:
+        _check(name, environment[name], _SHELL_RC)
+    try:
+        # This runs for every job, and joining is the fastest way to inspect all values.
+        text = "".join(environment.values())
+    except TypeError:
+        for name, value in environment.items():
+            if not isinstance(value, str) and not pedantic.tolerate(
+                "numbers in the environment", variable=name, value=value
+            ):
+                environment[name] = "(null)"
+    else:
+        if not text.isascii():
+            _check_utf8(text)
+
+
+def _check_utf8(text: str) -> None:
+    try:
+        text.encode()
+    except UnicodeEncodeError:
+        pedantic.check("jobs may have bytes that are not UTF-8")

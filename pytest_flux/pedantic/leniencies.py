@@ -1,0 +1,60 @@
+"""The leniencies that can be detected: what the user did, and what flux-core does about it.
+
+The names are those of ``tests/parity/differences.py``. The errno is that of the error in pedantic mode.
+"""
+
+from __future__ import annotations
+
+from errno import EBUSY, EEXIST, EINVAL, ENOENT, ENOTSUP
+
+LENIENCIES = {
+    "a start without a shell": (ENOENT, "SHELL={shell} does not exist; flux-core needs it to run rc1"),
+    "crontabs are read from files": (EINVAL, "`flux cron tab` was given {what}; flux-core {instead}"),
+    "files are read as people save them": (
+        EINVAL,
+        "{path} starts with a byte order mark, which flux-core reads as text; save it as plain UTF-8",
+    ),
+    "fsck beside the KVS": (EBUSY, "`flux fsck --repair` ran with the kvs module loaded; flux-core refuses to"),
+    "hosts of --test-hosts are believed": (
+        EINVAL,
+        "the resource configuration names fake hosts; flux-core drains them unless resource.noverify is true",
+    ),
+    "ignored settings": (ENOTSUP, "{setting} has no effect on embedded brokers; flux-core {effect}"),
+    "job cancel": (EINVAL, "`flux job cancel` was removed in flux-core 0.79; use `flux cancel`"),
+    "jobs may have bytes that are not UTF-8": (EINVAL, "a jobspec contains invalid UTF-8, which flux-core rejects"),
+    "logs are followed to their end": (
+        EINVAL,
+        "`flux job eventlog --follow -p {path}` reached the end of the log, where flux-core fails",
+    ),
+    "numbers in the environment": (
+        EINVAL,
+        "the variable {variable} in a jobspec is {value!r}, not a string; flux-core sets it to '(null)'",
+    ),
+    "output of exec is whole": (EINVAL, "`flux exec` printed a NUL byte; flux-core drops the rest of that line"),
+    "pstree counts": (EINVAL, "`flux pstree --count` limited the jobs; flux-core ignores the option"),
+    "recovery shows all jobs": (
+        EINVAL,
+        "the recovered instance has jobs of other users; flux-core only lists them with `flux jobs -A`",
+    ),
+    "resources change under the scheduler": (
+        EBUSY,
+        "resources were reloaded under a scheduler; flux-core answers: resources are busy (unload scheduler?)",
+    ),
+    "services are there without rc1": (
+        EEXIST,
+        "the module {module} is already loaded; flux-core answers: File exists; use `flux module reload`",
+    ),
+    "signals reach what a task has left": (
+        EINVAL,
+        "a signal was sent to the background processes of a task that has exited; flux-core does not deliver it",
+    ),
+    "standard streams are pipes": (
+        EINVAL,
+        "a command mentions {path}; flux-core gives tasks sockets, so opening it fails; use the descriptor (>&2)",
+    ),
+    "system.batch is not read": (
+        ENOTSUP,
+        "the jobspec attribute system.batch has no effect on embedded brokers; flux-core runs the script in it",
+    ),
+    "virtual queues": (EINVAL, "queues.{queue}.parent defines a virtual queue, which flux-core 0.88 rejects"),
+}

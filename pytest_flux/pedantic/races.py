@@ -1,0 +1,217 @@
+"""The races of flux-core that rank 0 of a pedantic instance makes its clients lose.
+
+Most are real delays of a step, so that everything a client can observe stays consistent:
+
+SCHEDULE
+    The response to a submission comes before the scheduler has seen the job. There is no R, and `kill` fails.
+START
+    The ``start`` event comes before the job shells exist. Signals are lost, and ``guest.output`` is missing.
+OUTPUT
+    The shell commits output in batches, every 0.5 s.
+RELEASE
+    The ``finish`` event comes while the job is still in CLEANUP, and holds its resources.
+SERVICES
+    A nested instance publishes its URI before rc1 has loaded its services.
+
+The others are outdated answers:
+
+EVENTLOG
+    The job manager responds to `submit`, `wait` and `raise` before it has committed the events.
+KVS
+    See ``stale``.
+
+A race only belongs here if flux-core really has it. For example, job-list hears of an event before any client does,
+so it is never behind the eventlog: it shows CLEANUP after ``finish`` because the job is in CLEANUP.
+"""
+
+from __future__ import annotations
+
+import errno
+
+from pytest_flux.pedantic import OUTPUT, RELEASE, SCHEDULE, SERVICES, START
+from pytest_flux.pedantic.stale import StaleKvs
+from pytest_flux.pedantic.windows import LIMIT, Windows
+from pytest_flux.protocol.errors import ProtocolError
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable, Iterator
+    from typing import Any
+
+    from pytest_flux.embedded.broker.core.router import Router
+    from pytest_flux.embedded.broker.core.service import Request
+    from pytest_flux.pedantic.windows import Window
+    from pytest_flux.protocol.message import Message
+    from pytest_flux.reactor.reactor import Reactor
+
+EVENTLOG = "eventlog"
+
+_OUTPUT_BATCH = 0.5
+_OF_JOBS = (SCHEDULE, START, OUTPUT, RELEASE, EVENTLOG)
+_JOB_SERVICES = frozenset(("job-info", "job-list", "job-manager", "resource", "sched"))
+_LOADED_BY_RC1 = frozenset((*_JOB_SERVICES, "content", "cron", "job-exec", "job-ingest", "kvs", "kvs-watch"))
+
+_WATCHES = frozenset(
+    ("job-info.eventlog-watch", "job-list.list-id", "job-manager.events-journal", "kvs-watch.lookup")
+)
+"""Requests that can tell a client about each step of a job."""
+_AFTER_COMMIT = frozenset((*_WATCHES, "job-list.job-stats", "job-manager.drain", "job-manager.idle"))
+_WAITS = frozenset((*_AFTER_COMMIT, "job-manager.wait", "job-info.update-watch"))
+"""Requests that wait for jobs."""
+
+
+class Races:
+    """Opens and closes the windows of the races.
+
+    ``held`` returns the requests that the broker's services have not finished answering. ``pid_of`` returns the
+    process id of a request's sender, or 0 if it is on another rank.
+    """
+
+    def __init__(
+        self,
+        reactor: Reactor,
+        router: Router,
+        held: Callable[[], Iterable[Request]],
+        pid_of: Callable[[Message], int],
+    ) -> None:
+        self._reactor = reactor
+        self._router = router
+        self._held = held
+        self._pid_of = pid_of
+        self._windows = Windows(reactor, self._waiters)
+        self.kvs = StaleKvs(router, self._windows)
+        self._is_running = False
+        self._polled_until = 0.0
+        # The window during which an eventlog is outdated, its job, and the first event that is missing.
+        self._lag: tuple[Window | None, int, str] = None, 0, ""
+
+    @property
+    def holds_steps(self) -> bool:
+        """Whether a step is overdue, so that a virtual clock must not move."""
+        return self._windows.holds_steps
+
+    def state_changed(self, state: str) -> None:
+        """Follow the broker's state. Jobs only race while it is "run", so that a shutdown is never delayed."""
+        self._is_running = state == "run"
+        if state != "init":
+            self._windows.close_all()
+
+    # -- steps of the broker
+
+    def delay(self, step: str, job_id: int, proceed: Callable[[], None]) -> None:
+        """Call ``proceed`` when the window of a step closes, or now if no client could notice the window."""
+        window = self._window_for(step, job_id)
+        if window is None:
+            proceed()
+        else:
+            window.steps.append(proceed)
+
+    def _window_for(self, step: str, job_id: int) -> Window | None:
+        windows = self._windows
+        if step == SERVICES:
+            return windows.open(step)
+        if step == SCHEDULE or not self._is_running:
+            return windows.get(step)
+        if (window := windows.get(step, job_id)) is not None:
+            return window
+        if step == OUTPUT:
+            return windows.open(step, job_id, _OUTPUT_BATCH)
+        return windows.open(step, job_id) if self._is_followed(job_id) else None
+
+    def flush_output(self, job_id: int) -> None:
+        """Write a job's held output, as a shell does before it exits."""
+        self._windows.close(OUTPUT, job_id)
+
+    def _is_followed(self, job_id: int) -> bool:
+        """Whether a client is polling for jobs or watching this one."""
+        if self._reactor.monotonic() < self._polled_until:
+            return True
+        return any(_job_of(_payload(request.message)) in (0, job_id) for request in self._waiting(_WATCHES))
+
+    def _waiting(self, topics: frozenset[str]) -> Iterator[Request]:
+        return (request for request in self._held() if request.topic in topics)
+
+    def _waiters(self) -> set[int]:
+        # Nested instances watch their own R for as long as they run, without waiting for anything.
+        topics = _WAITS - {"job-info.update-watch"}
+        waiting = (each for each in self._held() if each.topic in topics or each.topic.startswith("clock."))
+        return {self._pid_of(request.message) for request in waiting}
+
+    # -- the eventlog
+
+    def submitted(self, job_id: int) -> None:
+        """Leave only ``submit`` in a new job's eventlog, until the scheduler runs."""
+        self._lag = self._windows.get(SCHEDULE), job_id, "validate"
+
+    def hide_event(self, job_id: int, name: str) -> None:
+        """Hide an event that was just posted, unless a client is about to learn that it has been committed."""
+        self._windows.close(EVENTLOG)
+        if self._is_running and not any(self._waiting(_AFTER_COMMIT)):
+            self._lag = self._windows.open(EVENTLOG), job_id, name
+
+    def eventlog(self, job_id: int, text: str) -> str:
+        """Return the part of a job's eventlog that flux-core would have committed by now."""
+        window, lagging, name = self._lag
+        if window is None or job_id != lagging or window not in map(self._windows.get, (SCHEDULE, EVENTLOG)):
+            return text
+        position = text.rfind(f'"name":"{name}"')
+        return text if position < 0 else text[: text.rfind("\n", 0, position) + 1]
+
+    # -- requests of clients
+
+    def intercept(self, message: Message) -> bool:
+        """Observe a request before it is routed. Return True if it has been answered."""
+        if not message.wants_response or message.routes == [self._router.uuid]:
+            return False
+        topic, windows = message.topic or "", self._windows
+        service = topic.partition(".")[0]
+        if service in _LOADED_BY_RC1:
+            windows.look((SERVICES,))
+            if windows.get(SERVICES) is not None:
+                self._router.refuse(message, errno.ENOSYS, f"No service matching {topic} is registered")
+                return True
+        if topic == "state-machine.wait":
+            windows.close(SERVICES)
+        elif service in ("clock", "module") and topic != "clock.now":
+            # Both expect everything that is due to have happened.
+            windows.close_all()
+        elif topic == "job-ingest.submit" and self._is_running:
+            # A submission takes flux-core long enough for the previous job to be scheduled.
+            windows.close(SCHEDULE)
+            windows.open(SCHEDULE)
+        elif service == "kvs":
+            payload = _payload(message)
+            self.kvs.observe(message, payload)
+            if str(payload.get("key")).startswith("job."):
+                self._look(topic, 0)
+        elif service in _JOB_SERVICES or topic in _WAITS:
+            self._look(topic, _job_of(_payload(message)), waits=_waits(message))
+        return False
+
+    def _look(self, topic: str, job_id: int, *, waits: bool = False) -> None:
+        if not waits:
+            self._polled_until = self._reactor.monotonic() + LIMIT
+            self._windows.look(_OF_JOBS, job_id)
+            return
+        self._windows.close(SCHEDULE)
+        if topic in _AFTER_COMMIT:
+            self._windows.close(EVENTLOG)
+
+
+def _waits(message: Message) -> bool:
+    if message.topic == "job-list.list-id":
+        return bool(_payload(message).get("state"))
+    return message.topic in _WAITS
+
+
+def _payload(message: Message) -> dict[str, Any]:
+    """The payload of a request; empty if it is malformed, which its service will report."""
+    try:
+        return message.json(bounded=True)
+    except ProtocolError:
+        return {}
+
+
+def _job_of(payload: dict[str, Any]) -> int:
+    job_id = payload.get("id")
+    return job_id if isinstance(job_id, int) and job_id > 0 else 0

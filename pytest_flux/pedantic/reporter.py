@@ -1,0 +1,86 @@
+"""Carry the report of a leniency to the stderr of the outermost instance.
+
+Commands send reports to their broker, and nested instances send them to their parent: the stderr of a command or job
+is often what a test asserts on, so a report must not change it.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+
+from pytest_flux import pedantic
+from pytest_flux.protocol.errors import FluxError, ProtocolError
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from pytest_flux.embedded.broker.core.attributes import Attributes
+    from pytest_flux.embedded.broker.core.service import Request
+
+TOPIC = "connector-local.lenient"
+"""``{text}`` → empty, or EINVAL in pedantic mode. An empty text is not reported. flux-core has no such request."""
+
+_TIMEOUT = 5.0
+_LONGEST = 500
+
+
+def ask(uri: str | None, text: str) -> bool | None:
+    """Report ``text`` to a broker and return whether it allows that; None if no embedded broker answers."""
+    if not uri or not uri.startswith("local://"):
+        return None
+    from pytest_flux.client.connection import Connection
+
+    try:
+        with Connection(uri, timeout=_TIMEOUT) as connection:
+            connection.rpc(TOPIC, {"text": text}).get()
+    except FluxError as error:
+        return False if error.errnum == errno.EINVAL else None
+    except (OSError, ProtocolError):
+        return None
+    return True
+
+
+def is_lenient(uri: str) -> bool:
+    """Return whether the broker at ``uri`` is an embedded one that is not pedantic."""
+    return ask(uri, "") is True
+
+
+def answer(request: Request) -> None:
+    """Handle a request for TOPIC."""
+    text = request.field("text", str)
+    if pedantic.is_enabled() or (text and not pedantic.allows(text)):
+        raise FluxError(errno.EINVAL)
+
+
+class Reporter:
+    """Reports the leniencies of one broker. Reports wait for :meth:`begin`, when the broker knows its parent."""
+
+    def __init__(self, attributes: Attributes) -> None:
+        self._attributes = attributes
+        self._early: list[str] | None = []
+        self._seen: set[str] = set()
+
+    def begin(self, rank: int) -> None:
+        """Send the reports about the configuration. All ranks read the same one, so only rank 0 reports them."""
+        early, self._early = self._early or [], None
+        for text in early if rank == 0 else ():
+            self.report(text)
+
+    def report(self, text: str) -> None:
+        """Send a report to the parent instance, or print it."""
+        if self._early is not None:
+            self._early.append(text)
+            return
+        text = " ".join(text[:_LONGEST].splitlines())
+        if text in self._seen:
+            return
+        # Without an initial program, the instance may serve several tests, each of which needs its own report.
+        if "broker.rc2_none" not in self._attributes:
+            self._seen.add(text)
+        if ask(self._attributes.get("parent-uri"), text):
+            return
+        try:
+            os.write(2, f"{pedantic.PREFIX}{text}\n".encode(errors="backslashreplace"))
+        except OSError:
+            # A closed stderr must not fail the operation that is being reported.
+            pass

@@ -1,0 +1,32 @@
+"""Connect a new broker with this package."""
+
+from __future__ import annotations
+
+from pytest_flux import pedantic
+from pytest_flux.pedantic.ignored import check_start
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from pytest_flux.embedded.broker.broker import Broker
+    from pytest_flux.protocol.message import Message
+
+
+def attach(broker: Broker) -> None:
+    """On rank 0, check the settings and, in pedantic mode, start the races. Raises FluxError in pedantic mode."""
+    router = broker.router
+    if router.rank > 0:
+        return
+    check_start(broker.attributes, broker.config)
+    if not pedantic.is_enabled():
+        return
+    from pytest_flux.pedantic.races import Races
+
+    races = pedantic.races = Races(broker.reactor, router, broker.open_requests, broker.pid_of)
+    postpones = router.on_request
+
+    def on_request(message: Message) -> bool:
+        # A request that a virtual clock postpones comes here again, and must only be counted once.
+        return (postpones is not None and postpones(message)) or races.intercept(message)
+
+    router.on_request = on_request
+    broker.overlay.tracers.append(races.kvs.sent)

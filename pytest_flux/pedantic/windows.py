@@ -1,0 +1,104 @@
+"""Decide how long a race window stays open.
+
+A window is the time between something that a client can see (a job's ``start`` event) and a step that racy code
+assumes has also happened (its tasks are running). A fixed delay would be too short for racy code on a loaded machine,
+and too long for correct code. So the clients decide. A window closes:
+
+* at the second request that looks at it. The first is the racy one. A second means that the client is polling.
+* when a request is waiting, and the waiting processes have been asleep for a moment. A client that watches an
+  eventlog does not say which event it wants, but if it goes back to sleep, it has not had that event yet.
+* at its time limit, because a client may be waiting for something that we cannot see, such as a file.
+
+The times are real, whatever the instance's clock: they are about the clients' processes.
+"""
+
+from __future__ import annotations
+
+from pytest_flux.system.process_table import is_runnable
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from pytest_flux.reactor.reactor import Reactor
+
+LIMIT = 1.0
+"""Seconds after which a window closes by itself. This is enough to start a `flux` command."""
+
+_TICK = 0.005
+_QUIET_TICKS = 3
+
+
+class Window:
+    """An open race. ``steps`` are called in order when it closes."""
+
+    __slots__ = ("deadline", "looks", "quiet", "steps")
+
+    def __init__(self, deadline: float) -> None:
+        self.deadline = deadline
+        self.looks = 0
+        self.quiet = 0
+        self.steps: list[Callable[[], None]] = []
+
+
+class Windows:
+    """The open windows, by kind and job id (0 if the window is not about one job).
+
+    ``waiters`` returns the process ids of the clients that are waiting, with 0 for those on other ranks.
+    """
+
+    def __init__(self, reactor: Reactor, waiters: Callable[[], set[int]]) -> None:
+        self._reactor = reactor
+        self._waiters = waiters
+        self._open: dict[tuple[str, int], Window] = {}
+        self._is_ticking = False
+
+    def get(self, kind: str, job_id: int = 0) -> Window | None:
+        """Return a window if it is open."""
+        return self._open.get((kind, job_id))
+
+    @property
+    def holds_steps(self) -> bool:
+        """Whether any step is being held back."""
+        return any(window.steps for window in self._open.values())
+
+    def open(self, kind: str, job_id: int = 0, limit: float = LIMIT) -> Window:
+        """Open a window unless it is already open, and return it."""
+        window = self._open.setdefault((kind, job_id), Window(self._reactor.monotonic() + limit))
+        self._plan_tick()
+        return window
+
+    def close(self, kind: str, job_id: int = 0) -> None:
+        """Close a window if it is open, and take its steps."""
+        window = self._open.pop((kind, job_id), None)
+        for step in window.steps if window is not None else ():
+            self._reactor.call(step)
+
+    def close_all(self) -> None:
+        """Close every window."""
+        for key in list(self._open):
+            self.close(*key)
+
+    def look(self, kinds: tuple[str, ...], job_id: int = 0) -> None:
+        """Count a request about one job, or about all if ``job_id`` is 0. Close the windows that are being polled."""
+        for (kind, own_id), window in list(self._open.items()):
+            if kind in kinds and (own_id == job_id or not own_id or not job_id):
+                window.looks += 1
+                if window.looks > 1:
+                    self.close(kind, own_id)
+
+    def _plan_tick(self) -> None:
+        if self._open and not self._is_ticking:
+            self._is_ticking = True
+            self._reactor.call_later(_TICK, self._tick)
+
+    def _tick(self) -> None:
+        self._is_ticking = False
+        waiters = self._waiters()
+        is_quiet = bool(waiters) and not any(map(is_runnable, waiters - {0}))
+        now = self._reactor.monotonic()
+        for key, window in list(self._open.items()):
+            window.quiet = window.quiet + 1 if is_quiet else 0
+            if window.quiet >= _QUIET_TICKS or now >= window.deadline:
+                self.close(*key)
+        self._plan_tick()
