@@ -3,6 +3,8 @@
 Run as ``python -m benchmarks.replay [--jobs N] [--nodes N] [--accasim PYTHON] [--policies ...] [TRACE]``; ``PYTHON``
 is that of a virtual environment with ``accasim``. On more than 128 nodes, jobs come as much closer together.
 
+``--overload`` instead compares 10,000 and 40,000 jobs that arrive faster than the cluster can run them.
+
 Without ``TRACE`` (Standard Workload Format) the jobs are those of Lublin and Feitelson's model ("The workload on
 parallel supercomputers", J. Parallel Distrib. Comput. 63(11), 2003), with the published parameters for jobs of one
 kind and a fixed seed. The model has no time limits. They are one to five times the runtime, evenly distributed, as in
@@ -35,7 +37,7 @@ from functools import partial
 
 from pytest_flux.traces.api import replay
 from pytest_flux.traces.files import read_trace
-from pytest_flux.traces.formats import TraceJob
+from pytest_flux.traces.job import TraceJob
 from pytest_flux.traces.result import Replay, ReplayedJob
 
 _NODES = 128
@@ -193,6 +195,25 @@ def _show(policy: str, who: str, run: Callable[[], Replay]) -> None:
     )
 
 
+def overload(policies: list[str]) -> None:
+    """Print the CPU time for 10,000 and 40,000 jobs of 50 users, submitted 2.5 times as fast as in the model."""
+    source = random.Random(_SEED)
+    jobs = [job._replace(user=f"u{source.randrange(50)}", queue=source.choice("abc")) for job in lublin(40_000)]
+    limits = {"a": {"jobs": 3}, "b": {"processors": 64}}
+    print("policy | rules | 10,000 jobs | 40,000 jobs | ratio")
+    for policy in policies:
+        # Unlimited conservative backfill plans the whole queue in each pass, and would take hours here.
+        depth = 128 if policy == "conservative" else "unlimited"
+        for name, rules in (("none", {}), ("fair share", {"priority": "fair-share"}), ("limits", {"limits": limits})):
+            took = []
+            for count in (10_000, 40_000):
+                before = _cpu()
+                replay(jobs[:count], _NODES, policy=policy, spacing=0.4, depth=depth, **rules)
+                took.append(_cpu() - before)
+            ratio = took[1] / took[0]
+            print(f"{policy}, depth {depth} | {name} | {took[0]:.1f} s | {took[1]:.1f} s | {ratio:.1f}", flush=True)
+
+
 def main() -> int:
     """Print the table."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
@@ -201,7 +222,11 @@ def main() -> int:
     parser.add_argument("--nodes", type=int, default=_NODES)
     parser.add_argument("--accasim", metavar="PYTHON", help="the Python that has accasim")
     parser.add_argument("--policies", nargs="+", default=["fcfs", "easy", "conservative"])
+    parser.add_argument("--overload", action="store_true")
     arguments = parser.parse_args()
+    if arguments.overload:
+        overload(arguments.policies)
+        return 0
     jobs = read_trace(arguments.trace)[: arguments.jobs] if arguments.trace else list(lublin(arguments.jobs))
     nodes = arguments.nodes
     jobs = [job._replace(submit=float(job.submit * _NODES // nodes)) for job in jobs]

@@ -223,6 +223,7 @@ def _make_spec(options: Options) -> LaunchSpec:
         from pytest_flux.launcher.cluster import cluster_conf
 
         cluster, size = cluster_conf(options.all("cluster")), 1 if size is None else size
+    is_replay = list(options.arguments[:2]) == ["flux", "replay"]
     return LaunchSpec(
         command=_command(options),
         size=size,
@@ -243,7 +244,8 @@ def _make_spec(options: Options) -> LaunchSpec:
         rundir_cleanup=options.has("test-rundir-cleanup"),
         pmi_clique=options.get("test-pmi-clique", "single") or "",
         caliper_profile=options.get("caliper-profile"),
-        broker=options.get("broker", "auto") or "",
+        # flux-core has no `flux replay`.
+        broker=options.get("broker", "embedded" if is_replay else "auto") or "",
         clock=options.get("clock"),
         pedantic=options.has("pedantic"),
         verbose=verbose,

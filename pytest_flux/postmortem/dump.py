@@ -19,7 +19,7 @@ from pytest_flux.protocol.treeobj import DIR, DIRREF, SYMLINK, directory
 from pytest_flux.protocol.wait_status import exit_code
 from pytest_flux.system.directories import find_statedir
 from pytest_flux.system.unpatched import open, os, shutil, tempfile
-from pytest_flux.traces.formats import TraceJob
+from pytest_flux.traces.job import TraceJob
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence

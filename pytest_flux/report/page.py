@@ -16,18 +16,19 @@ from pytest_flux.system.optional_features import read_umask
 from pytest_flux.system.unpatched import open, os, tempfile
 
 _ESCAPES = {ord("<"): "\\u003c", ord(">"): "\\u003e", ord("&"): "\\u0026"}
+_RUN_PAGE = os.path.join(os.path.dirname(__file__), "page")
 
 
-def write(path: str, data: dict[str, Any], kind: str = "page") -> None:
-    """Write the page for ``data`` to ``path``, completely or not at all. Raises OSError.
+def write(path: str, data: dict[str, Any], template: str = _RUN_PAGE) -> None:
+    """Write the page for ``data`` to ``path`` atomically. Raises OSError.
 
-    ``kind`` is ``page`` for a run, whose data page.js describes, or ``replay`` for a replay (see traces/page.py).
+    ``template`` is the path of an HTML file and its script, without ``.html`` and ``.js``.
     """
     directory = os.path.dirname(os.path.abspath(path))
     descriptor, temporary = tempfile.mkstemp(dir=directory, prefix=".flux-report-")
     try:
         with open(descriptor, "w", encoding="utf-8") as file:
-            file.write(render(data, kind))
+            file.write(render(data, template))
         os.chmod(temporary, 0o666 & ~read_umask())
         os.replace(temporary, path)
     except BaseException:
@@ -35,10 +36,10 @@ def write(path: str, data: dict[str, Any], kind: str = "page") -> None:
         raise
 
 
-def render(data: dict[str, Any], kind: str = "page") -> str:
+def render(data: dict[str, Any], template: str = _RUN_PAGE) -> str:
     """The HTML of the page."""
-    page = _part(f"{kind}.html")
-    parts = {"STYLE": _part("page.css"), "SCRIPT": _part(f"{kind}.js"), "DATA": encode(data)}
+    page = _part(f"{template}.html")
+    parts = {"STYLE": _part(f"{_RUN_PAGE}.css"), "SCRIPT": _part(f"{template}.js"), "DATA": encode(data)}
     for name, text in parts.items():
         before, after = page.split(f"@{name}@")
         page = f"{before}{text}{after}"
@@ -50,6 +51,6 @@ def encode(data: dict[str, Any]) -> str:
     return json.dumps(data, separators=(",", ":")).translate(_ESCAPES)
 
 
-def _part(name: str) -> str:
-    with open(os.path.join(os.path.dirname(__file__), name), encoding="utf-8") as file:
+def _part(path: str) -> str:
+    with open(path, encoding="utf-8") as file:
         return file.read()

@@ -4,19 +4,20 @@ from __future__ import annotations
 
 import contextlib
 import math
-import os
 import sys
-import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from datetime import tzinfo
 from functools import partial
 from typing import TYPE_CHECKING, Literal, NamedTuple, TypedDict, overload
 
 from pytest_flux.protocol.config_tables import QUEUE_POLICIES
+from pytest_flux.system.unpatched import os, time
 from pytest_flux.traces.cluster import Cluster, Priority
 from pytest_flux.traces.files import iterate_trace
 from pytest_flux.traces.job import TraceJob
 from pytest_flux.traces.options import ReplayOptions
 from pytest_flux.traces.result import JobFile, Path, Replay, ReplayedJob
+from pytest_flux.traces.sacct.local_time import find_timezone
 
 if TYPE_CHECKING:
     from typing_extensions import Unpack
@@ -43,6 +44,7 @@ class ReplayKeywords(TypedDict, total=False):
     requeue: bool
     dependencies: bool
     timeout: float
+    timezone: str | tzinfo | None
 
 
 @overload
@@ -80,59 +82,62 @@ def replay(
     dependencies: bool = False,
     timeout: float = math.inf,
     csv: Path | None = None,
+    timezone: str | tzinfo | None = None,
 ) -> Replay | dict[str, Replay]:
     """Replay a trace on a simulated cluster of ``nodes`` nodes with ``cores`` cores each.
 
-    The scheduler of the embedded broker decides when each job starts. No instance is started.
+    The embedded broker's scheduler decides when each job starts; no instance is started.
 
-    ``trace`` is a file in Standard Workload Format (``swf``), the output of ``sacct --parsable2`` (``sacct``) or of
-    ``flux jobs -a --json`` (``flux``), compressed by gzip or not; or an iterable of TraceJob. ``policy`` is ``fcfs``,
-    ``easy`` or ``conservative``. ``depth`` is the number of waiting jobs that the scheduler considers in each pass,
-    or ``"unlimited"``. A number makes the replay faster if thousands of jobs wait, but the scheduler then does not
-    backfill jobs further back in the queue. The other keywords are those of ReplayOptions: how many jobs to skip
-    (``first``) and to replay (``count``), factors for the time between submissions (``spacing``) and the processors
-    of a job (``scaling``), whether a processor is a node (``whole_nodes``), and the ``banks`` of users. Returns a
-    Replay: a table of jobs, means, the utilisation over time.
+    :param trace: The path of a trace file, optionally gzipped, or an iterable of ``TraceJob``.
+    :param policy: ``"fcfs"``, ``"easy"`` or ``"conservative"``.
+    :param policies: Several policies to run in parallel. The result is then a dict with a ``Replay`` per policy.
+    :param depth: How many waiting jobs each scheduling pass considers. Jobs further back are not backfilled.
+    :param format: ``"swf"``, ``"owf"``, ``"sacct"`` or ``"flux"``. Detected by default.
+    :param first: The number of jobs to skip.
+    :param count: The maximum number of jobs to replay.
+    :param spacing: A factor for the time between submissions.
+    :param scaling: A factor for each job's number of processors.
+    :param whole_nodes: Give jobs whole nodes instead of cores.
+    :param banks: A mapping or function from users to banks.
+    :param priority: ``"fair-share"``, or a function ``(job, waited, used)`` whose highest result goes first. ``used``
+        is the user's processor seconds, with a half-life of one week. By default, jobs go in submission order.
+    :param limits: Limits on the running jobs of each queue, such as ``{"debug": {"jobs": 2, "processors": 64}}``.
+    :param failures: Node failures as ``(rank, down, up)``, in seconds from the start of the replay.
+    :param requeue: Whether jobs on a failed node are submitted again.
+    :param dependencies: Submit a job that follows another (SWF fields 17 and 18) when that job finishes in the
+    replay. :param timeout: Raise ``TimeoutError`` after this many seconds of real time. :param csv: Write each job to
+    this file when it finishes instead of keeping it in memory. The trace must be sorted
+        by submit time.
+    :param timezone: The time zone of the dates in ``sacct`` output, such as ``"America/New_York"``. Defaults to the
+        local time zone.
 
-    ``priority`` decides which job comes first: ``"fair-share"`` prefers users who have used little processor time. A
-    function gets the job, the seconds that it has waited, and the processor seconds of its user, of which half are
-    forgotten in a week. The job with the highest result comes first. Without ``priority``, jobs keep the order of
-    their submission. ``limits`` has, for a queue of the trace, the most ``jobs`` and ``processors`` that may run at
-    the same time, such as ``{"debug": {"jobs": 2, "processors": 64}}``.
-
-    ``failures`` has, for each failure of a node, its rank, and the times at which the node fails and is back, in
-    seconds from the start of the replay. Jobs on that node end when it fails. With ``requeue``, they are submitted
-    again at that moment.
-
-    With ``dependencies``, a job that the user submitted after the end of an earlier job (fields 17 and 18 of Standard
-    Workload Format) is submitted when the earlier job has ended in the replay, not at its recorded time.
-
-    With ``policies``, several policies run at the same time, on all processors of this machine. The result is then a
-    dictionary with a Replay for each.
-
-    With ``csv``, each job is written to that file when it ends, so that memory holds only jobs that wait or run. The
-    trace must then be in the order of submission.
-
-    Raises OSError and ProtocolError for a trace that cannot be read or has no job to replay, ValueError for a wrong
-    option, TimeoutError after ``timeout`` seconds of real time.
+    Raises ``OSError`` or ``ProtocolError`` if the trace is unreadable or contains no jobs, and ``ValueError`` for an
+    invalid argument.
     """
     chosen = _check_policies([policy] if policies is None else policies)
+    if not timeout >= 0:
+        raise ValueError(f"timeout={timeout!r}: expected a number of seconds >= 0")
     cluster = Cluster(nodes, cores, depth, priority, limits, tuple(failures), requeue)
     cluster.check()
     options = ReplayOptions(first, count, spacing, scaling, whole_nodes, banks)
-    jobs = iterate_trace(trace, format) if isinstance(trace, (str, os.PathLike)) else trace
+    name = ""
+    jobs: Iterable[TraceJob]
+    if isinstance(trace, (str, os.PathLike)):
+        jobs, name = iterate_trace(trace, format, find_timezone(timezone)), os.path.basename(trace)
+    elif timezone is not None:
+        raise ValueError(f"timezone={timezone!r} applies only to a file of sacct output, not to a list of jobs")
+    else:
+        jobs = trace
     is_shown = policies is None and sys.stderr.isatty()
     if csv is not None and dependencies:
-        raise ValueError(
-            "csv=... reads one job at a time: leave out dependencies=True, or use write_csv() of the result"
-        )
-    study = _Study(cluster, options, dependencies, timeout, time.monotonic(), is_shown)
+        raise ValueError("csv= and dependencies=True are mutually exclusive; call write_csv() on the result instead")
+    study = _Study(cluster, options, dependencies, timeout, time.monotonic(), is_shown, name)
     jobs = study.in_time(jobs)
     if policies is None:
         return study.run(jobs, policy, csv)
     if csv is not None or policy != "easy":
         single = f"policy={policy!r}" if csv is None else "csv=..."
-        raise ValueError(f"{single} is for one policy: leave it out, or leave out policies={policies!r}")
+        raise ValueError(f"{single} and policies={policies!r} are mutually exclusive")
     from pytest_flux.traces.parallel import call_each
 
     return call_each(partial(study.run, list(jobs)), chosen)
@@ -150,6 +155,7 @@ class _Study(NamedTuple):
     timeout: float
     begin: float
     is_shown: bool
+    trace: str
 
     def run(self, jobs: Iterable[TraceJob], policy: str, csv: Path | None = None) -> Replay:
         """Replay jobs. With ``csv``, only those that wait or run are in memory."""
@@ -167,7 +173,9 @@ class _Study(NamedTuple):
             with contextlib.closing(JobFile(csv)) as ended:
                 for _, job in self._watch(simulation.run(self.options.choose_sorted(jobs))):
                     ended.append(job)
-        return Replay(ended, simulation.refused(), simulation.processors, simulation.interrupted)
+        result = Replay(ended, simulation.refused(), simulation.processors, simulation.interrupted)
+        result.trace, result.policy = self.trace, policy
+        return result
 
     def _check_queues(self, jobs: list[TraceJob]) -> None:
         """Raise ValueError if there are limits for a queue that the trace does not have."""
@@ -175,7 +183,7 @@ class _Study(NamedTuple):
         for queue in self.cluster.limits or ():
             if queue not in known:
                 names = ", ".join(map(repr, sorted(known)[:10]))
-                raise ValueError(f"limits: no job of the trace is in queue {queue!r}: there is {names}")
+                raise ValueError(f"limits: no job of the trace is in queue {queue!r}; its queues: {names}")
 
     def check_timeout(self) -> None:
         """Raise TimeoutError if the replay has run for too long."""
@@ -208,8 +216,8 @@ class _Study(NamedTuple):
 def _check_policies(policies: Iterable[str]) -> list[str]:
     chosen = [] if isinstance(policies, str) else list(policies)
     if not chosen:
-        raise ValueError(f"policies={policies!r}: a list of policies is expected")
+        raise ValueError(f"policies={policies!r}: expected a list of policies")
     for policy in chosen:
         if policy not in QUEUE_POLICIES:
-            raise ValueError(f"policy={policy!r}: one of {', '.join(QUEUE_POLICIES)} is expected")
+            raise ValueError(f"policy={policy!r}: valid values: {', '.join(QUEUE_POLICIES)}")
     return chosen

@@ -43,22 +43,22 @@ class Cluster(NamedTuple):
         """Raise ValueError, with name and value, for an invalid field."""
         for name, value, most in (("nodes", self.nodes, MAX_NODES), ("cores", self.cores, MAX_CORES)):
             if type(value) is not int or not 1 <= value <= most:
-                raise ValueError(f"{name}={value!r}: a number from 1 to {most} is expected")
+                raise ValueError(f"{name}={value!r}: expected an integer from 1 to {most}")
         if self.depth != "unlimited" and (type(self.depth) is not int or self.depth < 1):
-            raise ValueError(f"depth={self.depth!r}: a number of jobs is expected, at least 1, or 'unlimited'")
+            raise ValueError(f"depth={self.depth!r}: expected an integer >= 1 or 'unlimited'")
         if not (self.priority is None or self.priority == _FAIR_SHARE or callable(self.priority)):
-            raise ValueError(f"priority={self.priority!r}: {_FAIR_SHARE!r} or a function is expected")
+            raise ValueError(f"priority={self.priority!r}: expected {_FAIR_SHARE!r} or a function")
         for queue, limit in (self.limits or {}).items():
             _check_limit(queue, limit)
         self._check_failures()
 
     def _check_failures(self) -> None:
         if not self.requeue and not self.failures:
-            raise ValueError("requeue=False is about jobs on nodes that fail, and there are no failures=...")
+            raise ValueError("requeue=False has no effect without failures=")
         for failure in self.failures:
             if not self._is_failure(failure):
-                wanted = f"a rank below {self.nodes}, and the seconds at which it fails and is back"
-                raise ValueError(f"failures: {failure!r}: expected is {wanted}")
+                wanted = f"(rank, down, up) with a rank below {self.nodes} and 0 <= down < up, in seconds"
+                raise ValueError(f"failures: {failure!r}: expected {wanted}")
         ordered = sorted(self.failures)
         for one, other in pairwise(ordered):
             if one[0] == other[0] and other[1] < one[2]:
@@ -73,7 +73,7 @@ class Cluster(NamedTuple):
 
 def _check_limit(queue: str, limit: object) -> None:
     if not isinstance(limit, Mapping) or not limit or not set(limit) <= set(_LIMITS):
-        raise ValueError(f"limits: {queue!r} has {limit!r}: a dictionary with {' or '.join(_LIMITS)} is expected")
+        raise ValueError(f"limits: {queue!r} has {limit!r}: expected a dict with the keys {' or '.join(_LIMITS)}")
     for name, most in limit.items():
         if type(most) is not int or most < 1:
-            raise ValueError(f"limits: {queue!r} has {name}={most!r}: a number of at least 1 is expected")
+            raise ValueError(f"limits: {queue!r} has {name}={most!r}: expected an integer >= 1")

@@ -6,31 +6,32 @@ import codecs
 import gzip
 import io
 import itertools
-import os
 import zlib
 from collections.abc import Iterator
+from datetime import tzinfo
 
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.text import decode_names, encoding_of
+from pytest_flux.system.unpatched import open, os
 from pytest_flux.traces.formats import guess_format, parse_trace
 from pytest_flux.traces.job import TraceJob, UnfitJob
 
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    pass
-
 _BEGIN = 50
-"""Lines of a file that are read to find its format. There may be a title above the names of the columns."""
+"""The number of lines that are read to guess the format. A title may precede the header."""
 _NAMES = "pytest_flux.names"
 codecs.register_error(_NAMES, decode_names)
 
 
-def read_trace(path: str | os.PathLike[str], kind: str | None = None) -> list[TraceJob]:
+def read_trace(
+    path: str | os.PathLike[str], kind: str | None = None, timezone: tzinfo | None = None
+) -> list[TraceJob]:
     """Read a trace, which may be compressed by gzip. Raises OSError, ProtocolError."""
-    return list(iterate_trace(path, kind))
+    return list(iterate_trace(path, kind, timezone))
 
 
-def iterate_trace(path: str | os.PathLike[str], kind: str | None = None) -> Iterator[TraceJob]:
+def iterate_trace(
+    path: str | os.PathLike[str], kind: str | None = None, timezone: tzinfo | None = None
+) -> Iterator[TraceJob]:
     """Read a trace job by job. Raises OSError, ProtocolError."""
     with open(path, "rb") as start:
         is_compressed = start.peek(2)[:2] == b"\x1f\x8b"
@@ -40,12 +41,14 @@ def iterate_trace(path: str | os.PathLike[str], kind: str | None = None) -> Iter
             begin = list(itertools.islice(lines, _BEGIN))
             if any("\0" in line for line in begin):
                 how = "pass open_dump(path).trace(), or use `flux replay --format=dump`"
-                raise ProtocolError(f"not the text of a trace; if it is a dump, {how}")
-            for job in parse_trace(itertools.chain(begin, lines), kind or guess_format("".join(begin))):
+                raise ProtocolError(f"this is a binary file, not a trace; for a dump, {how}")
+            if kind is None:
+                kind = "owf" if os.fspath(path).endswith((".owf", ".owf.gz")) else guess_format("".join(begin))
+            for job in parse_trace(itertools.chain(begin, lines), kind, timezone):
                 if isinstance(job, UnfitJob):
                     job.problem = f"{os.fspath(path)}: {job.problem}"
                 yield job
         except ProtocolError as error:
             raise ProtocolError(f"{os.fspath(path)}: {error}") from None
         except (EOFError, zlib.error, gzip.BadGzipFile) as error:
-            raise ProtocolError(f"{os.fspath(path)}: not a whole gzip file: {error}") from None
+            raise ProtocolError(f"{os.fspath(path)}: truncated or corrupt gzip file: {error}") from None

@@ -43,7 +43,7 @@ class TraceJob(NamedTuple):
             # Keep this form of the test: NaN makes every comparison false, so "value < least" would accept NaN.
             if not least <= value <= most:
                 raise ProtocolError(
-                    f"job {self.name[:40]} of the trace: {field} is {value:g}: it must be from {least:g} to {most:g}"
+                    f"job {self.name[:40]} of the trace: {field} is {value:g}: expected {least:g} to {most:g}"
                 )
 
 

@@ -67,7 +67,15 @@ class _Replaying:
                 pass
         self._collect()
         ended = [job for _, job in sorted(self._ended.items())]
-        return Replay(ended, [refused for _, refused in sorted(self._refused.items())], self._processors())
+        result = Replay(ended, [refused for _, refused in sorted(self._refused.items())], self._processors())
+        result.policy = self._policy()
+        return result
+
+    def _policy(self) -> str:
+        """The queue policy in the instance's configuration."""
+        config = self._flux.rpc("config.get").get()
+        tables = (config.get(name, {}) for name in ("sched-simple", "sched-fluxion-qmanager"))
+        return next((table["queue-policy"] for table in tables if "queue-policy" in table), "the instance's default")
 
     def _wait(self) -> None:
         """Wait until all jobs of the trace have ended. Cancel those that could never start."""
@@ -95,7 +103,7 @@ class _Replaying:
         return state["next"] is not None or bool(state["busy"])
 
     def _cancel(self, jobid: int) -> None:
-        note = "nothing will happen any more that could start this job"
+        note = "no future event could start this job"
         request = {"id": jobid, "type": "cancel", "severity": 0, "note": note}
         try:
             self._flux.rpc("job-manager.raise", request).get()

@@ -36,11 +36,11 @@ class ReplayOptions(NamedTuple):
         """Raise ValueError, with name and value, for an invalid option."""
         for name, factor in (("spacing", self.spacing), ("scaling", self.scaling)):
             if not 0 < factor < math.inf:
-                raise ValueError(f"{name}={factor}: a number of more than 0 is expected")
+                raise ValueError(f"{name}={factor}: expected a number > 0")
         if self.first < 0:
-            raise ValueError(f"first={self.first}: a number of jobs is expected")
+            raise ValueError(f"first={self.first}: expected an integer >= 0")
         if self.most is not None and self.most < 1:
-            raise ValueError(f"count={self.most}: a number of jobs is expected, at least 1")
+            raise ValueError(f"count={self.most}: expected an integer >= 1")
 
     def choose(self, jobs: Iterable[TraceJob]) -> Iterator[TraceJob]:
         """The jobs to replay, scaled, in the order of their submission. The first one is submitted at time 0.
@@ -54,10 +54,10 @@ class ReplayOptions(NamedTuple):
         self.check()
         everything = list(jobs)
         if not everything:
-            raise ProtocolError("nothing to replay: the trace has no job that has run")
+            raise ProtocolError("nothing to replay: no job in the trace ever ran")
         if self.first >= len(everything):
             raise ProtocolError(
-                f"nothing to replay: the first {self.first} jobs are left out, and the trace has {len(everything)}"
+                f"nothing to replay: the first {self.first} jobs are skipped, and the trace has {len(everything)}"
             )
         for job in everything:
             if not math.isfinite(job.submit):
@@ -84,16 +84,16 @@ class ReplayOptions(NamedTuple):
             job.check()
             if job.submit < before:
                 raise ProtocolError(
-                    f"job {job.name[:40]} of the trace was submitted before the one above it: sort the trace by the "
-                    "time of submission, or replay it without csv=..."
+                    f"job {job.name[:40]} of the trace was submitted before the one above it: sort the trace by "
+                    "submit time, or replay it without csv=..."
                 )
             begin, before = job.submit if math.isnan(begin) else begin, job.submit
             yield count - 1, self._scale(job, begin)
         if not count:
-            raise ProtocolError("nothing to replay: the trace has no job that has run")
+            raise ProtocolError("nothing to replay: no job in the trace ever ran")
         if count <= self.first:
             raise ProtocolError(
-                f"nothing to replay: the first {self.first} jobs are left out, and the trace has {count}"
+                f"nothing to replay: the first {self.first} jobs are skipped, and the trace has {count}"
             )
 
     def _scale(self, job: TraceJob, begin: float) -> TraceJob:
@@ -108,8 +108,8 @@ class ReplayOptions(NamedTuple):
         )
 
     def duration(self, job: TraceJob) -> float:
-        """The time limit of the mock job, at least its run time: some jobs of a trace ran longer than their limit."""
-        return max(job.limit, job.runtime) if job.limit else 0.0
+        """The time limit that the scheduler sees: at least the run time, since backfill needs a limit that holds."""
+        return max(job.limit, job.runtime)
 
     def jobspec(self, job: TraceJob) -> dict[str, Any]:
         """The mock job for a job of the trace."""

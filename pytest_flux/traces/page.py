@@ -24,7 +24,7 @@ _MOST_REFUSED = 1000
 
 def write_page(path: str | os.PathLike[str], replay: Replay) -> None:
     """Write the page of a replay, completely or not at all. Raises OSError."""
-    page.write(os.fspath(path), collect(replay), "replay")
+    page.write(os.fspath(path), collect(replay), os.path.join(os.path.dirname(__file__), "replay"))
 
 
 def collect(replay: Replay) -> dict[str, Any]:
@@ -33,6 +33,7 @@ def collect(replay: Replay) -> dict[str, Any]:
     users = {user: number for number, user in enumerate(dict.fromkeys(job.user for job in jobs))}
     refused = list(zip(replay.refused, replay.reasons, strict=True))
     return {
+        "title": f"Replay of {replay.trace}" if replay.trace else "Replay",
         "about": f"Jobs: {len(jobs):,}. Processors: {replay.processors:,}.",
         "facts": _facts(replay),
         "processors": replay.processors,
@@ -48,12 +49,13 @@ def collect(replay: Replay) -> dict[str, Any]:
 def _facts(replay: Replay) -> dict[str, str]:
     summary = replay.summary()
     return {
+        **({"policy": replay.policy} if replay.policy else {}),
         "utilisation": f"{summary['utilisation']:.1%}",
         "makespan": f"{summary['makespan'] / 3600:,.1f} h",
         "mean wait": f"{summary['wait']:,.0f} s",
         "mean turnaround": f"{summary['turnaround']:,.0f} s",
         "mean bounded slowdown": f"{summary['bounded_slowdown']:,.2f}",
-        "refused jobs": str(summary["refused"]),
+        "rejected jobs": str(summary["refused"]),
         "interrupted jobs": str(len(replay.interrupted)),
     }
 

@@ -1,9 +1,9 @@
 """Call a function with several arguments at the same time, each in a new Python process.
 
-``multiprocessing`` has two ways to start processes. A fork copies the locks that other threads hold, and nobody
-releases them in the copy. ``spawn`` imports the user's program again, and leaves a process of its own running. So
-this module starts interpreters itself. The function arrives on standard input, as a pickle, and the result leaves on
-standard output.
+``concurrent.futures`` and ``multiprocessing`` do not fit. A fork copies the locks that other threads hold, and nobody
+releases them in the copy. ``spawn`` runs the user's script again unless it has a ``__main__`` guard, and leaves a
+resource tracker running. Neither stops a busy worker when the caller is killed. So this module starts interpreters
+itself. The function arrives on standard input, as a pickle, and the result leaves on standard output.
 
 The caller keeps the standard input of each process open. When the caller ends, for whatever reason, the process reads
 the end of the file there, and exits. So no process is left behind.

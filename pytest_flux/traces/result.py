@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import csv
-import os
+import re
 from collections.abc import Iterable, Iterator, Sequence
 
 from pytest_flux.protocol.record import NamedTuple
+from pytest_flux.system.unpatched import open, os
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -72,6 +73,19 @@ class ReplayedJob(NamedTuple):
 
 
 _TABLE = (*ReplayedJob._fields, *_DERIVED)
+# Spreadsheets evaluate a cell that starts like this, unless an apostrophe precedes it. Text that already has
+# apostrophes there gets one more, so that it can be read back exactly.
+_is_formula = re.compile(r"'*(?:\s*[=+@-]|[\t\r])").match
+
+
+def _row(job: ReplayedJob) -> tuple[object, ...]:
+    """The CSV row of a job."""
+    texts = (f"'{text}" if _is_formula(text) else text for text in map(str, job[:2]))
+    return (*texts, *job[2:], *(getattr(job, name) for name in _DERIVED))
+
+
+def _text(cell: str) -> str:
+    return cell[1:] if _is_formula(cell) else cell
 
 
 class JobFile(Sequence[ReplayedJob]):
@@ -80,14 +94,14 @@ class JobFile(Sequence[ReplayedJob]):
     def __init__(self, path: Path) -> None:
         self._path = path
         self._count = 0
-        self._file = open(path, "w", newline="", encoding="utf-8")  # noqa: SIM115 - see close()
+        self._file = open(path, "w", newline="", encoding="utf-8")
         self._writer = csv.writer(self._file, lineterminator="\n")
         self._writer.writerow(_TABLE)
 
     def append(self, job: ReplayedJob) -> None:
         """Write a job."""
         self._count += 1
-        self._writer.writerow((*job, *[getattr(job, name) for name in _DERIVED]))
+        self._writer.writerow(_row(job))
 
     def close(self) -> None:
         """Close the file. It can be read from now on."""
@@ -102,18 +116,19 @@ class JobFile(Sequence[ReplayedJob]):
             next(rows)
             for name, user, processors, *times in rows:
                 limit, submit, start, end = map(float, times[:4])
-                yield ReplayedJob(name, user, int(processors), limit, submit, start, end)
+                yield ReplayedJob(_text(name), _text(user), int(processors), limit, submit, start, end)
 
     def __getitem__(self, index: Any) -> Any:  # noqa: ANN401 - a job for a number, a list for a slice
         return list(self)[index]
 
 
 class Replay:
-    """The result of a replay: ``jobs`` in the order of the trace, and values computed from them.
+    """The result of a replay: its ``jobs``, in the order of the trace, and statistics about them.
 
-    ``processors`` is the number of all processors. ``refused`` has the names of jobs that could never run in this
-    instance, also in the order of the trace, and ``reasons`` has the reasons. ``interrupted`` has the names of jobs
-    that ended because a node failed. If such a job was submitted again, ``jobs`` has an entry for each run.
+    ``processors`` is the size of the cluster. ``refused`` lists the names of the jobs that could never run on it, and
+    ``reasons`` says why. ``interrupted`` lists the jobs that a node failure terminated; if such a job was requeued,
+    ``jobs`` has an entry for each run. ``trace`` and ``policy`` name the trace file and the scheduling policy, if
+    known.
     """
 
     def __init__(
@@ -128,19 +143,20 @@ class Replay:
         self.reasons = [reason for _, reason in refused]
         self.processors = processors
         self.interrupted = list(interrupted)
+        self.trace = self.policy = ""
 
     def __repr__(self) -> str:
         return f"<Replay of {len(self.jobs)} jobs>"
 
     @property
     def makespan(self) -> float:
-        """Seconds from the first submission to the last end."""
+        """Seconds from the first submission until the last job finishes."""
         if not self.jobs:
             return 0.0
         return max(job.end for job in self.jobs) - min(job.submit for job in self.jobs)
 
     def summary(self) -> dict[str, float]:
-        """Numbers and means: ``jobs, refused, makespan, wait, turnaround, bounded_slowdown, utilisation``."""
+        """Return counts and means: ``jobs, refused, makespan, wait, turnaround, bounded_slowdown, utilisation``."""
         totals, busy = dict.fromkeys(_DERIVED, 0.0), 0.0
         for job in self.jobs:
             busy += (job.end - job.start) * job.processors
@@ -156,7 +172,7 @@ class Replay:
         }
 
     def utilisation(self) -> list[tuple[float, float]]:
-        """The share of busy processors over time: pairs of a time at which it changes, and its new value."""
+        """Return the fraction of busy processors over time, as a ``(time, fraction)`` pair for each change."""
         changes: dict[float, int] = {}
         for job in self.jobs:
             changes[job.start] = changes.get(job.start, 0) + job.processors
@@ -169,27 +185,27 @@ class Replay:
         return steps
 
     def table(self) -> list[dict[str, Any]]:
-        """One dictionary for each job: the fields of ReplayedJob, and wait, turnaround and bounded_slowdown."""
+        """Return one dict per job, with the fields of ReplayedJob plus wait, turnaround and bounded_slowdown."""
         return [{**job._asdict(), **{name: getattr(job, name) for name in _DERIVED}} for job in self.jobs]
 
     def write_csv(self, file: TextIO | Path) -> None:
-        """Write the table as comma-separated values, to a path or an open file."""
+        """Write the table as CSV to a path or an open file. Names that look like formulas are escaped."""
         if isinstance(file, (str, os.PathLike)):
             with open(file, "w", newline="", encoding="utf-8") as opened:
                 self.write_csv(opened)
             return
-        writer = csv.DictWriter(file, _TABLE, lineterminator="\n")
-        writer.writeheader()
-        writer.writerows(self.table())
+        writer = csv.writer(file, lineterminator="\n")
+        writer.writerow(_TABLE)
+        writer.writerows(map(_row, self.jobs))
 
     def write_html(self, path: Path) -> None:
-        """Write an HTML page with the utilisation, the waiting jobs and the schedule. It loads no other files."""
+        """Write a self-contained HTML page that plots the utilisation, the queue length and the schedule."""
         from pytest_flux.traces.page import write_page
 
         write_page(path, self)
 
     def to_frame(self) -> Any:  # noqa: ANN401 - pandas is optional
-        """The table as a ``pandas.DataFrame``. Raises ImportError if pandas is not installed."""
+        """Return the table as a ``pandas.DataFrame``. Raises ImportError if pandas is not installed."""
         import pandas  # type: ignore[import-untyped,unused-ignore]
 
         return pandas.DataFrame(self.table())

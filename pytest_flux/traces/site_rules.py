@@ -74,7 +74,7 @@ class SiteRules:
         usage = self._usage.get(job.user)
         found = self.priority(job, now - submit, 0.0 if usage is None else usage.at(now))
         if not _is_number(found):
-            raise ValueError(f"the function for priority returned {found!r} for job {job.name}: a number is expected")
+            raise ValueError(f"the priority function returned {found!r} for job {job.name}: expected a number")
         return found
 
     def is_limited(self, queue: str) -> bool:

@@ -15,7 +15,7 @@ import pytest_flux
 from pytest_flux.embedded.commands.jobs.replay import _bank
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.traces.files import read_trace
-from pytest_flux.traces.formats import TraceJob
+from pytest_flux.traces.job import TraceJob
 from pytest_flux.traces.on_instance import replay_on
 from pytest_flux.traces.options import ReplayOptions
 
@@ -149,7 +149,7 @@ def test_jobs_that_can_never_start() -> None:
         reasons = dict(zip(result.refused, result.reasons, strict=True))
         assert "exceeds policy limit" in reasons["e"]
         assert "unsatisfiable" in reasons["f"]
-        assert "nothing will happen any more" in reasons["c"]
+        assert "no future event" in reasons["c"]
         assert instance.run("flux jobs -an").stdout == ""
 
 
@@ -162,7 +162,7 @@ def test_a_stuck_job_does_not_take_others_with_it() -> None:
         result = replay_on(instance.client, jobs)
     assert [job.name for job in result.jobs] == ["small"]
     assert result.refused == ["stuck", "huge"]
-    assert ["nothing will happen" in reason for reason in result.reasons] == [True, False]
+    assert ["no future event" in reason for reason in result.reasons] == [True, False]
 
 
 def test_the_order_is_that_of_the_trace() -> None:
@@ -189,11 +189,11 @@ def test_only_jobs_that_are_chosen_must_be_fit(tmp_path: Path) -> None:
 
 
 def test_nothing_to_replay() -> None:
-    with pytest.raises(ProtocolError, match="the trace has no job that has run"):
+    with pytest.raises(ProtocolError, match="no job in the trace ever ran"):
         pytest_flux.replay([], nodes=1)
-    with pytest.raises(ProtocolError, match="the first 99 jobs are left out, and the trace has 6"):
+    with pytest.raises(ProtocolError, match="the first 99 jobs are skipped, and the trace has 6"):
         pytest_flux.replay(JOBS, nodes=1, first=99)
-    with pytest.raises(ValueError, match="count=0: a number of jobs is expected, at least 1"):
+    with pytest.raises(ValueError, match="count=0: expected an integer >= 1"):
         pytest_flux.replay(JOBS, nodes=1, count=0)
 
 
@@ -204,7 +204,7 @@ def test_options() -> None:
     system = ReplayOptions(banks={"1": "physics"}).jobspec(JOBS[0])["attributes"]["system"]
     assert system["bank"] == "physics"
     for wrong in (ReplayOptions(spacing=0.0), ReplayOptions(scaling=float("nan")), ReplayOptions(first=-1)):
-        with pytest.raises(ValueError, match="a number of"):
+        with pytest.raises(ValueError, match=r"expected (a number >|an integer >=)"):
             list(wrong.choose(JOBS))
     (scaled,) = ReplayOptions(scaling=1.1).choose([TraceJob("x", 0.0, 1.0, 100)])
     assert scaled.processors == 110
@@ -218,14 +218,14 @@ def test_a_trace_that_cannot_be_read(tmp_path: Path) -> None:
     with pytest.raises(FileNotFoundError):
         pytest_flux.replay(tmp_path / "none", nodes=1)
     (tmp_path / "bad").write_text("1 2 3\n")
-    with pytest.raises(ProtocolError, match="bad: line 1: 18 numbers"):
+    with pytest.raises(ProtocolError, match="bad: line 1: expected 18 numbers"):
         read_trace(tmp_path / "bad")
     whole = gzip.compress("".join(f"{number} {number} -1 7 4\n" for number in range(99)).encode())
     (tmp_path / "cut").write_bytes(whole[:100])
-    with pytest.raises(ProtocolError, match="cut: not a whole gzip file"):
+    with pytest.raises(ProtocolError, match="cut: truncated or corrupt gzip file"):
         read_trace(tmp_path / "cut")
     (tmp_path / "dump").write_bytes(b"job.eventlog" + bytes(500))
-    with pytest.raises(ProtocolError, match=r"dump: not the text of a trace; if it is a dump, pass open_dump"):
+    with pytest.raises(ProtocolError, match=r"dump: this is a binary file, not a trace; for a dump, pass open_dump"):
         read_trace(tmp_path / "dump")
 
 
@@ -252,18 +252,18 @@ def test_the_command(tmp_path: Path) -> None:
         (tmp_path / "more").write_text(swf([JOBS[5], *JOBS[4:]]))
         done = instance.run(f"flux replay {tmp_path}/more")
         assert [line.split(":")[1] for line in done.stderr.splitlines()] == [
-            " job 1 was refused",
-            " job 3 was refused",
+            " job 1 was rejected",
+            " job 3 was rejected",
         ]
         done = instance.run(f"flux replay --first=-1 {tmp_path}/trace")
-        assert (done.returncode, done.stderr) == (1, "flux-replay: --first=-1: a number of jobs is expected\n")
+        assert (done.returncode, done.stderr) == (1, "flux-replay: --first=-1: expected an integer >= 0\n")
         (tmp_path / "cut.tar").write_bytes(b"job")
         (tmp_path / "empty").write_text("")
         for words, reason in (
-            ("--report=no/page.html trace", "--report=no/page.html: no file can be written there"),
-            ("--count=0 trace", "--count=0: a number of jobs is expected, at least 1"),
-            ("--first=99 trace", "nothing to replay: the first 99 jobs are left out, and the trace has 6"),
-            ("empty", "nothing to replay: the trace has no job that has run"),
+            ("--report=no/page.html trace", "--report=no/page.html: cannot write to that path"),
+            ("--count=0 trace", "--count=0: expected an integer >= 1"),
+            ("--first=99 trace", "nothing to replay: the first 99 jobs are skipped, and the trace has 6"),
+            ("empty", "nothing to replay: no job in the trace ever ran"),
             ("cut.tar", "cut.tar: the archive is truncated: after 0 members"),
         ):
             done = instance.run(f"flux replay {words}", cwd=tmp_path)
@@ -271,5 +271,5 @@ def test_the_command(tmp_path: Path) -> None:
         done = instance.run(f"flux replay --format=pbs {tmp_path}/trace")
         assert (done.returncode, done.stderr) == (
             1,
-            "flux-replay: --format=pbs: one of swf, sacct, flux, dump is expected\n",
+            "flux-replay: --format=pbs: valid values: swf, owf, sacct, flux, dump\n",
         )

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import io
 import json
+from datetime import timezone
 from typing import Any
 
 import pytest
@@ -42,12 +43,12 @@ def test_standard_workload_format() -> None:
 
 def test_sacct() -> None:
     begin = 1706781600.0
-    assert list(parse_trace(SACCT.splitlines(keepends=True), "sacct")) == [
+    assert list(parse_trace(SACCT.splitlines(keepends=True), "sacct", timezone.utc)) == [
         TraceJob("17", begin, 93784.0, 96, 0.0, "ada", 2, queue="long"),
         TraceJob("18", begin + 30, 600.0, 4, 1800.0, "bob", 1),
     ]
     raw = "JobID|Submit|ElapsedRaw|TimelimitRaw|NCPUS\n1|2024-02-01T10:00:00|60|2|1\n"
-    assert list(parse_trace(raw.splitlines(), "sacct")) == [TraceJob("1", begin, 60.0, 1, 120.0)]
+    assert list(parse_trace(raw.splitlines(), "sacct", timezone.utc)) == [TraceJob("1", begin, 60.0, 1, 120.0)]
 
 
 @pytest.mark.parametrize("delimiter", [",", ";", "\t"])
@@ -107,7 +108,7 @@ JobID|Submit|ElapsedRaw|TimelimitRaw|AllocCPUS|State|
 3+0|2024-02-01T10:00:01|60|Partition_Limit|2|CANCELLED by 0|
 """
     begin = 1706781600.0
-    assert list(parse_trace(sacct.splitlines(), "sacct")) == [
+    assert list(parse_trace(sacct.splitlines(), "sacct", timezone.utc)) == [
         TraceJob("1_7", begin, 60.0, 4),
         TraceJob("3+0", begin + 1, 60.0, 2, 60.0),
     ]
@@ -125,7 +126,7 @@ def test_short_jobs_and_parts_of_jobs() -> None:
 def test_a_name_with_the_mark_between_columns() -> None:
     header, row = "JobID|Submit|JobName|NCPUS|ElapsedRaw", "1|1706781600|a|8|4|600"
     assert [(job.processors, job.runtime) for job in parse_trace([header, row], "sacct")] == [(4, 600.0)]
-    with pytest.raises(ProtocolError, match="line 2 of sacct has 6 columns, its header 5"):
+    with pytest.raises(ProtocolError, match="line 2 of sacct has 6 columns, but the header has 5"):
         list(parse_trace([header.replace("JobName", "Account"), row], "sacct"))
 
 
@@ -155,8 +156,8 @@ def test_the_format_shows(text: str, kind: str) -> None:
 @pytest.mark.parametrize(
     ("text", "kind", "reason"),
     [
-        ("1 2 3", "swf", "line 1: 18 numbers are expected"),
-        ("1 2 3 x 5 6 7 8 9", "swf", r"line 1: the run time \(column 4\) is 'x': a number is expected"),
+        ("1 2 3", "swf", "line 1: expected 18 numbers"),
+        ("1 2 3 x 5 6 7 8 9", "swf", r"line 1: the run time \(column 4\) is 'x': expected a number"),
         ("1 2 3 4 5 6 7 8 9 10 1e999", "swf", r"line 1: the status \(column 11\) is '1e999'"),
         ("1 2 3 4 inf 6 7 8 9", "swf", "line 1"),
         ("1 2 3 4 nan 6 7 8 9", "swf", "line 1"),
@@ -165,14 +166,22 @@ def test_the_format_shows(text: str, kind: str) -> None:
         ("JobID|Submit|NCPUS|Elapsed\n1|yesterday|1|10:00", "sacct", "line 2 of sacct is malformed"),
         ("JobID|Submit|NCPUS|Elapsed\n1|1|1K2|10:00", "sacct", "line 2 of sacct is malformed: NCPUS is '1K2'"),
         ("JobID|Submit|NCPUS|Elapsed\n\n1|1|1|10:xx", "sacct", "line 3 of sacct is malformed: Elapsed is '10:xx'"),
-        ("JobID|JobName|Submit|NCPUS|Elapsed\n1|a\nb|1|1|9", "sacct", "line 2 of sacct has 2 columns, its header 5"),
-        ("JobID|Submit|NCPUS|Elapsed\n1|1|1|9\n2|1|1", "sacct", "line 3 of sacct has 3 columns, its header 4"),
-        ('{"foo": 1}', "flux", "line 1: no job of Flux"),
-        ('{"t_run": 1, "t_cleanup": 2}', "flux", "line 1: no job of Flux"),
-        ("[1]", "flux", "line 1: no job of Flux"),
-        ("       JobID    JobName\n------- --------", "sacct", "only its output with --parsable2"),
-        ('{"jobs": [{"job_id": 7}]}', "flux", "of Slurm, sacct --parsable2 can be read"),
-        ("", "pbs", "one of swf, sacct, flux is expected"),
+        (
+            "JobID|JobName|Submit|NCPUS|Elapsed\n1|a\nb|1|1|9",
+            "sacct",
+            "line 2 of sacct has 2 columns, but the header has 5",
+        ),
+        (
+            "JobID|Submit|NCPUS|Elapsed\n1|1|1|9\n2|1|1",
+            "sacct",
+            "line 3 of sacct has 3 columns, but the header has 4",
+        ),
+        ('{"foo": 1}', "flux", "line 1: not a Flux job"),
+        ('{"t_run": 1, "t_cleanup": 2}', "flux", "line 1: not a Flux job"),
+        ("[1]", "flux", "line 1: not a Flux job"),
+        ("       JobID    JobName\n------- --------", "sacct", "export with --parsable2"),
+        ('{"jobs": [{"job_id": 7}]}', "flux", "for Slurm, export with sacct --parsable2"),
+        ("", "pbs", "valid values: swf, owf, sacct, flux"),
     ],
 )
 def test_malformed_traces(text: str, kind: str, reason: str) -> None:

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 import pytest_flux
-from pytest_flux.traces.formats import TraceJob
+from pytest_flux.traces.job import TraceJob
 from pytest_flux.traces.on_instance import Replay, ReplayedJob
 from tests.report.chromium import open_page, with_script
 from tests.report.test_page import NASTY, data_of, parsed
@@ -28,7 +28,7 @@ def test_the_page_of_a_replay(tmp_path: Path) -> None:
     ]
     assert data["facts"]["utilisation"] == "62.7%"
     assert data["facts"]["mean wait"] == "3 s"
-    assert data["facts"]["refused jobs"] == str(len(NASTY))
+    assert data["facts"]["rejected jobs"] == str(len(NASTY))
     assert [name for name, _ in data["refused"]] == NASTY
     # Nothing is loaded, and no name has become markup.
     assert parsed(text).loaded == ["data:,"]

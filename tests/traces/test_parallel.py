@@ -12,7 +12,7 @@ import pytest
 
 import pytest_flux
 from pytest_flux.traces import parallel
-from pytest_flux.traces.formats import TraceJob
+from pytest_flux.traces.job import TraceJob
 
 POLICIES = ["fcfs", "easy", "conservative"]
 JOBS = [TraceJob(str(number), float(number), 10.0 + number % 7, 1 + number % 4, 30.0) for number in range(50)]
@@ -57,9 +57,9 @@ def test_errors() -> None:
         pytest_flux.replay(JOBS, 4, policies=POLICIES, timeout=0)
     with pytest.raises(ChildProcessError, match="killed by signal 9"):
         parallel.call_each(_kill, [1, 2])
-    with pytest.raises(ValueError, match="policy='fcfs' is for one policy: leave it out"):
+    with pytest.raises(ValueError, match=r"policy='fcfs' and policies=.* are mutually exclusive"):
         pytest_flux.replay(JOBS, 4, policy="fcfs", policies=POLICIES)  # type: ignore[call-overload]
-    with pytest.raises(ValueError, match="policies='easy': a list of policies is expected"):
+    with pytest.raises(ValueError, match="policies='easy': expected a list of policies"):
         pytest_flux.replay(JOBS, 4, policies="easy")
 
 

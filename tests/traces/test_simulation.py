@@ -13,7 +13,7 @@ import pytest
 
 import pytest_flux
 from pytest_flux.protocol.errors import ProtocolError
-from pytest_flux.traces.formats import TraceJob
+from pytest_flux.traces.job import TraceJob
 from pytest_flux.traces.on_instance import ReplayOptions, replay_on
 from tests.embedded.broker.jobs.test_policies import NODES, Reference, Wanted
 
@@ -90,7 +90,10 @@ def test_jobs_in_a_file(tmp_path: Path) -> None:
     assert (tmp_path / "again").read_text() == (tmp_path / "table").read_text()
     with pytest.raises(ProtocolError, match="job j0 of the trace was submitted before the one above it"):
         pytest_flux.replay(reversed(jobs[:2]), NODES, csv=tmp_path / "table")
-    for few, reason in (([], "no job that has run"), (jobs[:2], "first 3 jobs are left out, and the trace has 2")):
+    for few, reason in (
+        ([], "no job in the trace ever ran"),
+        (jobs[:2], "first 3 jobs are skipped, and the trace has 2"),
+    ):
         with pytest.raises(ProtocolError, match=reason):
             pytest_flux.replay(few, NODES, first=3, csv=tmp_path / "table")
 
@@ -123,7 +126,7 @@ def test_jobs_that_follow_others(tmp_path: Path) -> None:
     assert pytest_flux.replay(path, 4, spacing=2, dependencies=True).jobs[4].submit == 100 + 20 + 10 + 14
     assert [job.submit for job in pytest_flux.replay(path, 4, first=2, count=2, dependencies=True).jobs] == [0, 0]
     assert [job.submit for job in pytest_flux.replay(path, 4, count=5).jobs] == [0, 0, 60, 60, 800]
-    with pytest.raises(ValueError, match=r"leave out dependencies=True"):
+    with pytest.raises(ValueError, match=r"dependencies=True are mutually exclusive"):
         pytest_flux.replay(path, 4, csv=tmp_path / "table", dependencies=True)
 
 
@@ -267,14 +270,17 @@ def test_a_replay_that_takes_too_long() -> None:
 @pytest.mark.parametrize(
     ("how", "reason"),
     [
-        ({"priority": "age"}, "priority='age': 'fair-share' or a function is expected"),
-        ({"priority": lambda *_: None}, "returned None for job a: a number is expected"),
-        ({"limits": {"x": {"nodes": 1}}}, "limits: 'x' has {'nodes': 1}: a dictionary with jobs or processors is"),
-        ({"limits": {"x": {"jobs": 0}}}, "limits: 'x' has jobs=0: a number of at least 1 is expected"),
-        ({"failures": [(1, 0, 5)]}, "failures: (1, 0, 5): expected is a rank below 1, and the seconds at which"),
+        ({"priority": "age"}, "priority='age': expected 'fair-share' or a function"),
+        ({"priority": lambda *_: None}, "returned None for job a: expected a number"),
+        (
+            {"limits": {"x": {"nodes": 1}}},
+            "limits: 'x' has {'nodes': 1}: expected a dict with the keys jobs or processors",
+        ),
+        ({"limits": {"x": {"jobs": 0}}}, "limits: 'x' has jobs=0: expected an integer >= 1"),
+        ({"failures": [(1, 0, 5)]}, "failures: (1, 0, 5): expected (rank, down, up) with a rank below 1"),
         ({"failures": [(0, 0, 5), (0, 3, 9)]}, "failures: (0, 3, 9): the node is still down, because of (0, 0, 5)"),
-        ({"requeue": False}, "requeue=False is about jobs on nodes that fail, and there are no failures=..."),
-        ({"limits": {"x": {"jobs": 1}}}, "limits: no job of the trace is in queue 'x': there is 'q'"),
+        ({"requeue": False}, "requeue=False has no effect without failures="),
+        ({"limits": {"x": {"jobs": 1}}}, "limits: no job of the trace is in queue 'x'; its queues: 'q'"),
     ],
 )
 def test_wrong_rules(how: dict[str, Any], reason: str) -> None:

@@ -1,4 +1,4 @@
-"""`flux replay`: run the jobs of a trace as mock jobs; the instance's clock skips idle time (not in flux-core)."""
+"""`flux replay`: replay a trace on a simulated cluster, or as mock jobs in the instance (not in flux-core)."""
 
 from __future__ import annotations
 
@@ -11,24 +11,28 @@ from pytest_flux.embedded.commands.command import Command, CommandError, Context
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.options import Option
 from pytest_flux.traces.files import read_trace
-from pytest_flux.traces.formats import FORMATS, TraceJob
+from pytest_flux.traces.formats import FORMATS
+from pytest_flux.traces.job import TraceJob
 from pytest_flux.traces.on_instance import replay_on
 from pytest_flux.traces.options import ReplayOptions
+from pytest_flux.traces.sacct.local_time import find_timezone
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from typing import TextIO
+    from typing import Any, TextIO
 
     from pytest_flux.protocol.options import Options
+    from pytest_flux.traces.result import Replay
 
 _DUMP = "dump"
+_OF_SIMULATION = ("cores", "policy", "depth", "fair-share")
 
 
 def replay(options: Options, context: Context) -> int:
     """Replay a trace, and print averages such as the mean waiting time."""
     path, kind = options.arguments[0], options.get("format")
     if kind is not None and kind not in (*FORMATS, _DUMP):
-        raise CommandError(f"--format={kind}: one of {', '.join((*FORMATS, _DUMP))} is expected")
+        raise CommandError(f"--format={kind}: valid values: {', '.join((*FORMATS, _DUMP))}")
     how = ReplayOptions(
         first=options.integer("first", 0),
         most=options.integer("count", 0) if options.has("count") else None,
@@ -39,38 +43,73 @@ def replay(options: Options, context: Context) -> int:
     )
     try:
         how.check()
+        timezone = find_timezone(options.get("timezone"))
     except ValueError as error:
         raise CommandError(f"--{error}") from None
+    for name in () if options.has("nodes") else _OF_SIMULATION:
+        if options.has(name):
+            raise CommandError(f"--{name} describes a simulated cluster, and requires --nodes")
+    is_dump = kind == _DUMP or (kind is None and _is_dump(path))
+    if is_dump and timezone is not None:
+        raise CommandError(f"--timezone applies only to sacct output, and {path} is a dump")
     page = options.get("report")
     if page is not None and (os.path.isdir(page) or not os.access(os.path.dirname(os.path.abspath(page)), os.W_OK)):
-        raise CommandError(f"--report={page}: no file can be written there")
+        raise CommandError(f"--report={page}: cannot write to that path")
     try:
-        jobs = (
-            _read_dump(path, context)
-            if kind == _DUMP or (kind is None and _is_dump(path))
-            else read_trace(path, kind)
-        )
+        jobs = _read_dump(path, context) if is_dump else read_trace(path, kind, timezone)
         with contextlib.ExitStack() as stack:
             # Open the CSV file first: if it cannot be written, the command fails before the replay.
             file = _open_table(options.get("csv"), stack)
-            result = replay_on(stack.enter_context(context.open()), jobs, how)
+            if options.has("nodes"):
+                result = _simulate(jobs, how, options)
+            else:
+                result = replay_on(stack.enter_context(context.open()), jobs, how)
+            result.trace = os.path.basename(os.path.abspath(path))
             if file is not None:
                 result.write_csv(file)
             if page is not None:
                 result.write_html(page)
     except FluxError as error:
-        hint = " (is this an instance of flux-start --clock=auto?)" if error.errno == errno.ENOSYS else ""
+        hint = (
+            " (pass --nodes, or start the instance with flux-start --clock=auto)"
+            if error.errno == errno.ENOSYS
+            else ""
+        )
         raise CommandError(f"{reason(error)}{hint}") from None
     except OSError as error:
         raise CommandError(f"{error.filename}: {error.strerror}") from None
     except ProtocolError as error:
         raise CommandError(str(error)) from None
     for name, why in zip(result.refused, result.reasons, strict=True):
-        context.log(f"job {name} was refused: {why}")
+        context.log(f"job {name} was rejected: {why}")
+    if not result.jobs:
+        fix = "pass a larger --nodes or --cores" if options.has("nodes") else "pass --nodes to simulate a larger one"
+        raise CommandError(f"every job was rejected by this cluster of {result.processors} processors; {fix}")
     means = sys.stderr if file is sys.stdout else sys.stdout
     for name, value in result.summary().items():
         means.write(f"{name} {value:.6g}\n")
     return 0
+
+
+def _simulate(jobs: list[TraceJob], how: ReplayOptions, options: Options) -> Replay:
+    from pytest_flux.traces import api
+
+    keywords: dict[str, Any] = how._asdict()
+    keywords["count"] = keywords.pop("most")
+    try:
+        return api.replay(
+            jobs,
+            options.integer("nodes", 0),
+            cores=options.integer("cores", 1),
+            policy=options.get("policy") or "easy",
+            depth="unlimited" if options.get("depth") in (None, "unlimited") else options.integer("depth", 0),
+            priority="fair-share" if options.has("fair-share") else None,
+            **keywords,
+        )
+    except ProtocolError:
+        raise
+    except ValueError as error:
+        raise CommandError(f"--{error}") from None
 
 
 def _open_table(path: str | None, stack: contextlib.ExitStack) -> TextIO | None:
@@ -109,7 +148,7 @@ def _factor(options: Options, name: str) -> float:
     except ValueError:
         value = 0.0
     if not 0 < value < float("inf"):
-        raise CommandError(f"--{name}={text}: a number of more than 0 is expected")
+        raise CommandError(f"--{name}={text}: expected a number > 0")
     return value
 
 
@@ -119,20 +158,25 @@ COMMANDS = (
         replay,
         nargs=1,
         usage="[OPTIONS] TRACE",
-        summary="Run the jobs of a trace as mock jobs, at the times at which they were submitted, and print means."
-        " Needs an instance of flux-start --clock=auto. This command is pytest-flux's: flux-core has none.",
+        summary="Replay a trace and print the mean wait and other statistics. With --nodes, the cluster is"
+        " simulated. Otherwise the jobs run as mock jobs in this instance, which needs flux-start --clock=auto."
+        " This command is not part of flux-core.",
         options=(
-            Option(
-                "format", argument="swf|sacct|flux|dump", usage="Format of the trace (default: what it looks like)"
-            ),
-            Option("first", argument="N", usage="Leave out the first N jobs"),
+            Option("nodes", argument="N", usage="Simulate a cluster of N nodes"),
+            Option("cores", argument="N", usage="Cores per simulated node (default: 1)"),
+            Option("policy", argument="fcfs|easy|conservative", usage="Simulated queue policy (default: easy)"),
+            Option("depth", argument="N", usage="Consider only N waiting jobs for backfill (default: unlimited)"),
+            Option("fair-share", usage="Prefer users with low recent usage in the simulation"),
+            Option("format", argument="swf|owf|sacct|flux|dump", usage="Format of the trace (default: detect)"),
+            Option("timezone", argument="NAME", usage="Time zone of the dates in sacct output (default: local)"),
+            Option("first", argument="N", usage="Skip the first N jobs"),
             Option("count", argument="N", usage="Replay N jobs (default: all)"),
             Option("spacing", argument="FACTOR", usage="Multiply the time between submissions"),
             Option("scaling", argument="FACTOR", usage="Multiply the number of processors of each job"),
-            Option("whole-nodes", usage="A processor of the trace is a node, not a core"),
-            Option("user-banks", usage="Submit the jobs of user N to the bank userN, those of unknown users to none"),
-            Option("report", argument="FILE", usage="Write a page with utilisation, waiting jobs and the schedule"),
-            Option("csv", argument="FILE", usage="Write a table of all jobs (-: to stdout, and the means to stderr)"),
+            Option("whole-nodes", usage="Give jobs whole nodes instead of cores"),
+            Option("user-banks", usage="Submit the jobs of user N to the bank userN"),
+            Option("report", argument="FILE", usage="Write an HTML page that plots the replay"),
+            Option("csv", argument="FILE", usage="Write all jobs as CSV (-: to stdout, statistics to stderr)"),
         ),
     ),
 )

@@ -1,4 +1,4 @@
-// The page of a replay. Everything is drawn on canvases from the JSON in #data, which schedule.py describes. Texts
+// The page of a replay. Everything is drawn on canvases from the JSON in #data, which page.py describes. Texts
 // enter the document by textContent and fillText only.
 //
 // In a picture of a year, one pixel stands for several hours, in which hundreds of jobs may start. So curves show the
@@ -237,6 +237,7 @@ function showTip(event) {
 
 // -- the page
 
+document.title = byId("title").textContent = data.title;
 byId("about").textContent = data.about;
 for (const [name, value] of Object.entries(data.facts)) {
   const term = document.createElement("dt"), text = document.createElement("dd");
