@@ -38,7 +38,7 @@ def test_text_with_delimiters_and_newlines(name, constraints):
 
 
 def test_ambiguous_row_names_line_and_columns():
-    text = f"JobID|Submit|Elapsed|JobName|NCPUS|Comment\n1|{DATE}|1:00|a|4|c\n2|{DATE}|1:00|a|8|4|c\n"
+    text = f"WorkDir|Submit|Elapsed|JobID|JobName|NCPUS|Comment\n/|{DATE}|1:00|1|a|4|c\n/|{DATE}|1:00|2|a|8|4|c\n"
     with pytest.raises(ProtocolError, match=r"line 3 .* \(NCPUS could be '4' or '8'\): JobName or Comment contains"):
         read(text)
 

@@ -61,6 +61,7 @@ class Aligner:
         self._header = header
         self._used = [(name, place) for place, name in enumerate(header.names) if name in USED]
         self._typed = [(place, each.pattern.fullmatch) for place, each in enumerate(header.columns) if each.pattern]
+        self._texts = [place for place, each in enumerate(header.columns) if each.pattern is None or each.is_list]
         self._dates = {
             place for place, name in enumerate(header.names) if name in ("Submit", "Start", "End", "Eligible")
         }
@@ -68,8 +69,8 @@ class Aligner:
         # A regular line waits here, because the next line may show that its row continues.
         self._held: tuple[int, list[str]] | None = None
         self._was_regular = True
-        # The first irregular line of the current row, and its number of cells.
-        self._irregular = (0, 0)
+        # The first irregular line of the current row, with its cells.
+        self._irregular: tuple[int, list[str]] = (0, [])
 
     def add(self, number: int, line: str) -> Iterator[Row]:
         """Add a line, and yield the rows that are now certain."""
@@ -90,7 +91,7 @@ class Aligner:
         if self._held is not None:
             self._readings, self._held = self._advance(*self._held), None
         if not is_regular and self._can_end():
-            self._irregular = number, len(cells)
+            self._irregular = number, cells
         readings = self._advance(number, cells)
         if readings:
             self._readings, self._was_regular = readings, is_regular
@@ -175,23 +176,27 @@ class Aligner:
     def _ambiguous(self) -> ProtocolError:
         firsts = {each.rows[0] if each.rows else (each.line, each.values) for each in self._readings}
         line = min((line for line, _ in firsts if line), default=self._irregular[0])
-        detail = ""
-        for (name, _), values in zip(self._used, zip(*(values for _, values in firsts), strict=False), strict=False):
-            if len(choices := sorted(set(values))) > 1:
-                detail = f" ({name} could be {choices[0][:40]!r} or {choices[1][:40]!r})"
+        detail, suspects = "", self._texts
+        choices = zip(*(values for _, values in firsts), strict=False)
+        for (name, place), values in zip(self._used, choices, strict=False):
+            if len(differing := sorted(set(values))) > 1:
+                detail = f" ({name} could be {differing[0][:40]!r} or {differing[1][:40]!r})"
+                before = [text for text in self._texts if text <= place]
+                suspects = [*before[-1:], *self._texts[len(before) :][:1]]
                 break
-        return ProtocolError(f"line {line} of sacct is ambiguous{detail}: {self._likely_cause()}")
+        return ProtocolError(f"line {line} of sacct is ambiguous{detail}: {self._blame(suspects)}")
 
     def _misaligned(self) -> ProtocolError:
-        number, count = self._irregular
+        number, cells = self._irregular
         width = len(self._header.names)
-        cause = self._likely_cause()
-        cause = f"the line was cut off, or {cause}" if count < width else cause
-        return ProtocolError(f"line {number} of sacct has {count} columns, but the header has {width}: {cause}")
+        misfit = next((place for place, fits in self._typed if place >= len(cells) or not fits(cells[place])), width)
+        cause = self._blame([text for text in self._texts if text <= misfit][-1:])
+        cause = f"the line was cut off, or {cause}" if len(cells) < width else cause
+        return ProtocolError(f"line {number} of sacct has {len(cells)} columns, but the header has {width}: {cause}")
 
-    def _likely_cause(self) -> str:
-        texts = [each.name for each in self._header.columns if each.pattern is None or each.is_list]
+    def _blame(self, places: list[int]) -> str:
+        names = " or ".join(self._header.names[place] for place in places)
         return (
-            f"{' or '.join(texts) or 'a value'} contains {self._header.delimiter!r} or a newline; "
+            f"{names or 'a value'} contains {self._header.delimiter!r} or a newline; "
             "export the jobs without that column, or with another --delimiter"
         )
