@@ -20,7 +20,9 @@ if TYPE_CHECKING:
     from pytest_flux.instance.errors import InstanceError, ProgramFailed, ProgramTimeout
     from pytest_flux.instance.events import Events
     from pytest_flux.instance.flux_instance import FluxInstance
+    from pytest_flux.instance.history.job_list import JobList
     from pytest_flux.instance.job import Job, JobLookupError, JobTimeout
+    from pytest_flux.instance.programs.program import Call, Program
     from pytest_flux.instance.settings import Settings, SettingsError
     from pytest_flux.instance.standalone import start
     from pytest_flux.plugin.fixture_setup import FluxInstanceFactory
@@ -34,6 +36,7 @@ __all__ = [
     "AsyncFlux",
     "AsyncFluxInstance",
     "AsyncJob",
+    "Call",
     "Events",
     "Flux",
     "FluxError",
@@ -42,11 +45,13 @@ __all__ = [
     "InstanceError",
     "Job",
     "JobFailed",
+    "JobList",
     "JobLookupError",
     "JobOutput",
     "JobResult",
     "JobTimeout",
     "Kvs",
+    "Program",
     "ProgramFailed",
     "ProgramTimeout",
     "Settings",
@@ -66,6 +71,7 @@ _PLACES = {
     "AsyncFlux": ("pytest_flux.client.aio", "AsyncFlux"),
     "AsyncFluxInstance": ("pytest_flux.instance.async_instance", "AsyncFluxInstance"),
     "AsyncJob": ("pytest_flux.instance.async_instance", "AsyncJob"),
+    "Call": ("pytest_flux.instance.programs.program", "Call"),
     "Events": ("pytest_flux.instance.events", "Events"),
     "Flux": ("pytest_flux.client.handle", "Flux"),
     "FluxError": ("pytest_flux.protocol.errors", "FluxError"),
@@ -74,11 +80,13 @@ _PLACES = {
     "InstanceError": ("pytest_flux.instance.errors", "InstanceError"),
     "Job": ("pytest_flux.instance.job", "Job"),
     "JobFailed": ("pytest_flux.client.job_follow", "JobFailed"),
+    "JobList": ("pytest_flux.instance.history.job_list", "JobList"),
     "JobLookupError": ("pytest_flux.instance.job", "JobLookupError"),
     "JobOutput": ("pytest_flux.client.job_follow", "JobOutput"),
     "JobResult": ("pytest_flux.client.job_follow", "JobResult"),
     "JobTimeout": ("pytest_flux.instance.job", "JobTimeout"),
     "Kvs": ("pytest_flux.client.kvs", "Kvs"),
+    "Program": ("pytest_flux.instance.programs.program", "Program"),
     "ProgramFailed": ("pytest_flux.instance.errors", "ProgramFailed"),
     "ProgramTimeout": ("pytest_flux.instance.errors", "ProgramTimeout"),
     "Settings": ("pytest_flux.instance.settings", "Settings"),

@@ -1,180 +1,195 @@
-"""Describe a job for people: command, state, what it waits for, exceptions, and output so far.
+"""Describe a job for people: its command, state, reason for waiting, exceptions, output and inner jobs.
 
-When a job hangs, users first see a TimeoutError or a failed test. The information that they need is then spread over
-five services. We ask all of them, each with a short timeout, because parts of the instance may no longer answer.
-Missing information is left out.
+When a job hangs or fails, users first see a TimeoutError or a failed test, and the information that they need is
+spread over five services, an output file and perhaps a nested instance. We ask all of them, each with a short
+timeout, because parts of the instance may no longer respond. Missing information is left out.
 """
 
 from __future__ import annotations
 
+import json
 import shlex
+import stat
+from collections.abc import Callable, Iterator
+from typing import TYPE_CHECKING, Any
 
-from pytest_flux.client.resources import ResourceList
-from pytest_flux.protocol.errors import FluxError, ProtocolError
+from pytest_flux.client.control_connection import connect
+from pytest_flux.client.job_archive import archived_flux, nested_uri, read_key
+from pytest_flux.client.job_follow import JobResult
+from pytest_flux.client.kvs import Kvs, value_of
+from pytest_flux.client.pending_reason import pending_reason, ranks_text
+from pytest_flux.client.uri import local_uri
+from pytest_flux.protocol import job_archive
+from pytest_flux.protocol.errors import ProtocolError
+from pytest_flux.protocol.eventlog import decode_eventlog
 from pytest_flux.protocol.fluid import f58
+from pytest_flux.protocol.ioencode import decode_io
+from pytest_flux.protocol.job_request import command_of, counted, name_of, script_of, with_updates
 from pytest_flux.protocol.job_state import CLEANUP, DEPEND, INACTIVE, PRIORITY, SCHED, result_name, state_name
+from pytest_flux.protocol.jobspec import Jobspec, system_attributes
+from pytest_flux.protocol.wait_status import exit_code
+from pytest_flux.system.sockets import is_served
+from pytest_flux.system.unpatched import open, os
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
-    from typing import Any
-
-    from pytest_flux.client.connection import Connection
     from pytest_flux.client.handle import Flux
 
-_PATIENCE = 2.0
-_MOST_OUTPUT = 4000
-_LONGEST_COMMAND = 500
+_TIMEOUT = 2.0
+_MAX_OUTPUT = 4000
+_MAX_COMMAND = 500
+_MAX_INNER_JOBS = 5
 _HELD = 0
-_FAILURES = (OSError, ProtocolError, LookupError, TypeError, ValueError)
+_FAILURES = (OSError, ProtocolError, LookupError, TypeError, ValueError, AttributeError)
 
 
 def tell(flux: Flux, jobid: int, job: dict[str, Any] | None = None) -> str:
-    """Describe a job in several lines. ``job`` has its attributes from `job-list`, if the caller knows them."""
+    """Describe a job in several lines. ``job`` holds its attributes from `job-list`, if the caller knows them."""
     if job is None:
         request = {"id": jobid, "attrs": ["all"]}
-        job = _quietly(lambda: flux.rpc("job-list.list-id", request).get(_PATIENCE)["job"], {})
+        job = _quietly(lambda: flux.rpc("job-list.list-id", request).get(_TIMEOUT)["job"], {})
     return "\n".join(_lines(flux, jobid, job or {}))
 
 
 def _lines(flux: Flux, jobid: int, job: dict[str, Any]) -> Iterator[str]:
-    logs = _quietly(lambda: _lookup(flux, jobid, "eventlog", "jobspec"), {})
-    yield f"{job.get('name', '?')}: {_state(flux, job)}"
-    command = _quietly(lambda: _command(logs["jobspec"]), "")
-    if command:
-        yield f"command: {command}"
-    for event in _quietly(lambda: _events(logs["eventlog"]), []):
+    request = {"id": jobid, "keys": ["eventlog", "jobspec"], "flags": 0}
+    values = _quietly(lambda: flux.rpc("job-info.lookup", request).get(_TIMEOUT), {})
+    events = _quietly(lambda: decode_eventlog(values["eventlog"]), [])
+    jobspec = _quietly(lambda: with_updates(json.loads(values["jobspec"]), events), {})
+    name = job.get("name") or _quietly(lambda: name_of(jobspec), "?")
+    yield f"{name}: {_state(flux, job, jobspec) if job.get('state') else _logged_state(jobid, events)}"
+    yield from _quietly(lambda: [_command(jobspec)], [])
+    for event in events:
         if event["name"] == "exception":
             context = event["context"]
             text = f"exception {context['type']}, severity {context['severity']}: {context.get('note', '')}"
             yield text.rstrip(" :")
-    for stream, text in _quietly(lambda: _output(flux, jobid), {}).items():
-        text = text.rstrip("\n")
-        if text:
-            yield f"{stream}:"
-            yield text if len(text) <= _MOST_OUTPUT else f"[...]{text[-_MOST_OUTPUT:]}"
+    for title, text in _quietly(lambda: _output(flux, jobid, jobspec), {}).items():
+        if text := text.rstrip("\n"):
+            yield f"{title}:"
+            yield text if len(text) <= _MAX_OUTPUT else f"[...]{text[-_MAX_OUTPUT:]}"
+    yield from _quietly(lambda: _inner_jobs(flux, jobid, events), [])
 
 
-def _lookup(flux: Flux, jobid: int, *keys: str) -> dict[str, Any]:
-    request = {"id": jobid, "keys": list(keys), "flags": 0}
-    return flux.rpc("job-info.lookup", request).get(_PATIENCE)
+def _command(jobspec: Jobspec) -> str:
+    script = script_of(jobspec)
+    text = shlex.join(command_of(jobspec)) if script is None else script.rstrip()
+    text = text if len(text) <= _MAX_COMMAND else f"{text[:_MAX_COMMAND]}[...]"
+    return f"command: {text}" if script is None else f"script:\n{_indented(text)}"
 
 
-def _events(text: str) -> list[Any]:
-    from pytest_flux.protocol.eventlog import decode_eventlog
-
-    return decode_eventlog(text)
+def _indented(text: str) -> str:
+    return "\n".join(f"    {line}".rstrip() for line in text.split("\n"))
 
 
-def _command(jobspec: str) -> str:
-    import json
-
-    text = shlex.join(json.loads(jobspec)["tasks"][0]["command"])
-    return text if len(text) <= _LONGEST_COMMAND else f"{text[:_LONGEST_COMMAND]}[...]"
+# -- output
 
 
-def _output(flux: Flux, jobid: int) -> dict[str, str]:
-    """The output of the job so far, by stream. While the job runs, its output is in the job's own namespace."""
-    from pytest_flux.client.kvs import Kvs
-    from pytest_flux.protocol.ioencode import decode_io
-
-    try:
-        text = str(_lookup(flux, jobid, "guest.output")["guest.output"])
-    except FluxError:
-        text = _decoded(Kvs(flux, f"job-{jobid}").lookup("output").get(_PATIENCE))
-    written: dict[str, str] = {}
-    for event in _events(text):
+def _output(flux: Flux, jobid: int, jobspec: Jobspec) -> dict[str, str]:
+    """The job's output so far, by the name of the stream or file."""
+    text = read_key(flux, jobid, job_archive.OUTPUT, _TIMEOUT)
+    if text is None:
+        # While the job runs, its output is in its own namespace.
+        text = value_of(Kvs(flux, f"job-{jobid}").lookup("output").get(_TIMEOUT)).value().decode(errors="replace")
+    streams: dict[str, list[bytes]] = {}
+    files: dict[str, list[str]] = {}
+    for event in decode_eventlog(text):
         if event["name"] == "data":
             piece = decode_io(event["context"])
-            written[piece.stream] = written.get(piece.stream, "") + piece.data.decode(errors="replace")
+            streams.setdefault(piece.stream, []).append(piece.data)
         elif event["name"] == "redirect":
-            context = event["context"]
-            written[context["stream"]] = f"(written to {context['path']})"
-    return written
+            path = os.path.join(system_attributes(jobspec).get("cwd", ""), event["context"]["path"])
+            files.setdefault(path, []).append(event["context"]["stream"])
+    output = {stream: b"".join(pieces).decode(errors="replace") for stream, pieces in streams.items()}
+    for path, names in files.items():
+        # The files of a remote instance are on another host.
+        tail = _tail(path) if flux.uri.startswith("local://") else "(not read)"
+        output[f"{' and '.join(dict.fromkeys(names))} (written to {path})"] = tail
+    return output
 
 
-def _decoded(answer: Any) -> str:  # noqa: ANN401 - of the KVS
-    from pytest_flux.client.kvs import value_of
+def _tail(path: str) -> str:
+    """The end of an output file, or a note that says why there is none."""
+    try:
+        # Reading a FIFO or a device could block, or take data from the intended reader.
+        if not stat.S_ISREG((status := os.stat(path)).st_mode):
+            return "(not a regular file)"
+        with open(path, "rb") as file:
+            # Read more than is shown, so that the caller marks the cut. A character has at most four bytes.
+            file.seek(max(status.st_size - 4 * _MAX_OUTPUT - 4, 0))
+            return file.read(4 * _MAX_OUTPUT + 4).decode(errors="replace").rstrip("\n") or "(empty)"
+    except OSError as error:
+        return "(one file for each task or node)" if "{{" in path else f"({error.strerror})"
 
-    return value_of(answer).value().decode(errors="replace")
+
+# -- the jobs inside a batch job or an allocation
 
 
-# -- the state, and what a job waits for
+def _inner_jobs(flux: Flux, jobid: int, events: list[Any]) -> list[str]:
+    """Describe the inner jobs that have failed or have not finished."""
+    uri = nested_uri(events)
+    if uri is None:
+        return []
+    if not any(event["name"] == "finish" for event in events) and is_served(local_uri(uri).removeprefix("local://")):
+        with connect(local_uri(uri), _TIMEOUT) as inner:
+            listed = sorted(inner.jobs.list(timeout=_TIMEOUT), key=lambda job: job["id"])
+            return _tell_some([(inner, job["id"]) for job in listed if not job.get("success")])
+    archive = job_archive.decompress(read_key(flux, jobid, job_archive.NESTED, _TIMEOUT) or "")
+    jobs = [(archived_flux(record), each) for each, record in sorted(job_archive.decode_jobs(archive).items())]
+    return _tell_some([(inner, each) for inner, each in jobs if not inner.jobs.so_far(each).success])
 
 
-def _state(flux: Flux, job: dict[str, Any]) -> str:
-    state = job.get("state", 0)
-    if not state:
-        return "unknown to job-list"
-    if state == INACTIVE:
-        how = result_name(job["result"]).lower()
-        return f"{how}, exit code {_exit_code(job)}"
-    why = _quietly(lambda: _reason(flux, job), "")
-    if _quietly(lambda: flux.getattr("clock.mode"), "") == "manual":
+def _tell_some(jobs: list[tuple[Flux, int]]) -> list[str]:
+    lines = [f"inner job {f58(jobid)}:\n{_indented(tell(flux, jobid))}" for flux, jobid in jobs[:_MAX_INNER_JOBS]]
+    if len(jobs) > _MAX_INNER_JOBS:
+        lines.append(f"and {counted(len(jobs) - _MAX_INNER_JOBS, 'more inner job')}")
+    return lines
+
+
+# -- the state, and the reason for waiting
+
+
+def _logged_state(jobid: int, events: list[Any]) -> str:
+    """The state of a job that job-list does not know, such as an archived one."""
+    result = JobResult(jobid)
+    for event in events:
+        result.add(event)
+    if result.state == "INACTIVE":
+        return f"{result.status.lower()}, exit code {result.exit_code}"
+    return result.state if events else "unknown to job-list"
+
+
+def _state(flux: Flux, job: dict[str, Any], jobspec: Jobspec) -> str:
+    if job["state"] == INACTIVE:
+        status = job.get("waitstatus")
+        return f"{result_name(job['result']).lower()}, exit code {1 if status is None else exit_code(status)}"
+    why = _quietly(lambda: _reason(flux, job, jobspec), "")
+    if _quietly(lambda: flux.rpc("attr.get", {"name": "clock.mode"}).get(_TIMEOUT)["value"], "") == "manual":
         why = f"{why}; " * bool(why) + "time stands still until the test moves it (clock='manual')"
-    name = state_name(state)
+    name = state_name(job["state"])
     return f"{name}, {why}" if why else name
 
 
-def _exit_code(job: dict[str, Any]) -> int:
-    from pytest_flux.protocol.wait_status import exit_code
-
-    status = job.get("waitstatus")
-    return exit_code(status) if status is not None else 1
-
-
-def _reason(flux: Flux, job: dict[str, Any]) -> str:
+def _reason(flux: Flux, job: dict[str, Any], jobspec: Jobspec) -> str:
     state = job["state"]
     if state == DEPEND:
         dependencies = [_dependency(text) for text in job.get("dependencies", ())]
-        return f"waits for its dependency {', '.join(dependencies)}" if dependencies else "waits for a dependency"
-    if job.get("urgency") == _HELD:
-        return "is held: its urgency is 0"
+        return f"waiting for its dependency {', '.join(dependencies)}" if dependencies else "waiting for a dependency"
+    if state in (PRIORITY, SCHED) and job.get("urgency") == _HELD:
+        return "held because its urgency is 0"
     if state == PRIORITY:
-        return "waits for its priority"
+        return "waiting for its priority"
     if state == SCHED:
-        return _stopped_queue(flux, job) or _no_resources(flux, job)
-    where = f"on rank {job['ranks']}" if job.get("ranks") else ""
-    return f"has ended and is cleaned up {where}".strip() if state == CLEANUP else f"runs {where}".strip()
+        if job.get("priority") == _HELD:
+            return "held because its priority is 0"
+        return pending_reason(flux, job["id"], jobspec, _TIMEOUT)
+    where = f" on {ranks_text(job['ranks'])}" if job.get("ranks") else ""
+    return f"finished and being cleaned up{where}" if state == CLEANUP else f"running{where}"
 
 
 def _dependency(text: str) -> str:
-    """Describe a dependency of `job-list`, such as ``after-success=123``. Show the job id as F58."""
+    """Describe a dependency from `job-list`, such as ``after-success=123``, with the job id in F58."""
     scheme, _, value = text.partition("=")
-    return f"{scheme} of job {f58(int(value))}" if value.isdecimal() else text
-
-
-def _stopped_queue(flux: Connection, job: dict[str, Any]) -> str:
-    name = job.get("queue")
-    status = flux.rpc("job-manager.queue-status", {"name": name} if name else {}).get(_PATIENCE)
-    if status.get("start", True):
-        return ""
-    reason = status.get("stop_reason") or status.get("reason")
-    return f"waits: queue {name or 'default'} is stopped" + (f" ({reason})" if reason else "")
-
-
-def _no_resources(flux: Connection, job: dict[str, Any]) -> str:
-    resources = ResourceList.decode(flux.rpc("resource.sched-status", nodeid=0).get(_PATIENCE))
-    needs = [(job[key], word) for key, word in (("ncores", "core"), ("nnodes", "node")) if key in job]
-    wanted = " on ".join(f"{count} {word}" + "s" * (count > 1) for count, word in needs)
-    free = f"{resources.free.count('core')} of {resources.all.count('core')} cores"
-    if resources.all.count("gpu"):
-        free += f" and {resources.free.count('gpu')} of {resources.all.count('gpu')} GPUs"
-    text = f"waits for resources: it wants {wanted}, free are {free}"
-    return "; ".join((text, *_absent(flux)))
-
-
-def _absent(flux: Connection) -> Iterator[str]:
-    """The ranks on which no jobs can run, and the reasons."""
-    status = flux.rpc("resource.status", nodeid=0).get(_PATIENCE)
-    if status.get("offline"):
-        yield f"offline: {_ranks(status['offline'])}"
-    for ranks, drain in status.get("drain", {}).items():
-        yield f"drained: {_ranks(ranks)}" + (f" ({drain['reason']})" if drain.get("reason") else "")
-
-
-def _ranks(idset: str) -> str:
-    return f"rank {idset}" if idset.isdecimal() else f"ranks {idset}"
+    return f"{scheme} of job {f58(int(value))}" if value.isdecimal() and scheme != "begin-time" else text
 
 
 def _quietly(ask: Callable[[], Any], otherwise: Any) -> Any:  # noqa: ANN401

@@ -150,6 +150,7 @@ class AsyncJob(Hinting):
 _BLOCKING = {
     "call(lambda flux: ...), with a method of the instance": (
         "run kvs brokers kill dump log environ env events resources clock wait_status stop handle submit_mock"
+        " jobs wait_all cancel_all program drain undrain stop_queue start_queue"
     ),
 }
 
@@ -216,7 +217,7 @@ class AsyncFluxInstance(Hinting):
 
     async def submit(self, command: Command | Mapping[str, Any], **how: Unpack[SubmitKeywords]) -> AsyncJob:
         """Submit a command or a jobspec. Keywords are those of :meth:`FluxInstance.submit`."""
-        submission = Submission(command, how)
+        submission = Submission(command, how, self.instance.lifecycle.job_environ(os.environ))
         client = await self.client()
         jobid = await client.submit(submission.jobspec, urgency=submission.urgency, flags=submission.flags)
         return AsyncJob(jobid, self)

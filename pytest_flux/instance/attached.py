@@ -56,6 +56,10 @@ class AttachedLifecycle(Lifecycle):
                     raise InstanceError(f"instance at {self.uri}: {error}\n{self.log_tail()}") from None
             time.sleep(_INTERVAL)
         self.size = self.client.size
+        self.record_jobs(skip_existing=True)
+
+    def _engine(self) -> str | None:
+        return super()._engine() if self.is_ours else None
 
     @property
     def _may_be_starting(self) -> bool:

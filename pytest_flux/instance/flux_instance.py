@@ -15,9 +15,11 @@ from pytest_flux.client.control_connection import connect
 from pytest_flux.client.hints import Hinting, nearest
 from pytest_flux.client.kvs import PRIMARY
 from pytest_flux.client.timeouts import optional_seconds
+from pytest_flux.instance import admin
 from pytest_flux.instance.brokers import BrokerHandle
 from pytest_flux.instance.errors import BindingsError, NamingKvs, ProgramFailed, ProgramTimeout, named, refuse_words
 from pytest_flux.instance.events import Events
+from pytest_flux.instance.history.job_list import JobList
 from pytest_flux.instance.job import Job
 from pytest_flux.instance.lifecycle import Lifecycle
 from pytest_flux.instance.log import InstanceLog, LogText
@@ -38,6 +40,8 @@ if TYPE_CHECKING:
     from pytest_flux.client.kvs import Kvs
     from pytest_flux.client.timeouts import Timeout
     from pytest_flux.injection.injector import Faults
+    from pytest_flux.instance.programs.outcome import ProgramKeywords
+    from pytest_flux.instance.programs.program import Call, Program
     from pytest_flux.instance.settings import SettingsKeywords
     from pytest_flux.instance.submission import Command, SubmitKeywords
     from pytest_flux.simtime.clock import InstanceClock
@@ -49,13 +53,10 @@ _T = TypeVar("_T")
 
 
 _OTHER_NAMES = {
-    "client.jobs.list()": "jobs job_list list_jobs queue ps",
-    "a method of the job: submit().wait()": "cancel wait wait_all wait_for_jobs gather result results output",
+    "'jobs'": "job_list list_jobs queue ps",
+    "wait_all()": "wait wait_for_jobs gather",
     "submit(), once for each": "map starmap submit_many batch",
     "log()": "logs stdout stderr",
-    "run('flux cancel --all')": "cancel_all cancelall kill_all",
-    "run('flux resource drain 0')": "drain undrain",
-    "run('flux queue stop')": "stop_queue pause hold",
     "run()": "check_output check_call call popen execute exec exec_run shell",
     "'brokers', or 'size'": "nodes nodelist workers ranks broker nnodes",
     "kvs.put() and kvs.get()": "put get set",
@@ -141,7 +142,10 @@ class FluxInstance(Hinting):
 
     def stop(self) -> None:
         """Shut the instance down in an orderly way. Raises InstanceError if it exits with an error."""
+        programs = list(self.lifecycle.programs)
         self.lifecycle.stop()
+        for program in programs:
+            program.check()
 
     def kill(self, rank: int | None = None) -> None:
         """Kill the instance immediately; this is not reported as an error. With ``rank``, kill only that broker."""
@@ -237,7 +241,7 @@ class FluxInstance(Hinting):
 
         # `wrap` may contain `env NAME=VALUE`. Then NAME has that value in the brokers, so programs get it as well.
         wrapped = [word.partition("=")[0] for word in wrap_words(self.settings) if "=" in word]
-        return enter(environ, self.uri, self.lifecycle.variables(), wrapped)
+        return self.lifecycle.job_environ(enter(environ, self.uri, self.lifecycle.variables(), wrapped))
 
     @contextlib.contextmanager
     def environ(self) -> Iterator[None]:
@@ -247,6 +251,7 @@ class FluxInstance(Hinting):
         """
         before, inside = dict(os.environ), self.env
         changed = [name for name in before.keys() | inside.keys() if before.get(name) != inside.get(name)]
+        programs = list(self.lifecycle.programs)
         added = [place for place in self._python_path() if place not in sys.path]
         try:
             _assign(inside, changed)
@@ -257,6 +262,30 @@ class FluxInstance(Hinting):
         finally:
             sys.path[:] = [place for place in sys.path if place not in added]
             _assign(before, changed)
+            # The block may have added programs, or outlived some.
+            for program in programs:
+                program.remove_from(os.environ)
+            for program in self.lifecycle.programs:
+                program.add_to(os.environ)
+
+    def program(
+        self, name: str, function: Callable[[Call], object] | None = None, /, **how: Unpack[ProgramKeywords]
+    ) -> Program:
+        """Put a stand-in for the executable ``name`` on PATH, for jobs and subprocesses, until the test finishes.
+
+        A launch ``takes`` some time (seconds, ``"2h"`` or a timedelta; virtual if the instance has a clock). Then it
+        ``writes`` files (a mapping from paths, relative to its working directory, to contents), prints ``stdout``
+        and ``stderr``, and exits with ``status`` (negative for death by a signal). In a parallel job, every task
+        waits and exits, but only one writes and prints.
+
+        Each keyword also accepts a list with a value for each launch, of which the last repeats, or a function that
+        computes the value from the Call. ``function`` gets the Call at the start of each launch, in a thread of the
+        test, and may return an exit code or a dict of these keywords. If a function raises an exception, the launch
+        exits with code 126 and the exception is raised again at the end of the test.
+        """
+        from pytest_flux.instance.programs.program import Program
+
+        return Program(self, name, function, how)
 
     def _python_path(self) -> list[str]:
         """Directories that the instance adds to PYTHONPATH; none if it runs on an installed Flux."""
@@ -393,7 +422,7 @@ class FluxInstance(Hinting):
         from pytest_flux.instance.submission import Submission
 
         refuse_words("submit", command, more)
-        submission = Submission(command, how)
+        submission = Submission(command, how, self.lifecycle.job_environ(os.environ))
         jobs = self.client.jobs
         return self.job(jobs.submit(submission.jobspec, urgency=submission.urgency, flags=submission.flags))
 
@@ -425,10 +454,45 @@ class FluxInstance(Hinting):
 
         if isinstance(jobid, Job):
             return jobid
-        return Job(job_id(jobid), self._connected, self.settings.timeout)
+        history = self.lifecycle.history
+        return Job(job_id(jobid), history.connect, self.settings.timeout, history)
 
-    def _connected(self) -> Flux:
-        return self.client
+    @property
+    def jobs(self) -> JobList:
+        """Every job submitted since the test started, by any program, in order. Purged jobs are included."""
+        return JobList(map(self.job, self.lifecycle.history.ids()))
+
+    def wait_all(self, timeout: Timeout | None = None) -> JobList:
+        """Wait until all :attr:`jobs` have finished, including those submitted meanwhile, and return them.
+
+        A manual clock is moved as far as necessary. Raises JobTimeout, which describes the unfinished jobs.
+        """
+        from pytest_flux.instance.all_jobs import wait_all
+
+        wait_all(self, self.lifecycle.patience(timeout))
+        return self.jobs
+
+    def cancel_all(self, note: str | None = None) -> None:
+        """Cancel all :attr:`jobs` that have not finished. Like :meth:`Job.cancel`, wait until they have stopped."""
+        from pytest_flux.instance.all_jobs import cancel_all
+
+        cancel_all(self, note)
+
+    def drain(self, nodes: admin.Nodes, reason: str | None = None) -> None:
+        """Stop new jobs from starting on nodes: a rank, a host name, ``"0-3"``, ``"gpu[1-4]"`` or a list."""
+        admin.drain(self.client, nodes, reason)
+
+    def undrain(self, nodes: admin.Nodes) -> None:
+        """Let new jobs start on drained nodes again."""
+        admin.undrain(self.client, nodes)
+
+    def stop_queue(self, name: str | None = None, reason: str | None = None) -> None:
+        """Stop starting the jobs of one queue, or of all queues. Submissions are still accepted."""
+        admin.set_queue(self.client, name, start=False, reason=reason)
+
+    def start_queue(self, name: str | None = None) -> None:
+        """Start one queue, or all queues."""
+        admin.set_queue(self.client, name, start=True)
 
     def handle(self) -> Any:  # noqa: ANN401 - flux.Flux has no types
         """A ``flux.Flux`` of Flux's own Python bindings. If they cannot be imported, the test is skipped."""

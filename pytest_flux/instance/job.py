@@ -5,11 +5,13 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Literal, TypeVar, overload
 
-from pytest_flux.client.hints import Hinting
 from pytest_flux.client.job_follow import JobText
 from pytest_flux.client.timeouts import to_seconds
 from pytest_flux.instance import job_sync
 from pytest_flux.instance.errors import named
+from pytest_flux.instance.history.details import JobDetails
+from pytest_flux.instance.history.job_list import JobList
+from pytest_flux.instance.history.sources import JobSource
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.fluid import f58
 
@@ -42,14 +44,16 @@ OTHER_NAMES = {
     "kill()": "terminate send_signal signal",
     "wait()": "join wait_for wait_status wait_until wait_state until",
     "cancel()": "stop abort delete remove",
-    "info(), which has it": "name nnodes ntasks nodelist ranks queue t_submit t_run t_cleanup",
+    "info(), which has it": "ranks t_submit t_run t_cleanup",
+    "'hosts'": "nodelist",
+    "'time_limit'": "duration walltime",
     "'id'": "jobid job_id uid",
     "wait_event()": "events eventlog",
 }
 """Names that other libraries use for the attributes of a job."""
 
 
-class Job(Hinting):
+class Job(JobDetails):
     """A job of the instance. Timeouts are seconds, durations such as ``"90s"``, or timedeltas.
 
     In text, a job is shown as its id, so that it can be used in commands: ``f"flux job info {job} R"``.
@@ -57,11 +61,14 @@ class Job(Hinting):
 
     _others = OTHER_NAMES
 
-    def __init__(self, jobid: int, connect: Callable[[], Flux], timeout: float) -> None:
+    def __init__(
+        self, jobid: int, connect: Callable[[], Flux], timeout: float, source: JobSource | None = None
+    ) -> None:
         self.id = jobid
         # This function returns the connection of the current thread, so call it for each operation.
         self._connect = connect
         self._timeout = timeout
+        self._source = source or JobSource(connect)
 
     def __repr__(self) -> str:
         return f"<Job {self.f58}>"
@@ -73,8 +80,10 @@ class Job(Hinting):
         return self.id
 
     def __eq__(self, other: object) -> bool:
+        if not isinstance(other, Job):
+            return NotImplemented
         # Two instances may have jobs with the same id. So also compare ``_connect``, which differs between instances.
-        return isinstance(other, Job) and (self.id, self._connect) == (other.id, other._connect)
+        return (self.id, self._connect) == (other.id, other._connect)
 
     def __hash__(self) -> int:
         return hash(self.id)
@@ -99,6 +108,22 @@ class Job(Hinting):
         """The return code as `flux jobs` shows it; None before the end of the job."""
         result = self._so_far()
         return result.returncode if result.state == "INACTIVE" else None
+
+    @property
+    def jobs(self) -> JobList:
+        """The jobs submitted inside this batch job or allocation so far, also after it has finished."""
+        ids = named(f"job {self.f58}", self._source.nested(self.id).ids)
+        return JobList(map(self._inner, ids))
+
+    def _inner(self, jobid: int) -> Job:
+        source = self._source.nested(self.id)
+        return Job(jobid, source.connect, self._timeout, source)
+
+    def _sibling(self, jobid: int) -> Job:
+        return Job(jobid, self._connect, self._timeout, self._source)
+
+    def _lookup(self, *keys: str) -> dict[str, Any]:
+        return self._name(lambda flux: flux.jobs.lookup(self.id, *keys))
 
     def _so_far(self) -> JobResult:
         return self._name(lambda flux: job_sync.progress(flux, self.id, self._timeout))
@@ -173,14 +198,14 @@ class Job(Hinting):
         return self._name(lambda flux: job_sync.info(flux, self.id, self._timeout))
 
     def story(self) -> str:
-        """A description of the job for people: state, reason for waiting, command, exceptions, output so far."""
+        """Describe the job for people: state, reason for waiting, command, exceptions, output, failed inner jobs."""
         from pytest_flux.client.story import tell
 
-        return tell(self._connect(), self.id)
+        return tell(self._source.connection_for(self.id), self.id)
 
     def _name(self, ask: Callable[[Flux], _T]) -> _T:
         """Call ``ask``, which sends a request about the job. If it raises an error, add the job id to the text."""
-        return named(f"job {self.f58}", lambda: ask(self._connect()))
+        return named(f"job {self.f58}", lambda: self._source.ask(self.id, ask))
 
     def _wait(self, what: str, timeout: Timeout | None, ask: Callable[[Flux, float], _T]) -> _T:
         """Wait for ``ask`` to succeed. If it fails or times out, the error names ``what`` and describes the job."""

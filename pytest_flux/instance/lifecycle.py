@@ -8,18 +8,20 @@ from __future__ import annotations
 
 import sys
 import threading
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING
 
 from pytest_flux.client.control_connection import connect
 from pytest_flux.client.timeouts import to_seconds
 from pytest_flux.instance.brokers import BrokerHandle, Brokers
 from pytest_flux.instance.errors import InstanceError
+from pytest_flux.instance.history.sources import History as JobHistory
 from pytest_flux.instance.log import InstanceLog, LogText, last_words, progress, tail, without_shutdown
 from pytest_flux.instance.ownership import mark
 from pytest_flux.instance.preparation import Preparation, prepare
 from pytest_flux.instance.settings import Settings
 from pytest_flux.launcher.detached import DetachedSession
+from pytest_flux.launcher.engine import find_engine
 from pytest_flux.launcher.spec import LaunchError
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.fluid import write_ascii
@@ -29,6 +31,7 @@ if TYPE_CHECKING:
     from pytest_flux.client import Flux
     from pytest_flux.client.timeouts import Timeout
     from pytest_flux.injection.injector import Faults, History
+    from pytest_flux.instance.programs.program import Program
 
 _STOPPED_BY_US = 128 + 15
 _LOST_PARENT = 1
@@ -71,11 +74,16 @@ class Lifecycle:
         self._lifeline = lifeline
         # The length of the log at the moment when we began to stop the instance; None until then.
         self._stopped_at: int | None = None
+        self._kind: str | None = None
         self._session: DetachedSession | None = None
         self._preparation: Preparation | None = None
         self._clients: dict[tuple[int, int], Flux] = {}
         self._variables: dict[str, str] | None = None
         self.faults: Faults | None = None
+        self.history = JobHistory(lambda: self.client)
+        self.programs: list[Program] = []
+        # The plugin sets this. It arranges for a call at the end of the current test or fixture.
+        self.add_finalizer: Callable[[Callable[[], None]], None] | None = None
 
     # -- start and stop
 
@@ -145,6 +153,19 @@ class Lifecycle:
         except BaseException:
             self.kill()
             raise
+        self.record_jobs()
+
+    def record_jobs(self, *, skip_existing: bool = False) -> None:
+        """Start a new history of jobs."""
+        self.history.begin(self.uri, self._engine(), exclusive=self.can_be_restored)
+        if skip_existing:
+            self.history.skip_existing(has_own_time=self.settings.clock is not None)
+
+    def _engine(self) -> str | None:
+        """The kind of broker, or None if that is unknown."""
+        if self._kind is None:
+            self._kind = find_engine(self.settings.broker, os.environ, rehearsal=True).kind
+        return self._kind
 
     def _wait_for_clients(self, session: DetachedSession, deadline: float) -> None:
         """Wait until rank 0 accepts clients. Raises LaunchError, TimeoutError."""
@@ -392,10 +413,21 @@ class Lifecycle:
             client.close()
 
     def _close_connections(self) -> None:
-        self._variables = None
+        self._variables = self._kind = None
         self.forget_faults()
+        self.history.close()
+        while self.programs:
+            self.programs.pop().close()
         while self._clients:
             self._clients.popitem()[1].close()
+
+    def job_environ(self, environ: Mapping[str, str]) -> dict[str, str]:
+        """Return ``environ`` with the variables that let jobs find stand-in programs and report their inner jobs."""
+        result = dict(environ)
+        self.history.add_to(result)
+        for program in self.programs:
+            program.add_to(result)
+        return result
 
     def variables(self) -> dict[str, str]:
         """The environment variables that the instance sets for programs that run inside it."""

@@ -127,7 +127,12 @@ _PATHS = ("cwd", "stdin", "stdout", "stderr")
 class Submission:
     """A jobspec to submit, with its ``urgency`` and ``flags``. Raises TypeError and ValueError for wrong keywords."""
 
-    def __init__(self, command: Command | Mapping[str, Any] | HasJobspec, how: Mapping[str, Any]) -> None:
+    def __init__(
+        self,
+        command: Command | Mapping[str, Any] | HasJobspec,
+        how: Mapping[str, Any],
+        environ: Mapping[str, str] = os.environ,
+    ) -> None:
         for name in how:
             if name not in _SAME and name not in _OLD and name not in _OTHER:
                 hint = nearest(name, (*_SAME, *_OTHER), _OTHER_NAMES)
@@ -143,7 +148,7 @@ class Submission:
                 raise TypeError(f"submit(): {extra[0]}=: a complete jobspec takes only urgency= and flags=")
             self.jobspec = dict(command)
         else:
-            self.jobspec = _jobspec(_argv(command), how)
+            self.jobspec = _jobspec(_argv(command), how, environ)
 
 
 def _argv(command: Any) -> list[str]:  # noqa: ANN401 - of any type
@@ -161,7 +166,7 @@ def _argv(command: Any) -> list[str]:  # noqa: ANN401 - of any type
     return [os.fspath(word) for word in words]
 
 
-def _jobspec(argv: list[str], how: Mapping[str, Any]) -> dict[str, Any]:
+def _jobspec(argv: list[str], how: Mapping[str, Any], environ: Mapping[str, str]) -> dict[str, Any]:
     values: dict[str, Any] = {}
     for name, value in how.items():
         known = _SAME.get(name) or _OLD.get(name)
@@ -173,7 +178,8 @@ def _jobspec(argv: list[str], how: Mapping[str, Any]) -> dict[str, Any]:
     if "env" in how:
         if "environment" in values:
             raise TypeError("submit(): env= adds to the environment, environment= replaces it: one of the two")
-        values["environment"] = {**os.environ, **_environment("env", how["env"])}
+        values["environment"] = {**environ, **_environment("env", how["env"])}
+    values.setdefault("environment", environ)
     if "cwd" not in values:
         values["cwd"] = _working_directory()
     # Run one task on each node, as `flux submit -N` does. flux-core's from_command would refuse more nodes than

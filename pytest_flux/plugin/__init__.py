@@ -7,7 +7,18 @@ from typing import Any
 
 import pytest
 
-from pytest_flux.plugin import current, failure_report, hooks, junit, options, run, summary, terminal, tracebacks
+from pytest_flux.plugin import (
+    current,
+    failure_report,
+    hooks,
+    junit,
+    options,
+    run,
+    summary,
+    summary_diff,
+    terminal,
+    tracebacks,
+)
 from pytest_flux.plugin.bad_days import attempt
 from pytest_flux.plugin.fixtures import flux_executor, flux_instance, flux_instance_async, flux_instance_factory
 from pytest_flux.plugin.sharing import kept_summary
@@ -197,6 +208,11 @@ def pytest_configure_node(node: Any) -> None:  # noqa: ANN401 - of pytest-xdist
 def pytest_terminal_summary(terminalreporter: Any, config: pytest.Config) -> None:  # noqa: ANN401
     """List the instances that were kept alive."""
     kept_summary.list_kept(terminalreporter, config)
+
+
+def pytest_assertrepr_compare(op: str, left: object, right: object) -> list[str] | None:
+    """Show a diff if the summary of some jobs differs from a snapshot."""
+    return summary_diff.explain(op, left, right)
 
 
 def pytest_enter_pdb(config: pytest.Config) -> None:

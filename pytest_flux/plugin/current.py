@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Any
 from weakref import WeakKeyDictionary
 
@@ -91,6 +91,13 @@ def tear_down(request: pytest.FixtureRequest) -> None:
 def current_request(config: pytest.Config) -> pytest.FixtureRequest | None:
     """The innermost fixture that is being set up."""
     return next(reversed(config.stash.get(_REQUESTS, [])), None)
+
+
+def add_finalizer(config: pytest.Config, finalizer: Callable[[], None]) -> None:
+    """Call ``finalizer`` when the fixture that is being set up is torn down, or else when the current test is."""
+    owner = current_request(config) or (None if is_teardown(config) else current_item(config))
+    if owner is not None:
+        owner.addfinalizer(finalizer)
 
 
 def surroundings() -> tuple[dict[str, str], str]:

@@ -63,10 +63,10 @@ GOLDEN = {
         PENDING,
         """\
 E JobTimeout: job ID has not ended within 0.2 s
-E hostname: SCHED, waits: queue default is stopped (closed)
+E hostname: SCHED, waiting because queue default is stopped (closed)
 E command: hostname -s
 flux: active job ID (flux_instance)
-hostname: SCHED, waits: queue default is stopped (closed)
+hostname: SCHED, waiting because queue default is stopped (closed)
 command: hostname -s
 """,
     ),
@@ -74,14 +74,14 @@ command: hostname -s
         HUNG,
         """\
 E JobTimeout: job ID has not ended within 0.2 s
-E sh: RUN, runs on rank 0
+E sh: RUN, running on rank 0
 E command: /bin/sh -c 'echo on the way; echo oops >&2; exec sleep 1000'
 E stdout:
 E on the way
 E stderr:
 E oops
 flux: active job ID (flux_instance)
-sh: RUN, runs on rank 0
+sh: RUN, running on rank 0
 command: /bin/sh -c 'echo on the way; echo oops >&2; exec sleep 1000'
 stdout:
 on the way
@@ -116,13 +116,13 @@ exception cancel, severity 0: not needed
         DEPENDENT,
         """\
 E JobTimeout: job ID has not ended within 0.2 s
-E true: DEPEND, waits for its dependency after-success of job ID
+E true: DEPEND, waiting for its dependency after-success of job ID
 E command: true
 flux: active job ID (flux_instance)
-sleep: RUN, runs on rank 0
+sleep: RUN, running on rank 0
 command: sleep 1000
 flux: active job ID (flux_instance)
-true: DEPEND, waits for its dependency after-success of job ID
+true: DEPEND, waiting for its dependency after-success of job ID
 command: true
 """,
     ),
@@ -130,10 +130,10 @@ command: true
         DRAINED,
         """\
 E JobTimeout: job ID has not ended within 0.2 s
-E true: SCHED, waits for resources: it wants 1 core, free are 0 of 2 cores; drained: rank 0 (a fan is broken)
+E true: SCHED, waiting for resources: it needs 1 core; 0 of 2 cores are free; drained: rank 0 (a fan is broken)
 E command: true
 flux: active job ID (flux_instance)
-true: SCHED, waits for resources: it wants 1 core, free are 0 of 2 cores; drained: rank 0 (a fan is broken)
+true: SCHED, waiting for resources: it needs 1 core; 0 of 2 cores are free; drained: rank 0 (a fan is broken)
 command: true
 """,
     ),
@@ -141,13 +141,13 @@ command: true
         TOO_LARGE,
         """\
 E JobTimeout: job ID has not ended within 0.2 s
-E true: SCHED, waits for resources: it wants 2 cores on 1 node, free are 0 of 2 cores
+E true: SCHED, waiting for resources: it needs 2 cores on 1 node; 0 of 2 cores are free
 E command: true
 flux: active job ID (flux_instance)
-sleep: RUN, runs on rank 0
+sleep: RUN, running on rank 0
 command: sleep 1000
 flux: active job ID (flux_instance)
-true: SCHED, waits for resources: it wants 2 cores on 1 node, free are 0 of 2 cores
+true: SCHED, waiting for resources: it needs 2 cores on 1 node; 0 of 2 cores are free
 command: true
 """,
     ),

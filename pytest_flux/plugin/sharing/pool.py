@@ -35,11 +35,12 @@ import pytest
 from pytest_flux.client.hints import nearest
 from pytest_flux.instance.errors import InstanceError
 from pytest_flux.instance.flux_instance import FluxInstance
+from pytest_flux.instance.history.job_list import JobList
 from pytest_flux.instance.settings import Settings
 from pytest_flux.launcher.engine import find_engine
 from pytest_flux.launcher.spec import LaunchError
 from pytest_flux.plugin import dumping, failure_report, options, resolve_settings
-from pytest_flux.plugin.current import current_item, is_teardown, surroundings, tear_down
+from pytest_flux.plugin.current import add_finalizer, current_item, is_subtest, is_teardown, surroundings, tear_down
 from pytest_flux.plugin.sharing.baseline import Baseline, Verdict
 from pytest_flux.plugin.sharing.leased import KeptLifecycle, SharedLifecycle
 from pytest_flux.plugin.tracebacks import is_plain
@@ -172,6 +173,7 @@ class Pool:
 
     def __init__(self, config: pytest.Config) -> None:
         self.config = config
+        JobList.base_directory = _base_directory(config)
         self.held: list[Held] = []
         self.places: list[Place] = []
         self.strict: bool = options.value_of(config, "strict")
@@ -215,6 +217,7 @@ class Pool:
         instance = self._take_ready(settings) if make is None else make(settings)
         held = Held(name, instance, scope, nodeid)
         held.user = item
+        instance.lifecycle.add_finalizer = partial(add_finalizer, self.config)
         if isinstance(instance.lifecycle, KeptLifecycle):
             held.baseline = self._restore_kept(instance, instance.lifecycle, nodeid)
         else:
@@ -383,6 +386,7 @@ class Pool:
             self._replace(held, held.nodeid if item is None else item.nodeid)
         elif not held.is_new:
             held.mark = held.instance.lifecycle.output.position()
+            held.instance.lifecycle.record_jobs(skip_existing=True)
             if held.since is not None:
                 with contextlib.suppress(OSError, ClockError):
                     held.since = held.instance.clock.now().timestamp()
@@ -431,6 +435,14 @@ class Pool:
         for held in self.held:
             # Skip the fixture that provides the instance: the baseline already includes its work.
             is_its_own = held.request is request and held.name == request.fixturename
+            if (
+                held.scope != "function"
+                and held.instance.is_running
+                and not is_its_own
+                and not is_subtest(self.config)
+            ):
+                # The fixture's jobs are not the test's. But if the test is already running, keep its jobs.
+                held.instance.lifecycle.record_jobs(skip_existing=True)
             if held.scope != "function" and held.baseline is not None and not is_its_own:
                 with contextlib.suppress(FluxError, OSError):
                     request.addfinalizer(partial(self._go_back, held, held.baseline.adopt()))
@@ -480,6 +492,8 @@ class Pool:
             return []
         if self._observer is not None:
             self._observer.before_check(held)
+        # Do not archive the jobs that the restoration purges.
+        held.instance.lifecycle.history.close()
         verdict: Verdict = held.baseline.check()
         held.broken = verdict.broken
         return [f"{held.name}: {leak}" for leak in verdict.leaks]
@@ -589,6 +603,12 @@ def with_engine(settings: Settings, config: pytest.Config) -> Settings:
         text = f"{near} Paths, and what the hook pytest_flux_engine provides, are known as well"
         raise pytest.UsageError(f"flux: broker={settings.broker!r}: {text}")
     return dataclasses.replace(settings, broker=path)
+
+
+def _base_directory(config: pytest.Config) -> str | None:
+    """The value of ``--basetemp``, resolved as pytest resolves it."""
+    given = getattr(config.option, "basetemp", None)
+    return os.path.realpath(os.path.join(config.invocation_params.dir, given)) if given else None
 
 
 def _find(among: Iterable[Held], shape: Settings, node: resolve_settings.Node) -> Held | None:

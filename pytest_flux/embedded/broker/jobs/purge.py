@@ -42,6 +42,8 @@ class Purge:
         self._age_limit: float = UNLIMITED
         self._num_limit = UNLIMITED
         self._is_armed = False
+        # Called with the ids of jobs while they are still in the KVS.
+        self.before_removal: Callable[[list[int]], None] = lambda _: None
 
     def configure(self, config: dict[str, Any]) -> None:
         """Apply the limits in ``[job-manager]`` from a configuration that was checked."""
@@ -79,6 +81,8 @@ class Purge:
 
     def remove(self, jobs: list[Job]) -> None:
         """Remove inactive jobs, also from the KVS."""
+        if jobs:
+            self.before_removal([job.id for job in jobs])
         for job in jobs:
             self._table.forget(job)
             self._batch.forget(job.id)

@@ -1,0 +1,131 @@
+"""Write and read archived jobs, which ``protocol/job_archive.py`` describes."""
+
+from __future__ import annotations
+
+import errno
+from functools import partial
+
+from pytest_flux.client.control_connection import connect
+from pytest_flux.client.job_follow import MAIN, OutputLog
+from pytest_flux.client.jobs import Jobs
+from pytest_flux.client.kvs import Kvs
+from pytest_flux.protocol import job_archive
+from pytest_flux.protocol.errors import FluxError, ProtocolError
+from pytest_flux.protocol.eventlog import decode_eventlog
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+    from typing import Any
+
+    from pytest_flux.client.connection import Connection
+    from pytest_flux.client.handle import Flux
+    from pytest_flux.client.job_follow import JobOutput
+    from pytest_flux.client.jobs import JobId
+    from pytest_flux.protocol.eventlog import Event
+
+_TIMEOUT = 10.0
+"""Seconds that an exiting instance waits for each response before it gives up archiving its jobs."""
+
+
+def submit_times(flux: Connection) -> dict[int, float]:
+    """Return the submission time of every job that the job manager knows, by id.
+
+    This reads the job manager's journal, because job-list may not have heard of the latest jobs yet.
+    """
+    rpc = flux.rpc("job-manager.events-journal", {"full": True, "allow": {"submit": 1}}, nodeid=0, streaming=True)
+    times = {}
+    try:
+        while (answer := rpc.get())["id"] != -1:
+            times[answer["id"]] = answer["events"][0]["timestamp"]
+    finally:
+        rpc.cancel("job-manager.events-journal-cancel")
+        rpc.abandon()
+    return times
+
+
+def read_key(flux: Connection, jobid: int, key: str, timeout: float | None = None) -> str | None:
+    """Return the value of a key in a job's KVS directory, or None if there is no such key or job."""
+    try:
+        return str(flux.rpc("job-info.lookup", {"id": jobid, "keys": [key], "flags": 0}).get(timeout)[key])
+    except FluxError as error:
+        # ENOTSUP: the guest namespace of a finishing job has just been removed.
+        if error.errnum not in (errno.ENOENT, errno.ENOTSUP):
+            raise
+        return None
+
+
+def nested_uri(events: list[Event]) -> str | None:
+    """Return the URI of the instance that has started in a job, given the job's event log."""
+    uris = [event["context"].get("uri") for event in events if event["name"] == "memo"]
+    return next((uri for uri in reversed(uris) if isinstance(uri, str)), None)
+
+
+def store(parent_uri: str, namespace: str, compressed: bytes) -> None:
+    """Store the archive of a nested instance with the job that the instance runs in. Raises OSError."""
+    with connect(parent_uri, _TIMEOUT) as parent:
+        Kvs(parent, namespace).append(job_archive.GUEST_KEY, compressed)
+
+
+def archive_own_jobs(uri: str) -> None:
+    """Archive the jobs of the nested instance at ``uri``. flux-core's rc3 calls this through FLUX_RC_EXTRA."""
+    try:
+        with connect(uri, _TIMEOUT) as flux:
+            parent_uri, namespace = flux.getattr("parent-uri"), flux.getattr("parent-kvs-namespace")
+            lines = (job_archive.encode_job(jobid, partial(read_key, flux, jobid)) for jobid in submit_times(flux))
+            store(parent_uri, namespace, job_archive.compress(lines))
+    except (OSError, ProtocolError):
+        # The instance is not a job, or its parent is gone. Job.jobs reports a missing archive; the job must not fail.
+        return
+
+
+def archived_flux(record: job_archive.Record) -> Flux:
+    """Return a stand-in for a connection, which answers questions about one finished job from its record."""
+    flux: Any = _ArchivedFlux(record)
+    return flux  # type: ignore[no-any-return]
+
+
+class _Response:
+    def __init__(self, payload: dict[str, Any]) -> None:
+        self._payload = payload
+
+    def get(self, _timeout: float | None = None) -> dict[str, Any]:
+        return self._payload
+
+
+class _ArchivedFlux:
+    uri = "local://"
+
+    def __init__(self, record: job_archive.Record) -> None:
+        self._record = record
+        self.jobs = _ArchivedJobs(self, record)
+
+    def rpc(self, topic: str, payload: dict[str, Any], **_: object) -> _Response:
+        if topic in ("job-manager.raise", "job-manager.kill"):
+            raise FluxError(errno.EINVAL, "job is inactive")
+        if topic == "config.get":
+            return _Response({})
+        if topic != "job-info.lookup":
+            raise FluxError(errno.ENOENT, f"{topic} no longer knows the job: it was purged, or its instance exited")
+        if not self._record.keys() >= set(payload["keys"]):
+            raise FluxError(errno.ENOENT)
+        return _Response({key: self._record[key] for key in payload["keys"]})
+
+
+class _ArchivedJobs(Jobs):
+    def __init__(self, flux: Any, record: job_archive.Record) -> None:  # noqa: ANN401 - not a real connection
+        super().__init__(flux)
+        self._record = record
+
+    def watch(self, jobid: JobId, path: str = MAIN, **_: object) -> Iterator[Event]:
+        return iter(decode_eventlog(self._record.get(path, "")))
+
+    def output(self, jobid: JobId, timeout: object = None) -> JobOutput:
+        if job_archive.TRUNCATED in self._record:
+            limit = job_archive.MAX_OUTPUT >> 20
+            raise FluxError(errno.EFBIG, f"its output exceeded {limit} MiB and was not kept; story() shows the end")
+        log = OutputLog()
+        for event in self.watch(jobid, job_archive.OUTPUT):
+            log.add(event)
+        log.finish()
+        return log.output

@@ -1,0 +1,179 @@
+"""What a job asked for and was given: the attributes of Job that come from its jobspec and its resource set."""
+
+from __future__ import annotations
+
+import binascii
+import json
+from contextlib import suppress
+from datetime import timedelta
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from pytest_flux.client.hints import Hinting
+from pytest_flux.protocol import job_request
+from pytest_flux.protocol.errors import ProtocolError
+from pytest_flux.protocol.eventlog import decode_eventlog
+from pytest_flux.protocol.fluid import f58, parse_fluid
+from pytest_flux.protocol.jobspec import Jobspec, jobspec_counts, set_path, system_attributes
+
+if TYPE_CHECKING:
+    from pytest_flux.instance.job import Job
+    from pytest_flux.protocol.resource_set import ResourceSet
+
+
+class Dependency(str):
+    """A dependency of a job, such as ``"afterok:ƒ2oLkTLb"``. It also compares equal to the Job that it names.
+
+    ``scheme`` is the part before the colon. ``job`` is the other job, or None for ``begin-time`` and the like.
+    """
+
+    __slots__ = ("job", "scheme")
+    scheme: str
+    job: Job | None
+
+    def __eq__(self, other: object) -> bool:
+        return str.__eq__(self, other) if isinstance(other, str) else self.job is not None and self.job == other
+
+    def __ne__(self, other: object) -> bool:
+        return not self == other
+
+    __hash__ = str.__hash__
+
+
+class _Current(NamedTuple):
+    jobspec: Jobspec
+    is_allocated: bool
+
+
+class JobDetails(Hinting):
+    """The base class of Job. Its attributes reflect the defaults of the job's queue, and `flux update`."""
+
+    # The jobspec of a finished job, which cannot change any more.
+    _final: _Current | None = None
+
+    def _lookup(self, *keys: str) -> dict[str, Any]:
+        """Return values from the job's KVS directory."""
+        raise NotImplementedError
+
+    def _sibling(self, jobid: int) -> Job:
+        """Return another job of the same instance."""
+        raise NotImplementedError
+
+    def _current(self) -> _Current:
+        if self._final is not None:
+            return self._final
+        values = self._lookup("eventlog", "jobspec")
+        events = decode_eventlog(values["eventlog"])
+        names = {event["name"] for event in events}
+        current = _Current(job_request.with_updates(json.loads(values["jobspec"]), events), "alloc" in names)
+        if "clean" in names:
+            self._final = current
+        return current
+
+    def _system(self) -> dict[str, Any]:
+        return system_attributes(self._current().jobspec)
+
+    def _allocation(self) -> ResourceSet | None:
+        from pytest_flux.protocol.resource_set import ResourceSet
+
+        return ResourceSet.decode(json.loads(self._lookup("R")["R"])) if self._current().is_allocated else None
+
+    @property
+    def jobspec(self) -> dict[str, Any]:
+        """A copy of the complete jobspec (RFC 14), including the environment."""
+        jobspec: Jobspec = json.loads(json.dumps(self._current().jobspec))
+        set_path(jobspec, "attributes.system.environment", self.env)
+        return jobspec
+
+    @property
+    def name(self) -> str:
+        """The job name, or the base name of the command if the job has none."""
+        return job_request.name_of(self._current().jobspec)
+
+    @property
+    def command(self) -> list[str]:
+        """The command and its arguments. For `flux batch` and `flux alloc`, it starts with ``flux broker``."""
+        return job_request.command_of(self._current().jobspec)
+
+    @property
+    def script(self) -> str | None:
+        """The text of the batch script, or None if this is not a batch job."""
+        return job_request.script_of(self._current().jobspec)
+
+    @property
+    def nodes(self) -> int | None:
+        """The number of nodes. If the job did not ask for a number, this is None until resources are allocated."""
+        nodes = job_request.requested(self._current().jobspec).nodes
+        if nodes is None and (allocation := self._allocation()) is not None:
+            return len(allocation)
+        return nodes
+
+    @property
+    def tasks(self) -> int | None:
+        """The total number of tasks. A batch job has one for each node, so this is None while ``nodes`` is."""
+        return job_request.task_count(self._current().jobspec, self.nodes, self.cores)
+
+    @property
+    def cores(self) -> int:
+        """The total number of cores requested. A job that only asks for whole nodes gets all cores of those."""
+        jobspec = self._current().jobspec
+        if job_request.wants_whole_nodes(jobspec) and (allocation := self._allocation()) is not None:
+            return allocation.count("core")
+        return job_request.requested(jobspec).cores
+
+    @property
+    def gpus(self) -> int:
+        """The total number of GPUs requested. A job that only asks for whole nodes gets all GPUs of those."""
+        jobspec = self._current().jobspec
+        gpus = job_request.requested(jobspec).gpus
+        if not gpus and jobspec_counts(jobspec).exclusive and (allocation := self._allocation()) is not None:
+            return allocation.count("gpu")
+        return gpus
+
+    @property
+    def hosts(self) -> list[str]:
+        """The host name of each allocated node; empty until resources are allocated."""
+        allocation = self._allocation()
+        return [] if allocation is None else list(allocation.hosts)
+
+    @property
+    def queue(self) -> str | None:
+        """The queue, or None if the instance has no named queues."""
+        return self._system().get("queue")
+
+    @property
+    def bank(self) -> str | None:
+        """The bank that is charged, or None."""
+        return self._system().get("bank")
+
+    @property
+    def time_limit(self) -> timedelta | None:
+        """The time limit, or None if the job has none."""
+        seconds = self._system().get("duration")
+        return timedelta(seconds=seconds) if seconds else None
+
+    @property
+    def cwd(self) -> str | None:
+        """The working directory, or None if the jobspec names none."""
+        return self._system().get("cwd")
+
+    @property
+    def env(self) -> dict[str, str]:
+        """The environment with which the job was submitted. Flux adds further variables when it starts tasks."""
+        # Flux removes the environment from the stored jobspec. The signed original is HEADER.JOBSPEC.SIGNATURE.
+        original = json.loads(binascii.a2b_base64(self._lookup("J")["J"].split(".")[1]))
+        return dict(system_attributes(original).get("environment", {}))
+
+    @property
+    def dependencies(self) -> list[Dependency]:
+        """The dependencies with which the job was submitted: ``assert second.dependencies == [first]``."""
+        return [self._dependency(each["scheme"], each["value"]) for each in self._system().get("dependencies", ())]
+
+    def _dependency(self, scheme: str, value: str) -> Dependency:
+        job = None
+        if scheme.startswith("after"):
+            with suppress(ProtocolError):
+                job = self._sibling(parse_fluid(value))
+                value = f58(job.id)
+        dependency = Dependency(f"{scheme}:{value}" if value else scheme)
+        dependency.scheme, dependency.job = scheme, job
+        return dependency

@@ -1,0 +1,260 @@
+"""Where a Job gets its answers: from the instance while that knows the job, and from an archive afterwards.
+
+Flux forgets a job when it is purged, and forgets the jobs of a nested instance when that instance exits. Both can
+happen between two requests, so every request goes to the instance first and falls back to the archive.
+"""
+
+from __future__ import annotations
+
+import errno
+import math
+import sys
+import threading
+from collections.abc import Callable
+from contextlib import suppress
+from typing import TYPE_CHECKING, TypeVar
+
+from pytest_flux.client.control_connection import connect
+from pytest_flux.client.handle import own_time
+from pytest_flux.client.job_archive import archived_flux, nested_uri, read_key, submit_times
+from pytest_flux.client.uri import local_uri
+from pytest_flux.instance.history.purged import PurgedFile, PurgedJobs, PurgedRoots
+from pytest_flux.launcher.engine import EMBEDDED_BROKER
+from pytest_flux.protocol import job_archive
+from pytest_flux.protocol.errors import FluxError
+from pytest_flux.protocol.eventlog import decode_event, decode_eventlog
+from pytest_flux.protocol.fluid import f58
+from pytest_flux.system import waiting
+from pytest_flux.system.sockets import is_served
+from pytest_flux.system.unpatched import os, time
+
+if TYPE_CHECKING:
+    from pytest_flux.client import Flux
+
+_T = TypeVar("_T")
+_PROBE_TIMEOUT = 2.0
+_RC_EXTRA = os.path.join(os.path.dirname(EMBEDDED_BROKER), "archive")
+
+
+class JobSource:
+    """The jobs of one instance. ``connect`` returns the calling thread's connection to it."""
+
+    def __init__(self, connect: Callable[[], Flux]) -> None:
+        self.connect = connect
+        # Whether the instance was not started for tests. It may then have other users, and span several hosts.
+        self.is_foreign = False
+        self._purged = PurgedJobs()
+        self._nested: dict[int, NestedJobs] = {}
+        self._times: tuple[object, dict[int, float]] = (None, {})
+
+    @property
+    def timeout(self) -> float | None:
+        """The time to wait for a response, in seconds."""
+        return self.connect().timeout
+
+    def ask(self, jobid: int, question: Callable[[Flux], _T]) -> _T:
+        """Call ``question`` with a connection that can answer for the job."""
+        try:
+            return question(self.connect())
+        except OSError as error:
+            record = self._archived(jobid, error)
+            if record is None:
+                raise
+        return question(archived_flux(record))
+
+    def connection_for(self, jobid: int) -> Flux:
+        """Return the connection that can answer for the job, or that of the instance if none responds quickly."""
+
+        def probe(flux: Flux) -> Flux:
+            flux.jobs.so_far(jobid, _PROBE_TIMEOUT)
+            return flux
+
+        with suppress(OSError):
+            return self.ask(jobid, probe)
+        return self.connect()
+
+    def _archived(self, jobid: int, error: OSError) -> job_archive.Record | None:
+        return self._purged.find(jobid) if isinstance(error, FluxError) and error.errnum == errno.ENOENT else None
+
+    def ids(self) -> list[int]:
+        """Return the ids of all jobs, in order of submission."""
+        return _in_order(self._submit_times())
+
+    def _submit_times(self) -> dict[int, float]:
+        flux = self.connect()
+        stats = flux.rpc("job-manager.stats-get", nodeid=0).get()
+        # Tests index ``jobs`` in loops, so list the jobs again only if one was added or purged.
+        version = (stats["max_jobid"], stats["active_jobs"] + stats["inactive_jobs"])
+        if version != self._times[0]:
+            self._times = (version, submit_times(flux))
+        times = self._times[1]
+        return _times_of(self._purged.records(set(times))) | times
+
+    def nested(self, jobid: int) -> NestedJobs:
+        """Return the source of the jobs that run inside a job."""
+        return self._nested.get(jobid) or self._nested.setdefault(jobid, NestedJobs(self, jobid))
+
+    def close(self) -> None:
+        """Stop recording, and close the connections to nested instances."""
+        self._purged.close()
+        self._purged = PurgedJobs()
+        self._times = (None, {})
+        while self._nested:
+            self._nested.popitem()[1].close()
+
+
+class History(JobSource):
+    """The jobs that were submitted to a test's instance since the test started."""
+
+    def __init__(self, connect: Callable[[], Flux]) -> None:
+        super().__init__(connect)
+        self._engine: str | None = None
+        # A job is new if it was submitted later than the first value, or has a higher id than the second.
+        self._start: tuple[float, float] | None = None
+
+    def begin(self, uri: str, engine: str | None, *, exclusive: bool) -> None:
+        """Start keeping purged jobs. ``engine`` is None if the instance was not started for tests."""
+        self.close()
+        self._start, self._engine, self.is_foreign = None, engine, engine is None
+        # Tests that break the instance or fill its disk must still be able to run.
+        with suppress(OSError):
+            if engine == "embedded":
+                self._purged = PurgedFile(os.path.dirname(uri.removeprefix("local://"))).create(exclusive=exclusive)
+            elif engine is not None:
+                self._purged = PurgedRoots(uri, self.timeout)
+
+    def add_to(self, environ: dict[str, str]) -> None:
+        """Add the variables that make nested instances of an installed Flux archive their jobs when they exit."""
+        if self._engine != "embedded":
+            others = [place for place in environ.get("FLUX_RC_EXTRA", "").split(":") if place not in ("", _RC_EXTRA)]
+            environ.update(FLUX_RC_EXTRA=":".join([*others, _RC_EXTRA]), PYTEST_FLUX_ARCHIVER=sys.executable)
+
+    def skip_existing(self, *, has_own_time: bool) -> None:
+        """Leave out the jobs that exist now. ``has_own_time`` is true if the instance's time may differ from ours."""
+        self._start = (time.time(), math.inf)
+        if has_own_time or self.is_foreign:
+            with suppress(OSError):
+                flux = self.connect()
+                highest = flux.rpc("job-manager.getinfo", nodeid=0).get()["max_jobid"]
+                # Time alone does not tell old jobs from new ones while a virtual clock stands still.
+                self._start = (own_time(flux) or math.inf, highest)
+
+    def ids(self) -> list[int]:
+        """See JobSource. In an instance that was not started for tests, only our own user's jobs count."""
+        # An instance that was restarted from a state directory also holds the jobs of its earlier runs.
+        since, highest = self._start or (float(self.connect().getattr("broker.starttime")) - 0.01, math.inf)
+        if self.is_foreign:
+            return [jobid for jobid in reversed(self.connect().jobs.last("[:]")) if jobid > highest]
+        times = self._submit_times()
+        return [jobid for jobid in _in_order(times) if times[jobid] > since or jobid > highest]
+
+
+class NestedJobs(JobSource):
+    """The jobs of the instance that runs, or ran, inside the job ``jobid`` of ``parent``."""
+
+    def __init__(self, parent: JobSource, jobid: int) -> None:
+        super().__init__(self._connect)
+        self.is_foreign = parent.is_foreign
+        self._parent = parent
+        self._jobid = jobid
+        self._uri: str | None = None
+        self._clients: dict[int, Flux] = {}
+        self._archive: dict[int, job_archive.Record] | None = None
+
+    def ids(self) -> list[int]:
+        """See JobSource."""
+        if self._find_uri() is None:
+            return []
+        try:
+            return super().ids()
+        except OSError as error:
+            if not _has_exited(error):
+                raise
+        return _in_order(_times_of(self._read_archive()))
+
+    def _archived(self, jobid: int, error: OSError) -> job_archive.Record | None:
+        return self._read_archive().get(jobid) if _has_exited(error) else super()._archived(jobid, error)
+
+    def _find_uri(self) -> str | None:
+        if self._uri is None:
+            log = self._parent.ask(self._jobid, lambda flux: flux.jobs.lookup(self._jobid, "eventlog")["eventlog"])
+            uri = nested_uri(decode_eventlog(log))
+            if uri is not None:
+                # Fake nodes have names that ssh cannot reach, but their sockets are on this host.
+                is_remote = self.is_foreign and not os.path.exists(local_uri(uri).removeprefix("local://"))
+                self._uri = uri if is_remote else local_uri(uri)
+                self._purged = PurgedFile(os.path.dirname(local_uri(uri).removeprefix("local://")))
+        return self._uri
+
+    def _connect(self) -> Flux:
+        uri, thread = self._find_uri(), threading.get_ident()
+        if self._archive is None and thread in self._clients and not self._clients[thread].interrupted:
+            return self._clients[thread]
+        if uri is None or self._archive is not None or not _may_be_served(uri):
+            raise ConnectionRefusedError(errno.ECONNREFUSED, "the nested instance is not running")
+        flux = self._clients[thread] = connect(uri, self.timeout)
+        # The URI is published before the job manager is loaded. The request fails if the instance is shutting down.
+        with waiting.real_time, suppress(FluxError):
+            flux.rpc("state-machine.wait").get()
+        return flux
+
+    @property
+    def timeout(self) -> float | None:
+        """See JobSource."""
+        return self._parent.timeout
+
+    def _read_archive(self) -> dict[int, job_archive.Record]:
+        if self._archive is None:
+            text = self._parent.ask(self._jobid, self._stored)
+            if text is None:
+                raise FluxError(errno.ENODATA, _NOT_ARCHIVED.format(f58(self._jobid)))
+            self._archive = job_archive.decode_jobs(job_archive.decompress(text))
+            self._disconnect()
+        return self._archive
+
+    def _stored(self, flux: Flux) -> str | None:
+        text = read_key(flux, self._jobid, job_archive.NESTED)
+        if text is None:
+            # The job is finishing, and its keys are being moved. If it was purged, this raises ENOENT.
+            with waiting.real_time:
+                flux.jobs.result(self._jobid, self.timeout)
+            text = read_key(flux, self._jobid, job_archive.NESTED)
+        return text
+
+    def _disconnect(self) -> None:
+        while self._clients:
+            self._clients.popitem()[1].close()
+
+    def close(self) -> None:
+        """See JobSource."""
+        super().close()
+        self._disconnect()
+
+
+_NOT_ARCHIVED = (
+    "the jobs inside job {} were not archived: its instance was killed, or it is an installed Flux and the job was"
+    " submitted without FLUX_RC_EXTRA from flux_instance.env"
+)
+
+
+def _has_exited(error: OSError) -> bool:
+    """Whether an error means that a nested instance has exited, or has unloaded its job manager to do so."""
+    if isinstance(error, FluxError):
+        return error.errnum == errno.ENOSYS
+    return isinstance(error, (ConnectionError, FileNotFoundError))
+
+
+def _may_be_served(uri: str) -> bool:
+    # A client retries for half a second before it gives up on a socket.
+    return not uri.startswith("local://") or is_served(uri.removeprefix("local://"))
+
+
+def _times_of(records: dict[int, job_archive.Record]) -> dict[int, float]:
+    return {
+        jobid: decode_event(record["eventlog"].partition("\n")[0] + "\n")["timestamp"]
+        for jobid, record in records.items()
+    }
+
+
+def _in_order(times: dict[int, float]) -> list[int]:
+    return sorted(times, key=lambda jobid: (times[jobid], jobid))

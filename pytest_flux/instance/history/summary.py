@@ -1,0 +1,166 @@
+"""Summarize jobs for snapshot tests.
+
+The summary shows what the jobs asked for and how they finished. It leaves out everything that varies between runs
+or machines: ids, times, hosts, the environment, and the names of temporary directories.
+"""
+
+from __future__ import annotations
+
+import difflib
+import re
+import shlex
+import sys
+import textwrap
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from functools import partial
+from typing import TYPE_CHECKING
+
+from pytest_flux.protocol import job_request
+from pytest_flux.protocol.duration import format_duration
+from pytest_flux.protocol.fluid import encode_fluid
+from pytest_flux.protocol.job_request import counted
+from pytest_flux.protocol.jobspec import Jobspec, jobspec_counts
+from pytest_flux.system.unpatched import os, tempfile
+
+if TYPE_CHECKING:
+    from pytest_flux.instance.job import Job
+
+_NAME = r"[\w.+@-]+"
+_SCRIPT = "{{tmpdir}}/script"
+
+
+class Summary(str):
+    """The summary of some jobs. It equals a string that differs only in indentation and surrounding blank lines."""
+
+    __slots__ = ()
+
+    def __eq__(self, other: object) -> bool:
+        return _lines(self) == _lines(other) if isinstance(other, str) else NotImplemented
+
+    def __ne__(self, other: object) -> bool:
+        return not self == other
+
+    __hash__ = str.__hash__
+
+    def difference(self, expected: str) -> list[str]:
+        """Return the lines of a diff from ``expected`` to this summary."""
+        lines = list(difflib.unified_diff(_lines(expected), _lines(self), lineterm="", n=2))[2:]
+        return ["..." if line.startswith("@@") else line for line in lines[1:]]
+
+
+def _lines(text: str) -> list[str]:
+    return [line.rstrip() for line in textwrap.dedent(str(text)).strip("\n").rstrip().split("\n")]
+
+
+def summarize(jobs: Sequence[Job], base_directory: str | None) -> Summary:
+    """Return the summary of jobs. ``base_directory`` is the parent of ``tmp_path``, if pytest has ``--basetemp``."""
+    text = "".join(f"{line.rstrip()}\n" for line in _describe_all(jobs, "#", _current_directory(), {}))
+    return Summary(_mask_paths(text, base_directory))
+
+
+def _describe_all(jobs: Sequence[Job], prefix: str, cwd: str | None, outer: dict[str, str]) -> Iterator[str]:
+    labels = [f"{prefix}{number}" for number in range(1, len(jobs) + 1)]
+    ids = outer | {text: label for job, label in zip(jobs, labels, strict=True) for text in _spellings(job.id)}
+    for job, label in zip(jobs, labels, strict=True):
+        yield f"{label} {_mask_ids(job.name, ids)}: {_outcome(job)}"
+        for line in _describe(job, cwd, ids):
+            yield f"    {_mask_ids(line, ids)}"
+        for line in _describe_all(job.jobs, f"{label}.", job.cwd, ids):
+            yield f"    {line}"
+
+
+def _outcome(job: Job) -> str:
+    # The state of an unfinished job depends on timing, and so does the exit code of a canceled one.
+    if job.state != "INACTIVE":
+        return "active"
+    result = job.result()
+    has_code = result.status == "FAILED" and result.waitstatus is not None
+    return f"FAILED, exit code {result.exit_code}" if has_code else result.status
+
+
+def _describe(job: Job, cwd: str | None, ids: dict[str, str]) -> Iterator[str]:
+    command, script = job.command, job.script
+    if script is None:
+        yield from _block("command", shlex.join(command))
+    else:
+        yield from _block("script", script)
+        if arguments := command[command.index(_SCRIPT) + 1 :]:
+            yield from _block("arguments", shlex.join(arguments))
+    limit = job.time_limit
+    request = [
+        *_resources(job.jobspec, is_instance=command[:2] == ["flux", "broker"]),
+        job.queue and f"queue {job.queue}",
+        job.bank and f"bank {job.bank}",
+        limit and f"time limit {format_duration(limit.total_seconds())}",
+    ]
+    yield f"request: {', '.join(part for part in request if part)}"
+    if job.cwd is not None and job.cwd != cwd:
+        yield f"cwd: {job.cwd}"
+    if dependencies := job.dependencies:
+        # A begin time, or the id of a job that is not in the summary, would differ in each run.
+        shown = [each if each.job is not None and str(each.job) in ids else each.scheme for each in dependencies]
+        yield f"dependencies: {', '.join(shown)}"
+
+
+def _block(title: str, text: str) -> list[str]:
+    lines = text.rstrip("\n").split("\n")
+    return [f"{title}: {lines[0]}"] if len(lines) == 1 else [f"{title}:", *(f"    {line}" for line in lines)]
+
+
+def _resources(jobspec: Jobspec, *, is_instance: bool) -> Iterator[str]:
+    nodes, cores, gpus = job_request.requested(jobspec)
+    is_whole = job_request.wants_whole_nodes(jobspec)
+    if nodes:
+        yield counted(nodes, "whole node" if jobspec_counts(jobspec).exclusive else "node")
+    if not is_instance:
+        tasks = job_request.task_count(jobspec, nodes, cores)
+        # With whole nodes, a count for each core depends on the machine.
+        is_known = tasks is not None and (not is_whole or tasks == job_request.task_count(jobspec, nodes, 0))
+        yield counted(tasks or 0, "task") if is_known else "tasks by resource"
+    if not is_whole:
+        yield counted(cores, "core")
+    if gpus:
+        yield counted(gpus, "GPU")
+
+
+def _spellings(jobid: int) -> Iterator[str]:
+    digits = encode_fluid(jobid, "f58")[1:]
+    yield f"ƒ{digits}"
+    # The first ids under a virtual clock are small. Their ASCII forms, such as "f2" and "1", mean other things too.
+    if jobid >= 1 << 24:
+        yield from (f"f{digits}", str(jobid))
+
+
+def _mask_ids(text: str, ids: dict[str, str]) -> str:
+    return re.sub(r"(?<![^\W_])(?:[ƒf][0-9A-Za-z]+|[0-9]+)", lambda match: ids.get(match[0], match[0]), text)
+
+
+def _mask_paths(text: str, base: str | None) -> str:
+    directory, cwd = tempfile.gettempdir(), _current_directory()
+    temporary = f"(?:{re.escape(directory)}|{re.escape(os.path.realpath(directory))})"
+    usual = rf"{temporary}/pytest-of-[^/\s]+/pytest-\d+(?:/popen-gw\d+)?"
+    # The order matters: the project may be in a temporary directory, and pytest's directories in the project.
+    rules = [
+        (re.escape(sys.executable), "python"),
+        *([] if base is None else [(f"{re.escape(base)}/{_NAME}", "<tmp>")]),
+        (f"{usual}/{_NAME}", "<tmp>"),
+        *([] if cwd in (None, "/", directory) else [(re.escape(str(cwd)), "<cwd>")]),
+        (f"{temporary}/{_NAME}", "<tmp>"),
+    ]
+    for pattern, replacement in rules:
+        text = re.sub(rf"{pattern}(?![\w.+@-])", partial(_replace_path, replacement), text)
+    # Names from the tempfile module end with eight random characters.
+    return re.sub(r"(?<=/)tmp[a-z0-9_]{8}(?![a-z0-9_])", "tmpXXXXXXXX", text)
+
+
+def _replace_path(replacement: str, match: re.Match[str]) -> str:
+    """Replace a path unless it is the end of a longer one. It may follow a short option, as in ``-o/tmp/out``."""
+    word = re.split(r"[\s=:,'\"]", match.string[max(match.start() - 200, 0) : match.start()])[-1]
+    return match[0] if "/" in word.removeprefix("//") or word.endswith(("<tmp>", "<cwd>")) else replacement
+
+
+def _current_directory() -> str | None:
+    with suppress(FileNotFoundError):
+        return os.getcwd()
+    return None

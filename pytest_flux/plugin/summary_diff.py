@@ -1,0 +1,16 @@
+"""Explain a failed comparison between the summary of some jobs and a snapshot."""
+
+from __future__ import annotations
+
+import sys
+
+
+def explain(operator: str, left: object, right: object) -> list[str] | None:
+    """Return the lines for ``pytest_assertrepr_compare``, or None if the comparison involves no summary."""
+    # If the module was never imported, no summary exists.
+    module = sys.modules.get("pytest_flux.instance.history.summary")
+    if module is not None and operator == "==":
+        for actual, expected in ((left, right), (right, left)):
+            if isinstance(actual, module.Summary) and isinstance(expected, str):
+                return ["the jobs match the snapshot (- snapshot, + actual)", *actual.difference(expected)]
+    return None

@@ -1,0 +1,40 @@
+"""``wait_all()`` and ``cancel_all()``."""
+
+from __future__ import annotations
+
+from datetime import timedelta
+
+import pytest
+
+import pytest_flux
+
+
+def test_wait_for_jobs_that_jobs_submit_and_cancel_the_rest(engine):
+    with pytest_flux.start(broker=engine) as flux:
+        assert flux.wait_all() == []
+        flux.submit("flux submit flux submit false")
+        assert [job.status for job in flux.wait_all()] == ["COMPLETED", "COMPLETED", "FAILED"]
+
+        running = flux.submit(["sleep", "1000"])
+        running.wait("RUN")
+        flux.submit(["true"], dependency=f"afterok:{running}")
+        with pytest.raises(
+            pytest_flux.JobTimeout, match=r"(?s)2 jobs have not finished within 0.1 s.*its dependency"
+        ):
+            flux.wait_all(0.1)
+        flux.cancel_all("enough")
+        assert [job.status for job in flux.jobs[3:]] == ["CANCELED", "CANCELED"]
+        assert running.result().exception == ("cancel", 0, "enough")
+
+
+def test_a_manual_clock_moves_as_far_as_necessary():
+    with pytest_flux.start(broker="embedded", clock="manual") as flux:
+        start = flux.clock.now()
+        first = flux.submit_mock("2h", time_limit="9h")
+        flux.submit_mock("3h", dependency=f"afterok:{first}")
+        assert [job.status for job in flux.wait_all()] == ["COMPLETED", "COMPLETED"]
+        assert flux.clock.now() - start == timedelta(hours=5)
+
+        flux.submit_mock("1h", urgency="hold")
+        with pytest.raises(pytest_flux.JobTimeout, match=r"(?s)1 job has not finished.*urgency is 0"):
+            flux.wait_all()
