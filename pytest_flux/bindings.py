@@ -15,12 +15,12 @@ from __future__ import annotations
 
 import contextlib
 import functools
-import os
 import sys
 import warnings
 
 from pytest_flux.protocol.release import FOLLOWED, parse_release
 from pytest_flux.system import python_path
+from pytest_flux.system.unpatched import os
 
 FLUX_PYTHON = FOLLOWED.rpartition(".")[0]
 """The newest release of `flux-python` with which this replacement was tested."""

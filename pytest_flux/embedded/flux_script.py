@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import errno
-import os
 
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.system.optional_features import forbids_programs
+from pytest_flux.system.unpatched import open, os
 
 # The longest first line of a script before Linux 5.1. The kernel cuts longer lines without an error.
 _MAX_FIRST_LINE = 127

@@ -7,10 +7,10 @@ is often what a test asserts on, so a report must not change it.
 from __future__ import annotations
 
 import errno
-import os
 
 from pytest_flux import pedantic
 from pytest_flux.protocol.errors import FluxError, ProtocolError
+from pytest_flux.system.unpatched import os
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

@@ -5,10 +5,9 @@ On Linux, opening /dev/stderr reopens the file behind descriptor 2. That works f
 
 from __future__ import annotations
 
-import os
-
 from pytest_flux import pedantic
 from pytest_flux.system.sockets import socketpair
+from pytest_flux.system.unpatched import os
 
 
 def make_stream() -> tuple[int, int]:

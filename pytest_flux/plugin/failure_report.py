@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 import inspect
-import os
 import sys
-import time
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -14,6 +12,7 @@ from pytest_flux import pedantic
 from pytest_flux.plugin import options, summary
 from pytest_flux.plugin.current import is_subtest, is_teardown, set_item
 from pytest_flux.plugin.tracebacks import is_plain
+from pytest_flux.system.unpatched import os, time
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

@@ -175,8 +175,7 @@ def command(config: pytest.Config) -> int | None:
 
 
 def header(config: pytest.Config) -> str | None:
-    """The default engine of the tests, with its version and path."""
-    from pytest_flux import __version__
+    """Return the header line that names the default engine. With ``-v``, it includes the broker's path."""
     from pytest_flux.launcher.engine import find_engine
     from pytest_flux.launcher.spec import LaunchError
 
@@ -188,9 +187,8 @@ def header(config: pytest.Config) -> str | None:
         engine = find_engine(broker, os.environ, rehearsal=True)
     except LaunchError as error:
         return f"flux: broker={broker}: {error}"
-    if engine.kind == "embedded":
-        return f"flux: embedded broker, pytest-flux {__version__}, {engine.broker}"
-    return f"flux: flux-core {_version(engine.prefix(os.environ))}, {engine.broker}"
+    name = "embedded broker" if engine.kind == "embedded" else f"flux-core {_version(engine.prefix(os.environ))}"
+    return f"flux: {name}, {engine.broker}" if config.getoption("verbose") > 0 else f"flux: {name}"
 
 
 def _version(prefix: str) -> str:

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import os
 import shlex
-import shutil
 import sys
 from typing import TYPE_CHECKING, Any
+
+from pytest_flux.system.unpatched import os, shutil
 
 if TYPE_CHECKING:
     from collections.abc import Iterable

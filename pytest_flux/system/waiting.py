@@ -6,6 +6,7 @@ this module, so that time can move while its threads wait for a broker.
 
 from __future__ import annotations
 
+import time as _patched_time
 from _thread import _local
 
 from pytest_flux.system.unpatched import select, time
@@ -13,6 +14,14 @@ from pytest_flux.system.unpatched import select, time
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection
+    from typing import Protocol
+
+    class _Time(Protocol):
+        def time(self) -> float: ...
+
+        def monotonic(self) -> float: ...
+
+        def sleep(self, seconds: float, /) -> None: ...
 
 
 class _RealTime(_local):
@@ -59,3 +68,8 @@ wait_for_input: Callable[..., list[tuple[int, int]]] = _poll
 
 ``descriptors`` are those of ``poll``. With ``is_real``, the timeout is in real time, whatever the process follows.
 """
+
+
+def followed_time() -> _Time:
+    """Return a ``time`` module with the instance's time if this process follows it, and real time otherwise."""
+    return time if wait_for_input is _poll else _patched_time

@@ -7,10 +7,10 @@ chooses them.
 
 from __future__ import annotations
 
-import os
 from operator import attrgetter
 
 from pytest_flux.report import page
+from pytest_flux.system.unpatched import os
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

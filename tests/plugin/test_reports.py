@@ -379,14 +379,16 @@ def test_junit_has_each_failure_with_its_own_jobs(run: Run, pytester: pytest.Pyt
 
 def test_header_names_the_engine(run: Run) -> None:
     result = run("def test(): pass\n")
-    result.stdout.fnmatch_lines(["flux: embedded broker, pytest-flux *, *embedded/libexec/flux-broker"])
+    result.stdout.fnmatch_lines(["flux: embedded broker"])
+    result = run("def test(): pass\n", "-v")
+    result.stdout.fnmatch_lines(["flux: embedded broker, *embedded/libexec/flux-broker"])
 
 
 @pytest.mark.system_flux
 def test_header_names_a_real_engine(run: Run, system_flux: str) -> None:
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("PATH", f"{system_flux.rpartition('/')[0]}:/usr/bin:/bin")
-        result = run("def test(): pass\n", "--flux-broker=system")
+        result = run("def test(): pass\n", "--flux-broker=system", "-v")
     result.stdout.fnmatch_lines(["flux: flux-core [0-9]*.[0-9]*.[0-9]*, */flux-broker"])
 
 

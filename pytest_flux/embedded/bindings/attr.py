@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import errno
-import os
 import sys
 from typing import Any
 
@@ -15,6 +14,7 @@ from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.hostlist import decode_hostlist, encode_hostlist
 from pytest_flux.protocol.idset import decode_idset, encode_idset
 from pytest_flux.protocol.release import FOLLOWED, parse_release
+from pytest_flux.system.unpatched import os
 
 
 @function("flux_t *, char * -> char *")

@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import os
 import sys
-import time
 from typing import Any
 
 from pytest_flux.embedded.bindings.ffi import NULL, chars, ffi, text
@@ -13,6 +11,8 @@ from pytest_flux.embedded.bindings.library import function
 from pytest_flux.embedded.bindings.message import request
 from pytest_flux.embedded.bindings.rpc import get_attribute
 from pytest_flux.protocol.stdlog import LogEntry, encode_entry, format_timestamp, severity_name, split_text
+from pytest_flux.system.unpatched import os
+from pytest_flux.system.waiting import followed_time
 
 _USER = 0
 """The syslog facility "user-level": RFC 5424, section 6.2.1."""
@@ -54,7 +54,7 @@ def flux_log(h: Any, level: int, fmt: Any, *_: Any) -> int:
         entry = LogEntry(
             level & 7,
             _USER,
-            format_timestamp(time.time()),
+            format_timestamp(followed_time().time()),
             context.hostname,
             context.appname,
             context.procid,

@@ -13,7 +13,6 @@ no init callback from the user.
 from __future__ import annotations
 
 import errno
-import os
 from collections import deque
 from collections.abc import Callable
 from typing import Any
@@ -23,6 +22,7 @@ from pytest_flux.embedded.bindings.handle import Handle
 from pytest_flux.embedded.bindings.library import function
 from pytest_flux.embedded.bindings.reactor import Reactor, ReadyWatcher, TimerWatcher
 from pytest_flux.protocol.message import Message
+from pytest_flux.system.unpatched import os
 
 Result = tuple[int, str | None, Any]
 """How a future was fulfilled: errno (0: none), the text of the error, the value."""

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import errno
 import sys
-import time
 from fnmatch import fnmatchcase
 from typing import Any
 
@@ -26,6 +25,7 @@ from pytest_flux.embedded.bindings.reactor import Reactor
 from pytest_flux.embedded.bindings.trace import describe
 from pytest_flux.embedded.bindings.wire import Wire
 from pytest_flux.protocol.message import Message
+from pytest_flux.system.waiting import followed_time
 
 OPEN_FLAGS = 127
 
@@ -80,7 +80,7 @@ class Handle:
     def trace(self, message: Message) -> None:
         """Print a sent or received message on stderr, if the handle was opened with ``FLUX_O_TRACE``."""
         if self.flags & FLUX_O_TRACE:
-            now = time.monotonic()
+            now = followed_time().monotonic()
             sys.stderr.write(describe(message, now - self.aux.setdefault("first trace", now)))
 
     def complain_of_matchtag(self, text: str) -> None:

@@ -6,7 +6,6 @@
 from __future__ import annotations
 
 import errno
-import os
 from collections.abc import Callable
 from typing import Any
 
@@ -16,6 +15,7 @@ from pytest_flux.embedded.bindings.library import function as _function
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.hwloc import Topology
 from pytest_flux.protocol.idset import decode_idset, encode_idset
+from pytest_flux.system.unpatched import os
 
 _TYPES = ("machine", "numanode", "package", "die", "group", "core", "pu", "bridge", "pcidev", "osdev", "misc")
 

@@ -5,8 +5,6 @@ from __future__ import annotations
 import errno
 import json
 import math
-import os
-import time
 from typing import Any
 
 from pytest_flux.embedded.bindings.constants import (
@@ -46,6 +44,8 @@ from pytest_flux.protocol.job_state import (
 from pytest_flux.protocol.json_value import decode_json
 from pytest_flux.protocol.signed_jobspec import sign_none, unwrap_none
 from pytest_flux.protocol.wait_status import describe_failure, exit_code
+from pytest_flux.system.unpatched import os
+from pytest_flux.system.waiting import followed_time
 
 # -- ids
 
@@ -432,7 +432,7 @@ def flux_job_timeleft(h: Handle, errp: Any, timeleft: Any) -> int:
 def _instance_time(h: Handle) -> float | None:
     """The current time of the instance, whose clock may be simulated; None, with errno set, if a request fails."""
     if get_attribute(h, "clock.mode") is None:
-        return time.time() if ffi.errno == errno.ENOENT else None
+        return followed_time().time() if ffi.errno == errno.ENOENT else None
     future = call_json(h, "clock.now", {}, 0)
     now = None if future is NULL else response_member(future, "now")
     return None if now is None else float(now)

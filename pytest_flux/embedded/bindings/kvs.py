@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import errno
 import json
-import os
 from typing import Any
 
 from pytest_flux.embedded.bindings.constants import (
@@ -38,6 +37,7 @@ from pytest_flux.protocol import treeobj
 from pytest_flux.protocol.blobref import blobref_of
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.treeobj import DIR, DIRREF, SYMLINK, VAL, TreeObject, decode_treeobj
+from pytest_flux.system.unpatched import os
 
 _WATCH_FLAGS = FLUX_KVS_WATCH_FULL | FLUX_KVS_WATCH_UNIQ | FLUX_KVS_WATCH_APPEND | FLUX_KVS_WATCH_INITIAL_SENTINEL
 _WATCH_SERVICE = FLUX_KVS_WATCH | FLUX_KVS_WAITCREATE | FLUX_KVS_STREAM

@@ -8,13 +8,13 @@ A broker module defines ``mod_main(h, *args)``, or one class that is derived fro
 from __future__ import annotations
 
 import errno
-import os
 import sys
 import traceback
 from importlib import import_module
 
 from pytest_flux.embedded.bindings.core import ffi, lib
 from pytest_flux.system.python_path import NO_FLUX
+from pytest_flux.system.unpatched import os
 
 
 def main(path: str) -> int:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import errno
-import os
 from typing import Any
 
 from pytest_flux.client.connection import SYSTEM_URI, default_uri
@@ -13,6 +12,7 @@ from pytest_flux.embedded.bindings.handle import OPEN_FLAGS, Handle
 from pytest_flux.embedded.bindings.library import function
 from pytest_flux.embedded.bindings.rpc import get_attribute
 from pytest_flux.embedded.bindings.wire import LoopWire, Wire
+from pytest_flux.system.unpatched import os
 
 
 def open_handle(uri: str | None, flags: int = 0) -> Handle:

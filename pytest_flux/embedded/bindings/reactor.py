@@ -19,10 +19,6 @@ from __future__ import annotations
 import errno
 import heapq
 import itertools
-import os
-import select
-import signal
-import time
 from typing import Any
 
 from pytest_flux.embedded.bindings.constants import FLUX_POLLERR, FLUX_POLLIN, FLUX_POLLOUT
@@ -30,6 +26,8 @@ from pytest_flux.embedded.bindings.ffi import NULL, Argument, ctype, fail, ffi
 from pytest_flux.embedded.bindings.library import function
 from pytest_flux.embedded.bindings.wire import LONGEST_POLL, Wire
 from pytest_flux.system import waiting
+from pytest_flux.system.unpatched import os, select, signal
+from pytest_flux.system.waiting import followed_time
 
 FLUX_REACTOR_NOWAIT, FLUX_REACTOR_ONCE = 1, 2
 
@@ -136,7 +134,7 @@ class Reactor:
         if not self.timers:
             return None
         # Round up, so that the timer is due after the wait.
-        return min(max(self.timers[0][0] - time.monotonic(), 0), LONGEST_POLL) * 1000 + 1
+        return min(max(self.timers[0][0] - followed_time().monotonic(), 0), LONGEST_POLL) * 1000 + 1
 
     def _wait(self, timeout: float | None) -> list[DescriptorWatcher]:
         poll = select.poll()
@@ -177,7 +175,7 @@ class Reactor:
 
     def _fire_timers(self) -> bool:
         """Call the timers that are due. Returns whether there was one."""
-        now = time.monotonic()
+        now = followed_time().monotonic()
         due: list[TimerWatcher] = []
         # expire() never sets the next deadline of a periodic timer into the past, so that a late timer is not due
         # twice in one iteration.
@@ -317,7 +315,7 @@ class TimerWatcher(Watcher):
 
     def _add(self) -> None:
         self.reactor.armed += 1
-        self._arm(time.monotonic() + self.after)
+        self._arm(followed_time().monotonic() + self.after)
 
     def _remove(self) -> None:
         self.reactor.armed -= 1
@@ -505,7 +503,7 @@ def flux_reactor_stop_error(r: Reactor) -> None:
 @function("flux_reactor_t * -> double")
 def flux_reactor_now(r: Reactor) -> float:
     """The current time: flux_reactor_now(3)."""
-    return time.time()
+    return followed_time().time()
 
 
 @function("flux_reactor_t * -> void")
@@ -516,7 +514,7 @@ def flux_reactor_now_update(r: Reactor) -> None:
 @function("-> double")
 def flux_reactor_time() -> float:
     """The current time: flux_reactor_now(3)."""
-    return time.time()
+    return followed_time().time()
 
 
 # -- watchers
@@ -572,7 +570,7 @@ def flux_watcher_next_wakeup(w: Watcher) -> float:
     """Return the time at which a timer expires next: flux_periodic_watcher_create(3)."""
     for deadline, token, watcher in w.reactor.timers:
         if watcher is w and token == watcher.token:
-            return time.time() + deadline - time.monotonic()
+            return followed_time().time() + deadline - followed_time().monotonic()
     return float(fail(errno.EINVAL))
 
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import errno
-import time
 from typing import Any
 
 from pytest_flux.embedded.bindings.constants import FLUX_NODEID_ANY, FLUX_NODEID_UPSTREAM
@@ -23,6 +22,7 @@ from pytest_flux.protocol.message import (
     RESPONSE,
     Message,
 )
+from pytest_flux.system.waiting import followed_time
 
 NORESPONSE, STREAMING = 1, 2
 _IMMUTABLE = 1
@@ -87,7 +87,7 @@ class Rpc(Call):
             return _wait_in_vain(timeout)
         wire, matchtag = handle.wire, self.matchtag
         wire.sweep()
-        deadline = None if timeout < 0 else time.monotonic() + timeout
+        deadline = None if timeout < 0 else followed_time().monotonic() + timeout
         messages, position = wire.messages, 0
         while True:
             while position < len(messages):
@@ -102,7 +102,7 @@ class Rpc(Call):
                 self.finish()
                 self.future.fail_for_good((wire.error, None, NULL))
                 return 0
-            remaining = None if deadline is None else deadline - time.monotonic()
+            remaining = None if deadline is None else deadline - followed_time().monotonic()
             if remaining is not None and remaining <= 0:
                 return int(fail(errno.ETIMEDOUT))
             wire.wait(remaining)
@@ -115,7 +115,7 @@ def _wait_in_vain(timeout: float) -> int:
     """
     if timeout < 0:
         return int(fail(errno.EDEADLK))
-    time.sleep(timeout)
+    followed_time().sleep(timeout)
     return int(fail(errno.ETIMEDOUT))
 
 

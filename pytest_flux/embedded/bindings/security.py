@@ -7,7 +7,6 @@ mechanisms fail with an error that says they need flux-security.
 from __future__ import annotations
 
 import errno
-import os
 from collections.abc import Callable
 from typing import Any
 
@@ -16,6 +15,7 @@ from pytest_flux.embedded.bindings.ffi import NULL, chars, ctype, fail, put, tex
 from pytest_flux.embedded.bindings.library import F
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.signed_jobspec import sign_none, unwrap_none
+from pytest_flux.system.unpatched import os
 
 FLUX_SECURITY_DISABLE_PATH_PARANOIA, FLUX_SECURITY_FORCE_PATH_PARANOIA = 1, 2
 FLUX_SIGN_NOVERIFY = 1

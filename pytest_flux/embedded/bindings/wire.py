@@ -3,10 +3,6 @@
 from __future__ import annotations
 
 import errno
-import os
-import select
-import socket
-import time
 from collections import deque
 from contextlib import suppress
 
@@ -24,6 +20,9 @@ from pytest_flux.protocol.message import (
 )
 from pytest_flux.system import waiting
 from pytest_flux.system.optional_features import epoll
+from pytest_flux.system.sockets import socket
+from pytest_flux.system.unpatched import os, select
+from pytest_flux.system.waiting import followed_time
 
 _CHUNK = 1 << 16
 
@@ -34,7 +33,7 @@ _FEW = 50
 """Unwanted responses are searched for only if more than this number of messages wait."""
 
 
-class _Connection(socket.socket):
+class _Connection(socket):
     """A socket that closes itself without a ResourceWarning, because programs need not close their handles."""
 
     def __del__(self) -> None:
@@ -246,4 +245,4 @@ class LoopWire(Wire):
         if timeout is None:
             self.error = self.error or errno.EDEADLK
         else:
-            time.sleep(timeout)
+            followed_time().sleep(timeout)
