@@ -6,11 +6,13 @@ to rank 0. The state behind the services is in subsystems.py.
 
 from __future__ import annotations
 
+import errno
 from collections.abc import Callable, Sequence
 
 from pytest_flux.embedded.broker.core.service import LazyService
-from pytest_flux.embedded.broker.modules.table import MODULES, decode_arguments
+from pytest_flux.embedded.broker.modules.table import FLUXION, decode_arguments
 from pytest_flux.protocol.errors import FluxError
+from pytest_flux.protocol.schedulers import FEASIBILITY, QMANAGER, RESOURCE
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -36,8 +38,18 @@ class LazyServices:
         self._subsystems = subsystems
         self._modules = subsystems.modules
         makers = self._makers_of_rank_0() if router.rank == 0 else self._makers_of_others()
-        provider = {service: name for name, module in MODULES.items() for service in (name, *module.services)}
-        self.services = [LazyService(name, router, make, provider.get(name)) for name, make in makers.items()]
+        if subsystems.fluxion is not None:
+            makers |= {name: self._fluxion_maker(name) for name in FLUXION}
+        # A service such as `sched` has a placeholder for each module that can provide it.
+        providers: dict[str, list[str | None]] = {}
+        for name, module in self._modules.builtin.items():
+            for service in (name, *module.services):
+                providers.setdefault(service, []).append(name)
+        self.services = [
+            LazyService(name, router, make, provider)
+            for name, make in makers.items()
+            for provider in providers.get(name, [None])
+        ]
 
     def enable(self) -> None:
         """Add the services of loaded modules to the router."""
@@ -58,6 +70,8 @@ class LazyServices:
         decoded = decode_arguments(name, arguments)
         was_implicit = self._modules.is_implicit(name)
         if was_implicit:
+            if name in FLUXION:
+                raise FluxError(errno.EEXIST)
             if not decoded:
                 self._modules.keep(name)
                 return
@@ -83,13 +97,17 @@ class LazyServices:
     def remove(self, name: str) -> None:
         """Remove a module. FluxError ENOENT if it is not loaded, EPERM if it cannot be removed."""
         self._modules.remove(name)
+        if name == RESOURCE:
+            # Fluxion's other modules exit when this one does.
+            for dependent in filter(self._modules.__contains__, (QMANAGER, FEASIBILITY)):
+                self.remove(dependent)
         for lazy in self.services:
             if lazy.module == name:
                 lazy.disable()
         self._subsystems.drop_module(name)
         if name == "job-manager":
             # These services hold a reference to the job manager that has just been dropped.
-            self._renew("job-exec", "job-info", "job-ingest", "job-list", "sched-simple")
+            self._renew("job-exec", "job-info", "job-ingest", "job-list", "sched-simple", *FLUXION)
 
     def _renew(self, *names: str) -> None:
         for lazy in self.services:
@@ -185,7 +203,7 @@ class LazyServices:
         from pytest_flux.embedded.broker.services.resource import ResourceService
 
         return ResourceService(
-            self._router, self._log, self._subsystems.inventory, lambda: "sched-simple" in self._modules
+            self._router, self._log, self._subsystems.inventory, lambda: self._modules.has_scheduler
         )
 
     def _make_remote_resource(self) -> Service:
@@ -250,6 +268,16 @@ class LazyServices:
 
         return SchedSimpleService(self._router, self._log, self._subsystems.run_jobs().alloc)
 
+    def _fluxion_maker(self, name: str) -> Callable[[], Service]:
+        def make() -> Service:
+            from pytest_flux.embedded.broker.fluxion.services import SERVICES
+
+            assert self._subsystems.fluxion is not None
+            self._subsystems.run_jobs()
+            return SERVICES[name](self._router, self._log, self._subsystems.fluxion)
+
+        return make
+
     def _make_heartbeat(self) -> Service:
         from pytest_flux.embedded.broker.services.heartbeat import HeartbeatService
 
@@ -258,7 +286,7 @@ class LazyServices:
     def _make_feasibility(self) -> Service:
         from pytest_flux.embedded.broker.services.sched import FeasibilityService
 
-        return FeasibilityService(self._router, self._log, self._subsystems.run_jobs().scheduler)
+        return FeasibilityService(self._router, self._log, self._subsystems.run_jobs().alloc)
 
 
 def preload() -> None:

@@ -28,6 +28,7 @@ from pytest_flux.embedded.broker.core.log import BrokerLog
 from pytest_flux.embedded.broker.lazy_services import preload
 from pytest_flux.embedded.broker.lifecycle.runat import extra_scripts, load_crontabs
 from pytest_flux.embedded.broker.modules.table import Modules
+from pytest_flux.protocol import schedulers
 from pytest_flux.protocol.duration import parse_duration
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.hostlist import decode_hostlist, encode_hostlist
@@ -223,6 +224,7 @@ def _make(
         boot.rank,
         is_explicit="broker.rc1_path" in attributes and not recovery.is_recovery(attributes),
         has_rc3="broker.rc3_path" in attributes,
+        has_fluxion=_choose_scheduler(config) == "fluxion",
     )
     for name, value in defaults.ATTRIBUTES.items():
         attributes.setdefault(name, value)
@@ -237,6 +239,16 @@ def _make(
         raise StartError(str(error)) from None
     _define_phases(broker, options.arguments, has_own_scripts=modules.is_explicit)
     return broker
+
+
+def _choose_scheduler(config: dict[str, Any]) -> str | None:
+    """Return the scheduler named in the environment or implied by Fluxion's tables. Nested instances inherit it."""
+    if not os.environ.get(schedulers.VARIABLE) and config.keys() & schedulers.FLUXION_MODULES:
+        os.environ[schedulers.VARIABLE] = "fluxion"
+    name = os.environ.get(schedulers.VARIABLE)
+    if name and name not in schedulers.SCHEDULERS:
+        raise StartError(f"invalid {schedulers.VARIABLE}={name}: expected {' or '.join(schedulers.SCHEDULERS)}")
+    return name
 
 
 def _is_new(attributes: Attributes) -> bool:

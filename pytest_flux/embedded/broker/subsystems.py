@@ -19,6 +19,7 @@ from pytest_flux.embedded.broker.core import defaults
 from pytest_flux.embedded.broker.modules.table import Arguments, ModuleConfig, Modules
 from pytest_flux.protocol.blobref import DIGEST_SIZES
 from pytest_flux.protocol.errors import FluxError
+from pytest_flux.protocol.schedulers import FLUXION_MODULES, QMANAGER
 from pytest_flux.protocol.stdlog import LOG_DEBUG, LOG_ERR, LOG_INFO
 
 TYPE_CHECKING = False
@@ -30,6 +31,7 @@ if TYPE_CHECKING:
     from pytest_flux.embedded.broker.core.router import Router
     from pytest_flux.embedded.broker.exec.job_exec import JobExec
     from pytest_flux.embedded.broker.exec.shells import Shells
+    from pytest_flux.embedded.broker.fluxion.modules import Fluxion
     from pytest_flux.embedded.broker.jobs.manager import JobManager
     from pytest_flux.embedded.broker.kvs import Kvs
     from pytest_flux.embedded.broker.kvs.content_store import ContentStore
@@ -81,6 +83,11 @@ class Subsystems:
         # Whether content-sqlite wrote all blobs before it was removed. If not, it can still do so when loaded again.
         self._is_written = True
         self._lasts = False
+        self.fluxion: Fluxion | None = None
+        if router.rank == 0 and QMANAGER in modules.builtin:
+            from pytest_flux.embedded.broker.fluxion import modules as fluxion
+
+            self.fluxion = fluxion.Fluxion(modules, config, log)
         if router.rank == 0 and not modules.is_explicit:
             attributes.setdefault("content.backing-module", "content-sqlite")
             backing = attributes.get("content.backing-module")
@@ -243,11 +250,13 @@ class Subsystems:
         if "resource" not in self.modules:
             return
         manager.update.follow(self.inventory)
-        if "sched-simple" not in self.modules:
+        if not self.modules.has_scheduler:
             self.inventory.allocated = manager.alloc.allocated
         elif self._supply is None:
             from pytest_flux.embedded.broker.resource.inventory import Supply
 
+            if self.fluxion is not None and QMANAGER in self.modules:
+                self.fluxion.attach(manager.alloc)
             self._configure_scheduler(manager, self._config)
             self._supply = Supply(self.inventory, manager.alloc, self._log)
 
@@ -272,6 +281,8 @@ class Subsystems:
         if self._supply is not None:
             self._supply.end()
             self._supply = None
+            if self._manager is not None:
+                self._manager.alloc.builtin = self._manager.scheduler
 
     def play_jobs(self) -> JobManager:
         """The job manager without executor and resources, for a caller that replaces them."""
@@ -455,6 +466,8 @@ class Subsystems:
 
             check_pipeline(arguments)
             self._tell_validator(self._config, arguments)
+        elif name in FLUXION_MODULES and self.fluxion is not None:
+            self.fluxion.open(name, self._config)
         elif name == "sched-simple":
             from pytest_flux.embedded.broker.services.sched import read_depth
 
@@ -507,7 +520,7 @@ class Subsystems:
             # Keep the executor, because jobs may still be running after the module is removed.
             if self._manager is not None:
                 self._manager.start.lose("disconnect")
-        elif name == "sched-simple":
+        elif name in ("sched-simple", QMANAGER):
             self._cut_supply()
             self.connect()
 

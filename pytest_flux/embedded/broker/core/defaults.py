@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 
+from pytest_flux.protocol import schedulers
 from pytest_flux.protocol.release import FOLLOWED
 from pytest_flux.system import python_path
 
@@ -54,7 +55,9 @@ def environ(rundir: str, base: Mapping[str, str]) -> dict[str, str]:
     is the one in the rundir.
     """
     own, path = os.path.join(rundir, "bin"), base.get("PATH", os.defpath)
+    scheduler = os.environ.get(schedulers.VARIABLE)
     return {
+        **({schedulers.VARIABLE: base.get(schedulers.VARIABLE, scheduler)} if scheduler else {}),
         "FLUX_CONNECTOR_PATH": LIBEXEC,
         "FLUX_EXEC_PATH": LIBEXEC,
         "FLUX_MODULE_PATH": LIBEXEC,

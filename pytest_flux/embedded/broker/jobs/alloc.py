@@ -15,6 +15,7 @@ from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.job_state import FLAG_DEBUG, PRIORITY_MIN, SCHED
 from pytest_flux.protocol.resource_pool import ResourcePool
 from pytest_flux.protocol.resource_set import ResourceSet
+from pytest_flux.protocol.schedulers import QMANAGER
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -22,6 +23,7 @@ if TYPE_CHECKING:
 
     from pytest_flux.embedded.broker.core.log import BrokerLog
     from pytest_flux.embedded.broker.core.router import Router
+    from pytest_flux.embedded.broker.fluxion.scheduler import Allocation, FluxionScheduler
     from pytest_flux.embedded.broker.jobs.housekeeping import Housekeeping
     from pytest_flux.embedded.broker.jobs.job import Job, JobTable
     from pytest_flux.embedded.broker.jobs.queues import Queues
@@ -69,8 +71,9 @@ class AnyScheduler(Protocol):
 class Alloc:
     """The jobs in SCHED, and the scheduler that allocates resources to them.
 
-    ``scheduler`` is the built-in scheduler. While the module sched-simple is not loaded, jobs are sent to the user's
-    scheduler instead: ``module`` is the connection to that scheduler.
+    ``scheduler`` is sched-simple. ``builtin`` is the built-in scheduler in use: that one, or the one that imitates
+    Fluxion, which is created from ``wiring``. While neither is loaded, jobs are sent to the user's scheduler through
+    ``module``.
     """
 
     def __init__(
@@ -88,7 +91,9 @@ class Alloc:
         self._events = events
         self._batch = batch
         self._queues = queues
-        self.scheduler = Scheduler(reactor.clock, self._allocated, self._denied, self._annotate)
+        self.wiring = reactor.clock, self._allocated, self._denied, self._annotate
+        self.scheduler = Scheduler(*self.wiring)
+        self.builtin: Scheduler | FluxionScheduler = self.scheduler
         self.module = SchedulerModule(router, log, self._grant, self._denied, self._annotate, self._requested)
         self._current: AnyScheduler = self.module
         self._window = Window(self.scheduler, self._annotate)
@@ -103,13 +108,13 @@ class Alloc:
 
     def go_online(self, pool: ResourcePool) -> None:
         """Let the built-in scheduler use the resources of ``pool``. Jobs that hold resources keep them."""
-        self.scheduler.pool = pool
-        self._use(self.scheduler)
-        for job, clean in self.hello(partial_ok=self.scheduler.knows_parts):
+        self.builtin.go_online(pool)
+        self._use(self.builtin)
+        for job, clean in self.hello(partial_ok=self.builtin.knows_parts):
             try:
-                self.scheduler.restore(job)
+                self.builtin.restore(job)
                 if clean:
-                    self.scheduler.release(job, clean, final=False)
+                    self.builtin.release(job, clean, final=False)
             except ProtocolError as error:
                 # The pool lacks resources that the job holds. This is an error if the job is running, but not if the
                 # job is only in housekeeping.
@@ -121,7 +126,7 @@ class Alloc:
         """Stop the built-in scheduler. Jobs keep their resources."""
         self._is_deferred = False
         self._use(self.module)
-        self.scheduler.go_offline()
+        self.builtin.go_offline()
 
     def begin(self, sender: str, limit: int) -> int:
         """Let the scheduler module that sends messages as ``sender`` take over. Return the number of waiting jobs.
@@ -130,7 +135,9 @@ class Alloc:
         built-in scheduler is loaded.
         """
         if self._current is not self.module:
-            raise FluxError(errno.EEXIST, "the module sched-simple is loaded")
+            raise FluxError(
+                errno.EEXIST, f"the module {'sched-simple' if self.builtin is self.scheduler else QMANAGER} is loaded"
+            )
         self.module.begin(sender, limit)
         self.plan()
         return len(self.module)
@@ -181,7 +188,7 @@ class Alloc:
 
     def _add(self, job: Job) -> None:
         self._current.add(job)
-        if job.is_queued and self._current is self.scheduler:
+        if job.is_queued and self._current is self.builtin:
             self._requested(job)
 
     def dequeue(self, job: Job) -> None:
@@ -205,7 +212,7 @@ class Alloc:
 
     def update_expiration(self, job: Job, expiration: float) -> None:
         """Apply a new time limit of a running job. This may allow a waiting job to start."""
-        self.scheduler.update_expiration(job, expiration)
+        self.builtin.update_expiration(job, expiration)
         self.plan()
 
     def plan(self) -> None:
@@ -220,6 +227,8 @@ class Alloc:
             self._current.schedule()
             if self.scheduler.flags & EXPLAIN:
                 self._window.explain()
+            elif self._current is self.scheduler and self.scheduler.policy == "fcfs":
+                self._window.forecast()
 
     def defer(self, *, deferred: bool) -> None:
         """Suspend the built-in scheduler, or resume it."""
@@ -253,7 +262,7 @@ class Alloc:
         if job.flags & FLAG_DEBUG:
             self._events.post(job, "debug.alloc-request")
 
-    def _allocated(self, job: Job, grant: Grant) -> None:
+    def _allocated(self, job: Job, grant: Grant | Allocation) -> None:
         resources = grant.encode()
         # Write R with blanks, as flux-core's scheduler does, because `flux job info --base` shows the text unchanged.
         text = _encode(resources).encode("utf-8", "surrogatepass")

@@ -1,39 +1,30 @@
-"""The scheduler: it decides which job gets resources next.
+"""The built-in scheduler, sched-simple: it decides which job gets resources next.
 
-The problem: jobs wait in the order of priority, then of submission. In strict order, nodes stay idle while the first
-job in the queue waits for many of them. But if every job that fits may start, small jobs can delay a wide one for
-ever.
+Jobs wait in order of priority, then of submission. ``[sched-simple] queue-policy`` selects one of three policies:
 
-An instance can have one of three policies (``[sched-simple] queue-policy``, with Fluxion's names):
+* ``fcfs``: strict order. This is the default and flux-core's only policy, so a test that needs backfill fails here
+  as it would there.
+* ``easy``: the first waiting job, the *head*, has a reservation for the earliest time at which it fits. A later job
+  may start now if it finishes before that time, or if it leaves enough resources for the head (the "extra nodes" of
+  Mu'alem and Feitelson, IEEE TPDS 12(6), 2001).
+* ``conservative``: every waiting job has a reservation (``plan.py``).
 
-* ``fcfs``, first come, first served: strict order. It is the default, as in flux-core's sched-simple, so that a test
-  that needs backfill also fails here.
-* ``easy``, EASY backfill: the first job in the queue, the head, has a reservation for the earliest time at which it
-  fits. A later job may start now if it ends before that time, or if the head still fits at that time. (The resources
-  that the head then leaves free are the "extra nodes" of Mu'alem and Feitelson, IEEE TPDS 12(6), 2001.)
-* ``conservative``: each waiting job has a reservation, and no job may be delayed by a later one. See ``plan.py``.
+An EASY pass starts jobs in order until one does not fit. To find that job's start time, it releases running jobs in
+order of their end times in a copy of the pool, the *shadow*, until the head fits. It then tries the next
+``queue-depth`` jobs. A job that would still be running at the head's start time must also fit in the shadow.
 
-A pass of EASY works as follows. Start jobs from the head on while they fit; refuse those that can never run here. If
-the head does not fit, estimate its start time: in a copy of the pool, the *shadow*, release the resources of running
-jobs in the order of their ends, until the head fits. Then try the next ``queue-depth`` jobs, each with the pool and,
-if it would still run at the head's start time, with the shadow.
+Invariants:
 
-What must stay true:
+* A backfilled job never delays the head. If the head waits for a job without a time limit, its start time is unknown,
+  so later jobs get only nodes that the head can never use. The first of them that does not fit becomes a second head.
+* A job that waits for down or drained nodes reserves nothing; otherwise one broken node could idle the cluster.
+* After a pass, no job can start until something changes. Starting one job can change the nodes that another would
+  get, so a pass repeats until it starts nothing new.
+* The callbacks may add or remove jobs, so the queue is read again after each call.
+* A pass does no I/O, which lets trace replays use this class without a broker.
 
-* A backfilled job never delays the head. If the head waits for a job without time limit, its start time is unknown.
-  Other jobs then only get nodes that the head can never use, for example the nodes of another queue. Among these
-  other jobs, the first one that does not fit is treated as a new head. If a job waits for nodes that are down or
-  drained, no nodes are reserved for it: otherwise a whole cluster could be idle until somebody repairs them.
-* After a pass, no further job can start until something changes. Starting a job can change which nodes another job
-  would get, so that the other job can start, too. In this case, the pass tries all jobs again.
-* Three rules limit the time of a pass. ``queue-depth`` limits how many jobs backfill tries. In a shorter queue,
-  backfill skips jobs that need more cores than are free (``waiting_jobs.py``). If a request did not fit, equal
-  requests (``Request.key``) are not tried in the same pass. To find out whether a request can ever be satisfied, all
-  nodes must be checked. This is done once for each kind of request.
-* The scheduler only knows jobs, resources and the clock. It reports its decisions to the job manager with three
-  callbacks. Each of them may add or remove jobs, so the queue is read again after each call. ``debug`` is a function
-  that logs the debug messages of flux-core's sched-simple; None if these messages are not wanted.
-* A pass does no I/O. ``Alloc`` runs at most one for each round of the reactor.
+To keep a pass fast, backfill skips jobs that need more cores than are free (``waiting_jobs.py``) and requests equal
+to one that has just failed (``Request.key``). Feasibility is checked once per distinct request.
 """
 
 from __future__ import annotations
@@ -44,6 +35,7 @@ import os
 import sys
 from bisect import bisect_left, insort
 from collections.abc import Callable, Iterator
+from heapq import heappop, heappush
 
 from pytest_flux.embedded.broker.jobs.plan import ALL_RANKS, Plan
 from pytest_flux.embedded.broker.jobs.waiting_jobs import WaitingJobs
@@ -161,17 +153,17 @@ class Scheduler:
         self._queue = WaitingJobs() if queue is None else queue
         # With backfill: the jobs whose feasibility has not been checked yet.
         self._unchecked: list[int] = []
-        # ``_running`` has the resources and the end time of each running job; 0 means no end. ``_ends`` has all end
-        # times in ascending order; infinity means no end.
+        # The resources and expiration of each running job; 0 means no limit.
         self._running: dict[int, tuple[ResourceSet, float]] = {}
+        # (expiration, job id), sorted; infinity means no limit.
         self._ends: list[tuple[float, int]] = []
         self._estimated: tuple[Job, float] | None = None
+        # Caches by Request.key and Request.constraint_key, each with the resources that it is valid for.
         self._feasible: tuple[ResourceSet | None, dict[str, str]] = None, {}
         self._fulfilling: tuple[ResourceSet | None, dict[str, tuple[Wanted, int]]] = None, {}
-        # The state of one pass. ``_head`` is the first waiting job that has an estimated start time, with this time.
-        # For jobs whose start time is unknown, ``_unknown`` has the keys of the requests, and ``_closed`` has the
-        # reserved ranks. ``_open`` is the bit mask of all other ranks.
+        # The head of the current pass, and its estimated start time.
         self._head: tuple[Job, float] | None = None
+        # The requests of this pass whose start time is unknown, the ranks reserved for them, and a mask of the rest.
         self._unknown: set[str] = set()
         self._closed: set[int] = set()
         self._open = ALL_RANKS
@@ -181,6 +173,7 @@ class Scheduler:
         self.passes = 0
         self.window: int | None = WINDOW
         self.knows_parts = True
+        # Logs the debug messages of flux-core's sched-simple, if they are enabled.
         self.debug: Callable[[str], None] | None = None
 
     def configure(self, policy: str | None, depth: int | None) -> None:
@@ -229,6 +222,12 @@ class Scheduler:
         if self._estimated is not None and self._estimated[0] is job:
             self._estimated = None
 
+    def go_online(self, pool: ResourcePool) -> None:
+        """Use these resources, all of which are free. The caller then restores the running jobs."""
+        self.pool = pool
+        self._running.clear()
+        self._ends.clear()
+
     def go_offline(self) -> None:
         """Forget the resources, and which jobs hold them."""
         self.pool = None
@@ -245,8 +244,7 @@ class Scheduler:
         missing = sorted(rank for rank in resources if rank not in self.pool.resources)
         if missing:
             raise ProtocolError(f"allocation contains ranks not in resource pool: {missing}")
-        # A changed configuration may lack some cores or gpus of the job. Ignore these resources, so that the job does
-        # not return them to the pool at its end.
+        # The configuration may have lost some of the job's cores or GPUs. They must not enter the pool later.
         resources = resources.intersect(self.pool.resources)
         self.pool.take(resources)
         self._hold(job, resources, float(job.R["execution"].get("expiration", 0.0)))
@@ -307,6 +305,30 @@ class Scheduler:
         while look(self.pool):
             pass
         self._note_estimate()
+
+    def forecast(self, count: int) -> Iterator[tuple[Job, float]]:
+        """Estimate the start times of the first ``count`` jobs under fcfs, assuming that jobs use their time limits.
+
+        The estimates stop at a job that waits for one without a time limit, and after a job that has none itself.
+        """
+        if self.pool is None or not self._queue or not self._ends or self._ends[0][0] == math.inf:
+            return
+        shadow, begin = self.pool.copy(), self._clock.time()
+        ends = [(end, job_id, self._running[job_id][0]) for end, job_id in self._ends]
+        for job, request in self._queue.first(count):
+            wanted, _ = self._fulfils(request, self.pool)
+            while (found := shadow.find(request.need, wanted)) is None:
+                if not ends or ends[0][0] == math.inf:
+                    return
+                end = ends[0][0]
+                while ends and ends[0][0] == end:
+                    shadow.give_back(heappop(ends)[2])
+                begin = max(begin, end)
+            yield job, begin
+            if not request.duration:
+                return
+            shadow.take(found)
+            heappush(ends, (begin + request.duration, job.id, found))
 
     def _refuse_new(self, pool: ResourcePool) -> None:
         """Refuse new jobs that can never run here.
@@ -436,11 +458,10 @@ class Scheduler:
     def _backfill(self, pool: ResourcePool, head: Job, request: Request, begin: float, shadow: ResourcePool) -> bool:
         """Start jobs that do not delay the head. Return whether to try again.
 
-        ``request`` is that of the head. The head can start at ``begin``, when the resources in
-        ``shadow`` are free.
+        ``request`` is the head's. It can start at ``begin``, when the resources in ``shadow`` will be free.
         """
         time_left = begin - self._clock.time()
-        # The number of cores that are still free when the head has started. Backfilled jobs may still use them then.
+        # Cores that the head will not need. A backfilled job may keep these beyond the head's start.
         extra = shadow.free_cores - request.need.least_cores(1)
         blocked: set[tuple[str, bool]] = set()
         is_refused = is_changed = False
@@ -455,8 +476,7 @@ class Scheduler:
                 blocked.add((wanted.key, True))
             elif is_short or self._leaves_room(shadow, request, found):
                 self._start(job, wanted, pool, found, head)
-                # If an earlier job did not start because it would have got nodes that the head needs, that job may
-                # get other nodes now. So try again.
+                # A job that was skipped for picking the head's nodes may pick different ones now.
                 is_changed = is_refused
             else:
                 blocked.add((wanted.key, False))
@@ -479,8 +499,7 @@ class Scheduler:
         shadow = pool.copy()
         wanted = self._wanted(request, pool)
         begin: float | None = None
-        # Go through the end times of running jobs, and first only count the cores that become free. When there are
-        # enough cores, release the resources of all jobs that have ended, and check whether the request fits.
+        # Counting cores is much cheaper than updating the shadow, so update it only once enough cores are free.
         missing = request.need.least_cores(pool.fewest_cores) - pool.free_cores
         ended: list[ResourceSet] = []
         for place, (end, job_id) in enumerate(self._ends):

@@ -22,7 +22,7 @@ import os
 import signal
 import sys
 from collections.abc import Callable, Iterator
-from functools import partial
+from functools import cache, partial
 
 from pytest_flux.embedded.broker.core.defaults import LIBEXEC
 from pytest_flux.embedded.broker.core.service import Request
@@ -52,7 +52,7 @@ INIT, RUNNING, FINALIZING, EXITED = range(4)
 _LOADERS = {".so": "module-exec", ".py": "module-python-exec"}
 _IMMUTABLE = 1
 _PATIENCE = 5.0
-"""Seconds that modules get to end when the broker shuts down."""
+"""Seconds that modules get to exit when the broker shuts down, and that `flux` gets to answer."""
 
 
 def _split(path: str) -> tuple[str, str]:
@@ -70,8 +70,29 @@ def _split(path: str) -> tuple[str, str]:
 
 
 def find_module(name: str, environ: Mapping[str, str]) -> str | None:
-    """The path of a module in FLUX_MODULE_PATH."""
-    for directory in environ.get("FLUX_MODULE_PATH", "").split(":"):
+    """Return the path of a module in FLUX_MODULE_PATH, or else among those of the flux-core on PATH."""
+    found = _search(name, environ.get("FLUX_MODULE_PATH", ""))
+    if found is None and (flux := find_flux(environ)) is not None:
+        found = _search(name, _module_path_of(flux))
+    return found
+
+
+@cache
+def _module_path_of(flux: str) -> str:
+    """Ask flux-core's `flux` where its modules are. Only programs that it starts get FLUX_MODULE_PATH."""
+    import subprocess
+
+    command = [flux, "config", "builtin", "module_path"]
+    try:
+        return subprocess.check_output(
+            command, stdin=subprocess.DEVNULL, stderr=subprocess.DEVNULL, text=True, timeout=_PATIENCE
+        ).strip()
+    except (OSError, ValueError, subprocess.SubprocessError):
+        return ""
+
+
+def _search(name: str, path: str) -> str | None:
+    for directory in path.split(":"):
         try:
             files = sorted(os.listdir(directory or "."))
         except OSError:

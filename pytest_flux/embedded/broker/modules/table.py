@@ -29,6 +29,7 @@ from collections.abc import Iterator, Mapping, Sequence
 
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.record import NamedTuple
+from pytest_flux.protocol.schedulers import FEASIBILITY, QMANAGER, RESOURCE
 
 
 class Module(NamedTuple):
@@ -91,6 +92,13 @@ MODULES = {
 }
 """The built-in modules, in the order in which flux-core's rc1 loads them (etc/modprobe/modprobe.toml)."""
 
+FLUXION = {
+    RESOURCE: Module(only_rank_0=True),
+    FEASIBILITY: Module(("feasibility",), only_rank_0=True),
+    QMANAGER: Module(("sched",), only_rank_0=True),
+}
+"""Modules that are built in only with ``scheduler="fluxion"``. fluxion/options.py checks their arguments."""
+
 BUILTINS = ("config", "connector-local", "groups", "rexec", "overlay")
 """The modules that flux-core's broker loads by itself (modhash.c)."""
 
@@ -103,7 +111,8 @@ def decode_arguments(name: str, arguments: Sequence[object]) -> Arguments:
     decoded: Arguments = {}
     for argument in arguments:
         key, equals, value = str(argument).partition("=")
-        if key + equals not in MODULES[name].options:
+        is_known = bool(equals) if name in FLUXION else key + equals in MODULES[name].options
+        if not is_known:
             raise FluxError(errno.EINVAL, f"{name}: unknown option: {argument}")
         decoded[key] = value
     return decoded
@@ -133,20 +142,32 @@ class ModuleConfig(Mapping[str, object]):
 class Modules:
     """The loaded modules, with their arguments.
 
-    ``is_explicit`` is set if the user has chosen the script rc1, ``has_rc3`` if the user has chosen rc3.
+    ``is_explicit`` is set if the user has chosen the script rc1, ``has_rc3`` if the user has chosen rc3. With
+    ``has_fluxion``, Fluxion's modules are built in and are loaded instead of sched-simple. ``builtin`` contains all
+    modules that are built in, loaded or not.
     """
 
-    def __init__(self, rank: int, *, is_explicit: bool = False, has_rc3: bool = False) -> None:
+    def __init__(
+        self, rank: int, *, is_explicit: bool = False, has_rc3: bool = False, has_fluxion: bool = False
+    ) -> None:
+        self.builtin = {**MODULES, **FLUXION} if has_fluxion else MODULES
         self.is_explicit = is_explicit
         self._has_rc3 = has_rc3
         self._loaded: dict[str, Arguments] = {}
         self._implicit: set[str] = set()
         if not self.is_explicit:
-            self._implicit = {name for name, module in MODULES.items() if rank == 0 or not module.only_rank_0}
-            self._loaded = {name: {} for name in MODULES if name in self._implicit}
+            self._implicit = {name for name, module in self.builtin.items() if rank == 0 or not module.only_rank_0}
+            if has_fluxion:
+                self._implicit.discard("sched-simple")
+            self._loaded = {name: {} for name in self.builtin if name in self._implicit}
 
     def __contains__(self, name: object) -> bool:
         return name in self._loaded
+
+    @property
+    def has_scheduler(self) -> bool:
+        """Whether a built-in scheduler is loaded."""
+        return "sched-simple" in self._loaded or QMANAGER in self._loaded
 
     def names(self) -> list[str]:
         """The names of the loaded modules, in the order of loading."""

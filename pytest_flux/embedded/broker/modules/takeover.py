@@ -10,11 +10,11 @@ from __future__ import annotations
 
 import errno
 import os
-import subprocess
 
 from pytest_flux.embedded.broker.modules.process import find_flux, find_module
 from pytest_flux.embedded.broker.modules.table import JOB_MODULES
 from pytest_flux.protocol.errors import FluxError
+from pytest_flux.protocol.schedulers import QMANAGER
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -24,10 +24,6 @@ if TYPE_CHECKING:
     from pytest_flux.embedded.broker.core.router import Router
     from pytest_flux.embedded.broker.modules.table import Modules
     from pytest_flux.protocol.message import Message
-
-_PATIENCE = 2.0
-"""Seconds to wait for an answer of flux-core's `flux`, which takes some milliseconds."""
-
 
 _Step = tuple[str, "dict[str, Any]"]
 """A request to load or remove a module: topic and payload."""
@@ -39,6 +35,9 @@ def take_over(router: Router, modules: Modules, plugin: str, request: Message) -
     ``modules`` are the loaded modules with their arguments. If one of them cannot be replaced, all changes are
     undone.
     """
+    if QMANAGER in modules:
+        text = 'plugins in C do not work with the embedded scheduler="fluxion": use an installed Flux with Fluxion'
+        raise FluxError(errno.ENOSYS, f"{plugin}: {text}")
     files = find_files(os.environ)
     if len(files) < len(JOB_MODULES):
         text = "plugins in C need the job manager of an installed flux-core, whose `flux` must be on PATH"
@@ -89,16 +88,6 @@ def _take(router: Router, steps: Sequence[_Step], done: Callable[[int, str], Non
 
 def find_files(environ: Mapping[str, str]) -> dict[str, str]:
     """The files of flux-core's job modules, by the names of the modules. Only installed modules are included."""
-    flux = find_flux(environ)
-    if flux is None:
+    if find_flux(environ) is None:
         return {}
-    if not environ.get("FLUX_MODULE_PATH"):
-        # Only flux-core's own `flux` sets FLUX_MODULE_PATH, and this broker was not started by it. So ask that `flux`
-        # for the path.
-        command = [flux, "config", "builtin", "module_path"]
-        try:
-            found = subprocess.check_output(command, stdin=subprocess.DEVNULL, text=True, timeout=_PATIENCE)
-        except (OSError, subprocess.SubprocessError):
-            return {}
-        environ = {"FLUX_MODULE_PATH": found.strip()}
     return {name: file for name in JOB_MODULES if (file := find_module(name, environ)) is not None}

@@ -7,7 +7,7 @@ import os
 
 from pytest_flux.embedded.broker.core.service import ALL, LATER, Answer, Later, Request, Service, method
 from pytest_flux.embedded.broker.modules.process import find_module
-from pytest_flux.embedded.broker.modules.table import BUILTINS, JOB_MODULES, MODULES
+from pytest_flux.embedded.broker.modules.table import BUILTINS, FLUXION, JOB_MODULES
 from pytest_flux.embedded.broker.services.connector import ConnectorService
 from pytest_flux.embedded.broker.services.overlay import Tracer
 from pytest_flux.protocol.errors import FluxError, ProtocolError
@@ -59,6 +59,7 @@ class ModuleService(Service):
     @method("list", roles=ALL)
     def list_modules(self, request: Request) -> Answer:
         """→ ``{mods: [{name, path, idle, status, services, sendqueue, recvqueue}]}``."""
+        builtin = self._modules.builtin
         processes = {module.name: module for module in self._processes}
         others = processes.keys() | {service for module in processes.values() for service in module.services}
         # Services that clients have registered are listed for the module connector-local.
@@ -77,7 +78,7 @@ class ModuleService(Service):
                     "path": path,
                     "idle": 0,
                     "status": status,
-                    "services": [name, *(MODULES[name].services if name in MODULES else services)],
+                    "services": [name, *(builtin[name].services if name in builtin else services)],
                     "sendqueue": 0,
                     "recvqueue": 0,
                 }
@@ -101,10 +102,11 @@ class ModuleService(Service):
             from pytest_flux.embedded.broker.modules.takeover import find_files
 
             path = find_files(os.environ).get(path, path)
-        if path not in MODULES:
+        if path not in self._modules.builtin:
             file = path if "/" in path else find_module(path, os.environ)
             if file is None:
-                raise FluxError(errno.ENOENT, "module not found in search path")
+                hint = ": install Fluxion, or start with scheduler=fluxion" if path in FLUXION else ""
+                raise FluxError(errno.ENOENT, f"module not found in search path{hint}")
             if os.path.basename(file).partition(".so")[0] in (*BUILTINS, *self._modules.names()):
                 raise FluxError(errno.ENOTSUP, f"{os.path.basename(file)}: {_WAY_OUT}")
             self._processes.load(request, file, name, arguments, loader)

@@ -18,7 +18,6 @@ if TYPE_CHECKING:
     from pytest_flux.embedded.broker.core.log import BrokerLog
     from pytest_flux.embedded.broker.core.router import Router
     from pytest_flux.embedded.broker.jobs.alloc import Alloc
-    from pytest_flux.embedded.broker.jobs.scheduler import Scheduler
 
 
 def read_depth(options: Mapping[str, Any]) -> int | None:
@@ -65,7 +64,7 @@ class SchedService(Service):
     @method("resource-status")
     def resource_status(self, request: Request) -> Answer:
         """→ ``{all, allocated, down}``, each an R. Old tools use this instead of ``resource.sched-status``."""
-        pool = self._alloc.scheduler.pool
+        pool = self._alloc.builtin.pool
         if pool is None:
             raise FluxError(errno.ENOSYS)
         sets = {"all": pool.resources, "allocated": pool.allocated(), "down": pool.down()}
@@ -105,15 +104,15 @@ class FeasibilityService(Service):
     name = "feasibility"
     is_module = False
 
-    def __init__(self, router: Router, log: BrokerLog, scheduler: Scheduler) -> None:
+    def __init__(self, router: Router, log: BrokerLog, alloc: Alloc) -> None:
         super().__init__(router, log)
-        self._scheduler = scheduler
+        self._alloc = alloc
 
     @method("check")
     def check(self, request: Request) -> Answer:
         """``{jobspec}`` → empty. EOVERFLOW, with the reason, if the job can never run here."""
         try:
-            self._scheduler.check(request.field("jobspec", dict))
+            self._alloc.builtin.check(request.field("jobspec", dict))
         except Infeasible as error:
             raise FluxError(errno.EOVERFLOW, str(error)) from None
         except ProtocolError as error:

@@ -1,0 +1,13 @@
+"""A scheduler that makes the same decisions as Fluxion (flux-sched 0.54), for ``scheduler="fluxion"``.
+
+It reproduces what a tool can observe: the order in which jobs start, their nodes, cores and GPUs, their expiration
+and annotations, and the reasons for rejections. It has no resource graph; a cluster is a flat list of nodes.
+``tests/embedded/broker/fluxion/workloads.py`` compares it with an installed Fluxion on random workloads.
+
+* ``options``: Fluxion's configuration tables and module arguments;
+* ``scheduler``: the queues and their policies, Fluxion's module qmanager;
+* ``matcher`` and ``ranking``: the choice of resources, Fluxion's module resource;
+* ``timeline``: which resources are in use when;
+* ``modules``: the state of the loaded modules;
+* ``services``: statistics and parameters for clients.
+"""

@@ -1,0 +1,46 @@
+"""Pick the best-scored candidates, breaking ties as Fluxion does.
+
+Under the match policies ``low`` and ``high``, core 0 has the same score on every node. Fluxion sorts its candidates
+with ``std::sort``, which is not stable, so the node that a job gets depends on the sorting algorithm. With GCC's
+standard library, that is a quicksort (median of three, Hoare partition) down to runs of 16 items, followed by a
+stable sort. We do the same, but skip the partitions that cannot reach the first ``count`` places.
+"""
+
+from __future__ import annotations
+
+_RUN = 16
+
+
+def best(scores: list[int], count: int) -> list[int]:
+    """Return the indexes of the ``count`` lowest scores."""
+    items = [(score, index) for index, score in enumerate(scores)]
+    end, ranges = len(items), [(0, len(items))]
+    while ranges:
+        first, last = ranges.pop()
+        if first >= count:
+            end = min(end, first)
+        elif last - first > _RUN and last > count:
+            cut = _partition(items, first, last)
+            ranges += [(first, cut), (cut, last)]
+    return [index for _, index in sorted(items[:end], key=lambda item: item[0])[:count]]
+
+
+def _partition(items: list[tuple[int, int]], first: int, last: int) -> int:
+    """Move low scores before the returned index, and high scores from it on."""
+    left, middle, right = first + 1, (first + last) // 2, last - 1
+    a, b, c = items[left][0], items[middle][0], items[right][0]
+    if a < b:
+        median = middle if b < c else right if a < c else left
+    else:
+        median = left if a < c else right if b < c else middle
+    items[first], items[median] = items[median], items[first]
+    pivot = items[first][0]
+    while True:
+        while items[left][0] < pivot:
+            left += 1
+        while pivot < items[right][0]:
+            right -= 1
+        if left >= right:
+            return left
+        items[left], items[right] = items[right], items[left]
+        left, right = left + 1, right - 1

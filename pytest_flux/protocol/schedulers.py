@@ -1,0 +1,13 @@
+"""The schedulers that an instance can be started with, as the launcher and the embedded broker both name them."""
+
+SCHEDULERS = ("simple", "fluxion")
+
+VARIABLE = "PYTEST_FLUX_SCHEDULER"
+"""The environment variable that passes the choice to brokers, and from them to nested instances."""
+
+RESOURCE, FEASIBILITY, QMANAGER = FLUXION_MODULES = (
+    "sched-fluxion-resource",
+    "sched-fluxion-feasibility",
+    "sched-fluxion-qmanager",
+)
+"""Fluxion's modules, in the order in which they are loaded. Each reads the configuration table of its name."""
