@@ -1,4 +1,4 @@
-"""The documentation as a site: ``pip install -e '.[docs]'``, then ``sphinx-build -W docs SITE``.
+"""The documentation as a site: ``pip install -e '.[docs]'``, then ``sphinx-build -W -n docs SITE``.
 
 Pages link to each other by file, `Jobs <jobs.rst>`_, so that they can be read in a clone. Here such links lead to
 pages of the site, and links to other files download these. A link to a file that does not exist is a warning.
@@ -7,12 +7,17 @@ pages of the site, and links to other files download these. A link to a file tha
 from __future__ import annotations
 
 import os
+import pydoc
+import sys
+from collections.abc import Iterator
 from pathlib import Path
 
 from docutils import nodes
 from sphinx import addnodes
 from sphinx.application import Sphinx
+from sphinx.environment import BuildEnvironment
 from sphinx.util import logging
+from sphinx.util.nodes import make_refnode
 
 import pytest_flux
 
@@ -24,7 +29,14 @@ copyright = f"2026, {author}"  # noqa: A001 - Sphinx's name
 version = release = pytest_flux.__version__
 
 exclude_patterns = ["_build"]
-nitpicky = False
+nitpicky = True
+default_role = "literal"
+
+extensions = ["sphinx.ext.autodoc"]
+autodoc_member_order = "bysource"
+autodoc_preserve_defaults = True
+maximum_signature_line_length = 90
+python_use_unqualified_type_names = True
 
 html_theme = "furo"
 html_title = f"pytest-flux {version}"
@@ -62,7 +74,40 @@ def resolve_files(app: Sphinx, doctree: nodes.document) -> None:
             _log.warning("link to %s, which does not exist", uri, location=link)
 
 
+def resolve_name(
+    app: Sphinx, env: BuildEnvironment, node: addnodes.pending_xref, text: nodes.Element
+) -> nodes.Element | None:
+    """Resolve a Python name that Sphinx could not find. Return None, which is a warning, if it does not exist.
+
+    Annotations are strings that name a class without its public module, so look for a unique match. Names of the
+    standard library and of private types are shown without a link: intersphinx would make the build need a network.
+    """
+    if node["refdomain"] != "py":
+        return None
+    name = node["reftarget"]
+    last = name.rpartition(".")[2]
+    objects = env.domains.python_domain.objects
+    is_class = node["reftype"] in ("class", "exc", "obj")
+    found = [
+        entry
+        for full, entry in objects.items()
+        if not entry.aliased and (entry.objtype in ("class", "exception") or not is_class)
+        if full.endswith(f".{last if is_class else name}")
+    ]
+    if len(found) == 1 and name.partition(".")[0] not in sys.stdlib_module_names:
+        return make_refnode(app.builder, node["refdoc"], found[0].docname, found[0].node_id, text)
+    is_annotation = any(isinstance(each, addnodes.desc_signature) for each in _ancestors(node))
+    return text if is_annotation or pydoc.locate(name) is not None else None
+
+
+def _ancestors(node: nodes.Node) -> Iterator[nodes.Node]:
+    while node.parent is not None:
+        node = node.parent
+        yield node
+
+
 def setup(app: Sphinx) -> None:
-    """Register the resolver."""
+    """Register the resolvers."""
+    app.connect("missing-reference", resolve_name)
     # Before Sphinx collects the files to download.
     app.connect("doctree-read", resolve_files, priority=100)

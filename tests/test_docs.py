@@ -84,7 +84,7 @@ def _problem(reference: str) -> str | None:
     return f"{reference}: {reason}; {wanted} is in {', '.join(moved) or 'no file'}"
 
 
-@pytest.mark.parametrize("page", ["reference.rst", "api.rst", "embedded.rst"])
+@pytest.mark.parametrize("page", ["reference.rst", "supported.rst", "embedded.rst"])
 def test_written_pages_are_current(page: str) -> None:
     pages = runpy.run_path(str(DOCS / "reference.py"))["render"]()
     assert (DOCS / page).read_text(encoding="utf-8") == pages[page], "run: python docs/reference.py"
@@ -105,9 +105,8 @@ def test_lists_of_options_and_keywords_are_complete() -> None:
 
 def test_everything_public_is_documented() -> None:
     text = (DOCS / "api.rst").read_text(encoding="utf-8")
-    documented = {*re.findall(r"^``(\w+)\(", text, re.MULTILINE), *re.findall(r"^(\w+)\n---", text, re.MULTILINE)}
-    # The settings are in the reference.
-    assert set(pytest_flux.__all__) - documented == {"Settings"}
+    documented = re.findall(r"^\.\. auto\w+:: pytest_flux\.(\w+)(?:\(\))?$", text, re.MULTILINE)
+    assert set(pytest_flux.__all__) - set(documented) == set()
 
 
 @pytest.mark.parametrize("index", [DOCS / "index.rst", MAP / "index.rst"], ids=["docs", "architecture"])
@@ -167,7 +166,7 @@ def test_citation_is_of_this_version() -> None:
 @pytest.mark.slow
 def test_site_builds_without_a_warning(tmp_path: Path) -> None:
     pytest.importorskip("furo", reason="the extra `docs` is not installed")
-    argv = [sys.executable, "-m", "sphinx", "-q", "-W", "--keep-going", "-b", "html", str(DOCS), str(tmp_path)]
+    argv = [sys.executable, "-m", "sphinx", "-q", "-W", "-n", "--keep-going", "-b", "html", str(DOCS), str(tmp_path)]
     done = subprocess.run(argv, capture_output=True, text=True, timeout=300)
     assert done.stderr == ""
     assert done.returncode == 0

@@ -10,6 +10,7 @@ from datetime import tzinfo
 from functools import partial
 from typing import TYPE_CHECKING, Literal, NamedTuple, TypedDict, overload
 
+from pytest_flux.client.timeouts import Timeout, to_seconds
 from pytest_flux.protocol.config_tables import QUEUE_POLICIES
 from pytest_flux.system.unpatched import os, time
 from pytest_flux.traces.cluster import Cluster, Priority
@@ -43,7 +44,7 @@ class ReplayKeywords(TypedDict, total=False):
     failures: Iterable[tuple[int, float, float]]
     requeue: bool
     dependencies: bool
-    timeout: float
+    timeout: Timeout
     timezone: str | tzinfo | None
 
 
@@ -80,7 +81,7 @@ def replay(
     failures: Iterable[tuple[int, float, float]] = (),
     requeue: bool = True,
     dependencies: bool = False,
-    timeout: float = math.inf,
+    timeout: Timeout = math.inf,
     csv: Path | None = None,
     timezone: str | tzinfo | None = None,
 ) -> Replay | dict[str, Replay]:
@@ -104,9 +105,9 @@ def replay(
     :param limits: Limits on the running jobs of each queue, such as ``{"debug": {"jobs": 2, "processors": 64}}``.
     :param failures: Node failures as ``(rank, down, up)``, in seconds from the start of the replay.
     :param requeue: Whether jobs on a failed node are submitted again.
-    :param dependencies: Submit a job that follows another (SWF fields 17 and 18) when that job finishes in the
-    replay. :param timeout: Raise ``TimeoutError`` after this many seconds of real time. :param csv: Write each job to
-    this file when it finishes instead of keeping it in memory. The trace must be sorted
+    :param dependencies: Submit a job that follows another (SWF fields 17 and 18) only when that job has finished.
+    :param timeout: Raise ``TimeoutError`` after this much real time.
+    :param csv: Write each job to this file when it finishes instead of keeping it in memory. The trace must be sorted
         by submit time.
     :param timezone: The time zone of the dates in ``sacct`` output, such as ``"America/New_York"``. Defaults to the
         local time zone.
@@ -115,8 +116,6 @@ def replay(
     invalid argument.
     """
     chosen = _check_policies([policy] if policies is None else policies)
-    if not timeout >= 0:
-        raise ValueError(f"timeout={timeout!r}: expected a number of seconds >= 0")
     cluster = Cluster(nodes, cores, depth, priority, limits, tuple(failures), requeue)
     cluster.check()
     options = ReplayOptions(first, count, spacing, scaling, whole_nodes, banks)
@@ -131,7 +130,7 @@ def replay(
     is_shown = policies is None and sys.stderr.isatty()
     if csv is not None and dependencies:
         raise ValueError("csv= and dependencies=True are mutually exclusive; call write_csv() on the result instead")
-    study = _Study(cluster, options, dependencies, timeout, time.monotonic(), is_shown, name)
+    study = _Study(cluster, options, dependencies, to_seconds(timeout), time.monotonic(), is_shown, name)
     jobs = study.in_time(jobs)
     if policies is None:
         return study.run(jobs, policy, csv)
