@@ -53,7 +53,7 @@ def find_system_flux() -> SystemFlux:
 
 LEFT_OUT = (
     *("anyio", "asyncio", "html", "html_fixtures", "hypothesispytest", "metadata", "platformdirs", "pytest_cov"),
-    *("randomly", "rerunfailures", "timeout"),
+    *("randomly", "rerunfailures", "timeout", "fakefs", "pytest-subprocess", "socket"),
 )
 """Plugins that inner sessions of pytest do without, unless they ask for one with `-p`: half of a start is theirs."""
 

@@ -2,6 +2,7 @@
 
 conda       the newest Python of conda-forge, by micromamba, with all that ``pip install '.[test]'`` brings
 gvisor      the sandbox of cloud services, by Debian's runsc, as root; slow, so give it a few files at a time
+user        an ordinary user: root becomes `nobody`, who must be able to read the checkout and its environment
 NAME        this Python without what ``NAME.txt`` lists: oldkernel, macos-like, musl-like, conda-like
 
 A lane whose program is not there ends with a sentence and exit code 0.
@@ -10,6 +11,7 @@ A lane whose program is not there ends with a sentence and exit code 0.
 from __future__ import annotations
 
 import os
+import pwd
 import shutil
 import site
 import subprocess
@@ -50,14 +52,38 @@ def gvisor(_: Path) -> list[str]:
 
 def imitate(lane: str, directory: Path) -> list[str]:
     """Make an environment with the packages of this one, whose processes all lack what the system lacks."""
-    subprocess.run([sys.executable, "-m", "venv", "--without-pip", directory / lane], check=True)
-    (packages,) = (directory / lane).glob("lib/python*/site-packages")
-    startup = [
+    startup = (
         f"import sys; sys.path.insert(0, {str(HERE)!r}); import lacks; lacks.take_away({lane!r}); del sys.path[0]"
-    ]
-    startup += [f"import site; site.addsitedir({place!r})" for place in site.getsitepackages()]
-    (packages / "lane.pth").write_text("\n".join(startup) + "\n")
-    return [f"{directory}/{lane}/bin/python"]
+    )
+    return [_share_packages(sys.executable, directory / lane, startup)]
+
+
+def user(directory: Path) -> list[str]:
+    """Run as an ordinary user, with an empty home directory."""
+    if os.geteuid() != 0:
+        return [sys.executable]
+    nobody, home = pwd.getpwnam("nobody"), directory / "home"
+    directory.chmod(0o755)
+    home.mkdir()
+    os.chown(home, nobody.pw_uid, nobody.pw_gid)
+    become = [_find("setpriv"), f"--reuid={nobody.pw_uid}", f"--regid={nobody.pw_gid}", "--clear-groups", "env", "-i"]
+    become += [f"HOME={home}", f"TMPDIR={home}", "LANG=C.UTF-8", "PATH=/usr/local/bin:/usr/bin:/bin"]
+    # Root's Python may be in root's home directory. The system's can use the same packages if its version is the same.
+    pythons = [sys.executable, f"/usr/bin/python3.{sys.version_info.minor}"]
+    for number, python in enumerate(filter(os.path.exists, pythons)):
+        command = [*become, _share_packages(python, directory / f"venv{number}")]
+        if subprocess.run([*command, "-c", "import pytest, tests"], cwd=ROOT, capture_output=True).returncode == 0:
+            return command
+    raise Missing(f"the user nobody cannot import pytest and {ROOT}/tests with {' or '.join(pythons)}")
+
+
+def _share_packages(python: str, place: Path, *startup: str) -> str:
+    """Create an environment with the packages of this one, and return its Python, which first runs ``startup``."""
+    subprocess.run([python, "-m", "venv", "--without-pip", place], check=True)
+    (packages,) = place.glob("lib/python*/site-packages")
+    lines = [*startup, *(f"import site; site.addsitedir({shared!r})" for shared in site.getsitepackages())]
+    (packages / "lane.pth").write_text("\n".join(lines) + "\n")
+    return f"{place}/bin/python"
 
 
 def _find(program: str) -> str:
@@ -69,7 +95,7 @@ def _find(program: str) -> str:
 
 def main(lane: str, *arguments: str) -> int:
     """Run pytest in a lane, and print its result."""
-    makers: dict[str, Callable[[Path], list[str]]] = {"conda": conda, "gvisor": gvisor}
+    makers: dict[str, Callable[[Path], list[str]]] = {"conda": conda, "gvisor": gvisor, "user": user}
     if lane not in makers and lane not in IMITATED:
         sys.exit(f"{lane}: no such lane; there are {', '.join([*makers, *IMITATED])}")
     with tempfile.TemporaryDirectory(prefix="lane-") as directory:

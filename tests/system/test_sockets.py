@@ -4,7 +4,12 @@ from __future__ import annotations
 
 import os
 import socket
+import subprocess
+import sys
 
+import pytest
+
+from pytest_flux.system import sockets
 from pytest_flux.system.sockets import peer_credentials, receive_descriptors, send_descriptors, socketpair
 
 
@@ -31,3 +36,32 @@ def test_the_standard_library_understands_us() -> None:
         assert (data, len(received)) == (b"x", 1)
         os.close(received[0])
         assert peer_credentials(ours) == (os.getuid(), os.getpid())
+
+
+def test_a_default_timeout_does_not_apply() -> None:
+    socket.setdefaulttimeout(30)
+    try:
+        ends = [*sockets.socketpair(), sockets.socket(sockets.AF_UNIX, sockets.SOCK_STREAM)]
+    finally:
+        socket.setdefaulttimeout(None)
+    states = [(end.gettimeout(), os.get_blocking(end.fileno())) for end in ends]
+    for end in ends:
+        end.close()
+    assert states == [(None, True)] * 3
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root can become another user")
+def test_a_user_id_is_unsigned() -> None:
+    program = """if True:
+        import os
+        from pytest_flux.system import sockets
+        try:
+            os.setuid(3_000_000_000)
+        except OSError:
+            os._exit(77)
+        print(sockets.peer_credentials(sockets.socketpair()[0])[0])
+    """
+    done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True)
+    if done.returncode == 77:
+        pytest.skip("this user namespace has no such user id")
+    assert (done.stdout, done.stderr) == ("3000000000\n", "")

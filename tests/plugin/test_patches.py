@@ -1,0 +1,171 @@
+"""The plugin works whatever the test has patched, and whether it did so before or after the fixture."""
+
+from __future__ import annotations
+
+import importlib
+import re
+import sys
+from pathlib import Path
+from unittest import mock
+
+import pytest
+
+PACKAGE = Path(__file__).parents[2] / "pytest_flux"
+OTHER_PROCESSES = ("embedded/broker/", "embedded/commands/", "embedded/libexec/")
+
+PATCHES = {
+    "freezegun": """
+        import freezegun
+        with freezegun.freeze_time("2001-02-03"):
+            yield
+    """,
+    "time_machine": """
+        import time_machine
+        with time_machine.travel(1e9, tick=False):
+            yield
+    """,
+    "pyfakefs": """
+        yield request.getfixturevalue("fs")
+    """,
+    "pytest_subprocess": """
+        yield request.getfixturevalue("fp")
+    """,
+    "pytest_socket": """
+        import pytest_socket
+        pytest_socket.disable_socket()
+        yield
+        pytest_socket.enable_socket()
+    """,
+    "gevent": """
+        import gevent.monkey
+        gevent.monkey.patch_all(ssl=False)
+        yield
+    """,
+    "time": """
+        with mock_functions("time", "time time_ns monotonic monotonic_ns perf_counter sleep", return_value=500):
+            yield
+    """,
+    "os": """
+        names = "kill killpg pipe read write close fork waitpid getpid getuid mkdir makedirs listdir unlink remove"
+        with mock_functions("os", names + " open rename replace chdir getcwd access", side_effect=forbidden):
+            with mock.patch("builtins.open", mock.mock_open()):
+                yield
+    """,
+    "socket": """
+        import socket
+        socket.setdefaulttimeout(30)
+        with mock_functions("socket", "socket socketpair create_connection gethostname", side_effect=forbidden):
+            yield
+    """,
+    "subprocess": """
+        with mock_functions("subprocess", "Popen run call check_call check_output", side_effect=forbidden):
+            yield
+    """,
+}
+"""The body of a fixture that patches, by the module that it needs."""
+
+PLUGINS = {"pyfakefs": ["-p", "fakefs"], "pytest_subprocess": ["-p", "pytest-subprocess"]}
+
+CONFTEST = """
+import importlib, sys
+from unittest import mock
+import pytest
+
+def mock_functions(module, names, **options):
+    mocks = {{}}
+    for name in names.split():
+        mocks[name] = mock.Mock(wraps=getattr(importlib.import_module(module), name), **options)
+    return mock.patch.multiple(module, **mocks)
+
+def forbidden(*arguments, **options):
+    # pytest itself needs the real functions, so fail only if the plugin is nearer to the call than pytest is.
+    frame = sys._getframe()
+    while not (package := frame.f_globals["__name__"].partition(".")[0]).startswith(("pytest", "_pytest")):
+        frame = frame.f_back
+    assert package != "pytest_flux", f"{{frame}} has called a mock"
+    return mock.DEFAULT
+
+@pytest.fixture
+def patch(request):
+    if True:{patch}
+
+@pytest.fixture(autouse=True)
+def in_order({order}):
+    pass
+"""
+
+TESTS = """
+import pytest
+import pytest_flux
+
+def test_job(flux_instance):
+    job = flux_instance.submit(["echo", "hello"])
+    assert job.output(text=True).stdout == "hello\\n"
+
+@pytest.mark.flux(size=4)
+def test_ranks(flux_instance):
+    done = flux_instance.run("flux exec -r all flux getattr rank | sort")
+    assert done.stdout.split() == ["0", "1", "2", "3"]
+
+def test_timeout(flux_instance):
+    job = flux_instance.submit(["sleep", "inf"])
+    with pytest.raises(pytest_flux.JobTimeout):
+        job.wait(timeout=0.2)
+    with pytest.raises(pytest_flux.ProgramTimeout):
+        flux_instance.run(["sleep", "inf"], timeout=0.2)
+
+def test_executor(flux_instance):
+    from pytest_flux.client.executor import JobExecutor
+    from pytest_flux.client.jobspec import from_command
+
+    with JobExecutor(flux_instance.uri) as executor:
+        assert executor.submit(from_command(["false"])).result() == 1
+
+def test_report(flux_instance):
+    assert flux_instance.submit(["sh", "-c", "echo oh $((40 + 2)) >&2; exit 3"]).wait() == 0
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("order", ["patch, flux_instance", "flux_instance, patch"], ids=["before", "after"])
+@pytest.mark.parametrize("name", PATCHES)
+def test_patch(pytester, name, order):
+    pytest.importorskip(name)
+    pytester.makeconftest(CONFTEST.format(patch=PATCHES[name], order=order))
+    pytester.makepyfile(test_it=TESTS)
+    # A fresh interpreter, so that the plugin's lazy imports happen while the patches are in place.
+    result = pytester.runpytest_subprocess("--flux-broker=embedded", *PLUGINS.get(name, ()), timeout=100)
+    result.assert_outcomes(passed=4, failed=1)
+    result.stdout.fnmatch_lines(["E *exit code 3> == 0", "oh 42", "FAILED test_it.py::test_report*"])
+
+
+@pytest.mark.slow
+def test_gevent_before_pytest(pytester):
+    pytest.importorskip("gevent")
+    pytester.makepyfile(test_it=TESTS)
+    result = pytester.run(
+        sys.executable, "-m", "gevent.monkey", "--module", "pytest", "--flux-broker=embedded", timeout=100
+    )
+    result.assert_outcomes(passed=4, failed=1)
+
+
+def test_modules_survive_their_removal_from_sys_modules():
+    """pyfakefs removes every module that was imported while it was active."""
+    from pytest_flux.instance.job import JobTimeout
+
+    with mock.patch.dict(sys.modules):
+        del sys.modules["pytest_flux.instance.job"], sys.modules["pytest_flux.instance"]
+        assert importlib.import_module("pytest_flux.instance.job").JobTimeout is JobTimeout
+
+
+def test_files_are_opened_with_the_unpatched_function():
+    """ruff bans the modules, but cannot ban a built-in function."""
+    offenders = []
+    for path in PACKAGE.rglob("*.py"):
+        text = path.read_text(encoding="utf-8")
+        name = path.relative_to(PACKAGE).as_posix()
+        if name.startswith(OTHER_PROCESSES) or not re.search(r"(?<![\w.`])(?<!def )open\(", text):
+            continue
+        if not re.search(r"unpatched import .*\bopen\b", text):
+            offenders.append(name)
+    assert offenders == []
