@@ -6,7 +6,7 @@ this module, so that time can move while its threads wait for a broker.
 
 from __future__ import annotations
 
-import time as _patched_time
+import time as _patched_time  # noqa: TID251 - the module that follow() patches
 from _thread import _local
 
 from pytest_flux.system.unpatched import select, time

@@ -68,7 +68,7 @@ def user(directory: Path) -> list[str]:
     os.chown(home, nobody.pw_uid, nobody.pw_gid)
     become = [_find("setpriv"), f"--reuid={nobody.pw_uid}", f"--regid={nobody.pw_gid}", "--clear-groups", "env", "-i"]
     become += [f"HOME={home}", f"TMPDIR={home}", "LANG=C.UTF-8", "PATH=/usr/local/bin:/usr/bin:/bin"]
-    # Root's Python may be in root's home directory. The system's can use the same packages if its version is the same.
+    # Our Python may be in root's home directory. The system's can use our packages if it has the same version.
     pythons = [sys.executable, f"/usr/bin/python3.{sys.version_info.minor}"]
     for number, python in enumerate(filter(os.path.exists, pythons)):
         command = [*become, _share_packages(python, directory / f"venv{number}")]

@@ -6,11 +6,11 @@ import functools
 import re
 import sys
 from collections.abc import Callable
-from pathlib import Path
 from typing import Any, TypeVar, cast
 
 from pytest_flux.embedded.bindings.ffi import callbacks, converter, function_type
 from pytest_flux.protocol.release import FOLLOWED, parse_release
+from pytest_flux.system.unpatched import open, os
 
 # Reasons why functions of flux-core's C API are missing.
 
@@ -178,9 +178,10 @@ def read_header(name: str) -> str:
     """The C declarations that flux-python was built from; empty if `flux` comes from elsewhere."""
     package = sys.modules.get("flux")
     for directory in getattr(package, "__path__", ()):
-        path = Path(directory).parent / "src" / name
-        if path.is_file():
-            return path.read_text(encoding="utf-8", errors="replace")
+        path = os.path.join(os.path.dirname(directory), "src", name)
+        if os.path.isfile(path):
+            with open(path, encoding="utf-8", errors="replace") as file:
+                return file.read()
     return ""
 
 

@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import signal
 from collections.abc import Callable, Mapping, Sequence
 from datetime import timedelta
-from os import PathLike, fspath
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeAlias, TypedDict, TypeVar
 
 from pytest_flux.client.hints import nearest
 from pytest_flux.simtime.clock import seconds_of
+from pytest_flux.system.unpatched import os, signal
 
 if TYPE_CHECKING:
     from pytest_flux.instance.programs.program import Call
@@ -111,9 +110,9 @@ def _data(value: object) -> bytes:
 
 
 def _files(value: object) -> dict[str, bytes]:
-    if not isinstance(value, Mapping) or not all(isinstance(path, (str, PathLike)) and path for path in value):
+    if not isinstance(value, Mapping) or not all(isinstance(path, (str, os.PathLike)) and path for path in value):
         raise TypeError("expected a mapping from paths to contents, such as {'energy.txt': '-3.5'}")
-    return {str(fspath(path)): _data(data) for path, data in value.items()}
+    return {str(os.fspath(path)): _data(data) for path, data in value.items()}
 
 
 _CONVERTERS: dict[str, Callable[[Any], object]] = {
