@@ -10,7 +10,7 @@ from datetime import tzinfo
 from functools import partial
 from typing import TYPE_CHECKING, Literal, NamedTuple, TypedDict, overload
 
-from pytest_flux.client.timeouts import Timeout, to_seconds
+from pytest_flux.client.timeouts import to_seconds
 from pytest_flux.protocol.config_tables import QUEUE_POLICIES
 from pytest_flux.system.unpatched import os, time
 from pytest_flux.traces.cluster import Cluster, Priority
@@ -22,6 +22,8 @@ from pytest_flux.traces.sacct.local_time import find_timezone
 
 if TYPE_CHECKING:
     from typing_extensions import Unpack
+
+    from pytest_flux.client.timeouts import Timeout
 
 _QUIET = 1.0
 """Seconds between two lines of progress, and before the first one."""
