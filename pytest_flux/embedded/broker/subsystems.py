@@ -215,6 +215,7 @@ class Subsystems:
                 environ=lambda: defaults.environ(self._attributes.get("rundir") or "", os.environ),
             )
             self.kvs.before_reading = self._manager.batch.flush
+            self._manager.purge.before_removal = self._archive_purged
         return self._manager
 
     @property
@@ -404,8 +405,22 @@ class Subsystems:
         else:
             self._manager.settle(done)
 
+    def _archive_purged(self, jobids: list[int]) -> None:
+        from pytest_flux.embedded.broker.jobs.archive import archive_purged
+
+        archive_purged(self.kvs, self._attributes, self._log, jobids)
+
+    def _archive_jobs(self) -> None:
+        """If this instance runs in a job, store its jobs with that job, where tests can inspect them later."""
+        if self._router.rank == 0 and "parent-kvs-namespace" in self._attributes and not self.modules.is_explicit:
+            from pytest_flux.embedded.broker.jobs.archive import archive_in_parent
+
+            jobids = [] if self._manager is None else [*self._manager.table.inactive, *self._manager.table.active]
+            archive_in_parent(self._kvs, self._attributes, self._log, jobids)
+
     def dump(self) -> None:
-        """Log the end of the instance, and write the configured dump. If rc1 loaded the modules, rc3 does this."""
+        """Archive jobs, log the end of the instance, and write the dump. If rc1 loaded the modules, rc3 does this."""
+        self._archive_jobs()
         if self._start_log is not None:
             self._start_log.end(self._reactor.clock.time())
         if self._router.rank > 0 or "content.dump" not in self._attributes or self.modules.is_explicit:

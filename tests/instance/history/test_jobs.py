@@ -1,0 +1,144 @@
+"""``flux_instance.jobs`` and the attributes of its jobs, on both engines."""
+
+from __future__ import annotations
+
+import os
+from datetime import timedelta
+
+import pytest
+
+import pytest_flux
+from pytest_flux.protocol import job_archive
+
+QUEUES = {
+    "queues": {"debug": {}, "batch": {"policy": {"jobspec": {"defaults": {"system": {"duration": "2h"}}}}}},
+    "policy": {"jobspec": {"defaults": {"system": {"queue": "batch"}}}},
+}
+FAKE = {"fake-resources": {"nnodes": 4, "cores-per-node": 8, "gpus-per-node": 2}}
+
+
+def test_jobs_by_any_route_in_order(engine, tmp_path):
+    with pytest_flux.start(2, broker=engine, conf=QUEUES) as flux:
+        assert flux.jobs == []
+        flux.start_queue()
+        first = flux.submit(["echo", "a b"], nodes=2, time_limit="5m", queue="debug", env={"A": "1"}, cwd=tmp_path)
+        flux.run(
+            f"flux exec -r1 flux submit --job-name=next --bank=lab --dependency=afterok:{first.id} true", check=True
+        )
+        flux.submit("flux submit --urgency=hold false").result().check()
+        jobs = flux.jobs
+        assert [job.name for job in jobs] == ["echo", "next", "sh", "false"]
+        one, two, _, held = jobs
+        assert one == first
+        assert (one.command, one.script, one.cwd, one.env["A"]) == (["echo", "a b"], None, str(tmp_path), "1")
+        assert (one.nodes, one.tasks, one.cores, one.gpus) == (2, 2, 2, 0)
+        assert (one.queue, one.bank, one.time_limit) == ("debug", None, timedelta(minutes=5))
+        assert (two.queue, two.bank, two.time_limit) == ("batch", "lab", timedelta(hours=2))
+        assert two.dependencies == [first] == [two.dependencies[0].job]
+        assert two.dependencies == [f"afterok:{first}"]
+        assert first in two.dependencies
+        assert held not in two.dependencies
+        assert one.jobspec["attributes"]["system"]["environment"] == one.env
+        assert (two.wait(), two.nodes, len(one.hosts), one.jobs) == (0, 1, 2, [])
+
+        assert (held.nodes, held.hosts, held.tasks) == (None, [], 1)
+        flux.run(f"flux update --wait {held} duration=1h", check=True)
+        assert held.time_limit == timedelta(hours=1)
+
+
+def test_purged_jobs_stay(engine):
+    with pytest_flux.start(broker=engine) as flux:
+        flux.run("flux submit --wait --env=A=1 sh -c 'echo out; exit 3'; flux job purge -f --num-limit=0", check=True)
+        later = flux.submit(["true"])
+        assert flux.run("flux jobs -ano {name} --name=sh").stdout == ""
+        purged, last = flux.jobs
+        assert last == later
+        assert (purged.name, purged.status, purged.wait(), purged.env["A"]) == ("sh", "FAILED", 3, "1")
+        assert (purged.output().stdout, len(purged.hosts)) == (b"out\n", 1)
+        assert purged.story().startswith("sh: failed, exit code 3\n")
+        with pytest.raises(pytest_flux.FluxError, match="inactive"):
+            purged.cancel()
+        with pytest.raises(pytest_flux.FluxError):
+            _ = flux.job(later.id + 1).name
+
+
+@pytest.mark.slow
+def test_inner_jobs_while_running_finished_and_purged(engine, tmp_path):
+    script = "#!/bin/sh\nflux run -l echo hi\nflux alloc -n1 flux run false\necho >ready\nread line <go\n"
+    (tmp_path / "job.sh").write_text(script)
+    for name in ("ready", "go"):
+        os.mkfifo(tmp_path / name)
+
+    def check(job):
+        echo, alloc = job.jobs
+        assert (echo.command, echo.output().stdout, echo.cwd) == (["echo", "hi"], b"hi\n", str(tmp_path))
+        assert [(each.name, each.status) for each in alloc.jobs] == [("false", "FAILED")]
+        assert "\n    inner job" in job.story()
+        return echo
+
+    with pytest_flux.start(broker=engine, timeout=120) as flux:
+        flux.run("flux batch -n1 job.sh", cwd=tmp_path, check=True)
+        [job] = flux.jobs
+        assert (job.name, job.script) == ("job.sh", script)
+        (tmp_path / "ready").read_text()
+        echo = check(job)
+        (tmp_path / "go").write_text("\n")
+        assert job.wait() == 0
+        assert check(job) == echo
+        assert echo.env["PATH"]
+        flux.run("flux job purge -f --num-limit=0", check=True)
+        flux.lifecycle.history._nested.clear()  # Forget what has been read already.
+        check(flux.jobs[0])
+
+
+@pytest.mark.slow
+def test_inner_jobs_that_were_purged_or_lost(tmp_path):
+    with pytest_flux.start(broker="embedded") as flux:
+        big = f"flux run sh -c 'yes 0123456789 | head -c {job_archive.MAX_OUTPUT + 11}; exit 1' >/dev/null"
+        flux.run(["flux", "alloc", "-n1", "sh", "-c", f"flux run true; flux job purge -f --num-limit=0; {big}"])
+        flux.run("flux alloc -n1 sh -c 'flux run true; kill -9 $(flux getattr broker.pid)'")
+        whole, killed = flux.jobs
+        purged, verbose = whole.jobs
+        assert purged.name == "true"
+        with pytest.raises(pytest_flux.FluxError, match="exceeded 1 MiB"):
+            verbose.output()
+        assert "0123456789" in verbose.story()
+        with pytest.raises(pytest_flux.FluxError, match="were not archived: its instance was killed"):
+            _ = killed.jobs
+
+
+@pytest.mark.parametrize(
+    ("options", "expected"),
+    [
+        ("-n6 -c2", (2, 6, 12, 0)),
+        ("-N2 -n4 -g1", (2, 4, 4, 4)),
+        ("-N2", (2, 2, 16, 4)),
+        ("-N2 --gpus-per-node=1", (2, 2, 16, 2)),
+        ("-N2 --tasks-per-node=3", (2, 6, 16, 4)),
+        ("-N1 --tasks-per-core=1", (1, 8, 8, 2)),
+        ("-N2 -n4 -c2 --exclusive", (2, 4, 8, 4)),
+    ],
+)
+def test_totals(fake, options, expected):
+    fake.run(f"flux submit {options} --setattr=exec.test.run_duration=1s true", check=True)
+    job = fake.wait_all()[-1]
+    assert (job.nodes, job.tasks, job.cores, job.gpus) == expected
+
+
+@pytest.fixture(scope="module")
+def fake():
+    with pytest_flux.start(broker="embedded", clock="manual", conf=FAKE) as flux:
+        yield flux
+
+
+def test_order_while_the_clock_stands_still():
+    with pytest_flux.start(2, broker="embedded", clock="manual") as flux:
+        flux.run("for r in 1 0 1; do flux exec -r$r flux submit --urgency=0 --job-name=$((i=i+1)) true; done")
+        assert [job.name for job in flux.jobs] == ["1", "2", "3"]
+
+
+def test_jobs_of_an_earlier_run_are_left_out(tmp_path):
+    for name in ("old", "new"):
+        with pytest_flux.start(broker="embedded", attrs={"statedir": str(tmp_path)}) as flux:
+            flux.submit(["true"], name=name).wait()
+            assert [job.name for job in flux.jobs] == [name]

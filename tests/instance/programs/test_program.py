@@ -1,0 +1,119 @@
+"""Stand-in programs."""
+
+from __future__ import annotations
+
+import os
+import re
+import shutil
+import signal
+import subprocess
+import threading
+
+import pytest
+
+import pytest_flux
+
+
+@pytest.fixture
+def flux():
+    with pytest_flux.start(broker="embedded") as flux:
+        yield flux
+
+
+def test_a_parallel_launch_is_one_call(engine, tmp_path):
+    with pytest_flux.start(2, broker=engine, personality="job") as flux:
+        solver = flux.program("solver", status=[3, 0], stdout="out\n", stderr=b"err\n", writes={"sub/e.txt": "-3.5"})
+        first = flux.submit(["solver", "a b"], num_tasks=4, cwd=tmp_path, env={"A": "1"})
+        assert (first.wait(), *first.output()) == (3, b"out\n", b"err\n")
+        assert (tmp_path / "sub/e.txt").read_text() == "-3.5"
+        assert flux.run("flux run -n4 -l solver", cwd=tmp_path, check=True).stdout == "0: out\n"
+        twice = flux.submit("solver && solver", num_tasks=2, cwd=tmp_path)
+        assert (twice.wait(), twice.output().stdout) == (0, b"out\nout\n")
+        assert [call.job for call in solver.calls] == [first, flux.jobs[1], twice, twice]
+        call = solver.calls[0]
+        assert (call.argv, call.cwd) == (["solver", "a b"], str(tmp_path))
+        assert (call.env["A"], call.env["FLUX_TASK_RANK"]) == ("1", "0")
+    assert shutil.which("solver") is None
+    assert not os.path.exists(solver.path)
+
+
+@pytest.mark.slow
+def test_in_a_batch_script_and_its_jobs(engine, tmp_path):
+    (tmp_path / "job.sh").write_text("#!/bin/sh\nsolver direct\nflux run -N2 solver step\n")
+    with pytest_flux.start(2, broker=engine, timeout=120) as flux:
+        solver = flux.program("solver")
+        flux.run("flux batch -N2 job.sh", cwd=tmp_path, check=True)
+        [batch] = flux.wait_all()
+        assert batch.status == "COMPLETED"
+        assert [(call.argv[1], call.job) for call in solver.calls] == [("direct", batch), ("step", batch.jobs[0])]
+
+
+def test_killed_and_timed_out_before_it_writes(engine, tmp_path):
+    with pytest_flux.start(broker=engine) as flux:
+        started = threading.Event()
+        flux.program("solver", lambda _: started.set(), takes="1h", writes={"result": ""})
+        job = flux.submit(["solver"], cwd=tmp_path)
+        assert started.wait(60)
+        job.kill("INT")
+        assert (job.wait(), job.output().stderr) == (128 + signal.SIGINT, b"")
+        assert flux.submit(["solver"], cwd=tmp_path, time_limit=0.5).wait().status == "TIMEOUT"
+        assert list(tmp_path.iterdir()) == []
+
+
+def test_subprocesses_with_and_without_environ(flux):
+    with flux.environ():
+        tool = flux.program("echo", stdout=lambda call: call.argv[1].upper(), status=[0, -signal.SIGSEGV])
+        assert subprocess.check_output(["echo", "a"]) == b"A"
+    done = subprocess.run(["echo", "b"], capture_output=True, preexec_fn=no_core)
+    assert (done.returncode, done.stdout) == (-signal.SIGSEGV, b"B")
+    assert [call.job for call in tool.calls] == [None, None]
+
+
+def no_core():
+    import resource
+
+    resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
+
+
+def test_a_function_decides_and_may_use_the_instance(flux):
+    flux.program("helper", stdout="helped")
+    flux.program("driver", lambda call: {"stdout": flux.run(["helper"]).stdout + call.job.name}, status=4)
+    job = flux.submit(["driver"], name="!")
+    assert (job.wait(), job.output().stdout) == (4, b"helped!")
+    flux.program("driver", lambda _: 7)
+    assert flux.run(["driver"]).returncode == 7
+
+
+def test_an_exception_in_a_function_is_raised_at_the_end():
+    with pytest.raises(ZeroDivisionError), pytest_flux.start(broker="embedded") as flux:  # noqa: PT012
+        flux.program("solver", lambda _: 1 / 0)
+        done = flux.run(["solver"])
+    assert done.returncode == 126
+    assert "ZeroDivisionError" in done.stderr
+
+
+def test_a_file_that_cannot_be_written(flux, tmp_path):
+    (tmp_path / "out").mkdir()
+    flux.program("writer", writes={"out": ""})
+    done = flux.run(["writer"], cwd=tmp_path)
+    assert done.returncode == 126
+    assert "Is a directory: 'out'" in done.stderr
+
+
+@pytest.mark.parametrize(
+    ("name", "how", "message"),
+    [
+        ("/opt/solver", {}, "use program('solver')"),
+        ("flux", {}, "needs its own flux"),
+        ("x", {"returncode": 1}, "did you mean 'status'?"),
+        ("x", {"status": [0, 256]}, "status=256: expected an exit code"),
+        ("x", {"status": -signal.SIGSTOP}, "deadly signal"),
+        ("x", {"status": []}, "at least one value"),
+        ("x", {"takes": "soon"}, "takes='soon'"),
+        ("x", {"stdout": 3}, "expected str or bytes"),
+        ("x", {"writes": "file"}, "mapping from paths to contents"),
+    ],
+)
+def test_mistakes_are_rejected_immediately(flux, name, how, message):
+    with pytest.raises((TypeError, ValueError), match=re.escape(message)):
+        flux.program(name, **how)
