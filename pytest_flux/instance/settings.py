@@ -15,6 +15,7 @@ from pytest_flux.client.timeouts import to_seconds
 from pytest_flux.instance import PERSONALITIES
 from pytest_flux.launcher.spec import CLOCK_MODES, START_MODES, LaunchError, LaunchSpec, hostnames
 from pytest_flux.protocol.config_names import find_mistake
+from pytest_flux.protocol.schedulers import FLUXION_MODULES, SCHEDULERS
 from pytest_flux.system.unpatched import os
 
 if TYPE_CHECKING:
@@ -49,6 +50,7 @@ class SettingsKeywords(TypedDict, total=False):
     clock: str | None
     cluster: Cluster | None
     pedantic: bool
+    scheduler: str | None
 
 
 class MarkerKeywords(TypedDict, total=False):
@@ -69,6 +71,7 @@ class MarkerKeywords(TypedDict, total=False):
     clock: str | list[str | None] | None
     cluster: Cluster | Sequence[Cluster | None] | None
     pedantic: bool | list[bool]
+    scheduler: str | list[str] | None
     fresh: bool
 
 
@@ -94,6 +97,7 @@ class FixtureKeywords(TypedDict, total=False):
     clock: str | list[str | None] | Callable[[Any], str | None] | None
     cluster: Cluster | Sequence[Cluster | None] | Callable[[Any], Cluster | None] | None
     pedantic: bool | list[bool] | Callable[[Any], bool]
+    scheduler: str | list[str] | Callable[[Any], str | None] | None
 
 
 class SettingsError(ValueError):
@@ -137,6 +141,7 @@ class Settings:
       only); None for the system's time.
     * ``cluster``: the Flux configuration of a site, whose nodes, queues and limits the instance gets: a file, a
       directory, or a tuple of them. ``conf`` overrides single values.
+    * ``scheduler``: ``simple`` or ``fluxion``. None selects Fluxion if it is configured or installed.
     * ``pedantic``: make embedded brokers reject what flux-core rejects, and lose every race that it has.
     * ``timeout``: the limit, in seconds, for the start, for the stop, and by default for each other wait.
     """
@@ -156,6 +161,7 @@ class Settings:
     clock: str | None = None
     cluster: Cluster | None = None
     pedantic: bool = False
+    scheduler: str | None = None
 
     def __post_init__(self) -> None:
         if type(self.size) is not int or self.size < 1:
@@ -170,6 +176,8 @@ class Settings:
             _choose(name, getattr(self, name), choices)
         if not isinstance(self.pedantic, bool):
             raise SettingsError(f"pedantic={self.pedantic!r}: expected True or False")
+        if self.scheduler:
+            _choose("scheduler", self.scheduler, SCHEDULERS)
         if self.clock is not None:
             _choose("clock", self.clock, CLOCK_MODES)
             if "clock.mode" in self.attrs:
@@ -225,13 +233,15 @@ class Settings:
         own = {"broker.rc2_none": "1", "log-stderr-mode": "local", "log-stderr-level": "6"}
         attrs = {**own, **{name: str(value) for name, value in self.attrs.items()}}
         target = None if isinstance(self.recovery, bool) else os.fspath(self.recovery)
+        conf = (*self._cluster_conf(), *_assignments(self.conf, ""))
+        implied = "fluxion" if any(setting.startswith(FLUXION_MODULES) for setting in conf) else None
         return LaunchSpec(
             size=self.size,
             rundir=None if self.rundir is None else os.fspath(self.rundir),
             rundir_create=self.rundir is not None,
             broker=self.broker,
             setattrs=tuple(f"{name}={value}" for name, value in attrs.items()),
-            conf=(*self._cluster_conf(), *_assignments(self.conf, "")),
+            conf=conf,
             recovery=bool(self.recovery),
             recovery_target=target,
             hosts=self.hosts,
@@ -239,6 +249,7 @@ class Settings:
             exit_timeout=float(self.exit_timeout),
             clock=self.clock,
             pedantic=self.pedantic,
+            scheduler=self.scheduler or implied,
             wrap=wrap_words(self),
         )
 

@@ -30,13 +30,18 @@ def broker_argv(spec: LaunchSpec, engine: Engine, rank: int | None, rundir: str)
 
     The arguments have the same order as in Flux (see vX-order and vX-hosts in the conformance tests): a later setting
     of the same attribute wins, and rank 0's initial program must be last. Raises LaunchError if the recovery target
-    is not usable, or the engine does not support the clock.
+    is not usable, or the engine does not support a setting.
     """
     if spec.clock is not None and engine.kind != "embedded":
         raise LaunchError(
             f"--clock={spec.clock}: no real Flux can stop or move its time, and {engine.broker} is one: "
             "use --broker=embedded"
         )
+    if spec.scheduler is not None or (spec.conf and engine.kind != "embedded"):
+        from pytest_flux.launcher.requirements import unmet_requirement
+
+        if reason := unmet_requirement(spec, engine, os.environ):
+            raise LaunchError(reason)
     argv = [*spec.wrap, engine.broker]
     argv += (f"-S{setting}" for setting in spec.setattrs)
     if spec.clock is not None:
@@ -105,6 +110,10 @@ def broker_environ(
             environ[pedantic.VARIABLE] = "1"
     elif "PYTHONPATH" in environ:
         _drop_stand_in(environ)
+    if spec.scheduler is not None:
+        from pytest_flux.launcher.scheduler import choose_scheduler
+
+        choose_scheduler(spec.scheduler, engine, environ)
     if spec.caliper_profile is not None:
         preloaded = environ.get("LD_PRELOAD")
         environ["LD_PRELOAD"] = f"{preloaded} libcaliper.so" if preloaded else "libcaliper.so"

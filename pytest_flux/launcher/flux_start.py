@@ -113,6 +113,13 @@ OPTIONS = (
         " may be repeated, and implies --test-size=1",
     ),
     Option(
+        "scheduler",
+        argument="simple|fluxion",
+        exact=True,
+        group=3,
+        usage="Scheduler of this instance and nested ones; embedded brokers imitate Fluxion",
+    ),
+    Option(
         "pedantic",
         exact=True,
         group=3,
@@ -248,6 +255,7 @@ def _make_spec(options: Options) -> LaunchSpec:
         broker=options.get("broker", "embedded" if is_replay else "auto") or "",
         clock=options.get("clock"),
         pedantic=options.has("pedantic"),
+        scheduler=options.get("scheduler"),
         verbose=verbose,
         noexec=options.has("noexec"),
         test_options=tuple(

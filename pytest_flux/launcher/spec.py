@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from pytest_flux.protocol.record import NamedTuple
+from pytest_flux.protocol.schedulers import SCHEDULERS
 
 EXIT_MODES = ("any", "leader")
 START_MODES = ("all", "leader")
@@ -28,6 +29,7 @@ class LaunchSpec(NamedTuple):
     always removed.
 
     ``clock`` selects a clock that stops and jumps (see CLOCK_MODES); None means the system's time.
+    ``scheduler`` is one of SCHEDULERS; None leaves the choice to the broker.
     ``pedantic`` makes embedded brokers as unforgiving as flux-core; real brokers need no such option.
 
     ``test_options`` names the given options that need a ``size``, in Flux's order. Without a ``size``, these
@@ -60,6 +62,7 @@ class LaunchSpec(NamedTuple):
     noexec: bool = False
     test_options: tuple[str, ...] | None = None
     pedantic: bool = False
+    scheduler: str | None = None
 
 
 def validate(spec: LaunchSpec) -> None:
@@ -76,6 +79,8 @@ def validate(spec: LaunchSpec) -> None:
         raise LaunchError(f"unknown --test-start-mode: {spec.start_mode}")
     if spec.clock is not None and spec.clock not in CLOCK_MODES:
         raise LaunchError(f"--clock={spec.clock}: {' or '.join(CLOCK_MODES)} is expected")
+    if spec.scheduler is not None and spec.scheduler not in SCHEDULERS:
+        raise LaunchError(f"invalid --scheduler={spec.scheduler}: expected {' or '.join(SCHEDULERS)}")
     if spec.size is None:
         needless = next(iter(_test_options(spec)), None)
         if needless is not None:

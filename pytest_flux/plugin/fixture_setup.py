@@ -16,11 +16,13 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
+from pytest_flux.client.releases import ask
 from pytest_flux.instance.attached import attached_instance
 from pytest_flux.instance.errors import InstanceError
 from pytest_flux.instance.flux_instance import FluxInstance
 from pytest_flux.instance.settings import SettingsError, describe
 from pytest_flux.launcher.engine import find_engine
+from pytest_flux.launcher.requirements import unmet_requirement
 from pytest_flux.launcher.spec import LaunchError
 from pytest_flux.plugin import failure_report, options, resolve_settings
 from pytest_flux.plugin.bad_days import attempt
@@ -31,6 +33,7 @@ from pytest_flux.plugin.sharing.registry import Store, kept_directory
 from pytest_flux.plugin.tracebacks import is_plain
 from pytest_flux.plugin.xdist.flux_workers import is_task
 from pytest_flux.plugin.xdist.shared_instances import shared_maker
+from pytest_flux.protocol.schedulers import QMANAGER
 from pytest_flux.system.unpatched import os, shutil
 
 if TYPE_CHECKING:
@@ -41,7 +44,18 @@ if TYPE_CHECKING:
     from pytest_flux.plugin.sharing.pool import Held, Maker, Pool
 
 __tracebackhide__ = is_plain
-_DEFINING = ("size", "personality", "recovery", "attrs", "conf", "hosts", "start_mode", "clock", "cluster")
+_DEFINING = (
+    "size",
+    "personality",
+    "recovery",
+    "attrs",
+    "conf",
+    "hosts",
+    "start_mode",
+    "clock",
+    "cluster",
+    "scheduler",
+)
 
 
 def provide(
@@ -212,7 +226,9 @@ def _attach(uri: str, settings: Settings) -> FluxInstance:
     if wanted:
         try:
             mode = instance.getattr("clock.mode") if "clock.mode" in instance.client.lsattr() else None
-            found = {"size": int(instance.getattr("size")), "clock": mode}
+            modules = {module["name"] for module in ask(instance.client, "module.list")["mods"]}
+            scheduler = "fluxion" if QMANAGER in modules else "simple" if "sched-simple" in modules else None
+            found = {"size": int(instance.getattr("size")), "clock": mode, "scheduler": scheduler}
         except OSError as error:
             raise InstanceError(f"instance at {uri}: {error}") from None
         if any(name not in found or getattr(settings, name) != found[name] for name in wanted):
@@ -232,8 +248,8 @@ def _attach(uri: str, settings: Settings) -> FluxInstance:
 def require_engine(config: pytest.Config, settings: Settings) -> None:
     """Skip a test whose engine is missing, and name the searched places. Fail it if the run requires the engine."""
     required = options.value_of(config, "require")
-    if settings.cluster is not None:
-        _spec_of(settings)
+    if settings.cluster is not None or settings.conf or settings.scheduler is not None:
+        _require_support(_spec_of(settings))
     if settings.clock is not None:
         _require_clock(settings)
     if settings.broker != "system" and not (required and settings.broker == "auto"):
@@ -246,6 +262,14 @@ def require_engine(config: pytest.Config, settings: Settings) -> None:
     if required:
         pytest.fail(f"{reason} (--flux-require={required})", pytrace=False)
     pytest.skip(reason)
+
+
+def _require_support(spec: LaunchSpec) -> None:
+    """Skip a test whose scheduler or configuration the brokers would not honor."""
+    # If there is no such broker, starting the instance reports it.
+    with contextlib.suppress(LaunchError):
+        if reason := unmet_requirement(spec, find_engine(spec.broker, os.environ, rehearsal=True), os.environ):
+            pytest.skip(reason)
 
 
 def _require_clock(settings: Settings) -> None:

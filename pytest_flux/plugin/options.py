@@ -7,13 +7,14 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 import pytest
 
 from pytest_flux.instance import PERSONALITIES
+from pytest_flux.protocol.schedulers import SCHEDULERS
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
 MARKER = (
     "flux(size=, broker=, personality=, rundir=, recovery=, attrs=, conf=, hosts=, start_mode=, exit_timeout=, wrap=,"
-    " timeout=, clock=, cluster=, pedantic=, "
+    " timeout=, clock=, cluster=, pedantic=, scheduler=, "
     "fresh=): what the instance of flux_instance is like; lists multiply the test"
 )
 FAULTS_MARKER = (
@@ -79,6 +80,7 @@ SHAPE = (
     _Setting("size", "N", 1, "number of brokers of a Flux instance, unless a test says otherwise"),
     _Setting("broker", "auto|system|embedded|PATH", "auto", "what runs as broker; auto: a real Flux if there is one"),
     _Setting("personality", "NAME", "full", "services: full, job, minimal, kvs or system", PERSONALITIES),
+    _Setting("scheduler", "simple|fluxion", "", "the scheduler; embedded brokers imitate Fluxion", ("", *SCHEDULERS)),
     _Setting("pedantic", "", False, "make embedded brokers reject what flux-core rejects, and lose its races"),
     _Setting("cluster", "PATH", "", "model a site, given its Flux configuration (a TOML file or a directory)"),
     _Setting("recovery", "PATH", "", "begin with what an instance left behind: a dump archive or a state directory"),

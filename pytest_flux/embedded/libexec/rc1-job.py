@@ -10,17 +10,18 @@ import flux.kvs
 from flux.importer import import_path
 from flux.modprobe import task
 
-MODULES = (
-    "content content-backing kvs kvs-watch heartbeat resource "
-    "job-ingest job-info job-manager job-list job-exec sched-simple"
-)
+MODULES = "content content-backing kvs kvs-watch heartbeat resource job-ingest job-info job-manager job-list job-exec"
 
 
 def setup(context: Any) -> None:  # noqa: ANN401 - Flux has no types
     """Select the modules. modprobe finds their order, and the ranks on which each must be loaded."""
     context.setopt("resource", "noverify")
-    context.setopt("sched-simple", "mode=limited=8")
-    context.load_modules(MODULES.split())
+    # As in flux-core's own tests, the scheduler is sched-simple even if Fluxion is installed, unless it is requested.
+    if os.environ.get("PYTEST_FLUX_SCHEDULER") != "fluxion":
+        context.setopt("sched-simple", "mode=limited=8")
+        context.set_alternative("sched", "sched-simple")
+        context.set_alternative("feasibility", "sched-simple")
+    context.load_modules([*MODULES.split(), "sched", "feasibility"])
 
 
 @task("pytest-flux-resources", ranks="0", after=["kvs"], before=["resource"])  # type: ignore[untyped-decorator]
@@ -32,7 +33,8 @@ def make_up_resources(context: Any) -> None:  # noqa: ANN401
     from socket import gethostname
 
     size = int(context.attr_get("size"))
-    lite = {"rank": f"0-{size - 1}", "children": {"core": f"0-{int(os.environ['PYTEST_FLUX_CORES']) - 1}"}}
+    ranks = f"0-{size - 1}" if size > 1 else "0"
+    lite = {"rank": ranks, "children": {"core": f"0-{int(os.environ['PYTEST_FLUX_CORES']) - 1}"}}
     execution = {"R_lite": [lite], "starttime": 0, "expiration": 0, "nodelist": [gethostname()] * size}
     flux.kvs.put(context.handle, "resource.R", {"version": 1, "execution": execution})
     flux.kvs.commit(context.handle)

@@ -371,7 +371,8 @@ class FluxionScheduler:
         return min(begin + math.ceil(request.duration), self._end) if request.duration else self._end
 
     def _span(self, request: Request, begin: int, resources: ResourceSet) -> Span:
-        return Span(begin, self._end_of(request, begin), resources, request.need.exclusive)
+        is_exclusive = request.need.exclusive or self._match_policy.is_exclusive
+        return Span(begin, self._end_of(request, begin), resources, is_exclusive)
 
     def _note(self, resources: ResourceSet) -> None:
         now = self._timeline.now

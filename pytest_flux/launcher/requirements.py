@@ -1,0 +1,43 @@
+"""Settings that a broker would ignore or fail on obscurely. ``flux-start`` rejects them, and the plugin skips."""
+
+from __future__ import annotations
+
+from pytest_flux.launcher.scheduler import has_fluxion
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+    from pytest_flux.launcher.engine import Engine
+    from pytest_flux.launcher.spec import LaunchSpec
+
+_EMBEDDED_ONLY = {
+    "sched-simple.queue-policy": "a real Flux backfills only with [sched-fluxion-qmanager] queue-policy",
+    "sched-simple.queue-depth": "a real Flux takes it as an argument of the module",
+    "fake-resources.kinds": "a cluster file describes several kinds of nodes to any broker",
+    "exec.mock": "submit_mock() works with any broker",
+}
+"""Configuration keys that flux-core lacks, each with a portable alternative."""
+
+_TABLES_OF_OTHER = {"simple": "sched-fluxion-", "fluxion": "sched-simple."}
+
+
+def unmet_requirement(spec: LaunchSpec, engine: Engine, environ: Mapping[str, str]) -> str:
+    """Explain why this engine and scheduler cannot honor the spec; '' if they can."""
+    values = {key: value for key, _, value in (setting.partition("=") for setting in spec.conf)}
+    for key in values if spec.scheduler is not None else ():
+        # Whole tables come from a site's cluster file, which the user may try with either scheduler.
+        if "." in key and key.startswith(_TABLES_OF_OTHER[str(spec.scheduler)]):
+            return f"{key} has no effect with the scheduler {spec.scheduler!r}: remove one of the two"
+    if engine.kind == "embedded":
+        return ""
+    real = f"{engine.broker} is a real Flux"
+    if values.get("sched-simple.queue-policy") in ("fcfs", '"fcfs"'):
+        del values["sched-simple.queue-policy"]
+    for key, alternative in _EMBEDDED_ONLY.items():
+        table, _, name = key.partition(".")
+        if key in values or f'"{name}"' in values.get(table, ""):
+            return f"{key} needs embedded brokers, and {real}: {alternative}"
+    if spec.scheduler == "fluxion" and not has_fluxion(engine, environ):
+        return f"the scheduler 'fluxion' needs flux-sched or embedded brokers, and {real} without flux-sched"
+    return ""
