@@ -8,6 +8,7 @@ removed. All other plugins are libraries that only flux-core's job manager can l
 from __future__ import annotations
 
 import errno
+import os
 from fnmatch import fnmatchcase
 
 from pytest_flux.protocol.config_tables import unpack_table
@@ -32,9 +33,13 @@ _BUILTINS = (
 )
 
 
+PERILOG = "perilog.so"
+"""The plugin for prologs and epilogs. It is built in here, but must be loaded like flux-core's library."""
+
+
 def is_library(path: str) -> bool:
-    """Whether a plugin is a shared library, not one of the built-in plugins."""
-    return not path.startswith(".") or "/" in path
+    """Whether a plugin is a shared library that is not built in."""
+    return os.path.basename(path) != PERILOG and (not path.startswith(".") or "/" in path)
 
 
 class Jobtap:
@@ -58,10 +63,11 @@ class Jobtap:
     def remove(self, pattern: str) -> None:
         """Remove plugins by name or pattern. FluxError ENOENT if none matches.
 
-        "all" means all plugins that are not built in. There are none here, so "all" does nothing.
+        "all" means all plugins whose names do not start with a dot.
         """
-        # All names begin with a dot, which no wildcard matches (FNM_PERIOD). So the pattern must begin with a dot.
-        found = [name for name in self._settings if pattern.startswith(".") and fnmatchcase(name, pattern)]
+        # No wildcard matches a leading dot (FNM_PERIOD).
+        names = [name for name in self._settings if name.startswith(".") == pattern.startswith(".")]
+        found = [name for name in names if pattern == "all" or fnmatchcase(name, pattern)]
         if not found and pattern != "all":
             raise FluxError(errno.ENOENT, "Failed to find plugin to remove")
         for name in found:
@@ -73,10 +79,24 @@ class Jobtap:
             raise FluxError(errno.EINVAL, "jobptap: plugin conf must be a JSON object")
         if is_library(path):
             raise FluxError(errno.ENOSYS, f"{path}: an embedded broker cannot load plugins in C when it starts")
-        if path not in _BUILTINS:
+        if os.path.basename(path) == PERILOG:
+            if PERILOG in self._settings:
+                raise FluxError(errno.EEXIST, f"{PERILOG} already loaded")
+            path = PERILOG
+        elif path not in _BUILTINS:
             raise FluxError(errno.ENOENT)
         self._settings.pop(path, None)
         self._settings[path] = settings or {}
+
+    def check(self, config: dict[str, Any]) -> None:
+        """Check the tables that the loaded plugins read. Raises FluxError EINVAL."""
+        if PERILOG in self:
+            from pytest_flux.protocol.perilog_config import decode_perilog
+
+            try:
+                decode_perilog(config)
+            except ProtocolError as error:
+                raise FluxError(errno.EINVAL, str(error)) from None
 
     def configure(self, config: dict[str, Any]) -> None:
         """Load and remove plugins as ``[job-manager.plugins]`` says. Raises ProtocolError.
@@ -97,5 +117,6 @@ class Jobtap:
                 if "load" in entry:
                     step = "load"
                     self.load(entry["load"], entry.get("conf"))
+                    self.check(config)
             except FluxError as error:
                 raise ProtocolError(f"{where}{step}: {error.strerror}") from None

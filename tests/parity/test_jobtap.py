@@ -134,8 +134,8 @@ def test_plugins_in_c_bring_their_job_manager(system_flux: str, monkeypatch: pyt
         assert ask(instance, "job-manager.jobtap", load="nope.so") != ""
         before = instance.submit(["true"])
         assert before.result().success
-        assert ask(instance, "job-manager.jobtap", load="perilog.so") == ""
-        assert instance.rpc("job-manager.jobtap", {"query_only": True})["plugins"][-1] == "perilog.so"
+        assert ask(instance, "job-manager.jobtap", load="alloc-bypass.so") == ""
+        assert instance.rpc("job-manager.jobtap", {"query_only": True})["plugins"][-1] == "alloc-bypass.so"
         after = instance.submit(["sh", "-c", "echo $FLUX_TASK_RANK"], nodes=2, num_tasks=2)
         assert sorted(after.output().stdout.split()) == [b"0", b"1"]
         assert [job["id"] for job in instance.client.jobs.list()] == [after.id, before.id]
@@ -148,8 +148,8 @@ def test_job_modules_come_back_if_one_cannot_be_replaced(system_flux: str, monke
     with pytest_flux.start(broker="embedded") as instance:
         instance.rpc("module.remove", {"name": "sched-simple"})
         instance.rpc("module.load", {"path": "sched-simple", "args": ["queue-policy=easy"]})
-        refused = ask(instance, "job-manager.jobtap", load="perilog.so")
-        assert re.fullmatch("EINVAL: perilog.so: module.load .*/sched-simple.* queue-policy=easy: .+", refused)
+        refused = ask(instance, "job-manager.jobtap", load="alloc-bypass.so")
+        assert re.fullmatch("EINVAL: alloc-bypass.so: module.load .*/sched-simple.* queue-policy=easy: .+", refused)
         assert instance.submit(["true"]).result().success
 
 

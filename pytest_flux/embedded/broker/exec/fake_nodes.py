@@ -1,8 +1,8 @@
 """Real tasks on fake nodes.
 
 A fake node has no broker, so rank 0 runs its job shells: one for each job and node, as on a cluster. Placement, PMI,
-output and signals therefore work as on any other node. This module has the two things that differ: a task must be
-told its host, and all tasks share one machine, so their number is limited.
+output and signals therefore work as on any other node. Two things differ: a task must be told its host
+(system/fake_node.py), and all tasks share one machine, so this module limits their number.
 """
 
 from __future__ import annotations
@@ -14,22 +14,10 @@ from pytest_flux.embedded.broker.exec.options import ShellFailure, shell_options
 from pytest_flux.embedded.broker.exec.placement import place
 from pytest_flux.protocol.limits import MAX_FAKE_BROKERS, MAX_FAKE_TASKS
 from pytest_flux.protocol.resource_set import ResourceSet
-from pytest_flux.system import fake_node
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from pytest_flux.embedded.broker.jobs.start import Work
-
-_COMMANDS = os.path.join(os.path.dirname(os.path.dirname(os.path.dirname(__file__))), "libexec", "fake-node")
-"""The directory with the ``hostname`` command of fake nodes."""
-
-
-def node_environ(host: str, rank: int, path: str | None) -> dict[str, str]:
-    """The variables of a process on a fake node. ``path`` is the PATH that it would have otherwise."""
-    places = (os.defpath if path is None else path).split(os.pathsep)
-    if _COMMANDS not in places:
-        places.insert(0, _COMMANDS)
-    return {fake_node.HOST: host, fake_node.RANK: str(rank), "HOSTNAME": host, "PATH": os.pathsep.join(places)}
 
 
 class ProcessLimit:

@@ -168,6 +168,9 @@ class ShellProcess:
         if self._socket is None:
             return
         self.ended = _ignore
+        if self.is_idle:
+            # No task can be left. Searching all processes for one would take seconds after a job with many shells.
+            self._job = ""
         self._close()
         if not self._starting:
             self._signal(signal.SIGKILL)

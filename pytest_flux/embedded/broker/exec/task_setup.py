@@ -26,6 +26,7 @@ from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.protocol.resource_set import Node, ids_of, text_of
 from pytest_flux.reactor.clock import Clock
 from pytest_flux.reactor.program import Program
+from pytest_flux.system.fake_node import node_environ
 from pytest_flux.system.limits import KINDS
 
 TYPE_CHECKING = False
@@ -95,8 +96,6 @@ class Equipment:
             self.output.log(WARNING, text, "tmpdir")
             self._environ["TMPDIR"] = "/tmp"
         if self._attributes.has_fake_nodes:
-            from pytest_flux.embedded.broker.exec.fake_nodes import node_environ
-
             self._environ |= node_environ(self._host, self._rank, self._environ.get("PATH"))
         write_files(self._jobspec, self._tmpdir)
         self._bind()

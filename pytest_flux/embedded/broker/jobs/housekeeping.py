@@ -7,18 +7,16 @@ how long finished ranks wait for the others.
 
 from __future__ import annotations
 
-import errno
 import os
 import signal
 from collections.abc import Callable, Iterable
 from functools import partial
 
+from pytest_flux.embedded.broker.jobs.node_command import NodeCommand
 from pytest_flux.protocol.duration import finite, parse_duration
 from pytest_flux.protocol.fluid import f58_for
 from pytest_flux.protocol.idset import encode_idset
-from pytest_flux.protocol.ioencode import decode_io
 from pytest_flux.protocol.resource_set import ResourceSet
-from pytest_flux.protocol.rexec import FLAGS_OUTPUT
 from pytest_flux.protocol.stdlog import LOG_DEBUG, LOG_ERR, LOG_INFO
 
 TYPE_CHECKING = False
@@ -28,7 +26,6 @@ if TYPE_CHECKING:
     from pytest_flux.embedded.broker.core.log import BrokerLog
     from pytest_flux.embedded.broker.core.router import Router
     from pytest_flux.embedded.broker.jobs.job import Job
-    from pytest_flux.protocol.message import Message
     from pytest_flux.reactor.clock import Clock, Timer
 else:
     Protocol = object
@@ -44,16 +41,21 @@ class Release(Protocol):
 
 
 class _Cleaning:
-    """The housekeeping after one job. ``pending`` has the program's process id for each rank on which it runs."""
+    """The housekeeping after one job."""
 
     def __init__(self, job: Job, resources: ResourceSet, now: float) -> None:
         self.job = job
         self.name = f58_for(job.id, os.environ)
         self.all = self.resources = resources
-        self.pending = dict.fromkeys(resources, 0)
+        self.command: NodeCommand
         self.begin = now
         self.timer: Timer | None = None
         self.is_late = False
+
+    @property
+    def pending(self) -> set[int]:
+        """The ranks on which the program has not finished."""
+        return self.command.active
 
 
 class Housekeeping:
@@ -100,15 +102,16 @@ class Housekeeping:
             "FLUX_JOB_USERID": str(job.userid),
             "FLUX_JOB_RANKS": encode_idset(cleaning.resources),
         }
-        command = {
-            "cmdline": self._command,
-            "env": {**os.environ, **self._environ(), **variables},
-        }
-        request = {"cmd": {**command, "opts": {}, "channels": []}, "flags": FLAGS_OUTPUT, "local_flags": 0}
+        cleaning.command = NodeCommand(
+            self._router,
+            self._command,
+            {**os.environ, **self._environ(), **variables},
+            {rank: node.hostname for rank, node in cleaning.resources.nodes.items()},
+            partial(self._output, cleaning),
+            partial(self._finish, cleaning),
+        )
         self._tell(LOG_DEBUG, f"{cleaning.name} started")
-        for rank in cleaning.resources:
-            follow = partial(self._follow, cleaning, rank)
-            self._router.rpc("rexec.exec", request, follow, nodeid=self._router.broker_of(rank), streaming=True)
+        cleaning.command.start()
         return True
 
     def kill(self, signum: int, job_id: int | None, ranks: Iterable[int] | None) -> None:
@@ -116,11 +119,7 @@ class Housekeeping:
         chosen = None if ranks is None else frozenset(ranks)
         for cleaning in self._running.values():
             if job_id in (None, cleaning.job.id):
-                for rank, pid in cleaning.pending.items():
-                    if pid and (chosen is None or rank in chosen):
-                        self._router.rpc(
-                            "rexec.kill", {"pid": pid, "signum": signum}, nodeid=self._router.broker_of(rank)
-                        )
+                cleaning.command.kill(signum, chosen)
 
     def unclean(self) -> list[tuple[Job, ResourceSet]]:
         """The jobs that are in housekeeping, with the resources that they have already released."""
@@ -156,27 +155,13 @@ class Housekeeping:
 
     # -- the program on one rank
 
-    def _follow(self, cleaning: _Cleaning, rank: int, message: Message) -> None:
-        if message.errnum:
-            if message.errnum != errno.ENODATA:
-                began = bool(cleaning.pending[rank])
-                reason = message.text() or os.strerror(message.errnum)
-                self._complain(cleaning, rank, reason if began else f"error launching process: {reason}")
-            self._finish(cleaning, rank)
-            return
-        response = message.json()
-        if response["type"] == "started":
-            cleaning.pending[rank] = response["pid"]
-        elif response["type"] == "output":
-            io = decode_io(response["io"])
-            for line in io.data.decode("utf-8", "replace").splitlines():
-                self._complain(cleaning, rank, line, LOG_ERR if io.stream == "stderr" else LOG_INFO)
-        elif response["type"] == "finished" and (status := response["status"]):
-            signum = os.WTERMSIG(status)
-            self._complain(cleaning, rank, (signal.strsignal(signum) if signum else None) or "nonzero exit code")
+    def _output(self, cleaning: _Cleaning, rank: int, stream: str, line: str) -> None:
+        self._complain(cleaning, rank, line, LOG_ERR if stream == "stderr" else LOG_INFO)
 
-    def _finish(self, cleaning: _Cleaning, rank: int) -> None:
-        del cleaning.pending[rank]
+    def _finish(self, cleaning: _Cleaning, rank: int, status: int, error: str | None) -> None:
+        if error is not None or status:
+            signum = os.WTERMSIG(status)
+            self._complain(cleaning, rank, error or (signum and signal.strsignal(signum)) or "nonzero exit code")
         if not cleaning.pending or self._release_after == 0 or cleaning.is_late:
             self._release(cleaning)
         elif cleaning.timer is None and self._release_after > 0:
@@ -200,7 +185,7 @@ class Housekeeping:
             self._tell(LOG_DEBUG, f"{cleaning.name} complete")
 
     def _complain(self, cleaning: _Cleaning, rank: int, text: str, level: int = LOG_ERR) -> None:
-        self._tell(level, f"{cleaning.resources.nodes[rank].hostname} (rank {rank}) {cleaning.name}: {text}")
+        self._tell(level, f"{cleaning.command.hosts[rank]} (rank {rank}) {cleaning.name}: {text}")
 
     def _tell(self, level: int, text: str) -> None:
         self._log.write(level, f"housekeeping: {text}", "job-manager")

@@ -27,7 +27,7 @@ from pytest_flux.embedded.broker.jobs.waits import Waits
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.job_state import CLEANUP, DEPEND, INACTIVE, RUN, RUNNING, SCHED
 from pytest_flux.protocol.jobspec import system_attributes
-from pytest_flux.protocol.jobtap import Jobtap
+from pytest_flux.protocol.jobtap import PERILOG, Jobtap
 from pytest_flux.protocol.stdlog import LOG_ERR, LOG_INFO
 
 TYPE_CHECKING = False
@@ -36,6 +36,7 @@ if TYPE_CHECKING:
 
     from pytest_flux.embedded.broker.core.log import BrokerLog
     from pytest_flux.embedded.broker.core.router import Router
+    from pytest_flux.embedded.broker.jobs.perilog import Perilog
     from pytest_flux.reactor.reactor import Reactor
 
 _CHECKPOINT = "checkpoint.job-manager"
@@ -84,16 +85,33 @@ class JobManager:
         events.connect(self.alloc, self.start.start, self._retire)
         self.purge.configure(config)
         self._configure_housekeeping(config)
+        self.perilog: Perilog | None = None
+        self.configure_perilog(config)
         self._restart()
+        if self.perilog is not None and not is_recovery:
+            self.perilog.recover(table.active.values())
 
     def _commit_failed(self, errnum: int) -> None:
         self._log.write(LOG_ERR, f"eventlog update failed: {os.strerror(errnum)}", "job-manager")
 
     def configure(self, config: dict[str, Any]) -> None:
         """Apply ``[queues]`` and ``[job-manager]`` from a configuration that was checked."""
+        self.configure_perilog(config)
         self.queues.configure(config)
         self.purge.configure(config)
         self._configure_housekeeping(config)
+
+    def configure_perilog(self, config: dict[str, Any]) -> None:
+        """Apply the prolog and epilog if their plugin is loaded. Raises FluxError EINVAL if they are invalid."""
+        if self.perilog is None and PERILOG not in self.jobtap:
+            return
+        from pytest_flux.embedded.broker.jobs.perilog import NOTHING, Perilog
+        from pytest_flux.protocol.perilog_config import decode_perilog
+
+        self.jobtap.check(config)
+        if self.perilog is None:
+            self.perilog = Perilog(self.clock, self._router, self._log, self.events, self._environ)
+        self.perilog.config = decode_perilog(config) if PERILOG in self.jobtap else NOTHING
 
     def _configure_housekeeping(self, config: dict[str, Any]) -> None:
         alloc = self.alloc
@@ -247,6 +265,8 @@ class JobManager:
         ``done`` is called when no job is running and all changes are in the KVS, or when jobs take too long to end.
         """
         self.queues.halt()
+        if self.perilog is not None:
+            self.perilog.is_shutting_down = True
         for job in [job for job in self.table.active.values() if job.state == RUN]:
             self.events.raise_exception(job, "cancel", 0)
         callbacks = [done]

@@ -12,7 +12,7 @@ from pytest_flux.embedded.broker.jobs.exec_service import ExecServices
 from pytest_flux.embedded.broker.jobs.job import JOBID_ANY, authorize, is_restricted
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.job_state import RUNNING, URGENCY_DEFAULT, URGENCY_MAX, URGENCY_MIN
-from pytest_flux.protocol.jobtap import is_library
+from pytest_flux.protocol.jobtap import PERILOG, is_library
 from pytest_flux.protocol.limits import MAX_NODES
 from pytest_flux.protocol.message import USERID_UNKNOWN, encode_json
 from pytest_flux.protocol.stdlog import LOG_DEBUG, LOG_ERR
@@ -450,6 +450,11 @@ class JobManagerService(Service):
             jobtap.remove(pattern)
         if plugin is not None:
             jobtap.load(plugin, request.field("conf", object, None))
+        try:
+            self._manager.configure_perilog(self._manager.config)
+        except FluxError:
+            jobtap.remove(PERILOG)
+            raise
         return None
 
     @method("jobtap-query")
@@ -458,6 +463,8 @@ class JobManagerService(Service):
         name = request.field("name", str)
         if name not in self._manager.jobtap:
             raise FluxError(errno.EINVAL, f"{name}: plugin not found")
+        if name == PERILOG and self._manager.perilog is not None:
+            return {"name": name, "path": "builtin", **self._manager.perilog.query()}
         return {"name": name, "path": "builtin", **self._manager.dependencies.query(name)}
 
 
