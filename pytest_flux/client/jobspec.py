@@ -208,6 +208,21 @@ MOCK_COMMAND = ("mock",)
 """The command in the jobspec of a mock job, which runs nothing."""
 
 
+def parse_mock(text: str) -> dict[str, Any]:
+    """Parse the argument of ``--mock``. Return keyword arguments for ``set_mock``. Raises ValueError."""
+    duration, *words = text.split(",")
+    how: dict[str, Any] = {"duration": parse_duration(duration)}
+    for word in words:
+        name, _, value = word.partition("=")
+        if name == "exception":
+            how[name] = value
+        elif name == "status" and value.isdecimal():
+            how[name] = int(value)
+        else:
+            raise ValueError(f"--mock={text}: {word!r}: status=N or exception=init|run is expected")
+    return how
+
+
 def set_mock(jobspec: Jobspec, duration: float, *, status: int = 0, exception: str | None = None) -> None:
     """Make the job a mock: it runs nothing, and ends after ``duration`` seconds (flux-core's job-exec/testexec.c).
 

@@ -5,7 +5,7 @@ The XML lists objects in the order of their logical indices, so this module does
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.limits import MAX_CORES, check_limit
@@ -48,6 +48,14 @@ class Topology:
             if backend in _COMPUTING and not (known and once):
                 found.append((address, backend))
         return [address for address, _ in found]
+
+    def cores_with(self, cpus: Iterable[int]) -> int:
+        """The number of cores that have at least one of these CPUs, which are numbered as in the operating system."""
+        wanted = {str(cpu) for cpu in cpus}
+        return sum(
+            any(one.get("type") == "PU" and one.get("os_index") in wanted for one in core.iter("object"))
+            for core in self.objects("core")
+        )
 
     def hostname(self) -> str | None:
         """The name of the host on which the XML was written, if it is known."""

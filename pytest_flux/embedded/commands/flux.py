@@ -139,6 +139,8 @@ def _enter_instance(options: Options) -> int:
 def _run(name: str, arguments: Sequence[str], *, verbose: bool) -> int:
     entry = find_entry(name)
     if entry is not None:
+        if "FLUX_CLI_PLUGINPATH" in os.environ or "FLUX_CLI_PLUGINPATH_OVERRIDE" in os.environ:
+            _try_site_plugins(name, arguments)
         return run_command(entry.load(), arguments)
     if "/" in name:
         return _complain(f"{name}: {_execute(name, [name, *arguments], verbose)}")
@@ -156,6 +158,18 @@ def _run(name: str, arguments: Sequence[str], *, verbose: bool) -> int:
             _execute(path, [name, *arguments], verbose)
     _try_next_flux(name, arguments, verbose)
     return _complain(f"`{name}' is not a flux command.  See 'flux --help'", *similar_commands(name))
+
+
+def _try_site_plugins(name: str, arguments: Sequence[str]) -> None:
+    """If the site has plugins for this command, replace this process by a command that can load them."""
+    from pytest_flux.embedded.commands.programs.env import become_python
+    from pytest_flux.system import cli_plugins
+
+    plugins = cli_plugins.find_cli_plugins(os.environ) if name in cli_plugins.COMMANDS else []
+    if plugins and cli_plugins.has_bindings():
+        _complain(become_python([os.path.join(os.path.dirname(_PY_RUNNER), "submit-with-plugins"), name, *arguments]))
+    elif plugins:
+        _complain(f"{plugins[0]} is not loaded: submission plugins need pip install 'pytest-flux[bindings]'")
 
 
 def _execute(path: str, words: list[str], verbose: bool) -> str:

@@ -135,8 +135,8 @@ class Equipment:
         chosen = affinity_choice(self._options)
         for name, complaint in affinity_complaints(self._options):
             self._messages.append((WARNING, complaint, name))
-        if self._attributes.has_fake_nodes:
-            # The cores of a fake node do not exist, so its tasks are not bound.
+        if self._attributes.has_fake_nodes or discovery.is_foreign():
+            # The node's cores do not exist here, so its tasks are not bound.
             self.cpus = [None] * ntasks
             return
         try:

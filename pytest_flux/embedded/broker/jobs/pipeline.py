@@ -19,6 +19,7 @@ from pytest_flux.protocol.fluid import MAX_GENERATOR
 from pytest_flux.protocol.job_state import FLAG_NOVALIDATE
 from pytest_flux.protocol.jobspec import jobspec_counts, system_attributes, validate_jobspec
 from pytest_flux.protocol.record import NamedTuple
+from pytest_flux.system.cli_plugins import find_cli_plugins, has_bindings
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -55,9 +56,14 @@ def _read_worker(config: dict[str, Any], kind: str, arguments: Mapping[str, str]
     given = _words(arguments, "validator-args") or table.get("args", [])
     is_disabled = bool(table.get("disable")) or "disable-validator" in arguments
     pairs = (text.removeprefix("--").partition("=") for text in given)
-    own = not is_disabled and has_own_plugins(kind, plugins, given)
+    own = not is_disabled and (has_own_plugins(kind, plugins, given) or _validates_for_site(plugins))
     command = [f"--plugins={','.join(plugins)}", *given] if own else None
     return _Worker(plugins, {key: value for key, _, value in pairs}, is_disabled, command)
+
+
+def _validates_for_site(plugins: list[str]) -> bool:
+    """Whether the validator "jobspec" must call the ``validate`` method of submission plugins."""
+    return "jobspec" in plugins and bool(find_cli_plugins(os.environ)) and has_bindings()
 
 
 def check_arguments(arguments: Mapping[str, str]) -> None:

@@ -4,13 +4,21 @@ from __future__ import annotations
 
 import functools
 import glob
+import os
 
+from pytest_flux.embedded.broker.core.files import read_regular
 from pytest_flux.embedded.broker.resource import cgroup
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.idset import decode_idset
+from pytest_flux.protocol.limits import MAX_CONFIG_FILE
+from pytest_flux.protocol.resource_set import Node
+from pytest_flux.protocol.text import decode_text
 from pytest_flux.system.optional_features import allowed_cpus
+from pytest_flux.system.sockets import gethostname
+from pytest_flux.system.text_file import note
 
 _CPUS = "/sys/devices/system/cpu"
+_NOT_THIS_SYSTEM = "FLUX_HWLOC_XMLFILE_NOT_THISSYSTEM"
 
 
 @functools.cache
@@ -38,9 +46,41 @@ def _idset_file(path: str, default: list[int]) -> list[int]:
 
 def core_count() -> int:
     """The number of cores that a broker offers: the usable ones, but no more than its cgroup's quota."""
+    if (described := described_node()) is not None:
+        return described.cores.bit_count()
     quota = cgroup.processors()
     count = len(cores())
     return min(count, max(1, int(quota))) if quota else count
+
+
+def is_foreign() -> bool:
+    """Whether the cores are those of another machine's topology, so that tasks cannot be bound to them."""
+    return _NOT_THIS_SYSTEM in os.environ and described_node() is not None
+
+
+@functools.cache
+def described_node() -> Node | None:
+    """The node in the topology that FLUX_HWLOC_XMLFILE names (flux-environment(7)).
+
+    As in flux-core, a file that cannot be used is ignored, and a topology of this system is restricted to the CPUs
+    that this process may use.
+    """
+    path = os.environ.get("FLUX_HWLOC_XMLFILE")
+    if not path:
+        return None
+    from pytest_flux.protocol.hwloc import Topology
+
+    try:
+        topology = Topology(decode_text(read_regular(path, MAX_CONFIG_FILE), path))
+        node = topology.node(topology.hostname() or gethostname())
+        count = node.cores.bit_count() if _NOT_THIS_SYSTEM in os.environ else topology.cores_with(allowed_cpus())
+        if count:
+            return node._replace(cores=(1 << count) - 1)
+        reason = f"it has none of this machine's CPUs; set {_NOT_THIS_SYSTEM}=1"
+    except (OSError, ProtocolError) as error:
+        reason = str(getattr(error, "strerror", error))
+    note(f"FLUX_HWLOC_XMLFILE={path}", f"using the resources of this machine instead: {reason}")
+    return None
 
 
 def memory() -> int:
@@ -52,6 +92,8 @@ def memory() -> int:
 
 def gpu_count() -> int:
     """The number of gpus that the drivers report."""
+    if (described := described_node()) is not None:
+        return described.gpus.bit_count()
     nvidia = len(glob.glob("/proc/driver/nvidia/gpus/*")) or len(glob.glob("/dev/nvidia[0-9]*"))
     return nvidia + _rocm_count()
 

@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable
 from pytest_flux import pedantic
 from pytest_flux.embedded.broker.boot.recovery import is_recovery
 from pytest_flux.embedded.broker.resource.config import JOURNAL_MAX, decode_config
-from pytest_flux.embedded.broker.resource.discovery import core_count, gpu_count
+from pytest_flux.embedded.broker.resource.discovery import core_count, described_node, gpu_count
 from pytest_flux.embedded.broker.resource.journal import EVENTLOG, Journal
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.hostlist import decode_host_ranges, decode_hostlist, encode_hostlist, expand
@@ -313,6 +313,8 @@ class Inventory:
 
     def _discover(self) -> ResourceSet:
         """Use the resources of this host for every broker. As in flux-core, each broker offers all of them."""
+        if (node := described_node()) is not None:
+            return ResourceSet(dict.fromkeys(range(self._size), node))
         cores, gpus = (1 << core_count()) - 1, (1 << gpu_count()) - 1
         return ResourceSet({rank: Node(self._attributes.host_of(rank), cores, gpus) for rank in range(self._size)})
 

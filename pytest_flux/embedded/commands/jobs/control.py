@@ -136,7 +136,7 @@ def submit(options: Options, context: Context) -> int:
             request = {"J": jobspec.strip(), "urgency": urgency, "flags": flags}
             jobid = int(flux.rpc("job-ingest.submit", request).get()["id"])
         else:
-            jobid = flux.jobs.submit(jobspec, urgency=urgency, flags=flags)
+            jobid = flux.jobs.submit(jobspec.encode(), urgency=urgency, flags=flags)
     print(f58(jobid))
     return 0
 

@@ -242,7 +242,8 @@ class StatusLine:
         self._status = status
         self.state = state
         # This is a list, not a set, because merged lines may contain a rank several times.
-        self.ranks = list(ranks)
+        self.ranks = sorted(ranks)
+        self.is_merged = False
         self.online = online
         self._drain = drain
 
@@ -255,7 +256,8 @@ class StatusLine:
             "statex": self.state,
             "nnodes": len(hosts),
             "ranks": encode_idset(set(self.ranks)),
-            "nodelist": encode_hostlist(sorted(hosts, key=host_order)),
+            # flux-core lists hosts by rank, but sorts them by name when it merges lines.
+            "nodelist": encode_hostlist(sorted(hosts, key=host_order) if self.is_merged else hosts),
             "reason": drain.reason if drain else "",
             "timestamp": drain.timestamp if drain else "",
             "status": "online" if self.online else "offline",
@@ -351,6 +353,7 @@ def merge(lines: Iterable[StatusLine], output: Format) -> list[StatusLine]:
         known = merged.setdefault(key_format.line(line), line)
         if known is not line:
             known.ranks += line.ranks
+            known.is_merged = True
     return list(merged.values())
 
 

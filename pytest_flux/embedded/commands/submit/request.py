@@ -356,23 +356,8 @@ def make_jobspec(request: Request) -> Jobspec:
     jobspec = build(request, numbers)
     apply_options(jobspec, request)
     if request.has("mock"):
-        make.set_mock(jobspec, **_mock(request.get("mock") or ""))
+        make.set_mock(jobspec, **make.parse_mock(request.get("mock") or ""))
     return jobspec
-
-
-def _mock(text: str) -> dict[str, Any]:
-    """Parse the argument of ``--mock``. Return keyword arguments for ``set_mock``. Raises ValueError."""
-    duration, *words = text.split(",")
-    how: dict[str, Any] = {"duration": parse_duration(duration)}
-    for word in words:
-        name, _, value = word.partition("=")
-        if name == "exception":
-            how[name] = value
-        elif name == "status" and value.isdecimal():
-            how[name] = int(value)
-        else:
-            raise ValueError(f"--mock={text}: {word!r}: status=N or exception=init|run is expected")
-    return how
 
 
 def _per_task(request: Request, numbers: dict[str, int | None]) -> Jobspec:

@@ -1,0 +1,63 @@
+"""`flux submit`, `run`, `bulksubmit`, `batch` and `alloc` for sites that have submission plugins.
+
+A plugin adds options to flux-core's argparse parser, reads and changes its namespace, and edits a ``Jobspec`` object.
+Our own commands have none of these. But `flux-python`, which plugins import anyway, contains flux-core's commands, so
+we run those, and add what only embedded instances have: ``--mock``, and the instance's clock for ``--begin-time``.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+import sys
+from datetime import datetime
+from importlib import import_module
+from typing import Any
+
+from pytest_flux.client.handle import present_time
+from pytest_flux.client.jobspec import MOCK_COMMAND, parse_mock, set_mock
+
+_CLASSES = {
+    "alloc": "AllocCmd",
+    "batch": "BatchCmd",
+    "bulksubmit": "BulkSubmitCmd",
+    "run": "RunCmd",
+    "submit": "SubmitCmd",
+}
+
+
+def main(name: str) -> None:
+    """Run the command ``name`` with the arguments in ``sys.argv``, and exit."""
+    # `flux run` and `flux alloc` end by executing flux-job, with this directory as the only one in PATH.
+    os.environ["FLUX_EXEC_PATH"] = os.path.join(os.path.dirname(os.path.dirname(__file__)), "libexec")
+    os.environ.setdefault("PYTEST_FLUX_PYTHON", sys.executable)
+    util = import_module("flux.util")
+    parse_datetime = util.parse_datetime
+
+    def parse_on_clock(text: str, now: datetime | None = None) -> Any:
+        return parse_datetime(text, now or datetime.fromtimestamp(present_time()))  # noqa: DTZ006 - as flux-core
+
+    util.parse_datetime = parse_on_clock
+
+    def run() -> None:
+        command = getattr(import_module(f"flux.cli.{name}"), _CLASSES[name])(f"flux {name}")
+        if name not in ("alloc", "batch"):
+            _add_mock_option(command)
+        command.run_command()
+
+    util.CLIMain(logging.getLogger(f"flux-{name}"))(run)
+
+
+def _add_mock_option(command: Any) -> None:
+    command.parser.add_argument("--mock", metavar="FSD[,status=N]", help="Run nothing, and finish after this time")
+    create = command.jobspec_create
+
+    def create_mock(arguments: Any) -> Any:
+        if arguments.mock is None:
+            return create(arguments)
+        arguments.command = arguments.command or list(MOCK_COMMAND)
+        jobspec = create(arguments)
+        set_mock(jobspec.jobspec, **parse_mock(arguments.mock))
+        return jobspec
+
+    command.jobspec_create = create_mock

@@ -1,0 +1,27 @@
+"""Find a site's submission plugins: Python files in the directories of FLUX_CLI_PLUGINPATH (flux-environment(7))."""
+
+from __future__ import annotations
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+COMMANDS = ("alloc", "batch", "bulksubmit", "run", "submit")
+"""The commands that load the plugins."""
+
+
+def find_cli_plugins(environ: Mapping[str, str]) -> list[str]:
+    """The files of the plugins."""
+    path = environ.get("FLUX_CLI_PLUGINPATH_OVERRIDE", environ.get("FLUX_CLI_PLUGINPATH", ""))
+    if not path:
+        return []
+    import glob
+
+    return [file for place in path.split(":") if place.strip() for file in glob.glob(f"{place}/*.py")]
+
+
+def has_bindings() -> bool:
+    """Whether Flux's Python package is installed. Plugins import it."""
+    from importlib.util import find_spec
+
+    return find_spec("flux") is not None
