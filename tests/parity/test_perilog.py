@@ -15,19 +15,22 @@ from tests.parity.instances import Engine
 
 Configure = Callable[..., None]
 
+# The validator of flux-core is a process that would outlive the test that starts it.
+NO_WORKERS = {"ingest": {"validator": {"disable": True}}}
+
 
 @pytest.fixture(scope="module")
 def instance(engine: Engine) -> Iterator[FluxInstance]:
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("PATH", engine.environ()["PATH"])
-        conf = {"job-manager": {"plugins": [{"load": "perilog.so"}]}}
+        conf = {"job-manager": {"plugins": [{"load": "perilog.so"}]}, **NO_WORKERS}
         with pytest_flux.start(hosts="n[0-1]", broker=engine.name, conf=conf) as started:
             yield started
 
 
 @pytest.fixture
 def configure(instance: FluxInstance) -> Iterator[Configure]:
-    yield lambda **tables: instance.rpc("config.load", {"job-manager": tables})
+    yield lambda **tables: instance.rpc("config.load", {"job-manager": tables, **NO_WORKERS})
     instance.rpc("resource.undrain", {"targets": "0-1", "mode": "overwrite"})
 
 

@@ -31,7 +31,7 @@ def main(name: str) -> None:
     # `flux run` and `flux alloc` end by executing flux-job, with this directory as the only one in PATH.
     os.environ["FLUX_EXEC_PATH"] = os.path.join(os.path.dirname(os.path.dirname(__file__)), "libexec")
     os.environ.setdefault("PYTEST_FLUX_PYTHON", sys.executable)
-    util = import_module("flux.util")
+    util: Any = import_module("flux.util")
     parse_datetime = util.parse_datetime
 
     def parse_on_clock(text: str, now: datetime | None = None) -> Any:
