@@ -99,6 +99,9 @@ class Subsystems:
 
     def configure(self, config: dict[str, Any]) -> None:
         """Apply a new configuration, whose tables were checked, to the subsystems that exist."""
+        if self._router.rank == 0 and "job-manager" in self.modules and "job-manager" in self._config:
+            # Plugins are only loaded at the start, so the job manager must be created with the old configuration.
+            _ = self.manager
         if self._manager is not None:
             self._manager.configure(config)
             self._configure_scheduler(self._manager, config)
@@ -392,9 +395,9 @@ class Subsystems:
         return self._executor is None or self._executor.is_settled
 
     def helpers(self) -> set[object]:
-        """The running commands of cron and of housekeeping, which cleans up nodes after jobs."""
-        housekeeping = None if self._manager is None else self._manager.alloc.housekeeping
-        return {helper for part in (housekeeping, self.cron) if part is not None for helper in part.running}
+        """The running commands of the site: cron tasks, prologs, epilogs and housekeeping."""
+        scripts = () if self._manager is None else (self._manager.alloc.housekeeping, self._manager.perilog)
+        return {helper for part in (*scripts, self.cron) if part is not None for helper in part.running}
 
     def settle(self, done: Callable[[], None]) -> None:
         """End the running jobs, because the instance is about to end. Then call ``done``."""
