@@ -6,7 +6,7 @@ tasks. Nested brokers, ``flux getattr`` and the ``hostname`` command of fake nod
 
 from __future__ import annotations
 
-import os
+from pytest_flux.system.unpatched import os
 
 HOST = "PYTEST_FLUX_FAKE_HOST"
 """The host name of the node."""

@@ -8,7 +8,6 @@ we run those, and add what only embedded instances have: ``--mock``, and the ins
 from __future__ import annotations
 
 import logging
-import os
 import sys
 from datetime import datetime
 from importlib import import_module
@@ -16,6 +15,7 @@ from typing import Any
 
 from pytest_flux.client.handle import present_time
 from pytest_flux.client.jobspec import MOCK_COMMAND, parse_mock, set_mock
+from pytest_flux.system.unpatched import os
 
 _CLASSES = {
     "alloc": "AllocCmd",
