@@ -8,12 +8,20 @@ import json
 import os
 import resource
 from collections.abc import Callable, Iterator, Sequence
-from functools import lru_cache
+from functools import cached_property, lru_cache
 
 from pytest_flux.embedded.broker.core import defaults
-from pytest_flux.embedded.broker.exec import options
+from pytest_flux.embedded.broker.exec import libpmi, options
 from pytest_flux.embedded.broker.exec.mustache import Tags, TagsOfTask, job_name
-from pytest_flux.embedded.broker.exec.options import ERROR, NOTICE, WARNING, ShellFailure, nested, plugin_failure
+from pytest_flux.embedded.broker.exec.options import (
+    DEBUG,
+    ERROR,
+    NOTICE,
+    WARNING,
+    ShellFailure,
+    nested,
+    plugin_failure,
+)
 from pytest_flux.embedded.broker.exec.output import Output, Send
 from pytest_flux.embedded.broker.exec.placement import Placement
 from pytest_flux.embedded.broker.exec.shell_process import ShellProcess
@@ -171,6 +179,18 @@ class Equipment:
             raise ShellFailure(f"error opening input file '{path}': {reason}", component="input.file")
         return full
 
+    @cached_property
+    def _open_mpi_variables(self) -> dict[str, str]:
+        if not libpmi.may_use_open_mpi(self._jobspec["tasks"][0]["command"], self._environ, self._cwd):
+            return {}
+        try:
+            return libpmi.variables(self._environ, self._attributes.get("rundir") or "")
+        except libpmi.BuildError as error:
+            # Not a warning: the job may not use MPI at all, and tests compare its output.
+            if options.is_set(self._options, "verbose"):
+                self.output.log(DEBUG, f"cannot build libpmi.so for Open MPI 4: {error}", "pmi-simple")
+            return {}
+
     def program(self, task: TagsOfTask, pmi: int) -> Program:
         """The program of a task. ``pmi`` is the number of its PMI descriptor; negative if it has none."""
         rank, index = task
@@ -187,6 +207,7 @@ class Equipment:
             environ[name] = self._tags.render(str(value), node=self._shell, task=task)
         if pmi >= 0:
             environ |= {"PMI_FD": str(pmi), "PMI_RANK": str(rank), "PMI_SIZE": str(self._placement.ntasks)}
+            environ |= self._open_mpi_variables
         command = self._jobspec["tasks"][0]["command"]
         return Program(
             [self._tags.render(word, node=self._shell, task=task) for word in command],
