@@ -31,7 +31,7 @@ VARIABLE = "PYTEST_FLUX_PEDANTIC"
 PREFIX = "flux-start: not portable: "
 """The start of each report on stderr."""
 
-SCHEDULE, START, OUTPUT, RELEASE, SERVICES = "schedule", "start", "output", "release", "services"
+SCHEDULE, START, OUTPUT, RELEASE, SERVICES, GROUPS = "schedule", "start", "output", "release", "services", "groups"
 """The steps that :func:`delay` can hold back. ``races`` explains them."""
 
 races: Races | None = None
@@ -44,11 +44,6 @@ report: Callable[[str], None] | None = None
 def is_enabled() -> bool:
     """Return whether this process is pedantic."""
     return os.environ.get(VARIABLE, "0") not in ("", "0")
-
-
-def environ() -> dict[str, str]:
-    """Return the variables that pass this process's mode on to a task."""
-    return {VARIABLE: "1"} if is_enabled() else {}
 
 
 def check(name: str, **values: object) -> None:

@@ -20,6 +20,7 @@ if TYPE_CHECKING:
 _SYSTEMD = "uses it to run jobs under systemd"
 _SHELL_RC = "runs the Lua scripts there in each job shell"
 _MODPROBE = "loads modules and runs rc tasks from it"
+_GRAPH = "passes it to Fluxion, which builds or searches its resource graph with it"
 _TUNING = "tunes performance or networking with it"
 """The effect of settings that cannot change a test's result on one host. Even pedantic mode only reports these."""
 
@@ -62,6 +63,14 @@ CONFIG = {
     "ingest.buffer-size": _TUNING,
     "job-manager.housekeeping.exit-on-first-error": "stops at the first failing housekeeping script",
     "modules": "chooses and configures its modules with it",
+    "sched-fluxion-resource.load-allowlist": _GRAPH,
+    "sched-fluxion-resource.load-format": _GRAPH,
+    "sched-fluxion-resource.match-format": _GRAPH,
+    "sched-fluxion-resource.prune-filters": _TUNING,
+    "sched-fluxion-resource.reserve-vtx-vec": _TUNING,
+    "sched-fluxion-resource.subsystems": _GRAPH,
+    "sched-fluxion-resource.traverser": _GRAPH,
+    "sched-fluxion-resource.update-interval": _TUNING,
     "sdexec": _SYSTEMD,
     "systemd.enable": _SYSTEMD,
     "tbon.child_rcvhwm": _TUNING,

@@ -21,6 +21,10 @@ LENIENCIES = {
     ),
     "ignored settings": (ENOTSUP, "{setting} has no effect on embedded brokers; flux-core {effect}"),
     "job cancel": (EINVAL, "`flux job cancel` was removed in flux-core 0.79; use `flux cancel`"),
+    "jobs do not notice that job-exec is gone": (
+        EBUSY,
+        "the module job-exec was removed while jobs were running; they do not survive that in flux-core",
+    ),
     "jobs may have bytes that are not UTF-8": (EINVAL, "a jobspec contains invalid UTF-8, which flux-core rejects"),
     "logs are followed to their end": (
         EINVAL,

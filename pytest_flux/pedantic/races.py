@@ -12,6 +12,8 @@ RELEASE
     The ``finish`` event comes while the job is still in CLEANUP, and holds its resources.
 SERVICES
     A nested instance publishes its URI before rc1 has loaded its services.
+GROUPS
+    A broker answers `groups.join` and `groups.leave` before rank 0 has heard of them.
 
 The others are outdated answers:
 
@@ -28,7 +30,7 @@ from __future__ import annotations
 
 import errno
 
-from pytest_flux.pedantic import OUTPUT, RELEASE, SCHEDULE, SERVICES, START
+from pytest_flux.pedantic import GROUPS, OUTPUT, RELEASE, SCHEDULE, SERVICES, START
 from pytest_flux.pedantic.stale import StaleKvs
 from pytest_flux.pedantic.windows import LIMIT, Windows
 from pytest_flux.protocol.errors import ProtocolError
@@ -56,7 +58,7 @@ _WATCHES = frozenset(
 )
 """Requests that can tell a client about each step of a job."""
 _AFTER_COMMIT = frozenset((*_WATCHES, "job-list.job-stats", "job-manager.drain", "job-manager.idle"))
-_WAITS = frozenset((*_AFTER_COMMIT, "job-manager.wait", "job-info.update-watch"))
+_WAITS = frozenset((*_AFTER_COMMIT, "job-manager.wait", "groups.get"))
 """Requests that wait for jobs."""
 
 
@@ -108,7 +110,7 @@ class Races:
 
     def _window_for(self, step: str, job_id: int) -> Window | None:
         windows = self._windows
-        if step == SERVICES:
+        if step in (SERVICES, GROUPS):
             return windows.open(step)
         if step == SCHEDULE or not self._is_running:
             return windows.get(step)
@@ -132,9 +134,7 @@ class Races:
         return (request for request in self._held() if request.topic in topics)
 
     def _waiters(self) -> set[int]:
-        # Nested instances watch their own R for as long as they run, without waiting for anything.
-        topics = _WAITS - {"job-info.update-watch"}
-        waiting = (each for each in self._held() if each.topic in topics or each.topic.startswith("clock."))
+        waiting = (each for each in self._held() if each.topic in _WAITS or each.topic.startswith("clock."))
         return {self._pid_of(request.message) for request in waiting}
 
     # -- the eventlog
@@ -172,6 +172,10 @@ class Races:
                 return True
         if topic == "state-machine.wait":
             windows.close(SERVICES)
+        elif topic == "groups.get":
+            if message.is_streaming:
+                windows.close(GROUPS)
+            windows.look((GROUPS,))
         elif service in ("clock", "module") and topic != "clock.now":
             # Both expect everything that is due to have happened.
             windows.close_all()

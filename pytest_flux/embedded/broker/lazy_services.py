@@ -9,6 +9,7 @@ from __future__ import annotations
 import errno
 from collections.abc import Callable, Sequence
 
+from pytest_flux import pedantic
 from pytest_flux.embedded.broker.core.service import LazyService
 from pytest_flux.embedded.broker.modules.table import FLUXION, decode_arguments
 from pytest_flux.protocol.errors import FluxError
@@ -72,6 +73,7 @@ class LazyServices:
         if was_implicit:
             if name in FLUXION:
                 raise FluxError(errno.EEXIST)
+            pedantic.check("services are there without rc1", module=name)
             if not decoded:
                 self._modules.keep(name)
                 return

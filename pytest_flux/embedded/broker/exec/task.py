@@ -131,6 +131,9 @@ class Task:
         ``inherited`` has further descriptors, by their numbers in the program; they are closed here.
         """
         self._leads_group = program.group is not None
+        if pedantic.is_enabled():
+            # Nested instances inherit the mode, whatever environment the job was submitted with.
+            program = program._replace(environ={**program.environ, pedantic.VARIABLE: "1"})
         streams: dict[int, int] = {}
         try:
             if self.terminal is None:

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import errno
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 
+from pytest_flux import pedantic
 from pytest_flux.embedded.broker.core.service import ALL, LATER, Answer, Later, Request, Service, method
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.idset import decode_idset, encode_idset
@@ -92,7 +93,11 @@ class GroupsService(Service):
         del self._joined[name]
         return self._update(request, {"leave": str(self.router.rank), "name": name})
 
-    def _update(self, request: Request, change: dict[str, object]) -> Later:
+    def _update(self, request: Request, change: dict[str, object]) -> Answer | Later:
+        if pedantic.is_enabled():
+            self.router.rpc("groups.update", change, nodeid=0)
+            return None
+
         def answered(message: Message) -> None:
             if message.errnum:
                 request.error(message.errnum)
@@ -110,13 +115,19 @@ class GroupsService(Service):
         name = request.field("name", str, None)
         if name is None and self.before_loss is not None:
             self.before_loss()
+        if name is None or name.startswith("broker."):
+            self._apply(name, joining, leaving)
+        else:
+            pedantic.delay(pedantic.GROUPS, 0, lambda: self._apply(name, joining, leaving))
+        return None
+
+    def _apply(self, name: str | None, joining: Iterable[int], leaving: set[int]) -> None:
         for group in [name] if name is not None else list(self._members):
             before = self._members.get(group, set())
             after = (before | set(joining)) - leaving
             if after != before:
                 self._members[group] = after
                 self._changed(group)
-        return None
 
     def _changed(self, name: str) -> None:
         members = self.members(name)

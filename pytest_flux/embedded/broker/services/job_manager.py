@@ -5,8 +5,10 @@ from __future__ import annotations
 import errno
 import re
 import signal
+from collections.abc import Iterator
 from functools import partial
 
+from pytest_flux import pedantic
 from pytest_flux.embedded.broker.core.service import ALL, LATER, Answer, Later, Request, Service, method
 from pytest_flux.embedded.broker.jobs.exec_service import ExecServices
 from pytest_flux.embedded.broker.jobs.job import JOBID_ANY, authorize, is_restricted
@@ -112,6 +114,8 @@ class JobManagerService(Service):
             request.message.userid,
             request.field("wait_status", int, None),
         )
+        if pedantic.races is not None:
+            pedantic.races.hide_event(job.id, "exception")
         return None
 
     @method("raiseall", roles=ALL)
@@ -260,6 +264,11 @@ class JobManagerService(Service):
         self._manager.alloc.module.disconnected(request.sender)
         self._exec_services.forget(request.sender)
         return super().disconnect(request)
+
+    def open_requests(self) -> Iterator[Request]:
+        """See Service."""
+        yield from self.held
+        yield from self._manager.waits.requests()
 
     def forget_clients(self, is_gone: Callable[[Request], bool]) -> None:
         """See Service."""
