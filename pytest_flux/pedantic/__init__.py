@@ -15,9 +15,8 @@ each process is one broker or one command. Every broker imports this file, so it
 
 from __future__ import annotations
 
-import os
-
 from pytest_flux.protocol.errors import FluxError
+from pytest_flux.system.unpatched import os
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

@@ -6,9 +6,8 @@ when embedded brokers start to honour the setting. Unknown tables are left alone
 
 from __future__ import annotations
 
-import os
-
 from pytest_flux import pedantic
+from pytest_flux.system.unpatched import os
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

@@ -96,8 +96,14 @@ class LazyServices:
                 lazy.enable()
         self._subsystems.connect()
 
+    def _has_unrecoverable_jobs(self) -> bool:
+        jobs = self._subsystems.executor.stats().values() if self._subsystems.is_busy else ()
+        return any(job["implementation"] == "bulkexec" for job in jobs)
+
     def remove(self, name: str) -> None:
         """Remove a module. FluxError ENOENT if it is not loaded, EPERM if it cannot be removed."""
+        if name == "job-exec" and self._has_unrecoverable_jobs():
+            pedantic.check("jobs do not notice that job-exec is gone")
         self._modules.remove(name)
         if name == RESOURCE:
             # Fluxion's other modules exit when this one does.
