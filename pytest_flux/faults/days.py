@@ -1,4 +1,4 @@
-"""A list of faults with their times, as a value that can be passed to tests."""
+"""A day: a list of faults and the settings of an instance, as a value that can be passed to tests."""
 
 from __future__ import annotations
 
@@ -22,10 +22,10 @@ SIZE = 4
 
 
 def bad_day(*faults: Fault, mock: Delay | None = None, **settings: Unpack[SettingsKeywords]) -> BadDay:
-    """Make a BadDay from faults: ``bad_day(drain(rank=2, at="3m"), kill(job=5, at="7m"))``.
+    """Create a BadDay from faults: ``bad_day(drain(rank=2, at="3m"), kill(job=5, at="7m"))``.
 
-    With ``mock="10m"``, no job runs its command: each takes ten minutes and succeeds. Other keywords are those of
-    Settings. Without ``size``, there are four nodes.
+    With ``mock="10m"``, no job runs its command: each takes ten minutes and succeeds. The other keywords are those
+    of Settings; ``size`` defaults to 4.
     """
     return BadDay(faults, mock, settings)
 
@@ -42,17 +42,21 @@ def settings_for_faults(attrs: Mapping[str, object]) -> dict[str, Any]:
 
 
 class BadDay:
-    """Faults, and the settings of the instance in which they happen. Its text is code, to paste into a test."""
+    """Faults, and the settings of the instance in which they happen. Its repr can be pasted into a test."""
 
     __module__ = "pytest_flux.faults"
 
-    def __init__(self, faults: Sequence[Fault], mock: Delay | None, settings: Mapping[str, Any]) -> None:
+    def __init__(
+        self, faults: Sequence[Fault], mock: Delay | None, settings: Mapping[str, Any], *, is_generated: bool = False
+    ) -> None:
         for fault in faults:
             if not isinstance(fault, Fault):
-                raise TypeError(f"bad_day(): {fault!r}: a fault is expected, as drain(rank=2, at='3m')")
+                raise TypeError(f"bad_day(): expected a fault such as drain(rank=2, at='3m'), got {fault!r}")
         self.faults = tuple(faults)
         self.mock = None if mock is None else as_text(mock)
         self.settings = dict(settings)
+        # Random faults often miss, which is not worth a notice.
+        self._is_generated = is_generated
 
     def __repr__(self) -> str:
         words = [*map(repr, self.faults), *(f"{name}={value!r}" for name, value in self.settings.items())]
@@ -71,9 +75,8 @@ class BadDay:
     ) -> Iterator[FluxInstance]:
         """Start the instance in which the faults happen. Code in the ``with`` block uses the time of the instance.
 
-        ``always`` is a function that checks a condition, or a tuple of such functions. They are called with the
-        instance after each event in the instance. If an exception ends the block, the exception gets a note with the
-        code of this BadDay, and the faults that have happened.
+        ``always`` is a condition for :meth:`Faults.always`, or a tuple of conditions. An exception that leaves the
+        block gets a note with the code of this day and the faults that have happened.
         """
         from pytest_flux.instance.standalone import start
         from pytest_flux.simtime.patches import find_time_machine
@@ -92,13 +95,11 @@ class BadDay:
         faults = flux.faults
         try:
             with flux.clock.follow():
-                # Add the faults only after follow() has created the object that moves the time of this process.
-                # Faults such as slow() change a flag of this object.
-                faults.add(*self.faults)
+                faults.add(*self.faults, optional=self._is_generated)
                 if always:
                     faults.always(*always)
                 yield
-            faults.check()
+                faults.check()
         except BaseException as error:
             _add_note(error, f"{self!r}\n{tell(faults.history)}".rstrip())
             raise
@@ -107,7 +108,7 @@ class BadDay:
 def _with_mock(conf: object, runtime: str) -> dict[str, Any]:
     """Add the runtime of mock jobs to a configuration."""
     if conf is not None and not isinstance(conf, Mapping):
-        raise TypeError(f"bad_day(): conf={conf!r}: with mock=, a mapping is expected")
+        raise TypeError(f"bad_day(): conf={conf!r}: expected a mapping, because mock= is given")
     tables = dict(conf or {})
     return {**tables, "exec": {**tables.get("exec", {}), "mock": runtime}}
 

@@ -80,6 +80,8 @@ def bad_days(
             known = {"at": at, **values, **(lost if kind is lose else {})}
             own = {field.name: known[field.name] for field in fields(kind) if field.name in known}
             strategies.append(st.builds(kind, **own))
-        return BadDay(draw(st.lists(st.one_of(strategies), min_size=1, max_size=most)), mock, settings)
+        return BadDay(
+            draw(st.lists(st.one_of(strategies), min_size=1, max_size=most)), mock, settings, is_generated=True
+        )
 
     return days()

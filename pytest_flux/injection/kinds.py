@@ -7,18 +7,26 @@ with the requests that an administrator, or Flux itself, would send on a cluster
 from __future__ import annotations
 
 import errno
+import json
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, fields
-from signal import SIGTERM
-from typing import Any
+from signal import SIGKILL, SIGTERM
+from typing import TYPE_CHECKING, Any
 
+from pytest_flux.client.control_connection import SPARE
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.eventlog import decode_eventlog
-from pytest_flux.protocol.job_state import RUN, URGENCY_HOLD
+from pytest_flux.protocol.job_state import NEW, RUN, URGENCY_HOLD
 from pytest_flux.simtime.clock import ClockError, Delay, seconds_of
 from pytest_flux.simtime.patches import expect_late_answers, outlive
 from pytest_flux.system.unpatched import time
+
+if TYPE_CHECKING:
+    from pytest_flux.client.jobs import HasId
+    from pytest_flux.injection.journal import KnownJob
+
+    JobSelector = int | str | HasId
 
 Instance = Any
 """A FluxInstance. We do not import this type, because its module imports ours."""
@@ -26,11 +34,22 @@ Instance = Any
 _REASON = "a bad day"
 """The reason that Flux shows for drained nodes and stopped queues."""
 
-_WHEN = ("at", "when", "lasts")
+_WHEN = ("at", "after_job", "when", "lasts")
 """The fields that all faults have. They are shown last, and only if they are not the default."""
 
-_TOO_LATE = ("is inactive", "is not running", "resources are allocated")
-"""Words of Flux's errors for requests about a job that has started or ended."""
+_FINISHED, _STARTED = "the job had already finished", "the job had already started"
+_TOO_LATE = {
+    **dict.fromkeys(("is inactive", "is not running", "unknown job", "No such file"), _FINISHED),
+    "resources are allocated": _STARTED,
+}
+"""Words in Flux's errors for requests that come too late, and what we tell the user."""
+
+_MARGINS = (3e-7, 0.05, 0.2, 1.0)
+"""Seconds from now at which we try to put a time limit. Only a clock that stands still accepts the first."""
+
+
+class TooLate(Exception):
+    """The job has left the states in which the fault can happen."""
 
 
 def as_text(delay: Delay) -> str:
@@ -40,6 +59,27 @@ def as_text(delay: Delay) -> str:
         if seconds and seconds % length == 0:
             return f"{seconds / length:.0f}{unit}"
     return f"{seconds:g}s" if seconds == float(f"{seconds:g}") else f"{seconds!r}s"
+
+
+def has_clock(flux: Instance) -> bool:
+    """Whether the instance has a virtual clock."""
+    try:
+        return bool(flux.clock)
+    except ClockError:
+        return False
+
+
+def _selector(kind: str, name: str, value: object) -> int | str:
+    """Normalize the argument that names a job. Raises TypeError or ValueError if it can never match."""
+    found = getattr(value, "id", value)
+    if isinstance(found, str) and found.isascii() and found.isdigit():
+        found = int(found)
+    text = f"{kind}({name}={value!r}): expected a Job, a job id, a job name, or a job number counting from 1"
+    if isinstance(found, bool) or not isinstance(found, (int, str)):
+        raise TypeError(text)
+    if not found or (isinstance(found, int) and not 0 < found < 1 << 64):
+        raise ValueError(text)
+    return int(found) if isinstance(found, int) else found
 
 
 def time_of(flux: Instance) -> float:
@@ -52,21 +92,30 @@ def time_of(flux: Instance) -> float:
 
 @dataclass(frozen=True, kw_only=True, repr=False)
 class Fault:
-    """Base class of faults. Without ``at`` and ``when``, a fault happens at once.
+    """Base class of faults. A fault happens immediately, or as soon as all of the following that are given allow it.
 
-    ``at`` is a delay, counted from the first use of ``flux_instance.faults``. ``when`` is a function that gets the
-    instance: the fault happens once the function returns a true value. The function is called after each event in the
-    instance. A change in the tested code alone does not cause a call. With both, ``when`` is called only after the
-    delay.
+    ``at`` is a delay, counted from the first use of ``flux_instance.faults``. ``after_job`` is a job that must have
+    started: a Job, an id, a name or a number. ``when`` is a function that takes the instance and must return a true
+    value. It is called after each event in the instance; a change in the code under test alone does not trigger it.
     """
 
     at: Delay | None = None
+    after_job: JobSelector | None = None
     when: Callable[[Instance], object] | None = None
+
+    needs_embedded = False
 
     def __post_init__(self) -> None:
         for name in ("at", "by", "lasts"):
             if (delay := getattr(self, name, None)) is not None:
                 object.__setattr__(self, name, as_text(delay))
+        kind = type(self).__name__
+        if self.after_job is not None:
+            object.__setattr__(self, "after_job", _selector(kind, "after_job", self.after_job))
+        if isinstance(self, OfJob):
+            object.__setattr__(self, "job", _selector(kind, "job", self.job))
+        if self.when is not None and not callable(self.when):
+            raise TypeError(f"{kind}(when={self.when!r}): expected a function that takes the instance")
 
     def __repr__(self) -> str:
         own = [(field.name, getattr(self, field.name)) for field in fields(self) if field.name not in _WHEN]
@@ -76,9 +125,26 @@ class Fault:
             if field.name in _WHEN and getattr(self, field.name) != field.default
         ]
         words = [
-            f'{name}="{value}"' if isinstance(value, str) else f"{name}={value!r}" for name, value in own + times
+            f"{name}={json.dumps(value, ensure_ascii=False)}" if isinstance(value, str) else f"{name}={value!r}"
+            for name, value in own + times
         ]
         return f"{type(self).__name__}({', '.join(words)})"
+
+    @property
+    def jobs(self) -> list[int | str]:
+        """The numbers, ids and names of the jobs that the fault depends on."""
+        return [job for job in (self.after_job, getattr(self, "job", None)) if isinstance(job, (int, str))]
+
+    @property
+    def is_fatal(self) -> bool:
+        """Whether a job that this fault has hit cannot succeed."""
+        return False
+
+    def validate(self, flux: Instance) -> None:
+        """Raise an error if the fault is impossible in this instance. This must have no effect."""
+        if self.needs_embedded:
+            # The plugin's connections are spared already, so the request changes nothing.
+            self.ask_embedded(flux, SPARE)
 
     def is_ready(self, flux: Instance) -> bool:
         """Whether the fault can happen now. Otherwise, it happens as soon as it can."""
@@ -130,35 +196,40 @@ class Lasting(Fault):
 
 @dataclass(frozen=True, kw_only=True, repr=False)
 class OfJob(Fault):
-    """A fault of one job. ``job`` is its number in the order of submission, from 1.
+    """A fault of one job. It waits until the job has started; if the job has already finished, it does not happen.
 
-    If the job does not run yet, the fault happens when the job starts. If the job has already ended, nothing happens.
+    ``job`` is a Job, a job id, a job name, or the job's number in the order of submission, counting from 1. A name
+    selects the oldest unfinished job of that name.
     """
 
-    job: int
+    job: JobSelector
 
-    def _find(self, flux: Instance) -> dict[str, Any]:
-        jobs = sorted(flux.client.jobs.list(["state"]), key=lambda job: int(job["id"]))
-        return jobs[self.job - 1] if 0 < self.job <= len(jobs) else {"state": 0}
+    @property
+    def is_fatal(self) -> bool:
+        """Whether a job that this fault has hit cannot succeed."""
+        return True
 
-    def is_ready(self, flux: Instance) -> bool:
-        """Whether the job runs or has ended."""
-        return bool(self._find(flux)["state"] >= RUN)
+    def can_hit(self, job: KnownJob) -> bool:
+        """Whether the fault can happen to the job now. Raises TooLate if it never will."""
+        if job.state > RUN:
+            raise TooLate(_FINISHED)
+        return job.has_started
 
-    def can_hit(self, state: int) -> bool:
-        """Whether the fault can happen to a job in this state."""
-        return state == RUN
+    @property
+    def job_id(self) -> int:
+        """The id of the job. The plan replaces ``job`` by the id before it calls :meth:`begin`."""
+        assert isinstance(self.job, int)
+        return self.job
 
     def begin(self, flux: Instance) -> None:
-        """Cause the fault, if it can happen in the present state of the job."""
-        job = self._find(flux)
-        if self.can_hit(job["state"]):
-            try:
-                self.hit(flux, int(job["id"]))
-            except FluxError as error:
-                # Ignore the error if the job has started or ended since we listed it.
-                if not any(words in str(error) for words in _TOO_LATE):
-                    raise
+        """Cause the fault. Raises TooLate if the job has started or finished since its last event."""
+        try:
+            self.hit(flux, self.job_id)
+        except FluxError as error:
+            for words, reason in _TOO_LATE.items():
+                if words in str(error):
+                    raise TooLate(reason) from None
+            raise
 
     def hit(self, flux: Instance, job_id: int) -> None:
         """Let this fault happen to a job."""
@@ -190,7 +261,7 @@ class lose(Lasting):  # noqa: N801
         broker = flux.brokers[self.rank]
         if not broker.is_running:
             broker.start()
-            flux.rpc("resource.monitor-waitup", {"up": flux.size - len(flux.killed)}, rank=0)
+            flux.rpc("resource.monitor-waitup", {"up": flux.size - len(flux.lifecycle.killed)}, rank=0)
 
     def _switch_fake_node(self, flux: Instance, *, on: bool) -> bool:
         """Switch the node on or off, and return True, if the instance has fake nodes."""
@@ -225,9 +296,17 @@ class kill(OfJob):  # noqa: N801
 
     signal: int = 9
 
+    @property
+    def is_fatal(self) -> bool:
+        """Whether the signal is SIGKILL. A job may handle the others."""
+        return self.signal == SIGKILL
+
     def hit(self, flux: Instance, job_id: int) -> None:
-        """Send the signal."""
-        flux.client.jobs.kill(job_id, self.signal)
+        """Send the signal, once the tasks exist."""
+        # The event log that Job.kill() reads may lag behind the journal.
+        with suppress(LookupError):
+            flux.client.jobs.wait_event(job_id, "start", timeout=flux.settings.timeout)
+        flux.job(job_id).kill(self.signal)
 
 
 @dataclass(frozen=True, kw_only=True, repr=False)
@@ -245,22 +324,34 @@ class time_out(OfJob):  # noqa: N801
     """A job reaches its time limit: it gets the exception ``timeout``."""
 
     def hit(self, flux: Instance, job_id: int) -> None:
-        """Change the time limit of the job, so that the job reaches the limit in a second."""
-        ran = time_of(flux) - flux.job(job_id).info()["t_run"]
-        flux.rpc("job-manager.update", {"id": job_id, "updates": {"attributes.system.duration": ran + 1.0}})
+        """Change the time limit of the job, so that it expires as soon as possible."""
+        resources = json.loads(flux.client.jobs.lookup(job_id, "R")["R"])
+        for margin in _MARGINS:
+            duration = time_of(flux) - resources["execution"]["starttime"] + margin
+            try:
+                flux.client.jobs.update(job_id, {"attributes.system.duration": duration})
+            except FluxError as error:
+                # Flux rejects a limit that has passed by the time the request arrives.
+                if "in the past" not in str(error) or margin == _MARGINS[-1]:
+                    raise
+            else:
+                return
 
 
 @dataclass(frozen=True, kw_only=True, repr=False)
 class hold(OfJob, Lasting):  # noqa: N801
     """A submitted job is held: it does not start, even if resources are free. Jobs that have started are not held."""
 
-    def is_ready(self, flux: Instance) -> bool:
-        """Whether the job has been submitted."""
-        return bool(self._find(flux)["state"])
+    @property
+    def is_fatal(self) -> bool:
+        """False: the job only starts later."""
+        return False
 
-    def can_hit(self, state: int) -> bool:
-        """Whether the job is waiting."""
-        return 0 < state < RUN
+    def can_hit(self, job: KnownJob) -> bool:
+        """Whether the job is waiting. Raises TooLate if it has started."""
+        if job.state >= RUN:
+            raise TooLate(_STARTED)
+        return job.state != NEW
 
     def hit(self, flux: Instance, job_id: int) -> None:
         """Set the urgency to 0, and wait until this change is in the job's event log, which :meth:`end` reads."""
@@ -269,15 +360,15 @@ class hold(OfJob, Lasting):  # noqa: N801
 
     def end(self, flux: Instance) -> None:
         """Restore the urgency that the job had before the fault, unless the tested code has set another one."""
-        job = self._find(flux)
-        if self.can_hit(job["state"]):
-            urgencies = self._urgencies(flux, job["id"])
+        # The job may have been canceled, purged, or released and started.
+        with suppress(FluxError):
+            urgencies = self._urgencies(flux, self.job_id)
             if urgencies[-1] == URGENCY_HOLD:
-                flux.client.jobs.urgency(job["id"], urgencies[-2])
+                flux.client.jobs.urgency(self.job_id, urgencies[-2])
 
     def is_undone(self, flux: Instance) -> bool:
         """Whether the job is no longer held. If it were held twice, :meth:`end` would restore the urgency 0."""
-        return self._urgencies(flux, self._find(flux)["id"])[-1] != URGENCY_HOLD
+        return self._urgencies(flux, self.job_id)[-1] != URGENCY_HOLD
 
     def _urgencies(self, flux: Instance, job_id: int) -> list[int]:
         """All urgencies that the job has had, the present one last."""
@@ -324,6 +415,8 @@ class disconnect(Fault):  # noqa: N801
     This needs embedded brokers.
     """
 
+    needs_embedded = True
+
     def begin(self, flux: Instance) -> None:
         """Close the connections of all clients, except those of the plugin."""
         self.ask_embedded(flux, "connector-local.disconnect-all")
@@ -337,6 +430,8 @@ class slow(Lasting):  # noqa: N801
     """
 
     by: Delay = "30s"
+
+    needs_embedded = True
 
     @property
     def effect(self) -> object:
@@ -366,15 +461,17 @@ class fill_disk(Lasting):  # noqa: N801
     brokers.
     """
 
+    needs_embedded = True
+
     def begin(self, flux: Instance) -> None:
         """Let the content store fail as on a full disk."""
         self.ask_embedded(flux, "content-backing.fill", {"full": True})
-        flux.has_full_disk = True
+        flux.lifecycle.has_full_disk = True
 
     def end(self, flux: Instance) -> None:
         """Let the content store write to the disk again."""
         self.ask_embedded(flux, "content-backing.fill", {"full": False})
-        flux.has_full_disk = False
+        flux.lifecycle.has_full_disk = False
 
 
 @dataclass(frozen=True, kw_only=True, repr=False)

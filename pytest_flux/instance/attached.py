@@ -34,6 +34,7 @@ class AttachedLifecycle(Lifecycle):
         super().__init__(settings, output=InstanceLog(log))
         self._uri = uri
         self.is_ours = is_ours
+        self.is_reused = True
 
     def begin(self) -> None:
         """Do nothing: the instance has already been started."""

@@ -127,7 +127,11 @@ class FluxInstance(Hinting):
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
-        self.stop()
+        try:
+            if error is None and self.lifecycle.faults is not None:
+                self.lifecycle.faults.check(caught_in=sys._getframe(1).f_code)
+        finally:
+            self.stop()
 
     @property
     def size(self) -> int:

@@ -80,6 +80,8 @@ class Lifecycle:
         self._clients: dict[tuple[int, int], Flux] = {}
         self._variables: dict[str, str] | None = None
         self.faults: Faults | None = None
+        # Whether earlier tests may have used the instance.
+        self.is_reused = False
         self.history = JobHistory(lambda: self.client)
         self.programs: list[Program] = []
         # The plugin sets this. It arranges for a call at the end of the current test or fixture.
@@ -239,6 +241,7 @@ class Lifecycle:
     def _reset(self, output: InstanceLog) -> None:
         self.output = output
         self._stopped_at = None
+        self.is_reused = False
         self.expected_ends.clear()
         self.has_full_disk = False
         self.killed.clear()
@@ -400,6 +403,7 @@ class Lifecycle:
 
     def forget_faults(self, *, repair: bool = False) -> None:
         """Cause no more faults. With ``repair``, end the faults that still have an effect, such as drained nodes."""
+        self.is_reused = self.is_reused or repair
         faults, self.faults = self.faults, None
         if faults is not None:
             faults.close()

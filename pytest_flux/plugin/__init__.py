@@ -13,6 +13,7 @@ from pytest_flux.plugin import (
     hooks,
     junit,
     options,
+    planned_faults,
     run,
     summary,
     summary_diff,
@@ -58,6 +59,7 @@ def pytest_configure(config: pytest.Config) -> None:
         config.addinivalue_line("markers", marker)
     config.pluginmanager.register(summary.Summary(), "flux-summary")
     config.pluginmanager.register(junit.JUnitSections(config), "flux-junit")
+    config.pluginmanager.register(planned_faults.MissedFaults(config), "flux-missed-faults")
     run.record(config)
     run.search(config)
 
@@ -134,10 +136,10 @@ def pytest_fixture_setup(
 def pytest_runtest_call(item: pytest.Item) -> Generator[None, object, object]:
     """While the test runs, start instances for the next tests, and cause the faults of its marker."""
     run.prestart(item)
-    check_faults = run.plan_faults(item)
+    planned_faults.plan(item, run.instances_of(item))
     with current.calling(item.config):
         result = yield
-    check_faults()
+    planned_faults.check(item, run.instances_of(item))
     return result
 
 

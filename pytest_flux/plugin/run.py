@@ -15,8 +15,9 @@ from pytest_flux.plugin.xdist import flux_workers, shared_instances, threads
 from pytest_flux.system.unpatched import open, os
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
+    from collections.abc import Iterator
 
+    from pytest_flux.instance.flux_instance import FluxInstance
     from pytest_flux.instance.settings import Settings
     from pytest_flux.plugin.sharing.pool import Pool
 
@@ -328,21 +329,10 @@ def _settings_ahead(pool: Pool, item: pytest.Item) -> list[Settings]:
     return [pool.settle(wanted.settings, item.nodeid)]
 
 
-def plan_faults(item: pytest.Item) -> Callable[[], None]:
-    """Plan the faults of a test's marker. Return a function that raises the error of a fault, if there was one."""
+def instances_of(item: pytest.Item) -> list[FluxInstance]:
+    """The instances that a test uses."""
     pool = pool_if_any(item.config)
-    given = attempt.marked(item)
-    if given is None or not given.faults or pool is None:
-        return lambda: None
-    planned = [held.instance.faults for held in pool.used_by(item)]
-    for faults in planned:
-        faults.add(*given.faults)
-
-    def check() -> None:
-        for faults in planned:
-            faults.check()
-
-    return check
+    return [] if pool is None else [held.instance for held in pool.used_by(item)]
 
 
 def finish_loop(config: pytest.Config) -> None:

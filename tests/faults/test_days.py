@@ -53,7 +53,7 @@ def test_the_text_of_a_day_is_the_day(day: BadDay) -> None:
 def test_text() -> None:
     day = bad_day(drain(rank=2, at="180"), kill(job=5, at=420))
     assert repr(day) == 'bad_day(drain(rank=2, at="3m"), kill(job=5, signal=9, at="7m"))'
-    with pytest.raises(TypeError, match="a fault is expected"):
+    with pytest.raises(TypeError, match="expected a fault"):
         bad_day("drain")  # type: ignore[arg-type]
 
 
@@ -112,7 +112,7 @@ def test_a_day_that_ends_at_once() -> None:
             pytest_flux.Flux(flux.uri)
 
 
-def test_a_day_that_ends_early() -> None:
+def test_a_day_that_ends_early(notices) -> None:
     """The tested code lives on, in its own time."""
     with bad_day(expire(at="1h"), drain(rank=1, at="2h")).instance() as flux:
         job, begin = flux.submit_mock("3h"), time.time()
@@ -130,6 +130,7 @@ def test_a_day_that_ends_early() -> None:
         assert time.time() - begin > 100 * 3600
         with pytest.raises(NothingDue):
             threading.Event().wait()
+    assert notices == ['drain(rank=1, at="2h") never happened: the instance had expired']
 
 
 def test_faults_that_overlap() -> None:

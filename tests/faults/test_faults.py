@@ -29,7 +29,6 @@ from pytest_flux.faults import (
 )
 from pytest_flux.injection.kinds import OfJob
 from pytest_flux.instance.flux_instance import FluxInstance
-from pytest_flux.protocol.job_state import RUN
 from tests.parity.instances import eventually
 
 PIPES: Any = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE, "text": True}
@@ -64,15 +63,17 @@ def test_faults_of_a_job(engine: str, fault: OfJob, first: str | None, status: i
         assert f"finish status={status}" in found
 
 
-def test_a_job_that_ends_just_before_its_fault(engine: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_job_that_ends_just_before_its_fault(engine: str, monkeypatch: pytest.MonkeyPatch, notices) -> None:
     with pytest_flux.start(broker=engine) as flux:
         job = flux.submit(["true"])
         job.wait_event("clean")
-        # The list of jobs may still say that the job runs.
-        monkeypatch.setattr(OfJob, "_find", lambda *_: {"id": job.id, "state": RUN})
+        # The job finishes after the last event that we have read.
+        monkeypatch.setattr(OfJob, "can_hit", lambda *_: True)
         flux.faults.add(kill(job=1), preempt(job=1), time_out(job=1))
+        assert flux.faults.history == []
         with pytest.raises(pytest_flux.FluxError, match="signal"):
             flux.faults.add(kill(job=1, signal=999))
+    assert [text.partition(": ")[2] for text in notices] == ["the job had already finished"] * 3
 
 
 def test_a_job_that_is_held(engine: str) -> None:

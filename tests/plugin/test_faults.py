@@ -130,13 +130,14 @@ def test_marker_for_faults(run: Run, scope: str) -> None:
         """,
         f"--flux-scope={scope}",
     )
-    result.assert_outcomes(passed=4, failed=3)
+    result.assert_outcomes(passed=5, failed=2)
     result.stdout.fnmatch_lines(
         [
             "E *FluxError: * idset is out of range",
             '* drain(rank=7, at="1m") begins',
-            "E *pytest.mark.flux_faults: 'drain': a fault is expected, as drain(rank=2, at='3m')",
-            'E *ClockError: * start it with clock="manual"*',
+            "E *pytest.mark.flux_faults: expected a fault such as drain(rank=2, at='3m'), got 'drain'",
+            '*::test_no_clock: kill(job=1, signal=9, at="3m") never happened: its time never came',
+            "*::test_no_instance: kill(*) never happened: the test had no instance when it started",
         ]
     )
 

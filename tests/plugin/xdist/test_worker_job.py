@@ -65,7 +65,7 @@ def inside(enclosing: pytest_flux.FluxInstance, monkeypatch: pytest.MonkeyPatch)
 def jobs_of(instance: pytest_flux.FluxInstance) -> list[tuple[int, bool]]:
     """The number of tasks of each job of ours, and whether it was a success; the last job first. All have ended."""
     jobs = [job for job in instance.client.jobs.list(attrs=["all"]) if job["name"] == "pytest"]
-    assert {job["state"] for job in jobs} <= {INACTIVE}
+    assert all(job["state"] == INACTIVE for job in jobs)
     return [(job["ntasks"], job["success"]) for job in jobs]
 
 

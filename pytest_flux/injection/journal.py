@@ -1,0 +1,136 @@
+"""The jobs of an instance, kept up to date from the job manager's journal of events.
+
+Unlike job-list, the journal never lags behind the job manager, and we still know a job after it has been purged.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any
+
+from pytest_flux.protocol.errors import FluxError, ProtocolError
+from pytest_flux.protocol.fluid import parse_fluid
+from pytest_flux.protocol.job_state import CLEANUP, NEW, next_state
+
+if TYPE_CHECKING:
+    from pytest_flux.client import Flux
+
+FIRST_ID = 1 << 24
+"""A job id starts with the milliseconds since the instance started (RFC 19), so smaller integers are job numbers."""
+
+_END_OF_BACKLOG = -1
+
+
+@dataclass
+class KnownJob:
+    """What the journal has said about a job. ``is_doomed`` is set once a fault has been sent to end it."""
+
+    id: int
+    name: str = ""
+    is_mock: bool = False
+    state: int = NEW
+    has_started: bool = False
+    has_succeeded: bool = False
+    is_doomed: bool = False
+
+
+class Journal:
+    """Follows all jobs on the connection ``client``, which it owns.
+
+    With ``count_purged``, jobs that were purged earlier count in the job numbers. ``has_events`` is set by every
+    event, and ``has_real_events`` by those of jobs that run processes; the caller clears both.
+    """
+
+    def __init__(self, client: Flux, *, count_purged: bool) -> None:
+        self.has_events = self.has_real_events = False
+        self._client = client
+        self._jobs: dict[int, KnownJob] = {}
+        self._are_all_mock = "mock" in client.rpc("config.get", {}, nodeid=0).get().get("exec", {})
+        self._stream = client.rpc("job-manager.events-journal", {"full": True}, nodeid=0, streaming=True)
+        while (answer := self._stream.get())["id"] != _END_OF_BACKLOG:
+            self._add(answer)
+        # The backlog is unordered.
+        self._jobs = dict(sorted(self._jobs.items()))
+        self._purged = client.jobs.stats().get("inactive_purged", 0) if count_purged else 0
+        # We cannot know the positions of purged jobs among the others.
+        self._first_certain = self._purged + len(self._jobs) + 1 if self._purged else 1
+
+    def fileno(self) -> int:
+        """The descriptor that becomes readable when :meth:`read` has something to do."""
+        return self._client.fileno()
+
+    def close(self) -> None:
+        """Close the connection."""
+        self._client.close()
+
+    def read(self) -> None:
+        """Process the events that have arrived."""
+        self._client.dispatch()
+        # An error ends the stream, for example at shutdown. The faults that still wait are then reported as missed.
+        with suppress(FluxError):
+            while self._stream.is_ready():
+                self._add(self._stream.get())
+
+    def catch_up(self) -> None:
+        """Process all events that the job manager has posted so far."""
+        with suppress(FluxError):
+            self._client.rpc("job-manager.getinfo", nodeid=0).get()
+        self.read()
+
+    def _add(self, answer: dict[str, Any]) -> None:
+        job = self._jobs.setdefault(answer["id"], KnownJob(answer["id"]))
+        if "jobspec" in answer:
+            system = answer["jobspec"].get("attributes", {}).get("system", {})
+            job.name = _name_of(answer["jobspec"], system)
+            job.is_mock = self._are_all_mock or (isinstance(system.get("exec"), dict) and "test" in system["exec"])
+        for event in answer["events"]:
+            name, context = event["name"], event.get("context", {})
+            if name == "invalidate":
+                # The submission was rejected, so it has no number.
+                del self._jobs[job.id]
+            elif name == "start":
+                job.has_started = True
+            elif name == "finish":
+                job.has_succeeded = context.get("status") == 0
+            job.state = next_state(job.state, name, context)
+        self.has_events = True
+        self.has_real_events = self.has_real_events or not job.is_mock
+
+    def validate(self, wanted: int | str) -> None:
+        """Raise ValueError if :meth:`find` can never return a job for ``wanted``."""
+        if isinstance(wanted, str):
+            return
+        if wanted < self._first_certain:
+            raise ValueError(
+                f"job {wanted} cannot be identified because jobs have been purged; pass the Job or its id"
+            )
+        if FIRST_ID <= wanted < max(self._jobs, default=0) and wanted not in self._jobs:
+            raise ValueError(f"the instance has no job with the id {wanted}")
+
+    def find(self, wanted: int | str) -> KnownJob | None:
+        """Return the job with this number, id or name, or None if it has not been submitted yet.
+
+        A name selects the oldest job of that name that is not already ending.
+        """
+        if isinstance(wanted, str):
+            for job in self._jobs.values():
+                if job.name == wanted and job.state < CLEANUP and not job.is_doomed:
+                    return job
+            # A name such as "fit" is also a well-formed id, so we cannot tell the two apart in advance.
+            with suppress(ProtocolError):
+                return self._jobs.get(parse_fluid(wanted))
+            return None
+        if wanted >= FIRST_ID:
+            return self._jobs.get(wanted)
+        index = wanted - self._purged - 1
+        return list(self._jobs.values())[index] if index < len(self._jobs) else None
+
+
+def _name_of(jobspec: dict[str, Any], system: dict[str, Any]) -> str:
+    """The name that `flux jobs` shows: the job's own, or else that of its program."""
+    with suppress(LookupError, TypeError):
+        return str(system["job"]["name"])
+    with suppress(LookupError, TypeError):
+        return str(jobspec["tasks"][0]["command"][0]).rpartition("/")[2]
+    return ""

@@ -1,0 +1,221 @@
+"""The faults and conditions of one instance: which are waiting, which are in effect, and what has happened."""
+
+from __future__ import annotations
+
+import heapq
+import itertools
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from datetime import datetime, timezone
+from functools import partial
+from typing import TYPE_CHECKING
+
+from pytest_flux.injection.kinds import Fault, Instance, Lasting, OfJob, TooLate, time_of
+from pytest_flux.simtime.clock import seconds_of
+
+if TYPE_CHECKING:
+    from pytest_flux.injection.journal import Journal, KnownJob
+
+Condition = Callable[[Instance], object]
+
+History = list[tuple[datetime, str]]
+"""What has happened: times, each with a fault and "begins" or "ends"."""
+
+
+_EXPIRED = "the instance had expired"
+
+
+class Broken(AssertionError):
+    """A condition of :meth:`Faults.always` was false. The message names the condition and the time."""
+
+    __module__ = "pytest_flux.faults"
+
+
+@dataclass(eq=False)
+class Entry:
+    """A planned fault. ``bound`` is the same fault with the id of the ``job`` that it has hit.
+
+    ``obstacle`` is the reason why it has not happened, and empty once it has. Only faults that are ``expected`` are
+    reported if they never happen.
+    """
+
+    fault: Fault
+    bound: Fault
+    is_expected: bool
+    obstacle: str = "its time never came"
+    job: KnownJob | None = None
+
+    def complaint(self) -> str:
+        """Why the test has run without this fault; empty if it has not."""
+        if self.obstacle:
+            return f"{self.fault!r} never happened: {self.obstacle}"
+        if self.job is not None and self.job.has_succeeded and self.fault.is_fatal:
+            return f"{self.fault!r} had no effect: the job succeeded first"
+        return ""
+
+
+class Plan:
+    """Not thread-safe: :class:`Faults` has the lock. ``journal`` must be set before a fault names a job."""
+
+    def __init__(self, flux: Instance) -> None:
+        self.history: History = []
+        self.entries: list[Entry] = []
+        self.conditions: list[Condition] = []
+        self.journal: Journal | None = None
+        self.is_over = False
+        self._flux = flux
+        self._start = time_of(flux)
+        # A heap of timed actions. The counter keeps those of the same time in order.
+        self._timed: list[tuple[float, int, Callable[[], None]]] = []
+        self._counter = itertools.count()
+        self._waiting: list[Entry] = []
+        self._lasting: list[Entry] = []
+
+    @property
+    def due(self) -> float | None:
+        """The time of the next timed action, if there is one."""
+        return self._timed[0][0] if self._timed else None
+
+    @property
+    def wants_events(self) -> bool:
+        """Whether an event in the instance may trigger a fault or break a condition."""
+        return bool(self._waiting or self.conditions)
+
+    def add(self, fault: Fault, now: float, *, is_expected: bool) -> None:
+        """Plan a fault, and cause it immediately if it is due."""
+        entry = Entry(fault, fault, is_expected)
+        self.entries.append(entry)
+        due = now if fault.at is None else self._start + seconds_of(fault.at)
+        if self.is_over:
+            entry.obstacle = _EXPIRED
+        elif due > now:
+            self._at(due, partial(self._try, entry))
+        else:
+            self._try(entry)
+
+    def act(self, now: float) -> bool:
+        """Begin and end all faults that are due. Return whether there were any."""
+        before = len(self.history)
+        if self.wants_events or (self.due is not None and self.due <= now + 1e-6):
+            self.catch_up()
+        if self.journal is not None:
+            self.journal.has_events = self.journal.has_real_events = False
+        while self._timed and self._timed[0][0] <= now + 1e-6:
+            heapq.heappop(self._timed)[2]()
+        for entry in list(self._waiting):
+            if entry in self._waiting:
+                self._try(entry)
+        return len(self.history) > before
+
+    def catch_up(self) -> None:
+        """Bring our knowledge of the jobs up to date."""
+        if self.journal is not None and not self.is_over:
+            self.journal.catch_up()
+
+    def check_conditions(self) -> None:
+        """Raise Broken if a condition is false. A condition that has failed is not called again."""
+        for condition in list(self.conditions):
+            try:
+                if not condition(self._flux):
+                    name = getattr(condition, "__name__", repr(condition))
+                    raise Broken(f"{name} is false at {self._now():%Y-%m-%d %H:%M:%S}")
+            except BaseException:
+                self.conditions.remove(condition)
+                raise
+
+    def end_all(self) -> None:
+        """End the faults that are in effect."""
+        for entry in list(self._lasting):
+            self._end(entry)
+
+    def _at(self, time: float, action: Callable[[], None]) -> None:
+        heapq.heappush(self._timed, (time, next(self._counter), action))
+
+    def _try(self, entry: Entry) -> None:
+        """Cause a fault, keep it waiting, or drop it because it is too late."""
+        try:
+            entry.obstacle = self._obstacle(entry)
+            if not entry.obstacle:
+                self._forget(entry)
+                self._begin(entry)
+            elif entry not in self._waiting:
+                self._waiting.append(entry)
+        except TooLate as reason:
+            entry.obstacle = str(reason)
+            self._forget(entry)
+        except BaseException:
+            self._forget(entry)
+            raise
+
+    def _forget(self, entry: Entry) -> None:
+        with suppress(ValueError):
+            self._waiting.remove(entry)
+
+    def _obstacle(self, entry: Entry) -> str:
+        """Return what the fault still waits for, if anything. Raises TooLate."""
+        fault = entry.fault
+        if fault.after_job is not None:
+            job = self._find(fault.after_job)
+            if job is None or not job.has_started:
+                return f"job {fault.after_job!r} never started"
+        if fault.when is not None and not fault.when(self._flux):
+            return "its condition was never true"
+        if not fault.is_ready(self._flux):
+            return "it was never ready"
+        if isinstance(fault, OfJob):
+            job = self._find(fault.job)
+            if job is None:
+                return f"there was no job {fault.job!r} to hit"
+            if not fault.can_hit(job):
+                return "the job never started"
+            entry.job, entry.bound = job, replace(fault, job=job.id)
+        return ""
+
+    def _find(self, wanted: object) -> KnownJob | None:
+        assert self.journal is not None
+        assert isinstance(wanted, (int, str))
+        return self.journal.find(wanted)
+
+    def _begin(self, entry: Entry) -> None:
+        fault, now = entry.bound, time_of(self._flux)
+        # Record the fault first, so that a test that it wakes finds it in the history.
+        self._note(entry, "begins")
+        if fault.is_last:
+            self.is_over = True
+            for other in self.entries:
+                other.obstacle = other.obstacle and _EXPIRED
+            for planned in (self._timed, self._waiting, self._lasting, self.conditions):
+                planned.clear()
+        try:
+            if not self._equals(entry) or fault.is_undone(self._flux):
+                fault.begin(self._flux)
+        except TooLate:
+            self.history.pop()
+            raise
+        if entry.job is not None and fault.is_fatal:
+            entry.job.is_doomed = True
+        if isinstance(fault, Lasting):
+            self._lasting.append(entry)
+            if fault.lasts is not None:
+                self._at(now + seconds_of(fault.lasts), partial(self._end, entry))
+
+    def _end(self, entry: Entry) -> None:
+        if entry in self._lasting:
+            self._lasting.remove(entry)
+            self._note(entry, "ends")
+            others = self._equals(entry)
+            if others:
+                others[-1].bound.outlast(self._flux)
+            else:
+                entry.bound.end(self._flux)
+
+    def _equals(self, entry: Entry) -> list[Entry]:
+        """The faults that have the same effect now. The effect ends with the last of them."""
+        return [other for other in self._lasting if other.bound.effect == entry.bound.effect]
+
+    def _note(self, entry: Entry, what: str) -> None:
+        self.history.append((self._now(), f"{entry.fault!r} {what}"))
+
+    def _now(self) -> datetime:
+        return datetime.fromtimestamp(time_of(self._flux), timezone.utc)

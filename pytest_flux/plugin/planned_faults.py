@@ -1,0 +1,58 @@
+"""Faults in ordinary tests: plan those of the marker, raise their errors, and report those that never happened."""
+
+from __future__ import annotations
+
+from collections.abc import Generator, Iterable
+from typing import TYPE_CHECKING
+
+import pytest
+
+from pytest_flux.injection import notices
+from pytest_flux.plugin import summary
+from pytest_flux.plugin.bad_days import attempt
+from pytest_flux.plugin.tracebacks import is_plain
+
+if TYPE_CHECKING:
+    from pytest_flux.instance.flux_instance import FluxInstance
+
+__tracebackhide__ = is_plain
+
+
+def plan(item: pytest.Item, instances: Iterable[FluxInstance]) -> None:
+    """Plan the faults of the test's marker in each of its instances."""
+    marked = attempt.marked(item)
+    if marked is None or not marked.faults:
+        return
+    instances = list(instances)
+    for instance in instances:
+        instance.faults.add(*marked.faults)
+    if not instances:
+        for fault in marked.faults:
+            notices.notify(f"{fault!r} never happened: the test had no instance when it started")
+
+
+def check(item: pytest.Item, instances: Iterable[FluxInstance]) -> None:
+    """After the test function has passed, raise the error of a fault or condition, unless the test has caught it."""
+    code = getattr(getattr(item, "function", None), "__code__", None)
+    for instance in instances:
+        if instance.lifecycle.faults is not None:
+            instance.lifecycle.faults.check(caught_in=code)
+
+
+class MissedFaults:
+    """A plugin that adds the faults that never happened to the terminal summary."""
+
+    def __init__(self, config: pytest.Config) -> None:
+        self._texts: list[str] = []
+        listener = self._texts.append
+        notices.listeners.append(listener)
+        config.add_cleanup(lambda: notices.listeners.remove(listener))
+
+    @pytest.hookimpl(wrapper=True)
+    def pytest_runtest_makereport(self) -> Generator[None, pytest.TestReport, pytest.TestReport]:
+        """Attach the notices to the teardown report, which is the only one that every test has."""
+        report = yield
+        if report.when == "teardown" and self._texts:
+            summary.add(report, "missed_faults", dict.fromkeys(self._texts))
+            self._texts.clear()
+        return report

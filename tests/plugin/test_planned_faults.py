@@ -1,0 +1,47 @@
+"""In a test, a planned fault happens or is named, and a broken condition is a failure."""
+
+from __future__ import annotations
+
+from tests.plugin.conftest import Run
+
+
+def test_nothing_goes_unnoticed(run: Run) -> None:
+    result = run(
+        """
+        import time
+        import pytest
+        from pytest_flux.faults import Broken, bad_day, kill
+
+        pytestmark = pytest.mark.flux(clock="manual")
+
+        @pytest.mark.flux_faults(kill(job=1), kill(job=2))
+        def test_marker(flux_instance):
+            assert not flux_instance.submit_mock("1h").wait()
+
+        def test_day():
+            with bad_day(kill(job="typo"), size=1).instance():
+                pass
+
+        def test_condition(flux_instance):
+            flux_instance.faults.always(lambda flux: not flux.client.jobs.list())
+            flux_instance.submit_mock("1h")
+
+        def test_caught_condition(flux_instance):
+            flux_instance.faults.always(lambda flux: not flux.client.jobs.list())
+            flux_instance.submit_mock("1h")
+            with pytest.raises(Broken), flux_instance.clock.follow():
+                flux_instance.faults.check()
+                time.sleep(60)
+        """
+    )
+    result.assert_outcomes(passed=3, failed=1)
+    result.stdout.fnmatch_lines(
+        [
+            "*_ test_condition _*",
+            "E *Broken: <lambda> is false at *",
+            "*= flux: planned faults that never happened =*",
+            "*::test_marker: kill(job=2, signal=9) never happened: there was no job 2 to hit",
+            '*::test_day: kill(job="typo", signal=9) never happened: *',
+        ]
+    )
+    result.stdout.no_fnmatch_line("*kill(job=1*never*")
