@@ -10,7 +10,7 @@ from __future__ import annotations
 import math
 import time
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import fields, replace
 from typing import TYPE_CHECKING, Any, NamedTuple
 
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from pytest_flux.instance.settings import Settings
 
 __tracebackhide__ = is_plain
-_TRIAL = pytest.StashKey["Trial | None"]()
+_ATTEMPT = pytest.StashKey["Attempt | None"]()
 EMBEDDED = ("auto", "embedded")
 """The values of ``broker`` that allow an embedded instance. Only its clock can be moved."""
 
@@ -57,17 +57,17 @@ def marked(item: pytest.Item) -> Marked | None:
     kinds = marker.kwargs.get("kinds", ())
     wrong = [*(value for value in marker.args if not isinstance(value, Fault)), *(marker.kwargs.keys() - {"kinds"})]
     if wrong:
-        text = f"{wrong[0]!r}: a fault is expected, as drain(rank=2, at='3m')"
+        text = f"expected a fault such as drain(rank=2, at='3m'), got {wrong[0]!r}"
     elif not isinstance(kinds, (list, tuple)) or not all(
         isinstance(kind, type) and issubclass(kind, Fault) for kind in kinds
     ):
-        text = f"kinds={kinds!r}: a list of kinds is expected, as kinds=[drain, kill]"
+        text = f"expected a list such as kinds=[drain, kill], got kinds={kinds!r}"
     if text:
         raise pytest.UsageError(f"flux: {item.nodeid}: pytest.mark.flux_faults: {text}")
     return Marked(marker.args, kinds)
 
 
-class Trial:
+class Attempt:
     """One run of a test, with the faults of ``day``. If ``is_hidden`` is set, the user sees no reports of the run.
 
     After the run, ``length`` is the time for which the test had its instance, in seconds by the instance's clock.
@@ -100,7 +100,7 @@ class Trial:
 
     def prepare(self, settings: Settings) -> Settings:
         """Change the settings of the first instance, so that faults can happen in it."""
-        if self._wanted is not None or settings.broker not in EMBEDDED:
+        if self._changed is not None or settings.broker not in EMBEDDED:
             return settings
         from pytest_flux.faults.days import settings_for_faults
 
@@ -114,27 +114,31 @@ class Trial:
         if flux.settings != self._changed:
             yield
             return
-        with self.day.happen(flux):
+        with ExitStack() as stack:
+            # A plugin that reruns the test gets the same day again.
+            stack.callback(setattr, self, "_changed", None)
+            stack.enter_context(self.day.happen(flux))
             start = time.time()
             yield
             self.length = math.ceil(time.time() - start)
             with suppress(Exception):
                 # Ignore errors, because the test may have ended the instance.
-                self.jobs = len(flux.client.jobs.list(["state"], timeout=_PATIENCE))
+                stats = flux.rpc("job-list.job-stats", {}, timeout=_PATIENCE)
+                self.jobs = stats["job_states"]["total"] + stats["inactive_purged"]
             self.is_hit = bool(flux.lifecycle.fault_history)
 
 
-def begin(config: pytest.Config, trial: Trial | None) -> None:
-    """Record that a trial begins. Call this with None when the trial has ended."""
-    config.stash[_TRIAL] = trial
+def begin(config: pytest.Config, attempt: Attempt | None) -> None:
+    """Record that an attempt begins. Call this with None when the attempt has ended."""
+    config.stash[_ATTEMPT] = attempt
 
 
-def current(config: pytest.Config) -> Trial | None:
-    """The trial that is running; None without ``--flux-bad-days``."""
-    return config.stash.get(_TRIAL, None)
+def current(config: pytest.Config) -> Attempt | None:
+    """The attempt that is running; None without ``--flux-bad-days``."""
+    return config.stash.get(_ATTEMPT, None)
 
 
 def is_hidden(config: pytest.Config) -> bool:
     """Whether nobody will see the reports of the running test."""
-    trial = current(config)
-    return trial is not None and trial.is_hidden
+    attempt = current(config)
+    return attempt is not None and attempt.is_hidden

@@ -3,40 +3,33 @@
 If a test fails, pytest reports the smallest day on which it fails: the one with the fewest and simplest faults that
 Hypothesis finds.
 
-The problem: a test suite exists, and its tests have the argument ``flux_instance``. Each test must run on many days,
-without a change in its code.
+Existing tests must work unchanged. Making each day a parameter would report every failing day and shrink none, and
+``@given`` would rerun only the function, with the same instance. So we rerun the whole test protocol with new
+fixtures (``rerun.py``), and let Hypothesis choose the days.
 
-Three ways were open. If each day were a parameter of the test, pytest would do the work, but it would report each
-failing day as a failed test, and nothing would look for the smallest day. A decorator around the test function
-(``@given``) would run only the function again, with the same fixtures, so with the same instance. So we do what
-pytest-rerunfailures does: we run the whole protocol of the test again, with new fixtures. Hypothesis chooses the
-days.
+Invariants:
 
-What must stay true:
-
-* The first run has no faults. If the test fails in the first run, it is not run again. The first run also measures
-  how long the test takes, so that the faults of the other runs happen within this time.
-* pytest gets the reports of a single run: on the smallest day on which the test fails or, if there is no such day,
-  without faults.
+* The first run has no faults, and a test that fails in it is not run again. That run also measures the test's length
+  and counts its jobs, so that the faults of the other runs can aim at them.
+* pytest gets the reports of a single run: that of the smallest failing day or, if there is none, one without faults.
 * Fixtures of wide scope stay set up between the runs, except those that use the instance. The last run tears them
   down if the next test does not need them.
-* If a command is repeated, it chooses the same days.
+* The same command chooses the same days.
 """
 
 from __future__ import annotations
 
 import random
-from collections.abc import Callable, Generator, Iterator, Sequence
-from contextlib import contextmanager
-from functools import partial
+from collections.abc import Callable, Generator, Sequence
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
 import pytest
 
 from pytest_flux.plugin import options
-from pytest_flux.plugin.bad_days import attempt as trial
-from pytest_flux.plugin.bad_days.attempt import Trial
+from pytest_flux.plugin.bad_days import attempt
+from pytest_flux.plugin.bad_days.attempt import Attempt
+from pytest_flux.plugin.bad_days.rerun import Recording, Rerunner
 from pytest_flux.simtime.patches import find_time_machine, leave
 from pytest_flux.system.unpatched import time
 
@@ -57,13 +50,13 @@ _MOST_STEPS = 200
 def register(config: pytest.Config) -> None:
     """Check the options, and add the plugin that runs tests on days with faults. Raises UsageError."""
     broker = options.shape_of(config).get("broker", "auto")
-    if broker not in trial.EMBEDDED:
-        text = "no real Flux can move its time: use --flux-broker=embedded"
+    if broker not in attempt.EMBEDDED:
+        text = "a real Flux has no virtual clock; use --flux-broker=embedded"
         raise pytest.UsageError(f"--flux-bad-days, --flux-broker={broker}: {text}")
     for name in _ALONE:
         if options.value_of(config, name):
             option = f"--flux-{name.replace('_', '-')}"
-            raise pytest.UsageError(f"--flux-bad-days, {option}: each test needs instances of its own for its days")
+            raise pytest.UsageError(f"--flux-bad-days, {option}: each test needs its own instances for its bad days")
     try:
         import_module("pytest_flux.faults.strategies")
         find_time_machine()
@@ -95,129 +88,91 @@ class BadDays:
     def __init__(self, count: int, kinds: Sequence[type[Fault]]) -> None:
         self._count = count
         self._kinds = kinds
-        # The latest test with a time limit, and its settings of pytest-timeout.
-        self._limit: Any = None
+        self._finished: pytest.Item | None = None
         # For each test that has passed on all days: the number of days on which a fault has happened.
         self._survived: dict[str, int] = {}
 
-    @pytest.hookimpl(tryfirst=True)
-    def pytest_runtest_protocol(self, item: pytest.Item, nextitem: pytest.Item | None) -> bool | None:
-        """Run a test as often as needed, and log the reports of one run."""
-        kinds = self._kinds_for(item)
-        if not kinds:
-            return None
-        # Use a new instance in each run, because faults damage the instance.
-        item.add_marker(pytest.mark.flux(fresh=True))
-        item.ihook.pytest_runtest_logstart(nodeid=item.nodeid, location=item.location)
-        for report in self._try(item, nextitem, kinds):
-            item.ihook.pytest_runtest_logreport(report=report)
-        item.ihook.pytest_runtest_logfinish(nodeid=item.nodeid, location=item.location)
-        return True
+    @pytest.hookimpl(wrapper=True, tryfirst=True)
+    def pytest_runtest_protocol(
+        self, item: pytest.Item, nextitem: pytest.Item | None
+    ) -> Generator[None, object, object]:
+        """Run a test as often as needed, and log the reports of one run.
+
+        This is the outermost wrapper, so that those of other plugins apply to each run rather than to the search.
+        """
+        self._finished = None
+        if kinds := self._kinds_for(item):
+            # Faults damage an instance, so each run needs a new one.
+            item.add_marker(pytest.mark.flux(fresh=True))
+            item.ihook.pytest_runtest_logstart(nodeid=item.nodeid, location=item.location)
+            self._search(item, nextitem, kinds).replay()
+            item.ihook.pytest_runtest_logfinish(nodeid=item.nodeid, location=item.location)
+            self._finished = item
+        return (yield)
+
+    @pytest.hookimpl(tryfirst=True, specname="pytest_runtest_protocol")
+    def pytest_skip_finished_test(self, item: pytest.Item) -> bool | None:
+        """Keep pytest from running the test once more, which a wrapper cannot do."""
+        return True if item is self._finished else None
 
     def _kinds_for(self, item: pytest.Item) -> Sequence[type[Fault]]:
         """The faults that may happen in a test: those of its marker or, without a marker, those of the run."""
         if getattr(getattr(item, "obj", None), "is_hypothesis_test", False):
-            # Cause no faults in a test with @given: Hypothesis runs its function many times in the same instance.
-            return ()
-        if "subtests" in getattr(item, "fixturenames", ()):
-            # Cause no faults in a test with subtests: pytest logs the report of each subtest immediately, so we
-            # cannot choose the run that is reported.
+            # Hypothesis would run the function many times in the same damaged instance.
             return ()
         try:
-            marked = trial.marked(item)
+            marked = attempt.marked(item)
         except pytest.UsageError:
-            # Ignore the error of an invalid marker here: pytest reports it when the test runs.
+            # The invalid marker is reported when the test runs.
             return ()
         return self._kinds if marked is None else marked.kinds
 
-    def _try(
-        self, item: pytest.Item, nextitem: pytest.Item | None, kinds: Sequence[type[Fault]]
-    ) -> list[pytest.TestReport]:
-        """Run a test without faults, then on days with faults. Return the reports that pytest gets."""
+    def _search(self, item: pytest.Item, nextitem: pytest.Item | None, kinds: Sequence[type[Fault]]) -> Recording:
+        """Run a test without faults, then on days with faults. Return the run that the user should see."""
         from pytest_flux.faults import bad_day
 
-        run = partial(self._run, item, list(item.user_properties))
-        first = Trial(bad_day())
-        reports = run(first, nextitem)
-        if not first.has_instance or not _has_passed(reports):
-            return reports
-        # Pass the parent of the test as the next node, so that pytest keeps fixtures of wide scope for the next run.
-        search = _Search(lambda trial: run(trial, item.parent), self._count)
+        rerunner = Rerunner(item, self)
+
+        def run(this: Attempt) -> Recording:
+            attempt.begin(item.config, this)
+            try:
+                # With the parent as the next node, pytest keeps the fixtures of wide scope.
+                return rerunner.run(item.parent if this.is_hidden else nextitem, is_hidden=this.is_hidden)
+            finally:
+                attempt.begin(item.config, None)
+
+        first = Attempt(bad_day())
+        recording = run(first)
+        if not first.has_instance or not recording.has_passed:
+            return recording
+        search = _Search(run, self._count)
         day = search.find(first, kinds, item.nodeid)
-        reports = run(Trial(day or bad_day()), nextitem)
-        if day is None:
-            reports[-1].flux_survived = search.hits  # type: ignore[attr-defined]
-        elif not _has_failed(reports):
-            # The test fails only sometimes on this day, and has passed now. Report the run in which it has failed.
-            reports = search.failures[day]
+        recording = run(Attempt(day or bad_day()))
+        if day is None and not recording.has_failed:
+            recording.reports[-1].flux_survived = search.hits  # type: ignore[attr-defined]
+        elif day is not None and not recording.has_failed:
+            recording = search.runs[day]
             section = ("flux: bad day", f"{day!r}\nThe test does not fail each time on this day.")
-            next(report for report in reports if report.failed).sections.insert(0, section)
-        return reports
-
-    def _run(
-        self,
-        item: pytest.Item,
-        properties: list[tuple[str, object]],
-        run: Trial,
-        nextitem: pytest.Item | pytest.Collector | None,
-    ) -> list[pytest.TestReport]:
-        """Run a test once, with new fixtures. Return its reports, which are not logged.
-
-        ``properties`` are the user properties that the test had before its first run.
-        """
-        # pytest has no public name for this function, but other plugins that repeat tests use it, too.
-        from _pytest.runner import runtestprotocol
-
-        # Forget the output and the properties of earlier runs.
-        item._report_sections.clear()
-        item.user_properties[:] = properties
-        trial.begin(item.config, run)
-        try:
-            with self._time_limit(item):
-                return runtestprotocol(item, log=False, nextitem=nextitem)  # type: ignore[arg-type]
-        finally:
-            trial.begin(item.config, None)
-
-    # -- other plugins
-
-    @pytest.hookimpl(optionalhook=True, tryfirst=True)
-    def pytest_timeout_set_timer(self, item: pytest.Item, settings: Any) -> None:  # noqa: ANN401 - of pytest-timeout
-        """Remember the time limit of a test, because each run of the test may take that long."""
-        self._limit = None if settings.func_only else (item, settings)
-
-    @contextmanager
-    def _time_limit(self, item: pytest.Item) -> Iterator[None]:
-        if self._limit is None or self._limit[0] is not item:
-            # The test has no limit. The one that we know was for an earlier test.
-            yield
-            return
-        hook: Any = item.config.hook
-        hook.pytest_timeout_cancel_timer(item=item)
-        hook.pytest_timeout_set_timer(item=item, settings=self._limit[1])
-        try:
-            yield
-        finally:
-            hook.pytest_timeout_cancel_timer(item=item)
+            next(report for report in recording.reports if report.failed).sections.insert(0, section)
+        return recording
 
     # -- reports
 
-    @pytest.hookimpl(hookwrapper=True, tryfirst=True)
-    def pytest_runtest_makereport(self, item: pytest.Item, call: pytest.CallInfo[None]) -> Generator[None, Any, None]:
-        """Use real time in reports, not the time of the instance. Add the faults to the report of a failure."""
-        run = trial.current(item.config)
+    @pytest.hookimpl(wrapper=True, tryfirst=True)
+    def pytest_runtest_makereport(
+        self, item: pytest.Item, call: pytest.CallInfo[None]
+    ) -> Generator[None, pytest.TestReport, pytest.TestReport]:
+        """Use real time in reports, not the time of the instance. Add the day to the report of a failure."""
+        run = attempt.current(item.config)
         if run is None:
-            yield
-            return
+            return (yield)
         with leave():
             call.stop = time.time()
             call.start = call.stop - call.duration
-            outcome = yield
-        if run.is_hidden:
-            # Hide the error from pytest, which would otherwise open its debugger on each day on which the test fails.
-            call.excinfo = None
-        elif outcome.exception is None and outcome.get_result().failed and run.has_instance:
-            text = repr(run.day) if run.day.faults else _WITHOUT_FAULTS
-            outcome.get_result().sections.insert(0, ("flux: bad day", text))
+            report = yield
+        if report.failed and run.has_instance and not run.is_hidden:
+            report.sections.insert(0, ("flux: bad day", repr(run.day) if run.day.faults else _WITHOUT_FAULTS))
+        return report
 
     def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
         """Count the days that tests have survived. With pytest-xdist, this also gets the reports of workers."""
@@ -237,23 +192,22 @@ class BadDays:
             terminalreporter.line(f"{nodeid}: no fault could hit this test")
 
 
-_WITHOUT_FAULTS = "The test fails without a fault. With --flux-bad-days, it runs in the time of its instance."
+_WITHOUT_FAULTS = "The test fails without a fault. Note that --flux-bad-days runs it on its instance's virtual clock."
 
 
 class _Search:
-    """Looks for the smallest day on which a test fails. ``run`` runs the test, and returns its reports.
+    """Looks for the smallest day on which a test fails. ``run`` runs the test once.
 
-    ``failures`` maps each day to the reports of its run, or to an empty list if the test has passed. ``hits`` is the
-    number of days on which a fault has happened.
+    ``runs`` has the run of each day. ``hits`` is the number of days on which a fault has happened.
     """
 
-    def __init__(self, run: Callable[[Trial], list[pytest.TestReport]], count: int) -> None:
-        self.failures: dict[BadDay, list[pytest.TestReport]] = {}
+    def __init__(self, run: Callable[[Attempt], Recording], count: int) -> None:
+        self.runs: dict[BadDay, Recording] = {}
         self.hits = 0
         self._run = run
         self._count = count
 
-    def find(self, first: Trial, kinds: Sequence[type[Fault]], seed: str) -> BadDay | None:
+    def find(self, first: Attempt, kinds: Sequence[type[Fault]], seed: str) -> BadDay | None:
         """Return the smallest day on which the test fails, or None. ``first`` is the run without faults."""
         import hypothesis
         from hypothesis.errors import NoSuchExample
@@ -285,25 +239,16 @@ class _Search:
             raise
 
     def _fails(self, day: BadDay) -> bool:
-        if day not in self.failures:
-            if len(self.failures) >= self._count + _MOST_STEPS:
+        if day not in self.runs:
+            if len(self.runs) >= self._count + _MOST_STEPS:
                 return False
-            run = Trial(day, is_hidden=True)
+            run = Attempt(day, is_hidden=True)
             try:
-                reports = self._run(run)
+                recording = self._run(run)
             except pytest.exit.Exception as error:
                 # Replace the exception of pytest.exit() by one that ends Hypothesis. Hypothesis would treat the
                 # original exception as a failure of the test, and go on.
                 raise KeyboardInterrupt from error
-            self.failures[day] = reports if _has_failed(reports) else []
+            self.runs[day] = recording if recording.has_failed else Recording()
             self.hits += run.is_hit
-        return bool(self.failures[day])
-
-
-def _has_passed(reports: Sequence[pytest.TestReport]) -> bool:
-    """Whether the test function has run and passed, and its fixtures had no errors."""
-    return any(report.when == "call" for report in reports) and all(report.passed for report in reports)
-
-
-def _has_failed(reports: Sequence[pytest.TestReport]) -> bool:
-    return any(report.failed for report in reports)
+        return self.runs[day].has_failed

@@ -170,8 +170,8 @@ def test_failures_without_a_reason_in_the_day(run: Run) -> None:
 @pytest.mark.parametrize(
     ("options", "text"),
     [
-        (["--flux-bad-days=3", "--flux-broker=system"], "*--flux-broker=system: no real Flux can move its time*"),
-        (["--flux-bad-days=3", "--flux-keep-alive"], "*--flux-keep-alive: each test needs instances of its own*"),
+        (["--flux-bad-days=3", "--flux-broker=system"], "*--flux-broker=system: a real Flux has no virtual clock*"),
+        (["--flux-bad-days=3", "--flux-keep-alive"], "*--flux-keep-alive: each test needs its own instances*"),
         (
             ["--flux-bad-days=3", "--flux-faults=drian"],
             "*--flux-faults, flux_faults: 'drian': did you mean 'drain'*",
@@ -245,3 +245,82 @@ def test_a_time_limit_is_for_one_test(run: Run) -> None:
         *("--flux-bad-days=1", "-p", "pytest_timeout"),
     )
     result.assert_outcomes(passed=2)
+
+
+def test_each_run_starts_afresh(run: Run) -> None:
+    result = run(
+        '''
+        """
+        >>> getfixture("flux_instance").submit_mock(RUNTIME).wait().status
+        'COMPLETED'
+        """
+        import warnings
+
+        RUNTIME = "1m"
+
+        class TestTool:
+            job = None
+
+            def test_submit(self, flux_instance, record_property):
+                assert self.job is None
+                self.job = flux_instance.submit_mock(RUNTIME)
+                warnings.warn("only once")
+        ''',
+        *("--flux-bad-days=2", "--doctest-modules", "-Wdefault"),
+    )
+    result.assert_outcomes(passed=2, warnings=1)
+    result.stdout.fnmatch_lines(["tests that have survived: 2, *"])
+
+
+@pytest.mark.skipif(pytest.version_tuple < (9,), reason="subtests are new in pytest 9")
+@pytest.mark.slow
+def test_subtests(run: Run) -> None:
+    result = run(
+        """
+        import unittest
+        import pytest
+
+        class Jobs(unittest.TestCase):
+            @pytest.fixture(autouse=True)
+            def _instance(self, flux_instance):
+                self.flux = flux_instance
+
+            def test_job(self):
+                with self.subTest("job"):
+                    self.assertEqual(self.flux.submit_mock("10m").wait(), 0)
+
+        def test_fixture(flux_instance, subtests):
+            with subtests.test("job"):
+                assert flux_instance.submit_mock("10m").wait()
+        """,
+        *("--flux-bad-days=5", "--flux-faults=kill", "-rf"),
+    )
+    assert result.ret == pytest.ExitCode.TESTS_FAILED
+    assert sum(line.startswith("SUBFAILED") for line in result.outlines) == 2
+    result.stdout.fnmatch_lines(["*contains 1 failed subtest"])
+    assert "survived" not in result.stdout.str()
+
+
+@pytest.mark.slow
+def test_flaky_tests_get_their_reruns_on_each_day(run: Run) -> None:
+    pytest.importorskip("pytest_rerunfailures")
+    result = run(
+        """
+        import itertools
+        import pytest
+
+        count = itertools.count()
+
+        @pytest.mark.flaky(reruns=1)
+        def test_flaky(flux_instance):
+            flux_instance.submit_mock("10m").wait()
+            assert next(count) % 2
+
+        @pytest.mark.flaky(reruns=1)
+        def test_fragile(flux_instance):
+            assert flux_instance.submit_mock("10m").wait()
+        """,
+        *("--flux-bad-days=2", "--flux-faults=kill", "-p", "pytest_rerunfailures"),
+    )
+    assert result.parseoutcomes() == {"failed": 1, "passed": 1, "rerun": 2}
+    result.stdout.fnmatch_lines(["*_ test_fragile _*", "bad_day(kill(job=1*"])
