@@ -11,7 +11,6 @@ import json
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, fields
-from signal import SIGKILL, SIGTERM
 from typing import TYPE_CHECKING, Any
 
 from pytest_flux.client.control_connection import SPARE
@@ -20,7 +19,7 @@ from pytest_flux.protocol.eventlog import decode_eventlog
 from pytest_flux.protocol.job_state import NEW, RUN, URGENCY_HOLD
 from pytest_flux.simtime.clock import ClockError, Delay, seconds_of
 from pytest_flux.simtime.patches import expect_late_answers, outlive
-from pytest_flux.system.unpatched import time
+from pytest_flux.system.unpatched import signal, time
 
 if TYPE_CHECKING:
     from pytest_flux.client.jobs import HasId
@@ -299,7 +298,7 @@ class kill(OfJob):  # noqa: N801
     @property
     def is_fatal(self) -> bool:
         """Whether the signal is SIGKILL. A job may handle the others."""
-        return self.signal == SIGKILL
+        return self.signal == signal.SIGKILL
 
     def hit(self, flux: Instance, job_id: int) -> None:
         """Send the signal, once the tasks exist."""
@@ -486,6 +485,6 @@ class expire(Fault):  # noqa: N801
     def begin(self, flux: Instance) -> None:
         """Send SIGTERM to rank 0, as Flux does at a real time limit, and wait until all brokers have ended."""
         with outlive():
-            flux.brokers[0].kill(SIGTERM)
+            flux.brokers[0].kill(signal.SIGTERM)
             for broker in flux.brokers:
                 broker.wait()

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import os
-import time
 from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING
 
@@ -14,6 +12,7 @@ from pytest_flux.instance.log import InstanceLog, LogText
 from pytest_flux.instance.settings import Settings
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.stdlog import decode_entry, format_stderr, format_timestamp
+from pytest_flux.system.unpatched import os, time
 
 if TYPE_CHECKING:
     from pytest_flux.instance.brokers import BrokerHandle

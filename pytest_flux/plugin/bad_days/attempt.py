@@ -8,7 +8,7 @@ function, because other fixtures may start threads of the tested code. These thr
 from __future__ import annotations
 
 import math
-import time
+import time  # noqa: TID251 - measures the followed clock
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import fields, replace
