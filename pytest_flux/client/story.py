@@ -17,6 +17,7 @@ from pytest_flux.client.control_connection import connect
 from pytest_flux.client.job_archive import archived_flux, nested_uri, read_key
 from pytest_flux.client.job_follow import JobResult
 from pytest_flux.client.kvs import Kvs, value_of
+from pytest_flux.client.mpi_hints import mpi_hints
 from pytest_flux.client.pending_reason import pending_reason, ranks_text
 from pytest_flux.client.uri import local_uri
 from pytest_flux.protocol import job_archive
@@ -63,10 +64,12 @@ def _lines(flux: Flux, jobid: int, job: dict[str, Any]) -> Iterator[str]:
             context = event["context"]
             text = f"exception {context['type']}, severity {context['severity']}: {context.get('note', '')}"
             yield text.rstrip(" :")
-    for title, text in _quietly(lambda: _output(flux, jobid, jobspec), {}).items():
+    output = _quietly(lambda: _output(flux, jobid, jobspec), {})
+    for title, text in output.items():
         if text := text.rstrip("\n"):
             yield f"{title}:"
             yield text if len(text) <= _MAX_OUTPUT else f"[...]{text[-_MAX_OUTPUT:]}"
+    yield from _quietly(lambda: mpi_hints(jobspec, job, "".join(output.values())), [])
     yield from _quietly(lambda: _inner_jobs(flux, jobid, events), [])
 
 

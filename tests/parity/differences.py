@@ -110,7 +110,9 @@ DIFFERENCES = {
         "flux-core's internal test hooks are missing or ignored.",
         lost="t0017 29,33,35; t0025 50-51; t1001 39,41-46; t1003 12-13; t1005 11,31-32; t2209 6; t2292 10; t2712 31",
     ),
-    "no libpmi": Difference(STRICT, "Tasks have no `FLUX_PMI_LIBRARY_PATH`.", lost="t3002 2-4"),
+    "no libpmi": Difference(
+        STRICT, "Only jobs that appear to use Open MPI get `FLUX_PMI_LIBRARY_PATH`.", lost="t3002 2-4"
+    ),
     "no rc1 unless it is named": Difference(
         STRICT,
         "flux-core's rc1 and rc3 run only if `broker.rc1_path` and `broker.rc3_path` name them.",

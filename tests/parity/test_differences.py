@@ -114,7 +114,7 @@ def _hooks(instance: FluxInstance) -> None:
 
 @_shows("no libpmi")
 def _libpmi(instance: FluxInstance) -> None:
-    tell = ["sh", "-c", "echo ${FLUX_PMI_LIBRARY_PATH-none}"]
+    tell = ["--env=-*", "--env=PATH=/nowhere", "/bin/sh", "-c", "echo ${FLUX_PMI_LIBRARY_PATH-none}"]
     assert instance.run(["flux", "run", *tell]).stdout == "none\n"
 
 
