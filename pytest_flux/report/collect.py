@@ -8,7 +8,10 @@ ranks are sent at once: the total time is that of the slowest answer, not the su
 from __future__ import annotations
 
 import errno
+import json
+import shlex
 from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
 from functools import partial
 from typing import Any
 
@@ -17,6 +20,7 @@ from pytest_flux.client.story import tell
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.fluid import f58
 from pytest_flux.protocol.hostlist import decode_hostlist
+from pytest_flux.protocol.job_request import command_of, script_of
 from pytest_flux.protocol.job_state import ACTIVE, result_name, state_name
 from pytest_flux.protocol.stdlog import LOG_INFO, decode_entry
 from pytest_flux.protocol.wait_status import exit_code
@@ -26,9 +30,11 @@ TIMES = ("t_submit", "t_depend", "t_priority", "t_sched", "t_run", "t_cleanup", 
 """When a job entered each state, in the order of the states (RFC 21). The page relies on this order."""
 
 _ATTRIBUTES = ("version", "rundir", "tbon.topo")
-_FACTS = ("name", "queue", "ranks", "nnodes", "ncores", "ntasks", "urgency", "priority", "userid", "cwd")
+_FACTS = ("name", "queue", "ranks", "nodelist", "nnodes", "ncores", "ntasks", "urgency", "priority", "userid", "cwd")
 _MOST_RANKS = 256
 _MOST_STORIES = 100
+_MOST_COMMANDS = 2000
+_LONGEST_COMMAND = 300
 _MOST_LINES = 20000
 _PATIENCE = 10.0
 _STORY_PATIENCE = 5.0
@@ -121,7 +127,20 @@ class Collector:
         listed = self._ask("job-list", lambda: self._flux.jobs.list(timeout=self._left()), [])
         seen = self._now()
         rows = [row for job in listed if (row := _row(job, seen)) is not None]
-        return {"jobs": rows, "stories": self._stories(listed)}
+        stories = self._stories(listed)
+        self._ask("commands", lambda: self._add_commands(rows), None)
+        return {"jobs": rows, "stories": stories}
+
+    def _add_commands(self, rows: list[dict[str, Any]]) -> None:
+        """Add the command to the rows, which job-list does not know. The table lists unsuccessful jobs first."""
+        chosen = sorted(rows, key=lambda row: row.get("result") == "COMPLETED")[:_MOST_COMMANDS]
+        requests = [{"id": int(row["number"]), "keys": ["jobspec"], "flags": 0} for row in chosen]
+        for row, rpc in zip(chosen, [self._flux.rpc("job-info.lookup", each) for each in requests], strict=True):
+            # The job may have been purged, or belong to another user.
+            with suppress(FluxError):
+                row["command"] = _command(json.loads(rpc.get(self._left())["jobspec"]))
+        if len(chosen) < len(rows):
+            self.notes.append(f"the commands of {len(chosen)} of {len(rows)} jobs were read")
 
     def _stories(self, listed: Iterable[dict[str, Any]]) -> dict[str, str]:
         """Descriptions, by id, of failed and active jobs. If time runs out, the latest jobs are missing."""
@@ -254,6 +273,14 @@ def _row(job: dict[str, Any], seen: float) -> dict[str, Any] | None:
     except _FAILURES:
         return None
     return row
+
+
+def _command(jobspec: dict[str, Any]) -> str:
+    """A job's command in one line. For a batch job, these are the lines of its script that are not comments."""
+    script = script_of(jobspec)
+    lines = [shlex.join(command_of(jobspec))] if script is None else map(str.strip, script.split("\n"))
+    text = "; ".join(line for line in lines if line and not line.startswith("#"))
+    return text if len(text) <= _LONGEST_COMMAND else f"{text[:_LONGEST_COMMAND]}[...]"
 
 
 def _seconds(timestamp: str) -> float | None:

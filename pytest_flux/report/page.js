@@ -13,7 +13,8 @@
 const data = JSON.parse(document.getElementById("data").textContent);
 const STATES = ["DEPEND", "PRIORITY", "SCHED", "RUN", "CLEANUP"];
 const LEVELS = ["emerg", "alert", "crit", "err", "warning", "notice", "info", "debug"];
-const GUTTER = 70, AXIS = 20, LINES = 1000, TABLE = 200;
+const GUTTER = 105, AXIS = 20, LINES = 1000, TABLE = 200, SINGLE_RANKS = 64;
+const TICKS = [1, 2, 5, 10, 15, 30, 60, 120, 300, 600, 900, 1800, 3600, 7200, 10800, 21600, 43200];
 let current = -1;       // the instance that is shown
 let view = null;        // its times: {start, end, from, to}
 let shownLines = LINES;
@@ -50,21 +51,35 @@ function seconds(value) {
   if (size < 0.001 && size > 0) return `${(value * 1e6).toFixed(0)} µs`;
   if (size < 1) return `${(value * 1000).toFixed(size < 0.1 ? 1 : 0)} ms`;
   if (size < 120) return `${value.toFixed(2)} s`;
-  return `${Math.floor(value / 60)} min ${Math.round(value % 60)} s`;
+  return duration(Math.round(value), 2);
+}
+
+const UNITS = [["d", 86400], ["h", 3600], ["min", 60]];
+
+function duration(value, most = 4) {  // "4 h 10 min": at most that many units, counted from the largest that fits
+  const parts = [];
+  for (const [unit, size] of UNITS) {
+    const count = Math.floor(value / size);
+    if (count || parts.length) parts.push([count, unit]);
+    value -= count * size;
+  }
+  parts.push([Number(value.toFixed(6)), "s"]);
+  return parts.slice(0, most).filter(([count]) => count).map(part => part.join(" ")).join(" ") || "0 s";
+}
+
+function counted(count, noun) {
+  return `${count} ${noun}${count === 1 ? "" : "s"}`;
 }
 
 function moment(time) {
   return new Date(time * 1000).toISOString().replace("T", " ").replace("Z", "");
 }
 
-function parseIds(text) {  // an idset, "[0-2,5]"
-  const ids = [];
-  for (const part of (text || "").replace(/[[\]]/g, "").split(",")) {
-    if (part === "") continue;
+function parseRanges(text) {  // the idset "[0-2,5]" as [[0, 2], [5, 5]]
+  return (text || "").replace(/[[\]]/g, "").split(",").filter(Boolean).map(part => {
     const [low, high = low] = part.split("-").map(Number);
-    for (let id = low; id <= high; id++) ids.push(id);
-  }
-  return ids;
+    return [low, high];
+  });
 }
 
 // -- jobs
@@ -96,10 +111,12 @@ function kind(job) {
 function describe(job, instance) {
   const words = [`${job.id}  ${job.name || "?"}: ${job.result ? job.result.toLowerCase() : job.state}`];
   if (job.code !== undefined) words[0] += `, exit code ${job.code}`;
+  if (job.command) words.push(job.command);
   if (job.exception) words.push(`exception ${job.exception}`);
-  const wanted = [["nnodes", "nodes"], ["ntasks", "tasks"], ["ncores", "cores"]].filter(([key]) => job[key])
-    .map(([key, word]) => `${job[key]} ${word}`);
+  const wanted = [["nnodes", "node"], ["ntasks", "task"], ["ncores", "core"]].filter(([key]) => job[key])
+    .map(([key, word]) => counted(job[key], word));
   if (job.ranks !== undefined) wanted.push(`ranks ${job.ranks}`);
+  if (job.nodelist) wanted.push(job.nodelist);
   if (job.queue) wanted.push(`queue ${job.queue}`);
   if (wanted.length) words.push(wanted.join(", "));
   words.push(segments(job, until(job, instance)).map(([state, from, to]) => `${state} ${seconds(to - from)}`).join(", "));
@@ -218,30 +235,49 @@ function bars(instance, rows) {  // [{job, class, from, to, row}] and the labels
     return {found, rows: jobs.length, labels: jobs.map((job, row) => ({text: job.id, row}))};
   }
   const ran = jobs.filter(job => job.times[4] && job.ranks !== undefined).sort((one, other) => one.times[4] - other.times[4]);
-  const lanes = new Map();  // the ends of the bars of each rank's lanes
-  for (let rank = 0; rank < Math.min(instance.size, 1024); rank++) lanes.set(rank, []);
+  const groups = rankGroups(instance.size, ran.flatMap(job => parseRanges(job.ranks)));
+  const position = new Map(groups.map((group, index) => [group.low, index]));
   for (const job of ran) {
-    const to = until(job, instance);
-    for (const rank of parseIds(job.ranks)) {
-      if (!lanes.has(rank)) continue;
-      const ends = lanes.get(rank);
-      let lane = ends.findIndex(end => end <= job.times[4]);
-      if (lane < 0) lane = ends.length;
-      ends[lane] = to;
-      const running = job.times[5] || to;
-      found.push({job, class: kind(job), from: job.times[4], to: running, rank, lane});
-      if (to > running) found.push({job, class: "cleanup", from: running, to, rank, lane});
+    const to = until(job, instance), running = job.times[5] || to;
+    for (const [low, high] of parseRanges(job.ranks)) {
+      for (let index = position.get(low); index < groups.length && groups[index].low <= high; index++) {
+        const group = groups[index];
+        let lane = group.ends.findIndex(end => end <= job.times[4]);
+        if (lane < 0) lane = group.ends.length;
+        group.ends[lane] = to;
+        found.push({job, class: kind(job), from: job.times[4], to: running, group, lane});
+        if (to > running) found.push({job, class: "cleanup", from: running, to, group, lane});
+      }
     }
   }
-  let first = 0;
-  const labels = [], firsts = new Map();
-  for (const [rank, ends] of lanes) {
-    firsts.set(rank, first);
-    labels.push({text: `rank ${rank}`, row: first});
-    first += Math.max(ends.length, 1);
+  let row = 0;
+  for (const group of groups) {
+    group.row = row;
+    row += Math.max(group.ends.length, 1);
   }
-  for (const bar of found) bar.row = firsts.get(bar.rank) + bar.lane;
-  return {found, rows: first, labels, lines: [...firsts.values()]};
+  for (const bar of found) bar.row = bar.group.row + bar.lane;
+  const labels = groups.map(({low, high, row}) => ({text: low === high ? `rank ${low}` : `ranks ${low}-${high}`, row}));
+  return {found, rows: row, labels, lines: groups.map(group => group.row)};
+}
+
+// The rows of the chart: the brokers, and the ranks on which jobs ran, which may be fake nodes. If there are many,
+// neighbours that ran the same jobs share a row. `ends` will hold the end of the last bar in each lane of the row.
+function rankGroups(size, ranges) {
+  const changes = new Map();
+  for (const [low, high] of [[0, size - 1], ...ranges]) {
+    changes.set(low, (changes.get(low) || 0) + 1);
+    changes.set(high + 1, (changes.get(high + 1) || 0) - 1);
+  }
+  const edges = [...changes.keys()].sort((one, other) => one - other);
+  let groups = [], depth = 0;
+  edges.forEach((low, index) => {
+    depth += changes.get(low);
+    if (depth) groups.push([low, edges[index + 1] - 1]);
+  });
+  if (groups.reduce((count, [low, high]) => count + high - low + 1, 0) <= SINGLE_RANKS) {
+    groups = groups.flatMap(([low, high]) => Array.from({length: high - low + 1}, (_, step) => [low + step, low + step]));
+  }
+  return groups.map(([low, high]) => ({low, high, ends: []}));
 }
 
 function plot(id, height, gutter) {  // an SVG with a gutter for labels, whose inner SVG has seconds for x
@@ -260,12 +296,16 @@ function plot(id, height, gutter) {  // an SVG with a gutter for labels, whose i
 
 function drawAxis(axis, width) {
   const span = view.to - view.from, raw = span / Math.max(width / 110, 1);
-  const power = 10 ** Math.floor(Math.log10(raw)), step = [1, 2, 5, 10].find(factor => factor * power >= raw) * power;
+  const round = value => {
+    const power = 10 ** Math.floor(Math.log10(value));
+    return [1, 2, 5, 10].find(factor => factor * power >= value) * power;
+  };
+  const step = raw < 1 ? round(raw) : TICKS.find(tick => tick >= raw) || round(Math.max(raw / 86400, 1)) * 86400;
   const ticks = [];
   for (let tick = Math.ceil(view.from / step) * step; tick <= view.to; tick += step) {
     const x = (tick - view.from) / span * width;
     ticks.push(make("line", {x1: x, x2: x, y1: 0, y2: 4}),
-      make("text", {x: x + 3, y: 14}, `${Number(tick.toPrecision(9))} s`));
+      make("text", {x: x + 3, y: 14}, duration(Number(tick.toPrecision(12)))));
   }
   axis.replaceChildren(...ticks);
 }
@@ -305,7 +345,7 @@ function showTimeline(instance) {
   const {found, rows, labels, lines = []} = bars(instance, byId("rows").value);
   if (!instance.jobs.length) {
     fill("timeline", make("p", {class: "hint"}, "no jobs"));
-    fill("depth");
+    for (const id of ["depth", "legend", "depth-legend"]) fill(id);
     return;
   }
   const row = Math.min(Math.max(460 / Math.max(rows, 1), 2), 18), height = Math.max(rows * row, 18);
@@ -326,8 +366,10 @@ function showTimeline(instance) {
   const drawn = document.createDocumentFragment();
   for (const bar of found) {
     jobs.set(bar.job.number, bar.job);
+    // While a virtual clock stands still, jobs take no time. A rectangle without width would not even be outlined.
+    const width = Math.max(bar.to - bar.from, view.end * 1e-6);
     drawn.append(make("rect", {class: `job k-${bar.class}`, "data-job": bar.job.number, x: bar.from - view.origin,
-      y: (bar.row * row + row * 0.08).toFixed(2), width: bar.to - bar.from, height: (row * 0.84).toFixed(2)}));
+      y: (bar.row * row + row * 0.08).toFixed(2), width, height: (row * 0.84).toFixed(2)}));
   }
   for (const [time, text] of instance.faults || []) {
     const x = time - view.origin;
@@ -344,13 +386,16 @@ function showTimeline(instance) {
     if (job) showDetails(instance, job);
   });
   const classes = [...new Set(found.map(bar => bar.class))];
-  const words = {wait: "waits (SCHED)", run: "runs", cleanup: "cleanup", depend: "depend", priority: "priority"};
-  fill("legend", ...classes.map(word => make("span", {}, make("i", {class: `k-${word}`, style: `background:var(--${
-    {completed: "good", failed: "bad", canceled: "odd", timeout: "odd", wait: "wait", run: "run"}[word] || "idle"})`}),
-    words[word] || word)));
+  const words = {wait: "pending", run: "running", depend: "waiting for a dependency", priority: "waiting for priority"};
+  fill("legend", ...classes.map(word => key(words[word] || word, swatch(`k-${word}`))),
+    ...(instance.faults?.length ? [key("fault", make("line", {x1: 6, x2: 6, y1: 0, y2: 12, class: "fault"}))] : []));
   showDepth(instance);
   look(view.start, view.end - view.start);
 }
+
+// The legends use the classes of the charts, so that the colours cannot differ.
+const swatch = name => make("path", {d: "M1 1H11V11H1Z", class: name});
+const key = (text, shape) => make("span", {}, make("svg", {width: 12, height: 12}, shape), text);
 
 // -- queue depth
 
@@ -377,6 +422,7 @@ function showDepth(instance) {
   const height = 110, top = 6, y = count => (height - (height - top) * count / most).toFixed(2);
   const inner = plot("depth", height, [
     make("text", {class: "faint", x: 2, y: top + 10}, most === 1 ? "1 job" : `${most} jobs`), make("text", {class: "faint", x: 2, y: height}, "0")]);
+  fill("depth-legend", key("pending", swatch("waiting")), key("running", swatch("running")));
   for (const [name, found] of [["waiting", waiting], ["running", running]]) {
     if (!found.length) continue;
     const x = time => (time - view.origin).toFixed(6);
@@ -397,7 +443,7 @@ function showDepth(instance) {
 function showJobs(instance) {
   const part = byId("job-search").value.toLowerCase();
   const found = instance.jobs.filter(job =>
-    [job.id, job.number, job.name, job.state, job.result, job.queue].join(" ").toLowerCase().includes(part));
+    [job.id, job.number, job.name, job.command, job.state, job.result, job.queue].join(" ").toLowerCase().includes(part));
   byId("job-count").textContent = `${found.length} of ${instance.jobs.length} jobs` +
     (found.length > TABLE ? `, the first ${TABLE} are listed` : "");
   const bad = job => job.result && job.result !== "COMPLETED" ? 0 : job.result ? 2 : 1;
@@ -407,8 +453,9 @@ function showJobs(instance) {
     ...[job.id, job.name || "", job.result || job.state, job.code ?? "", job.ranks ?? "", job.queue || "",
       job.times[4] ? seconds(job.times[4] - job.times[0]) : "",
       job.times[4] ? seconds((job.times[5] || until(job, instance)) - job.times[4]) : ""]
-      .map(text => make("td", {}, String(text)))));
-  const head = ["id", "name", "state", "exit code", "ranks", "queue", "waited", "ran"].map(text => make("th", {}, text));
+      .map(text => make("td", {}, String(text))),
+    make("td", {class: "command", title: job.command}, job.command || "")));
+  const head = ["id", "name", "state", "exit code", "ranks", "queue", "waited", "ran", "command"].map(text => make("th", {}, text));
   fill("job-table", make("table", {}, make("thead", {}, make("tr", {}, ...head)), make("tbody", {}, ...rows)));
 }
 

@@ -27,6 +27,7 @@ if TYPE_CHECKING:
     from pytest_flux.instance.job import Job
 
 _NAME = r"[\w.+@-]+"
+_HEADING = re.compile(r" *#[0-9.]+ ")
 _SCRIPT = "{{tmpdir}}/script"
 
 
@@ -44,9 +45,21 @@ class Summary(str):
     __hash__ = str.__hash__
 
     def difference(self, expected: str) -> list[str]:
-        """Return the lines of a diff from ``expected`` to this summary."""
-        lines = list(difflib.unified_diff(_lines(expected), _lines(self), lineterm="", n=2))[2:]
-        return ["..." if line.startswith("@@") else line for line in lines[1:]]
+        """Return the lines that differ from ``expected``, each below the heading of its job.
+
+        There is no other context, because pytest shows only the first eight lines unless it is run with ``-vv``.
+        """
+        old, new = _lines(expected), _lines(self)
+        lines: list[str] = []
+        for kind, start, end, new_start, new_end in difflib.SequenceMatcher(None, old, new).get_opcodes():
+            if kind == "equal":
+                continue
+            removed, added = old[start:end], new[new_start:new_end]
+            heading = next((line for line in reversed(new[:new_start]) if _HEADING.match(line)), None)
+            if heading is not None and f" {heading}" not in lines and not _HEADING.match([*removed, *added][0]):
+                lines.append(f" {heading}")
+            lines += [*(f"-{line}" for line in removed), *(f"+{line}" for line in added)]
+        return lines
 
 
 def _lines(text: str) -> list[str]:
@@ -139,7 +152,7 @@ def _mask_ids(text: str, ids: dict[str, str]) -> str:
 def _mask_paths(text: str, base: str | None) -> str:
     directory, cwd = tempfile.gettempdir(), _current_directory()
     temporary = f"(?:{re.escape(directory)}|{re.escape(os.path.realpath(directory))})"
-    usual = rf"{temporary}/pytest-of-[^/\s]+/pytest-\d+(?:/popen-gw\d+)?"
+    usual = rf"(?:/{_NAME})*/pytest-of-[^/\s]+/pytest-\d+(?:/popen-gw\d+)?"
     # The order matters: the project may be in a temporary directory, and pytest's directories in the project.
     rules = [
         (re.escape(sys.executable), "python"),
