@@ -6,6 +6,7 @@ import itertools
 
 from pytest_flux.protocol.rexec import FLAG_STDOUT
 from pytest_flux.system import python_path
+from pytest_flux.system.clock_socket import with_clock
 from pytest_flux.system.unpatched import os, shutil
 
 TYPE_CHECKING = False
@@ -53,7 +54,7 @@ def enter(
     result.pop("PYTHONPATH", None)
     if modules is not None:
         result["PYTHONPATH"] = modules
-    return {**result, "FLUX_URI": uri}
+    return {**with_clock(result, inside), "FLUX_URI": uri}
 
 
 def _join(inside: str, ours: str | None, separator: str) -> str:

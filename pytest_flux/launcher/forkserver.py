@@ -40,6 +40,7 @@ import threading
 from collections.abc import Mapping
 
 from pytest_flux.launcher.spec import PROCESS_LIMITS, LaunchError, LaunchSpec
+from pytest_flux.system import process_table
 from pytest_flux.system.current_process import surroundings, take_surroundings
 from pytest_flux.system.optional_features import name_process, wake_with_parent
 from pytest_flux.system.sockets import receive_descriptors, send_descriptors, socket, socketpair
@@ -115,6 +116,7 @@ class ForkServer:
             raise
         finally:
             theirs.close()
+        process_table.own_servers.add(self._process.pid)
 
     def start(self, spec: LaunchSpec, environ: Mapping[str, str], output: int, status: int, lifeline: int) -> int:
         """Start a session and return the process id of its front. ``lifeline`` may be -1. Raises LaunchError."""

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import math
-import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from datetime import datetime, timedelta, timezone
@@ -11,12 +10,13 @@ from typing import TYPE_CHECKING, Any
 
 from pytest_flux.protocol.duration import parse_duration
 from pytest_flux.protocol.errors import FluxError, ProtocolError
+from pytest_flux.simtime.pace import Pace, describe
+from pytest_flux.system import waiting
+from pytest_flux.system.activity import RESTING, Activity
+from pytest_flux.system.unpatched import time
 
 if TYPE_CHECKING:
     from pytest_flux.client import Flux, Rpc
-
-_GLANCE = 0.01
-"""Seconds between two checks of what processes have done."""
 
 _SHORT = 1.0
 """The time, in seconds, within which a healthy instance answers a request about its clock."""
@@ -83,37 +83,49 @@ class InstanceClock:
         return None if due is None else _moment(due)
 
     def run_until(self, predicate: Callable[[], object], limit: Delay | None = None) -> datetime:
-        """Move time from event to event until ``predicate()`` is true. Return the time.
+        """Move time from event to event until ``predicate()`` is true, and return the time.
 
-        If no timer is due but processes of jobs are running, wait for them, in real time.
+        Time does not jump over processes of jobs that are computing, or waiting for something other than the clock.
 
         Raises ClockError if ``predicate()`` is still false when nothing more is due, when ``limit`` has passed, or
-        when running processes have not made it true within the instance's timeout.
+        when such processes have kept time from jumping for the instance's timeout.
         """
-        last = None if limit is None else self._ask("now")["now"] + seconds_of(limit)
-        payload = {} if last is None else {"limit": last}
-        self._ask("next")
-        patience = time.monotonic() + self._timeout
+        seconds = math.inf if limit is None else seconds_of(limit)
+        pace, state = Pace(), self._ask("look")
+        last = state["now"] + seconds
         while not predicate():
-            answer = self._ask("step", payload)
-            if answer["stepped"]:
-                patience = time.monotonic() + self._timeout
-            elif answer["next"] is None and answer["busy"] and time.monotonic() < patience:
-                time.sleep(_GLANCE)
-            elif not predicate():  # Check the condition again, because time may have jumped by itself.
-                reason = "nothing more is due" if answer["next"] is None else f"that takes longer than {limit}"
-                if answer["next"] is None and answer["busy"]:
-                    reason = f"nothing is due, and processes of jobs have not met it within {self._timeout:g} s"
-                raise ClockError(f"run_until: the condition is not met at {self._see(answer)}: {reason}")
+            activity, due = Activity(**state["activity"]), math.inf if state["next"] is None else state["next"]
+            goal, reason = state["now"], ""
+            if activity.state != RESTING:
+                pace.note(activity)
+                goal += pace.take(min(due, last) - goal)
+                if goal >= last and pace.is_flowing:
+                    reason = f"that takes longer than {limit}"
+                elif pace.duration > self._timeout:
+                    reason = f"{describe(activity)} after {self._timeout:g} s; clock.advance() moves time regardless"
+                with waiting.real_time:
+                    time.sleep(pace.pause)
+            elif due < math.inf and due <= last:
+                pace.reset()
+                goal = due
+            else:
+                reason = "nothing more is due" if due == math.inf else f"that takes longer than {limit}"
+            if reason and not predicate():  # In the mode "auto", time may have jumped since the last check.
+                raise ClockError(f"run_until: the condition is not met at {self._see(state)}: {reason}")
+            state = self._ask("look", {"to": goal})
         return self.now()
 
     @contextmanager
-    def follow(self) -> Iterator[None]:
-        """Within a with statement, let the code of this process use the time of the instance.
+    def follow(self, *, stretch: bool = False) -> Iterator[None]:
+        """Let the code in a ``with`` block use the time of the instance.
 
-        ``time``, ``datetime``, ``sleep`` and the waits of `threading`, `queue`, `asyncio` and `zmq` then use that
-        time, in this thread and in those that it starts. Time moves on when all these threads wait. So a tool that
-        looks at its jobs once a minute needs no real time. Programs that the code starts see real time.
+        ``time``, ``datetime``, ``sleep`` and the waits of `threading`, `queue`, `asyncio`, `subprocess` and `zmq` use
+        that time, in this thread and in the threads that it starts. Time jumps when these threads, and the processes
+        that the test or the instance has started, are all waiting on the clock. So a tool that polls its jobs once a
+        minute needs no real time.
+
+        With ``stretch``, waits shorter than a second grow while nothing happens. That speeds up tools that poll many
+        times a second, but makes their sleeps inexact.
         """
         from pytest_flux.client.control_connection import connect
         from pytest_flux.simtime.patches import follow, follows
@@ -122,12 +134,15 @@ class InstanceClock:
         if follows(uri):
             yield
             return
-        with connect(uri) as flux, follow(flux, round(self._ask("now")["now"] * 1e6)) as follower:
-            on_time.append(follower.see)
-            try:
-                yield
-            finally:
-                on_time.remove(follower.see)
+        with connect(uri) as flux:
+            with waiting.real_time:
+                now = flux.rpc("clock.drive", nodeid=0, streaming=True).get(self._timeout)["now"]
+            with follow(flux, round(now * 1e6), stretch=stretch) as follower:
+                on_time.append(follower.see)
+                try:
+                    yield
+                finally:
+                    on_time.remove(follower.see)
 
     def _see(self, answer: dict[str, Any]) -> datetime:
         self._seen = _moment(answer["now"])
@@ -159,6 +174,8 @@ class InstanceClock:
         if state["waiting"]:
             ranks = ", ".join(map(str, state["waiting"]))
             text += f": rank {ranks}, or one below, does not respond or is busy"
+        elif state["nested"]:
+            text += ": a nested instance does not respond or is busy"
         elif state["unsettled"]:
             text += ": a job is being started or killed"
         else:

@@ -1,226 +1,123 @@
 """Move the time of an instance as the threads of this process need it (:meth:`InstanceClock.follow`).
 
-A tool that asks for its jobs once a minute spends its life in ``time.sleep(60)``. In a test, that minute must take no
-real time, but everything that the instance does in it must have happened. So the question is: when may time move on?
+A tool that polls its jobs once a minute spends its life in ``time.sleep(60)``. In a test that minute must take no
+real time, yet everything that the instance does during it must have happened.
 
-*When every followed thread waits.* The followed threads are the one that enters the with statement, and those that
-followed threads start. A thread waits in ``sleep``, in a wait of `threading`, `queue`, `selectors` (which asyncio
-uses) or `zmq`, or for a response of a broker. ``patches.py`` replaces these waits, so we know of each thread
-whether it runs, and until when it wants to wait. A thread counts as running from the moment at which somebody wakes
-it, not only when the system lets it run: otherwise time could move in between.
+**Followed threads** are the thread that enters ``follow()`` and the threads that followed threads start.
+``patches.py`` replaces their waits, so we know which of them are waiting, and until when. A thread counts as running
+from the moment it is woken, not from when the OS schedules it, because time could otherwise move in between.
 
-*To where?* To the earliest deadline of these threads, or to the next timer of the instance if that is due earlier.
-Before time moves, the instance comes to rest (``clock.next``). If a thread has received a response by then, time does
-not move.
+**Jumps.** Time jumps when all followed threads are waiting, all brokers are idle, and all processes that the test or
+the instance has started are resting (``system/activity.py``). It jumps to the earliest deadline of a thread or timer
+of the instance. The instance's events come first. Then the threads that are due wake one at a time, in the order in
+which they were started, so that their order does not depend on the OS. Sleeping processes come last.
+ While anything is working, or waiting for
+something that we cannot see, ``pace.py`` decides how time moves.
 
-*Must we ask the instance each time?* No. The instance tells us when its next timer is due. Up to that moment, this
-process can move its own time without asking, unless somebody sends a request that may change when the timer is due.
-The instance catches up before the next request. So a poll costs one request, and a wait without a request costs
-microseconds.
-
-*What of threads that poll ten times a second?* If nothing has happened for a while, they poll less often: short waits
-become longer, up to a tenth of the time since the last event. As soon as something happens, waits have their own
-length again.
-
-*What if a thread waits elsewhere?* It may wait for a program such as `flux submit`, in a lock, or for a socket. We do
-not know of such waits, so that thread seems to run. Time stands still, until neither this process nor the programs
-that it or the instance have started have used the processor for a moment (``_GRACE``). Then nobody is going to do
-anything before time moves. So `flux job wait` in a program gets its answer, and `flux submit` has the time to start.
+**Local jumps.** The instance tells us when its next timer is due. Up to that moment this process can move its own
+time without asking, until it sends a request that may change the timer or starts a program. The instance catches up
+before that request. So a poll costs one request, and a wait without a request costs microseconds.
 """
 
 from __future__ import annotations
 
 import math
-import os
-import select
+import sys
 import threading
-import time
 from collections.abc import Callable, Collection, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Any
 
+from pytest_flux.simtime import pace
+from pytest_flux.simtime.stretch import Stretcher
+from pytest_flux.simtime.threads import MICROSECONDS, FollowedThread, ThreadWatch, has_active_stranger, is_in_debugger
+from pytest_flux.simtime.time_patches import MonotonicClocks
 from pytest_flux.system import process_table
+from pytest_flux.system.activity import RESTING, WAITING, WORKING, Activity
+from pytest_flux.system.unpatched import select, time
 from pytest_flux.system.waiting import real_time
 
 if TYPE_CHECKING:
     from pytest_flux.client import Flux
 
-MICROSECONDS = 1_000_000
+_STUCK, _STUCK_BESIDE_THREADS = 0.5, 10.0
+"""Real seconds after which a wait that nothing can end fails. Threads that we do not follow get longer to end it."""
 
-_GRACE = 0.03
-"""Seconds of real time without activity after which a thread that waits elsewhere no longer stops time."""
-
-_NOTHING = 0.001
-"""Processes that use less processor time than this, in seconds, within _GRACE count as idle."""
-
-_PATIENCE = 0.5
-"""Seconds of real time in which nothing happens, and nothing is due, after which the wait of a test fails."""
+_NOTICE_AFTER = 10.0
+"""Seconds of real pace after which we tell the user why time does not jump."""
 
 _PROMPT, _LONG = 100, 2
-"""Milliseconds of real time that a thread waits for a response before it counts as waiting.
+"""Real milliseconds that a thread waits for a response before it counts as waiting.
 
-The first is for requests that are answered at once, the second for others. Most responses arrive within this time, so
-that the thread never counts as waiting.
+The first is for requests that are answered immediately. Most responses arrive in time, which saves a survey.
 """
-
-_SHORT = MICROSECONDS
-"""A thread that waits for less than this time, in microseconds, counts as polling."""
-
-_LOOKS = 100
-"""The number of short waits without an event after which threads poll less often."""
-
-_LONGEST_LOOK = 60 * MICROSECONDS
 
 _READING = frozenset(
     {
-        *(
-            "attr.get",
-            "attr.list",
-            "clock.now",
-            "config.get",
-            "job-info.lookup",
-            "job-list.job-stats",
-            "job-list.list",
-        ),
-        *("job-list.list-id", "job-manager.queue-list", "job-manager.queue-status", "kvs.getroot", "kvs.lookup"),
-        *("kvs.lookup-plus", "resource.status", "sched.resource-status"),
+        *("attr.get", "attr.list", "clock.now", "config.get", "job-info.lookup", "job-list.job-stats"),
+        *("job-list.list", "job-list.list-id", "job-manager.queue-list", "job-manager.queue-status", "kvs.getroot"),
+        *("kvs.lookup", "kvs.lookup-plus", "resource.status", "sched.resource-status"),
     }
 )
-"""Requests that only read, so they cannot change when the next timer of the instance is due."""
+"""Requests that only read, and so cannot change when the next timer of the instance is due."""
 
-_new_lock = threading.Lock
-_start, _join, _sleep, _monotonic = threading.Thread.start, threading.Thread.join, time.sleep, time.monotonic
+_start, _join = threading.Thread.start, threading.Thread.join
 
 
 class NothingDue(Exception):
-    """Every thread waits without a limit, and the instance has nothing to do: the test would wait for ever."""
+    """Every thread is waiting without a timeout and the instance has nothing to do, so the test would hang."""
 
     __module__ = "pytest_flux.faults"
 
 
-class FollowedThread:
-    """A thread whose clock is that of an instance.
-
-    It waits on ``gate``, a locked lock, or on ``descriptors`` and ``bell``. ``deadline`` is in microseconds since the
-    epoch, infinite if there is none.
-    """
-
-    def __init__(self, follower: Follower) -> None:
-        self.follower = follower
-        self.gate = _new_lock()
-        self.gate.acquire()
-        self.bell: tuple[int, int] | None = None
-        self.is_waiting = self.is_beginning = False
-        self.deadline = math.inf
-        # If nothing happens, a thread that polls wakes only at this deadline, which may be after ``deadline``.
-        self.idle_deadline = math.inf
-        # The length of the last wait, in microseconds.
-        self.length = 0.0
-        self.events = 0
-        self.descriptors: Collection[int] = ()
-        # The number of requests without a response so far, and how long to wait for a response: _PROMPT or _LONG.
-        self.asked = 0
-        self.is_asking = False
-        self.patience = 0
-        self.error: BaseException | None = None
-        self.done = threading.Event()
-
-    def fileno(self) -> int:
-        """A descriptor that becomes readable when the wait is over."""
-        if self.bell is None:
-            self.bell = os.pipe()
-        return self.bell[0]
-
-    def ring(self) -> None:
-        """Make the descriptor readable."""
-        self.fileno()
-        assert self.bell is not None
-        os.write(self.bell[1], b"x")
-
-    def silence(self) -> None:
-        """Undo :meth:`ring`."""
-        if self.bell is not None and _has_input((self.bell[0],)):
-            os.read(self.bell[0], 16)
-
-    def has_input(self) -> bool:
-        """Whether one of the descriptors that the thread waits for has input."""
-        return bool(self.descriptors) and _has_input(self.descriptors)
-
-    def check(self) -> None:
-        """Raise the error with which the thread was woken."""
-        error, self.error = self.error, None
-        if error is not None:
-            raise error
-
-    def close(self) -> None:
-        """Close the descriptors."""
-        if self.bell is not None:
-            for descriptor in self.bell:
-                os.close(descriptor)
-            self.bell = None
-
-
-def _has_input(descriptors: Collection[int]) -> bool:
-    poll = select.poll()
-    for descriptor in descriptors:
-        poll.register(descriptor, select.POLLIN)
-    return bool(poll.poll(0))
-
-
 class Follower:
-    """Moves time when all followed threads wait. ``now`` is in microseconds since the epoch.
+    """Moves time when all followed threads wait. Times are in microseconds since the epoch.
 
-    ``flux`` is a connection that nobody else uses. ``shift`` moves the clocks of this process.
+    ``flux`` is a connection that nobody else uses. ``shift`` moves the wall clock of this process.
     """
 
-    def __init__(self, flux: Flux, now: int, shift: Callable[[int], None]) -> None:
+    def __init__(self, flux: Flux, now: int, shift: Callable[[int], None], *, stretch: bool = False) -> None:
+        self.monotonic = MonotonicClocks()
         # Reentrant: while a thread holds the lock, the garbage collector may call a finalizer that also needs it.
         self.lock = threading.RLock()
         self.is_over = False
-        # Whether a fault delays the instance's answers. If so, the instance must catch up with the time of this
-        # process before each request, even if the request only reads.
+        # Whether a fault delays the instance's answers. If so, even a request that only reads starts a timer.
         self.is_answered_late = False
         self.now = now
         self.uri = flux.uri
-        # The values of the monotonic clocks at the start of ``with follow()``, by name.
-        self.clocks: dict[str, Any] = {}
-        self._begin, self._end = now, 0.0
         self._flux = flux
         self._shift = shift
-        self._threads: set[FollowedThread] = set()
+        self._stretcher = Stretcher(now, stretches_all=stretch)
+        self._threads: list[FollowedThread] = []
         self._waiting = 0
-        self._waits = 0
+        self._waits = self._requests = self._readings = 0
         # When the next timer of the instance is due (-inf if we must ask), and whether our time is ahead of the
         # instance's.
         self._due = -math.inf
         self._is_ahead = False
-        self._requests = self._readings = 0
-        # The number of events, the time of the last one, and the number of short waits since then.
-        self.events = 0
-        self._last_event = now
-        self._looks = 0
-        # Locked while time moves. A thread that gets a response during the move waits for this lock: otherwise it
-        # would still see the old time.
-        self._moving = _new_lock()
-        # Locked while the connection is used.
-        self._asking = _new_lock()
+        self._is_busy = False
+        # Held while time moves. A thread that gets a response during the move waits for this lock, so that it does
+        # not see the old time.
+        self._moving = threading.Lock()
+        # Held while the connection is used.
+        self._asking = threading.Lock()
         # Released when all threads wait.
-        self._rest = _new_lock()
-        self._rest.acquire()
-        self._children = process_table.children()
-        self._is_busy = self._has_started = False
-        self._idle_since: float | None = None
-        # A lock that is held while a fault ends the instance; None if there is no such fault.
+        self._all_waiting = threading.Lock()
+        self._all_waiting.acquire()
+        self._earlier_children = process_table.children()
+        self._has_programs = False
+        self._pace = pace.Pace()
+        self._watch = ThreadWatch()
+        self._last_look: tuple[int, int, object] = (now, 0, None)
+        self._has_explained = False
+        self._stuck_since: float | None = None
+        # Held while a fault ends the instance; None if there is no such fault.
         self._ending: threading.Lock | None = None
         # The error after which time no longer moves.
         self._failure: BaseException | None = None
         self.leader = self.add()
+        self.leader.attach()
         self._mover = threading.Thread(target=self._run, name="flux-clock", daemon=True)
-
-    def passed(self) -> int:
-        """Microseconds since the start of ``with follow()``. After the end of the block, real time is counted."""
-        later = int((_monotonic() - self._end) * MICROSECONDS) if self._end else 0
-        return self.now - self._begin + later
 
     # -- threads
 
@@ -228,38 +125,51 @@ class Follower:
         """Follow a new thread, which counts as running."""
         thread = FollowedThread(self)
         with self.lock:
-            self._threads.add(thread)
+            self._threads = [*self._threads, thread]
+            self._waits += 1
             self.note_event()
         return thread
 
     def remove(self, thread: FollowedThread) -> None:
-        """Forget a thread, because it ends."""
+        """Forget a thread that is about to exit."""
         with self.lock:
-            self._threads.discard(thread)
+            self._threads = [other for other in self._threads if other is not thread]
+            self._waits += 1
             self.note_event()
             self._notice_rest()
         thread.close()
 
     def after(self, seconds: float | None) -> float:
-        """The time in ``seconds`` seconds from now, in microseconds since the epoch. Infinite for None."""
-        return math.inf if seconds is None else self.now + math.ceil(max(seconds, 0.0) * MICROSECONDS)
+        """The time in ``seconds`` from now, rounded up to a microsecond. Infinite for None."""
+        if seconds is None or seconds == math.inf:
+            return math.inf
+        # Ignore the rounding error in `deadline - time.monotonic()`, which depends on the uptime of the machine.
+        return self.now + (max(math.ceil(seconds * MICROSECONDS - 0.02), 1) if seconds > 0 else 0)
 
-    def begin_wait(self, thread: FollowedThread, deadline: float, descriptors: Collection[int] = ()) -> bool:
-        """Record that a thread begins to wait. Return False if it need not wait. The caller must hold ``lock``."""
+    def begin_wait(
+        self,
+        thread: FollowedThread,
+        deadline: float,
+        descriptors: Collection[int] = (),
+        *,
+        is_idle_poll: bool = False,
+    ) -> bool:
+        """Record that a thread starts to wait. Return False if it need not wait. The caller must hold ``lock``."""
         thread.is_beginning = True
         thread.is_waiting, thread.deadline, thread.descriptors = True, deadline, descriptors
+        thread.clock_reads = 0
         if not descriptors:
             thread.asked = 0
-        self._look(thread)
+        self._stretcher.note_wait(thread, self.now, is_idle_poll=is_idle_poll)
         self._waiting += 1
         self._waits += 1
         if self.is_over and deadline != math.inf:
             self.wake(thread)
         self._notice_rest()
         thread.is_beginning = False
-        can_end = bool(descriptors) and deadline == math.inf
+        can_end = (bool(descriptors) or thread.is_done is not None) and deadline == math.inf
         if thread.is_waiting and self._failure is not None and not can_end and not self.is_over:
-            # Time no longer moves, so this wait might never end. Only input can still come.
+            # Time no longer moves, so only input could end this wait.
             self.wake(thread, self._failure)
             return True
         return thread.is_waiting
@@ -283,11 +193,14 @@ class Follower:
                 thread.gate.release()
 
     def block(self, thread: FollowedThread) -> None:
-        """Wait in the current thread until :meth:`wake`."""
+        """Block the current thread until :meth:`wake`, or until its function ``is_done`` returns true."""
         try:
-            thread.gate.acquire()
+            if thread.is_done is None:
+                thread.gate.acquire()
+            else:
+                self._poll_until_done(thread)
         except BaseException:
-            # A signal handler has raised an error.
+            # A signal handler has raised an exception.
             with self.lock:
                 if thread.is_waiting:
                     self.end_wait(thread)
@@ -296,12 +209,31 @@ class Follower:
             raise
         thread.check()
 
-    def sleep(self, thread: FollowedThread, seconds: float) -> None:
-        """See time.sleep."""
-        with self.lock:
-            must_wait = self.begin_wait(thread, self.after(seconds))
-        if must_wait:
-            self.block(thread)
+    def _poll_until_done(self, thread: FollowedThread) -> None:
+        pause = pace.SHORTEST_PAUSE
+        while not thread.gate.acquire(timeout=pause):
+            pause = min(pause * 1.1, pace.LONGEST_PAUSE)
+            with self.lock:
+                if thread.has_input():
+                    self.wake(thread)
+
+    def sleep(
+        self,
+        thread: FollowedThread,
+        seconds: float | None,
+        is_done: Callable[[], bool] | None = None,
+        *,
+        is_idle_poll: bool = False,
+    ) -> None:
+        """Wait for ``seconds``, or until ``is_done()`` is true. That function may be called in any thread."""
+        try:
+            with self.lock:
+                thread.is_done = is_done
+                must_wait = self.begin_wait(thread, self.after(seconds), is_idle_poll=is_idle_poll)
+            if must_wait:
+                self.block(thread)
+        finally:
+            thread.is_done = None
 
     def wait_for_input(
         self,
@@ -311,6 +243,7 @@ class Follower:
         descriptors: Collection[int],
         *,
         is_real: bool,
+        is_idle_poll: bool = False,
     ) -> list[tuple[int, int]]:
         """See system/waiting.py."""
         thread.is_asking = bool(thread.asked)
@@ -323,51 +256,33 @@ class Follower:
         bell = thread.fileno()
         with self.lock:
             deadline = math.inf if timeout is None or is_real else self.after(timeout / 1000)
-            if not self.begin_wait(thread, deadline, descriptors or (bell,)):
+            if not self.begin_wait(thread, deadline, descriptors or (bell,), is_idle_poll=is_idle_poll):
                 return []
+            thread.has_real_timeout = is_real and timeout is not None
         try:
             poll.register(bell, select.POLLIN)
             ready = poll.poll(timeout if is_real else None)
         finally:
             with self.lock:
                 self.end_wait(thread)
+                thread.has_real_timeout = False
                 thread.silence()
             poll.unregister(bell)
         with self._moving:
             thread.check()
         return [each for each in ready if each[0] != bell]
 
-    # -- threads that poll
-
     def note_event(self) -> None:
         """Record that something has happened for which a thread may be polling."""
-        self.events += 1
-        self._last_event, self._looks = self.now, 0
+        self._stretcher.note_event(self.now)
 
-    def _look(self, thread: FollowedThread) -> None:
-        thread.idle_deadline = thread.deadline
-        length, before = thread.deadline - self.now, thread.length
-        if length == math.inf and thread.asked:
-            # The thread waits for the response to a request. If the request does more than read, before_request() has
-            # already recorded an event.
-            pass
-        elif length >= _SHORT:
-            # Record an event: before this wait, the thread may have done something for which another thread polls.
-            # But if the wait is as long as the previous one, the thread only polls, too.
-            thread.length = length
-            if length == math.inf or length != before:
-                self.note_event()
-        else:
-            self._looks += 1
-            if self._looks > _LOOKS:
-                pause = min((self.now - self._last_event) // 10, _LONGEST_LOOK)
-                thread.idle_deadline = max(thread.deadline, self.now + pause)
-        thread.events = self.events
+    def fail(self, error: BaseException) -> None:
+        """Raise an error in the test: in its current wait or, if it is not waiting, in its next wait."""
+        with self.lock:
+            self.leader.error = error
+            self.wake(self.leader, error)
 
-    def _deadline_of(self, thread: FollowedThread) -> float:
-        return thread.idle_deadline if thread.events == self.events else thread.deadline
-
-    # -- requests
+    # -- requests and programs
 
     def before_request(self, thread: FollowedThread | None, topic: str) -> None:
         """Prepare the instance for a request; ``thread`` is None if the current thread is not followed."""
@@ -382,186 +297,255 @@ class Follower:
             self._requests += 1
             self._due = -math.inf
             self.note_event()
-        if thread is not None:
-            self.catch_up()
-
-    def catch_up(self) -> None:
-        """Move the instance to the time of this process."""
-        if self._is_ahead:
+        if thread is not None and self._is_ahead:
             with self._asking:
-                self._catch_up()
-                self._is_ahead = False
+                while self._is_ahead:
+                    self._look()
 
-    def _catch_up(self) -> dict[str, Any]:
-        """Let everything happen that is due by now, and return the state of the clock."""
-        if self._is_ahead:
-            return self._ask("advance", {"to": self.now / MICROSECONDS})
-        return self._ask("next", {})
+    def note_program(self, pid: int = 0) -> None:
+        """Record that this process starts a program, or waits for the program ``pid``."""
+        with self.lock:
+            self._earlier_children.discard(pid)
+            self._has_programs = True
+            self._requests += 1
+            self._due = -math.inf
+
+    def _programs(self) -> list[int]:
+        """The children that this process has started or waited for within ``follow()``."""
+        if not self._has_programs:
+            return []
+        requests, has_running = self._requests, self._waiting < len(self._threads)
+        programs = sorted(process_table.children() - self._earlier_children - process_table.own_servers)
+        with self.lock:
+            # A running thread may be about to start the program that it has announced.
+            self._has_programs = bool(programs) or has_running or requests != self._requests
+        return programs
 
     def see(self, now: float) -> None:
-        """Take over the time that the instance has told this process."""
+        """Take over a time that the instance has reported to this process."""
         with self.lock:
-            self._set_time(max(round(now * MICROSECONDS), self.now))
+            self._set_time(round(now * MICROSECONDS))
 
-    def _ask(self, method: str, payload: dict[str, Any]) -> dict[str, Any]:
+    def _look(self, goal: int = 0, *, is_event: bool = False, is_deadline: bool = False) -> tuple[float, Activity]:
+        """Move the instance to ``goal``, or to our time if that is later. Return its next timer and its activity.
+
+        ``is_event`` means that something happens in the instance at the goal, and ``is_deadline`` that a thread wakes
+        then. The instance stops early if a fault happens on the way. The caller must hold ``_asking``.
+        """
+        programs = self._programs()
+        payload = {"to": max(goal, self.now) / MICROSECONDS, "programs": programs, "ignored": _idle_servers()}
+        state = self._ask({**payload, "first": is_deadline})
+        with self.lock:
+            now = round(state["now"] * MICROSECONDS)
+            self._is_ahead = now < self.now
+            self._is_busy = state["busy"] or bool(programs)
+            self._set_time(now)
+            if is_event:
+                self.note_event()
+        due = math.inf if state["next"] is None else round(state["next"] * MICROSECONDS)
+        return due, Activity(WORKING) if now < max(goal, self.now) else Activity(**state["activity"])
+
+    def _ask(self, payload: dict[str, Any]) -> dict[str, Any]:
         with real_time:
             try:
-                return self._flux.rpc(f"clock.{method}", payload, nodeid=0).get()
+                return self._flux.rpc("clock.look", payload, nodeid=0).get()
             except OSError:
                 if self._ending is None:
                     raise
                 with self._ending:
-                    return {"now": payload.get("to", self.now / MICROSECONDS), "next": None, "busy": False}
+                    activity = {"state": WAITING if payload["programs"] else RESTING}
+                    return {"now": payload["to"], "next": None, "busy": False, "activity": activity}
 
     @contextmanager
     def outlive(self) -> Iterator[None]:
         """Stop time during a with statement that ends the instance. Afterwards, time moves without the instance."""
-        self._ending = _new_lock()
+        self._ending = threading.Lock()
         with self._ending:
             yield
 
     # -- moving time
 
     def start(self) -> None:
-        """Begin to move time."""
+        """Start the thread that moves time."""
         _start(self._mover)
 
     def stop(self) -> None:
         """Stop moving time. Wake the threads that wait for a deadline, because they would never reach it."""
         with self.lock:
-            self.is_over, self._end = True, _monotonic()
+            self.is_over = True
+            self.monotonic.release()
             for thread in self._threads:
                 if thread.deadline != math.inf:
                     self.wake(thread)
-            if self._rest.locked():
-                self._rest.release()
+            if self._all_waiting.locked():
+                self._all_waiting.release()
         _join(self._mover)
+        # The last jumps may have been local. If the instance has ended, the test finds out for itself.
+        with self._asking, suppress(OSError):
+            while self._is_ahead and self._failure is None:
+                self._look()
 
     def _notice_rest(self) -> None:
-        if self._waiting == len(self._threads) and not self._leap() and self._rest.locked():
-            self._rest.release()
+        if self._waiting == len(self._threads) and not self._jump_locally() and self._all_waiting.locked():
+            self._all_waiting.release()
 
-    def _leap(self) -> bool:
+    def _jump_locally(self) -> bool:
         """Move only the time of this process, if a thread's deadline is before the instance's next timer."""
-        goal = min(map(self._deadline_of, self._threads), default=math.inf)
+        goal = min(map(self._stretcher.deadline_of, self._threads), default=math.inf)
         if goal >= self._due or self.is_over:
             return False
-        if any(thread.descriptors and (thread.asked or thread.has_input()) for thread in self._threads):
+        if any((thread.descriptors and thread.asked) or thread.has_input() for thread in self._threads):
             return False
         if goal > self.now:
             self._is_ahead = True
             self._set_time(int(goal))
-        self._wake_due()
+        self._wake_due(most=1)
         return True
 
-    def _wake_due(self) -> None:
-        for thread in self._threads:
-            if thread.is_waiting and self._deadline_of(thread) <= self.now:
-                self.wake(thread)
+    def _wake_due(self, most: int | None) -> bool:
+        due = [
+            thread
+            for thread in self._threads
+            if thread.is_waiting and self._stretcher.deadline_of(thread) <= self.now
+        ]
+        for thread in due[:most]:
+            self.wake(thread)
+        return bool(due)
 
     def _set_time(self, now: int) -> None:
-        self._shift(now - self.now)
-        self.now = now
+        if now > self.now:
+            self._shift(now - self.now)
+            self.monotonic.shift(now - self.now)
+            self.now = now
+
+    def _progress(self) -> tuple[int, ...]:
+        """A value that changes when a followed thread waits, wakes or sends a request."""
+        return self._waits, self._waiting, self._requests, self._readings
 
     def _run(self) -> None:
         try:
-            while not self.is_over:
-                self._rest.acquire(timeout=_GRACE)
-                with self.lock:
-                    progress, all_wait = self._progress(), self._waiting == len(self._threads)
-                if (all_wait and not self._has_programs()) or self._is_quiet(progress):
-                    with self._asking:
-                        self._move(progress)
+            pause = pace.LONGEST_PAUSE
+            while True:
+                self._all_waiting.acquire(timeout=pause)
+                if self.is_over:
+                    return
+                pause = self._move()
         except Exception as error:  # noqa: BLE001
             # Raise the error in the test, for example if the instance has ended. Raise it in all later waits, too.
             self._failure = error
             self.fail(error)
 
-    def _has_programs(self) -> bool:
-        """Whether any program is running that was started by this process or by a job."""
-        if self._has_started:
-            self._has_started = not process_table.children() <= self._children
-        return self._is_busy or self._has_started
-
-    def note_program(self) -> None:
-        """Record that this process starts a program, which may send requests to the instance."""
-        self._has_started = True
-
-    def _is_quiet(self, progress: object) -> bool:
-        """Whether neither this process nor its descendants do anything for a moment."""
-        before = process_table.work_of_others()
-        if before is None:
-            return False
-        _sleep(_GRACE)
-        after = process_table.work_of_others()
-        if after is None or before.keys() != after.keys() or progress != self._progress():
-            return False
-        return sum(after.values()) - sum(before.values()) < _NOTHING
-
-    def _progress(self) -> tuple[object, ...]:
-        """A value that changes when a followed thread makes progress.
-
-        While a thread waits for the response to a request that it has just sent, each call returns a different value.
-        """
-        asking = object() if any(thread.is_asking for thread in self._threads) else None
-        return self._waits, self._waiting, self._requests, self._readings, asking
-
-    def _move(self, progress: object) -> None:
-        """Move time to the next deadline or event, unless a thread has made progress or has something to do."""
+    def _move(self) -> float:
+        """Look at everything, and move time as far as is allowed. Return the real seconds until the next look."""
         with self.lock:
-            if progress != self._progress():
-                return
-            all_wait, requests, due = self._waiting == len(self._threads), self._requests, self._due
-            # Until we know the state of the instance, threads must not move the time of this process.
-            self._due = -math.inf
-        if self.is_over:
-            return
-        if due == -math.inf or any(thread.asked for thread in self._threads):
-            due = self._note_state(self._catch_up())
+            progress, running = self._progress(), [thread for thread in self._threads if not thread.is_waiting]
+        threads = self._look_at_threads(running, progress)
+        if running and is_in_debugger(running):
+            self._pace.skip()
+            return pace.LONGEST_PAUSE
+        if threads.state == WORKING and not self._pace.is_flowing:
+            self._pace.note(threads)
+            return self._pace.pause if self._is_busy else pace.LONGEST_PAUSE
+        with self._asking:
+            with self.lock:
+                # Until we know the state of the instance, threads must not jump locally.
+                requests, due, self._due = self._requests, self._due, -math.inf
+            processes = Activity()
+            if due <= self.now or any(thread.asked for thread in self._threads):
+                due, processes = self._look()
+            if running and threads.state == processes.state == RESTING:
+                threads = self._look_at_threads(running, progress)
+            activity = max(processes, threads, key=lambda each: (RESTING, WAITING, WORKING).index(each.state))
+            if activity.state == RESTING:
+                return self._jump(due, requests, progress)
+            return self._flow(due, activity)
+
+    def _look_at_threads(self, running: list[FollowedThread], progress: object) -> Activity:
+        (now, requests, before), self._last_look = self._last_look, (self.now, self._requests, progress)
+        if now != self.now:
+            self._pace.reset()
+        if now != self.now or requests != self._requests or not running:
+            self._watch.restart()
+        if not running:
+            return Activity()
+        if progress != before:
+            return self._watch.working()
+        return self._watch.look(running, has_programs=bool(self._programs()), has_threads=len(self._threads) > 1)
+
+    def _has_news(self, progress: object) -> bool:
+        return progress != self._progress() or any(thread.has_input() for thread in self._threads)
+
+    def _next_deadline(self) -> float:
+        return min(
+            (self._stretcher.deadline_of(thread) for thread in self._threads if thread.is_waiting), default=math.inf
+        )
+
+    def _jump(self, due: float, requests: int, progress: object) -> float:
+        """Jump to the next deadline or timer, because everything is resting."""
         with self.lock:
-            if progress != self._progress() or any(thread.has_input() for thread in self._threads):
-                self._know(due, requests)
-                return
+            if self._has_news(progress):
+                self._remember(due, requests)
+                self._pace.note(Activity(WORKING))
+                return self._pace.pause
             for thread in self._threads:
                 thread.asked = 0
-            goal = min([due, *(self._deadline_of(thread) for thread in self._threads if thread.is_waiting)])
+            deadline, has_running = self._next_deadline(), self._waiting < len(self._threads)
+        goal = min(due, deadline)
+        self._pace.reset()
         if goal == math.inf:
-            self._expect_something(all_wait=all_wait)
-            return
-        self._idle_since = None
+            self._fail_if_stuck(has_running=has_running)
+            return pace.LONGEST_PAUSE
+        self._stuck_since = None
         with self._moving:
             if goal > self.now:
-                due = self._note_state(self._ask("advance", {"to": goal / MICROSECONDS}))
+                due, processes = self._look(int(goal), is_event=goal == due, is_deadline=goal == deadline)
+                if processes.state != RESTING:
+                    return 0.0
             with self.lock:
-                self._know(due, requests)
-                self._wake_due()
+                self._remember(due, requests)
+                if not self._has_news(progress) and not self._wake_due(most=1):
+                    return 0.0
+        return pace.SHORTEST_PAUSE if has_running else pace.LONGEST_PAUSE
 
-    def _know(self, due: float, requests: int) -> None:
-        """Remember when the next timer is due, unless a request since then may have started another timer."""
-        if requests == self._requests and not self._is_busy and not self._has_started:
+    def _flow(self, due: float, activity: Activity) -> float:
+        """Let time pass no faster than real time, because something is working or waiting."""
+        self._stuck_since = None
+        self._pace.note(activity)
+        if not self._pace.is_flowing:
+            return self._pace.pause
+        with self.lock:
+            limit = min(due, self._next_deadline())
+        goal = self.now + round(self._pace.take((limit - self.now) / MICROSECONDS) * MICROSECONDS)
+        with self._moving:
+            if goal > self.now:
+                self._look(goal, is_event=True)
+            with self.lock:
+                self._wake_due(most=None)
+        self._last_look = (self.now, *self._last_look[1:])
+        if self._pace.duration > _NOTICE_AFTER and not self._has_explained:
+            self._has_explained = True
+            print(f"pytest-flux: the clock runs in real time because {pace.describe(activity)}", file=sys.stderr)
+        return pace.SHORTEST_PAUSE if goal >= limit else self._pace.pause
+
+    def _remember(self, due: float, requests: int) -> None:
+        """Allow local jumps up to ``due``, unless a request or a program may start another timer."""
+        if requests == self._requests and not self._has_programs:
             self._due = due
 
-    def _note_state(self, state: dict[str, Any]) -> float:
-        """Take over the time of the instance, which is at rest. Return when its next timer is due."""
-        with self.lock:
-            self._is_ahead = False
-            self._is_busy = state["busy"]
-            self._set_time(round(state["now"] * MICROSECONDS))
-            self.note_event()
-        return math.inf if state["next"] is None else round(state["next"] * MICROSECONDS)
-
-    def _expect_something(self, *, all_wait: bool) -> None:
+    def _fail_if_stuck(self, *, has_running: bool) -> None:
         """Raise NothingDue in the test if nothing can end its wait."""
-        now = _monotonic()
-        if not all_wait or self._has_programs():
-            self._idle_since = None
-        elif self._idle_since is None:
-            self._idle_since = now
-        elif now - self._idle_since > _PATIENCE:
-            self.fail(NothingDue("the test waits, but nothing more is due in the instance"))
+        now = time.monotonic()
+        if has_running or (self._is_busy and any(thread.has_real_timeout for thread in self._threads)):
+            self._stuck_since = None
+        elif self._stuck_since is None:
+            self._stuck_since = now
+        elif now - self._stuck_since > (_STUCK_BESIDE_THREADS if has_active_stranger(self._threads) else _STUCK):
+            self._stuck_since = None
+            self.fail(NothingDue("the test is waiting, but nothing more is due in the instance"))
 
-    def fail(self, error: BaseException) -> None:
-        """Raise an error in the test: in its present wait or, if it is not waiting, in its next wait."""
-        with self.lock:
-            self.leader.error = error
-            self.wake(self.leader, error)
+
+def _idle_servers() -> list[int]:
+    """The fork server of multiprocessing, which waits for this process. Only its children do any work."""
+    server = getattr(sys.modules.get("multiprocessing.forkserver"), "_forkserver", None)
+    pid = getattr(server, "_forkserver_pid", None)
+    return [pid] if pid else []

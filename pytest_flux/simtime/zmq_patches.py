@@ -1,54 +1,65 @@
 """Let the waits of pyzmq use the time of an instance (see ``follower.py``).
 
-pyzmq waits in C. So a thread that waits for a message would seem to run, and its timeouts would be in real time. Our
-replacements first ask for messages without waiting. If there are none, they wait for the descriptors of the sockets.
-Such a descriptor becomes readable when the state of its socket may have changed.
+pyzmq waits in C. A thread that waits for a message would keep time from jumping, and its timeouts would be real. Our
+replacements first try without waiting, and then wait for the descriptors of the sockets. Such a descriptor becomes
+readable when the state of its socket may have changed.
 """
 
 from __future__ import annotations
 
 import math
-import select
 import sys
 from collections.abc import Callable, Iterator
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
-if TYPE_CHECKING:
-    from pytest_flux.simtime.follower import FollowedThread
-
-Current = Callable[[], "FollowedThread | None"]
-"""Returns the current thread, if it is followed."""
+from pytest_flux.simtime.current import Place, before_request, current
+from pytest_flux.system.unpatched import select
 
 
-def zmq_places(current: Current, before_send: Callable[[], None]) -> Iterator[tuple[Any, str, object]]:
-    """Yield the attributes of pyzmq to replace: owner, name and new value. Yield nothing if pyzmq is not loaded."""
+def zmq_places() -> Iterator[Place]:
+    """Yield the attributes to replace; none if pyzmq is not loaded."""
     zmq, polling = sys.modules.get("zmq"), sys.modules.get("zmq.sugar.poll")
     if zmq is None or polling is None:
         return
-    yield polling, "zmq_poll", _make_poll(zmq, polling.zmq_poll, current)
+    yield polling, "zmq_poll", _make_poll(zmq, polling.zmq_poll)
     receive, send = zmq.Socket.recv, zmq.Socket.send
 
-    def wait(socket: Any, limit: int, event: int) -> int:  # noqa: ANN401
-        """Wait for a socket. Return the flags to add: after the time limit, pyzmq must not wait for it again."""
-        return 0 if socket.poll(socket.getsockopt(limit), event) else int(zmq.NOBLOCK)
+    def attempt(socket: Any, call: Callable[[int], Any], flags: int, option: int, event: int) -> Any:  # noqa: ANN401
+        """Do a blocking call. Trying before we wait lets immediate errors, such as EFSM, come through."""
+        thread = current()
+        if thread is None or flags & zmq.NOBLOCK:
+            return call(flags)
+        timeout, follower = socket.getsockopt(option), thread.follower
+        deadline = follower.after(None if timeout < 0 else timeout / 1000)
+        while not follower.is_over:
+            try:
+                return call(flags | zmq.NOBLOCK)
+            except zmq.Again:
+                if follower.now >= deadline:
+                    raise
+            if socket.poll(None if timeout < 0 else math.ceil((deadline - follower.now) / 1000), event):
+                try:
+                    return call(flags | zmq.NOBLOCK)
+                except zmq.Again:
+                    # A ROUTER is writable as long as any of its peers is, so wait a little for the right one.
+                    follower.sleep(thread, 0.001)
+        return call(flags)
 
     def receive_followed(self: Any, flags: int = 0, *arguments: Any, **keywords: Any) -> Any:  # noqa: ANN401
-        if current() is not None and not flags & zmq.NOBLOCK:
-            flags |= wait(self, zmq.RCVTIMEO, zmq.POLLIN)
-        return receive(self, flags, *arguments, **keywords)
+        return attempt(self, lambda new: receive(self, new, *arguments, **keywords), flags, zmq.RCVTIMEO, zmq.POLLIN)
 
     def send_followed(self: Any, data: Any, flags: int = 0, *arguments: Any, **keywords: Any) -> Any:  # noqa: ANN401
         if current() is not None:
-            before_send()
-            if not flags & zmq.NOBLOCK:
-                flags |= wait(self, zmq.SNDTIMEO, zmq.POLLOUT)
-        return send(self, data, flags, *arguments, **keywords)
+            before_request("")
+        return attempt(
+            self, lambda new: send(self, data, new, *arguments, **keywords), flags, zmq.SNDTIMEO, zmq.POLLOUT
+        )
 
     yield zmq.Socket, "recv", receive_followed
     yield zmq.Socket, "send", send_followed
 
 
-def _make_poll(zmq: Any, original: Callable[..., Any], current: Current) -> Callable[..., Any]:  # noqa: ANN401
+def _make_poll(zmq: Any, original: Callable[..., Any]) -> Callable[..., Any]:  # noqa: ANN401
     def poll_followed(sockets: list[tuple[Any, int]], timeout: int = -1) -> Any:  # noqa: ANN401
         thread = current()
         if thread is None or timeout == 0:

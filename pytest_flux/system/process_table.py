@@ -7,7 +7,6 @@ On Linux, psutil reads the same files, but importing it takes longer than a shor
 from __future__ import annotations
 
 import sys
-from _thread import get_native_id
 
 from pytest_flux.system.unpatched import open, os
 
@@ -17,47 +16,34 @@ if TYPE_CHECKING:
 
 _HAS_PROC = sys.platform.startswith("linux")
 
+own_servers: set[int] = set()
+"""Children that this package has started for its own purposes. Virtual time does not wait for them."""
+
+
+def has_proc() -> bool:
+    """Whether we read /proc, rather than ask psutil."""
+    return _HAS_PROC
+
 
 def descendants() -> list[int]:
     """Process ids of all our descendants, parents before their children."""
-    # Some kernels, and gVisor, do not list children.
-    has_list = os.path.exists(f"/proc/self/task/{os.getpid()}/children")
-    children = _listed_children if has_list else _children_by_parents()
-    found = children(os.getpid())
+    children_of = children_finder()
+    found = children_of(os.getpid())
     for pid in found:
-        found += children(pid)
+        found += children_of(pid)
     return found
 
 
 def children() -> set[int]:
     """Process ids of our children."""
-    pid = os.getpid()
-    has_list = os.path.exists(f"/proc/self/task/{pid}/children")
-    return set(_listed_children(pid) if has_list else _children_by_parents()(pid))
+    return set(children_finder()(os.getpid()))
 
 
-def work_of_others() -> dict[int, float] | None:
-    """The processor time, in seconds, of each of our other threads and of our descendants, by thread or process id.
-
-    None if any of them is running at this moment.
-    """
-    if not _HAS_PROC:
-        return _work_by_psutil()
-    work: dict[int, float] = {}
-    own, this = os.getpid(), get_native_id()
-    paths = {task: f"{own}/task/{task}" for task in map(int, os.listdir(f"/proc/{own}/task")) if task != this}
-    paths.update((pid, str(pid)) for pid in descendants())
-    for number, path in paths.items():
-        fields = _status(path)
-        if fields and fields[0] in (b"R", b"D"):
-            return None
-        if fields and fields[0] != b"Z":
-            # For threads, prefer the file schedstat, which not every kernel has: it counts nanoseconds. The file stat
-            # counts hundredths of a second.
-            precise = _read(path, "schedstat").split()
-            ticks = (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
-            work[number] = int(precise[0]) / 1e9 if precise and path != str(number) else ticks
-    return work
+def children_finder() -> Callable[[int], list[int]]:
+    """Return a function that lists the children of a process. Use it for one walk of the process tree only."""
+    # Some kernels, and gVisor, do not list children.
+    has_list = os.path.exists(f"/proc/self/task/{os.getpid()}/children")
+    return _listed_children if has_list else _children_by_parents()
 
 
 def is_runnable(pid: int) -> bool:
@@ -66,22 +52,7 @@ def is_runnable(pid: int) -> bool:
         threads = os.listdir(f"/proc/{pid}/task")
     except OSError:
         return False
-    return any(_status(f"{pid}/task/{thread}")[:1] in ([b"R"], [b"D"]) for thread in threads)
-
-
-def _work_by_psutil() -> dict[int, float] | None:
-    import psutil
-
-    own = psutil.Process()
-    work: dict[int, float] = {own.pid: sum(own.cpu_times()[:2])}
-    for process in own.children(recursive=True):
-        try:
-            if process.status() in (psutil.STATUS_RUNNING, psutil.STATUS_DISK_SLEEP):
-                return None
-            work[process.pid] = sum(process.cpu_times()[:2])
-        except psutil.Error:
-            continue
-    return work
+    return any(read_status(f"{pid}/task/{thread}")[:1] in ([b"R"], [b"D"]) for thread in threads)
 
 
 def _listed_children(pid: int) -> list[int]:
@@ -90,7 +61,7 @@ def _listed_children(pid: int) -> list[int]:
         for task in os.listdir(f"/proc/{pid}/task"):
             with open(f"/proc/{pid}/task/{task}/children", "rb") as file:
                 children += map(int, file.read().split())
-    except (FileNotFoundError, ProcessLookupError):
+    except (FileNotFoundError, ProcessLookupError, PermissionError):
         pass
     return children
 
@@ -128,7 +99,7 @@ def process_ids() -> list[int]:
 def parent_of(pid: int) -> int:
     """The process id of a process's parent; 0 if the process has ended."""
     if _HAS_PROC:
-        fields = _status(pid)
+        fields = read_status(pid)
         return int(fields[1]) if fields else 0
     import psutil
 
@@ -141,7 +112,7 @@ def parent_of(pid: int) -> int:
 def name_of(pid: int) -> str:
     """The name of a process; empty if it has ended."""
     if _HAS_PROC:
-        return os.fsdecode(_read(pid, "comm").removesuffix(b"\n"))
+        return os.fsdecode(read_file(pid, "comm").removesuffix(b"\n"))
     import psutil
 
     try:
@@ -153,7 +124,7 @@ def name_of(pid: int) -> str:
 def start_time(pid: int) -> float | None:
     """The start of a process in seconds since 1970, as psutil computes it; None if the process is gone."""
     if _HAS_PROC:
-        fields = _status(pid)
+        fields = read_status(pid)
         if not fields:
             return None
         with open("/proc/stat", "rb") as file:
@@ -170,7 +141,7 @@ def start_time(pid: int) -> float | None:
 def is_suspended(pid: int) -> bool:
     """Whether a process was stopped by a signal."""
     if _HAS_PROC:
-        return _status(pid)[:1] == [b"T"]
+        return read_status(pid)[:1] == [b"T"]
     import psutil
 
     try:
@@ -195,7 +166,7 @@ def _group_of(pid: int) -> int:
 def has_exited(pid: int) -> bool:
     """Whether a process is gone or a zombie."""
     if _HAS_PROC:
-        return _status(pid)[:1] in ([b"Z"], [b"X"], [])
+        return read_status(pid)[:1] in ([b"Z"], [b"X"], [])
     import psutil
 
     try:
@@ -207,7 +178,7 @@ def has_exited(pid: int) -> bool:
 def _environment(pid: int) -> bytes:
     """The environment of a process, each variable with a NUL at its end; empty if it cannot be read."""
     if _HAS_PROC:
-        return _read(pid, "environ")
+        return read_file(pid, "environ")
     import psutil
 
     try:
@@ -217,13 +188,14 @@ def _environment(pid: int) -> bytes:
     return b"".join(os.fsencode(f"{name}={value}\0") for name, value in variables.items())
 
 
-def _status(pid: int | str) -> list[bytes]:
+def read_status(pid: int | str) -> list[bytes]:
     """The fields of /proc/PID/stat from the state on; none if the process has ended."""
     # Skip everything up to the last parenthesis: the process name before it may contain any character.
-    return _read(pid, "stat").rpartition(b")")[2].split()
+    return read_file(pid, "stat").rpartition(b")")[2].split()
 
 
-def _read(pid: int | str, name: str) -> bytes:
+def read_file(pid: int | str, name: str) -> bytes:
+    """The content of /proc/PID/NAME; empty if it cannot be read."""
     try:
         with open(f"/proc/{pid}/{name}", "rb") as file:
             return file.read()

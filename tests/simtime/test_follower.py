@@ -59,7 +59,7 @@ def test_a_tool_that_polls_sees_each_minute(instance: FluxInstance) -> None:
 
 def test_threads_that_poll_look_less_often_if_nothing_happens(instance: FluxInstance) -> None:
     """Also if another one looks every few seconds."""
-    with instance.clock.follow():
+    with instance.clock.follow(stretch=True):
         end, looks = monotonic() + 12 * 3600, 0
 
         def look() -> None:
@@ -76,8 +76,8 @@ def test_threads_that_poll_look_less_often_if_nothing_happens(instance: FluxInst
 
 
 def test_a_second_is_a_second(instance: FluxInstance) -> None:
-    """Shorter waits may take longer if nothing happens."""
-    with instance.clock.follow():
+    """Only shorter waits are stretched."""
+    with instance.clock.follow(stretch=True):
         begin = now()
         for _ in range(2000):
             sleep(1)
@@ -241,7 +241,7 @@ def test_one_instance_at_a_time(instance: FluxInstance) -> None:
         begin = now()
         sleep(3600)
         assert (now() - begin).total_seconds() == 3600
-        with pytest.raises(RuntimeError, match="follows the time of an instance already"):
+        with pytest.raises(RuntimeError, match="already follows the clock"):
             other.clock.follow().__enter__()
 
 

@@ -46,6 +46,7 @@ from pytest_flux.protocol.idset import encode_idset
 from pytest_flux.protocol.message import USERID_UNKNOWN, Message, random_uuid
 from pytest_flux.protocol.stdlog import LOG_CRIT, LOG_DEBUG, LOG_ERR, LOG_INFO
 from pytest_flux.reactor.reactor import Reactor
+from pytest_flux.system.clock_socket import with_clock
 from pytest_flux.system.sockets import gethostname, socket
 
 TYPE_CHECKING = False
@@ -53,7 +54,6 @@ if TYPE_CHECKING:
     from typing import Any
 
     from pytest_flux.embedded.broker.clock.timekeeper import Timekeeper
-    from pytest_flux.reactor.clock import Clock
 
 
 _WATCH = "PYTEST_FLUX_WATCH"
@@ -168,9 +168,8 @@ class Broker:
             ),
             RunatService(router, log, self.runat),
         ]
-        clock = self.reactor.clock
-        if clock.is_virtual:
-            self._add_clock(clock)
+        if self.reactor.clock.is_virtual:
+            self._add_clock()
         for service in self._services:
             router.add_service(service.name, service.receive)
         self._lazy.enable()
@@ -200,24 +199,23 @@ class Broker:
         assert self._local is not None, "requests come from clients"
         return self._local.connect(sock, pid)
 
-    def _add_clock(self, clock: Clock) -> None:
-        from pytest_flux.embedded.broker.clock.service import ClockFollowService, ClockService
-        from pytest_flux.embedded.broker.clock.timekeeper import Activity, LeadingTimekeeper, Timekeeper
-        from pytest_flux.reactor.virtual_clock import VirtualClock
+    def _add_clock(self) -> None:
+        from pytest_flux.embedded.broker.clock.service import make_timekeeper
+        from pytest_flux.embedded.broker.clock.timekeeper import Workload
 
-        assert isinstance(clock, VirtualClock)
-        router, log = self.router, self.log
-        activity = Activity(
-            lambda: self._rexec.is_busy or self.subsystems.is_busy,
-            lambda: not self.subsystems.is_settled,
-            self.subsystems.helpers,
+        subsystems = self.subsystems
+        workload = Workload(
+            busy=lambda: self._rexec.is_busy or subsystems.is_busy,
+            unsettled=lambda: not subsystems.is_settled,
+            helpers=subsystems.helpers,
+            roots=lambda: [*self._rexec.pids, *subsystems.shell_pids(spare=False)],
+            spares=lambda: subsystems.shell_pids(spare=True),
+            clients=lambda: [] if self._local is None else self._local.waiting_pids(),
         )
-        kind = LeadingTimekeeper if router.rank == 0 else Timekeeper
-        keeper = self._timekeeper = kind(clock, self.reactor, router, self.overlay, self.attributes, activity)
-        self._services.append(ClockFollowService(router, log, keeper))
-        if isinstance(keeper, LeadingTimekeeper):
-            router.on_request = keeper.put_off
-            self._services.append(ClockService(router, log, keeper))
+        self._timekeeper, services = make_timekeeper(
+            self.reactor, self.router, self.overlay, self.attributes, self.log, workload
+        )
+        self._services += services
 
     def _configured_topology(self) -> Topology:
         tbon.configure(self.attributes, self.config)
@@ -232,7 +230,8 @@ class Broker:
         """The environment of the programs that this broker starts."""
         own = defaults.environ(self.attributes.get("rundir") or "", os.environ)
         uri = self.attributes.get("local-uri") or ""
-        return program_environ({**os.environ, **own}, uri, self.attributes.get("jobid"))
+        environ = with_clock({**os.environ, **own}, os.environ)
+        return program_environ(environ, uri, self.attributes.get("jobid"))
 
     # -- start
 
@@ -347,6 +346,8 @@ class Broker:
             machine.exit_code = machine.exit_code or 1
         if self._local is not None:
             self._local.close()
+        if self._timekeeper is not None:
+            self._timekeeper.close()
         self.overlay.close()
 
     # -- errors

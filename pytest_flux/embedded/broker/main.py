@@ -38,6 +38,7 @@ from pytest_flux.protocol.stdlog import LOG_CRIT, LOG_ERR, LOG_INFO
 from pytest_flux.protocol.taskmap import Taskmap, decode_taskmap
 from pytest_flux.reactor.clock import Clock
 from pytest_flux.reactor.reactor import Reactor
+from pytest_flux.system import clock_socket
 from pytest_flux.system.current_process import open_standard_descriptors
 from pytest_flux.system.initial_program import initial_program, is_interactive
 from pytest_flux.system.limits import raise_open_files
@@ -146,9 +147,17 @@ def main(argv: Sequence[str] | None = None, lifeline: Lifeline | None = None) ->
 
 def _make_clock(attributes: Attributes) -> Clock:
     """Make the clock that the broker attributes ask for. Raises ValueError if they are invalid."""
-    if not any(name in attributes for name in ("clock.mode", "clock.start")):
+    has_own = any(name in attributes for name in ("clock.mode", "clock.start"))
+    if not has_own and clock_socket.VARIABLE in os.environ and "FLUX_JOB_ID" in os.environ:
+        from pytest_flux.embedded.broker.clock.start import make_shared_clock
+
+        if (shared := make_shared_clock(attributes)) is not None:
+            return shared
+    # The programs of this instance must not use the clock of the instance from which it was started.
+    os.environ.pop(clock_socket.VARIABLE, None)
+    if not has_own:
         return Clock()
-    from pytest_flux.embedded.broker.clock.timekeeper import make_clock
+    from pytest_flux.embedded.broker.clock.start import make_clock
 
     return make_clock(attributes)
 

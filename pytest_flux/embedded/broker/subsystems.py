@@ -345,7 +345,7 @@ class Subsystems:
 
     def _continue_time(self) -> None:
         """Set a virtual clock to the time at which the earlier instance ended."""
-        from pytest_flux.embedded.broker.clock.timekeeper import continue_time
+        from pytest_flux.embedded.broker.clock.start import continue_time
         from pytest_flux.reactor.virtual_clock import VirtualClock
 
         clock = self._reactor.clock
@@ -393,6 +393,10 @@ class Subsystems:
     def is_settled(self) -> bool:
         """Whether no job is being started or killed at the moment."""
         return self._executor is None or self._executor.is_settled
+
+    def shell_pids(self, *, spare: bool) -> list[int]:
+        """The process ids of the shells of running jobs, or of those that are kept for future jobs."""
+        return [] if self._shells is None else self._shells.pids(spare=spare)
 
     def helpers(self) -> set[object]:
         """The running commands of the site: cron tasks, prologs, epilogs and housekeeping."""

@@ -5,18 +5,53 @@ from __future__ import annotations
 import errno
 from functools import partial
 
-from pytest_flux.embedded.broker.clock.timekeeper import FOLLOW, LAST_DATE, Advance, LeadingTimekeeper, Timekeeper
+from pytest_flux.embedded.broker.clock.leader import Advance, LeadingTimekeeper, Look
+from pytest_flux.embedded.broker.clock.nested import NestedTimekeeper
+from pytest_flux.embedded.broker.clock.start import LAST_DATE, SHARED
+from pytest_flux.embedded.broker.clock.timekeeper import FOLLOW, Timekeeper, Workload
 from pytest_flux.embedded.broker.core.service import ALL, LATER, Answer, Later, Request, Service, method
-from pytest_flux.protocol.errors import FluxError
-from pytest_flux.protocol.message import encode_json
-from pytest_flux.protocol.stdlog import format_timestamp
-from pytest_flux.reactor.virtual_clock import MICROSECONDS
+from pytest_flux.protocol.errors import FluxError, ProtocolError
+from pytest_flux.protocol.message import Message, encode_json
+from pytest_flux.protocol.stdlog import LOG_ERR, format_timestamp
+from pytest_flux.reactor.virtual_clock import MICROSECONDS, VirtualClock
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
+    from pytest_flux.embedded.broker.core.attributes import Attributes
     from pytest_flux.embedded.broker.core.log import BrokerLog
     from pytest_flux.embedded.broker.core.router import Router
+    from pytest_flux.embedded.broker.overlay.overlay import Overlay
     from pytest_flux.reactor.clock import Timer
+    from pytest_flux.reactor.reactor import Reactor
+
+_LAST_TIMER = 1e16
+"""Seconds since the epoch. No timer is due later."""
+
+
+def make_timekeeper(
+    reactor: Reactor, router: Router, overlay: Overlay, attributes: Attributes, log: BrokerLog, workload: Workload
+) -> tuple[Timekeeper, list[Service]]:
+    """Create the timekeeper of a broker that has a virtual clock, and its services."""
+    assert isinstance(reactor.clock, VirtualClock)
+    arguments = reactor.clock, reactor, router, overlay, attributes, workload
+    keeper: Timekeeper
+    services: list[Service] = []
+    if attributes.get("clock.mode") == SHARED:
+        keeper = NestedTimekeeper(*arguments)
+        if router.rank == 0:
+            keeper.join()
+            services.append(NestedClockService(router, log, keeper))
+    elif router.rank > 0:
+        keeper = Timekeeper(*arguments)
+    else:
+        keeper = LeadingTimekeeper(*arguments)
+        router.on_request = keeper.put_off
+        services.append(ClockService(router, log, keeper))
+        try:
+            keeper.listen(f"{attributes.get('rundir')}/clock")
+        except OSError as error:
+            log.write(LOG_ERR, f"sleep and nested instances will use real time: {error}", "clock")
+    return keeper, [ClockFollowService(router, log, keeper), *services]
 
 
 class ClockService(Service):
@@ -65,6 +100,31 @@ class ClockService(Service):
     def next(self, request: Request) -> Later:
         """→ ``{now, next}`` when everything that is due now has happened. ``next`` is when the next timer is due."""
         return self._add(request, None)
+
+    @method("look", waits=True)
+    def look(self, request: Request) -> Later:
+        """``{to?, first?, programs?, ignored?}`` → ``{now, next, activity}``: move the clock, and look at processes.
+
+        ``activity`` covers the processes of the instance and the client's ``programs`` (see system/activity.py). The
+        clock does not move if ``to`` is in the past, and stops early if a client holds it on the way. With ``first``,
+        processes whose sleep ends at ``to`` are only woken by the next request, so that the client can act first, as
+        it would on a cluster, where a process takes a moment to start.
+        """
+        to = request.field("to", float, None)
+        programs, ignored = request.field("programs", list, []), request.field("ignored", list, [])
+        if not all(isinstance(pid, int) for pid in (*programs, *ignored)):
+            raise ProtocolError("expected lists of process ids", request.topic)
+        goal = None if to is None else round(min(max(to, 0.0), _LAST_TIMER) * MICROSECONDS) - self._keeper.clock.start
+        look = Look(programs, ignored, request.field("first", bool, False))
+        self._keeper.add(Advance(request, self.release, goal, look=look))
+        return self.hold(request)
+
+    @method("drive", waits=True)
+    def drive(self, request: Request) -> Later:
+        """→ ``{now, ...}``: the client moves time, even in the mode ``auto``, until it cancels or disconnects."""
+        self._keeper.drive(request)
+        request.respond(self._keeper.describe())
+        return self.hold(request)
 
     @method("at")
     def at(self, request: Request) -> Later:
@@ -125,7 +185,7 @@ class ClockService(Service):
     def borrow(self, request: Request) -> Later:
         """``{mode}`` → empty. The previous mode is restored when the client cancels this request or disconnects."""
         if next(self.held_for(request.topic), None) is not None:
-            raise FluxError(errno.EBUSY, "another client has the clock, for a replay: wait until that has ended")
+            raise FluxError(errno.EBUSY, "another client has the clock for a replay; wait until it has finished")
         before = self._keeper.mode
         self._keeper.set_mode(request.field("mode", str))
         self._mode_before = before
@@ -143,7 +203,7 @@ class ClockService(Service):
         return round(seconds * MICROSECONDS) - self._keeper.clock.start
 
     def _add(self, request: Request, goal: int | None, *, by: int | None = None, is_step: bool = False) -> Later:
-        self._keeper.add(Advance(request, goal, self.release, by=by, is_step=is_step))
+        self._keeper.add(Advance(request, self.release, goal, by=by, is_step=is_step))
         return self.hold(request)
 
     def abandoned(self, request: Request) -> None:
@@ -151,12 +211,35 @@ class ClockService(Service):
         timer = self._timers.pop(request, None)
         if timer is not None:
             timer.cancel()
-        if request.topic == "clock.hold":
+        if request.topic in ("clock.hold", "clock.drive"):
             self._keeper.let_go(request)
         elif request.topic == "clock.borrow":
             self._keeper.set_mode(self._mode_before)
         else:
             self._keeper.drop(request)
+
+
+class NestedClockService(Service):
+    """The service of rank 0 of a nested instance, which can only read the clock."""
+
+    name = "clock"
+    is_module = False
+
+    def __init__(self, router: Router, log: BrokerLog, keeper: Timekeeper) -> None:
+        super().__init__(router, log)
+        self._clock = keeper.clock
+
+    def receive(self, message: Message) -> None:
+        """See Service."""
+        if message.topic in ("clock.now", "clock.disconnect"):
+            super().receive(message)
+        else:
+            self.router.refuse(message, errno.EPERM, "only the outermost instance can move the clock")
+
+    @method("now", roles=ALL)
+    def now(self, request: Request) -> Answer:
+        """→ ``{now, mode, running}``."""
+        return {"now": self._clock.time(), "mode": SHARED, "running": self._clock.is_running}
 
 
 class ClockFollowService(Service):
@@ -177,7 +260,7 @@ class ClockFollowService(Service):
 
     @method("settle")
     def settle(self, request: Request) -> Later:
-        """``{start, moment, base, mode}`` → ``{due, busy, moved}``, as soon as this subtree is idle."""
+        """``{start, moment, base, mode}`` → a ``Report``, as soon as this subtree is idle."""
         self._keeper.take_state(request)
         self._keeper.survey(lambda report: request.respond(report._asdict()))
         return LATER

@@ -169,6 +169,11 @@ class Ledger:
         self._streams: dict[_Key, _Stream] = {}
         self._is_behind = False
 
+    @property
+    def has_open_requests(self) -> bool:
+        """Whether the client is still owed an answer."""
+        return self._count > 0
+
     def open(self, request: Message) -> bool:
         """Record a request that will be answered. Return False if the client has too many open requests."""
         key = tuple(request.routes or ()), request.matchtag

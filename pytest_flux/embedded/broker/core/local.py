@@ -158,6 +158,10 @@ class LocalConnector:
         """Disconnect all clients and remove the socket."""
         self._server.close()
 
+    def waiting_pids(self) -> list[int]:
+        """The process ids of the clients that have unanswered requests."""
+        return [client.connection.pid for client in self._clients.values() if client.ledger.has_open_requests]
+
     def connect(self, sock: socket, pid: int) -> Client:
         """Serve a child process as a client. ``sock`` is our end of a socket pair."""
         client = self._client(self._server.admit(sock, os.getuid(), ROLE_OWNER, pid))

@@ -136,6 +136,10 @@ class Shells:
             self._stdins[job_id] = StdinService(self._router, job_id, userid, shell)
         shell.prepare()
 
+    def pids(self, *, spare: bool) -> list[int]:
+        """The process ids of the shells of running jobs, or of those that are kept for future jobs."""
+        return self._processes.pids(spare=spare)
+
     def count(self, job_id: int, size: int) -> None:
         """Count output that rank 0 has not stored yet: ``size`` more characters, or fewer if ``size`` is negative."""
         if job_id in self._shells:

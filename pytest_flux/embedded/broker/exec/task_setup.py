@@ -34,6 +34,7 @@ from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.protocol.resource_set import Node, ids_of, text_of
 from pytest_flux.reactor.clock import Clock
 from pytest_flux.reactor.program import Program
+from pytest_flux.system.clock_socket import with_clock
 from pytest_flux.system.fake_node import node_environ
 from pytest_flux.system.limits import KINDS
 
@@ -256,6 +257,7 @@ def job_environ(
         # The job was submitted outside of the instance, for example by pytest, so its PATH has no `flux`. Add the
         # variables with which programs find the `flux` of this instance.
         environ |= defaults.environ(attributes.get("rundir") or "", environ)
+    environ = with_clock(environ, os.environ)
     environ.pop("FLUX_PROXY_REMOTE", None)
     text = job_text(job_id, jobspec)
     path = attributes.get("jobid-path") or "/"

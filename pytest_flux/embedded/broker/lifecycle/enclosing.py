@@ -67,7 +67,8 @@ class Enclosing:
             self._socket.close()
             raise
         self._stream = Stream(reactor, self._socket, self._receive, self._lost)
-        self._rpc("clock.now", {}, self._told_time)
+        if attributes.get("clock.mode") != "shared":
+            self._rpc("clock.now", {}, self._told_time)
         request = {"id": self._jobid, "key": "R", "flags": 0}
         self._rpc("job-info.update-watch", request, self._told_resources, streaming=True)
 

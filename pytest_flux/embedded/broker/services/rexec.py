@@ -74,6 +74,11 @@ class RexecService(Service):
         """Whether any process is running."""
         return any(not process.is_complete for process in self._processes)
 
+    @property
+    def pids(self) -> list[int]:
+        """The ids of the running processes."""
+        return [process.pid for process in self._processes if not process.is_complete]
+
     def environ(self, command: Command) -> dict[str, str]:
         """The environment for a command: its own, or else the broker's. FLUX_URI always names this broker."""
         environ = dict(command.env) or self._program_environ()

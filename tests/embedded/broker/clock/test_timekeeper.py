@@ -191,8 +191,7 @@ def test_real_and_mock_jobs_depend_on_each_other(instance: FluxInstance) -> None
     assert last.info()["t_inactive"] == (begin + timedelta(hours=3)).timestamp()
 
 
-def test_an_instance_within_has_the_time_of_the_system(four: FluxInstance) -> None:
-    """Its life is as long as the job's limit, whatever year it is outside."""
+def test_an_instance_within_lives_as_long_as_its_job(four: FluxInstance) -> None:
     script = "flux run -t 30m echo inner; flux run -t 3h true"
     done = four.run(f"flux run -t 2h flux start sh -c '{script}'")
     assert done.stdout == "inner\n"
@@ -414,7 +413,7 @@ def test_the_start_is_an_attribute() -> None:
 
 @pytest.mark.parametrize("start", ["1960-06-01", "-1", "soon"])
 def test_a_start_that_cannot_be(start: str) -> None:
-    with pytest.raises(pytest_flux.InstanceError, match=f"clock.start={start}: seconds since 1970 are expected"):
+    with pytest.raises(pytest_flux.InstanceError, match=f"clock.start={start}: expected seconds since 1970"):
         pytest_flux.start(broker="embedded", clock="manual", attrs={"clock.start": start})
 
 

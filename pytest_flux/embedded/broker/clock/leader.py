@@ -1,0 +1,543 @@
+"""Rank 0 decides when virtual time moves.
+
+The clock jumps from one timer to the next, each time after a survey has shown that all brokers are idle
+(``timekeeper.py``) and that no job is being started or killed. Running processes (``system/activity.py``) affect each
+way of moving time differently:
+
+``clock.advance``
+    moves time whatever processes do. It only waits briefly for those that are still starting, so that a ``sleep``
+    in a job that was just submitted begins before the jump.
+``clock.look``
+    never waits for processes, but reports what they do. The client sets the pace (``simtime/pace.py``).
+the mode ``auto``
+    jumps by itself if all processes wait on the clock. Otherwise the clock runs in real time.
+
+**Order of requests.** If a test submits two jobs, the second may arrive before the first has been scheduled, and the
+order of events would depend on the speed of the machine. So while time stands still, requests to the job manager are
+queued, and each is processed once the previous one has had all its effects. Requests are not queued while processes
+run, because a task may have to submit a job before it can react to a signal.
+"""
+
+from __future__ import annotations
+
+import errno
+import itertools
+import os
+from collections import deque
+from collections.abc import Callable, Sequence
+
+from pytest_flux.embedded.broker.clock.listener import Channel, ClockListener
+from pytest_flux.embedded.broker.clock.nested import NestedInstance
+from pytest_flux.embedded.broker.clock.sleepers import Sleepers
+from pytest_flux.embedded.broker.clock.start import MODES
+from pytest_flux.embedded.broker.clock.timekeeper import Report, Timekeeper, Workload, earliest, merge
+from pytest_flux.protocol.errors import FluxError
+from pytest_flux.protocol.record import NamedTuple
+from pytest_flux.reactor.virtual_clock import MICROSECONDS, VirtualClock
+from pytest_flux.system import clock_socket
+from pytest_flux.system.activity import RESTING, WORKING, Activity, ProcessWatch
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from typing import Any
+
+    from pytest_flux.embedded.broker.core.attributes import Attributes
+    from pytest_flux.embedded.broker.core.router import Router
+    from pytest_flux.embedded.broker.core.service import Request
+    from pytest_flux.embedded.broker.overlay.overlay import Overlay
+    from pytest_flux.embedded.broker.overlay.peers import Child
+    from pytest_flux.protocol.message import Message
+    from pytest_flux.reactor.clock import Timer
+    from pytest_flux.reactor.reactor import Reactor
+
+_PATIENCE = 2.0
+"""Real seconds that the clock waits for a helper, and that a queued request waits for all brokers to be idle."""
+
+_STARTUP_PATIENCE = 10.0
+"""Real seconds that ``advance`` waits for processes that are starting."""
+
+_SHORTEST_PAUSE, _LONGEST_PAUSE = 0.001, 0.05
+"""Real seconds between two looks at the processes. The pause grows while they stay active."""
+
+_ORDERED = ("job-ingest", "job-manager")
+"""The services whose requests are processed one by one while time stands still."""
+
+_CHANGING = (*_ORDERED, "resource", "sched")
+"""The services whose requests may change what a client sees of the instance."""
+
+
+class Look(NamedTuple):
+    """The arguments of ``clock.look``."""
+
+    programs: Sequence[int]
+    ignored: Sequence[int]
+    is_first: bool
+
+
+class Advance:
+    """A client's request to process everything that is due, and then to move time.
+
+    ``goal`` is in microseconds since the start of the clock, and ``by`` is relative to the time at which the request
+    is processed. With ``is_step``, time moves to the next timer unless that is after the goal.
+    """
+
+    def __init__(
+        self,
+        request: Request,
+        answered: Callable[[Request], None],
+        goal: int | None = None,
+        *,
+        by: int | None = None,
+        is_step: bool = False,
+        look: Look | None = None,
+    ) -> None:
+        self.request = request
+        self.answered = answered
+        self.goal = goal
+        self.by = by
+        self.is_step = is_step
+        self.has_stepped = False
+        self.look = look
+
+
+class LeadingTimekeeper(Timekeeper):
+    """The timekeeper of rank 0 of the outermost instance."""
+
+    def __init__(
+        self,
+        clock: VirtualClock,
+        reactor: Reactor,
+        router: Router,
+        overlay: Overlay,
+        attributes: Attributes,
+        workload: Workload,
+    ) -> None:
+        super().__init__(clock, reactor, router, overlay, attributes, workload)
+        self._advances: deque[Advance] = deque()
+        self._calls: list[Callable[[], None]] = []
+        self._requests: deque[Message] = deque()
+        self._is_passing = False
+        self._timeout: Timer | None = None
+        self._slow: set[object] = set()
+        self._patience: Timer | None = None
+        # Requests of clients that have stopped time.
+        self._stops: set[Request] = set()
+        # Requests of clients that want to stop time, with the argument ``after`` of :meth:`guard`.
+        self._guards: dict[Request, int] = {}
+        # Requests of clients that move time themselves: see :meth:`drive`.
+        self._drivers: set[Request] = set()
+        self._has_news = True
+        self._is_settled = False
+        self._settled_moves = 0
+        self._listener: ClockListener | None = None
+        self._sleepers = Sleepers(reactor, self._is_stuck)
+        self._delays_sleepers = False
+        # In surveys, nested instances are children with negative numbers.
+        self._nested: dict[int, NestedInstance] = {}
+        self._numbers = itertools.count(-1, -1)
+        self._watch = ProcessWatch()
+        self._next_look: Timer | None = None
+        self._active_since: float | None = None
+
+    # -- sleeping processes and nested instances
+
+    def listen(self, path: str) -> None:
+        """Open the clock socket, and publish its path to the programs that brokers start. Raises OSError."""
+        self._listener = ClockListener(self._reactor, path, self._serve)
+        os.environ[clock_socket.VARIABLE] = path
+
+    def close(self) -> None:
+        """Close the clock socket."""
+        if self._listener is not None:
+            self._listener.close()
+            self._listener = None
+
+    def _serve(self, channel: Channel, request: dict[str, Any]) -> None:
+        if "sleep" in request:
+            self._sleepers.add(channel, int(request["pid"]), request["sleep"], or_real=request["or_real"])
+        elif "join" in request:
+            number = next(self._numbers)
+
+            def leave() -> None:
+                del self._nested[number]
+                self.note_change()
+
+            self._nested[number] = NestedInstance(channel, self.note_change, leave)
+            self._send_state(number)
+            self.note_change()
+        else:
+            channel.send(round(self.clock.time() * MICROSECONDS))
+
+    def _children(self) -> list[int]:
+        return [*self._overlay.online, *self._nested]
+
+    def _send_state(self, child: int, answered: Callable[[Report], None] | None = None) -> None:
+        if child < 0:
+            self._nested[child].send_state(self._state(), answered)
+        else:
+            super()._send_state(child, answered)
+
+    def _is_stuck(self) -> bool:
+        """Whether time will not move for now: nobody drives the clock, or it waits for a job that is being killed."""
+        is_driven = bool(self._drivers or self._advances) or self._is_auto
+        is_held = not self._is_on or self._workload.unsettled() or any(each.unsettled for each in self._reports)
+        return is_held or not is_driven
+
+    # -- the mode
+
+    @property
+    def mode(self) -> str:
+        """The mode of the clock: ``manual`` or ``auto``."""
+        return self._attributes.get("clock.mode") or ""
+
+    @property
+    def _is_auto(self) -> bool:
+        return not self._drivers and self.mode == "auto"
+
+    def set_mode(self, mode: str) -> None:
+        """Change the mode. FluxError EINVAL for an unknown mode."""
+        if mode not in MODES:
+            raise FluxError(errno.EINVAL, f"invalid clock mode {mode!r}: expected {' or '.join(MODES)}")
+        self._take_requests()
+        self._attributes.set("clock.mode", mode)
+        if self._is_on:
+            # Stop the clock only in the state "run": a clock that stands still would delay the shutdown.
+            self.clock.stop()
+        self._send_state_to_all()
+        self._reactor.stir()
+
+    def drive(self, request: Request) -> None:
+        """Leave it to a client to move time, even in the mode ``auto``, until :meth:`let_go`."""
+        self._drivers.add(request)
+        if self._is_on:
+            self._halt()
+
+    # -- the order of requests
+
+    def put_off(self, message: Message) -> bool:
+        """Queue a request if previous requests have not had all their effects yet. Return whether it was queued."""
+        is_own = message.routes == [self._router.uuid]
+        service = (message.topic or "").partition(".")[0]
+        self._has_news = self._has_news or service in _CHANGING
+        if is_own or self._is_passing or not self._is_on or service not in _ORDERED:
+            return False
+        if self._is_auto or self._is_busy:
+            self._take_requests()
+            return False
+        self._requests.append(message)
+        if len(self._requests) == 1:
+            self._wait_for_rest()
+        self._reactor.stir()
+        return True
+
+    def _wait_for_rest(self) -> None:
+        # A suspended rank never becomes idle, so the queued requests are processed anyway after a while.
+        self._timeout = self._reactor.call_later(_PATIENCE, self._take_requests)
+
+    def _take_requests(self) -> None:
+        while self._requests:
+            self._take_request()
+
+    def _take_request(self) -> None:
+        if self._timeout is not None:
+            self._timeout.cancel()
+        message = self._requests.popleft()
+        if self._requests:
+            self._wait_for_rest()
+        self._is_passing = True
+        try:
+            self._router.request(message)
+        finally:
+            self._is_passing = False
+        self._reactor.stir()
+
+    # -- requests of clients
+
+    def _release(self) -> None:
+        self._take_requests()
+        while self._advances:
+            advance = self._advances.popleft()
+            advance.request.error(errno.ECANCELED, "time cannot be moved because the instance is shutting down")
+            advance.answered(advance.request)
+        super()._release()
+
+    def add(self, advance: Advance) -> None:
+        """Queue a request to move time. FluxError EAGAIN if the instance is not in the state "run"."""
+        if not self._is_on:
+            raise FluxError(errno.EAGAIN, "time can only be moved while the instance is in the state 'run'")
+        self._advances.append(advance)
+        self._delays_sleepers = False
+        if (advance.look is not None and advance.look.programs) or self._is_busy:
+            self._look_again()
+        self._reactor.stir()
+
+    def drop(self, request: Request) -> None:
+        """Drop the request of a client that has disconnected."""
+        self._advances = deque(advance for advance in self._advances if advance.request is not request)
+
+    def call_at_rest(self, callback: Callable[[], None]) -> None:
+        """Call ``callback`` once everything that is due now has happened. Time does not move before that."""
+        self._calls.append(callback)
+        self._reactor.stir()
+
+    def _make_calls(self) -> None:
+        calls, self._calls = self._calls, []
+        for callback in calls:
+            self._reactor.call(callback)
+        if calls:
+            self._reactor.stir()
+
+    def guard(self, request: Request, after: int) -> None:
+        """Stop time for a client (:meth:`stop_time`) after the first event that is later than ``after``.
+
+        An event is a timer that is due, or a request that may change the instance.
+        """
+        self._guards[request] = after
+        self._reactor.stir()
+
+    def stop_time(self, request: Request) -> None:
+        """Answer a request. From now on time stands still, until the request is passed to :meth:`let_go`."""
+        self._guards.pop(request, None)
+        if request in self._stops:
+            return
+        self._stops.add(request)
+        self._halt()
+        for advance in self._advances:
+            if advance.look is not None:
+                # The client that stops time may cause events, so the goal of a look may be too late now.
+                advance.goal = None
+        request.respond(self.describe())
+
+    def let_go(self, request: Request) -> None:
+        """Undo :meth:`guard`, :meth:`stop_time` and :meth:`drive`."""
+        self._guards.pop(request, None)
+        self._stops.discard(request)
+        if request in self._drivers:
+            self._drivers.remove(request)
+            self._delays_sleepers = False
+        if self._is_busy:
+            self._look_again()
+        self._reactor.stir()
+
+    def describe(self) -> dict[str, Any]:
+        """The answer to ``clock.now``."""
+        asked = self._asked if self._surveyed is not None else ()
+        return {
+            "now": self.clock.time(),
+            "mode": self.mode,
+            "running": self.clock.is_running,
+            "busy": self._is_busy,
+            "waiting": sorted(child for child in asked if child >= 0),
+            "nested": any(child < 0 for child in asked),
+            "unsettled": self._workload.unsettled(),
+        }
+
+    # -- surveys
+
+    def note_change(self) -> None:
+        """Called when the last survey is outdated: a process has started or exited, or there is an earlier timer."""
+        self._is_settled = False
+
+    def _child_changed(self, child: Child) -> None:
+        self._is_settled = False
+        super()._child_changed(child)
+
+    def _begin_survey(self) -> None:
+        moves = self._moves
+        self._is_settled = True
+
+        def surveyed(report: Report) -> None:
+            # If a change was reported during the survey, another survey is needed.
+            self._is_settled = self._is_settled and not report.moved
+            self._settled_moves = moves
+            self._at_rest()
+
+        self.survey(surveyed)
+
+    @property
+    def _has_children(self) -> bool:
+        return bool(self._overlay.online or self._nested)
+
+    @property
+    def _reports(self) -> Sequence[Report]:
+        """The answers of the children to the last survey."""
+        return self._answers if self._has_children else ()
+
+    @property
+    def _is_busy(self) -> bool:
+        """Whether processes exist here or, according to the last survey, in the subtree."""
+        return self._workload.busy() or (self._is_settled and any(each.busy for each in self._reports))
+
+    def _next(self) -> int | None:
+        return earliest(self.clock.due(), *(each.due for each in self._reports))
+
+    # -- moving time
+
+    def _at_rest(self) -> None:
+        if self._sleepers.are_due and self.clock.is_running:
+            self._sleepers.wake_due()
+        must_wake = self._sleepers.are_due and not self._delays_sleepers
+        if not self._is_on or not (self._advances or self._calls or self._requests or self._is_auto or must_wake):
+            return
+        if self._is_auto and not self._advances and self._workload.busy() and not self._may_jump_over_processes:
+            if not self._stops:
+                self._let_run()
+            self._make_calls()
+        elif self._has_children and not (self._is_settled and self._moves == self._settled_moves):
+            self._begin_survey()
+        elif self._requests:
+            self._take_request()
+        elif self._calls:
+            if not self._workload.unsettled():
+                self._make_calls()
+        elif self._stops:
+            return
+        elif must_wake:
+            # All brokers know the time by now, so none of them records what the processes do with an earlier time.
+            self._sleepers.wake_due()
+            self._look_again()
+            self._reactor.stir()
+        elif self._advances:
+            self._fulfil(self._advances[0])
+        else:
+            self._move_by_itself()
+
+    @property
+    def _may_jump_over_processes(self) -> bool:
+        """Whether the mode ``auto`` should look at the processes now.
+
+        A job that runs ``sleep inf`` is no reason to look: tests use it to keep a job running for as long as they
+        like, so it must not reach its time limit immediately.
+        """
+        has_timer = self._sleepers.has_deadline or any(each.has_timer for each in self._nested.values())
+        return has_timer and self._next_look is None and not self._calls
+
+    def _move_by_itself(self) -> None:
+        if self._is_busy:
+            may_jump = self._may_jump_over_processes
+            if not may_jump or self._workload.unsettled() or self._look().state != RESTING:
+                if may_jump:
+                    self._look_later()
+                self._let_run()
+                return
+        self._active_since = None
+        self._halt()
+        due = self._next()
+        if due is not None:
+            self._step(due)
+
+    def _let_run(self) -> None:
+        if not self.clock.is_running:
+            self.clock.run()
+            self._send_state_to_all()
+
+    def _halt(self) -> None:
+        if self.clock.is_running:
+            self.clock.stop()
+            self._send_state_to_all()
+
+    def _step(self, moment: int) -> None:
+        """Move time to ``moment``, unless a client wants to stop time now."""
+        now = self.clock.state[0]
+        if self._has_news and moment > now:
+            guards = [request for request, after in self._guards.items() if after < now]
+            for request in guards:
+                self.stop_time(request)
+            if guards:
+                return
+            self._has_news = False
+        self._has_news = self._has_news or moment == self._next()
+        self.clock.move(moment)
+        if self._has_children:
+            self._begin_survey()
+        else:
+            self._reactor.stir()
+
+    def _fulfil(self, advance: Advance) -> None:
+        """Called when all brokers are idle: move time towards the goal of a request, or answer the request."""
+        self._halt()
+        if self._workload.unsettled() or self._waits_for_helpers():
+            return
+        if advance.look is None and self._waits_for_starting_processes():
+            return
+        now, due = self.clock.state[0], self._next()
+        if advance.by is not None:
+            advance.goal, advance.by = now + advance.by, None
+        if advance.is_step:
+            is_due = due is not None and (advance.goal is None or due <= advance.goal)
+            advance.is_step, advance.has_stepped = False, is_due
+            advance.goal = due if is_due else now
+        goal = now if advance.goal is None else advance.goal
+        if due is not None and due <= max(goal, now):
+            self._delays_sleepers = due == goal and advance.look is not None and advance.look.is_first
+            self._step(due)
+        elif now < goal:
+            self._step(goal)
+        else:
+            self._advances.popleft()
+            due = now if self._sleepers.are_due else due
+            answer = {**self.describe(), "next": self._seconds(due), "stepped": advance.has_stepped}
+            if advance.look is not None:
+                answer["activity"] = self._look(advance.look.programs, advance.look.ignored)._asdict()
+            advance.request.respond(answer)
+            advance.answered(advance.request)
+            self._reactor.stir()
+
+    def _seconds(self, moment: int | None) -> float | None:
+        return None if moment is None else (moment + self.clock.start) / MICROSECONDS
+
+    # -- processes
+
+    def _look(self, programs: Sequence[int] = (), ignored: Sequence[int] = ()) -> Activity:
+        """Look at all processes. The last survey must have begun after the previous look."""
+        if not programs and not self._is_busy:
+            return Activity()
+        report = merge([self._own_report(), *self._reports])
+        activity = self._watch.look(
+            [*programs, *report.roots], {*report.clients, *self._sleepers.pids}, {*ignored, *report.ignored}
+        )
+        return activity._replace(state=WORKING, is_starting=True) if report.unsettled else activity
+
+    def _look_later(self) -> None:
+        now = self._reactor.monotonic()
+        if self._active_since is None:
+            self._active_since = now
+        pause = min(_SHORTEST_PAUSE + (now - self._active_since) / 10, _LONGEST_PAUSE)
+        self._next_look = self._reactor.call_later(pause, self._look_again)
+
+    def _look_again(self) -> None:
+        if self._next_look is not None:
+            self._next_look.cancel()
+            self._next_look = None
+        self._is_settled = False
+
+    def _waits_for_starting_processes(self) -> bool:
+        if self._next_look is not None:
+            return True
+        if not self._look().is_starting:
+            self._active_since = None
+            return False
+        if self._active_since is not None and self._reactor.monotonic() - self._active_since > _STARTUP_PATIENCE:
+            return False
+        self._look_later()
+        return True
+
+    def _waits_for_helpers(self) -> bool:
+        """Wait for the commands of cron and housekeeping, because later events depend on them.
+
+        Some commands wait for time to pass themselves, so the wait for each one is limited.
+        """
+        helpers = self._workload.helpers()
+        self._slow &= helpers
+        waits = bool(helpers - self._slow)
+        if waits and self._patience is None:
+            self._patience = self._reactor.call_later(_PATIENCE, self._give_up)
+        elif not waits and self._patience is not None:
+            self._patience.cancel()
+            self._patience = None
+        return waits
+
+    def _give_up(self) -> None:
+        self._patience = None
+        self._slow = self._workload.helpers()
+        self._reactor.stir()

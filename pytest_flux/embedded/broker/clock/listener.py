@@ -1,0 +1,101 @@
+"""The clock socket of rank 0, on which processes sleep and nested instances get the time.
+
+The client side is ``system/clock_socket.py``. Each message is a line of JSON, and the first one is a request:
+
+``{"now": true}``
+    The answer is the time, in microseconds since the epoch.
+``{"sleep": SECONDS, "pid": PID, "or_real": BOOLEAN}``
+    The answer is sent when the time has passed. SECONDS is null for a sleep without end.
+``{"join": true}``
+    A nested instance follows the clock from now on: see ``nested.py``.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import os
+from collections.abc import Callable
+
+from pytest_flux.reactor.listener import listen
+from pytest_flux.reactor.pipe import LineBuffer
+from pytest_flux.reactor.stream import Stream
+from pytest_flux.system.sockets import accept, socket
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from typing import Any
+
+    from pytest_flux.reactor.reactor import Reactor
+
+_LONGEST_LINE = 1 << 22
+_RETRY = 0.1
+
+
+class Channel:
+    """A connection that carries lines of JSON. Set ``on_message`` and ``on_close``."""
+
+    def __init__(self, reactor: Reactor, connection: socket) -> None:
+        self.on_message: Callable[[dict[str, Any]], None] = lambda _: None
+        self.on_close: Callable[[], None] = lambda: None
+        self._lines = LineBuffer(_LONGEST_LINE)
+        self._stream = Stream(reactor, connection, self._receive, self.close)
+        self._is_closed = False
+
+    def send(self, value: object) -> None:
+        """Send one message."""
+        self._stream.write(json.dumps(value).encode() + b"\n")
+
+    def close(self) -> None:
+        """Close the connection, and call ``on_close`` once."""
+        if not self._is_closed:
+            self._is_closed = True
+            self._stream.close()
+            self.on_close()
+
+    def _receive(self, data: bytes) -> None:
+        try:
+            for line in self._lines.feed(data):
+                self.on_message(json.loads(line))
+        except (ValueError, TypeError, KeyError):
+            self.close()
+
+
+class ClockListener:
+    """Listens at ``path``, and calls ``on_request`` with each new channel and its first message. Raises OSError."""
+
+    def __init__(self, reactor: Reactor, path: str, on_request: Callable[[Channel, dict[str, Any]], None]) -> None:
+        self._reactor = reactor
+        self._path = path
+        self._on_request = on_request
+        self._socket = listen(path)
+        # A client can stop time, so only the instance owner may connect. The `sleep` of guests uses real time.
+        os.chmod(path, 0o700)
+        self._resume()
+
+    def _resume(self) -> None:
+        self._reactor.on_readable(self._socket.fileno(), self._accept)
+
+    def _accept(self) -> None:
+        try:
+            channel = Channel(self._reactor, accept(self._socket))
+        except BlockingIOError:
+            return
+        except OSError:
+            # Descriptors have run out. Pause, because the socket stays readable.
+            self._reactor.on_readable(self._socket.fileno(), None)
+            self._reactor.call_later(_RETRY, self._resume)
+            return
+
+        def first(message: dict[str, Any]) -> None:
+            channel.on_message = lambda _: None
+            self._on_request(channel, message)
+
+        channel.on_message = first
+
+    def close(self) -> None:
+        """Stop listening, and remove the socket."""
+        self._reactor.on_readable(self._socket.fileno(), None)
+        self._socket.close()
+        with contextlib.suppress(OSError):
+            os.unlink(self._path)

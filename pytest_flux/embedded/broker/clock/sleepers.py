@@ -1,0 +1,83 @@
+"""The processes that sleep on the instance's clock."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from pytest_flux.protocol.record import NamedTuple
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from pytest_flux.embedded.broker.clock.listener import Channel
+    from pytest_flux.reactor.clock import Timer
+    from pytest_flux.reactor.reactor import Reactor
+
+_RECHECK = 0.1
+"""Real seconds between two checks of whether an overdue ``sleep`` may end although the clock has not moved."""
+
+
+class _Sleep(NamedTuple):
+    pid: int
+    timers: dict[str, Timer]
+
+
+class Sleepers:
+    """The sleeping processes and their timers. ``is_stuck`` tells whether nobody is going to move the clock."""
+
+    def __init__(self, reactor: Reactor, is_stuck: Callable[[], bool]) -> None:
+        self._reactor = reactor
+        self._is_stuck = is_stuck
+        self._sleeps: dict[Channel, _Sleep] = {}
+        self._due: list[Callable[[], None]] = []
+
+    @property
+    def pids(self) -> list[int]:
+        """The ids of the sleeping processes."""
+        return [sleep.pid for sleep in self._sleeps.values()]
+
+    @property
+    def has_deadline(self) -> bool:
+        """Whether any process sleeps for a finite time."""
+        return any(sleep.timers for sleep in self._sleeps.values())
+
+    @property
+    def are_due(self) -> bool:
+        """Whether :meth:`wake_due` has anything to do."""
+        return bool(self._due)
+
+    def wake_due(self) -> None:
+        """Wake the processes whose time has passed."""
+        due, self._due = self._due, []
+        for wake in due:
+            wake()
+
+    def add(self, channel: Channel, pid: int, seconds: float | None, *, or_real: bool) -> None:
+        """Answer on ``channel`` after ``seconds``; never if that is None.
+
+        With ``or_real``, the sleep also ends after that much real time if the clock is stuck. So a job that runs
+        ``sleep 0.1`` finishes on a clock that the test never moves, and so does the signal handler of a job that is
+        being killed.
+        """
+        timers: dict[str, Timer] = {}
+
+        def forget() -> None:
+            self._sleeps.pop(channel, None)
+            for timer in timers.values():
+                timer.cancel()
+
+        def wake() -> None:
+            forget()
+            channel.send(True)
+
+        def overdue() -> None:
+            if self._is_stuck():
+                wake()
+            else:
+                timers["real"] = self._reactor.call_later(_RECHECK, overdue)
+
+        if seconds is not None:
+            timers["virtual"] = self._reactor.clock.call_later(seconds, lambda: self._due.append(wake))
+            if or_real:
+                timers["real"] = self._reactor.call_later(seconds, overdue)
+        self._sleeps[channel] = _Sleep(pid, timers)
+        channel.on_close = forget

@@ -1,0 +1,94 @@
+"""Which threads and callers use the time of an instance, and a wrapper for the functions that we replace."""
+
+from __future__ import annotations
+
+import sys
+import threading
+from collections.abc import Callable
+from pkgutil import resolve_name
+from typing import TYPE_CHECKING, Any
+
+from pytest_flux.system import waiting
+
+if TYPE_CHECKING:
+    from pytest_flux.simtime.follower import Follower
+    from pytest_flux.simtime.threads import FollowedThread
+
+DEBUGGERS = ("debugpy", "pydevd", "_pydevd_bundle", "_pydev_bundle")
+
+TOOLS = (
+    "_pytest",
+    "pytest",
+    "pytest_timeout",
+    "pluggy",
+    "xdist",
+    "execnet",
+    "hypothesis",
+    "time_machine",
+    *DEBUGGERS,
+)
+"""Packages that run the test or debug it. Their clocks, waits and threads stay in real time."""
+
+_REAL = frozenset((*TOOLS, "pytest_flux"))
+
+_BINDINGS = "pytest_flux.embedded.bindings"
+"""The one part of this package that uses virtual time: to the tested code, it is Flux's own Python bindings."""
+
+Place = tuple[Any, str, object]
+"""An attribute to replace: its owner, its name and its new value."""
+
+
+class _Here(threading.local):
+    thread: FollowedThread | None = None
+
+
+here = _Here()
+followers: list[Follower] = []
+"""The active follower, if there is one."""
+
+
+def current() -> FollowedThread | None:
+    """The current thread if it uses the time of an instance, otherwise None."""
+    thread = here.thread
+    return None if thread is None or thread.follower.is_over or waiting.real_time.depth else thread
+
+
+def is_real(module: str) -> bool:
+    """Whether the clocks of a module stay in real time."""
+    return module.partition(".")[0] in _REAL and not module.startswith(_BINDINGS)
+
+
+def caller(depth: int) -> str:
+    """The name of the module whose code is ``depth`` frames above the function that calls this one."""
+    try:
+        return sys._getframe(depth + 1).f_globals.get("__name__") or ""
+    except ValueError:
+        # The function is the target of _thread.start_new_thread().
+        return ""
+
+
+def before_request(topic: str) -> None:
+    """Let the instance catch up before this process sends it a request, or does anything else that it may notice."""
+    if not waiting.real_time.depth:
+        for follower in followers:
+            follower.before_request(current(), topic)
+
+
+class Builtin:
+    """A replacement for a built-in function. Like the original, it is pickled by name and never binds as a method."""
+
+    def __init__(self, original: Callable[..., Any], function: Callable[..., Any]) -> None:
+        self._function = function
+        self.__wrapped__ = original
+        for name in ("__name__", "__qualname__", "__module__", "__doc__"):
+            setattr(self, name, getattr(original, name, None))
+
+    def __call__(self, *arguments: Any, **keywords: Any) -> Any:  # noqa: ANN401
+        """Call the replacement."""
+        return self._function(*arguments, **keywords)
+
+    def __repr__(self) -> str:
+        return repr(self.__wrapped__)
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return resolve_name, (f"{self.__module__}:{self.__wrapped__.__name__}",)

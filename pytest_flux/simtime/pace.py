@@ -1,0 +1,79 @@
+"""How fast virtual time passes while something is not waiting on the instance's clock.
+
+Time may only jump when everything is resting (``system/activity.py``). Otherwise it has two speeds. At first it
+*stands still*, so that starting a process or submitting a job takes no time, and two runs have the same event logs.
+If it stood still for ever, a loop that spins until a deadline, or a task that never stops computing, would hang the
+test. So after a limit it *flows* at the speed of real time, until everything is resting again.
+"""
+
+from __future__ import annotations
+
+from pytest_flux.system import process_table
+from pytest_flux.system.activity import WAITING, Activity
+from pytest_flux.system.unpatched import time
+
+_WAITING_LIMIT = 0.1
+"""Real seconds for which time stands still during a wait that we cannot see."""
+
+_CPU_LIMIT = 2.0
+"""CPU seconds for which time stands still while a process computes. This limit does not depend on the load."""
+
+_WORKING_LIMIT = 20.0
+"""Real seconds for which time stands still during any other work, such as an endless series of short processes."""
+
+SHORTEST_PAUSE, LONGEST_PAUSE = 0.001, 0.02
+
+
+class Pace:
+    """Decides how far time may move, given a series of looks that found something working or waiting."""
+
+    def __init__(self) -> None:
+        self.reset()
+
+    def reset(self) -> None:
+        """Start again, because everything was resting or time has jumped."""
+        self.is_flowing = False
+        self.duration = 0.0
+        """Real seconds since the first look."""
+        self._last_look: float | None = None
+        self._was_waiting = False
+        self._waited = 0.0
+        self._credit = 0.0
+
+    def note(self, activity: Activity) -> None:
+        """Record the result of a look."""
+        now = time.monotonic()
+        elapsed = 0.0 if self._last_look is None else now - self._last_look
+        self._last_look = now
+        self.duration += elapsed
+        is_waiting = activity.state == WAITING
+        if self.is_flowing:
+            self._credit += elapsed
+        else:
+            self._waited += elapsed if is_waiting and self._was_waiting else 0.0
+            if self._waited > _WAITING_LIMIT or activity.cpu > _CPU_LIMIT or self.duration > _WORKING_LIMIT:
+                self.is_flowing, self._credit = True, self._waited
+        self._was_waiting = is_waiting
+
+    def skip(self) -> None:
+        """Do not count the real time until the next look."""
+        self._last_look = None
+
+    def take(self, most: float) -> float:
+        """Return the seconds by which time may move now, up to ``most``."""
+        seconds = max(min(self._credit, most), 0.0)
+        self._credit -= seconds
+        return seconds
+
+    @property
+    def pause(self) -> float:
+        """Real seconds until the next look. Most processes block soon after their start, so the first are short."""
+        return min(SHORTEST_PAUSE + self.duration / 10, LONGEST_PAUSE)
+
+
+def describe(activity: Activity) -> str:
+    """Say what keeps time from jumping."""
+    name = process_table.name_of(activity.pid) if activity.pid else ""
+    subject = f"process {activity.pid} ({name})" if name else "a thread or process"
+    predicate = "is waiting for something other than the instance" if activity.state == WAITING else "is computing"
+    return f"{subject} {predicate}"

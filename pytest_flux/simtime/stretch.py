@@ -1,0 +1,63 @@
+"""Skip polls during which nothing can have happened.
+
+A thread that polls ten times a second needs 400,000 polls for 12 hours. Such waits are lengthened while there are no
+events, and get their own length back as soon as something happens. This applies to two kinds of waits:
+
+* The idle polls of Flux's ``FluxExecutor``, always. They only look for jobs that a thread has queued, and every other
+  wait counts as an event, so the tested code cannot tell the difference.
+* With ``follow(stretch=True)``, all waits shorter than a second. They grow to a tenth of the time since the last
+  event.
+"""
+
+from __future__ import annotations
+
+import math
+
+from pytest_flux.simtime.threads import MICROSECONDS, FollowedThread
+
+EXECUTOR = "flux.job.executor"
+"""The module of FluxExecutor's threads."""
+
+_SHORT = MICROSECONDS
+
+_EXACT_POLLS = 100
+"""The number of short waits after an event that keep their length."""
+
+_LONGEST = 60 * MICROSECONDS
+
+
+class Stretcher:
+    """Computes later deadlines for threads that poll. Times are in microseconds."""
+
+    def __init__(self, now: int, *, stretches_all: bool) -> None:
+        self._stretches_all = stretches_all
+        self._last_event = now
+        self._deadlines: dict[FollowedThread, float] = {}
+
+    def note_event(self, now: int) -> None:
+        """Record that something has happened for which a thread may be polling."""
+        self._last_event = now
+        self._deadlines.clear()
+
+    def note_wait(self, thread: FollowedThread, now: int, *, is_idle_poll: bool) -> None:
+        """Record that a thread starts to wait."""
+        self._deadlines.pop(thread, None)
+        length, quiet = thread.deadline - now, now - self._last_event
+        was_idle_poll, thread.was_idle_poll = thread.was_idle_poll, is_idle_poll
+        if is_idle_poll and was_idle_poll:
+            self._deadlines[thread] = max(thread.deadline, now + min(quiet, 60 * _LONGEST))
+        elif is_idle_poll or not self._stretches_all:
+            self.note_event(now)
+        elif length < _SHORT:
+            if quiet > _EXACT_POLLS * length:
+                self._deadlines[thread] = max(thread.deadline, now + min(quiet // 10, _LONGEST))
+        elif length != math.inf or not thread.asked:
+            # Before this wait, the thread may have done something for which another thread polls. But if it waits as
+            # long as last time, it is only polling too.
+            if length == math.inf or length != thread.last_long_wait:
+                self.note_event(now)
+            thread.last_long_wait = length
+
+    def deadline_of(self, thread: FollowedThread) -> float:
+        """When to wake a thread."""
+        return self._deadlines.get(thread, thread.deadline)

@@ -1,0 +1,182 @@
+"""Decide whether a tree of processes only waits for a Flux instance, so that virtual time may jump.
+
+No system call answers this question, so we combine what the instance knows with what the OS shows. A process is
+
+*working*
+    if one of its threads is running, or if the process has run since the previous look;
+*resting*
+    if it cannot continue by itself. That holds for a client with an unanswered request to the instance (``sleep``,
+    ``flux job wait``), for the ancestors of such a client (the shell that started it), and for a process that is
+    blocked on a pipe, a child or a lock (the ``tee`` of a pipeline);
+*waiting*
+    otherwise. It waits for something that we cannot see, such as a real timer or a socket.
+
+A look at several processes is not atomic: one may wake another after we have looked at it. So a tree is resting only
+if two successive looks find the same processes with the same CPU times.
+
+Linux shows the state of each thread, the kernel function in which it is blocked, and its CPU time in nanoseconds.
+Elsewhere we only use CPU times, because psutil reports every process on macOS as running. They must then stay
+unchanged for ``QUIET`` seconds, and a process that is blocked on a pipe counts as waiting.
+"""
+
+from __future__ import annotations
+
+from pytest_flux.protocol.record import NamedTuple
+from pytest_flux.system import process_table
+from pytest_flux.system.unpatched import os, time
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Collection, Iterable
+
+RESTING, WAITING, WORKING = "resting", "waiting", "working"
+
+# The states of a thread.
+RUNNING = "running"
+PASSIVE = "passive"  # Blocked until another thread or process on this host acts.
+TIMED = "timed"  # Blocked until a real timer expires.
+BLOCKED = "blocked"  # Blocked on something else, usually in poll().
+UNKNOWN = "unknown"
+
+QUIET = 0.03
+"""Seconds without CPU use after which we assume that a thread in an unknown state is blocked."""
+
+_STARTUP_CPU = 0.5
+"""A process that has used more CPU seconds than this without blocking is computing, not merely starting."""
+
+_PASSIVE_FUNCTIONS = (b"do_wait", b"pipe_read", b"pipe_write", b"pipe_wait", b"_accept")
+"""Parts of the names of kernel functions that have no timeout."""
+
+
+class Activity(NamedTuple):
+    """The result of one look at a tree of processes."""
+
+    state: str = RESTING
+    pid: int = 0
+    """A process that is not resting."""
+    is_starting: bool = False
+    """Whether a process is active but has used little CPU time, so that it will probably block soon."""
+    cpu: float = 0.0
+    """The most CPU seconds that any process has used since it was last seen blocked."""
+
+
+class _Process(NamedTuple):
+    states: set[str]
+    cpu: float
+    children: list[int]
+
+
+class ProcessWatch:
+    """Looks at trees of processes repeatedly, and compares each look with the previous one."""
+
+    def __init__(self) -> None:
+        self._cpu: dict[int, float] = {}
+        self._cpu_when_blocked: dict[int, float] = {}
+        self._quiet_since: float | None = None
+
+    def look(self, roots: Iterable[int], clients: Collection[int], ignored: Collection[int]) -> Activity:
+        """Classify ``roots`` and their descendants.
+
+        ``clients`` have unanswered requests to the instance. Of the ``ignored`` processes, only the children count.
+        """
+        tree = _read_tree(roots)
+        relevant = {pid: process for pid, process in tree.items() if pid not in ignored}
+        previous, self._cpu = self._cpu, {pid: process.cpu for pid, process in relevant.items()}
+        running = [pid for pid, process in relevant.items() if RUNNING in process.states]
+        changed = {*running, *(pid for pid, cpu in self._cpu.items() if previous.get(pid) != cpu)}
+        has_lost = not previous.keys() <= relevant.keys()
+        if changed or has_lost or self._quiet_since is None:
+            self._quiet_since = time.monotonic()
+        unknown = [pid for pid, process in relevant.items() if UNKNOWN in process.states]
+        is_unsure = bool(unknown) and time.monotonic() - self._quiet_since < QUIET
+
+        self._cpu_when_blocked = {
+            pid: self._cpu_when_blocked.get(pid, 0.0) if is_unsure or pid in changed else cpu
+            for pid, cpu in self._cpu.items()
+        }
+        spent = [self._cpu[pid] - self._cpu_when_blocked[pid] for pid in changed]
+        is_starting = has_lost or min(spent, default=_STARTUP_CPU) < _STARTUP_CPU or (is_unsure and not changed)
+        running += [pid for pid in unknown if pid in changed]
+        if running:
+            return Activity(WORKING, running[0], is_starting, max(spent))
+        waiting = _find_waiting(tree, relevant, clients)
+        if waiting:
+            return Activity(WAITING, waiting, is_starting)
+        if changed or has_lost or is_unsure:
+            return Activity(WORKING, min(changed, default=0), is_starting=True)
+        if unknown:
+            # The caller will now wake processes, and we could not tell them from blocked ones before they have run.
+            self._quiet_since = None
+        return Activity()
+
+
+def _find_waiting(tree: dict[int, _Process], relevant: dict[int, _Process], clients: Collection[int]) -> int:
+    """Return a process that waits for something we cannot see, or 0."""
+    served: set[int] = set()
+    for pid, process in reversed(tree.items()):
+        if pid in clients or not served.isdisjoint(process.children):
+            served.add(pid)
+        if pid in relevant and (TIMED in process.states or not (pid in served or process.states <= {PASSIVE})):
+            return pid
+    return 0
+
+
+def _read_tree(roots: Iterable[int]) -> dict[int, _Process]:
+    """Read the live processes among ``roots`` and their descendants, parents before their children."""
+    children_of = process_table.children_finder()
+    read = _read_from_proc if process_table.has_proc() else _read_from_psutil
+    tree: dict[int, _Process] = {}
+    pending = list(roots)
+    for pid in pending:
+        found = None if pid in tree else read(pid)
+        if found is not None:
+            tree[pid] = _Process(*found, children_of(pid))
+            pending += tree[pid].children
+    return tree
+
+
+def _read_from_proc(pid: int) -> tuple[set[str], float] | None:
+    try:
+        threads = [read_thread(pid, int(name)) for name in os.listdir(f"/proc/{pid}/task")]
+    except OSError:
+        return None
+    alive = [thread for thread in threads if thread is not None]
+    return ({state for state, _ in alive}, sum(cpu for _, cpu in alive)) if alive else None
+
+
+def _read_from_psutil(pid: int) -> tuple[set[str], float] | None:
+    import psutil
+
+    try:
+        process = psutil.Process(pid)
+        return None if process.status() == psutil.STATUS_ZOMBIE else ({UNKNOWN}, sum(process.cpu_times()[:2]))
+    except psutil.Error:
+        return None
+
+
+def read_thread(pid: int, thread_id: int) -> tuple[str, float] | None:
+    """The state and the CPU seconds of a thread, from /proc; None if the thread has exited."""
+    path = f"{pid}/task/{thread_id}"
+    fields = process_table.read_status(path)
+    if not fields or fields[0] in (b"Z", b"X"):
+        return None
+    precise = process_table.read_file(path, "schedstat").split()
+    cpu = int(precise[0]) / 1e9 if precise else (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
+    if fields[0] in (b"R", b"D"):
+        return RUNNING, cpu
+    if fields[0] in (b"T", b"t"):
+        return PASSIVE, cpu
+    return _blocked_state(path) if precise else UNKNOWN, cpu
+
+
+def _blocked_state(path: str) -> str:
+    function = process_table.read_file(path, "wchan")
+    if function in (b"", b"0"):
+        return UNKNOWN
+    if b"nanosleep" in function:
+        return TIMED
+    if b"futex" in function:
+        # The fields are the number of the system call and its arguments. The fourth argument is the timeout.
+        timeout = process_table.read_file(path, "syscall").split()[4:5]
+        return BLOCKED if not timeout else PASSIVE if timeout == [b"0x0"] else TIMED
+    return PASSIVE if any(name in function for name in _PASSIVE_FUNCTIONS) else BLOCKED

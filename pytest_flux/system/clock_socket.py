@@ -1,0 +1,78 @@
+"""Let any process wait on the virtual clock of an instance.
+
+Rank 0 of an instance with a virtual clock listens on a socket of its own (``embedded/broker/clock/listener.py``).
+Jobs, nested instances and ``flux_instance.env`` get its path in ``PYTEST_FLUX_CLOCK``. Each message is one line of
+JSON. This is not a Flux service for two reasons: a sleeping process should start fast, so this module imports almost
+nothing, and faults that delay or disconnect Flux clients must not affect it.
+"""
+
+from __future__ import annotations
+
+import sys
+
+from pytest_flux.system.sockets import AF_UNIX, SOCK_STREAM, socket
+from pytest_flux.system.unpatched import open, os, time
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+VARIABLE = "PYTEST_FLUX_CLOCK"
+
+SLEEP_DIRECTORY = os.path.join(os.path.dirname(os.path.dirname(os.path.abspath(__file__))), "embedded/libexec/clock")
+"""The directory with our ``sleep`` command."""
+
+_FOREVER = 1e12
+_LONGEST_REAL_SLEEP = 86400.0
+
+
+def sleep_on_clock(seconds: float, *, or_real: bool = False) -> None:
+    """Block until ``seconds`` have passed on the instance's clock, or in real time if there is no such clock.
+
+    With ``or_real``, also return after that much real time if nobody is going to move the clock.
+    """
+    start = time.monotonic()
+    length = "null" if seconds >= _FOREVER else repr(float(seconds))
+    line = f'{{"sleep": {length}, "pid": {os.getpid()}, "or_real": {"true" if or_real else "false"}}}\n'
+    if seconds > 0 and not ask(line.encode()):
+        while (left := seconds - (time.monotonic() - start)) > 0:
+            time.sleep(min(left, _LONGEST_REAL_SLEEP))
+
+
+def ask(line: bytes, timeout: float | None = None) -> bytes:
+    """Send a request to the clock and return the answer, which is empty if the clock cannot be reached."""
+    connection = socket(AF_UNIX, SOCK_STREAM)
+    try:
+        connection.connect(os.environ[VARIABLE])
+        connection.settimeout(timeout)
+        connection.sendall(line)
+        return connection.recv(4096)
+    except (KeyError, OSError):
+        return b""
+    finally:
+        connection.close()
+
+
+def with_clock(environ: Mapping[str, str], broker: Mapping[str, str]) -> dict[str, str]:
+    """Return a copy of ``environ`` that uses the clock, if any, of the broker whose environment is ``broker``."""
+    result = dict(environ)
+    result.pop(VARIABLE, None)
+    if VARIABLE in broker:
+        result[VARIABLE] = broker[VARIABLE]
+        result.setdefault("PYTEST_FLUX_PYTHON", sys.executable)
+        result["PATH"] = _with_sleep(environ.get("PATH", os.defpath))
+    return result
+
+
+def _with_sleep(path: str) -> str:
+    """Put our ``sleep`` before the system's. A script of that name is ours or the user's own fake, and stays."""
+    directories = path.split(os.pathsep)
+    for index, directory in enumerate(directories):
+        try:
+            with open(os.path.join(directory, "sleep"), "rb") as file:
+                if file.read(2) == b"#!":
+                    break
+        except (OSError, ValueError):
+            continue
+        return os.pathsep.join([*directories[:index], SLEEP_DIRECTORY, *directories[index:]])
+    return path

@@ -1,0 +1,65 @@
+"""Nested instances share the clock of the outermost instance."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+
+import pytest_flux
+from pytest_flux import flux_instance
+
+instance = flux_instance(size=2, broker="embedded", clock="manual", scope="module")
+
+
+def batch(instance, tmp_path, script, options="-n1 -t1d"):
+    (tmp_path / "script").write_text(f"#!/bin/sh\n{script}\n")
+    done = instance.run(f"flux batch {options} --output={tmp_path}/out {tmp_path}/script", check=True)
+    return instance.job(done.stdout.strip())
+
+
+def finish(instance, job):
+    instance.clock.run_until(lambda: job.state == "INACTIVE")
+    info = job.info()
+    return job.wait().status, info["t_cleanup"] - info["t_run"]
+
+
+def test_inner_jobs_take_virtual_time(instance, tmp_path):
+    instance.clock.advance("5d")
+    begin = instance.clock.now().timestamp()
+    script = "flux run -N2 sleep 2h; flux run -t30m sleep inf 2>/dev/null; flux jobs -a --json"
+    job = batch(instance, tmp_path, script, "-N2 -t3h")
+    assert finish(instance, job) == ("COMPLETED", 9000)
+    inner = json.loads((tmp_path / "out").read_text())["jobs"]
+    assert sorted((each["t_run"] - begin, each["t_cleanup"] - begin, each["result"]) for each in inner) == [
+        (0, 7200, "COMPLETED"),
+        (7200, 9000, "TIMEOUT"),
+    ]
+
+
+def test_the_outer_time_limit_ends_it(instance, tmp_path):
+    job = batch(instance, tmp_path, "sleep 2h", "-n1 -t1h")
+    assert finish(instance, job) == ("TIMEOUT", 3600)
+
+
+@pytest.mark.slow
+def test_two_levels(instance, tmp_path):
+    job = batch(instance, tmp_path, "flux alloc -n1 flux run --mock=1h true; flux clock advance 1h")
+    assert finish(instance, job) == ("FAILED", 3600)
+    assert "only the outermost instance can move the clock" in (tmp_path / "out").read_text()
+
+
+@pytest.mark.slow
+def test_time_goes_on_after_a_nested_instance_is_killed(instance, tmp_path):
+    job = batch(instance, tmp_path, "flux run sleep 2h")
+    instance.clock.advance("1h")
+    job.kill(9)
+    assert finish(instance, job) == ("FAILED", 3600)
+
+
+@pytest.mark.slow
+def test_auto(tmp_path):
+    with pytest_flux.start(broker="embedded", clock="auto") as instance:
+        job = batch(instance, tmp_path, "flux run sleep 2h; flux run --mock=2h true", "-n1 -t5h")
+        assert job.wait() == 0
+        assert 4 * 3600 < job.info()["t_cleanup"] - job.info()["t_run"] < 4 * 3600 + 300
