@@ -10,6 +10,7 @@ import sys
 from collections.abc import Callable, Sequence
 from functools import partial
 
+from pytest_flux import pedantic
 from pytest_flux.embedded.broker.boot import recovery
 from pytest_flux.embedded.broker.boot.boot import BootError, bootstrap
 from pytest_flux.embedded.broker.boot.start_up import (
@@ -28,6 +29,8 @@ from pytest_flux.embedded.broker.core.log import BrokerLog
 from pytest_flux.embedded.broker.lazy_services import preload
 from pytest_flux.embedded.broker.lifecycle.runat import extra_scripts, load_crontabs
 from pytest_flux.embedded.broker.modules.table import Modules
+from pytest_flux.pedantic.reporter import Reporter
+from pytest_flux.pedantic.setup import attach
 from pytest_flux.protocol import schedulers
 from pytest_flux.protocol.duration import parse_duration
 from pytest_flux.protocol.errors import FluxError
@@ -190,6 +193,8 @@ def _die_at_once() -> list[int]:
 
 
 def _create(attributes: Attributes, options: Options, log: BrokerLog, clock: Clock, cleanup: Cleanups) -> Broker:
+    reporter = Reporter(attributes)
+    pedantic.report = reporter.report
     config = configure(attributes, options)
     raise_open_files()
     attributes.set("broker.starttime", f"{clock.time():.2f}")
@@ -199,11 +204,13 @@ def _create(attributes: Attributes, options: Options, log: BrokerLog, clock: Clo
     cleanup.append(boot.close)
     log.write(LOG_INFO, f"boot: rank={boot.rank} size={boot.size}")
     try:
-        return _make(attributes, options, log, config, boot, Reactor(clock), cleanup)
+        broker = _make(attributes, options, log, config, boot, Reactor(clock), cleanup)
     except StartError as error:
         log.write(LOG_CRIT, str(error))
         boot.give_up()
         raise SystemExit(1) from None
+    reporter.begin(boot.rank)
+    return broker
 
 
 def _make(
@@ -242,6 +249,7 @@ def _make(
             _check_tables(config, boot.size, log, is_new=_is_new(attributes))
         create_directories(attributes, boot.rank, log, cleanup)
         broker = Broker(reactor, attributes, config, log, boot, modules)
+        attach(broker)
     except FluxError as error:
         raise StartError(str(error.text or error.strerror)) from None
     except ValueError as error:

@@ -14,6 +14,7 @@ import errno
 import os
 from collections.abc import Callable, Mapping
 
+from pytest_flux import pedantic
 from pytest_flux.embedded.broker.boot.recovery import is_recovery, place
 from pytest_flux.embedded.broker.core import defaults
 from pytest_flux.embedded.broker.modules.table import Arguments, ModuleConfig, Modules
@@ -392,6 +393,8 @@ class Subsystems:
     @property
     def is_settled(self) -> bool:
         """Whether no job is being started or killed at the moment."""
+        if pedantic.races is not None and pedantic.races.holds_steps:
+            return False
         return self._executor is None or self._executor.is_settled
 
     def shell_pids(self, *, spare: bool) -> list[int]:

@@ -423,7 +423,7 @@ class LeadingTimekeeper(Timekeeper):
         self._active_since = None
         self._halt()
         due = self._next()
-        if due is not None:
+        if due is not None and not self._workload.unsettled():
             self._step(due)
 
     def _let_run(self) -> None:
