@@ -80,7 +80,7 @@ DIFFERENCES = {
     ),
     "log-stderr-level is a number": Difference(STRICT, "A non-numeric `log-stderr-level` is rejected."),
     "groups are known at once": Difference(
-        UNDETECTED, "Broker groups are updated before a join returns.", "Updated later."
+        RACE, "Broker groups are updated before a join returns.", "Updated later."
     ),
     "no auxiliary channels": Difference(STRICT, "`rexec.exec` has no auxiliary channels.", lost="t0005-rexec 18-21"),
     "modules are built in": Difference(
@@ -210,7 +210,7 @@ DIFFERENCES = {
     ),
     "virtual queues": Difference(LENIENT, "A queue may have a `parent`.", "Rejected.", until="0.88"),
     "jobs do not notice that job-exec is gone": Difference(
-        LENIENT, "Jobs survive the removal of job-exec.", "Killed."
+        LENIENT, "Jobs survive the removal of job-exec.", "They are lost."
     ),
     "logs are followed to their end": Difference(
         LENIENT, "`flux job eventlog --follow -p exec` succeeds.", "Fails when the log ends.", until="0.88"
@@ -273,7 +273,7 @@ DIFFERENCES = {
         lost="t2602 3",
     ),
     "shells have their logs at once": Difference(
-        LENIENT, "`guest.output` can be watched as soon as a job starts.", "ENOENT before `shell.init`."
+        RACE, "`guest.output` can be watched as soon as a job starts.", "ENOENT before `shell.init`."
     ),
     "waits for events of a key that has none": Difference(
         STRICT, "`flux job wait-event -p` rejects keys that are not eventlogs."
@@ -300,6 +300,26 @@ DIFFERENCES = {
     "ambiguous files are rejected": Difference(
         STRICT, "Files that flux-core silently misreads are rejected, such as a `-t 2 h` directive."
     ),
+    "ignored settings": Difference(
+        LENIENT, "Settings for systemd, modprobe, shell plugins and ZeroMQ are ignored.", "Acts on them."
+    ),
+    "numbers in the environment": Difference(
+        LENIENT, "A jobspec's environment may contain numbers.", "They become `(null)`."
+    ),
+    "standard streams are pipes": Difference(
+        LENIENT,
+        "Tasks can open `/dev/stderr`. (Only reported for commands and batch scripts that mention it.)",
+        "Fails.",
+    ),
+    "jobs are scheduled at once": Difference(RACE, "A job has R as soon as it is submitted."),
+    "eventlogs are committed at once": Difference(
+        RACE, "The eventlog is up to date after `submit`, `cancel` and `wait`."
+    ),
+    "tasks start at once": Difference(RACE, "Tasks get signals as soon as `start` is logged."),
+    "output is committed at once": Difference(RACE, "Output is readable as soon as it is written."),
+    "jobs are inactive at once": Difference(RACE, "A job is inactive as soon as `finish` is logged."),
+    "all ranks see commits at once": Difference(RACE, "Every rank sees a commit as soon as it returns."),
+    "nested services are up at once": Difference(RACE, "A nested instance is usable as soon as its URI is known."),
 }
 
 _SYSTEM_ONLY = [re.compile(pattern) for difference in DIFFERENCES.values() for pattern in difference.system_only]
