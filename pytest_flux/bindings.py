@@ -17,10 +17,16 @@ import contextlib
 import functools
 import sys
 import warnings
+from importlib import import_module
 
 from pytest_flux.protocol.release import FOLLOWED, parse_release
 from pytest_flux.system import python_path
 from pytest_flux.system.unpatched import os
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Mapping, Sequence
+    from types import ModuleType
 
 FLUX_PYTHON = FOLLOWED.rpartition(".")[0]
 """The newest release of `flux-python` with which this replacement was tested."""
@@ -36,6 +42,33 @@ class NewerFluxPythonWarning(UserWarning):
 def directory() -> str:
     """The directory with our ``_flux``, for PYTHONPATH."""
     return python_path.stand_in()
+
+
+def installed_directories(environ: Mapping[str, str]) -> list[str]:
+    """The directory with an installed Flux's bindings, if this Python can use them. ``environ`` is its instance's.
+
+    Flux links its bindings into a directory next to its modules, so that they need not be on Python's own path.
+    """
+    from importlib import util
+
+    name = f"python{sys.version_info.major}.{sys.version_info.minor}"
+    for modules in filter(None, environ.get("FLUX_MODULE_PATH", "").split(":")):
+        place = os.path.join(os.path.dirname(modules), name)
+        if os.path.isdir(os.path.join(place, "_flux")) and all(map(util.find_spec, ("cffi", "yaml"))):
+            return [place]
+    return []
+
+
+def import_flux(places: Sequence[str]) -> ModuleType:
+    """Import `flux` from an instance's directories, or else on top of our ``_flux``. Raises ImportError."""
+    if "flux" not in sys.modules:
+        if directory() not in places:
+            sys.path[:0] = [place for place in places if place not in sys.path]
+            forget_failed_import()
+            with contextlib.suppress(ImportError):
+                return import_module("flux")
+        enable()
+    return import_module("flux")
 
 
 def check() -> str:

@@ -15,6 +15,7 @@ from pytest_flux.client.control_connection import SPARE
 from pytest_flux.client.hints import Hinting
 from pytest_flux.client.job_follow import JobText, check_event
 from pytest_flux.client.jobs import job_id
+from pytest_flux.instance import job_sync
 from pytest_flux.instance.job import OTHER_NAMES, JobLookupError
 from pytest_flux.instance.submission import Submission
 from pytest_flux.protocol.errors import FluxError
@@ -75,7 +76,12 @@ class AsyncJob(Hinting):
         return result.returncode if result.state == "INACTIVE" else None
 
     async def _so_far(self) -> JobResult:
-        return await (await self._instance.client()).so_far(self.id)
+        client = await self._instance.client()
+        result = await client.so_far(self.id)
+        if result.state != "NEW":
+            return result
+        await client.wait_state(self.id, "ACTIVE")
+        return await client.so_far(self.id)
 
     @overload
     async def wait(self, state: None = None) -> JobResult: ...
@@ -94,6 +100,8 @@ class AsyncJob(Hinting):
             await (await self._instance.client()).wait_state(self.id, state)
         except LookupError as error:
             raise await self._unfulfilled(error) from None
+        if job_sync.is_run(state):
+            await self._instance.call(lambda flux: flux.job(self.id).wait(state))
         return None
 
     async def result(self) -> JobResult:
@@ -131,12 +139,12 @@ class AsyncJob(Hinting):
         return JobLookupError(f"job {self.f58}: {reason}\n{await self.story()}")
 
     async def cancel(self, note: str | None = None) -> None:
-        """Cancel the job."""
-        await (await self._instance.client()).cancel(self.id, note)
+        """Cancel the job, and wait until its status is CANCELED, as :meth:`Job.cancel` does."""
+        await self._instance.call(lambda flux: flux.job(self.id).cancel(note))
 
     async def kill(self, signum: int | str = 15) -> None:
-        """Send a signal to every task."""
-        await (await self._instance.client()).kill(self.id, signum)
+        """Send a signal to every task, once all of them have started."""
+        await self._instance.call(lambda flux: flux.job(self.id).kill(signum))
 
     async def info(self) -> dict[str, Any]:
         """The job's attributes from the service `job-list`: ``name``, ``nodelist``, ``t_run``, ..."""

@@ -8,9 +8,10 @@ from typing import TYPE_CHECKING, Any, SupportsIndex, overload
 from pytest_flux.client.hints import Hinting
 from pytest_flux.client.jobs import signal_number
 from pytest_flux.instance.log import LogText, by_writer
+from pytest_flux.launcher.engine import find_engine
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.system import process_table, waiting
-from pytest_flux.system.unpatched import signal
+from pytest_flux.system.unpatched import os, signal
 
 if TYPE_CHECKING:
     from pytest_flux.client.timeouts import Timeout
@@ -100,7 +101,13 @@ class BrokerHandle(Hinting):
         self._lifecycle.suspended.discard(self.rank)
 
     def start(self) -> None:
-        """Start the broker again after :meth:`kill`. Raises FluxError EEXIST if it is running."""
+        """Start the broker again after :meth:`kill`. Raises FluxError EEXIST if it is running.
+
+        A real broker can rejoin its instance only with ``personality="system"``; otherwise the error is ENOTSUP.
+        """
+        if not self._can_rejoin() and (self.rank in self._lifecycle.killed or not self.is_running):
+            text = 'a real broker that was bootstrapped over PMI cannot rejoin its instance: use personality="system"'
+            raise FluxError(errno.ENOTSUP, f"cannot restart broker {self.rank}: {text}")
         if self.rank in self._lifecycle.killed:
             # Wait for the end of the killed broker: until then, it cannot be started again.
             self.wait()
@@ -111,6 +118,13 @@ class BrokerHandle(Hinting):
                 raise
             raise FluxError(errno.EEXIST, f"broker {self.rank} runs already (pid {self.pid})") from None
         self._lifecycle.killed.discard(self.rank)
+
+    def _can_rejoin(self) -> bool:
+        """Whether a new broker process would be admitted. Over PMI, each real one has a key that only it knows."""
+        settings = self._lifecycle.settings
+        if settings.personality == "system" or not self._lifecycle.can_be_restored:
+            return True
+        return find_engine(settings.broker, os.environ, rehearsal=True).kind == "embedded"
 
     def wait(self, timeout: Timeout | None = None) -> int:
         """Wait until the broker ends, and return its exit code, 128 + n for signal n. Raises TimeoutError."""

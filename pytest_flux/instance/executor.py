@@ -33,7 +33,7 @@ def open_executor(instance: FluxInstance) -> Iterator[Any]:
     def cancel(future: Any) -> None:  # noqa: ANN401
         # Ignore errors: the job may already have ended.
         with contextlib.suppress(FluxError, RuntimeError):
-            instance.job(int(future.jobid())).cancel()
+            instance.client.jobs.cancel(int(future.jobid()))
 
     executor = Executor(handle_args=(instance.uri,))
     try:

@@ -251,7 +251,7 @@ class FluxInstance(Hinting):
     def environ(self) -> Iterator[None]:
         """Within a with statement, set ``os.environ`` to :attr:`env`, for tested code that runs in this process.
 
-        If the instance is embedded, ``import flux`` then finds our replacement for libflux.
+        ``import flux`` then finds the bindings of the installed Flux, or our replacement for libflux.
         """
         before, inside = dict(os.environ), self.env
         changed = [name for name in before.keys() | inside.keys() if before.get(name) != inside.get(name)]
@@ -292,10 +292,11 @@ class FluxInstance(Hinting):
         return Program(self, name, function, how)
 
     def _python_path(self) -> list[str]:
-        """Directories that the instance adds to PYTHONPATH; none if it runs on an installed Flux."""
+        """The directories that make ``import flux`` work with this instance."""
         inside = self.env
         places = inside.get("PYTHONPATH", "").split(os.pathsep)
-        return [place for place in python_path.directories(inside) if place in places]
+        ours = [place for place in python_path.directories(inside) if place in places]
+        return ours or bindings.installed_directories(inside)
 
     def run(
         self,
@@ -501,9 +502,7 @@ class FluxInstance(Hinting):
     def handle(self) -> Any:  # noqa: ANN401 - flux.Flux has no types
         """A ``flux.Flux`` of Flux's own Python bindings. If they cannot be imported, the test is skipped."""
         try:
-            if self._python_path() and "flux" not in sys.modules:
-                bindings.enable()
-            import flux
+            flux = bindings.import_flux(self._python_path())
         except ImportError as error:
             raise BindingsError(f"no Python bindings of Flux: `import flux` says {error}") from None
         return flux.Flux(self.uri)

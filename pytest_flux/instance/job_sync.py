@@ -50,9 +50,14 @@ def info(flux: Flux, jobid: int, timeout: float) -> dict[str, Any]:
         return with_names(flux.rpc("job-list.list-id", request).get(timeout)["job"])
 
 
+def is_run(state: str) -> bool:
+    """Whether a wait for this state is a wait for the job to run."""
+    return state.upper() in ("RUN", "R", "RUNNING")
+
+
 def settle(flux: Flux, jobid: int, state: str, timeout: Timeout | None) -> None:
     """Finish a wait for ``state``: in RUN, give the tasks up to GRACE seconds, or ``timeout``, to start."""
-    if state.upper() in ("RUN", "R", "RUNNING"):
+    if is_run(state):
         with waiting.real_time, suppress(TimeoutError):
             _wait_for_tasks(flux, jobid, GRACE if timeout is None else min(GRACE, to_seconds(timeout)))
 

@@ -426,8 +426,13 @@ class Lifecycle:
             self._clients.popitem()[1].close()
 
     def job_environ(self, environ: Mapping[str, str]) -> dict[str, str]:
-        """Return ``environ`` with the variables that let jobs find stand-in programs and report their inner jobs."""
+        """Return ``environ`` with the variables that jobs need for stand-in programs and nested instances."""
         result = dict(environ)
+        if self.settings.scheduler or (self._preparation is not None and self._preparation.spec.scheduler):
+            from pytest_flux.launcher.scheduler import SCHEDULER_VARIABLES
+
+            inside = self.variables()
+            result.update({name: inside[name] for name in SCHEDULER_VARIABLES if name in inside})
         self.history.add_to(result)
         for program in self.programs:
             program.add_to(result)

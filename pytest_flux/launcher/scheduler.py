@@ -19,6 +19,9 @@ _DISABLED = "FLUX_MODPROBE_DISABLE"
 # Before `flux modprobe` (flux-core 0.77), Fluxion was loaded by an rc1 script that reads these.
 _SWITCHES = ("FLUXION_RESOURCE_RC_NOOP", "FLUXION_QMANAGER_RC_NOOP")
 
+SCHEDULER_VARIABLES = (VARIABLE, _DISABLED, *_SWITCHES)
+"""The variables that a job needs in order to start an instance with the same scheduler."""
+
 
 def has_fluxion(engine: Engine, environ: Mapping[str, str]) -> bool:
     """Whether an installed Flux has Fluxion's modules."""

@@ -25,7 +25,7 @@ def instance(engine: Engine, tmp_path: Path) -> Iterator[pytest_flux.FluxInstanc
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("PATH", engine.environ()["PATH"])
         conf = {"job-manager": {"housekeeping": table}}
-        with pytest_flux.start(size=2, broker=engine.name, conf=conf) as started:
+        with pytest_flux.start(size=2, broker=engine.name, scheduler="simple", conf=conf) as started:
             yield started
 
 

@@ -19,7 +19,9 @@ def instance(engine: Engine) -> Iterator[pytest_flux.FluxInstance]:
     """An instance with configured resources."""
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("PATH", engine.environ()["PATH"])
-        with pytest_flux.start(broker=engine.name, conf=CONF) as started:
+        with pytest_flux.start(broker=engine.name, scheduler="simple", conf=CONF) as started:
+            # Not in a test: flux-core starts a process that validates jobs, which stays for a while.
+            started.submit(["true"]).result()
             yield started
 
 
@@ -86,7 +88,7 @@ def test_a_virtual_queue_is_shown_with_its_parent(engine: Engine) -> None:
     queues = {"batch": {"policy": {"limits": {"duration": "1h"}}}, "urgent": {"parent": "batch"}}
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("PATH", engine.environ()["PATH"])
-        with pytest_flux.start(broker=engine.name, conf={**CONF, "queues": queues}) as flux:
+        with pytest_flux.start(broker=engine.name, scheduler="simple", conf={**CONF, "queues": queues}) as flux:
             jobs = [str(flux.submit(["true"], queue=name, time_limit=60).id) for name in ("batch", "urgent")]
 
             def lines(command: str, form: str) -> list[str]:
@@ -108,7 +110,7 @@ def test_a_rank_that_is_lost_before_any_job(engine: Engine) -> None:
     """Its resources are gone, although nobody has asked for them yet."""
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("PATH", engine.environ()["PATH"])
-        with pytest_flux.start(broker=engine.name, size=3) as three:
+        with pytest_flux.start(broker=engine.name, scheduler="simple", size=3) as three:
             three.brokers[2].kill()
             three.wait_status("degraded")
             job = three.submit(["true"], nodes=3, num_tasks=3, exclusive=True)

@@ -98,7 +98,7 @@ def shared(engine: Engine, request: pytest.FixtureRequest) -> Iterator[FluxInsta
         request.getfixturevalue("flux_python")
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("PATH", engine.environ()["PATH"])
-        with pytest_flux.start(size=1, broker=engine.name, exit_timeout=120) as started:
+        with pytest_flux.start(size=1, broker=engine.name, scheduler="simple", exit_timeout=120) as started:
             started.rpc("module.remove", {"name": "sched-simple"}, timeout=DEADLINE)
             yield started
 

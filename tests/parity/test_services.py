@@ -254,7 +254,7 @@ def whole(engine: Engine) -> Iterator[pytest_flux.FluxInstance]:
     """An instance with all modules, a job that has run, and one that is held."""
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("PATH", engine.environ()["PATH"])
-        with pytest_flux.start(size=2, broker=engine.name) as started:
+        with pytest_flux.start(size=2, broker=engine.name, scheduler="simple") as started:
             # Not in a test: flux-core starts a process that validates jobs, which stays for a while.
             started.submit(["true"]).result()
             started.submit(["true"], urgency=0)

@@ -35,6 +35,7 @@ from typing import TYPE_CHECKING, Any
 
 from pytest_flux.client.kvs import PRIMARY, Kvs
 from pytest_flux.client.releases import OTHER_NAMES, ask
+from pytest_flux.plugin.sharing.reloads import Loads, read_loads, reloaded, request_log
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.fluid import f58
 from pytest_flux.protocol.job_state import CANCELED, INACTIVE
@@ -83,6 +84,7 @@ class Facts:
         self.processes: dict[int, dict[int, str]] = {}
         self.config: dict[str, Any] | None = None
         self.modules: frozenset[str] = frozenset()
+        self.loads: Loads = {}
         self.namespaces: frozenset[str] = frozenset()
         self.roots: dict[str, str] = {}
         self.jobs: dict[int, dict[str, Any]] = {}
@@ -116,8 +118,10 @@ class Inquiry:
         values = {name: self._client.rpc("attr.get", {"name": name}, nodeid=0) for name in self._changeable}
         lists = {rank: self._client.rpc("rexec.list", {}, nodeid=rank) for rank in range(self._instance.size)}
         queues = {name: self._send("job-manager.queue-status", _queue(name)) for name in self._queues or []}
+        log = request_log(self._client)
         answers = {topic: self._receive(rpc) for topic, rpc in simple.items()}
         facts = _read(answers)
+        facts.loads = read_loads(log, self._timeout)
         roots = {name: self._send("kvs.getroot", _root(name)) for name in facts.namespaces}
         facts.inactive = self.inactive(answers["job-manager.stats-get"].get("inactive_jobs", 0))
         facts.attributes = dict.fromkeys(answers["attr.list"].get("names", ()), _NOT_ASKED)
@@ -202,14 +206,14 @@ _QUESTIONS: dict[str, dict[str, Any]] = {
 
 
 def _is_of_a_service(command: str) -> bool:
-    """Whether an installed Flux has started this process for itself: a job shell, or a helper of job-ingest.
+    """Whether an installed Flux has started this process for itself: a job shell, a module, or a job validator.
 
     Before 0.88, Flux's list of processes has only the first word of each command. For the helpers that is `flux`, so
     the command `flux` counts as a helper, too.
     """
     return (
         command == "flux"
-        or command.startswith("flux job-")
+        or command.startswith(("flux job-", "flux module-"))
         or command.rpartition("/")[2] in ("flux-shell", "flux-imp")
     )
 
@@ -312,6 +316,8 @@ class Baseline:
         self._states = [self._ask() if path is None else _load(path)]
         self._dead = instance.lifecycle.dead_brokers()
         self.is_due = False
+        # Modules that a fixture reloaded before it ended.
+        self._stale: list[str] = []
 
     @property
     def _state(self) -> State:
@@ -334,12 +340,14 @@ class Baseline:
         }
         adopted = State(facts, entries)
         self._states.append(adopted)
+        changed = reloaded(known.facts.modules, known.facts.loads, facts.loads)
 
         def go_back() -> None:
             position = self._states.index(adopted)
             for later in self._states[position + 1 :]:
                 later.undo(self._states[position - 1], adopted)
             del self._states[position]
+            self._stale += changed
             self.is_due = True
 
         return go_back
@@ -391,6 +399,12 @@ class Baseline:
         if facts.health != before.health:
             verdict.broken = f"the overlay is {facts.health}"
             verdict.leaks.append(verdict.broken)
+            return
+        changed = self._stale + reloaded(before.modules & facts.modules, before.loads, facts.loads)
+        if changed:
+            # A module that was reloaded again probably has its old arguments back, so that does not count as a leak.
+            verdict.leaks += [f"module {name} reloaded" for name in changed if changed.count(name) == 1]
+            verdict.broken = f"module {changed[0]} was reloaded"
             return
         has_purged = _Restoration(self._instance, before, facts, verdict.leaks).run()
         if verdict.leaks:
