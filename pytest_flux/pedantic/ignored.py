@@ -82,8 +82,9 @@ _HONOURED = {
     "broker.sd-notify": "0",
     "exec.service": "rexec",
     "modules": {"alternatives": {"sched": "sched-simple"}},
+    "tbon.tcp_user_timeout": "20s",
 }
-"""Values that describe what embedded brokers do anyway."""
+"""Values that are defaults, or that describe what embedded brokers do anyway."""
 
 _STREAMS = (b"/dev/stdin", b"/dev/stdout", b"/dev/stderr")
 

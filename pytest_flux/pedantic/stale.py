@@ -8,7 +8,7 @@ answers them from the previous root.
 
 from __future__ import annotations
 
-from pytest_flux.protocol.message import CONTROL, RESPONSE, ROLE_OWNER, encode_json
+from pytest_flux.protocol.message import CONTROL, ROLE_OWNER, encode_json
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -19,8 +19,8 @@ if TYPE_CHECKING:
     from pytest_flux.protocol.message import Message
 
 KVS = "kvs"
-_BACKGROUND = ("heartbeat.", "clock-follow.")
-"""Messages that nobody can use to tell that a commit has happened."""
+_BACKGROUND = ("heartbeat.", "clock-follow.", "kvs.")
+"""Messages that do not bring a rank up to date: those that nobody synchronizes with, and the race itself."""
 
 
 class StaleKvs:
@@ -49,9 +49,7 @@ class StaleKvs:
 
     def sent(self, direction: str, _rank: int, message: Message) -> None:
         """Trace the overlay: a message to a child would arrive after the new root."""
-        topic = message.topic or ""
-        is_own_answer = message.type == RESPONSE and topic.startswith("kvs.")
-        if direction == "tx" and message.type != CONTROL and not is_own_answer and not topic.startswith(_BACKGROUND):
+        if direction == "tx" and message.type != CONTROL and not (message.topic or "").startswith(_BACKGROUND):
             self._windows.close(KVS)
 
     def _origin(self, message: Message) -> str:

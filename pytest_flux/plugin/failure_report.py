@@ -5,6 +5,7 @@ from __future__ import annotations
 import inspect
 import sys
 from typing import TYPE_CHECKING, Any
+from weakref import WeakKeyDictionary
 
 import pytest
 
@@ -18,6 +19,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
     from pytest_flux.instance.flux_instance import FluxInstance
+    from pytest_flux.instance.log import InstanceLog
     from pytest_flux.plugin.sharing.pool import Held, Late, Pool
 
 __tracebackhide__ = is_plain
@@ -31,6 +33,8 @@ _LEAKS = pytest.StashKey[list[str]]()
 _ENDED = pytest.StashKey["dict[Held, list[tuple[str, str]]]"]()
 _KEPT = pytest.StashKey[set[str]]()
 """Directories of ``--flux-keep=all`` that have already been reported with a passing test."""
+_SCANNED: WeakKeyDictionary[InstanceLog, int] = WeakKeyDictionary()
+"""How far each log has been searched for leniencies."""
 _MAX_JOBS = 10
 _JOB_PATIENCE = 2.0
 _MOST_LOG = 100_000
@@ -129,7 +133,7 @@ def complete(pool: Pool, item: pytest.Item, report: pytest.TestReport) -> None:
         stories += jobs
         logs += _logs(held, _start_of(item, held))
     for held in dict.fromkeys((*pool.used_by(item), *item.stash.get(_ENDED, ()))):
-        summary.add(report, "lenient", pedantic.find_reports(held.instance.lifecycle.output.text(held.mark)))
+        summary.add(report, "lenient", _new_leniencies(held))
     report.sections = [*stories, *report.sections, *logs]
     if report.when == "call" and not report.failed and options.value_of(item.config, "keep") == "all":
         # List the kept directories in the summary, because pytest does not show the sections of a passing test.
@@ -138,6 +142,14 @@ def complete(pool: Pool, item: pytest.Item, report: pytest.TestReport) -> None:
         from pytest_flux.plugin import dumping
 
         dumping.complete(item, report, [(held.name, held.instance) for held in pool.used_by(item)])
+
+
+def _new_leniencies(held: Held) -> list[str]:
+    """The leniencies that an instance has reported since the test began, and that no earlier report contains."""
+    output = held.instance.lifecycle.output
+    start, end = max(held.mark, _SCANNED.get(output, 0)), output.position()
+    _SCANNED[output] = end
+    return pedantic.find_reports(output.text(start, end)) if start < end else []
 
 
 def _newly_kept(pool: Pool, item: pytest.Item) -> Iterator[str]:
