@@ -1,11 +1,18 @@
-"""Let Hypothesis generate lists of faults and their times: ``@given(pytest_flux.bad_days(size=4, within="12h"))``."""
+"""Let Hypothesis generate days with faults: ``@given(pytest_flux.bad_days(size=4, within="12h"))``.
+
+Every example and every step of shrinking costs a whole run of the test, so a day consists of only two choices. The
+first picks a fault that ends one of the first jobs, or rarely none. The second is a string with one character for
+each other fault, which indexes a table. With a list of composite faults instead, Hypothesis would spend most days on
+near copies of the previous day, and would need about twice as many runs to shrink one.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Collection
-from dataclasses import fields
+from functools import partial
 from typing import TYPE_CHECKING
 
+from pytest_flux.faults.catalog import Catalog, sample
 from pytest_flux.faults.days import SIZE, BadDay
 from pytest_flux.injection.kinds import Fault, drain, hold, kill, lose, preempt, refuse, slow, stop_queue, time_out
 from pytest_flux.simtime.clock import Delay, seconds_of
@@ -20,15 +27,19 @@ if TYPE_CHECKING:
 
     from pytest_flux.instance.settings import SettingsKeywords
 
-_KINDS: tuple[type[Fault], ...] = (drain, kill, preempt, time_out, hold, lose, stop_queue, refuse, slow)
+_KINDS: tuple[type[Fault], ...] = (kill, preempt, time_out, drain, hold, lose, stop_queue, refuse, slow)
 """The default kinds of faults. If several kinds make a test fail, Hypothesis shows the first of them."""
 
-_MINUTE, _HOUR = 60, 3600
-_SPREAD = 60
-"""Faults happen in groups. This is the longest time between the middle of a group and a fault of the group.
+_ENDING_JOBS = (kill, preempt, time_out)
 
-The unit is a minute, or a second if the faults are spread over less than an hour.
-"""
+_FIRST_JOBS = (1, 1, 1, 1, 1, 2)
+"""The jobs that the first fault of a day may end. Every test has a job 1, so that is the likeliest."""
+
+_LIKELY = 256
+"""Hypothesis takes four of five characters from the first 256 of an alphabet. All variants follow after those."""
+
+_ALPHABET, _MOST_VARIANTS = 0xF0000, 0xFFFE
+"""Private-use characters, which do not occur among the strings that Hypothesis collects from source code."""
 
 
 def bad_days(
@@ -40,48 +51,36 @@ def bad_days(
     mock: Delay | None = None,
     **settings: Unpack[SettingsKeywords],
 ) -> st.SearchStrategy[BadDay]:
-    """A strategy of Hypothesis that generates BadDay objects with up to ``most`` faults.
+    """A Hypothesis strategy that generates BadDay objects with one to ``most`` faults.
 
-    Faults begin at most ``within`` after the start, at full minutes, or at full seconds if ``within`` is less than an
-    hour. Lasting faults, such as ``drain``, end after at most three hours. A fault of a job hits one of the first
-    ``jobs`` jobs. ``faults`` selects the kinds of faults: ``faults=[drain, kill]``. By default, ``disconnect`` and
-    ``expire`` do not happen, because few tools survive them, nor does ``fill_disk``, which few tools notice. Other
-    keywords are those of ``bad_day``.
+    A fault begins at the start, when one of the first ``jobs`` jobs starts, or at a time up to ``within``. Lasting
+    faults, such as ``drain``, end after at most three hours. ``faults`` selects the kinds: ``faults=[drain, kill]``.
+    By default there is no ``disconnect`` or ``expire``, which few tools survive, and no ``fill_disk``, which few
+    tools notice. The other keywords are those of ``bad_day``.
     """
-    seconds = int(seconds_of(within))
-    unit = _MINUTE if seconds >= _HOUR else 1
-    last = seconds // unit
-    size = settings.get("size") or SIZE
-    values = {
-        "rank": st.integers(0, size - 1),
-        "job": st.integers(1, jobs),
-        "signal": st.sampled_from([9, 15]),
-        "lasts": st.sampled_from(["1h", "10m", "3h"]),
-        "by": st.sampled_from(["30s", "5m"]),
-    }
-    # Never lose rank 0, because the whole instance would end.
-    lost = {"rank": st.integers(1, size - 1)} if size > 1 else {}
-    kinds = [kind for kind in faults if kind is not lose or lost]
-    if not kinds:
-        raise ValueError(f"bad_days(): size={size}, faults={[kind.__name__ for kind in faults]}: no fault can happen")
+    for name, value in (("jobs", jobs), ("most", most)):
+        if type(value) is not int or value < 1:
+            raise ValueError(f"bad_days(): invalid {name}={value!r}: expected an integer >= 1")
+    if not all(isinstance(kind, type) and issubclass(kind, Fault) for kind in faults):
+        raise TypeError(f"bad_days(): expected a list such as faults=[drain, kill], got faults={faults!r}")
+    catalog = Catalog(int(seconds_of(within)), jobs, settings)
+    variants = {kind: found for kind in faults if (found := catalog.variants(kind))}
+    if not variants:
+        names = [kind.__name__ for kind in faults]
+        raise ValueError(f"bad_days(): none of the faults {names} can happen with size={settings.get('size', SIZE)}")
+    share = _LIKELY // len(variants)
+    table = [partial(kind, **keywords) for kind, found in variants.items() for keywords in sample(found, share)]
+    table += [partial(kind, **keywords) for kind, found in variants.items() for keywords, _ in found]
+    first_faults = [
+        partial(kind, job=job) for job in _FIRST_JOBS for kind in variants if kind in _ENDING_JOBS if job <= jobs
+    ]
+    alphabet = st.characters(min_codepoint=_ALPHABET, max_codepoint=_ALPHABET + min(len(table), _MOST_VARIANTS) - 1)
 
     @st.composite
     def days(draw: st.DrawFn) -> BadDay:
-        # Most bugs only appear if two faults happen within a short time. So let faults happen near a few moments, as
-        # on real clusters. One of these moments is always the start, because most tests submit their jobs then.
-        troubles = st.sampled_from([0, *draw(st.lists(st.integers(0, last), max_size=3))])
-        at = st.builds(
-            lambda trouble, later: float(min(max(trouble + later, 0), last) * unit),
-            troubles,
-            st.integers(-_SPREAD, _SPREAD),
-        )
-        strategies = []
-        for kind in kinds:
-            known = {"at": at, **values, **(lost if kind is lose else {})}
-            own = {field.name: known[field.name] for field in fields(kind) if field.name in known}
-            strategies.append(st.builds(kind, **own))
-        return BadDay(
-            draw(st.lists(st.one_of(strategies), min_size=1, max_size=most)), mock, settings, is_generated=True
-        )
+        first = draw(st.sampled_from([None, *first_faults]))
+        others = draw(st.text(alphabet, min_size=0 if first else 1, max_size=most - bool(first)))
+        makers = [*filter(None, [first]), *(table[ord(character) - _ALPHABET] for character in others)]
+        return BadDay([make() for make in makers], mock, settings, is_generated=True)
 
     return days()
