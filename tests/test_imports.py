@@ -9,6 +9,9 @@ from pathlib import Path
 
 import pytest
 
+import pytest_flux
+from benchmarks.commands import COMMANDS
+
 ROOT = Path(__file__).parent.parent
 
 UNUSED_ANYWHERE = {"argparse", "asyncio", "dataclasses", "logging", "pathlib", "subprocess"}
@@ -68,6 +71,21 @@ sys.exit(main())
     assert {"pytest_flux.embedded.broker.main", "pytest_flux.launcher.supervisor"} <= {name for _, name in pairs}
     assert sorted({name for pid, name in pairs if pid == front} & UNUSED_BY_THE_FRONT) == []
     assert sorted({name for _, name in pairs} & UNUSED_BY_BROKERS) == []
+
+
+def test_the_commands_that_tools_poll_with_import_nothing_slow():
+    """Together, these modules would take longer to import than Python takes to start."""
+    slow = {"collections", "enum", "functools", "json", "re", "signal", "typing"} - modules_after("pass")
+    with pytest_flux.start(broker="embedded") as flux:
+        job = flux.submit(["true"])
+        job.wait()
+        environ = {name: value for name, value in flux.env.items() if not name.startswith("COVERAGE_")}
+        for command in COMMANDS:
+            argv = ["flux", *command.format(job=job.id).split()]
+            trace = flux.run(argv, env={**environ, "PYTHONPROFILEIMPORTTIME": "1"}, check=True).stderr
+            loaded = {line.rpartition("|")[2].strip() for line in trace.splitlines()}
+            assert "pytest_flux.client.connection" in loaded
+            assert sorted(loaded & slow) == [], command
 
 
 def modules_after(statement: str) -> set[str]:

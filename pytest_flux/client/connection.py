@@ -7,10 +7,10 @@ Rpc waits through the connection.
 from __future__ import annotations
 
 import errno
-from collections import deque
 
 from pytest_flux.client.core import NODEID_UPSTREAM, Call, ClientCore
 from pytest_flux.client.timeouts import optional_seconds
+from pytest_flux.protocol.containers import deque
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.message import (
     FLAG_NORESPONSE,

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import json
-
 from pytest_flux.protocol.duration import short_duration
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.fluid import encode_fluid
@@ -250,6 +248,8 @@ class JobRecord:
 
 
 def _shown(value: Any) -> Any:  # noqa: ANN401
+    import json
+
     if value is None or value == {}:
         return ""
     return json.dumps(value) if isinstance(value, dict) else value

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import re
-
 from pytest_flux.protocol.duration import parse_duration
 from pytest_flux.protocol.text import find_look_alike, numbered_lines
 from pytest_flux.system.text_file import read_text
@@ -11,7 +9,7 @@ from pytest_flux.system.unpatched import open, os
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Mapping, Sequence
+    from collections.abc import Callable, Mapping, Sequence
     from typing import Any
 
     Jobspec = dict[str, Any]
@@ -335,8 +333,12 @@ def filter_environment(rules: Iterable[str], environ: Mapping[str, str]) -> tupl
     return result, templates
 
 
-def _matcher(pattern: str):  # type: ignore[no-untyped-def]  # noqa: ANN202, the type is re's own
+def _matcher(pattern: str) -> Callable[[str], object]:
     """Make a function that matches names with a shell pattern, or with a regular expression between slashes."""
+    if pattern == "*" or pattern.isidentifier():
+        return lambda name: pattern in ("*", name)
+    import re
+
     if pattern.startswith("/"):
         pattern = pattern[1:].rstrip("/")
     else:
@@ -373,7 +375,7 @@ def _mistake_in(rule: str) -> str | None:
     if rule.startswith(("-", "^", "/")):
         return None
     name, _, value = rule.partition("=")
-    if re.search(r"[\s\"']", name):
+    if any(letter.isspace() or letter in "\"'" for letter in name):
         return f"{name!r} is no name of a variable: write NAME=VALUE, without export, quotes and spaces"
     if value and value[0] in _QUOTES and value[-1] in _QUOTES:
         return f"{name}: flux-core takes quotes for a part of the value: remove them"

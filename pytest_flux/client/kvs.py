@@ -9,7 +9,6 @@ namespace.
 from __future__ import annotations
 
 import errno
-import json
 
 from pytest_flux.client.hints import Hinting
 from pytest_flux.protocol import treeobj
@@ -129,6 +128,8 @@ class Kvs(Hinting):
 
     def get_json(self, key: str) -> Json:
         """The value of a key, decoded from JSON. Raises ValueError."""
+        import json
+
         return json.loads(self.get(key))
 
     def ls(self, key: str = ".") -> dict[str, TreeObject]:

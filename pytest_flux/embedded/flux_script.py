@@ -18,7 +18,7 @@ _MAX_FIRST_LINE = 127
 _PROGRAM = """\
 import gc
 import sys
-gc.set_threshold(10_000)
+gc.set_threshold(50_000)
 if not getattr(sys.flags, "safe_path", False):
     del sys.path[0]
 parent = {parent}

@@ -20,7 +20,7 @@ from pytest_flux.launcher.engine import EMBEDDED_BROKER, Engine, find_engine
 from pytest_flux.launcher.spec import LaunchError, LaunchSpec, validate
 from pytest_flux.launcher.stderr import report, write_error
 from pytest_flux.protocol.options import Option, OptionExit, OptionParser, Options
-from pytest_flux.system.current_process import end_program
+from pytest_flux.system.program_exit import end_program
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

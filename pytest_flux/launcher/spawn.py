@@ -35,8 +35,9 @@ from functools import partial
 from pytest_flux.launcher.engine import Engine
 from pytest_flux.launcher.lifeline import Lifeline
 from pytest_flux.launcher.spec import PROCESS_LIMITS, LaunchError
-from pytest_flux.system.current_process import flush_output, keep_to_ourselves, open_descriptors
+from pytest_flux.system.current_process import keep_to_ourselves, open_descriptors
 from pytest_flux.system.optional_features import name_process
+from pytest_flux.system.program_exit import flush_output
 from pytest_flux.system.unpatched import open, os, signal
 
 BrokerMain = Callable[[list[str], Lifeline], int]

@@ -8,11 +8,14 @@ strtod() returns 0 if there is no number.
 
 from __future__ import annotations
 
-import re
 import sys
 from math import inf, isinf, isnan
 
 from pytest_flux.protocol.errors import ProtocolError
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from re import Match
 
 _SECONDS = {"": 1.0, "ms": 0.001, "s": 1.0, "m": 60.0, "h": 3600.0, "d": 86400.0}
 
@@ -40,6 +43,8 @@ def parse_duration(text: str) -> float:
     Raises ProtocolError for NaN, a negative number, an unknown unit (units are case sensitive), and a unit on an
     infinite number.
     """
+    import re
+
     match = re.fullmatch(_DURATION, text)
     if match is None:
         number, unit = 0.0, text
@@ -52,12 +57,14 @@ def parse_duration(text: str) -> float:
 
 def parse_timestamp(text: str) -> float:
     """Read seconds since the epoch as strtod(3) does, in decimal. Raises ProtocolError for other text."""
+    import re
+
     if not re.fullmatch(_TIMESTAMP, text):
         raise ProtocolError("not a timestamp", repr(text[:80]))
     return float(text)
 
 
-def _number(match: re.Match[str]) -> float:
+def _number(match: Match[str]) -> float:
     if match["infinite"]:
         number = inf
     elif match["decimal"]:

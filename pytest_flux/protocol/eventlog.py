@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-import json
-
 from pytest_flux.protocol.errors import ProtocolError
-from pytest_flux.protocol.json_value import compact
+from pytest_flux.protocol.json_value import compact, loads
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -32,7 +30,7 @@ def encode_event(event: Event) -> str:
 def decode_event(line: str) -> Event:
     """The event in one line, with or without its newline. Raises ProtocolError."""
     try:
-        event = json.loads(line)
+        event = loads(line)
     except (ValueError, RecursionError) as error:
         raise ProtocolError(f"event is not JSON ({error})") from None
     return _checked(event)
@@ -41,7 +39,7 @@ def decode_event(line: str) -> Event:
 def decode_events(lines: Sequence[str]) -> list[Event]:
     """Decode several lines at once, twice as fast as one line after another. Raises ProtocolError."""
     try:
-        events = json.loads(f"[{','.join(lines)}]")
+        events = loads(f"[{','.join(lines)}]")
     except (ValueError, RecursionError):
         events = ()
     if len(events) != len(lines):

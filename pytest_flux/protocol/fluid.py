@@ -11,13 +11,13 @@ is emoji. Any other text is a number: hexadecimal if it begins with ``0x``, othe
 from __future__ import annotations
 
 import errno
-from collections.abc import Callable, Mapping
-from functools import lru_cache
 
+from pytest_flux.protocol.containers import Cache
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
+    from collections.abc import Callable, Mapping
     from typing import Any
 
 
@@ -120,12 +120,10 @@ def dothex(fluid: int) -> str:
 
 def kvs_key(fluid: int, name: str = "") -> str:
     """The key of a job's directory in the KVS, or of one entry in it (RFC 16, "Primary KVS Namespace")."""
-    return f"{_job_directory(fluid)}.{name}" if name else _job_directory(fluid)
+    return f"{_job_directories[fluid]}.{name}" if name else _job_directories[fluid]
 
 
-@lru_cache(maxsize=1024)
-def _job_directory(fluid: int) -> str:
-    return "job." + dothex(fluid)
+_job_directories: Cache[int, str] = Cache(lambda fluid: "job." + dothex(fluid), 1024)
 
 
 def emoji(fluid: int) -> str:

@@ -18,14 +18,16 @@ flux-core drops the name ``"a99999999999999999999"``. Here it is an ordinary nam
 
 from __future__ import annotations
 
-import re
-from collections.abc import Collection, Iterable, Iterator, Sequence
 from itertools import chain, groupby, islice
 
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.idset import in_ranges, merge_ranges
 from pytest_flux.protocol.limits import MAX_HOSTS, check_limit
 from pytest_flux.protocol.record import NamedTuple
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Collection, Iterable, Iterator, Sequence
 
 #: The longest name: _POSIX_HOST_NAME_MAX. MAX_NAME and MAX_HOSTS limit the size of the list that a text expands to.
 MAX_NAME = 255
@@ -35,10 +37,7 @@ _MAX_NUMBER = 2**64 - 1
 
 _SEPARATORS = ",\t "
 
-# Do not compile these patterns at import: most launchers never use them.
-_NAME = r"[^][,\t \0]+"
-_EXPRESSION = r"([^][,\t \0]*)(?:\[([^][]*)\]([^][,\t \0]*))?"
-_RANGE = r"([0-9]+)(?:-([0-9]+))?"
+_NOT_IN_NAMES = frozenset(_SEPARATORS + "[]\0")
 
 
 class _Run(NamedTuple):
@@ -67,6 +66,8 @@ def decode_host_lines(text: str) -> list[str]:
 
     flux-core accepts quotes and ``#`` as parts of names; here they are refused.
     """
+    import re
+
     from pytest_flux.protocol.text import find_look_alike, numbered_lines
 
     hosts: list[str] = []
@@ -109,19 +110,7 @@ class HostRange(NamedTuple):
 def decode_host_ranges(text: str) -> list[HostRange]:
     """The ranges in ``text``, in order, not expanded to names. Raises ProtocolError if ``text`` is malformed."""
     ranges: list[HostRange] = []
-    position = 0
-    expression = re.compile(_EXPRESSION)
-    while position < len(text):
-        if text[position] in _SEPARATORS:
-            position += 1
-            continue
-        match = expression.match(text, position)
-        assert match is not None  # The pattern matches any text, even an empty one.
-        position = match.end()
-        # An expression ends at a separator or at the end of the text. Anything else here is a stray bracket.
-        if position < len(text) and text[position] not in _SEPARATORS:
-            raise ProtocolError("mismatched or nested brackets in hostlist", text[:80])
-        prefix, numbers, suffix = match.groups()
+    for prefix, numbers, suffix in _expressions(text):
         if numbers is None:
             _check_length(prefix)
             ranges.append(HostRange(prefix, 0, 0, 0, ""))
@@ -130,11 +119,30 @@ def decode_host_ranges(text: str) -> list[HostRange]:
     return ranges
 
 
+def _expressions(text: str) -> Iterator[tuple[str, str | None, str]]:
+    """Split a list into ``prefix[numbers]suffix`` triples; ``numbers`` is None for a plain name."""
+    pieces = iter(text.replace("\t", ",").replace(" ", ",").split(","))
+    end = -1
+    for piece in pieces:
+        start, end = end + 1, end + 1 + len(piece)
+        if "[" in piece:
+            # Separators between brackets do not end the expression.
+            while "]" not in piece and end < len(text):
+                piece = next(pieces)
+                end += 1 + len(piece)
+        prefix, opening, rest = text[start:end].partition("[")
+        numbers, closing, suffix = rest.partition("]")
+        if (opening and not closing) or "[" in numbers or not _NOT_IN_NAMES.isdisjoint(prefix + suffix):
+            raise ProtocolError("mismatched or nested brackets in hostlist", text[:80])
+        if start < end:
+            yield prefix, numbers if opening else None, suffix
+
+
 def _decode_range(prefix: str, element: str, suffix: str) -> HostRange:
-    match = re.fullmatch(_RANGE, element)
-    if match is None:
+    low, dash, high = element.partition("-")
+    high = high if dash else low
+    if not (element.isascii() and low.isdigit() and high.isdigit()):
         raise ProtocolError("not a range of host numbers", repr(element[:80]))
-    low, high = match[1], match[2] or match[1]
     _check_length(prefix + max(low, high, key=len) + suffix)
     first, last = int(low), int(high)
     if first > last:
@@ -255,7 +263,7 @@ def _runs(hosts: Iterable[str]) -> Iterator[_Run]:
 
 
 def _run_of(name: str) -> _Run:
-    if re.fullmatch(_NAME, name) is None:
+    if not name or not _NOT_IN_NAMES.isdisjoint(name):
         raise ProtocolError("not a host name", repr(name[:80]))
     _check_length(name)
     prefix = name.rstrip("0123456789")

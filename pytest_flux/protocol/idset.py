@@ -12,22 +12,19 @@ keeps ranges, and functions that return single ids refuse more than ``limit`` of
 
 from __future__ import annotations
 
-import re
-from collections.abc import Iterable
-from operator import itemgetter
-
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.limits import MAX_IDS, check_limit
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Iterable
 
 #: The largest id that flux-core's sets hold.
 MAX_ID = 2**31 - 1
 
-# Do not compile these patterns at import: most launchers never use them.
-#
 # An unsigned long has at most twenty digits. Do not pass longer texts to int(): it is slow on them, and from 4,300
 # digits on it raises a ValueError instead of our ProtocolError.
-_ID = r"(0|[1-9][0-9]{0,19})"
-_ELEMENT = f"{_ID}(?:-{_ID})?"
+_MAX_DIGITS = 20
 
 
 def decode_ranges(text: str) -> list[tuple[int, int]]:
@@ -55,13 +52,17 @@ def decode_ranges(text: str) -> list[tuple[int, int]]:
     return ranges
 
 
+def _is_id(text: str) -> bool:
+    return text.isascii() and text.isdigit() and len(text) <= _MAX_DIGITS and (text[0] != "0" or text == "0")
+
+
 def _decode_element(element: str) -> tuple[int, int]:
-    match = re.fullmatch(_ELEMENT, element)
-    if match is None:
+    low, dash, high = element.partition("-")
+    if not _is_id(low) or (dash and not _is_id(high)):
         raise ProtocolError(f"error parsing range '{element[:80]}'")
-    first = int(match[1])
-    last = first if match[2] is None else int(match[2])
-    if match[2] is not None and last <= first:
+    first = int(low)
+    last = int(high) if dash else first
+    if dash and last <= first:
         raise ProtocolError(f"error parsing range '{element}'")
     if last > MAX_ID:
         raise ProtocolError(f"error appending '{element}': set universe size would exceed maximum")
@@ -84,7 +85,7 @@ def in_ranges(number: int, ranges: list[tuple[int, int]]) -> bool:
     # Import late: the import takes longer than all work with sets of ids in a short session.
     from bisect import bisect_right
 
-    place = bisect_right(ranges, number, key=itemgetter(0)) - 1
+    place = bisect_right(ranges, number, key=lambda pair: pair[0]) - 1
     return place >= 0 and number <= ranges[place][1]
 
 

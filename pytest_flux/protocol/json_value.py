@@ -2,12 +2,15 @@
 
 Python's parser accepts NaN, integers and reals of any size, and halves of surrogate pairs. jansson refuses them, and
 so does :func:`decode_json`: if we passed them on, other programs could not read our JSON.
+
+This module uses the C accelerator of `json` directly. Importing the package itself, which imports `re` and `enum`,
+would double the run time of a short `flux` command. It is imported only to report errors.
 """
 
 from __future__ import annotations
 
-import json
-from json.encoder import c_make_encoder, encode_basestring, encode_basestring_ascii  # type: ignore[attr-defined]
+import _json
+from _json import encode_basestring as encode_basestring  # noqa: PLC0414 - exported
 
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.limits import MAX_JSON, check_limit
@@ -59,14 +62,48 @@ def check_expansion(text: str) -> None:
         )
 
 
-_decode = json.JSONDecoder(parse_int=_integer, parse_float=_real, parse_constant=_constant).decode
+class _Decoder:
+    """The settings that the C scanner reads, named as in ``json.JSONDecoder``."""
+
+    strict = True
+    object_hook = object_pairs_hook = array_hook = None
+
+    def __init__(self, *parsers: Callable[[str], Any]) -> None:
+        self.parse_int, self.parse_float, self.parse_constant = parsers
+        self._scan = _json.make_scanner(self)  # type: ignore[arg-type]
+
+    def decode(self, text: str) -> Any:  # noqa: ANN401 - JSON
+        stripped = text.strip(" \t\n\r")
+        try:
+            value, end = self._scan(stripped, 0)
+            if end == len(stripped):
+                return value
+        except (StopIteration, ValueError, SystemError):
+            # Before Python 3.12, the scanner raises SystemError for a syntax error if `json` is not imported.
+            pass
+        import json
+
+        return json.JSONDecoder(
+            parse_int=self.parse_int, parse_float=self.parse_float, parse_constant=self.parse_constant
+        ).decode(text)
 
 
-def _encoder(encoder: json.JSONEncoder, text: Callable[[str], str]) -> Callable[[Any], str]:
-    """A faster ``encoder.encode``, which creates Python's C encoder only once, not for each call."""
-    if c_make_encoder is None:
-        return encoder.encode
-    encode = c_make_encoder(None, encoder.default, text, None, ":", ",", False, False, True)
+_decode = _Decoder(_integer, _real, _constant).decode
+_decode_leniently = _Decoder(int, float, float).decode
+
+
+def loads(data: str | bytes) -> Any:  # noqa: ANN401 - JSON
+    """Like ``json.loads``: without the limits of jansson."""
+    return _decode_leniently(data if isinstance(data, str) else data.decode("utf-8", "surrogatepass"))
+
+
+def _unsupported(value: object) -> NoReturn:
+    raise TypeError(f"Object of type {type(value).__name__} is not JSON serializable")
+
+
+def _encoder(text: Callable[[str], str]) -> Callable[[Any], str]:
+    """A faster ``json.dumps``, which creates Python's C encoder only once, not for each call."""
+    encode = _json.make_encoder(None, _unsupported, text, None, ":", ",", False, False, True)
     return lambda value: "".join(encode(value, 0))
 
 
@@ -92,13 +129,13 @@ def quote(text: str) -> str:
     return quoted
 
 
-compact = _encoder(json.JSONEncoder(separators=(",", ":"), ensure_ascii=False), encode_basestring)
+compact = _encoder(encode_basestring)
 """The JSON text of a value without blanks, as Flux sends and stores it."""
 
-compact_long = _encoder(json.JSONEncoder(separators=(",", ":"), ensure_ascii=False), quote)
+compact_long = _encoder(quote)
 """The same text as :data:`compact`: faster for values with long strings, such as the output of tasks, else slower."""
 
-compact_ascii = _encoder(json.JSONEncoder(separators=(",", ":")), encode_basestring_ascii)
+compact_ascii = _encoder(_json.encode_basestring_ascii)
 """As :data:`compact`, but ASCII only, for places that refuse lone surrogates: arguments of programs, SQLite."""
 
 
@@ -115,7 +152,7 @@ def decode_json(data: bytes | memoryview | str, *, strict: bool = False, bounded
         check_expansion(data)
     value = _decode(data)
     if strict and "\\u" in data:
-        json.dumps(value, ensure_ascii=False).encode()
+        compact(value).encode()
     return value
 
 

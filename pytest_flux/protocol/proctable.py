@@ -14,7 +14,6 @@ Embedded brokers send a simpler form, which all readers accept: plain names, and
 from __future__ import annotations
 
 import os
-from collections.abc import Iterable, Iterator
 from itertools import islice, pairwise
 
 from pytest_flux.protocol.errors import ProtocolError
@@ -23,6 +22,7 @@ from pytest_flux.protocol.record import NamedTuple
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
+    from collections.abc import Iterable, Iterator
     from typing import Any
 
 

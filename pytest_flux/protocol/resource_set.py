@@ -7,8 +7,6 @@ an enclosing instance.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Mapping
-
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.hostlist import decode_host_ranges, encode_hostlist, expand
 from pytest_flux.protocol.idset import decode_idset, decode_ranges, encode_idset
@@ -18,6 +16,7 @@ from pytest_flux.protocol.record import NamedTuple
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable, Iterator, Mapping
     from typing import Any
 
 _UNFIT = frozenset("!&'\"^`|()")

@@ -9,13 +9,12 @@ letter of a value is its type, ``i`` for an integer or ``s`` for a string: ``ver
 from __future__ import annotations
 
 import binascii
-import re
 
 from pytest_flux.protocol.errors import ProtocolError
 
 _MAX_USERID = 2**32 - 1
-_BASE64 = re.compile(r"[A-Za-z0-9+/]*={0,2}")
-_INTEGER = re.compile(rb"i([0-9]{1,10})")
+_BASE64 = r"[A-Za-z0-9+/]*={0,2}"
+_INTEGER = rb"i([0-9]{1,10})"
 
 
 def sign_none(jobspec: bytes, userid: int) -> str:
@@ -40,8 +39,10 @@ def _encode(data: bytes) -> str:
 
 
 def _decode(text: str) -> bytes:
+    import re
+
     # Refuse characters that are not base64, as flux-core does: binascii would skip them.
-    if len(text) % 4 or not _BASE64.fullmatch(text):
+    if len(text) % 4 or not re.fullmatch(_BASE64, text):
         raise ProtocolError("signed jobspec is not base64")
     try:
         return binascii.a2b_base64(text)
@@ -50,6 +51,8 @@ def _decode(text: str) -> bytes:
 
 
 def _userid(header: bytes) -> int:
+    import re
+
     fields = header.removesuffix(b"\0").split(b"\0")
     if len(fields) % 2:
         raise ProtocolError("signature header has a name without value")
@@ -58,7 +61,7 @@ def _userid(header: bytes) -> int:
         raise ProtocolError("signature header has an unknown field")
     if values.get(b"version") != b"i1" or values.get(b"mechanism") != b"snone":
         raise ProtocolError("signature header is not of version 1 and mechanism none")
-    match = _INTEGER.fullmatch(values.get(b"userid", b""))
+    match = re.fullmatch(_INTEGER, values.get(b"userid", b""))
     if match is None or int(match[1]) > _MAX_USERID:
         raise ProtocolError("signature header has no valid userid")
     return int(match[1])

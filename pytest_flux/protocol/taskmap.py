@@ -18,12 +18,13 @@ Errors have the messages of flux-core 0.88, because users see them (``flux start
 
 from __future__ import annotations
 
-import re
-from collections.abc import Iterable, Iterator
-
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.idset import decode_ranges, encode_ranges
 from pytest_flux.protocol.record import NamedTuple
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Iterator
 
 # flux-core keeps the numbers of a block in C ints, where larger numbers wrap around. Refuse them here.
 _MAX_NUMBER = 2**31 - 1
@@ -237,6 +238,8 @@ def decode_taskmap(text: str) -> Taskmap:
 
 
 def _decode_pmi(text: str) -> list[Block]:
+    import re
+
     # As flux-core, read one block after each opening parenthesis. Ignore the text between a block and the next
     # opening parenthesis.
     blocks: list[Block] = []
@@ -314,6 +317,7 @@ def _integer(value: object, context: str = "") -> int:
 
 def _load_json(text: str) -> object:
     import json
+    import re
 
     try:
         return json.loads(text)

@@ -7,13 +7,11 @@ sorted keys. Control characters are escaped with capital hexadecimal digits, and
 from __future__ import annotations
 
 import binascii
-import json
-import re
-from functools import lru_cache
-from json.encoder import encode_basestring
 
 from pytest_flux.protocol.blobref import decode_blobref
+from pytest_flux.protocol.containers import Cache
 from pytest_flux.protocol.errors import ProtocolError
+from pytest_flux.protocol.json_value import encode_basestring, loads
 from pytest_flux.protocol.limits import MAX_TREE_DEPTH
 
 TYPE_CHECKING = False
@@ -52,7 +50,7 @@ VERSION = 1
 VAL, VALREF, DIR, DIRREF, SYMLINK = "val", "valref", "dir", "dirref", "symlink"
 
 _MEMBERS = frozenset(("ver", "type", "data"))
-_ESCAPE = re.compile(r"(?<!\\)((?:\\\\)*\\u)([0-9a-f]{4})")
+_ESCAPE = r"(?<!\\)((?:\\\\)*\\u)([0-9a-f]{4})"
 # The longest encoding, in bytes, that a value caches.
 _KEPT = 4096
 _VALREF_TAIL = b'],"type":"valref","ver":1}'
@@ -203,7 +201,7 @@ def _decode_entries(data: object, depth: int) -> dict[str, TreeObject]:
 def load_treeobj(data: bytes) -> TreeObject:
     """The tree object that is stored in a blob. Raises ProtocolError."""
     try:
-        value = json.loads(data)
+        value = loads(data)
     except (ValueError, RecursionError) as error:
         raise ProtocolError(f"a stored tree object is not JSON ({error})") from None
     return decode_treeobj(value)
@@ -246,7 +244,9 @@ _CHECKS = {VAL: _check_text, VALREF: _check_refs, DIRREF: _check_refs, SYMLINK: 
 
 def _canonical(text: str) -> bytes:
     if "\\u" in text:
-        text = _ESCAPE.sub(lambda match: match[1] + match[2].upper(), text)
+        import re
+
+        text = re.sub(_ESCAPE, lambda match: match[1] + match[2].upper(), text)
     try:
         return text.encode()
     except UnicodeEncodeError:
@@ -254,12 +254,13 @@ def _canonical(text: str) -> bytes:
 
 
 def _encode_value(value: object) -> bytes:
+    import json
+
     if isinstance(value, str):
         return _canonical(encode_basestring(value))
     return _canonical(json.dumps(value, separators=(",", ":"), sort_keys=True, ensure_ascii=False))
 
 
-@lru_cache(maxsize=1 << 14)
-def encode_name(name: str) -> bytes:
-    """The JSON of an entry's name, with the colon after it."""
-    return _canonical(encode_basestring(name)) + b":"
+_names: Cache[str, bytes] = Cache(lambda name: _canonical(encode_basestring(name)) + b":", 1 << 14)
+encode_name = _names.__getitem__
+"""The JSON of an entry's name, with the colon after it."""

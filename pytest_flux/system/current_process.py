@@ -94,26 +94,6 @@ def write_all(descriptor: int, data: bytes) -> None:
         return
 
 
-def end_program(status: int) -> int:
-    """Flush the output and end this program at once, without the interpreter's own clean-up.
-
-    That clean-up touches each object of each module, which takes a twentieth of the time of a short command. If the
-    output cannot be written, this function returns, and the interpreter ends the program with its usual error.
-    """
-    try:
-        flush_output()
-    except OSError:
-        return status
-    return os._exit(status & 0xFF)
-
-
-def flush_output() -> None:
-    """Write what is left in the buffers of Python's standard output and error."""
-    for stream in (sys.stdout, sys.stderr):
-        if stream is not None:
-            stream.flush()
-
-
 # The surroundings of a program: what it inherits from its parent, besides environment and descriptors. A process that
 # is forked from a server inherits the server's surroundings, which may differ from those of the user's shell.
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import errno
-import json
 import sys
 import time
 
@@ -188,6 +187,8 @@ def _describe(message: dict[str, Any], width: int) -> str:
 
 
 def _payload(message: dict[str, Any]) -> list[str]:
+    import json
+
     if message.get("errnum"):
         return [message["errstr"]] if message.get("errstr") else []
     payload = message.get("payload")

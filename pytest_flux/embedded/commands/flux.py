@@ -11,7 +11,7 @@ from pytest_flux.embedded.commands.help import FluxParser, similar_commands
 from pytest_flux.embedded.commands.stdio import ClosedInput, await_readers
 from pytest_flux.protocol.fluid import wants_ascii, write_ascii
 from pytest_flux.protocol.options import OptionExit
-from pytest_flux.system.current_process import end_program
+from pytest_flux.system.program_exit import end_program
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

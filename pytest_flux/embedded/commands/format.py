@@ -10,10 +10,9 @@ may begin with ``sort:KEY,-KEY``.
 from __future__ import annotations
 
 import os
-import re
 import sys
 import time
-from string import Formatter
+from _string import formatter_parser  # type: ignore[import-not-found]  # string.Formatter would import `re`
 
 from pytest_flux.protocol.duration import short_duration
 from pytest_flux.protocol.limits import MAX_FIELD_WIDTH, check_limit
@@ -117,11 +116,8 @@ _CONVERSIONS: dict[str, Callable[[Any], object]] = {
 _LONGEST = 20
 """The number of digits that are read of a number; longer numbers exceed every limit anyway."""
 _PREFIXES = ("?+:", "?:", "+:")
-_SPEC = re.compile(
-    r"(?P<align>(?:.?[<>=^])?)(?P<rest>[- +]?z?#?0?)(?P<width>[0-9]*)(?P<grouping>[_,]?)"
-    r"(?:\.(?P<precision>[0-9]+))?(?P<type>[bcdeEfFgGnosxX%]?)(?P<hyphen>h?)(?P<truncate>\+?)",
-    re.DOTALL,
-)
+_DIGITS = "0123456789"
+_SPEC_PARTS = ("align", "rest", "width", "grouping", "precision", "type", "hyphen", "truncate")
 
 
 class Field(NamedTuple):
@@ -151,12 +147,15 @@ class Format:
     def __init__(self, text: str, headings: Mapping[str, str]) -> None:
         self.headings = headings
         self.sort_keys: list[tuple[str, bool]] = []
-        if match := re.match(r"sort:([^{\s]+) ?", text):
-            self.set_sort_keys(match[1])
-            text = text[match.end() :]
+        if text.startswith("sort:"):
+            import re
+
+            if match := re.match(r"sort:([^{\s]+) ?", text):
+                self.set_sort_keys(match[1])
+                text = text[match.end() :]
         self.parts = [
             Field(text, name or "", spec or "", conversion or "")
-            for text, name, spec, conversion in Formatter().parse(text)
+            for text, name, spec, conversion in formatter_parser(text)
         ]
         for part in self.parts:
             if part.name and part.name not in headings:
@@ -285,10 +284,23 @@ def sort_value(value: object) -> tuple[int, float, str]:
 def _spec(spec: str) -> dict[str, str]:
     """Return the parts of a format spec. If it contains ``::``, as for times, parse only the text after ``::``."""
     _, colons, after = spec.partition("::")
-    match = _SPEC.fullmatch(after if colons else spec)
-    if match is None:
-        return dict.fromkeys(_SPEC.groupindex, "")
-    return {name: value or "" for name, value in match.groupdict().items()}
+    left = after if colons else spec
+
+    def take(choices: str, most: int = 1) -> str:
+        nonlocal left
+        count = min(most, len(left) - len(left.lstrip(choices)))
+        taken, left = left[:count], left[count:]
+        return taken
+
+    # Python's format specification, followed by Flux's suffixes "h" and "+".
+    fill = take(left[0]) if left[1:2] in ("<", ">", "=", "^") else ""
+    parts = [fill + take("<>=^"), take("- +") + take("z") + take("#") + take("0"), take(_DIGITS, len(left))]
+    parts.append(take("_,"))
+    dot, precision = take("."), take(_DIGITS, len(left))
+    parts += [precision, take("bcdeEfFgGnosxX%"), take("h"), take("+")]
+    if left or bool(dot) != bool(precision):
+        return dict.fromkeys(_SPEC_PARTS, "")
+    return dict(zip(_SPEC_PARTS, parts, strict=True))
 
 
 def _widened(spec: str, width: int) -> str:
@@ -356,6 +368,8 @@ def find_format(text: str, builtin: Formats, tool: str, table: str = "") -> str:
         if "{" in text:
             return text
     if text not in formats:
+        import re
+
         meant = re.sub(r"\w+", r"{\g<0>}", text)
         raise ValueError(f"--format: No such format {text} (Did you mean '{meant}'?)")
     return formats[text]["format"]

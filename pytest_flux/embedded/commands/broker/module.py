@@ -13,7 +13,8 @@ import json
 import os
 import sys
 
-from pytest_flux.embedded.commands.arguments import ArgumentCommand, positional
+from pytest_flux.embedded.commands.argument_values import positional
+from pytest_flux.embedded.commands.arguments import ArgumentCommand
 from pytest_flux.embedded.commands.command import Command, CommandError, Context, explaining, naming, reason
 from pytest_flux.embedded.commands.event_format import TRACE_OPTIONS, trace
 from pytest_flux.protocol.errors import FluxError

@@ -8,7 +8,8 @@ import os
 import sys
 
 from pytest_flux.client.handle import instance_time
-from pytest_flux.embedded.commands.arguments import ArgumentCommand, connect, job_ids, json_or_text, warn
+from pytest_flux.embedded.commands.argument_values import job_ids, json_or_text
+from pytest_flux.embedded.commands.arguments import ArgumentCommand, connect, warn
 from pytest_flux.embedded.commands.command import CommandError, Context
 from pytest_flux.embedded.commands.jobs.common import collect, user_argument
 from pytest_flux.protocol.duration import format_duration, parse_duration

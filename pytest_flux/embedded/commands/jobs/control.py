@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sys
 
-from pytest_flux.embedded.commands.arguments import json_or_text, set_dotted
+from pytest_flux.embedded.commands.argument_values import json_or_text, set_dotted
 from pytest_flux.embedded.commands.command import Command, CommandError, Context, explaining
 from pytest_flux.embedded.commands.jobs.common import (
     SUBMISSION_FLAGS,

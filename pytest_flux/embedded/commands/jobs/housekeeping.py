@@ -5,7 +5,8 @@ from __future__ import annotations
 from pytest_flux.client.handle import instance_time
 from pytest_flux.client.hosts import HostMap
 from pytest_flux.client.releases import running_housekeeping
-from pytest_flux.embedded.commands.arguments import ArgumentCommand, connect, integer
+from pytest_flux.embedded.commands.argument_values import integer
+from pytest_flux.embedded.commands.arguments import ArgumentCommand, connect
 from pytest_flux.embedded.commands.format import Format, find_format
 from pytest_flux.protocol.fluid import FORMS, encode_fluid, parse_fluid
 from pytest_flux.protocol.hostlist import encode_hostlist

@@ -33,9 +33,9 @@ TABLE = (
     Entry("namespace", "jobs.lookup", "Convert job ids to job guest kvs namespace names"),
     Entry("wait", "jobs.wait", "Wait for job(s) to complete."),
     Entry("memo", "jobs.control", "Post an RFC 21 memo to a job"),
-    Entry("taskmap", "jobs.lookup", "Utility function for working with job task maps"),
+    Entry("taskmap", "jobs.tasks", "Utility function for working with job task maps"),
     Entry("timeleft", "jobs.lookup", "Find remaining runtime for job or enclosing instance"),
-    Entry("hostpids", "jobs.lookup", "Print host:pid pairs for tasks in JOBID"),
+    Entry("hostpids", "jobs.tasks", "Print host:pid pairs for tasks in JOBID"),
     Entry("last", "jobs.lookup", "List my most recently submitted job id(s)"),
     Entry("purge", "jobs.control", "Purge the oldest inactive jobs"),
 )

@@ -2,27 +2,18 @@
 
 from __future__ import annotations
 
-import json
 import os
-import re
 import sys
-from string import Formatter
+from _string import formatter_parser  # type: ignore[import-not-found]  # string.Formatter would import `re`
 
 from pytest_flux.client import Flux
 from pytest_flux.client.job_record import JobRecord
 from pytest_flux.client.resources import ResourceList, Resources
-from pytest_flux.embedded.commands.arguments import (
-    ArgumentCommand,
-    color_is_on,
-    connect,
-    integer,
-    job_ids,
-    queue_names,
-    warn,
-)
+from pytest_flux.embedded.commands.argument_values import color_is_on, integer, job_ids, queue_names
+from pytest_flux.embedded.commands.arguments import ArgumentCommand, connect, warn
 from pytest_flux.embedded.commands.command import CommandError, reason
 from pytest_flux.embedded.commands.format import Format, find_format
-from pytest_flux.embedded.commands.jobs.common import FILTERS, Query, count_pending, count_running, fetch, query_of
+from pytest_flux.embedded.commands.jobs.query import FILTERS, Query, count_pending, count_running, fetch, query_of
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.fluid import f58, parse_fluid
 from pytest_flux.protocol.options import Option
@@ -107,7 +98,7 @@ HEADINGS |= {f"instance.resources.all.n{kind}": kind.upper() for kind in ("cores
 def headings_for(form: str) -> dict[str, str]:
     """Return all headings, and one for each annotation in a format, because annotations can have any name."""
     headings = dict(HEADINGS)
-    for _, name, _, _ in Formatter().parse(form):
+    for _, name, _, _ in formatter_parser(form):
         if not name or name in headings:
             continue
         first, _, rest = name.partition(".")
@@ -212,6 +203,8 @@ def jobs(options: Options, context: Context) -> int:
 
 
 def _read_records() -> Iterator[JobRecord]:
+    import json
+
     for number, line in numbered_lines(read_stdin()):
         try:
             record = JobRecord(json.loads(line))
@@ -272,6 +265,8 @@ class _Listing:
             return 1
         if self._json:
             found = self._as_json(records, self._levels)
+            import json
+
             print(json.dumps(found[0] if len(ids) == 1 else {"jobs": found}))
             return 0
         fitted = self._format.fitted(records, header=self._header)
@@ -378,6 +373,8 @@ class _Expression:
     """A pattern for the names of jobs, a range of job ids, or both. Raises ValueError."""
 
     def __init__(self, words: Sequence[str]) -> None:
+        import re
+
         self._pattern: re.Pattern[str] | None = None
         self._range: tuple[int, int] | None = None
         for word in words:

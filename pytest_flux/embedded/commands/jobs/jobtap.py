@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import errno
 
-from pytest_flux.embedded.commands.arguments import ArgumentCommand, connect, json_or_text, positional, set_dotted
+from pytest_flux.embedded.commands.argument_values import json_or_text, positional, set_dotted
+from pytest_flux.embedded.commands.arguments import ArgumentCommand, connect
 from pytest_flux.embedded.commands.command import CommandError
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.fluid import parse_fluid

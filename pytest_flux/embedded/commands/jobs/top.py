@@ -19,7 +19,7 @@ from pytest_flux.client.uri import resolve
 from pytest_flux.embedded.commands.broker.attr import find_attribute
 from pytest_flux.embedded.commands.command import Command, CommandError, Context
 from pytest_flux.embedded.commands.dates import brief_duration
-from pytest_flux.embedded.commands.jobs.common import count_pending, count_running
+from pytest_flux.embedded.commands.jobs.query import count_pending, count_running
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.fluid import f58
 from pytest_flux.protocol.job_state import RUNNING

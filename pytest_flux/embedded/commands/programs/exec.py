@@ -18,7 +18,8 @@ from pytest_flux.client.process import (
     RemoteProcess,
     describe_command,
 )
-from pytest_flux.embedded.commands.arguments import ArgumentCommand, connect, integer, positional
+from pytest_flux.embedded.commands.argument_values import integer, positional
+from pytest_flux.embedded.commands.arguments import ArgumentCommand, connect
 from pytest_flux.embedded.commands.command import Command, CommandError, Context, reason
 from pytest_flux.embedded.commands.stdio import MAX_READ, Stdin, outlive_readers, write_to
 from pytest_flux.protocol.errors import FluxError

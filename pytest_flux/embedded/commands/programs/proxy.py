@@ -11,7 +11,8 @@ from contextlib import contextmanager
 from pytest_flux.client import Flux
 from pytest_flux.client.connection import connect, relay
 from pytest_flux.client.uri import local_uri, remote_uri, resolve
-from pytest_flux.embedded.commands.arguments import ArgumentCommand, positional
+from pytest_flux.embedded.commands.argument_values import positional
+from pytest_flux.embedded.commands.arguments import ArgumentCommand
 from pytest_flux.embedded.commands.command import Command, CommandError, Context, reason
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.options import Option

@@ -7,7 +7,8 @@ import os
 import sys
 from itertools import groupby
 
-from pytest_flux.embedded.commands.arguments import ArgumentCommand, connect, integer
+from pytest_flux.embedded.commands.argument_values import integer
+from pytest_flux.embedded.commands.arguments import ArgumentCommand, connect
 from pytest_flux.embedded.commands.command import CommandError
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.fluid import parse_fluid

@@ -6,7 +6,8 @@ import sys
 from math import inf
 
 from pytest_flux.client.resources import STATES, ResourceList, Resources
-from pytest_flux.embedded.commands.arguments import ArgumentCommand, connect, queue_names
+from pytest_flux.embedded.commands.argument_values import queue_names
+from pytest_flux.embedded.commands.arguments import ArgumentCommand, connect
 from pytest_flux.embedded.commands.command import CommandError, explaining, reason
 from pytest_flux.embedded.commands.format import Format, find_format
 from pytest_flux.embedded.commands.resource.resource import in_queue

@@ -3,22 +3,13 @@
 from __future__ import annotations
 
 import errno
-import json
 import os
 import sys
 import time
 
 from pytest_flux.client.resources import STATES, ResourceList, Resources, ResourceStatus, ranks_of
-from pytest_flux.embedded.commands.arguments import (
-    ArgumentCommand,
-    color_is_on,
-    connect,
-    invalid,
-    json_or_text,
-    positional,
-    queue_names,
-    warn,
-)
+from pytest_flux.embedded.commands.argument_values import color_is_on, invalid, json_or_text, positional, queue_names
+from pytest_flux.embedded.commands.arguments import ArgumentCommand, connect, warn
 from pytest_flux.embedded.commands.command import CommandError, reason
 from pytest_flux.embedded.commands.event_format import OPTIONS as FORMAT_OPTIONS
 from pytest_flux.embedded.commands.event_format import EventFormatter
@@ -549,6 +540,8 @@ def info(options: Options, context: Context) -> int:
 
 def emit(options: Options, context: Context) -> int:
     """Print the selected resources as a resource set (RFC 20)."""
+    import json
+
     states = (options.get("states", "all") or "").split(",")
     resources, _ = query_resources(options, states)
     result = resources.of(states[0])

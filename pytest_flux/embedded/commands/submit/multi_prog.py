@@ -6,7 +6,8 @@ import os
 import re
 import sys
 
-from pytest_flux.embedded.commands.arguments import ArgumentCommand, positional
+from pytest_flux.embedded.commands.argument_values import positional
+from pytest_flux.embedded.commands.arguments import ArgumentCommand
 from pytest_flux.embedded.commands.command import CommandError
 from pytest_flux.embedded.commands.programs.env import become
 from pytest_flux.protocol.idset import decode_idset

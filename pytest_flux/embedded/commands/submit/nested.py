@@ -9,7 +9,8 @@ import sys
 import time
 
 from pytest_flux.client import jobspec as make
-from pytest_flux.embedded.commands.arguments import ArgumentCommand, connect, integer, json_or_text, set_dotted
+from pytest_flux.embedded.commands.argument_values import integer, json_or_text, set_dotted
+from pytest_flux.embedded.commands.arguments import ArgumentCommand, connect
 from pytest_flux.embedded.commands.command import CommandError
 from pytest_flux.embedded.commands.submit.request import (
     COMMON,

@@ -7,7 +7,7 @@ import sys
 
 from pytest_flux.client import jobspec as make
 from pytest_flux.client.jobspec import filter_environment, filter_limits
-from pytest_flux.embedded.commands.arguments import json_or_text
+from pytest_flux.embedded.commands.argument_values import json_or_text
 from pytest_flux.embedded.commands.command import CommandError
 from pytest_flux.protocol.duration import parse_duration
 from pytest_flux.protocol.idset import decode_idset

@@ -8,9 +8,10 @@ import time
 
 from pytest_flux.client.handle import instance_time
 from pytest_flux.client.job_follow import EXEC, JobFollower
-from pytest_flux.embedded.commands.arguments import ArgumentCommand, connect, integer, job_ids, warn
+from pytest_flux.embedded.commands.argument_values import integer, job_ids
+from pytest_flux.embedded.commands.arguments import ArgumentCommand, connect, warn
 from pytest_flux.embedded.commands.command import CommandError
-from pytest_flux.embedded.commands.jobs.common import Query, fetch, format_shell_log, parse_since
+from pytest_flux.embedded.commands.jobs.common import format_shell_log
 from pytest_flux.embedded.commands.stdio import write_to
 from pytest_flux.protocol.fluid import f58
 from pytest_flux.protocol.ioencode import decode_io
@@ -23,6 +24,7 @@ if TYPE_CHECKING:
 
     from pytest_flux.client import Flux
     from pytest_flux.embedded.commands.command import Context
+    from pytest_flux.embedded.commands.jobs.query import Query
     from pytest_flux.protocol.eventlog import Event
     from pytest_flux.protocol.options import Options
 
@@ -319,6 +321,8 @@ _ACTIVE = {"pending", "running"}
 
 def watch(options: Options, context: Context) -> int:
     """Watch jobs, and return the highest of their exit codes."""
+    from pytest_flux.embedded.commands.jobs.query import fetch
+
     ids = job_ids(options.arguments, context)
     if ids and any(options.has(name) for name in ("active", "all", "filter", "since", "count")):
         warn(context, "Filtering options ignored with jobid list")
@@ -362,6 +366,8 @@ def watch(options: Options, context: Context) -> int:
 
 def _query_of(options: Options, context: Context) -> tuple[Query, bool]:
     """Return the query, and whether it includes inactive jobs. Raises CommandError, OptionExit."""
+    from pytest_flux.embedded.commands.jobs.query import Query, parse_since
+
     query = Query()
     query.count = integer(options, context, "count", 0)
     query.set_fields(["state", "result", "t_submit"])
