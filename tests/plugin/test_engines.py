@@ -143,6 +143,16 @@ def test_handle(run, engine, flux_python):
 
 
 @pytest.mark.system_flux
+def test_jobs_of_an_embedded_instance_get_its_flux(system_flux, monkeypatch, tmp_path):
+    monkeypatch.setenv("PATH", system_flux.rpartition("/")[0], prepend=":")
+    (tmp_path / "flux").touch(0o755)
+    with pytest_flux.start(broker="embedded") as flux:
+        assert flux.submit("command -v flux").output(text=True).stdout == flux.run("command -v flux").stdout
+        chosen = flux.submit("command -v flux", env={"PATH": f"{tmp_path}:/usr/bin:/bin"})
+        assert chosen.output(text=True).stdout == f"{tmp_path}/flux\n"
+
+
+@pytest.mark.system_flux
 def test_job_personality_with_one_broker(system_flux):
     with pytest_flux.start(broker=system_flux, personality="job") as flux:
         assert flux.submit(["true"]).wait() == 0

@@ -243,8 +243,19 @@ def find_tmpdir(jobspec: dict[str, Any]) -> str:
 
 
 @lru_cache(maxsize=16)
-def _finds_flux(path: str) -> bool:
-    return any(os.access(os.path.join(place, "flux"), os.X_OK) for place in path.split(os.pathsep))
+def _first_flux(path: str) -> str | None:
+    commands = (os.path.join(place, "flux") for place in path.split(os.pathsep))
+    return next((command for command in commands if os.access(command, os.X_OK)), None)
+
+
+def _needs_our_flux(environ: dict[str, str], rundir: str) -> bool:
+    """Whether a job's PATH has no `flux`, or only the one that was installed before the instance started.
+
+    That is the case for jobs that pytest submits. A `flux` that the submitter has put first on purpose stays first.
+    """
+    found = _first_flux(environ["PATH"])
+    is_from_inside = environ.get("FLUX_URI", "").startswith(f"local://{rundir}/")
+    return found is None or (not is_from_inside and found == _first_flux(os.environ.get("PATH", os.defpath)))
 
 
 def job_environ(
@@ -253,10 +264,9 @@ def job_environ(
     """The environment for all tasks of a shell: that of the jobspec, and the variables of flux-environment(7)."""
     given = jobspec["attributes"].get("system", {}).get("environment")
     environ = {str(name): str(value) for name, value in given.items()} if isinstance(given, dict) else {}
-    if "PATH" in environ and not _finds_flux(environ["PATH"]):
-        # The job was submitted outside of the instance, for example by pytest, so its PATH has no `flux`. Add the
-        # variables with which programs find the `flux` of this instance.
-        environ |= defaults.environ(attributes.get("rundir") or "", environ)
+    rundir = attributes.get("rundir") or ""
+    if "PATH" in environ and _needs_our_flux(environ, rundir):
+        environ |= defaults.environ(rundir, environ)
     environ = with_clock(environ, os.environ)
     environ.pop("FLUX_PROXY_REMOTE", None)
     text = job_text(job_id, jobspec)
