@@ -16,6 +16,8 @@ if TYPE_CHECKING:
     from pytest_flux.instance.flux_instance import FluxInstance
     from pytest_flux.instance.settings import SettingsKeywords
 
+    Condition = Callable[[FluxInstance], object]
+
 
 SIZE = 4
 """The number of nodes, if none is given."""
@@ -71,12 +73,13 @@ class BadDay:
 
     @contextmanager
     def instance(
-        self, *, always: Callable[[FluxInstance], object] | tuple[Callable[[FluxInstance], object], ...] = ()
+        self, *, always: Condition | tuple[Condition, ...] = (), stretch: bool = False
     ) -> Iterator[FluxInstance]:
         """Start the instance in which the faults happen. Code in the ``with`` block uses the time of the instance.
 
         ``always`` is a condition for :meth:`Faults.always`, or a tuple of conditions. An exception that leaves the
-        block gets a note with the code of this day and the faults that have happened.
+        block gets a note with the code of this day and the faults that have happened. ``stretch`` is passed to
+        ``clock.follow()``.
         """
         from pytest_flux.instance.standalone import start
         from pytest_flux.simtime.patches import find_time_machine
@@ -86,15 +89,15 @@ class BadDay:
         if self.mock is not None:
             settings["conf"] = _with_mock(settings.get("conf"), self.mock)
         conditions = always if isinstance(always, tuple) else (always,)
-        with start(**settings) as flux, flux.environ(), self.happen(flux, *conditions):
+        with start(**settings) as flux, flux.environ(), self.happen(flux, *conditions, stretch=stretch):
             yield flux
 
     @contextmanager
-    def happen(self, flux: FluxInstance, *always: Callable[[FluxInstance], object]) -> Iterator[None]:
-        """Let the faults happen in ``flux``, which is already running. For ``always`` see :meth:`instance`."""
+    def happen(self, flux: FluxInstance, *always: Condition, stretch: bool = False) -> Iterator[None]:
+        """Cause the faults in ``flux``, which is already running. For the other arguments see :meth:`instance`."""
         faults = flux.faults
         try:
-            with flux.clock.follow():
+            with flux.clock.follow(stretch=stretch):
                 faults.add(*self.faults, optional=self._is_generated)
                 if always:
                     faults.always(*always)

@@ -61,7 +61,8 @@ def bad_days(
     for name, value in (("jobs", jobs), ("most", most)):
         if type(value) is not int or value < 1:
             raise ValueError(f"bad_days(): invalid {name}={value!r}: expected an integer >= 1")
-    if not all(isinstance(kind, type) and issubclass(kind, Fault) for kind in faults):
+    given: Collection[object] = faults
+    if not all(isinstance(kind, type) and issubclass(kind, Fault) for kind in given):
         raise TypeError(f"bad_days(): expected a list such as faults=[drain, kill], got faults={faults!r}")
     catalog = Catalog(int(seconds_of(within)), jobs, settings)
     variants = {kind: found for kind in faults if (found := catalog.variants(kind))}

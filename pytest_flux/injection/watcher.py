@@ -16,6 +16,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
+from pytest_flux.simtime.patches import is_followed
 from pytest_flux.system import waiting
 from pytest_flux.system.unpatched import os, select, time
 
@@ -26,11 +27,6 @@ if TYPE_CHECKING:
 
 _POLL_INTERVAL = 0.1
 """Seconds between checks of conditions without a virtual clock. Services lag behind the events that wake us."""
-
-
-def is_followed(uri: str) -> bool:
-    """Whether this process is inside ``clock.follow()``."""
-    return any(thread.name == "flux-clock" for thread in threading.enumerate())
 
 
 class Watcher:
@@ -134,7 +130,7 @@ class Watcher:
                 self._wait(None, client)
             if hold.is_ready():
                 answer = hold.get()
-                handled = {"after": answer["now"], "job_events": answer.get("job_events", 0)}
+                handled = {"after": answer["now"], "job_events": answer["job_events"]}
                 with self._lock:
                     # A fault may cause events at the same instant, for example start the next job.
                     is_urgent = self._act(answer["now"])
@@ -170,8 +166,9 @@ class Watcher:
         """Wait for a message or for :meth:`update`, and read what has arrived."""
         journal, poll = self._plan.journal, select.poll()
         poll.register(self._wakeup[0], select.POLLIN)
-        for source in filter(None, (client, journal)):
-            poll.register(source.fileno(), select.POLLIN)
+        for source in (client, journal):
+            if source is not None:
+                poll.register(source.fileno(), select.POLLIN)
         ready = dict(poll.poll(None if timeout is None else timeout * 1000))
         if self._wakeup[0] in ready:
             os.read(self._wakeup[0], 4096)

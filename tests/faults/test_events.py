@@ -155,3 +155,32 @@ def test_outside_pytest_they_are_warnings(monkeypatch):
         bad_day(kill(job=1), size=1).instance(),
     ):
         pass
+
+
+def test_faults_at_the_same_instant():
+    """Each job starts, or is submitted, because the previous one was killed."""
+    with bad_day(*(kill(job=number) for number in range(1, 5)), size=1).instance() as flux:
+        start = time.time()
+        queued = [flux.submit_mock("1h", nodes=1, exclusive=True) for _ in range(2)]
+        assert [job.wait() for job in queued] == [137, 137]
+        assert [flux.submit_mock("1h").wait() for _ in range(3)] == [137, 137, 0]
+        assert time.time() - start == 3600
+
+
+def test_a_polling_test_sees_the_fault_in_time():
+    with bad_day(kill(job=2), size=1).instance() as flux:
+        _, second = (flux.submit_mock("1h", nodes=1, exclusive=True) for _ in range(2))
+        states = []
+        for _ in range(5):
+            time.sleep(1000)
+            states.append(second.status)
+        assert states == ["SCHED"] * 3 + ["FAILED"] * 2
+
+
+def test_advance_returns_after_the_faults_of_its_last_event():
+    with pytest_flux.start(broker="embedded", clock="manual") as flux:
+        jobs = [flux.submit_mock("1h", nodes=1, exclusive=True) for _ in range(20)]
+        flux.faults.add(*(kill(job=job) for job in jobs[1::2]))
+        for job in jobs[1::2]:
+            flux.clock.advance("1h")
+            assert job.returncode == 137

@@ -211,6 +211,7 @@ class Broker:
             roots=lambda: [*self._rexec.pids, *subsystems.shell_pids(spare=False)],
             spares=lambda: subsystems.shell_pids(spare=True),
             clients=lambda: [] if self._local is None else self._local.waiting_pids(),
+            job_events=subsystems.count_job_events,
         )
         self._timekeeper, services = make_timekeeper(
             self.reactor, self.router, self.overlay, self.attributes, self.log, workload

@@ -397,6 +397,10 @@ class Subsystems:
             return False
         return self._executor is None or self._executor.is_settled
 
+    def count_job_events(self) -> int:
+        """The number of events that all jobs have had so far."""
+        return 0 if self._manager is None else self._manager.journal.count
+
     def shell_pids(self, *, spare: bool) -> list[int]:
         """The process ids of the shells of running jobs, or of those that are kept for future jobs."""
         return [] if self._shells is None else self._shells.pids(spare=spare)

@@ -122,8 +122,10 @@ class LeadingTimekeeper(Timekeeper):
         self._patience: Timer | None = None
         # Requests of clients that have stopped time.
         self._stops: set[Request] = set()
-        # Requests of clients that want to stop time, with the argument ``after`` of :meth:`guard`.
-        self._guards: dict[Request, int] = {}
+        # Requests of clients that want to stop time, with the arguments of :meth:`guard`.
+        self._guards: dict[Request, tuple[int, int]] = {}
+        # The moment that the last look has named as next only so that its client runs into a guard.
+        self._guard_moment: int | None = None
         # Requests of clients that move time themselves: see :meth:`drive`.
         self._drivers: set[Request] = set()
         self._has_news = True
@@ -287,13 +289,29 @@ class LeadingTimekeeper(Timekeeper):
         if calls:
             self._reactor.stir()
 
-    def guard(self, request: Request, after: int) -> None:
+    def guard(self, request: Request, after: int, job_events: int) -> None:
         """Stop time for a client (:meth:`stop_time`) after the first event that is later than ``after``.
 
-        An event is a timer that is due, or a request that may change the instance.
+        An event is a timer that is due, or a request that may change the instance. Time also stops once there are
+        more than ``job_events`` job events.
         """
-        self._guards[request] = after
+        self._guards[request] = after, job_events
         self._reactor.stir()
+
+    def _due_guards(self) -> list[Request]:
+        now, count = self.clock.state[0], self._workload.job_events()
+        return [
+            request
+            for request, (after, job_events) in self._guards.items()
+            if job_events < count or (self._has_news and after < now)
+        ]
+
+    def _stop_for_guards(self) -> bool:
+        """Stop time for the clients that have not seen the latest events. Return whether there are any."""
+        guards = self._due_guards()
+        for request in guards:
+            self.stop_time(request)
+        return bool(guards)
 
     def stop_time(self, request: Request) -> None:
         """Answer a request. From now on time stands still, until the request is passed to :meth:`let_go`."""
@@ -306,7 +324,7 @@ class LeadingTimekeeper(Timekeeper):
             if advance.look is not None:
                 # The client that stops time may cause events, so the goal of a look may be too late now.
                 advance.goal = None
-        request.respond(self.describe())
+        request.respond({**self.describe(), "job_events": self._workload.job_events()})
 
     def let_go(self, request: Request) -> None:
         """Undo :meth:`guard`, :meth:`stop_time` and :meth:`drive`."""
@@ -439,11 +457,8 @@ class LeadingTimekeeper(Timekeeper):
     def _step(self, moment: int) -> None:
         """Move time to ``moment``, unless a client wants to stop time now."""
         now = self.clock.state[0]
-        if self._has_news and moment > now:
-            guards = [request for request, after in self._guards.items() if after < now]
-            for request in guards:
-                self.stop_time(request)
-            if guards:
+        if moment > now:
+            if self._stop_for_guards():
                 return
             self._has_news = False
         self._has_news = self._has_news or moment == self._next()
@@ -467,15 +482,24 @@ class LeadingTimekeeper(Timekeeper):
             is_due = due is not None and (advance.goal is None or due <= advance.goal)
             advance.is_step, advance.has_stepped = False, is_due
             advance.goal = due if is_due else now
+        if advance.look is not None and self._guard_moment is not None:
+            if advance.goal == self._guard_moment != due and not advance.look.is_first and not self._due_guards():
+                # The guard has gone in the meantime, so nothing is due at this moment.
+                advance.goal = None
+            self._guard_moment = None
         goal = now if advance.goal is None else advance.goal
         if due is not None and due <= max(goal, now):
             self._delays_sleepers = due == goal and advance.look is not None and advance.look.is_first
             self._step(due)
         elif now < goal:
             self._step(goal)
-        else:
+        elif advance.look is not None or not self._stop_for_guards():
             self._advances.popleft()
             due = now if self._sleepers.are_due else due
+            if advance.look is not None and due != now and self._due_guards():
+                # The client must not jump over the guard, but a look also happens while its threads still run. So
+                # stop only when it asks to move on.
+                due = self._guard_moment = now + 1
             answer = {**self.describe(), "next": self._seconds(due), "stepped": advance.has_stepped}
             if advance.look is not None:
                 answer["activity"] = self._look(advance.look.programs, advance.look.ignored)._asdict()

@@ -148,11 +148,12 @@ class ClockService(Service):
 
     @method("hold", waits=True)
     def hold_time(self, request: Request) -> Later:
-        """``{time?, after?}`` → ``{now, ...}``: stop time, until the client cancels this request or disconnects.
+        """``{time?, after?, job_events?}`` → ``{now, job_events, ...}``: stop time until the client cancels this.
 
         With ``time``, the clock stops at that time, when everything that is due then has happened. With ``after``, it
         stops after the first event that is later than ``after``. An event is a timer that is due, or a request that
-        may change the instance. A client can thus look at the instance, and change it, between events.
+        may change the instance. It also stops after any job event beyond the count ``job_events``, even one at the
+        time ``after``. A client can thus look at the instance, and change it, between events.
         """
         clock, time, after = (
             self._keeper.clock,
@@ -168,7 +169,7 @@ class ClockService(Service):
 
             self._timers[request] = clock.call_later(max(time - clock.time(), 0.0), due)
         if after is not None:
-            self._keeper.guard(request, self._moment(max(after, 0.0)))
+            self._keeper.guard(request, self._moment(max(after, 0.0)), request.field("job_events", int, 0))
         return self.hold(request)
 
     def _stop_time(self, request: Request) -> None:

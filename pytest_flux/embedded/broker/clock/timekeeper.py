@@ -80,6 +80,8 @@ class Workload(NamedTuple):
     """The process ids of shells that are kept for future jobs."""
     clients: Callable[[], list[int]]
     """The process ids of clients with unanswered requests."""
+    job_events: Callable[[], int]
+    """The number of job events so far."""
 
 
 class Timekeeper:
