@@ -2,9 +2,14 @@
 
 from __future__ import annotations
 
-import os
-
 from pytest_flux.protocol.errors import ProtocolError
+
+# The layout is the same on all systems that run Flux. We avoid os.WEXITSTATUS and its siblings, which tests mock.
+_SIGNAL_BITS = 0x7F
+
+
+def _is_signaled(status: int) -> bool:
+    return status & _SIGNAL_BITS not in (0, _SIGNAL_BITS)
 
 
 def exit_code(status: int) -> int:
@@ -12,17 +17,17 @@ def exit_code(status: int) -> int:
 
     Raises ProtocolError if the status is not that of an ended process.
     """
-    if os.WIFSIGNALED(status):
-        return 128 + os.WTERMSIG(status)
-    if os.WIFEXITED(status):
-        return os.WEXITSTATUS(status)
+    if _is_signaled(status):
+        return 128 + (status & _SIGNAL_BITS)
+    if not status & _SIGNAL_BITS:
+        return status >> 8 & 0xFF
     raise ProtocolError("unexpected wait(2) status", str(status))
 
 
 def describe_failure(status: int) -> str:
     """Why a job failed, in the words of flux-core (src/common/libjob/job.c); empty if it succeeded."""
     code = exit_code(status)
-    if os.WIFSIGNALED(status):
+    if _is_signaled(status):
         return f"job shell {signal_text(code - 128)}"
     # Shells report a task's signal as 128 plus its number.
     if code > 128:

@@ -13,6 +13,8 @@ if TYPE_CHECKING:
 
     _T = TypeVar("_T")
 
+_LIBRARY = os.path.dirname(os.__file__)
+
 
 def import_standard(name: str) -> ModuleType:
     """Import a module of the standard library, even if the user's project has another module of that name.
@@ -35,10 +37,10 @@ def import_unshadowed(names: Iterable[str]) -> None:
 
 def _shadowed() -> set[str]:
     """Names of the standard library that Python would import from PYTHONPATH or the current directory."""
-    library, found = os.path.dirname(os.__file__), set()
+    found = set()
     # Many projects have a package `test`. It hides only Python's own tests, which we do not import.
     standard = sys.stdlib_module_names - {"test"}
-    for place in sys.path[: sys.path.index(library)] if library in sys.path else ():
+    for place in sys.path[: sys.path.index(_LIBRARY)] if _LIBRARY in sys.path else ():
         try:
             entries = os.listdir(place or os.curdir)
         except OSError:
@@ -53,16 +55,15 @@ def _shadowed() -> set[str]:
 
 def _without_users(names: Iterable[str], load: Callable[[], _T]) -> _T:
     """Call ``load``. During this call, imports of ``names`` find the standard library, not the user's modules."""
-    library = os.path.dirname(os.__file__)
     hidden = {}
     for name in names:
         loaded = sys.modules.get(name)
-        if loaded is None or not (getattr(loaded, "__file__", None) or library).startswith(library):
+        if loaded is None or not (getattr(loaded, "__file__", None) or _LIBRARY).startswith(_LIBRARY):
             hidden[name] = loaded
     path = list(sys.path)
     for name in hidden:
         sys.modules.pop(name, None)
-    sys.path[:0] = [library, os.path.join(library, "lib-dynload")]
+    sys.path[:0] = [_LIBRARY, f"{_LIBRARY}/lib-dynload"]
     try:
         return load()
     finally:

@@ -85,6 +85,7 @@ def _copy_modules() -> dict[str, ModuleType]:
     for name in _CLOCKS:
         vars(copies["time"])[name] = _escape_time_machine(name, getattr(copies["time"], name))
     vars(copies["select"])["poll"] = _yield_to_greenlets(copies["select"].poll)
+    _follow_environ(originals["os"], copies["os"])
     _follow_tempdir(originals["tempfile"], copies["tempfile"], copies["posixpath"].isdir)
     return copies
 
@@ -111,6 +112,13 @@ def _yield_to_greenlets(new_poll: Callable[[], object]) -> Callable[[], object]:
         return new_poll()
 
     return poll
+
+
+def _follow_environ(original: ModuleType, copy: ModuleType) -> None:
+    """Let the copy use a dictionary that a test has put in place of ``os.environ``, as the tested code does."""
+    real = original.environ
+    environ = property(lambda _: original.environ if isinstance(original.environ, dict) else real)
+    copy.__class__ = type("module", (type(copy),), {"environ": environ})
 
 
 def _follow_tempdir(original: ModuleType, copy: ModuleType, is_directory: Callable[[str], bool]) -> None:
