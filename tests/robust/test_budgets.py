@@ -16,9 +16,9 @@ from pytest_flux import FluxInstance
 from pytest_flux.client import Flux
 from pytest_flux.client.jobspec import from_command
 from pytest_flux.embedded.broker.core.config import ConfigError, load_config
+from pytest_flux.embedded.broker.exec.affinity import cpu_map
 from pytest_flux.embedded.broker.exec.mustache import render
 from pytest_flux.embedded.broker.exec.options import ShellFailure
-from pytest_flux.embedded.broker.exec.task_setup import cpu_map
 from pytest_flux.protocol import limits
 from pytest_flux.protocol.constraint import validate_constraint
 from pytest_flux.protocol.errors import FluxError, ProtocolError

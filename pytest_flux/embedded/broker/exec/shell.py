@@ -41,7 +41,7 @@ from pytest_flux.embedded.broker.exec.pmi import ShellPmi, pmi_name, pmi_values
 from pytest_flux.embedded.broker.exec.shell_process import ShellProcess, ShellProcesses
 from pytest_flux.embedded.broker.exec.stage_in import Staging, stage_in_options
 from pytest_flux.embedded.broker.exec.task import Task
-from pytest_flux.embedded.broker.exec.task_setup import Equipment, find_tmpdir, job_text
+from pytest_flux.embedded.broker.exec.task_setup import TaskSetup, find_tmpdir, job_text
 from pytest_flux.embedded.broker.exec.terminal import Terminal, TerminalOptions, adds_first_task, terminal_options
 from pytest_flux.embedded.broker.lifecycle.runat import program_environ
 from pytest_flux.protocol.resource_set import ResourceSet
@@ -52,7 +52,7 @@ if TYPE_CHECKING:
     from typing import Any
 
     from pytest_flux.embedded.broker.core.attributes import Attributes
-    from pytest_flux.embedded.broker.exec.task_setup import Directories
+    from pytest_flux.embedded.broker.exec.job_tmpdir import Directories
     from pytest_flux.embedded.broker.exec.usage import Usage
     from pytest_flux.reactor.reactor import Reactor
 
@@ -71,7 +71,7 @@ class Shell:
 
     placement: Placement
     output: Output
-    _equipment: Equipment
+    _setup: TaskSetup
     _terminal_options: TerminalOptions | None = None
 
     def __init__(
@@ -129,7 +129,7 @@ class Shell:
             tmpdir = find_tmpdir(self.jobspec)
             self._tmpdir = self._directories.make(self._job, shell, tmpdir)
             self.placement = self._placed or place(self.jobspec, self._resources, self.options)
-            self._equipment = Equipment(
+            self._setup = TaskSetup(
                 self.reactor.clock,
                 self.attributes,
                 self._rank,
@@ -140,7 +140,7 @@ class Shell:
                 self._send_output,
                 self._take_process,
             )
-            self.output = self._equipment.output
+            self.output = self._setup.output
             for message in options.check_options(self.options, len(self._resources), shell):
                 self.output.log(*message)
             if shell:
@@ -151,8 +151,8 @@ class Shell:
                 self._prepare_usage()
             if not shell and adds_first_task(self.options):
                 self.output.log(WARNING, "pty: adding pty to rank 0 for interactive support", "pty")
-            self._equipment.outfit()
-            self.tasks = [Task(self, task) for task in self._equipment.tasks]
+            self._setup.prepare()
+            self.tasks = [Task(self, task) for task in self._setup.tasks]
             for task in self.tasks:
                 task.terminal = self._terminal_of(task)
             self._start_pmi(len(self.tasks))
@@ -188,7 +188,7 @@ class Shell:
         if failure is not None:
             self.die(failure)
         else:
-            self.output.open(self._equipment.tasks, self._prepared, running=False)
+            self.output.open(self._setup.tasks, self._prepared, running=False)
 
     def _prepared(self, failure: ShellFailure | None) -> None:
         if self.is_over:
@@ -204,7 +204,7 @@ class Shell:
         """Get the process that opens files and starts tasks. ShellFailure if it cannot be started."""
         if self._process is None:
             try:
-                self._process = self._processes.take(self._equipment.job_cpus)
+                self._process = self._processes.take(self._setup.job_cpus)
             except OSError as error:
                 raise ShellFailure(f"error starting the shell's process: {error.strerror}") from None
             self._process.ended = self._process_ended
@@ -261,7 +261,7 @@ class Shell:
         if failure is not None:
             self.die(failure)
         else:
-            self._equipment.log_messages()
+            self._setup.log_messages()
             self._start_next(iter(self.tasks))
 
     def _prepare_usage(self) -> None:
@@ -303,7 +303,7 @@ class Shell:
         inherited = {}
         if self._pmi is not None:
             inherited[_PMI_FD] = self._pmi.connect(task.tags.rank, task.settle).detach()
-        program = self._equipment.program(task.tags, _PMI_FD if inherited else -1)
+        program = self._setup.program(task.tags, _PMI_FD if inherited else -1)
 
         def started(errnum: int) -> None:
             if not errnum:
@@ -317,8 +317,8 @@ class Shell:
             where = f"task {task.tags.rank} (host {self.attributes.host_in(self._resources, self._rank)})"
             self.die(ShellFailure(f"{where}: start failed: {program.argv[0]}: {os.strerror(errnum)}", code))
 
-        cpus = self._equipment.cpus[task.tags.local_id]
-        task.start(process, program, cpus, self._equipment.input_path, inherited, started)
+        cpus = self._setup.cpus[task.tags.local_id]
+        task.start(process, program, cpus, self._setup.input_path, inherited, started)
 
     def _terminal_of(self, task: Task) -> Terminal | None:
         chosen, rank = self._terminal_options, task.tags.rank

@@ -6,6 +6,7 @@ import errno
 from collections.abc import Callable
 
 from pytest_flux.embedded.broker.core.service import Request
+from pytest_flux.embedded.broker.exec.job_tmpdir import Directories
 from pytest_flux.embedded.broker.exec.messages import (
     Command,
     Credit,
@@ -30,7 +31,6 @@ from pytest_flux.embedded.broker.exec.messages import (
 from pytest_flux.embedded.broker.exec.options import ShellFailure, reads_file
 from pytest_flux.embedded.broker.exec.shell import Shell
 from pytest_flux.embedded.broker.exec.shell_process import ShellProcesses
-from pytest_flux.embedded.broker.exec.task_setup import Directories
 from pytest_flux.embedded.broker.exec.terminal import LIST, SESSION
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.fluid import f58plain

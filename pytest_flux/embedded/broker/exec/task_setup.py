@@ -12,6 +12,7 @@ from functools import cached_property, lru_cache
 
 from pytest_flux.embedded.broker.core import defaults
 from pytest_flux.embedded.broker.exec import libpmi, options
+from pytest_flux.embedded.broker.exec.affinity import Choice, Cpus, affinity_choice, affinity_complaints, bind_tasks, cpu_map, def, describe_affinity, distribute_cores, gpu_environ, processors
 from pytest_flux.embedded.broker.exec.mustache import Tags, TagsOfTask, job_name
 from pytest_flux.embedded.broker.exec.options import (
     DEBUG,
@@ -47,8 +48,8 @@ if TYPE_CHECKING:
 _ALIASES = {"ofile": "nofile"}
 
 
-class Equipment:
-    """Everything that the tasks of one shell get. ``outfit`` prepares it before the tasks start."""
+class TaskSetup:
+    """Everything that the tasks of one shell get. ``prepare`` prepares it before the tasks start."""
 
     def __init__(
         self,
@@ -95,7 +96,7 @@ class Equipment:
         self.job_cpus: Cpus | None = None
         self.cpus: list[Cpus | None] = []
 
-    def outfit(self) -> None:
+    def prepare(self) -> None:
         """Prepare everything for the tasks. Raises ShellFailure; minor problems are reported in the job's output."""
         self._tell_adjusted()
         self._enter_directory()
@@ -344,243 +345,3 @@ def limits(options: dict[str, Any]) -> tuple[list[tuple[int, int]], list[str]]:
     return changes, complaints
 
 
-# The processors and gpus of each task: the shell options ``cpu-affinity`` and ``gpu-affinity``.
-
-Cpus = frozenset[int]
-
-
-class Choice(NamedTuple):
-    """The option ``cpu-affinity``. With ``tells``, the binding is logged; with ``is_dry``, it is not applied."""
-
-    option: str
-    tells: bool = False
-    is_dry: bool = False
-
-    @property
-    def is_per_task(self) -> bool:
-        """Whether each task gets its own processors."""
-        return self.option == "per-task" or self.option.startswith("map:")
-
-
-def affinity_choice(options: dict[str, Any]) -> Choice:
-    """Read the option ``cpu-affinity``. Its first words may be ``verbose`` and ``dry-run``."""
-    option = options.get("cpu-affinity", "on")
-    if not isinstance(option, str):
-        return Choice("on")
-    tells = is_dry = False
-    while option.startswith(("verbose", "dry-run")):
-        tells = True
-        is_dry |= option.startswith("dry-run")
-        # ``verbose`` and ``dry-run`` both have seven characters.
-        option = option[7:].removeprefix(",")
-    return Choice(option, tells and option != "off", is_dry)
-
-
-def affinity_complaints(options: dict[str, Any]) -> Iterator[tuple[str, str]]:
-    """Yield each option that is ignored because its value is not text, with flux-core's message about it."""
-    for name, text in (
-        ("cpu-affinity", "cpu-affinity: invalid option: on"),
-        ("gpu-affinity", "Failed to get gpu-affinity shell option, ignoring"),
-    ):
-        if not isinstance(options.get(name, ""), str):
-            yield name, text
-
-
-def processors(node: Node, cores: Sequence[Cpus]) -> Cpus:
-    """The processors of a node's cores. LookupError if this machine does not have all of these cores."""
-    return frozenset().union(*(cores[core] for core in ids_of(node.cores)))
-
-
-def describe_affinity(
-    choice: Choice, mine: Cpus, bound: Sequence[Cpus | None], ranks: Sequence[int]
-) -> Iterator[str]:
-    """The lines to log about the binding of tasks to processors."""
-    if choice.tells:
-        yield f"cpus: {encode_idset(mine)}"
-        for rank, cpus in zip(ranks, bound, strict=True):
-            if choice.is_per_task and cpus is not None:
-                yield f"task {rank}: cpus: {encode_idset(cpus)}"
-
-
-def bind_tasks(choice: Choice, node: Node, cores: Sequence[Cpus], ntasks: int) -> list[Cpus | None]:
-    """The processors to which each task is bound; None for tasks that are not bound.
-
-    ``cores`` are the processors of each core of this machine. Raises LookupError if this machine does not have all
-    cores of ``node``, so that tasks cannot be bound.
-    """
-    option = choice.option
-    if option == "off":
-        return [None] * ntasks
-    everything = processors(node, cores)
-    if option == "per-task":
-        return list(distribute_cores([cores[core] for core in ids_of(node.cores)], ntasks))
-    if option.startswith("map:"):
-        # As hwloc does, ignore a set if this broker may not use all its processors. Some may belong to other jobs of
-        # the enclosing instance.
-        usable = frozenset[int]().union(*cores)
-        return [cpus if cpus <= usable else everything for cpus in cpu_map(option[4:], ntasks)]
-    return [everything] * ntasks
-
-
-def distribute_cores(cores: Sequence[Cpus], ntasks: int) -> list[Cpus]:
-    """Distribute cores over tasks evenly and in order, at least one core per task (hwloc_distrib)."""
-    total = sum(map(len, cores))
-    sets: list[Cpus] = []
-    given = 0
-    for core in cores:
-        weight = len(core)
-        chunk = _share(given + weight, ntasks, total) - _share(given, ntasks, total)
-        if chunk:
-            sets.extend([core] * chunk)
-        elif sets:
-            sets[-1] |= core
-        given += weight
-    return sets
-
-
-def _share(weight: int, ntasks: int, total: int) -> int:
-    return (weight * ntasks + total - 1) // total
-
-
-def cpu_map(text: str, ntasks: int) -> list[Cpus]:
-    """Parse sets of processors, separated by semicolons, in any notation of hwloc. Return one set for each task.
-
-    If there are more tasks than sets, the sets are repeated in order.
-    """
-    budget = Budget("cpus in sets", MAX_CORES)
-    sets = []
-    for part in filter(None, text.split(";")):
-        cpus = _cpu_set(part, budget)
-        if not cpus:
-            raise _affinity_failure(f"cpuset {part} contains no cores or is invalid")
-        sets.append(cpus)
-    if not sets:
-        raise _affinity_failure(f"no cpusets found in affinity list {text}")
-    return [sets[index % len(sets)] for index in range(ntasks)]
-
-
-def _affinity_failure(text: str) -> ShellFailure:
-    return plugin_failure("cpu-affinity", (ERROR, text, "cpu-affinity"))
-
-
-def _cpu_set(text: str, budget: Budget) -> Cpus:
-    cpus: set[int] = set()
-    words = text.split(",")
-    try:
-        if text.startswith("0x"):
-            check_limit("words of a mask", len(words), MAX_CORES // 32)
-            mask = 0
-            for word in words:
-                mask = mask << 32 | int(word, 16)
-            cpus.update(ids_of(mask))
-            budget.spend(len(cpus) + 1)
-        else:
-            # Unlike in an idset, the ids may be in any order.
-            for word in words:
-                ids = decode_idset(word, limit=MAX_CORES - budget.spent)
-                budget.spend(len(ids) + 1)
-                cpus.update(ids)
-    except (ProtocolError, ValueError):
-        return frozenset()
-    return frozenset(cpus)
-
-
-def gpu_environ(options: dict[str, Any], node: Node, local_id: int, ntasks: int) -> dict[str, str]:
-    """The environment variables that tell a task's libraries which gpus to use."""
-    option = options.get("gpu-affinity", "on")
-    if option == "off":
-        return {}
-    gpus = ids_of(node.gpus)
-    visible = ",".join(map(str, gpus)) or "-1"
-    if option == "per-task":
-        each = len(gpus) // ntasks
-        visible = ",".join(map(str, gpus[local_id * each : (local_id + 1) * each]))
-    elif isinstance(option, str) and option.startswith("map:"):
-        try:
-            visible = ",".join(map(str, sorted(cpu_map(option[4:], ntasks)[local_id])))
-        except ShellFailure as failure:
-            complaint = (ERROR, f"failed to parse gpu map {option[4:]}", "gpu-affinity")
-            raise plugin_failure("gpu-affinity", failure.messages[0], complaint) from None
-    return {"CUDA_VISIBLE_DEVICES": visible}
-
-
-# The temporary directories of jobs, one for each shell: ``FLUX_JOB_TMPDIR``.
-
-_MAX_SPARE = 64
-
-
-class Directories:
-    """Creates and removes the temporary directories. Unused ones are kept for the next job, which saves time."""
-
-    def __init__(self, rundir: str, rank: int) -> None:
-        self._rundir = rundir
-        self._rank = rank
-        self._untouched: dict[str, tuple[int, int]] = {}
-        self._spare: list[str] = []
-        self._made = 0
-
-    def make(self, job: str, shell: int, tmpdir: str) -> str:
-        """Create a directory, in the rundir or, if that fails, in ``tmpdir``. Raises ShellFailure.
-
-        In ``tmpdir``, the directory gets a random name, so that other users cannot create it in advance. (flux-core
-        accepts an existing directory.)
-        """
-        name = f"jobtmp-{shell}-{job}"
-        try:
-            return self._make_in_rundir(f"{self._rundir}/{name}")
-        except OSError:
-            pass
-        path = f"{tmpdir}/{name}-{os.urandom(8).hex()}"
-        try:
-            os.mkdir(path, 0o700)
-        except OSError as error:
-            raise ShellFailure(f"error creating FLUX_JOB_TMPDIR: {error.strerror}") from None
-        self._untouched[path] = _state(path)
-        return path
-
-    def _make_in_rundir(self, path: str) -> str:
-        if self._spare:
-            os.rename(self._spare.pop(), path)
-        else:
-            os.mkdir(path, 0o700)
-        self._untouched[path] = _state(path)
-        return path
-
-    def remove(self, path: str) -> None:
-        """Remove the directory of a job that has ended, with its content."""
-        state = self._untouched.pop(path, None)
-        try:
-            if state is None or state != _state(path):
-                _remove_tree(path)
-            elif path.startswith(self._rundir) and len(self._spare) < _MAX_SPARE:
-                self._made += 1
-                spare = f"{self._rundir}/.jobtmp-{self._rank}-{self._made}"
-                os.rename(path, spare)
-                self._spare.append(spare)
-            else:
-                os.rmdir(path)
-        except OSError:
-            # `rmdir` fails if a process of the job has just created a file in the directory. `rename` fails if the
-            # rundir is being removed.
-            _remove_tree(path)
-
-    def destroy(self) -> None:
-        """Remove the directories that were kept for further jobs."""
-        for path in self._spare:
-            try:
-                os.rmdir(path)
-            except OSError:
-                _remove_tree(path)
-        self._spare.clear()
-
-
-def _state(path: str) -> tuple[int, int]:
-    status = os.stat(path)
-    return status.st_mtime_ns, status.st_mode
-
-
-def _remove_tree(path: str) -> None:
-    # Import late: importing shutil takes a tenth of the time of an instance's first job, and few jobs leave files.
-    from shutil import rmtree
-
-    rmtree(path, ignore_errors=True)

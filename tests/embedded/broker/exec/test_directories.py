@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
+from pytest_flux.embedded.broker.exec.job_tmpdir import Directories
 from pytest_flux.embedded.broker.exec.options import ShellFailure
-from pytest_flux.embedded.broker.exec.task_setup import Directories
 
 
 def test_they_are_in_the_rundir_and_used_again(tmp_path: Path) -> None:

@@ -6,15 +6,15 @@ from typing import Any
 
 import pytest
 
-from pytest_flux.embedded.broker.exec.mustache import Tags, TagsOfTask, render
-from pytest_flux.embedded.broker.exec.options import ShellFailure
-from pytest_flux.embedded.broker.exec.task_setup import (
+from pytest_flux.embedded.broker.exec.affinity import (
     affinity_choice,
     bind_tasks,
     cpu_map,
     distribute_cores,
     gpu_environ,
 )
+from pytest_flux.embedded.broker.exec.mustache import Tags, TagsOfTask, render
+from pytest_flux.embedded.broker.exec.options import ShellFailure
 from pytest_flux.protocol.resource_set import Node
 
 JOB = 16995319808

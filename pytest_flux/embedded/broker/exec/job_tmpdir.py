@@ -1,0 +1,93 @@
+"""The temporary directories of jobs, one for each shell: ``FLUX_JOB_TMPDIR``."""
+
+from __future__ import annotations
+
+import os
+
+from pytest_flux.embedded.broker.exec.options import (
+    ShellFailure,
+)
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    pass
+
+
+_MAX_SPARE = 64
+
+
+class Directories:
+    """Creates and removes the temporary directories. Unused ones are kept for the next job, which saves time."""
+
+    def __init__(self, rundir: str, rank: int) -> None:
+        self._rundir = rundir
+        self._rank = rank
+        self._untouched: dict[str, tuple[int, int]] = {}
+        self._spare: list[str] = []
+        self._made = 0
+
+    def make(self, job: str, shell: int, tmpdir: str) -> str:
+        """Create a directory, in the rundir or, if that fails, in ``tmpdir``. Raises ShellFailure.
+
+        In ``tmpdir``, the directory gets a random name, so that other users cannot create it in advance. (flux-core
+        accepts an existing directory.)
+        """
+        name = f"jobtmp-{shell}-{job}"
+        try:
+            return self._make_in_rundir(f"{self._rundir}/{name}")
+        except OSError:
+            pass
+        path = f"{tmpdir}/{name}-{os.urandom(8).hex()}"
+        try:
+            os.mkdir(path, 0o700)
+        except OSError as error:
+            raise ShellFailure(f"error creating FLUX_JOB_TMPDIR: {error.strerror}") from None
+        self._untouched[path] = _state(path)
+        return path
+
+    def _make_in_rundir(self, path: str) -> str:
+        if self._spare:
+            os.rename(self._spare.pop(), path)
+        else:
+            os.mkdir(path, 0o700)
+        self._untouched[path] = _state(path)
+        return path
+
+    def remove(self, path: str) -> None:
+        """Remove the directory of a job that has ended, with its content."""
+        state = self._untouched.pop(path, None)
+        try:
+            if state is None or state != _state(path):
+                _remove_tree(path)
+            elif path.startswith(self._rundir) and len(self._spare) < _MAX_SPARE:
+                self._made += 1
+                spare = f"{self._rundir}/.jobtmp-{self._rank}-{self._made}"
+                os.rename(path, spare)
+                self._spare.append(spare)
+            else:
+                os.rmdir(path)
+        except OSError:
+            # `rmdir` fails if a process of the job has just created a file in the directory. `rename` fails if the
+            # rundir is being removed.
+            _remove_tree(path)
+
+    def destroy(self) -> None:
+        """Remove the directories that were kept for further jobs."""
+        for path in self._spare:
+            try:
+                os.rmdir(path)
+            except OSError:
+                _remove_tree(path)
+        self._spare.clear()
+
+
+def _state(path: str) -> tuple[int, int]:
+    status = os.stat(path)
+    return status.st_mtime_ns, status.st_mode
+
+
+def _remove_tree(path: str) -> None:
+    # Import late: importing shutil takes a tenth of the time of an instance's first job, and few jobs leave files.
+    from shutil import rmtree
+
+    rmtree(path, ignore_errors=True)
