@@ -14,11 +14,11 @@ import sys
 import time
 from _string import formatter_parser  # type: ignore[import-not-found]  # string.Formatter would import `re`
 
+from pytest_flux.embedded.text_file import parse_json, read_text
 from pytest_flux.protocol.duration import short_duration
 from pytest_flux.protocol.limits import MAX_FIELD_WIDTH, check_limit
 from pytest_flux.protocol.options import OptionExit
 from pytest_flux.protocol.record import NamedTuple
-from pytest_flux.system.text_file import parse_json, read_text
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

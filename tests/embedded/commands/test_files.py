@@ -12,13 +12,13 @@ from typing import Any
 
 import pytest
 
-from pytest_flux.client.jobspec import filter_environment
 from pytest_flux.embedded.broker.core.config import load_config
 from pytest_flux.embedded.broker.resource.config import load_json
 from pytest_flux.embedded.commands.command import CommandError
 from pytest_flux.embedded.commands.flux import main
 from pytest_flux.embedded.commands.format import load_file
 from pytest_flux.embedded.commands.programs.cron import read_crontab
+from pytest_flux.embedded.commands.submit.inheritance import filter_environment
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.traces.files import read_trace
 

@@ -15,9 +15,9 @@ from collections.abc import Callable
 from datetime import date, datetime, time
 
 from pytest_flux.embedded.broker.core.files import read_regular
+from pytest_flux.embedded.text_file import checked_text, read_text
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.limits import MAX_CONFIG_FILE
-from pytest_flux.system.text_file import checked_text, read_text
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

@@ -8,6 +8,7 @@ import os
 
 from pytest_flux.embedded.broker.core.files import read_regular
 from pytest_flux.embedded.broker.resource import cgroup
+from pytest_flux.embedded.text_file import note
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.idset import decode_idset
 from pytest_flux.protocol.limits import MAX_CONFIG_FILE
@@ -15,7 +16,6 @@ from pytest_flux.protocol.resource_set import Node
 from pytest_flux.protocol.text import decode_text
 from pytest_flux.system.optional_features import allowed_cpus
 from pytest_flux.system.sockets import gethostname
-from pytest_flux.system.text_file import note
 
 _CPUS = "/sys/devices/system/cpu"
 _NOT_THIS_SYSTEM = "FLUX_HWLOC_XMLFILE_NOT_THISSYSTEM"

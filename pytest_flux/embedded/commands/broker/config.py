@@ -8,10 +8,10 @@ import re
 from math import isfinite
 
 from pytest_flux.embedded.commands.command import Command, CommandError, Context, explaining
+from pytest_flux.embedded.text_file import read_stdin
 from pytest_flux.protocol.duration import parse_duration
 from pytest_flux.protocol.json_value import compact
 from pytest_flux.protocol.options import Option
-from pytest_flux.system.text_file import read_stdin
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

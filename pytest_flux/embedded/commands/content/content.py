@@ -12,6 +12,7 @@ from pytest_flux import pedantic
 from pytest_flux.client.handle import instance_time
 from pytest_flux.embedded.commands.command import Command, CommandError, Context, explaining, naming
 from pytest_flux.embedded.commands.stdio import write
+from pytest_flux.embedded.text_file import read_stdin
 from pytest_flux.protocol import treeobj
 from pytest_flux.protocol.blobref import decode_blobref, encode_blobref
 from pytest_flux.protocol.errors import FluxError, ProtocolError
@@ -21,7 +22,6 @@ from pytest_flux.protocol.message import NODEID_ANY
 from pytest_flux.protocol.options import Option
 from pytest_flux.protocol.text import numbered_lines
 from pytest_flux.protocol.treeobj import DIR, DIRREF, VALREF, decode_treeobj
-from pytest_flux.system.text_file import read_stdin
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

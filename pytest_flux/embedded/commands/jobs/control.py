@@ -15,10 +15,10 @@ from pytest_flux.embedded.commands.jobs.common import (
     parse_states,
     user_option,
 )
+from pytest_flux.embedded.text_file import read_input, read_stdin
 from pytest_flux.protocol.fluid import f58, parse_fluid
 from pytest_flux.protocol.job_state import ACTIVE, INACTIVE, URGENCY_DEFAULT
 from pytest_flux.protocol.options import Option
-from pytest_flux.system.text_file import read_input, read_stdin
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

@@ -9,12 +9,12 @@ import sys
 from pytest_flux.client.handle import instance_time
 from pytest_flux.embedded.commands.command import Command, CommandError, Context, explaining, reason
 from pytest_flux.embedded.commands.jobs.common import ANY_USER, parse_id, parse_states, user_option
+from pytest_flux.embedded.text_file import read_stdin
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.fluid import FORMS, encode_fluid, f58, parse_fluid
 from pytest_flux.protocol.job_state import ACTIVE, INACTIVE, PENDING, RUN, RUNNING, parse_state
 from pytest_flux.protocol.options import Option
 from pytest_flux.protocol.text import numbered_lines
-from pytest_flux.system.text_file import read_stdin
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

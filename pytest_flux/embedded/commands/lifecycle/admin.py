@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from pytest_flux.embedded.commands.arguments import ArgumentCommand
 from pytest_flux.embedded.commands.command import CommandError, Context
+from pytest_flux.embedded.text_file import read_stdin
 from pytest_flux.protocol.text import numbered_lines
-from pytest_flux.system.text_file import read_stdin
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

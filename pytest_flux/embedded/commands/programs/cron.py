@@ -8,11 +8,11 @@ import time
 from pytest_flux import pedantic
 from pytest_flux.client.handle import own_time, present_time
 from pytest_flux.embedded.commands.command import Command, CommandError, Context, reason
+from pytest_flux.embedded.text_file import note, read_input
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.options import Option
 from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.protocol.text import numbered_lines
-from pytest_flux.system.text_file import note, read_input
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

@@ -10,12 +10,12 @@ from itertools import groupby
 from pytest_flux.embedded.commands.argument_values import integer
 from pytest_flux.embedded.commands.arguments import ArgumentCommand, connect
 from pytest_flux.embedded.commands.command import CommandError
+from pytest_flux.embedded.text_file import read_stdin
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.fluid import parse_fluid
 from pytest_flux.protocol.hostlist import decode_host_lines, decode_hostlist, encode_hostlist, host_order
 from pytest_flux.protocol.idset import decode_idset
 from pytest_flux.protocol.options import Option
-from pytest_flux.system.text_file import read_stdin
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

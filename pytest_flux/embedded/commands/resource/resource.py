@@ -14,6 +14,7 @@ from pytest_flux.embedded.commands.command import CommandError, reason
 from pytest_flux.embedded.commands.event_format import OPTIONS as FORMAT_OPTIONS
 from pytest_flux.embedded.commands.event_format import EventFormatter
 from pytest_flux.embedded.commands.format import Format, find_format, hidden_queues
+from pytest_flux.embedded.text_file import parse_json, read_stdin, read_text
 from pytest_flux.protocol.config_tables import queue_tables
 from pytest_flux.protocol.duration import parse_duration
 from pytest_flux.protocol.errors import FluxError
@@ -21,7 +22,6 @@ from pytest_flux.protocol.hostlist import decode_hostlist, encode_hostlist, host
 from pytest_flux.protocol.idset import decode_idset, encode_idset
 from pytest_flux.protocol.options import Option, OptionExit
 from pytest_flux.protocol.resource_set import ResourceSet
-from pytest_flux.system.text_file import parse_json, read_stdin, read_text
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

@@ -8,6 +8,7 @@ from functools import reduce
 from itertools import count
 
 from pytest_flux.embedded.commands.command import Command, CommandError, Context
+from pytest_flux.embedded.text_file import read_input, read_stdin
 from pytest_flux.protocol.constraint import Node as ConstraintNode
 from pytest_flux.protocol.constraint import compile_constraint
 from pytest_flux.protocol.errors import ProtocolError
@@ -17,7 +18,6 @@ from pytest_flux.protocol.limits import MAX_NODES
 from pytest_flux.protocol.options import Option
 from pytest_flux.protocol.resource_set import Node, ResourceSet, is_property, mask_of, resources_from_config
 from pytest_flux.protocol.verification import STRICT
-from pytest_flux.system.text_file import read_input, read_stdin
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

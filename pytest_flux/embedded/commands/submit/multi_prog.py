@@ -10,11 +10,11 @@ from pytest_flux.embedded.commands.argument_values import positional
 from pytest_flux.embedded.commands.arguments import ArgumentCommand
 from pytest_flux.embedded.commands.command import CommandError
 from pytest_flux.embedded.commands.programs.env import become
+from pytest_flux.embedded.text_file import read_text
 from pytest_flux.protocol.idset import decode_idset
 from pytest_flux.protocol.options import Option
 from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.protocol.text import numbered_lines, split_words
-from pytest_flux.system.text_file import read_text
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

@@ -21,12 +21,12 @@ from pytest_flux.embedded.commands.submit.request import (
     has_own_resources,
 )
 from pytest_flux.embedded.commands.submit.submit import attach, print_jobspec, submit_one
+from pytest_flux.embedded.text_file import read_stdin, read_text
 from pytest_flux.protocol.fluid import f58
 from pytest_flux.protocol.idset import decode_idset, encode_idset
 from pytest_flux.protocol.options import Option, OptionExit
 from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.protocol.text import split_words
-from pytest_flux.system.text_file import read_stdin, read_text
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

@@ -6,13 +6,13 @@ import os
 import sys
 
 from pytest_flux.client import jobspec as make
-from pytest_flux.client.jobspec import filter_environment, filter_limits
 from pytest_flux.embedded.commands.argument_values import json_or_text
 from pytest_flux.embedded.commands.command import CommandError
+from pytest_flux.embedded.commands.submit.inheritance import filter_environment, filter_limits
+from pytest_flux.embedded.text_file import parse_json, read_text
 from pytest_flux.protocol.duration import parse_duration
 from pytest_flux.protocol.idset import decode_idset
 from pytest_flux.protocol.options import Option, OptionExit
-from pytest_flux.system.text_file import parse_json, read_text
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

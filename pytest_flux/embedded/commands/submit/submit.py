@@ -19,11 +19,11 @@ from pytest_flux.embedded.commands.submit.request import (
     make_jobspec,
 )
 from pytest_flux.embedded.commands.submit.watch import Destination, WatchSession
+from pytest_flux.embedded.text_file import read_input
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.fluid import f58
 from pytest_flux.protocol.idset import decode_idset
 from pytest_flux.protocol.options import Option, OptionExit
-from pytest_flux.system.text_file import read_input
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from pytest_flux.client.jobspec import filter_environment, filter_limits
+from pytest_flux.embedded.commands.submit.inheritance import filter_environment, filter_limits
 
 
 def test_environment_rules(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
