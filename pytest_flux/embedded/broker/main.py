@@ -277,7 +277,7 @@ def _is_new(attributes: Attributes) -> bool:
 
 def _check_tables(config: dict[str, Any], size: int, log: BrokerLog, *, is_new: bool) -> None:
     """Refuse a configuration with which a module of flux-core would not start."""
-    from pytest_flux.embedded.broker.core.config import TableError, check_start
+    from pytest_flux.embedded.broker.modules.config_check import TableError, check_start
 
     try:
         check_start(config, size, is_new=is_new)

@@ -511,7 +511,7 @@ class Subsystems:
 
         They may be invalid, because a reload of the configuration only checks the tables of loaded modules.
         """
-        from pytest_flux.embedded.broker.core.config import TableError, check_tables
+        from pytest_flux.embedded.broker.modules.config_check import TableError, check_tables
 
         try:
             check_tables(self._config, lambda module: module == name)

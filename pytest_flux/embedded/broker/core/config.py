@@ -11,7 +11,6 @@ import errno
 import os
 import re
 import sys
-from collections.abc import Callable
 from datetime import date, datetime, time
 
 from pytest_flux.embedded.broker.core.files import read_regular
@@ -31,46 +30,6 @@ _TOML_PLACE = re.compile(r" \(at (?:line ([0-9]+), column [0-9]+|end of document
 
 class ConfigError(ValueError):
     """A configuration that cannot be used."""
-
-
-class TableError(ConfigError):
-    """``module`` refuses a table. The text of the error is the reason."""
-
-    def __init__(self, module: str, reason: str) -> None:
-        super().__init__(reason)
-        self.module = module
-
-
-def check_tables(config: Config, wanted: Callable[[str], bool] = lambda _: True) -> None:
-    """Check the tables of the ``wanted`` modules, by default of all. Raises TableError, in flux-core's words."""
-    from pytest_flux.embedded.broker.resource.config import check_config
-    from pytest_flux.protocol.config_tables import CHECKS
-
-    for name, check in {**CHECKS, "resource": check_config}.items():
-        if wanted(name):
-            _check(name, lambda: check(config))  # noqa: B023 - called at once
-
-
-def check_start(config: Config, size: int, *, is_new: bool = True) -> None:
-    """Check all configuration that an instance with ``size`` brokers reads at its start. Raises TableError.
-
-    ``is_new`` says that neither an earlier run nor an enclosing instance determines the resources. As in flux-core,
-    ``[fake-resources]``, plugins and excluded ranks are checked only in that case, because they are not used
-    otherwise.
-    """
-    from pytest_flux.embedded.broker.resource.config import check_exclude, decode_config
-    from pytest_flux.protocol.jobtap import Jobtap
-
-    check_tables(config)
-    _check("resource", lambda: check_exclude(decode_config(config), size, is_new=is_new))
-    _check("job-manager", lambda: Jobtap().configure(config))
-
-
-def _check(module: str, check: Callable[[], None]) -> None:
-    try:
-        check()
-    except ProtocolError as error:
-        raise TableError(module, str(error)) from None
 
 
 def load_config(path: str, *, waits: bool = False) -> Config:

@@ -333,17 +333,22 @@ class Service:
         self.received = 0
         return None
 
+    def check_config(self, config: dict[str, Any]) -> None:
+        """Check the tables that this service reads. Raises ProtocolError."""
+        from pytest_flux.protocol.config_tables import CHECKS
+
+        if self.name in CHECKS:
+            CHECKS[self.name](config)
+
     def configure(self, config: dict[str, Any]) -> None:
         """Apply a new configuration, whose tables were checked. Services that use the configuration override this."""
 
     @method("config-reload")
     def config_reload(self, request: Request) -> Answer:
         """``{...}``: apply a new configuration to this service alone."""
-        from pytest_flux.embedded.broker.core.config import TableError, check_tables
-
         try:
-            check_tables(request.json(), lambda name: name == self.name)
-        except TableError as error:
+            self.check_config(request.json())
+        except ProtocolError as error:
             raise FluxError(errno.EINVAL, str(error)) from None
         self.configure(request.json())
         return None

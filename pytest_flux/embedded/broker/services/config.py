@@ -98,7 +98,7 @@ class ConfigService(Service):
         Modules that run in their own processes must accept the configuration first. ``done`` is called with None, or
         with the error if the configuration is refused.
         """
-        from pytest_flux.embedded.broker.core.config import TableError, check_tables
+        from pytest_flux.embedded.broker.modules.config_check import TableError, check_tables
         from pytest_flux.embedded.broker.modules.table import BUILTINS
 
         def asked(error: FluxError | None) -> None:

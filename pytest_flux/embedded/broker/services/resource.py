@@ -7,7 +7,7 @@ import errno
 from pytest_flux import pedantic
 from pytest_flux.embedded.broker.core.service import ALL, Answer, Later, Request, Service, method
 from pytest_flux.embedded.broker.resource.acquire import Acquisition
-from pytest_flux.embedded.broker.resource.config import load_resources, load_topologies
+from pytest_flux.embedded.broker.resource.config import check_config, load_resources, load_topologies
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.idset import encode_idset
 from pytest_flux.protocol.limits import MAX_NODES
@@ -32,6 +32,7 @@ class ResourceService(Service):
     """
 
     name = "resource"
+    check_config = staticmethod(check_config)
 
     def __init__(
         self, router: Router, log: BrokerLog, inventory: Inventory, is_scheduled: Callable[[], bool]
@@ -224,6 +225,7 @@ class RemoteResourceService(Service):
     """
 
     name = "resource"
+    check_config = staticmethod(check_config)
 
     def _find(self, request: Request) -> tuple[Handler, int, bool]:
         name = request.topic.partition(".")[2]

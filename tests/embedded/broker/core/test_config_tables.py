@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from pytest_flux.embedded.broker.core.config import TableError, check_start, check_tables
+from pytest_flux.embedded.broker.modules.config_check import TableError, check_start, check_tables
 from pytest_flux.instance.flux_instance import Starter
 from pytest_flux.protocol.errors import FluxError
 

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from pytest_flux.embedded.broker.core.config import TableError, check_tables
+from pytest_flux.embedded.broker.modules.config_check import TableError, check_tables
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.job_state import FLAG_NOVALIDATE
 from tests.embedded.broker.jobs.played import jobspec, played_instance
