@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import os
 import sys
 
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.text import decode_text, encoding_of
+from pytest_flux.system.unpatched import open, os
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

@@ -7,12 +7,20 @@ import errno
 import json
 import os
 import resource
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable
 from functools import cached_property, lru_cache
 
 from pytest_flux.embedded.broker.core import defaults
 from pytest_flux.embedded.broker.exec import libpmi, options
-from pytest_flux.embedded.broker.exec.affinity import Choice, Cpus, affinity_choice, affinity_complaints, bind_tasks, cpu_map, def, describe_affinity, distribute_cores, gpu_environ, processors
+from pytest_flux.embedded.broker.exec.affinity import (
+    Cpus,
+    affinity_choice,
+    affinity_complaints,
+    bind_tasks,
+    describe_affinity,
+    gpu_environ,
+    processors,
+)
 from pytest_flux.embedded.broker.exec.mustache import Tags, TagsOfTask, job_name
 from pytest_flux.embedded.broker.exec.options import (
     DEBUG,
@@ -27,12 +35,8 @@ from pytest_flux.embedded.broker.exec.output import Output, Send
 from pytest_flux.embedded.broker.exec.placement import Placement
 from pytest_flux.embedded.broker.exec.shell_process import ShellProcess
 from pytest_flux.embedded.broker.resource import discovery
-from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.fluid import F58_VARIABLES, f58_for
-from pytest_flux.protocol.idset import decode_idset, encode_idset
-from pytest_flux.protocol.limits import MAX_CORES, Budget, check_limit
-from pytest_flux.protocol.record import NamedTuple
-from pytest_flux.protocol.resource_set import Node, ids_of, text_of
+from pytest_flux.protocol.resource_set import ids_of, text_of
 from pytest_flux.reactor.clock import Clock
 from pytest_flux.reactor.program import Program
 from pytest_flux.system.clock_socket import with_clock
@@ -343,5 +347,3 @@ def limits(options: dict[str, Any]) -> tuple[list[tuple[int, int]], list[str]]:
     if mistakes:
         raise plugin_failure("rlimit", *mistakes)
     return changes, complaints
-
-
