@@ -11,7 +11,8 @@ import json
 import re
 from bisect import bisect_left
 
-from pytest_flux.embedded.broker.core.config import ConfigError, check_start, parse_toml
+from pytest_flux.embedded.broker.core.config import ConfigError, parse_toml
+from pytest_flux.embedded.broker.modules.config_check import check_start
 from pytest_flux.launcher.cluster.files import Document, Key, Site, has_key
 from pytest_flux.launcher.spec import LaunchError
 from pytest_flux.protocol.config_names import find_mistake
