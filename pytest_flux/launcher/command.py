@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import stat
 
+from pytest_flux.launcher.engine import EMBEDDED_BROKER
 from pytest_flux.launcher.spec import LaunchError, hostnames
 from pytest_flux.system.directories import find_statedir
 from pytest_flux.system.unpatched import open, os
@@ -114,6 +115,9 @@ def broker_environ(
         from pytest_flux.launcher.scheduler import choose_scheduler
 
         choose_scheduler(spec.scheduler, engine, environ)
+    if engine.kind != "embedded" and any("start-queues" in setting for setting in spec.conf):
+        scripts = os.path.join(os.path.dirname(EMBEDDED_BROKER), "cluster")
+        environ["FLUX_RC_EXTRA"] = ":".join(filter(None, (environ.get("FLUX_RC_EXTRA"), scripts)))
     if spec.caliper_profile is not None:
         preloaded = environ.get("LD_PRELOAD")
         environ["LD_PRELOAD"] = f"{preloaded} libcaliper.so" if preloaded else "libcaliper.so"
