@@ -198,7 +198,7 @@ class Settings:
             self._check_cluster(self.cluster)
 
     def _check_cluster(self, cluster: Cluster) -> None:
-        paths = cluster if isinstance(cluster, tuple) else (cluster,)
+        paths: tuple[Any, ...] = cluster if isinstance(cluster, tuple) else (cluster,)
         if not paths or not all(isinstance(path, (str, os.PathLike)) and os.fspath(path) for path in paths):
             raise SettingsError(f"cluster={cluster!r}: expected the path of a file or directory, or a tuple of paths")
         if self.personality != "full":
@@ -207,14 +207,14 @@ class Settings:
         absolute = tuple(os.path.abspath(path) for path in paths)
         object.__setattr__(self, "cluster", absolute if isinstance(cluster, tuple) else absolute[0])
 
-    def _cluster_conf(self) -> tuple[str, ...]:
+    def _with_cluster(self, spec: LaunchSpec) -> LaunchSpec:
         if self.cluster is None:
-            return ()
-        from pytest_flux.launcher.cluster import cluster_conf
+            return spec
+        from pytest_flux.launcher.cluster import with_cluster
 
         paths = self.cluster if isinstance(self.cluster, tuple) else (self.cluster,)
         try:
-            return cluster_conf([os.fspath(path) for path in paths])
+            return with_cluster(spec, [os.fspath(path) for path in paths])
         except LaunchError as error:
             raise SettingsError(f"cluster: {error}") from None
 
@@ -233,9 +233,9 @@ class Settings:
         own = {"broker.rc2_none": "1", "log-stderr-mode": "local", "log-stderr-level": "6"}
         attrs = {**own, **{name: str(value) for name, value in self.attrs.items()}}
         target = None if isinstance(self.recovery, bool) else os.fspath(self.recovery)
-        conf = (*self._cluster_conf(), *_assignments(self.conf, ""))
+        conf = tuple(_assignments(self.conf, ""))
         implied = "fluxion" if any(setting.startswith(FLUXION_MODULES) for setting in conf) else None
-        return LaunchSpec(
+        spec = LaunchSpec(
             size=self.size,
             rundir=None if self.rundir is None else os.fspath(self.rundir),
             rundir_create=self.rundir is not None,
@@ -252,6 +252,7 @@ class Settings:
             scheduler=self.scheduler or implied,
             wrap=wrap_words(self),
         )
+        return self._with_cluster(spec)
 
 
 def wrap_words(settings: Settings) -> tuple[str, ...]:

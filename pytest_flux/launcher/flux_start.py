@@ -181,8 +181,14 @@ def _run(argv: Sequence[str]) -> int:
         if options.has("attach"):
             _attach(options)
         spec = _make_spec(options)
+        if options.has("cluster"):
+            from pytest_flux.launcher.cluster import with_cluster
+
+            spec = with_cluster(spec, options.all("cluster"))
         validate(spec)
         engine = find_engine(spec.broker, os.environ, rehearsal=spec.noexec)
+        if options.has("cluster") and engine.kind != "embedded":
+            report("real brokers run only mock jobs on fake nodes; real tasks need --broker=embedded")
         if spec.size is None:
             return _become_broker(spec, engine)
         if spec.noexec:
@@ -225,11 +231,6 @@ def _make_spec(options: Options) -> LaunchSpec:
         exit_timeout = options.duration("killer-timeout", exit_timeout)
     verbose = options.integer("verbose", 0)
     size = options.integer("test-size", -1) if options.has("test-size") else None
-    cluster: tuple[str, ...] = ()
-    if options.has("cluster"):
-        from pytest_flux.launcher.cluster import cluster_conf
-
-        cluster, size = cluster_conf(options.all("cluster")), 1 if size is None else size
     is_replay = list(options.arguments[:2]) == ["flux", "replay"]
     return LaunchSpec(
         command=_command(options),
@@ -237,7 +238,7 @@ def _make_spec(options: Options) -> LaunchSpec:
         setattrs=tuple(options.all("setattr")),
         broker_opts=tuple(options.all("broker-opts")),
         config_path=options.get("config-path"),
-        conf=(*cluster, *options.all("conf")),
+        conf=tuple(options.all("conf")),
         recovery=options.has("recovery"),
         recovery_target=options.get("recovery"),
         sysconfig=options.has("sysconfig"),

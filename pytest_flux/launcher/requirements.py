@@ -19,6 +19,10 @@ _EMBEDDED_ONLY = {
 }
 """Configuration keys that flux-core lacks, each with a portable alternative."""
 
+_FIRST_WITH_FAKE_NODES = (0, 86, 0)
+_MAX_ARGUMENT = 130_000
+"""Linux limits each argument of a program to 128 KiB."""
+
 _TABLES_OF_OTHER = {"simple": "sched-fluxion-", "fluxion": "sched-simple."}
 
 
@@ -38,6 +42,10 @@ def unmet_requirement(spec: LaunchSpec, engine: Engine, environ: Mapping[str, st
         table, _, name = key.partition(".")
         if key in values or f'"{name}"' in values.get(table, ""):
             return f"{key} needs embedded brokers, and {real}: {alternative}"
+    if any(key.startswith("fake-resources") for key in values) and engine.release(environ) < _FIRST_WITH_FAKE_NODES:
+        return f"fake nodes need flux-core 0.86 or embedded brokers, and {engine.broker} is older"
+    if len(values.get("resource", "")) > _MAX_ARGUMENT:
+        return f"the list of nodes is too long for a broker's command line, and {real}: use embedded brokers"
     if spec.scheduler == "fluxion" and not has_fluxion(engine, environ):
         return f"the scheduler 'fluxion' needs flux-sched or embedded brokers, and {real} without flux-sched"
     return ""

@@ -11,6 +11,7 @@ import pytest
 
 from pytest_flux import pedantic
 from pytest_flux.plugin import options, summary
+from pytest_flux.plugin.cluster import skip_if_tasks_could_not_run
 from pytest_flux.plugin.current import is_subtest, is_teardown, set_item
 from pytest_flux.plugin.tracebacks import is_plain
 from pytest_flux.system.unpatched import os, time
@@ -119,6 +120,9 @@ def complete(pool: Pool, item: pytest.Item, report: pytest.TestReport) -> None:
         summary.add(report, "leaks", leaks)
     ended = item.stash.get(_ENDED, {}) if report.when == "teardown" and report.failed else {}
     for held in pool.used_by(item):
+        if report.when == "call" and held.instance.settings.cluster is not None:
+            log = held.instance.lifecycle.log_since(held.mark, _start_of(item, held))
+            skip_if_tasks_could_not_run(item, report, log, held.instance.size)
         if report.when == "call" and not is_subtest(item.config):
             # Add properties to the test, not to this report: JUnit files use the properties of the test's last
             # report, which pytest copies from the test.

@@ -14,8 +14,8 @@ import pytest
 from pytest_flux.instance import settings as instance_settings
 from pytest_flux.instance.settings import NAMES, Settings, SettingsError, update
 from pytest_flux.plugin import options
+from pytest_flux.plugin.cluster import find_cluster
 from pytest_flux.plugin.tracebacks import is_plain
-from pytest_flux.system.unpatched import os
 
 __tracebackhide__ = is_plain
 
@@ -170,24 +170,12 @@ def _merge(config: pytest.Config, node: Node, parameter: Given, given: Given, wh
     is_fresh = bool(keywords.pop(FRESH, False))
     keywords.update(given)
     if keywords.get("cluster"):
-        keywords["cluster"] = _find_cluster(keywords["cluster"], node)
+        keywords["cluster"] = find_cluster(keywords["cluster"], node)
     try:
         settings = update(of_run(config), keywords, where, (FRESH,))
     except SettingsError as error:
         raise usage(error) from None
     return Wanted(settings, is_fresh or _is_harmful(own))
-
-
-def _find_cluster(cluster: object, node: Node) -> object:
-    """Look for a relative path next to the test's file, in the directories above it, and in the working directory."""
-    if isinstance(cluster, tuple):
-        return tuple(_find_cluster(path, node) for path in cluster)
-    if not isinstance(cluster, (str, os.PathLike)):
-        return cluster
-    root = node.config.rootpath
-    above = [place for place in node.path.parents if place.is_relative_to(root)]
-    places = (*above, root, node.config.invocation_params.dir)
-    return next(filter(os.path.exists, (os.path.join(place, cluster) for place in places)), cluster)
 
 
 def _parameters(node: Node) -> Mapping[str, Any]:

@@ -10,15 +10,19 @@ from __future__ import annotations
 
 import json
 
+from pytest_flux.embedded.broker.resource.config import configured_resources
 from pytest_flux.launcher.cluster.files import read_site
 from pytest_flux.launcher.cluster.mistakes import check
 from pytest_flux.launcher.cluster.nodes import with_fake_nodes
 from pytest_flux.launcher.cluster.site_only import without_site_only
+from pytest_flux.protocol.schedulers import FLUXION_MODULES
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Sequence
     from typing import Any
+
+    from pytest_flux.launcher.spec import LaunchSpec
 
 _COMPACT = (",", ":")
 
@@ -31,7 +35,17 @@ def cluster_config(paths: Sequence[str]) -> dict[str, Any]:
     return config
 
 
-def cluster_conf(paths: Sequence[str]) -> tuple[str, ...]:
-    """The result of :func:`cluster_config` as arguments of ``--conf``."""
-    tables = cluster_config(paths)
-    return tuple(f"{name}={json.dumps(table, separators=_COMPACT)}" for name, table in tables.items())
+def with_cluster(spec: LaunchSpec, paths: Sequence[str]) -> LaunchSpec:
+    """Make a launch spec model the site in these files or directories. Raises LaunchError."""
+    config = cluster_config(paths)
+    conf = (f"{name}={json.dumps(table, separators=_COMPACT)}" for name, table in config.items())
+    setattrs, entries = spec.setattrs, config.get("resource", {}).get("config")
+    if entries and not any(setting.startswith(("hostlist=", "resource.config=")) for setting in setattrs + spec.conf):
+        # Constraints on hosts are checked against this attribute, and many commands map ranks to hosts with it.
+        setattrs += (f"hostlist={configured_resources(entries).nodelist}",)
+    return spec._replace(
+        size=1 if spec.size is None else spec.size,
+        conf=(*conf, *spec.conf),
+        setattrs=setattrs,
+        scheduler=spec.scheduler or ("fluxion" if config.keys() & FLUXION_MODULES else None),
+    )

@@ -68,10 +68,11 @@ def _drop_plugins(manager: dict[str, Any]) -> None:
     manager["plugins"] = []
     for entry in plugins:
         path = entry.get("load") if isinstance(entry, dict) else None
-        if not isinstance(path, str) or not is_library(path):
+        if not isinstance(path, str):
             manager["plugins"].append(entry)
-        elif os.path.basename(path) == "perilog.so" and manager.keys() & {"prolog", "epilog"}:
-            manager["plugins"].append({**entry, "load": "perilog.so"})
+        elif not is_library(path):
+            # Brokers find their own plugins by name; the site's directory may not exist here.
+            manager["plugins"].append({**entry, "load": os.path.basename(path)})
 
 
 def _drop_ingest_plugins(name: str, worker: dict[str, Any]) -> None:

@@ -1,0 +1,139 @@
+"""Real tasks, nested instances, prologs and faults on fake nodes."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import psutil
+import pytest
+
+import pytest_flux
+from pytest_flux import FluxError, FluxInstance
+from pytest_flux.faults import lose
+from tests.launcher.test_cluster import SITE
+from tests.leaks import wait_for_end
+
+WHERE = "echo $FLUX_TASK_RANK $(hostname) $(flux getattr rank) $CUDA_VISIBLE_DEVICES"
+
+
+def start(tmp_path: Path, **settings: Any) -> FluxInstance:
+    (tmp_path / "site.toml").write_text(SITE)
+    return pytest_flux.start(broker="embedded", cluster=tmp_path / "site.toml", **settings)
+
+
+@pytest.fixture
+def site(tmp_path: Path) -> Iterator[FluxInstance]:
+    with start(tmp_path) as instance:
+        yield instance
+
+
+def test_tasks_know_their_node_and_gpus(site: FluxInstance) -> None:
+    options = {"gpu-affinity": "per-task"}
+    how = {"nodes": 2, "num_tasks": 4, "gpus_per_task": 2, "requires": "host:gpu[7,100]", "shell_options": options}
+    output = site.submit(WHERE, queue="gpu", **how).output(text=True)
+    assert sorted(output.stdout.splitlines()) == [
+        "0 gpu7 8 0,1",
+        "1 gpu7 8 2,3",
+        "2 gpu100 101 0,1",
+        "3 gpu100 101 2,3",
+    ]
+    assert output.stderr == ""
+
+
+def test_input_and_pmi_reach_all_nodes(site: FluxInstance) -> None:
+    done = site.run("flux run -q gpu -N3 sh -c 'cat; flux pmi barrier >/dev/null'", input="hi\n", text=True)
+    assert (done.returncode, done.stdout, done.stderr) == (0, "hi\n" * 3, "")
+
+
+@pytest.mark.parametrize("size", [1, 2])
+def test_signals_reach_all_nodes(tmp_path: Path, size: int) -> None:
+    with pytest_flux.start(size=size, broker="embedded", conf={"fake-resources": {"nnodes": 3}}) as instance:
+        job = instance.submit(["sleep", "1000"], nodes=3, shell_options={"exit-timeout": "none"})
+        instance.client.jobs.wait_event(job, "shell.start", "guest.exec.eventlog")
+        job.kill(10)
+        assert job.wait() == 128 + 10
+
+
+def test_batch_job_has_the_nodes_of_its_allocation(site: FluxInstance, tmp_path: Path) -> None:
+    script = tmp_path / "job.sh"
+    script.write_text(
+        "#!/bin/sh\nflux resource list -s all -no '{nodelist} {ncores} {ngpus}'\nflux exec -r 1 hostname\n"
+        f"flux run -N2 -g4 sh -c '{WHERE}' | sort\n"
+    )
+    command = f"flux batch -q gpu -N2 --requires=host:gpu[50-51] --output={tmp_path}/out {script}"
+    job = site.job(site.run(command, check=True, text=True).stdout.strip())
+    assert job.wait() == 0
+    lines = (tmp_path / "out").read_text().splitlines()
+    assert lines == ["gpu[50-51] 128 8", "gpu51", "0 gpu50 0 0,1,2,3", "1 gpu51 1 0,1,2,3"]
+    # A client would try to log in to the host in the URI.
+    assert job.wait_event("memo")["context"]["uri"].startswith(f"ssh://{os.uname().nodename}/")
+
+
+def test_too_many_processes(site: FluxInstance) -> None:
+    job = site.submit(["true"], queue="gpu", num_tasks=1025)
+    assert (
+        "at most 1024 real tasks at a time, but this job needs 1025" in job.wait_event("exception")["context"]["note"]
+    )
+
+
+def test_too_many_brokers() -> None:
+    with pytest_flux.start(broker="embedded", conf={"fake-resources": {"nnodes": 200}}) as instance:
+        assert "at most 128 brokers of nested instances" in instance.run("flux alloc -N129 true", text=True).stderr
+
+
+@pytest.mark.parametrize(("rank", "host"), [(0, "debug1"), (1, "debug2")])
+def test_lost_node_kills_its_tasks_and_returns(site: FluxInstance, rank: int, host: str) -> None:
+    job = site.submit(["sleep", "1000"], nodes=2)
+    site.client.jobs.wait_event(job, "shell.start", "guest.exec.eventlog")
+    table = site.run(f"flux job hostpids {job}", check=True, text=True).stdout
+    tasks = [psutil.Process(int(entry.partition(":")[2])) for entry in table.split(",")]
+    site.faults.add(lose(rank=rank, lasts=None))
+    assert job.wait_event("exception")["context"]["note"] == f"node failure on {host} (rank {rank})"
+    assert job.wait() != 0
+    assert wait_for_end(tasks, 60) == []
+    assert site.rpc("resource.status")["offline"] == str(rank)
+    waiting = site.submit(["true"], nodes=2)
+    waiting.wait_event("priority")
+    assert waiting.state == "SCHED"
+    site.faults.end()
+    assert waiting.wait() == 0
+
+
+def test_node_that_is_lost_during_the_prolog(tmp_path: Path) -> None:
+    os.mkfifo(fifo := tmp_path / "fifo")
+    manager = {"plugins": [{"load": "perilog.so"}], "prolog": {"command": ["cat", str(fifo)]}}
+    with start(tmp_path, conf={"job-manager": manager}) as instance:
+        job = instance.submit(["true"], nodes=2)
+        job.wait_event("prolog-start")
+        instance.faults.add(lose(rank=1, lasts=None))
+        fifo.write_text("")
+        assert job.wait_event("exception")["context"]["note"] == "node failure on debug2 (rank 1)"
+
+
+def test_losing_a_node_that_does_not_exist(site: FluxInstance) -> None:
+    with pytest.raises((FluxError, ValueError, IndexError), match="102"):
+        site.faults.add(lose(rank=102))
+
+
+def test_prolog_and_housekeeping_run_once_for_each_node(tmp_path: Path) -> None:
+    def script(name: str) -> list[str]:
+        return ["sh", "-c", f"echo $HOSTNAME >>{tmp_path}/{name}"]
+
+    manager = {
+        "plugins": [{"load": "perilog.so"}],
+        "prolog": {"command": script("prolog"), "per-rank": True},
+        "housekeeping": {"command": script("housekeeping")},
+    }
+    with start(tmp_path, conf={"job-manager": manager}) as instance:
+        how = {"queue": "gpu", "nodes": 100, "exclusive": True}
+        first, second = (instance.submit_mock(0.01, urgency=urgency, **how) for urgency in (16, 0))
+        assert first.wait() == 0
+        hosts = sorted(f"gpu{number}" for number in range(1, 101))
+        assert sorted((tmp_path / "prolog").read_text().split()) == hosts
+        instance.rpc("config.load", {**instance.rpc("config.get"), "job-manager": {}})
+        instance.client.jobs.urgency(second.id, 16)
+        assert second.wait() == 0
+        assert sorted((tmp_path / "housekeeping").read_text().split()) == hosts
