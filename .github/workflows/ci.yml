@@ -67,11 +67,15 @@ jobs:
           tox -e oldest
 
   with-flux:
+    strategy:
+      fail-fast: false
+      matrix:
+        image: ["flux-core:bookworm-v0.88.0", "flux-sched:bookworm-v0.54.0"]
     runs-on: ubuntu-latest
     container:
-      image: fluxrm/flux-core:bookworm-v0.88.0
+      image: fluxrm/${{ matrix.image }}
       options: --user root --init
-    timeout-minutes: 40
+    timeout-minutes: 60
     env:
       PYTEST_FLUX_SYSTEM: /usr/bin/flux
     steps:
@@ -82,5 +86,7 @@ jobs:
           apt-get -qq install -y --no-install-recommends python3-venv
           python3 -m venv .venv
           .venv/bin/pip install -e '.[test]'
-      - name: Tests that need a real Flux
-        run: .venv/bin/pytest -m system_flux
+      - name: The quick tests, with a real Flux on PATH
+        run: .venv/bin/pytest -n logical -m "not slow"
+      - name: Slow tests that need a real Flux, such as the snippets of the manual
+        run: .venv/bin/pytest -n logical -m "system_flux and slow and not soak"

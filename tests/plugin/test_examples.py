@@ -44,8 +44,11 @@ def test_report_of_a_failure(run_pytest: Run) -> None:
 
 @pytest.mark.parametrize("page", sorted((ROOT / "docs").glob("*.rst")), ids=lambda page: page.stem)
 @pytest.mark.slow
-def test_snippets(pytester: pytest.Pytester, run_pytest: Run, page: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Those that begin with a comment naming a file make up a project; the tests in it pass."""
+@pytest.mark.since("0.88", "the manual describes that release")
+def test_snippets(
+    pytester: pytest.Pytester, run_pytest: Run, page: Path, engine: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The snippets of a page make up a project, whose tests pass on every engine or are skipped with a reason."""
     files: dict[str, str] = {}
     for match in SNIPPET.finditer(page.read_text(encoding="utf-8")):
         text = re.sub(r"^    ", "", match[1], flags=re.MULTILINE)
@@ -65,4 +68,4 @@ def test_snippets(pytester: pytest.Pytester, run_pytest: Run, page: Path, monkey
     if any(file.startswith("test_") for file in files):
         if "anyio" in page.read_text(encoding="utf-8"):
             monkeypatch.delenv("PYTEST_ADDOPTS")
-        assert run_pytest("--flux-broker=embedded").ret == 0
+        assert run_pytest(f"--flux-broker={engine}").ret == 0

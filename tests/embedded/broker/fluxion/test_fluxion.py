@@ -1,0 +1,124 @@
+"""What a tool can observe of Fluxion. Each test also runs on an installed Flux that has it."""
+
+import errno
+import json
+import time
+
+import pytest
+
+import pytest_flux
+from pytest_flux.client.jobspec import from_command
+from pytest_flux.launcher.engine import find_engine
+from pytest_flux.launcher.scheduler import has_fluxion
+from pytest_flux.protocol.schedulers import FLUXION_MODULES, QMANAGER, RESOURCE
+
+NODES = {"fake-resources": {"nnodes": 3, "cores-per-node": 4, "gpus-per-node": 2}}
+UNSATISFIABLE = 'alloc denied due to type="unsatisfiable"'
+
+pytestmark = pytest.mark.since("0.88", "these are the decisions of flux-sched 0.54")
+
+
+@pytest.fixture
+def broker(engine, request):
+    if engine == "system" and not has_fluxion(find_engine(request.getfixturevalue("system_flux"), {}), {}):
+        pytest.skip("this Flux has no Fluxion")
+    return engine
+
+
+@pytest.fixture
+def flux(broker):
+    with pytest_flux.start(broker=broker, scheduler="fluxion", conf=NODES) as instance:
+        yield instance
+
+
+def execution(flux, job):
+    job.wait("RUN")
+    return json.loads(flux.client.jobs.lookup(job, "R")["R"])["execution"]
+
+
+def annotations(job, key):
+    deadline = time.monotonic() + 60
+    while key not in (found := job.info().get("annotations", {}).get("sched", {})):
+        assert time.monotonic() < deadline, found
+        time.sleep(0.01)
+    return found
+
+
+def test_placement_and_expiration(flux):
+    unlimited = execution(flux, flux.submit_mock("1h"))
+    assert unlimited["R_lite"] == [{"rank": "2", "children": {"core": "3"}}]
+    assert unlimited["expiration"] == 9_223_372_036
+    assert "nslots" not in unlimited
+    limited = execution(flux, flux.submit_mock("1h", gpus_per_task=1, time_limit=3600.5))
+    assert limited["R_lite"] == [{"rank": "1", "children": {"core": "3", "gpu": "1"}}]
+    assert limited["expiration"] - limited["starttime"] == 3601
+
+
+def test_rejections(flux):
+    assert flux.submit_mock("1s", nodes=4).wait().exception == ("alloc", 0, UNSATISFIABLE)
+    jobspec = from_command(["true"])
+    jobspec["resources"][0]["with"].append({"type": "memory", "count": 1})
+    note = flux.submit(jobspec, flags="novalidate").wait().exception[2]
+    assert note == 'Value of "type" must be a resource type known to fluxion'
+    with pytest.raises(pytest_flux.FluxError, match="Unsatisfiable request") as error:
+        flux.rpc("feasibility.check", {"jobspec": from_command(["true"], cores_per_task=5)})
+    assert error.value.errnum == errno.ENODEV
+
+
+def test_reload_with_easy_backfill_keeps_running_jobs(flux):
+    running = flux.submit_mock("1h", nodes=2, exclusive=True, time_limit="1h")
+    end = execution(flux, running)["expiration"]
+    flux.run(f"flux module reload {QMANAGER} queue-policy=easy", check=True)
+    wide = flux.submit_mock("1s", nodes=3, time_limit="1h")
+    assert annotations(wide, "t_estimate") == {"t_estimate": end, "selection_type": "reserved"}
+    long = flux.submit_mock("1h", nodes=1, exclusive=True, time_limit="2h")
+    short = flux.submit_mock("1h", nodes=1, exclusive=True, time_limit="10m")
+    assert short.wait_event("alloc")["context"]["annotations"] == {"sched": {"selection_type": "backfill"}}
+    assert long.state == "SCHED"
+    for job in (long, short, running):
+        job.cancel()
+    assert wide.wait() == 0
+
+
+def test_modules(flux):
+    def loaded():
+        return {module["name"] for module in flux.rpc("module.list")["mods"] if module["name"].startswith("sched-")}
+
+    assert loaded() == set(FLUXION_MODULES)
+    assert flux.rpc(f"{RESOURCE}.params")["params"]["policy"] == "first"
+    assert flux.rpc(f"{QMANAGER}.stats-get")["queues"]["default"]["policy"] == "fcfs"
+    for name in reversed(FLUXION_MODULES):
+        flux.rpc("module.remove", {"name": name})
+    job = flux.submit_mock("1h")
+    flux.run("flux module load sched-simple", check=True)
+    assert loaded() == {"sched-simple"}
+    assert execution(flux, job)["R_lite"] == [{"rank": "0", "children": {"core": "0"}}]
+
+
+@pytest.mark.parametrize(
+    ("table", "message"),
+    [
+        ({RESOURCE: {"match-policy": "lonodx"}}, r"Unknown match policy \(lonodx\)"),
+        ({QMANAGER: {"backfill": True}}, r"Unknown option \(backfill\)"),
+        ({QMANAGER: {"queue-policy-per-queue": "debug:easy"}}, r"Unknown queue \(debug\)"),
+        ({QMANAGER: {"queue-params": {"queue-depth": 0}}}, "invalid queue-depth 0|apply_params"),
+    ],
+)
+def test_invalid_configuration(broker, table, message):
+    with pytest.raises(pytest_flux.InstanceError, match=message):
+        pytest_flux.start(broker=broker, conf=table)
+
+
+def test_settings_that_need_a_resource_graph():
+    with pytest.raises(
+        pytest_flux.InstanceError, match=r"load-file=graph\.json: embedded brokers have no resource graph"
+    ):
+        pytest_flux.start(broker="embedded", conf={RESOURCE: {"load-file": "graph.json"}})
+
+
+def test_sched_simple_estimates_start_times(engine):
+    with pytest_flux.start(broker=engine, scheduler="simple", conf=NODES) as flux:
+        end = execution(flux, flux.submit_mock("1h", nodes=3, exclusive=True, time_limit="1h"))["expiration"]
+        first, second = (flux.submit_mock("1h", nodes=2, exclusive=True, time_limit="10m") for _ in range(2))
+        assert annotations(first, "t_estimate")["t_estimate"] == pytest.approx(end, abs=0.01)
+        assert annotations(second, "t_estimate")["t_estimate"] == pytest.approx(end + 600, abs=0.01)
