@@ -23,6 +23,7 @@ from pytest_flux.instance.programs.server import Server
 from pytest_flux.instance.programs.stand_in import CANNOT_RUN
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.fluid import parse_fluid
+from pytest_flux.system import clock_socket
 from pytest_flux.system.directories import make_socket_directory
 from pytest_flux.system.sockets import is_served
 from pytest_flux.system.unpatched import open, os, shutil, tempfile
@@ -89,6 +90,7 @@ class Program(Hinting):
         """The launches so far, in order."""
         self._behaviour = Behaviour(self.name, function, keywords)
         self._instance = instance
+        self._clock = instance.lifecycle.variables().get(clock_socket.VARIABLE, "")
         self._process = os.getpid()
         self._lock = _thread.allocate_lock()
         self._launches: dict[object, _Launch] = {}
@@ -171,13 +173,13 @@ class Program(Hinting):
             with launch.lock:
                 if launch.outcome is None:
                     launch.outcome = self._decide(launch)
-                    if rank and _is_command_of_job(launch.call):
+                    if rank and (launch.outcome.stdout or launch.outcome.stderr) and _is_command_of_job(launch.call):
                         # Rank 0 is sure to come. Choosing it makes --label-io and per-task files predictable.
                         launch.leader = 0
         finally:
             self._instance.lifecycle.close_connection()
         outcome = launch.outcome if rank == launch.leader else Outcome(launch.outcome.takes, launch.outcome.status)
-        return (*outcome[:-1], dict(outcome.writes))
+        return (self._clock, *outcome[:-1], dict(outcome.writes))
 
     def _decide(self, launch: _Launch) -> Outcome:
         try:

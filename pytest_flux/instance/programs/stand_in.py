@@ -22,11 +22,13 @@ def main(address: str, argv: list[str]) -> int:
         _signal.signal(_signal.SIGINT, _signal.SIG_DFL)
     _signal.signal(_signal.SIGPIPE, _signal.SIG_DFL)
     try:
-        seconds, status, stdout, stderr, files = _ask(address, argv)
+        clock, seconds, status, stdout, stderr, files = _ask(address, argv)
         if seconds:
-            import time
+            from pytest_flux.system.clock_socket import VARIABLE, sleep_on_clock
 
-            time.sleep(seconds)
+            # A subprocess of the test may not have the environment of the instance.
+            os.environ[VARIABLE] = clock
+            sleep_on_clock(seconds)
         for path, data in files.items():
             _write(path, data)
         for stream, data in ((sys.stdout, stdout), (sys.stderr, stderr)):
@@ -41,7 +43,7 @@ def main(address: str, argv: list[str]) -> int:
     return status
 
 
-def _ask(address: str, argv: list[str]) -> tuple[float, int, bytes, bytes, dict[str, bytes]]:
+def _ask(address: str, argv: list[str]) -> tuple[str, float, int, bytes, bytes, dict[str, bytes]]:
     connection = _socket.socket(_socket.AF_UNIX)
     try:
         connection.connect(address)

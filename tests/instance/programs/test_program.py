@@ -60,6 +60,21 @@ def test_killed_and_timed_out_before_it_writes(engine, tmp_path):
         assert list(tmp_path.iterdir()) == []
 
 
+def test_takes_virtual_time(tmp_path):
+    with pytest_flux.start(broker="embedded", clock="manual") as flux:
+        flux.program("solver", takes=["2h", "5h", "1d"], writes={"result": ""})
+        job = flux.submit(["solver"], cwd=tmp_path)
+        flux.clock.advance("119m")
+        assert (job.state, list(tmp_path.iterdir())) == ("RUN", [])
+        flux.submit(["solver"], time_limit="3h")
+        assert [job.status for job in flux.wait_all()] == ["COMPLETED", "TIMEOUT"]
+        assert job.result().t_cleanup - job.result().t_run == pytest.approx(7200, abs=60)
+        start = flux.clock.now()
+        with flux.clock.follow():
+            subprocess.run(["solver"], cwd=tmp_path, check=True)
+        assert (flux.clock.now() - start).days == 1
+
+
 def test_subprocesses_with_and_without_environ(flux):
     with flux.environ():
         tool = flux.program("echo", stdout=lambda call: call.argv[1].upper(), status=[0, -signal.SIGSEGV])

@@ -1,0 +1,105 @@
+"""What testing code that submits jobs costs: ``python -m benchmarks.submitting --flux /usr/bin/flux``.
+
+``example`` times the README's second example, from the start of its instance to its stop, against starting flux-core
+and running two empty batch jobs. ``jobs`` times reading 1,000 and 10,000 recorded jobs. ``unused`` times what every
+test pays for the history of its jobs.
+"""
+
+from __future__ import annotations
+
+import argparse
+import importlib
+import statistics
+import sys
+import tempfile
+import time
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest_flux
+from benchmarks.pairs import run
+from pytest_flux.launcher import forkserver
+
+EXAMPLE = Path(__file__).parent.parent / "examples" / "workflow"
+TWO_BATCH_JOBS = "for i in 1 2; do flux job status $(flux batch -n1 --output=/dev/null --wrap true) || exit; done"
+
+
+def timed(function: Callable[[], object]) -> float:
+    """Return the seconds that a call takes."""
+    started = time.perf_counter()
+    function()
+    return time.perf_counter() - started
+
+
+def run_example() -> None:
+    """Run the example's test as the plugin would."""
+    test = importlib.import_module("test_tool").test_retries_once
+    with (
+        tempfile.TemporaryDirectory() as directory,
+        pytest_flux.start(broker="embedded", cluster=EXAMPLE / "site.toml", clock="manual") as flux,
+    ):
+        test(flux, Path(directory))
+
+
+def example(flux: str | None, rounds: int) -> None:
+    """Print the medians of the example and of flux-core, which take turns."""
+    sys.path.insert(0, str(EXAMPLE))
+    command = [flux or "", "start", "sh", "-c", TWO_BATCH_JOBS]
+    # The first round warms up caches.
+    pairs = [(timed(run_example), run(command) if flux else 0.0) for _ in range(rounds + 1)][1:]
+    ours, theirs = (statistics.median(times) for times in zip(*pairs, strict=True))
+    print(
+        f"example: {ours:.2f} s" + (f"; flux-core: {theirs:.2f} s; {theirs / ours:.1f} times as fast" if flux else "")
+    )
+
+
+def record(count: int) -> dict[str, float]:
+    """Return the seconds for each step with ``count`` mock jobs, half of which are purged."""
+    with pytest_flux.start(broker="embedded", clock="manual", cluster=EXAMPLE / "site.toml", timeout=600) as flux:
+        submit = f"flux submit --quiet --cc=1-{count} --setattr=exec.test.run_duration=10m solver"
+        return {
+            "submit": timed(lambda: flux.run(submit, check=True)),
+            "wait_all": timed(flux.wait_all),
+            "purge": timed(lambda: flux.run(f"flux job purge -f --num-limit={count // 2}", check=True)),
+            "attributes": timed(lambda: [(job.name, job.status, job.nodes) for job in flux.jobs]),
+            "summary": timed(lambda: flux.jobs.summary()),  # noqa: PLW0108 - reading ``jobs`` is part of the cost
+        }
+
+
+def jobs(count: int) -> None:
+    """Print the cost of ``count`` jobs and of ten times as many."""
+    record(10)
+    few, many = record(count), record(10 * count)
+    few["total"], many["total"] = sum(few.values()), sum(many.values())
+    for step, seconds in few.items():
+        ratio = many[step] / seconds
+        print(f"{step}: {count} jobs {seconds:.2f} s, {10 * count} jobs {many[step]:.2f} s: {ratio:.1f} times")
+
+
+def unused() -> None:
+    """Print the cost of starting a history, which is all that a test without ``jobs`` pays."""
+    with pytest_flux.start(broker="embedded") as flux:
+        seconds = statistics.median(timed(flux.lifecycle.record_jobs) for _ in range(1000))
+    print(f"unused: {seconds * 1e3:.3f} ms for each test")
+
+
+def main() -> None:
+    """Run the chosen benchmarks, or all of them."""
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--only", choices=["example", "jobs", "unused"])
+    parser.add_argument("--flux", help="the flux command of flux-core, to compare the example with")
+    parser.add_argument("--rounds", type=int, default=5)
+    parser.add_argument("--jobs", type=int, default=1000, help="the smaller number of jobs")
+    options = parser.parse_args()
+    forkserver.keep()
+    if options.only in (None, "example"):
+        example(options.flux, options.rounds)
+    if options.only in (None, "jobs"):
+        jobs(options.jobs)
+    if options.only in (None, "unused"):
+        unused()
+    forkserver.close()
+
+
+if __name__ == "__main__":
+    main()

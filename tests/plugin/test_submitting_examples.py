@@ -1,0 +1,34 @@
+"""The examples of testing code that submits jobs, run as users run them."""
+
+from __future__ import annotations
+
+import importlib.util
+import shutil
+import textwrap
+
+import pytest
+
+from tests.plugin.test_examples import ROOT, SNIPPET
+
+
+@pytest.mark.slow
+def test_workflow(pytester, run_pytest):
+    shutil.copytree(ROOT / "examples" / "workflow", pytester.path, dirs_exist_ok=True)
+    run_pytest().assert_outcomes(passed=12)
+
+
+def test_readme_shows_a_test_of_the_workflow():
+    source = (ROOT / "examples" / "workflow" / "test_tool.py").read_text("utf-8")
+    [snippet] = [text for text in SNIPPET.findall((ROOT / "README.rst").read_text("utf-8")) if "program(" in text]
+    marker, test = textwrap.dedent(snippet).strip().split("\n", 1)
+    assert marker.removeprefix("@") in source
+    assert test in source
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("tool", "module"), [("maestro", "maestrowf"), ("pysqa", "pysqa")])
+def test_public_tools(pytester, tool, module):
+    if importlib.util.find_spec(module) is None:
+        pytest.skip(f"{module} is not installed")
+    shutil.copytree(ROOT / "examples" / "tools", pytester.path, dirs_exist_ok=True)
+    pytester.runpytest_subprocess(f"test_{tool}.py").assert_outcomes(passed=1)
