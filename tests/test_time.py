@@ -16,11 +16,13 @@ IN_INSTANCE_TIME = {
     "embedded.broker.exec.job_exec": "how long mock jobs take",
     "embedded.broker.jobs.dependencies": "begin-time",
     "embedded.broker.jobs.housekeeping": "release-after",
+    "embedded.broker.jobs.perilog": "timeouts of prolog and epilog",
     "embedded.broker.jobs.purge": "ages",
     "embedded.broker.jobs.start": "time limits of jobs",
     "embedded.broker.kvs.kvs": "checkpoint-period",
     "embedded.broker.core.local": "slow answers, a fault that tests cause",
     "embedded.broker.clock.service": "requests that a replay sends ahead",
+    "embedded.broker.clock.sleepers": "processes that sleep on the clock",
     "embedded.broker.services.cron": "flux cron",
     "embedded.broker.services.heartbeat": "the heartbeat",
 }
@@ -40,7 +42,9 @@ IN_REAL_TIME = {
     "embedded.broker.subsystems": "the first heartbeat of an instance that was just started",
     "embedded.broker.services.rexec": "the clean-up at the end",
     "embedded.broker.lifecycle.state_machine": "warnings about a missing quorum, and the clean-up at the end",
-    "embedded.broker.clock.timekeeper": "what may never come to rest, or to an end",
+    "embedded.broker.clock.leader": "processes and ranks that may never become idle",
+    "embedded.broker.clock.listener": "a lack of descriptors",
+    "embedded.broker.clock.sleepers": "sleep(1) on a clock that nobody moves",
 }
 
 CLOCKS = frozenset({"time", "time_ns", "monotonic", "monotonic_ns", "perf_counter", "perf_counter_ns"})

@@ -29,10 +29,10 @@ from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Any
 
 from pytest_flux.simtime import pace
+from pytest_flux.simtime.programs import Programs
 from pytest_flux.simtime.stretch import Stretcher
 from pytest_flux.simtime.threads import MICROSECONDS, FollowedThread, ThreadWatch, has_active_stranger, is_in_debugger
 from pytest_flux.simtime.time_patches import MonotonicClocks
-from pytest_flux.system import process_table
 from pytest_flux.system.activity import RESTING, WAITING, WORKING, Activity
 from pytest_flux.system.unpatched import select, time
 from pytest_flux.system.waiting import real_time
@@ -104,8 +104,7 @@ class Follower:
         # Released when all threads wait.
         self._all_waiting = threading.Lock()
         self._all_waiting.acquire()
-        self._earlier_children = process_table.children()
-        self._has_programs = False
+        self._programs = Programs(flux.uri)
         self._pace = pace.Pace()
         self._watch = ThreadWatch()
         self._last_look: tuple[int, int, object] = (now, 0, None)
@@ -292,12 +291,12 @@ class Follower:
             thread.patience = _PROMPT if is_reading else _LONG
         if is_reading:
             self._readings += 1
-            return
-        with self.lock:
-            self._requests += 1
-            self._due = -math.inf
-            self.note_event()
-        if thread is not None and self._is_ahead:
+        else:
+            with self.lock:
+                self._requests += 1
+                self._due = -math.inf
+                self.note_event()
+        if thread is not None and self._is_ahead and (not is_reading or topic == "clock.now"):
             with self._asking:
                 while self._is_ahead:
                     self._look()
@@ -305,21 +304,18 @@ class Follower:
     def note_program(self, pid: int = 0) -> None:
         """Record that this process starts a program, or waits for the program ``pid``."""
         with self.lock:
-            self._earlier_children.discard(pid)
-            self._has_programs = True
+            self._programs.add(pid)
             self._requests += 1
             self._due = -math.inf
 
-    def _programs(self) -> list[int]:
-        """The children that this process has started or waited for within ``follow()``."""
-        if not self._has_programs:
-            return []
+    def _list_programs(self) -> list[int]:
         requests, has_running = self._requests, self._waiting < len(self._threads)
-        programs = sorted(process_table.children() - self._earlier_children - process_table.own_servers)
+        pids = self._programs.pids()
         with self.lock:
             # A running thread may be about to start the program that it has announced.
-            self._has_programs = bool(programs) or has_running or requests != self._requests
-        return programs
+            if not pids and not has_running and requests == self._requests:
+                self._programs.may_exist = False
+        return pids
 
     def see(self, now: float) -> None:
         """Take over a time that the instance has reported to this process."""
@@ -332,8 +328,12 @@ class Follower:
         ``is_event`` means that something happens in the instance at the goal, and ``is_deadline`` that a thread wakes
         then. The instance stops early if a fault happens on the way. The caller must hold ``_asking``.
         """
-        programs = self._programs()
-        payload = {"to": max(goal, self.now) / MICROSECONDS, "programs": programs, "ignored": _idle_servers()}
+        programs = self._list_programs()
+        payload = {
+            "to": max(goal, self.now) / MICROSECONDS,
+            "programs": programs,
+            "passive": self._programs.passive(),
+        }
         state = self._ask({**payload, "first": is_deadline})
         with self.lock:
             now = round(state["now"] * MICROSECONDS)
@@ -343,7 +343,10 @@ class Follower:
             if is_event:
                 self.note_event()
         due = math.inf if state["next"] is None else round(state["next"] * MICROSECONDS)
-        return due, Activity(WORKING) if now < max(goal, self.now) else Activity(**state["activity"])
+        activity = Activity(**state["activity"])
+        if now < max(goal, self.now) or (activity.state == WAITING and self._programs.recheck(activity.pid)):
+            return due, Activity(WORKING)
+        return due, activity
 
     def _ask(self, payload: dict[str, Any]) -> dict[str, Any]:
         with real_time:
@@ -470,7 +473,7 @@ class Follower:
             return Activity()
         if progress != before:
             return self._watch.working()
-        return self._watch.look(running, has_programs=bool(self._programs()), has_threads=len(self._threads) > 1)
+        return self._watch.look(running, has_programs=bool(self._list_programs()), has_threads=len(self._threads) > 1)
 
     def _has_news(self, progress: object) -> bool:
         return progress != self._progress() or any(thread.has_input() for thread in self._threads)
@@ -529,7 +532,7 @@ class Follower:
 
     def _remember(self, due: float, requests: int) -> None:
         """Allow local jumps up to ``due``, unless a request or a program may start another timer."""
-        if requests == self._requests and not self._has_programs:
+        if requests == self._requests and not self._programs.may_exist:
             self._due = due
 
     def _fail_if_stuck(self, *, has_running: bool) -> None:
@@ -542,10 +545,3 @@ class Follower:
         elif now - self._stuck_since > (_STUCK_BESIDE_THREADS if has_active_stranger(self._threads) else _STUCK):
             self._stuck_since = None
             self.fail(NothingDue("the test is waiting, but nothing more is due in the instance"))
-
-
-def _idle_servers() -> list[int]:
-    """The fork server of multiprocessing, which waits for this process. Only its children do any work."""
-    server = getattr(sys.modules.get("multiprocessing.forkserver"), "_forkserver", None)
-    pid = getattr(server, "_forkserver_pid", None)
-    return [pid] if pid else []

@@ -11,7 +11,7 @@ from types import BuiltinFunctionType
 from typing import Any
 
 from pytest_flux.simtime.current import Builtin, Place, before_request, caller, current, followers
-from pytest_flux.system import unpatched, waiting
+from pytest_flux.system import process_table, unpatched, waiting
 from pytest_flux.system.unpatched import select
 
 _REACTOR = "pytest_flux.embedded.bindings.reactor"
@@ -31,6 +31,7 @@ def io_places() -> Iterator[Place]:
     if "_execute_child" in vars(popen):
         yield popen, "_execute_child", _announcing(popen._execute_child)
         yield popen, "_wait", _replace_wait(popen._wait)
+        yield popen, "_communicate", _replace_communicate(popen._communicate)
     # Time must also move while the test waits for FluxInstance.run(), so let that use the class above.
     yield unpatched.subprocess, "run", subprocess.run
     for module, name in ((os, "system"), (os, "posix_spawn"), (os, "posix_spawnp"), (_posixsubprocess, "fork_exec")):
@@ -98,10 +99,22 @@ def _announcing(start: Callable[..., Any]) -> Callable[..., Any]:
     return start_followed
 
 
+def _replace_communicate(original: Callable[..., Any]) -> Callable[..., Any]:
+    def communicate_followed(self: Any, *arguments: Any) -> Any:  # noqa: ANN401
+        # The program may have been started before follow().
+        for follower in followers:
+            follower.note_program(self.pid)
+        return original(self, *arguments)
+
+    return communicate_followed
+
+
 def _replace_wait(original: Callable[..., int]) -> Callable[..., int]:
     def wait_followed(self: Any, timeout: float | None) -> int:  # noqa: ANN401
         thread = current()
-        if thread is not None and self.poll() is None and (timeout is None or timeout > 0):
+        if thread is None or self.pid in process_table.own_servers:
+            return original(self, timeout)
+        if self.poll() is None and (timeout is None or timeout > 0):
             thread.follower.note_program(self.pid)
             thread.follower.sleep(thread, timeout, lambda: self._internal_poll() is not None)
             if self.poll() is None and timeout is not None and not thread.follower.is_over:

@@ -110,6 +110,12 @@ class ProcessWatch:
         return Activity()
 
 
+def is_passive(pid: int) -> bool:
+    """Whether all threads of a process are known to be blocked until another thread or process acts."""
+    found = _read_from_proc(pid) if process_table.has_proc() else None
+    return found is not None and found[0] == {PASSIVE}
+
+
 def _find_waiting(tree: dict[int, _Process], relevant: dict[int, _Process], clients: Collection[int]) -> int:
     """Return a process that waits for something we cannot see, or 0."""
     served: set[int] = set()

@@ -78,7 +78,7 @@ def with_environment(marks: Iterable[bytes]) -> list[int]:
     marks = tuple(marks)
     found = []
     for pid in process_ids():
-        environment = _environment(pid)
+        environment = environment_of(pid)
         if pid != os.getpid() and any(mark in environment for mark in marks):
             found.append(pid)
     return found
@@ -175,7 +175,7 @@ def has_exited(pid: int) -> bool:
         return True
 
 
-def _environment(pid: int) -> bytes:
+def environment_of(pid: int) -> bytes:
     """The environment of a process, each variable with a NUL at its end; empty if it cannot be read."""
     if _HAS_PROC:
         return read_file(pid, "environ")

@@ -70,7 +70,8 @@ class Look(NamedTuple):
     """The arguments of ``clock.look``."""
 
     programs: Sequence[int]
-    ignored: Sequence[int]
+    passive: Sequence[int]
+    """Programs that are resting whenever they are blocked, although we cannot tell."""
     is_first: bool
 
 
@@ -471,9 +472,7 @@ class LeadingTimekeeper(Timekeeper):
     def _fulfil(self, advance: Advance) -> None:
         """Called when all brokers are idle: move time towards the goal of a request, or answer the request."""
         self._halt()
-        if self._workload.unsettled() or self._waits_for_helpers():
-            return
-        if advance.look is None and self._waits_for_starting_processes():
+        if self._workload.unsettled() or (advance.look is None and self._waits_for_processes()):
             return
         now, due = self.clock.state[0], self._next()
         if advance.by is not None:
@@ -502,7 +501,7 @@ class LeadingTimekeeper(Timekeeper):
                 due = self._guard_moment = now + 1
             answer = {**self.describe(), "next": self._seconds(due), "stepped": advance.has_stepped}
             if advance.look is not None:
-                answer["activity"] = self._look(advance.look.programs, advance.look.ignored)._asdict()
+                answer["activity"] = self._look(advance.look.programs, advance.look.passive)._asdict()
             advance.request.respond(answer)
             advance.answered(advance.request)
             self._reactor.stir()
@@ -512,13 +511,13 @@ class LeadingTimekeeper(Timekeeper):
 
     # -- processes
 
-    def _look(self, programs: Sequence[int] = (), ignored: Sequence[int] = ()) -> Activity:
+    def _look(self, programs: Sequence[int] = (), passive: Sequence[int] = ()) -> Activity:
         """Look at all processes. The last survey must have begun after the previous look."""
         if not programs and not self._is_busy:
             return Activity()
         report = merge([self._own_report(), *self._reports])
         activity = self._watch.look(
-            [*programs, *report.roots], {*report.clients, *self._sleepers.pids}, {*ignored, *report.ignored}
+            [*programs, *report.roots], {*report.clients, *self._sleepers.pids, *passive}, set(report.ignored)
         )
         return activity._replace(state=WORKING, is_starting=True) if report.unsettled else activity
 
@@ -535,25 +534,31 @@ class LeadingTimekeeper(Timekeeper):
             self._next_look = None
         self._is_settled = False
 
-    def _waits_for_starting_processes(self) -> bool:
+    def _waits_for_processes(self) -> bool:
+        """Whether ``advance`` must wait for a helper, or for a process that is starting."""
         if self._next_look is not None:
             return True
-        if not self._look().is_starting:
+        activity = self._look()
+        if not activity.is_starting:
             self._active_since = None
-            return False
+            if not self._waits_for_helpers(are_resting=activity.state == RESTING):
+                return False
+            # The helper may begin to sleep on the clock.
+            self._next_look = self._reactor.call_later(_LONGEST_PAUSE, self._look_again)
+            return True
         if self._active_since is not None and self._reactor.monotonic() - self._active_since > _STARTUP_PATIENCE:
             return False
         self._look_later()
         return True
 
-    def _waits_for_helpers(self) -> bool:
+    def _waits_for_helpers(self, *, are_resting: bool) -> bool:
         """Wait for the commands of cron and housekeeping, because later events depend on them.
 
-        Some commands wait for time to pass themselves, so the wait for each one is limited.
+        A command may never finish, so the wait for each one is limited.
         """
         helpers = self._workload.helpers()
         self._slow &= helpers
-        waits = bool(helpers - self._slow)
+        waits = not are_resting and bool(helpers - self._slow)
         if waits and self._patience is None:
             self._patience = self._reactor.call_later(_PATIENCE, self._give_up)
         elif not waits and self._patience is not None:

@@ -103,7 +103,7 @@ class ClockService(Service):
 
     @method("look", waits=True)
     def look(self, request: Request) -> Later:
-        """``{to?, first?, programs?, ignored?}`` → ``{now, next, activity}``: move the clock, and look at processes.
+        """``{to?, first?, programs?, passive?}`` → ``{now, next, activity}``: move the clock, and look at processes.
 
         ``activity`` covers the processes of the instance and the client's ``programs`` (see system/activity.py). The
         clock does not move if ``to`` is in the past, and stops early if a client holds it on the way. With ``first``,
@@ -111,11 +111,11 @@ class ClockService(Service):
         it would on a cluster, where a process takes a moment to start.
         """
         to = request.field("to", float, None)
-        programs, ignored = request.field("programs", list, []), request.field("ignored", list, [])
-        if not all(isinstance(pid, int) for pid in (*programs, *ignored)):
+        programs, passive = request.field("programs", list, []), request.field("passive", list, [])
+        if not all(isinstance(pid, int) for pid in (*programs, *passive)):
             raise ProtocolError("expected lists of process ids", request.topic)
         goal = None if to is None else round(min(max(to, 0.0), _LAST_TIMER) * MICROSECONDS) - self._keeper.clock.start
-        look = Look(programs, ignored, request.field("first", bool, False))
+        look = Look(programs, passive, request.field("first", bool, False))
         self._keeper.add(Advance(request, self.release, goal, look=look))
         return self.hold(request)
 

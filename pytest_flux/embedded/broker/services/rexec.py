@@ -11,6 +11,7 @@ from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.message import ROLE_LOCAL
 from pytest_flux.protocol.stdlog import LOG_ERR
 from pytest_flux.system import fake_node
+from pytest_flux.system.clock_socket import with_clock
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -81,7 +82,7 @@ class RexecService(Service):
 
     def environ(self, command: Command) -> dict[str, str]:
         """The environment for a command: its own, or else the broker's. FLUX_URI always names this broker."""
-        environ = dict(command.env) or self._program_environ()
+        environ = with_clock(command.env, os.environ) if command.env else self._program_environ()
         environ["FLUX_URI"] = self._attributes.get("local-uri") or ""
         for name in _NEVER_PASSED_ON:
             environ.pop(name, None)

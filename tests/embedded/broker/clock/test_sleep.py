@@ -101,3 +101,12 @@ def test_auto_jumps_over_a_sleep_but_not_over_real_work():
         begin = instance.clock.now()
         assert instance.submit("sleep 1d; /bin/sleep 0.2; sleep 1d", time_limit="49h").wait() == 0
         assert timedelta(days=2) < instance.clock.now() - begin < timedelta(days=2, minutes=5)
+
+
+def test_housekeeping_sleeps_on_the_clock():
+    conf = {"job-manager": {"housekeeping": {"command": ["sleep", "5m"]}}}
+    with pytest_flux.start(broker="embedded", clock="manual", conf=conf) as instance:
+        begin = instance.clock.now().timestamp()
+        jobs = [instance.submit_mock("1h", nodes=1, exclusive=True) for _ in range(3)]
+        instance.clock.advance("1d")
+        assert [job.info()["t_run"] - begin for job in jobs] == [0, 3900, 7800]

@@ -157,7 +157,7 @@ def test_time_waits_for_tasks_with_a_limit_and_not_for_ever(instance: FluxInstan
     request = {
         "type": "interval",
         "args": {"interval": 3600.0},
-        "command": "sleep 0.1",
+        "command": "/bin/sleep 0.1",
         "name": "test",
         "timeout": 60,
     }

@@ -1,0 +1,146 @@
+"""Under follow(), time jumps over processes that wait on the clock, and over no others."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+import time
+
+import pytest
+
+from pytest_flux import flux_instance, start
+from pytest_flux.faults import NothingDue
+from pytest_flux.simtime import pace
+
+pytest.importorskip("time_machine")
+
+instance = flux_instance(size=2, broker="embedded", clock="manual", scope="module")
+
+
+@pytest.fixture
+def flux(instance):
+    with instance.environ(), instance.clock.follow():
+        yield instance
+
+
+@pytest.mark.parametrize(
+    "command",
+    [["sleep", "0.3"], ["/bin/sleep", "0.3"], [sys.executable, "-c", "sum(range(5_000_000))"]],
+    ids=["on the clock", "real wait", "computing"],
+)
+def test_real_work_does_not_time_out(flux, command):
+    job = flux.submit(command, nodes=2, num_tasks=2, time_limit="5m")
+    time.sleep(600)
+    assert job.wait() == 0
+    assert subprocess.run(command, timeout=3600, check=False).returncode == 0
+
+
+def test_a_job_from_before_the_block(instance):
+    job = instance.submit(["/bin/sleep", "0.3"], time_limit="5m")
+    with instance.clock.follow():
+        time.sleep(600)
+    assert job.wait() == 0
+
+
+def test_a_program_from_before_the_block(instance):
+    with subprocess.Popen(["/bin/sleep", "0.3"]) as child, instance.clock.follow():
+        assert child.wait(timeout=3600) == 0
+    with subprocess.Popen(["/bin/sleep", "0.3"], stdout=subprocess.PIPE) as child, instance.clock.follow():
+        assert child.communicate(timeout=3600) == (b"", None)
+    with subprocess.Popen(["/bin/sleep", "0.3"], env=instance.env) as child, instance.clock.follow():
+        time.sleep(3600)
+        assert child.poll() == 0
+
+
+def test_an_unrelated_server_does_not_slow_the_clock(instance):
+    with subprocess.Popen(["/bin/sleep", "1000"]) as server:
+        with instance.clock.follow():
+            subprocess.run(["true"], check=True)
+            time.sleep(86400)
+        assert server.poll() is None
+        server.kill()
+
+
+def test_a_real_sleep_beside_a_virtual_one(flux):
+    begin = time.time()
+    output = subprocess.check_output("(sleep 1h; echo virtual) & /bin/sleep 0.3; echo real; wait", shell=True)
+    assert output.split() == [b"real", b"virtual"]
+    assert time.time() - begin == pytest.approx(3600, abs=60)
+
+
+def test_timeouts_of_programs_are_virtual(flux):
+    begin = time.time()
+    with pytest.raises(subprocess.TimeoutExpired):
+        subprocess.run(["sleep", "2h"], timeout=3600, check=False)
+    assert time.time() - begin == pytest.approx(3600, abs=0.001)
+
+
+def test_the_timeout_of_a_program_in_real_time_expires(flux):
+    with pytest.raises(subprocess.TimeoutExpired):
+        subprocess.run(["/bin/sleep", "1000"], timeout=0.1, check=False)
+
+
+def test_a_task_that_never_stops_computing_times_out(flux, monkeypatch):
+    monkeypatch.setattr(pace, "_CPU_LIMIT", 0.1)
+    assert flux.submit("while :; do :; done", time_limit=0.1).wait().status == "TIMEOUT"
+
+
+@pytest.mark.needs("exact processor time")
+def test_a_polling_shell_script(flux):
+    script = """id=$(flux submit --mock=150m true)
+        until flux jobs -no {state} $id | grep -q INACTIVE; do sleep 1h | cat; done"""
+    begin = time.time()
+    assert os.system(script) == 0
+    assert time.time() - begin == pytest.approx(3 * 3600, abs=0.001)
+
+
+def test_the_test_wakes_before_a_task_that_sleeps_as_long(flux):
+    """As on a cluster, where the task starts later."""
+    job = flux.submit(["sleep", "60"])
+    job.wait("RUN")
+    time.sleep(60)
+    assert job.state == "RUN"
+    time.sleep(0.001)
+    assert job.state == "INACTIVE"
+
+
+def test_waiting_for_ever_beside_a_sleeping_program_fails(flux):
+    with pytest.raises(NothingDue):
+        subprocess.run(["sleep", "inf"], check=False)
+
+
+@pytest.mark.slow
+def test_a_batch_job(flux):
+    begin = time.time()
+    jobid = subprocess.check_output("flux batch -N2 -t3h --output=/dev/null --wrap flux run -N2 sleep 2h", shell=True)
+    assert flux.job(jobid.decode().strip()).wait() == 0
+    assert time.time() - begin == pytest.approx(7200, abs=0.001)
+
+
+@pytest.mark.slow
+def test_a_shell_driver_gives_the_same_event_logs():
+    script = """for limit in 10m 2h; do flux submit -t$limit --mock=45m true; sleep 0.7; done
+        until [ -z "$(flux jobs -n)" ]; do sleep 20m; done; flux submit --mock=1m true"""
+    logs = set()
+    for _ in range(3):
+        with start(broker="embedded", clock="manual") as flux, flux.environ(), flux.clock.follow():
+            jobs = [flux.job(word) for word in subprocess.check_output(script, shell=True, text=True).split()]
+            time.sleep(3600)
+            logs.add(tuple(flux.client.jobs.lookup(job.id, "eventlog")["eventlog"] for job in jobs))
+    assert len(logs) == 1
+
+
+@pytest.mark.slow
+def test_another_instance_does_not_slow_the_clock(pytester):
+    """In a process of its own, so that the fork server is started within follow()."""
+    script = """
+        import subprocess, time, pytest_flux
+        from pytest_flux.launcher import forkserver
+        with pytest_flux.start(broker="embedded", clock="manual") as flux, flux.clock.follow():
+            server = forkserver.ForkServer()
+            subprocess.run(["true"])
+            time.sleep(86400)
+            server.close()
+    """
+    assert pytester.runpython(pytester.makepyfile(script)).ret == 0

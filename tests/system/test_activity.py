@@ -1,0 +1,70 @@
+"""Classifying trees of processes, with /proc and with what macOS offers."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import signal
+import subprocess
+import sys
+import time
+
+import psutil
+import pytest
+
+from pytest_flux.system import process_table
+from pytest_flux.system.activity import RESTING, WAITING, WORKING, ProcessWatch
+
+
+@pytest.fixture(params=["proc", "macos"])
+def system(request, monkeypatch):
+    if request.param == "macos":
+        status = psutil.Process.status
+        monkeypatch.setattr(process_table, "_HAS_PROC", False)
+        monkeypatch.setattr(psutil.Process, "status", lambda self: status(self).replace("sleeping", "running"))
+    elif not os.path.exists("/proc/self/wchan"):
+        pytest.skip("needs /proc/PID/wchan")
+    return request.param
+
+
+@contextlib.contextmanager
+def shell(script):
+    """Run a script in which a client of the instance prints its process id."""
+    script = script.replace("CLIENT", f"{sys.executable} -uc 'import os, signal; print(os.getpid()); signal.pause()'")
+    with subprocess.Popen(script, shell=True, stdout=subprocess.PIPE, start_new_session=True) as process:
+        try:
+            yield process.pid, int(process.stdout.readline())
+        finally:
+            os.killpg(process.pid, signal.SIGKILL)
+
+
+def settle(root, clients):
+    watch = ProcessWatch()
+    while (activity := watch.look([root], clients, ())).is_starting:
+        time.sleep(0.005)
+    return activity
+
+
+def test_a_client_and_its_ancestors_are_resting(system):
+    with shell("(CLIENT; true); true") as (root, client):
+        assert settle(root, [client]).state == RESTING
+        assert settle(root, [])[:2] == (WAITING, client)
+
+
+def test_a_real_sleep_beside_a_client_is_waiting(system):
+    with shell("/bin/sleep 1000 & CLIENT; true") as (root, client):
+        assert settle(root, [client]).state == WAITING
+
+
+def test_the_reader_of_a_pipe(system):
+    with shell("CLIENT | cat") as (root, client):
+        assert settle(root, [client]).state == (RESTING if system == "proc" else WAITING)
+
+
+def test_a_process_that_computes_is_working(system):
+    with shell("CLIENT & while :; do :; done") as (root, client):
+        watch, activity = ProcessWatch(), None
+        while activity is None or activity.cpu < 0.03:
+            activity = watch.look([root], [client], ())
+            time.sleep(0.005)
+        assert activity[:2] == (WORKING, root)
