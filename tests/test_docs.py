@@ -133,7 +133,7 @@ def test_modules_name_files_that_exist() -> None:
     """In comments and docstrings, a file that has moved is easily forgotten."""
     # Files of users may have the names of standard modules.
     others = {"conftest.py", *(f"{name}.py" for name in sys.stdlib_module_names)}
-    files = {path.name for path in PACKAGE.rglob("*.py")} | others
+    files = {path.name for folder in (PACKAGE, ROOT / "tests") for path in folder.rglob("*.py")} | others
     named = {
         f"{path.relative_to(ROOT)}: {name}"
         for path in PACKAGE.rglob("*.py")
@@ -190,7 +190,7 @@ def test_files_and_functions_exist(page: Path) -> None:
     [
         ("embedded/broker/core/router.py", None),
         ("embedded/broker/core/router.py:Router.request", None),
-        ("tests/test_imports.py:MAY_IMPORT", None),
+        ("tests/test_imports.py:UNUSED_ANYWHERE", None),
         ("embedded/broker/kvs/", None),
         ("embedded/broker/nowhere/router.py", "no such file; router.py is in embedded/broker/core/router.py"),
         ("embedded/broker/core/service.py:Router", "no Router in it; Router is in embedded/broker/core/router.py"),

@@ -256,23 +256,23 @@ class Job:
         self._packer: Packer | None = None
         self._packed = b""
         self._facts: Facts | None = None
-        self.userid = 0
-        self.urgency = job_state.URGENCY_DEFAULT
+        self.userid: int = 0
+        self.urgency: int = job_state.URGENCY_DEFAULT
         self.priority = -1
         self.flags = 0
-        self.state = NEW
+        self.state: int = NEW
         self.states_mask = NEW
-        self.t_submit = self.t_depend = self.t_priority = self.t_sched = 0.0
+        self.t_submit: float = self.t_depend = self.t_priority = self.t_sched = 0.0
         self.t_run = self.t_cleanup = self.t_inactive = 0.0
         self._annotations: dict[str, Any] | str | None = None
         self.dependencies: list[str] = []
-        self.had_dependencies = False
+        self.had_dependencies: bool = False
         self.environment: dict[str, str] | None = None
         self.exception_type: str | None = None
         self.exception_severity = 0
         self.exception_note = ""
         self.ended_by = ""
-        self.wait_status = -1
+        self.wait_status: int = -1
         self.succeeded = False
         self.was_allocated = self.was_started = self.was_released = self.has_resources = False
         self.depend_posted = self.free_posted = self.start_pending = False
