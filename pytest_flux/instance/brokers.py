@@ -124,7 +124,7 @@ class BrokerHandle(Hinting):
         settings = self._lifecycle.settings
         if settings.personality == "system" or not self._lifecycle.can_be_restored:
             return True
-        return find_engine(settings.broker, os.environ, rehearsal=True).kind == "embedded"
+        return find_engine(settings.broker, os.environ, dry_run=True).kind == "embedded"
 
     def wait(self, timeout: Timeout | None = None) -> int:
         """Wait until the broker ends, and return its exit code, 128 + n for signal n. Raises TimeoutError."""

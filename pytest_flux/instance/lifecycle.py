@@ -166,7 +166,7 @@ class Lifecycle:
     def _engine(self) -> str | None:
         """The kind of broker, or None if that is unknown."""
         if self._kind is None:
-            self._kind = find_engine(self.settings.broker, os.environ, rehearsal=True).kind
+            self._kind = find_engine(self.settings.broker, os.environ, dry_run=True).kind
         return self._kind
 
     def _wait_for_clients(self, session: DetachedSession, deadline: float) -> None:

@@ -65,24 +65,24 @@ _releases: dict[str, Release] = {}
 """Cached answers of `flux` commands."""
 
 
-def find_engine(choice: str, environ: Mapping[str, str], rehearsal: bool = False) -> Engine:
+def find_engine(choice: str, environ: Mapping[str, str], dry_run: bool = False) -> Engine:
     """Find the broker for ``auto``, ``system``, ``embedded``, or the path of a broker or `flux`. Raises LaunchError.
 
     ``auto`` chooses the first of these: a broker in FLUX_EXEC_PATH_PREPEND or FLUX_EXEC_PATH, the broker of a
     ``flux`` on PATH, the embedded broker. ``system`` does the same without embedded brokers.
 
-    Set ``rehearsal`` if the engine will not be started. Then a ``flux`` command is run only if its path does not show
+    Set ``dry_run`` if the engine will not be started. Then a ``flux`` command is run only if its path does not show
     where the broker is, and the engine's ``environ`` may be incomplete.
     """
     if choice == "embedded":
         return _embedded()
     if choice not in ("auto", "system"):
-        return _at_path(choice, environ, rehearsal)
+        return _at_path(choice, environ, dry_run)
     kinds = ("system",) if choice == "system" else ("system", "embedded")
     broker = _search(_exec_path(environ), kinds)
     if broker is not None:
-        return _with_broker(broker, environ, rehearsal)
-    for engine in _installed(_on_path(environ), environ, rehearsal):
+        return _with_broker(broker, environ, dry_run)
+    for engine in _installed(_on_path(environ), environ, dry_run):
         if engine.kind in kinds:
             return engine
     if choice == "system":
@@ -93,7 +93,7 @@ def find_engine(choice: str, environ: Mapping[str, str], rehearsal: bool = False
 def installed_flux(environ: Mapping[str, str]) -> str | None:
     """The first `flux` on PATH that belongs to an installed Flux, not to another program of that name."""
     for command in _on_path(environ):
-        if any(engine.kind == "system" for engine in _installed([command], environ, rehearsal=True)):
+        if any(engine.kind == "system" for engine in _installed([command], environ, dry_run=True)):
             return command
     return None
 
@@ -104,7 +104,7 @@ def _embedded() -> Engine:
     return Engine("embedded", EMBEDDED_BROKER, {})
 
 
-def _at_path(path: str, environ: Mapping[str, str], rehearsal: bool) -> Engine:
+def _at_path(path: str, environ: Mapping[str, str], dry_run: bool) -> Engine:
     problem = 0
     try:
         os.stat(path)
@@ -120,8 +120,8 @@ def _at_path(path: str, environ: Mapping[str, str], rehearsal: bool) -> Engine:
         raise LaunchError(f"--broker={path}: {reason} (auto, system, embedded or the path of a broker is expected)")
     path = path if "/" in path else f"./{path}"
     if os.path.basename(path) != "flux":
-        return _with_broker(path, environ, rehearsal)
-    engine = next(_installed([path], environ, rehearsal), None)
+        return _with_broker(path, environ, dry_run)
+    engine = next(_installed([path], environ, dry_run), None)
     if engine is None:
         raise LaunchError(
             f"--broker={path}: this flux does not tell where its broker is (the path of a broker will do)"
@@ -129,7 +129,7 @@ def _at_path(path: str, environ: Mapping[str, str], rehearsal: bool) -> Engine:
     return engine
 
 
-def _with_broker(broker: str, environ: Mapping[str, str], rehearsal: bool) -> Engine:
+def _with_broker(broker: str, environ: Mapping[str, str], dry_run: bool) -> Engine:
     """The engine for a given broker. If there is an installed Flux, its environment is used."""
     kind = _kind(broker)
     # If FLUX_EXEC_PATH leads to a real broker, a `flux` command has started us. It has already set the other
@@ -139,13 +139,13 @@ def _with_broker(broker: str, environ: Mapping[str, str], rehearsal: bool) -> En
     directory, commands = os.path.dirname(broker), _on_path(environ)
     if directory.endswith(_SYSTEM_DIRECTORY):
         commands.insert(0, directory[: -len(_SYSTEM_DIRECTORY)] + "/bin/flux")
-    for engine in _installed(commands, environ, rehearsal):
+    for engine in _installed(commands, environ, dry_run):
         if engine.kind == "system":
             return Engine(kind, broker, engine.environ)
     return Engine(kind, broker, {})
 
 
-def _installed(commands: Iterable[str], environ: Mapping[str, str], rehearsal: bool) -> Iterator[Engine]:
+def _installed(commands: Iterable[str], environ: Mapping[str, str], dry_run: bool) -> Iterator[Engine]:
     """The engines of those `flux` commands that belong to Flux. Other programs have that name, too."""
     base = _without_embedded(environ)
     first_on_path = next(iter(_on_path(environ)), None)
@@ -153,7 +153,7 @@ def _installed(commands: Iterable[str], environ: Mapping[str, str], rehearsal: b
         # Call the first `flux` on PATH by its name: then it does not change PATH. A `flux` that is called by its path
         # adds its own directory to PATH.
         name = "flux" if command == first_on_path else command
-        answer = (_guess_environment(command, base) if rehearsal else {}) or _ask_environment(command, name, base)
+        answer = (_guess_environment(command, base) if dry_run else {}) or _ask_environment(command, name, base)
         broker = _search(_exec_path(answer), ("system", "embedded"))
         if broker is not None:
             changes: dict[str, str | None] = dict.fromkeys(environ.keys() - answer.keys())

@@ -186,13 +186,13 @@ def _run(argv: Sequence[str]) -> int:
 
             spec = with_cluster(spec, options.all("cluster"))
         validate(spec)
-        engine = find_engine(spec.broker, os.environ, rehearsal=spec.noexec)
+        engine = find_engine(spec.broker, os.environ, dry_run=spec.noexec)
         if options.has("cluster") and engine.kind != "embedded":
             report("real brokers run only mock jobs on fake nodes; real tasks need --broker=embedded")
         if spec.size is None:
             return _become_broker(spec, engine)
         if spec.noexec:
-            return _rehearse_session(spec, engine)
+            return _print_session(spec, engine)
         from pytest_flux.launcher.session import run_session
 
         return run_session(spec, engine)
@@ -337,7 +337,7 @@ def _exclude_others(options: Options, name: str, *companions: str) -> None:
         raise LaunchError(f"--{name} starts no instance, and excludes --{others[0]}")
 
 
-def _rehearse_session(spec: LaunchSpec, engine: Engine) -> int:
+def _print_session(spec: LaunchSpec, engine: Engine) -> int:
     """Make all checks of test mode, for ``--noexec``. With ``-v``, print the command lines."""
     from pytest_flux.launcher.rundir import prepare_rundir
 

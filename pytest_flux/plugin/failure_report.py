@@ -198,7 +198,7 @@ def _engine(instance: FluxInstance) -> str:
     if isinstance(instance.lifecycle, AttachedLifecycle) and not instance.lifecycle.is_ours:
         return "attached"
     try:
-        engine = find_engine(instance.settings.broker, os.environ, rehearsal=True)
+        engine = find_engine(instance.settings.broker, os.environ, dry_run=True)
     except LaunchError:
         return instance.settings.broker
     return f"{engine.kind} ({engine.broker})"

@@ -203,7 +203,7 @@ def _spec_of(settings: Settings) -> LaunchSpec:
 def _check_start(settings: Settings) -> None:
     spec = _spec_of(settings)
     try:
-        find_engine(spec.broker, os.environ, rehearsal=True)
+        find_engine(spec.broker, os.environ, dry_run=True)
         if spec.wrap and shutil.which(spec.wrap[0]) is None:
             raise LaunchError(f"{spec.wrap[0]}: {os.strerror(errno.ENOENT)}")
     except LaunchError as error:
@@ -255,7 +255,7 @@ def require_engine(config: pytest.Config, settings: Settings) -> None:
     if settings.broker != "system" and not (required and settings.broker == "auto"):
         return
     try:
-        find_engine("system", os.environ, rehearsal=True)
+        find_engine("system", os.environ, dry_run=True)
         return
     except LaunchError as error:
         reason = f"no real Flux: {error}"
@@ -268,14 +268,14 @@ def _require_support(spec: LaunchSpec) -> None:
     """Skip a test whose scheduler or configuration the brokers would not honor."""
     # If there is no such broker, starting the instance reports it.
     with contextlib.suppress(LaunchError):
-        if reason := unmet_requirement(spec, find_engine(spec.broker, os.environ, rehearsal=True), os.environ):
+        if reason := unmet_requirement(spec, find_engine(spec.broker, os.environ, dry_run=True), os.environ):
             pytest.skip(reason)
 
 
 def _require_clock(settings: Settings) -> None:
     """Skip a test that moves the clock if it would run on an installed Flux, whose clock cannot be moved."""
     try:
-        engine = find_engine(settings.broker, os.environ, rehearsal=True)
+        engine = find_engine(settings.broker, os.environ, dry_run=True)
     except LaunchError:
         # Do not report the error here: starting the instance will fail with the same error.
         return

@@ -185,7 +185,7 @@ def header(config: pytest.Config) -> str | None:
     if uri or options.value_of(config, "attach"):
         return f"flux: the instance at {uri or os.environ.get('FLUX_URI', '(FLUX_URI is not set)')}"
     try:
-        engine = find_engine(broker, os.environ, rehearsal=True)
+        engine = find_engine(broker, os.environ, dry_run=True)
     except LaunchError as error:
         return f"flux: broker={broker}: {error}"
     name = "embedded broker" if engine.kind == "embedded" else f"flux-core {_version(engine.prefix(os.environ))}"

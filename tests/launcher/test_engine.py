@@ -106,21 +106,21 @@ def test_an_installed_flux_tells_its_environment(choice: str, tmp_path: Path) ->
     assert engine.prefix(environ) == str(tmp_path / "opt")
 
 
-def test_a_rehearsal_asks_nobody(tmp_path: Path) -> None:
+def test_a_dry_run_asks_nobody(tmp_path: Path) -> None:
     broker = install(tmp_path / "opt")
     executable(tmp_path / "opt" / "bin" / "flux", f"#!/bin/sh\ntouch {tmp_path}/asked\n")
     environ = path_with(tmp_path / "opt" / "bin")
-    assert find_engine("auto", environ, rehearsal=True).broker == str(broker)
+    assert find_engine("auto", environ, dry_run=True).broker == str(broker)
     assert not (tmp_path / "asked").exists()
     assert find_engine("auto", environ).kind == "embedded"
     assert (tmp_path / "asked").exists()
 
 
-def test_a_rehearsal_asks_a_flux_in_an_unusual_place(tmp_path: Path) -> None:
+def test_a_dry_run_asks_a_flux_in_an_unusual_place(tmp_path: Path) -> None:
     broker = install(tmp_path / "opt")
     flux = tmp_path / "bin" / "flux"
     executable(flux, INSTALLED_FLUX.format(prefix=tmp_path / "opt"))
-    assert find_engine("auto", path_with(flux.parent), rehearsal=True).broker == str(broker)
+    assert find_engine("auto", path_with(flux.parent), dry_run=True).broker == str(broker)
 
 
 def test_a_broker_of_ones_own_gets_the_environment_too(tmp_path: Path) -> None:

@@ -619,7 +619,7 @@ def _find(among: Iterable[Held], shape: Settings, node: resolve_settings.Node) -
 def _shape_of(settings: Settings) -> Settings:
     """The settings that distinguish instances: without the time limit, and with the path of the broker."""
     try:
-        broker = find_engine(settings.broker, os.environ, rehearsal=True).broker
+        broker = find_engine(settings.broker, os.environ, dry_run=True).broker
     except LaunchError:
         broker = settings.broker
     return dataclasses.replace(settings, broker=broker, timeout=0.0)

@@ -218,7 +218,7 @@ def key_of(settings: Settings) -> str:
 def _broker_of(settings: Settings) -> tuple[str, int]:
     """The path and modification time of the broker. They belong to the key, so an upgrade changes the key."""
     try:
-        broker = find_engine(settings.broker, os.environ, rehearsal=True).broker
+        broker = find_engine(settings.broker, os.environ, dry_run=True).broker
         return broker, os.stat(broker).st_mtime_ns
     except (LaunchError, OSError):
         # Ignore the error here: the attempt to start the instance will raise it again.
