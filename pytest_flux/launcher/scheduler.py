@@ -28,7 +28,7 @@ def has_fluxion(engine: Engine, environ: Mapping[str, str]) -> bool:
     environ, prefix = engine.apply(environ), engine.prefix(environ)
     path = f"{environ.get('FLUX_MODULE_PATH_PREPEND', '')}:{environ.get('FLUX_MODULE_PATH', '')}".split(":")
     if "FLUX_MODULE_PATH" not in engine.environ:
-        # The engine comes from a dry_run, which has not asked `flux` for its paths.
+        # The engine comes from a dry run, which has not asked `flux` for its paths.
         libraries = ("lib", "lib64", f"lib/{os.uname().machine}-linux-gnu", "lib/powerpc64le-linux-gnu")
         path += (f"{prefix}/{library}/flux/modules" for library in libraries)
     return any(os.path.exists(f"{directory}/{QMANAGER}.so") for directory in path if directory)

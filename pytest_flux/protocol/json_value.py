@@ -4,7 +4,7 @@ Python's parser accepts NaN, integers and reals of any size, and halves of surro
 so does :func:`decode_json`: if we passed them on, other programs could not read our JSON.
 
 This module uses the C accelerator of `json` directly. Importing the package itself, which imports `re` and `enum`,
-would double the run time of a short `flux` command. It is imported only to report errors.
+would add half to the run time of a short `flux` command. It is imported only to report errors.
 """
 
 from __future__ import annotations

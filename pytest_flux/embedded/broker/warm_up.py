@@ -107,8 +107,8 @@ def _broker(reactor: Reactor, directory: str, rank: int, cards: dict[str, str]) 
 class _Store:
     """A replacement for the PMI server: two brokers in one process could not use a real one."""
 
-    method = "dry_run"
-    name = "dry_run"
+    method = "warm-up"
+    name = "warm-up"
     size = _SIZE
     hosts: Sequence[Mapping[str, str]] = ()
 
@@ -128,7 +128,7 @@ class _Store:
         return [self._values.get(key) for key in keys]
 
     def put(self, key: str, value: str) -> None:
-        # Do nothing: both brokers of a dry_run already know all cards.
+        # Do nothing: both brokers of the warm-up already know all cards.
         pass
 
     def barrier(self) -> None:

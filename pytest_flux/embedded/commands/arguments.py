@@ -3,8 +3,8 @@
 Options cannot be abbreviated, mistakes end with exit code 2, ``--help`` prints to stdout, and errors are logged as
 ``flux-NAME: ERROR: TEXT``.
 
-Why not argparse itself: importing it and creating one parser takes 1.4 times as long as starting Python, which would
-nearly double the run time of `flux submit`. Its messages also change between Python versions. The option tables are
+Why not argparse itself: importing it and creating one parser takes 1.4 times as long as starting Python, and tools
+run `flux submit` and `flux jobs` in loops. Its messages also change between Python versions. The option tables are
 shared with the commands that follow getopt's rules, and generate the manual pages and shell completion.
 """
 

@@ -262,7 +262,8 @@ class Job:
         self.flags = 0
         self.state: int = NEW
         self.states_mask = NEW
-        self.t_submit: float = self.t_depend = self.t_priority = self.t_sched = 0.0
+        self.t_submit: float = 0.0
+        self.t_depend = self.t_priority = self.t_sched = 0.0
         self.t_run = self.t_cleanup = self.t_inactive = 0.0
         self._annotations: dict[str, Any] | str | None = None
         self.dependencies: list[str] = []
