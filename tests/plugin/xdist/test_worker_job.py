@@ -145,7 +145,7 @@ def test_who_waits_for_resources_is_told_at_once(inside: pytest_flux.FluxInstanc
             output = Pipe(process.stdout.fileno())
             while "of the workers: " not in (line := output.line()):
                 pass
-            assert "waits for resources" in line
+            assert "waiting for resources" in line
         finally:
             blocker.cancel()
         assert " 1 passed" in output.rest()
