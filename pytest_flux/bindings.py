@@ -15,6 +15,7 @@ from __future__ import annotations
 
 import contextlib
 import functools
+import re
 import sys
 import warnings
 from importlib import import_module
@@ -77,19 +78,31 @@ def check() -> str:
     If `flux-python` is too old or missing, raises ImportError, which says what to install. If it is newer than this
     package, warns with :class:`NewerFluxPythonWarning`.
     """
-    from importlib import metadata
-
     need = f"pytest-flux needs flux-python {OLDEST} or newer for `import flux`"
-    try:
-        version = metadata.version("flux-python")
-    except metadata.PackageNotFoundError:
+    version = _installed_version()
+    if version is None:
         way = "pip install 'pytest-flux[bindings]' (no wheel for the platform: flux-start --install-bindings)"
-        raise ImportError(f"flux-python is not installed; {need}: {way}") from None
+        raise ImportError(f"flux-python is not installed; {need}: {way}")
     if parse_release(version) < parse_release(OLDEST):
         raise ImportError(f"flux-python {version} is installed; {need}: pip install 'flux-python>={OLDEST}'")
     if parse_release(version)[:2] > parse_release(FLUX_PYTHON)[:2]:
         _warn_of(version)
     return version
+
+
+def _installed_version() -> str | None:
+    """Return the version of `flux-python`, or None if it is not installed."""
+    if not isinstance(sys.modules["os"], type(sys)):
+        # pyfakefs is active, so importlib.metadata would search an empty file system.
+        names = (name for place in sys.path if os.path.isdir(place) for name in os.listdir(place))
+        matches = (re.fullmatch(r"flux_python-(.+)\.dist-info", name) for name in names)
+        return next((match[1] for match in matches if match), None)
+    from importlib import metadata
+
+    try:
+        return metadata.version("flux-python")
+    except metadata.PackageNotFoundError:
+        return None
 
 
 @functools.cache

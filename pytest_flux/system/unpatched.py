@@ -24,6 +24,7 @@ import sys
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
+    import _thread
     import fcntl
     import os
     import select
@@ -37,7 +38,7 @@ if TYPE_CHECKING:
     from types import ModuleType
     from typing import Any
 
-__all__ = ["fcntl", "open", "os", "select", "shutil", "signal", "subprocess", "tempfile", "time"]
+__all__ = ["_thread", "fcntl", "open", "os", "select", "shutil", "signal", "subprocess", "tempfile", "time"]
 
 _MODULES = [name for name in __all__ if name != "open"]
 _USED_BY_MODULES = ["builtins", "genericpath", "io", "posixpath"]

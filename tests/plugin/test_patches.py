@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import importlib
+import importlib.util
 import re
 import sys
 from pathlib import Path
@@ -121,6 +121,11 @@ def test_executor(flux_instance):
     with JobExecutor(flux_instance.uri) as executor:
         assert executor.submit(from_command(["false"])).result() == 1
 
+def test_program(flux_instance):
+    solver = flux_instance.program("solver")
+    assert flux_instance.run("solver").returncode == 0
+    assert len(solver.calls) == 1
+
 def test_report(flux_instance):
     assert flux_instance.submit(["sh", "-c", "echo oh $((40 + 2)) >&2; exit 3"]).wait() == 0
 """
@@ -135,7 +140,7 @@ def test_patch(pytester, name, order):
     pytester.makepyfile(test_it=TESTS)
     # A fresh interpreter, so that the plugin's lazy imports happen while the patches are in place.
     result = pytester.runpytest_subprocess("--flux-broker=embedded", *PLUGINS.get(name, ()), timeout=100)
-    result.assert_outcomes(passed=4, failed=1)
+    result.assert_outcomes(passed=5, failed=1)
     result.stdout.fnmatch_lines(["E *exit code 3> == 0", "oh 42", "FAILED test_it.py::test_report*"])
 
 
@@ -146,7 +151,7 @@ def test_gevent_before_pytest(pytester):
     result = pytester.run(
         sys.executable, "-m", "gevent.monkey", "--module", "pytest", "--flux-broker=embedded", timeout=100
     )
-    result.assert_outcomes(passed=4, failed=1)
+    result.assert_outcomes(passed=5, failed=1)
 
 
 def test_modules_survive_their_removal_from_sys_modules():
@@ -169,3 +174,12 @@ def test_files_are_opened_with_the_unpatched_function():
         if not re.search(r"unpatched import .*\bopen\b", text):
             offenders.append(name)
     assert offenders == []
+
+
+@pytest.mark.slow
+def test_the_bindings_are_found_under_pyfakefs(pytester):
+    pytest.importorskip("pyfakefs")
+    if importlib.util.find_spec("flux") is None:
+        pytest.skip("flux-python is not installed")
+    pytester.makepyfile("def test_it(fs, flux_instance): assert flux_instance.handle().attr_get('size') == '1'")
+    pytester.runpytest_subprocess("--flux-broker=embedded", "-p", "fakefs").assert_outcomes(passed=1)

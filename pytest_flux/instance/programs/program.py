@@ -7,7 +7,6 @@ can signal and time out. That process asks the test what to do, so that the answ
 
 from __future__ import annotations
 
-import _thread
 import shlex
 import sys
 from collections import Counter
@@ -26,7 +25,7 @@ from pytest_flux.protocol.fluid import parse_fluid
 from pytest_flux.system import clock_socket
 from pytest_flux.system.directories import make_socket_directory
 from pytest_flux.system.sockets import is_served
-from pytest_flux.system.unpatched import open, os, shutil, tempfile
+from pytest_flux.system.unpatched import _thread, open, os, shutil, tempfile
 
 if TYPE_CHECKING:
     from pytest_flux.instance.flux_instance import FluxInstance

@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import _thread
 import marshal
 from collections.abc import Callable
 from contextlib import closing, suppress
 from typing import Any
 
 from pytest_flux.system.sockets import AF_UNIX, SOCK_STREAM, accept, socket
-from pytest_flux.system.unpatched import os
+from pytest_flux.system.unpatched import _thread, os
 
 _BACKLOG = 4096
 
