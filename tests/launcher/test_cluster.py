@@ -138,6 +138,7 @@ def test_site_only_settings_are_left_out() -> None:
         ("gpus =", "gpu =", "9: resource.config[1].gpu", "left unpacked: gpu"),
         ('queue = "debug"', 'queue = "batch"', "20: policy.jobspec.defaults.system.queue", "not in [queues]"),
         ('requires = ["gpu"]', 'require = [\n"gpu",\n]', "17: queues.gpu.require", "did you mean 'requires'"),
+        ('requires = ["gpu"]', 'requires = ["GPUs"]', "17: queues.gpu.requires", "did you mean 'gpu'"),
         ("[queues.gpu]", "[queue.gpu]", "16: queue", "did you mean 'queues'"),
         ('"30m"', "“30m”", "14", "policy.limits.duration = “30m” ('“' is a typographic quote"),
         (

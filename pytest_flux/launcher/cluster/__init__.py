@@ -12,7 +12,7 @@ import json
 
 from pytest_flux.embedded.broker.resource.config import configured_resources
 from pytest_flux.launcher.cluster.files import read_site
-from pytest_flux.launcher.cluster.mistakes import check
+from pytest_flux.launcher.cluster.mistakes import check, check_queues
 from pytest_flux.launcher.cluster.nodes import with_fake_nodes
 from pytest_flux.launcher.cluster.site_only import without_site_only
 from pytest_flux.protocol.schedulers import FLUXION_MODULES
@@ -32,6 +32,7 @@ def cluster_config(paths: Sequence[str]) -> dict[str, Any]:
     site = read_site(paths)
     config = with_fake_nodes(site, without_site_only(site.config))
     check(site, config)
+    check_queues(site, config)
     return config
 
 

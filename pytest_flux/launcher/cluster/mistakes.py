@@ -10,6 +10,7 @@ from __future__ import annotations
 import json
 import re
 from bisect import bisect_left
+from difflib import get_close_matches
 
 from pytest_flux.embedded.broker.core.config import ConfigError, parse_toml
 from pytest_flux.embedded.broker.modules.config_check import check_start
@@ -36,7 +37,27 @@ def check(site: Site, config: dict[str, Any]) -> None:
         raise error_at(site, key, text)
 
 
-def _entries(config: dict[str, Any]) -> list[object]:
+def check_queues(site: Site, config: dict[str, Any]) -> None:
+    """Raise LaunchError if a queue of a checked configuration requires a misspelled property.
+
+    Flux accepts that, and then rejects every job. But a queue may also be empty on purpose, so we only object if the
+    nodes have a similar property that no queue requires.
+    """
+    present = {name for entry in _entries(config) for name in entry.get("properties", ())}
+    required = {queue: table.get("requires", ()) for queue, table in config.get("queues", {}).items()}
+    unused = {name.casefold(): name for name in present.difference(*required.values())}
+    for queue, names in required.items():
+        for name in names:
+            if (
+                name not in present
+                and name[:1] != "^"
+                and (near := get_close_matches(name.casefold(), unused, 1, 0.8))
+            ):
+                text = f"no node has the property {name!r}: did you mean {unused[near[0]]!r}?"
+                raise error_at(site, ("queues", queue, "requires"), text)
+
+
+def _entries(config: dict[str, Any]) -> list[Any]:
     entries = config["resource"]["config"] if has_key(config, ("resource", "config")) else []
     return entries if isinstance(entries, list) else []
 

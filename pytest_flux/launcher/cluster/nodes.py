@@ -122,7 +122,8 @@ def _from_resource_set(
     for group in resources.groups:
         ids = {"cores": text_of(group.cores), "gpus": text_of(group.gpus)}
         entries.append({"hosts": names(group.ranks), **{kind: text for kind, text in ids.items() if text}})
-    entries += [{"hosts": names(sorted(ranks)), "properties": [name]} for name, ranks in resources.properties.items()]
+    for name, ranks in sorted(resources.properties.items()):
+        entries.append({"hosts": names(sorted(ranks)), "properties": [name]})
     absent = [rank for rank, host in enumerate(order) if host not in present]
     if absent:
         entries.append({"hosts": encode_hostlist(order[rank] for rank in absent), "cores": "0"})
