@@ -1,6 +1,6 @@
-"""Faults that tests cause on purpose.
+"""Fault injection: lost nodes, killed jobs, stopped queues and more.
 
-The text of a :class:`BadDay` is Python code. ``from pytest_flux.faults import *`` imports the names in this code.
+The repr of a :class:`BadDay` is Python code, and ``from pytest_flux.faults import *`` imports the names that it uses.
 """
 
 from __future__ import annotations

@@ -14,7 +14,8 @@ from dataclasses import fields
 from typing import Any
 
 from pytest_flux.faults.days import SIZE
-from pytest_flux.injection.kinds import Fault, hold, lose
+from pytest_flux.injection.base import Fault
+from pytest_flux.injection.kinds import hold, lose
 from pytest_flux.instance.settings import Settings
 from pytest_flux.system.unpatched import os
 

@@ -6,8 +6,8 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any
 
+from pytest_flux.injection.base import Fault, as_text
 from pytest_flux.injection.injector import tell
-from pytest_flux.injection.kinds import Fault, as_text
 from pytest_flux.simtime.clock import Delay
 
 if TYPE_CHECKING:

@@ -14,7 +14,8 @@ from typing import TYPE_CHECKING
 
 from pytest_flux.faults.catalog import Catalog, sample
 from pytest_flux.faults.days import SIZE, BadDay
-from pytest_flux.injection.kinds import Fault, drain, hold, kill, lose, preempt, refuse, slow, stop_queue, time_out
+from pytest_flux.injection.base import Fault
+from pytest_flux.injection.kinds import drain, hold, kill, lose, preempt, refuse, slow, stop_queue, time_out
 from pytest_flux.simtime.clock import Delay, seconds_of
 
 try:

@@ -13,8 +13,8 @@ from contextlib import contextmanager, suppress
 from types import CodeType
 
 from pytest_flux.client.control_connection import connect
+from pytest_flux.injection.base import Fault, Instance, has_clock, time_of
 from pytest_flux.injection.journal import Journal
-from pytest_flux.injection.kinds import Fault, Instance, has_clock, time_of
 from pytest_flux.injection.notices import notify
 from pytest_flux.injection.plan import Broken, Condition, History, Plan
 from pytest_flux.injection.watcher import Watcher

@@ -22,7 +22,7 @@ from pytest_flux.system.unpatched import os, select, time
 
 if TYPE_CHECKING:
     from pytest_flux.client import Flux, Rpc
-    from pytest_flux.injection.kinds import Instance
+    from pytest_flux.injection.base import Instance
     from pytest_flux.injection.plan import Plan
 
 _POLL_INTERVAL = 0.1

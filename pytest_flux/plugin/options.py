@@ -18,8 +18,8 @@ MARKER = (
     "fresh=): what the instance of flux_instance is like; lists multiply the test"
 )
 FAULTS_MARKER = (
-    "flux_faults(drain(rank=1, at='3m'), ..., kinds=[]): what goes wrong in the instance while the test runs, and"
-    " which kinds of faults --flux-bad-days may cause in this test"
+    "flux_faults(drain(rank=1, at='3m'), ..., kinds=[]): faults to cause while the test runs, and the kinds of"
+    " faults that --flux-bad-days may cause in it"
 )
 SCOPES = ("function", "class", "module", "package", "session")
 KEPT = ("no", "failed", "all")
@@ -109,10 +109,8 @@ RUN = (
     _Setting("workers_args", "ARGS", "", "options of flux submit for --flux-workers, such as '-c 2 -q debug'"),
     _Setting("uri", "URI", "", "use the instance at URI, and start none"),
     _Setting("attach", "", False, "use the instance that pytest runs in (FLUX_URI), and start none"),
-    _Setting(
-        "bad_days", "N", 0, "run each test on N days with random faults, and show the smallest that it fails on"
-    ),
-    _Setting("faults", "KIND,...", "drain,stop_queue", "what may go wrong on the days of --flux-bad-days"),
+    _Setting("bad_days", "N", 0, "run each test on N days with random faults, and report the smallest failing day"),
+    _Setting("faults", "KIND,...", "drain,stop_queue", "the kinds of faults that --flux-bad-days causes"),
 )
 """Settings of the whole run."""
 

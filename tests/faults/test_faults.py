@@ -27,7 +27,7 @@ from pytest_flux.faults import (
     stop_queue,
     time_out,
 )
-from pytest_flux.injection.kinds import OfJob
+from pytest_flux.injection.base import OfJob
 from pytest_flux.instance.flux_instance import FluxInstance
 from tests.parity.instances import eventually
 

@@ -2,7 +2,7 @@
 
 The faults happen in the first instance that a fixture provides to the test. While the fixture holds this instance,
 the whole process uses the instance's virtual clock instead of real time. The clock must apply to more than the test
-function, because other fixtures may start threads of the tested code. These threads need the same time as the test.
+function, because other fixtures may start threads of the code under test, which need the same time as the test.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from pytest_flux.plugin.tracebacks import is_plain
 
 if TYPE_CHECKING:
     from pytest_flux.faults import BadDay
-    from pytest_flux.injection.kinds import Fault
+    from pytest_flux.injection.base import Fault
     from pytest_flux.instance.flux_instance import FluxInstance
     from pytest_flux.instance.settings import Settings
 
@@ -37,7 +37,7 @@ _PATIENCE = 2.0
 
 
 class Marked(NamedTuple):
-    """What the marker ``flux_faults`` of a test says.
+    """The arguments of a test's ``flux_faults`` marker.
 
     ``faults`` always happen. ``kinds`` are the kinds of faults that ``--flux-bad-days`` may cause.
     """
@@ -47,11 +47,11 @@ class Marked(NamedTuple):
 
 
 def marked(item: pytest.Item) -> Marked | None:
-    """What the nearest marker ``flux_faults`` says; None if there is no marker. Raises UsageError."""
+    """Parse the closest ``flux_faults`` marker; return None if there is none. Raises UsageError."""
     marker = item.get_closest_marker("flux_faults")
     if marker is None:
         return None
-    from pytest_flux.injection.kinds import Fault
+    from pytest_flux.injection.base import Fault
 
     text = ""
     kinds = marker.kwargs.get("kinds", ())

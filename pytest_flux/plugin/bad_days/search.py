@@ -35,7 +35,7 @@ from pytest_flux.system.unpatched import time
 
 if TYPE_CHECKING:
     from pytest_flux.faults import BadDay
-    from pytest_flux.injection.kinds import Fault
+    from pytest_flux.injection.base import Fault
 
 _ALONE = ("uri", "attach", "shared", "keep_alive")
 """Options with which a test would not have an instance of its own."""
@@ -70,7 +70,7 @@ def _kinds(names: str) -> list[type[Fault]]:
     """The kinds of faults with these names. Raises UsageError."""
     from pytest_flux import faults
     from pytest_flux.client.hints import nearest
-    from pytest_flux.injection.kinds import Fault
+    from pytest_flux.injection.base import Fault
 
     values = {name: getattr(faults, name) for name in faults.__all__}
     known = {name: value for name, value in values.items() if isinstance(value, type) and issubclass(value, Fault)}
