@@ -11,6 +11,7 @@ import argparse
 import sys
 import tempfile
 import time
+import traceback
 from collections import Counter
 from collections.abc import Callable
 from contextlib import suppress
@@ -66,15 +67,25 @@ def explore(driver: Driver, run: Callable[[BadDay], None], count: int, number: i
     test()
 
 
+def report_surprise(driver: Driver, day: BadDay, error: Exception) -> None:
+    """Print a failure that is not the planted bug."""
+    print(f"{driver.__name__}: FALSE ALARM on {day!r}")
+    traceback.print_exception(error, file=sys.stdout)
+
+
 def find_bug(driver: Driver, number: int, repeats: int) -> bool:
     """Search for the planted bug, shrink its day and repeat that. Return whether the goals are met."""
     runs: list[tuple[BadDay, bool]] = []
+    surprises: list[BadDay] = []
 
     def fails(day: BadDay) -> bool:
         try:
             live(driver, day, buggy=True)
         except WrongResult:
             return True
+        except Exception as error:  # noqa: BLE001 - counted and shown
+            surprises.append(day)
+            report_surprise(driver, day, error)
         return False
 
     def run(day: BadDay) -> None:
@@ -94,7 +105,7 @@ def find_bug(driver: Driver, number: int, repeats: int) -> bool:
     reproduced = sum(fails(day) for _ in range(repeats))
     print(f"{driver.__name__}: bug found on day {failures[0] + 1}, shrunk after {len(runs)} runs and {seconds:.0f} s")
     print(f"{driver.__name__}: reproduced {reproduced} of {repeats} times: {day!r}")
-    return reproduced == repeats
+    return reproduced == repeats and not surprises
 
 
 def try_correct(driver: Driver, number: int, count: int) -> bool:
@@ -106,7 +117,7 @@ def try_correct(driver: Driver, number: int, count: int) -> bool:
             outcomes["hit" if live(driver, day, buggy=False) else "missed"] += 1
         except Exception as error:  # noqa: BLE001 - counted and shown
             outcomes["failed"] += 1
-            print(f"{driver.__name__}: FALSE ALARM on {day!r}: {error!r}")
+            report_surprise(driver, day, error)
 
     start = time.monotonic()
     explore(driver, run, count, number)
