@@ -133,7 +133,7 @@ def _lookup(table: object, key: str) -> object:
 def _check(name: str, value: object, effect: str) -> None:
     if not value or value == _HONOURED.get(name):
         return
-    setting = f"{name}={value}" if isinstance(value, str) else name
+    setting = f"{name}={value}" if type(value) in (str, int) else name
     if effect != _TUNING:
         pedantic.check("ignored settings", setting=setting, effect=effect)
     elif pedantic.report is not None:

@@ -1,0 +1,208 @@
+"""Each lenient difference is reported by default, and is gone in pedantic mode.
+
+Each case is a shell script that succeeds only if the instance is lenient.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import subprocess
+import sys
+from typing import NamedTuple
+
+import pytest
+
+import pytest_flux
+from pytest_flux.pedantic import PREFIX, find_reports, ignored
+from pytest_flux.pedantic.leniencies import LENIENCIES
+from pytest_flux.protocol.fluid import kvs_key
+from tests.parity.differences import DIFFERENCES, LENIENT
+
+
+class Case(NamedTuple):
+    difference: str
+    script: str
+    reported: str
+    """A part of the report."""
+    fails_on_flux_core: bool = True
+    """False if pedantic mode fails because it cannot honour something that flux-core can."""
+
+
+_NUMBER = """flux run --dry-run --env=N=1 sh -c 'test "$N" = 1' | sed 's/"N": *"1"/"N": 1/' >jobspec"""
+_HOSTS = (
+    'flux start -s1 --test-hosts=fake0 \'--conf=resource.config=[{"hosts": "fake0", "cores": "0"}]\' '
+    "flux resource status -s drain -no '{nnodes}' >drained; ! grep -q 1 drained"
+)
+_LEFT_BEHIND = """
+mkfifo ready
+id=$(flux submit sh -c '(while kill -0 $$; do sleep 0.01; done; echo >ready; read _ <ready; touch alive) &')
+read _ <ready
+flux job kill -s KILL $id
+(flux job wait-event -t 1 $id finish || { echo >ready; flux job wait-event $id finish; }) >/dev/null
+test ! -e alive
+"""
+CASES = {
+    "job cancel": Case("job cancel", "flux job cancel $(flux submit --urgency=0 true)", "use `flux cancel`"),
+    "byte order mark": Case(
+        "files are read as people save them",
+        r"printf '\357\273\277[a]\nb=1\n' >a.toml; flux config load a.toml; echo {} | flux config load",
+        "a.toml starts with a byte order mark",
+    ),
+    "byte order mark at the start": Case(
+        "files are read as people save them",
+        r"printf '\357\273\277[a]\nb=1\n' >a.toml; flux alloc -n1 --broker-opts=-c$PWD/a.toml true",
+        "a.toml starts with a byte order mark",
+    ),
+    "virtual queue": Case(
+        "virtual queues",
+        r"""printf '[queues.a]\n[queues.b]\nparent="a"\n' | flux config load; echo {} | flux config load""",
+        "queues.b.parent",
+    ),
+    "number": Case("numbers in the environment", f"{_NUMBER}; flux job status $(flux job submit jobspec)", "N "),
+    "argument": Case("jobs may have bytes that are not UTF-8", r"flux run true $(printf '\377')", "UTF-8"),
+    "variable": Case("jobs may have bytes that are not UTF-8", r"A=$(printf '\377') flux run true", "UTF-8"),
+    "system.batch": Case("system.batch is not read", "flux run --setattr=system.batch.broker-opts=5 true", "batch"),
+    "stderr of a task": Case("standard streams are pipes", "flux run sh -c 'echo >/dev/stderr'", "/dev/stderr"),
+    "stdin of a task": Case("standard streams are pipes", "echo | flux run cat /dev/stdin", "/dev/stdin"),
+    "stdout of exec": Case("standard streams are pipes", "flux exec sh -c 'echo >/dev/stdout'", "/dev/stdout"),
+    "NUL": Case("output of exec is whole", r"flux exec printf 'a\0b\n' | tr -d '\0' | grep -q ab", "NUL"),
+    "follow": Case("logs are followed to their end", "flux job eventlog -F -p exec $(flux submit true)", "-p exec"),
+    "fsck": Case("fsck beside the KVS", "flux kvs put --sync a=1; flux fsck --repair", "fsck --repair"),
+    "crontab file": Case(
+        "crontabs are read from files",
+        "echo '0 0 1 1 * true' >tab; flux cron tab tab </dev/null | grep -q created",
+        "a file",
+    ),
+    "crontab comment": Case(
+        "crontabs are read from files", r"printf '#\n0 0 1 1 * true\n' | flux cron tab", "comments"
+    ),
+    "pstree": Case(
+        "pstree counts",
+        "for name in a b; do flux run --job-name=$name true; done\n"
+        "test $(flux pstree -a --count=1 | grep -c :CD) = 1",
+        "pstree --count",
+    ),
+    "reload": Case(
+        "resources change under the scheduler", "flux kvs get resource.R >R; flux resource reload R", "busy"
+    ),
+    "module": Case("services are there without rc1", "flux module load job-list", "job-list is already loaded"),
+    "job-exec": Case(
+        "jobs do not notice that job-exec is gone",
+        "flux alloc -n1 sh -ec 'flux submit --wait-event=start sleep 1000; flux module remove job-exec\n"
+        "flux module load job-exec'",
+        "job-exec was removed",
+        fails_on_flux_core=False,
+    ),
+    "background": Case("signals reach what a task has left", _LEFT_BEHIND, "background processes"),
+    "SHELL": Case("a start without a shell", "SHELL=/no/such/shell flux start env true", "/no/such/shell"),
+    "hosts": Case("hosts of --test-hosts are believed", _HOSTS, "resource.noverify"),
+    "alternatives": Case("ignored settings", "flux alloc -n1 --conf=modules.alternatives.sched=no true", "modules"),
+    "attribute": Case(
+        "ignored settings",
+        "echo 'error(1)' >rc.lua\n"
+        'flux alloc -n1 sh -ec "flux setattr conf.shell_initrc $PWD/rc.lua; flux run true"',
+        "conf.shell_initrc=",
+    ),
+    "variable of a job": Case(
+        "ignored settings", "echo 'error(1)' >rc.lua; FLUX_SHELL_RC_PATH=$PWD flux run true", "FLUX_SHELL_RC_PATH="
+    ),
+    "variable of a broker": Case(
+        "ignored settings",
+        "HWLOC_SYNTHETIC='core:7 pu:1' flux alloc -n1 true",
+        "HWLOC_SYNTHETIC=",
+        fails_on_flux_core=False,
+    ),
+}
+_OWN_INSTANCE = ("hosts", "SHELL")
+"""These start an instance that is not a job, so it has no parent to report to or to inherit the mode from."""
+_QUICK = ("job cancel", "number", "stderr of a task", "virtual queue")
+NAMES = [name if name in _QUICK else pytest.param(name, marks=pytest.mark.slow) for name in CASES]
+
+lenient = pytest_flux.flux_instance(broker="embedded", scope="module")
+pedantic = pytest_flux.flux_instance(broker="embedded", scope="module", pedantic=True)
+
+
+def _run(instance, name, directory):
+    return instance.run(["sh", "-ec", CASES[name].script], cwd=directory, input="", timeout=100)
+
+
+@pytest.mark.parametrize("name", NAMES)
+def test_reported_by_default(lenient, tmp_path, name):
+    before = len(lenient.log)
+    done = _run(lenient, name, tmp_path)
+    assert done.returncode == 0, done.stderr
+    (report,) = find_reports(done.stderr if name in _OWN_INSTANCE else lenient.log[before:])
+    assert CASES[name].reported in report
+    assert name in _OWN_INSTANCE or PREFIX not in done.stderr
+
+
+@pytest.mark.parametrize("name", NAMES)
+def test_fails_in_pedantic_mode(pedantic, tmp_path, monkeypatch, name):
+    if name in _OWN_INSTANCE:
+        monkeypatch.setenv("PYTEST_FLUX_PEDANTIC", "1")
+    done = _run(pedantic, name, tmp_path)
+    assert done.returncode != 0
+    assert "Traceback" not in done.stderr
+    assert PREFIX not in pedantic.log
+
+
+@pytest.mark.system_flux
+@pytest.mark.slow
+@pytest.mark.soak
+@pytest.mark.parametrize("name", [name for name, case in CASES.items() if case.fails_on_flux_core])
+def test_fails_on_flux_core(system_flux, tmp_path, name):
+    command = [system_flux, "start", "sh", "-c", 'sh -ec "$0"; echo status=$?', CASES[name].script]
+    done = subprocess.run(command, cwd=tmp_path, input="", capture_output=True, text=True, errors="replace")
+    assert int(done.stdout.rpartition("status=")[2]) != 0
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_pedantic", [False, True])
+def test_jobs_of_other_users_in_recovery(tmp_path, is_pedantic):
+    with pytest_flux.start(broker="embedded", attrs={"statedir": tmp_path}) as first:
+        job = first.submit(["true"])
+        job.wait()
+        key = kvs_key(job.id, "eventlog")
+        first.kvs.put(key, first.kvs.get_text(key).replace(f'"userid":{os.getuid()}', '"userid":4242'))
+    with pytest_flux.start(broker="embedded", recovery=tmp_path, pedantic=is_pedantic) as second:
+        listed = second.run(["flux", "jobs", "-an"], check=True).stdout
+        assert (bool(listed), "`flux jobs -A`" in second.log) == (not is_pedantic, not is_pedantic)
+
+
+def test_every_lenient_difference_is_detected_and_tested():
+    lenient = {name for name, difference in DIFFERENCES.items() if difference.kind == LENIENT}
+    assert lenient == LENIENCIES.keys()
+    assert lenient == {case.difference for case in CASES.values()} | {"recovery shows all jobs"}
+
+
+def _flux_start(*arguments, **variables):
+    command = [sys.executable, "-m", "pytest_flux.launcher.flux_start", "--broker=embedded", "-s2", *arguments]
+    return subprocess.run(command, capture_output=True, text=True, env={**os.environ, **variables}, timeout=100)
+
+
+def test_flux_start_prints_each_report_once():
+    done = _flux_start("--conf=exec.service=sdexec", "flux", "submit", "--cc=1-3", "true", FLUX_SHELL_RC_PATH="/x")
+    assert done.returncode == 0
+    assert [line.split()[3] for line in done.stderr.splitlines()] == ["FLUX_SHELL_RC_PATH=/x", "exec.service=sdexec"]
+
+
+def test_pedantic_instance_does_not_start_with_an_ignored_setting():
+    done = _flux_start("--pedantic", "--conf=exec.service=sdexec", "echo", "started")
+    assert (done.returncode, done.stdout) == (1, "")
+    assert "exec.service=sdexec has no effect on embedded brokers" in done.stderr
+
+
+def test_tuning_is_only_reported_and_defaults_are_not():
+    conf = {"exec": {"service": "rexec"}, "systemd": {"enable": False}, "tbon": {"zmq_io_threads": 2}}
+    done = _flux_start("--pedantic", f"--conf={json.dumps(conf)}", "true")
+    assert done.returncode == 0
+    assert [report.split()[0] for report in find_reports(done.stderr)] == ["tbon.zmq_io_threads=2"]
+
+
+@pytest.mark.parametrize("config", [{"exec": 1}, {"queues": []}, {"queues": {"a": None}}, {"tbon": {"zmqdebug": 0}}])
+def test_malformed_tables_are_left_to_their_modules(monkeypatch, config):
+    reports = []
+    monkeypatch.setattr("pytest_flux.pedantic.report", reports.append)
+    ignored.check_config(config, {})
+    assert reports == []

@@ -1,0 +1,271 @@
+"""Each race has a racy snippet, which must fail in pedantic mode, and a correct one, which must pass everywhere.
+
+A snippet takes an instance, a directory and ``correct``, and returns whether its assumption held.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+import signal
+import time
+from itertools import count
+
+import pytest
+
+import pytest_flux
+from pytest_flux import Flux, FluxError, Kvs
+from pytest_flux.client.job_follow import EXEC, OUTPUT
+from pytest_flux.client.jobspec import from_command
+from pytest_flux.protocol.job_state import FLAG_WAITABLE, INACTIVE
+from tests.parity.differences import DIFFERENCES, RACE
+
+DEADLINE = 60.0
+SNIPPETS = {}
+_serial = count()
+
+
+def race(difference):
+    def register(snippet):
+        SNIPPETS[snippet.__name__] = difference, snippet
+        return snippet
+
+    return register
+
+
+def _submit(flux, *command, **options):
+    return flux.jobs.submit(from_command(list(command)), **options)
+
+
+def _succeeds(errnum, function, *arguments):
+    try:
+        function(*arguments)
+    except FluxError as error:
+        assert error.errnum == errnum  # noqa: PT017
+        return False
+    return True
+
+
+def _end(flux, job):
+    flux.jobs.cancel(job)
+    flux.jobs.result(job)
+
+
+@race("jobs are scheduled at once")
+def resources_after_submit(flux, directory, correct):
+    job = _submit(flux, "true")
+    if correct:
+        flux.jobs.wait_event(job, "alloc")
+    has_resources = _succeeds(errno.ENOENT, flux.jobs.lookup, job, "R")
+    flux.jobs.result(job)
+    return has_resources
+
+
+@race("eventlogs are committed at once")
+def state_after_submit(flux, directory, correct):
+    job = _submit(flux, "true", urgency=0)
+    if correct:
+        flux.jobs.wait_event(job, "priority")
+    state = flux.jobs.so_far(job).state
+    _end(flux, job)
+    return state == "SCHED"
+
+
+@race("eventlogs are committed at once")
+def eventlog_after_wait(flux, directory, correct):
+    job = _submit(flux, "true", flags=FLAG_WAITABLE)
+    flux.jobs.wait(job)
+    if correct:
+        flux.jobs.wait_event(job, "clean")
+    return flux.jobs.so_far(job).state == "INACTIVE"
+
+
+@race("eventlogs are committed at once")
+def eventlog_after_cancel(flux, directory, correct):
+    job = _submit(flux, "true", urgency=0)
+    flux.jobs.wait_event(job, "priority")
+    flux.jobs.cancel(job)
+    if correct:
+        flux.jobs.wait_event(job, "exception")
+    return "exception" in flux.jobs.lookup(job, "eventlog")["eventlog"]
+
+
+def _start(flux, correct, *command):
+    job = _submit(flux, *command)
+    flux.jobs.wait_event(job, "start")
+    if correct:
+        flux.jobs.wait_event(job, "shell.start", EXEC)
+    return job
+
+
+@race("tasks start at once")
+def signal_after_start(flux, directory, correct):
+    job = _start(flux, correct, "sleep", "1000")
+    flux.jobs.kill(job, signal.SIGKILL)
+    if not correct:
+        # End the job in another way if the signal was lost.
+        flux.jobs.wait_event(job, "shell.start", EXEC)
+        _succeeds(errno.EINVAL, flux.jobs.kill, job, signal.SIGUSR1)
+    return flux.jobs.result(job).waitstatus == (128 + signal.SIGKILL) << 8
+
+
+@race("tasks start at once")
+def cancel_after_start(flux, directory, correct):
+    job = _start(flux, correct, "sleep", "1000")
+    _end(flux, job)
+    return "shell.task-exit" in flux.jobs.lookup(job, EXEC)[EXEC]
+
+
+@race("shells have their logs at once")
+def output_log_after_start(flux, directory, correct):
+    job = _start(flux, correct, "sleep", "1000")
+    exists = _succeeds(errno.ENOENT, lambda: next(flux.jobs.watch(job, OUTPUT)))
+    flux.jobs.wait_event(job, "shell.start", EXEC)
+    _end(flux, job)
+    return exists
+
+
+@race("output is committed at once")
+def output_after_side_effect(flux, directory, correct):
+    fifo = directory / f"fifo{next(_serial)}"
+    os.mkfifo(fifo)
+    job = _start(flux, True, "sh", "-c", f"read _ <{fifo}; echo hello; echo >{fifo}; exec sleep 1000")
+    fifo.write_text("\n")
+    fifo.read_text()
+    if correct:
+        flux.jobs.wait_event(job, "data", OUTPUT)
+    output = flux.jobs.lookup(job, OUTPUT)[OUTPUT]
+    _end(flux, job)
+    return "hello" in output
+
+
+@race("jobs are inactive at once")
+def listing_after_finish(flux, directory, correct):
+    job = _submit(flux, "true")
+    flux.jobs.wait_event(job, "clean" if correct else "finish")
+    state = flux.rpc("job-list.list-id", {"id": job, "attrs": ["state"]}).get()["job"]["state"]
+    flux.jobs.result(job)
+    return state == INACTIVE
+
+
+@race("all ranks see commits at once")
+def lookup_on_another_rank(flux, directory, correct):
+    key = f"key{next(_serial)}"
+    with Flux(flux.uri.removesuffix("0") + "1", timeout=DEADLINE) as other:
+        Kvs(other).exists(key)
+        root = Kvs(flux).put(key, "new")
+        if correct:
+            Kvs(other).wait_version(root.sequence)
+        return Kvs(other).exists(key)
+
+
+@race("groups are known at once")
+def members_after_join(flux, directory, correct):
+    group = {"name": f"group{next(_serial)}"}
+    flux.rpc("groups.join", group).get()
+    members = flux.rpc("groups.get", group, streaming=correct)
+    while correct and not members.get()["members"]:
+        pass
+    return correct or members.get()["members"] == "0"
+
+
+@race("nested services are up at once")
+def request_after_uri(flux, directory, correct):
+    fifo = directory / f"fifo{next(_serial)}"
+    os.mkfifo(fifo)
+    job = _submit(flux, "flux", "start", "cat", str(fifo))
+    uri = flux.jobs.wait_event(job, "memo")["context"]["uri"]
+    with Flux("local:///" + uri.split("/", 3)[3], timeout=DEADLINE) as nested:
+        if correct:
+            nested.rpc("state-machine.wait").get()
+        is_up = _succeeds(errno.ENOSYS, nested.jobs.stats)
+        nested.rpc("state-machine.wait").get()
+    fifo.write_text("")
+    assert flux.jobs.result(job).success
+    return is_up
+
+
+def _outcomes(instance, directory, name, *, correct, runs):
+    with instance.environ(), Flux(instance.uri, timeout=DEADLINE) as flux:
+        return [SNIPPETS[name][1](flux, directory, correct) for _ in range(runs)]
+
+
+pedantic = pytest_flux.flux_instance(
+    size=2, broker="embedded", pedantic=True, clock=[None, "manual", "auto"], scope="module"
+)
+RUNS = [1, pytest.param(30, marks=[pytest.mark.slow, pytest.mark.soak])]
+
+
+@pytest.mark.parametrize("runs", RUNS)
+@pytest.mark.parametrize("name", SNIPPETS)
+def test_only_the_correct_snippet_passes(pedantic, tmp_path, name, runs):
+    assert _outcomes(pedantic, tmp_path, name, correct=False, runs=runs) == [False] * runs
+    assert _outcomes(pedantic, tmp_path, name, correct=True, runs=runs) == [True] * runs
+
+
+@pytest.mark.system_flux
+@pytest.mark.slow
+@pytest.mark.soak
+@pytest.mark.parametrize("name", SNIPPETS)
+def test_flux_core_has_the_race(system_flux, monkeypatch, tmp_path, name):
+    monkeypatch.setenv("PATH", f"{os.path.dirname(system_flux)}:{os.environ['PATH']}")
+    with pytest_flux.start(2, broker="system") as instance:
+        assert _outcomes(instance, tmp_path, name, correct=True, runs=30) == [True] * 30
+        racy = _outcomes(instance, tmp_path, name, correct=False, runs=30)
+    print(f"{name}: failed {racy.count(False)} of 30 times")
+    assert False in racy
+
+
+def test_every_race_has_a_snippet():
+    races = {name for name, difference in DIFFERENCES.items() if difference.kind == RACE}
+    assert races == {difference for difference, _ in SNIPPETS.values()}
+
+
+def test_polling_makes_progress_without_the_time_limit(pedantic):
+    with Flux(pedantic.uri, timeout=DEADLINE) as flux:
+        job = _submit(flux, "true", urgency=0)
+        assert [flux.jobs.so_far(job).state for _ in range(2)] == ["NEW", "SCHED"]
+        _end(flux, job)
+
+
+def test_a_job_runs_although_nobody_asks_for_it(pedantic, tmp_path):
+    os.mkfifo(tmp_path / "fifo")
+    job = pedantic.submit(["sh", "-c", f"echo ran >{tmp_path}/fifo"])
+    assert (tmp_path / "fifo").read_text() == "ran\n"
+    job.wait()
+
+
+def test_an_event_orders_a_commit_before_a_lookup(pedantic):
+    with Flux(pedantic.uri) as first, Flux(pedantic.uri.removesuffix("0") + "1", timeout=DEADLINE) as second:
+        second.subscribe("committed")
+        Kvs(first).put("ordered", "x")
+        first.publish("committed")
+        second.event_recv()
+        assert Kvs(second).exists("ordered")
+        Kvs(second).unlink("ordered")
+        assert not Kvs(second).exists("ordered")
+        assert not Kvs(first).exists("ordered")
+
+
+def test_the_fixture_is_reliable(pedantic):
+    job = pedantic.submit(["sh", "-c", "echo hello; exec sleep 1000"])
+    assert job.state != "NEW"
+    job.wait("RUN")
+    job.kill(signal.SIGKILL)
+    assert job.wait() == 128 + signal.SIGKILL
+    assert job.state == "INACTIVE"
+    assert pedantic.submit(["echo", "hello"]).output().stdout == b"hello\n"
+
+
+@pytest.mark.parametrize("mode", ["manual", "auto"])
+def test_windows_take_no_virtual_time(mode):
+    with pytest_flux.start(broker="embedded", pedantic=True, clock=mode) as instance:
+        job = instance.submit_mock("1h")
+        if mode == "manual":
+            instance.clock.advance("1h")
+        else:
+            # Give the clock the chance to run ahead while the job is held back.
+            time.sleep(0.1)
+        times = {event["name"]: event["timestamp"] for event in instance.client.jobs.watch(job.id)}
+    assert times["start"] == times["submit"]
+    assert times["clean"] == times["submit"] + 3600
