@@ -71,8 +71,8 @@ A test that relies on one of these can pass here and fail on a cluster, **withou
 Lenient and reported
 --------------------
 
-The terminal summary names the tests that rely on these. Pedantic mode removes the differences,
-and also exposes the races that embedded brokers hide by answering sooner.
+The terminal summary names the tests that rely on these. `Pedantic mode <pedantic.rst>`_ removes the
+differences, and also exposes the races that embedded brokers hide by answering sooner.
 
 {lenient}
 Strict

@@ -83,6 +83,7 @@ class Races:
         self._windows = Windows(reactor, self._waiters)
         self.kvs = StaleKvs(router, self._windows)
         self._is_running = False
+        self._latest = 0
         self._polled_until = 0.0
         # The window during which an eventlog is outdated, its job, and the first event that is missing.
         self._lag: tuple[Window | None, int, str] = None, 0, ""
@@ -125,8 +126,11 @@ class Races:
         self._windows.close(OUTPUT, job_id)
 
     def _is_followed(self, job_id: int) -> bool:
-        """Whether a client is polling for jobs or watching this one."""
-        if self._reactor.monotonic() < self._polled_until:
+        """Whether a client is watching a job, or may be polling for it.
+
+        Only the latest job counts as polled. Otherwise every job of a long queue would wait for the next polls.
+        """
+        if job_id == self._latest and self._reactor.monotonic() < self._polled_until:
             return True
         return any(_job_of(_payload(request.message)) in (0, job_id) for request in self._waiting(_WATCHES))
 
@@ -141,6 +145,7 @@ class Races:
 
     def submitted(self, job_id: int) -> None:
         """Leave only ``submit`` in a new job's eventlog, until the scheduler runs."""
+        self._latest = job_id
         self._lag = self._windows.get(SCHEDULE), job_id, "validate"
 
     def hide_event(self, job_id: int, name: str) -> None:

@@ -288,9 +288,8 @@ DIFFERENCES = {
         STRICT, "`fake-resources.amend-r` cannot add nonstandard keys to R.", lost="t6010 14-15", since="0.86"
     ),
     "submission plugins": Difference(
-        LENIENT,
-        "`flux submit` leaves shell options to the shell.",
-        "Validates them first.",
+        STRICT,
+        "Submission plugins need the `bindings` extra.",
         lost="t2717 8,13",
         since="0.77",
     ),

@@ -163,12 +163,14 @@ class Streams:
         self._input_limit = input_limit({})
         self._batch_timeout = batch_timeout({})
         self._sizes: dict[str, int] = {}
+        self._is_batched = True
 
     def configure(self, shell_options: dict[str, Any]) -> None:
         """Read the limits from the shell options. Raises ShellFailure."""
         self._limit = output_limit(shell_options)
         self._input_limit = input_limit(shell_options)
         self._batch_timeout = batch_timeout(shell_options)
+        self._is_batched = nested(shell_options, "output", "batch-timeout") is None
 
     def begin(self, shell_options: dict[str, Any], ntasks: int) -> None:
         """Write the headers of the logs. Call this after ``configure``, even if that has failed."""
@@ -188,7 +190,10 @@ class Streams:
                 return
             self._log(WARNING, f"{stream} will be truncated, {self._limit} limit exceeded", "output.kvs")
             text = cut(text, self._limit - before)
-        pedantic.delay(pedantic.OUTPUT, self._guest.job_id, lambda: self._guest.append("output", text))
+        if pedantic.races is not None and self._is_batched:
+            pedantic.races.delay(pedantic.OUTPUT, self._guest.job_id, lambda: self._guest.append("output", text))
+        else:
+            self._guest.append("output", text)
 
     def end(self) -> None:
         """After the end of all output, log how much was truncated."""
