@@ -357,14 +357,14 @@ def resources_from_config(entries: object) -> ResourceSet:
         names = entry.get("properties", [])
         if not isinstance(names, list):
             raise ProtocolError(f"{place}: properties must be an array")
-        for host in hosts:
-            rank = ranks.setdefault(host, len(ranks))
+        of_entry = [ranks.setdefault(host, len(ranks)) for host in hosts]
+        for rank, host in zip(of_entry, hosts, strict=True):
             before = nodes.get(rank)
             nodes[rank] = Node(host, before.cores | cores, before.gpus | gpus) if before else Node(host, cores, gpus)
-            for name in names:
-                if not is_property(name):
-                    raise ProtocolError(f'{place}: invalid property "{name}"')
-                properties.setdefault(name, set()).add(rank)
+        for name in names:
+            if not is_property(name):
+                raise ProtocolError(f'{place}: invalid property "{name}"')
+            properties.setdefault(name, set()).update(of_entry)
         check_limit("hosts in resource.config", len(nodes), MAX_NODES)
     if not nodes:
         raise ProtocolError("no hosts configured")

@@ -287,6 +287,15 @@ DIFFERENCES = {
     "R has what RFC 20 names": Difference(
         STRICT, "`fake-resources.amend-r` cannot add nonstandard keys to R.", lost="t6010 14-15", since="0.86"
     ),
+    "failed prologs name their host": Difference(
+        COSMETIC, "The exception of a failed prolog or epilog always names a host.", "Only if it runs per rank."
+    ),
+    "fake nodes run tasks": Difference(
+        COSMETIC,
+        "Fake nodes run real tasks, without CPU affinity.",
+        "They run only mock jobs.",
+        since="0.86",
+    ),
     "submission plugins": Difference(
         STRICT,
         "Submission plugins need the `bindings` extra.",

@@ -6,7 +6,7 @@ import copy
 
 from pytest_flux.protocol.config_tables import has_own_plugins
 from pytest_flux.protocol.jobtap import is_library
-from pytest_flux.system.unpatched import os, shutil
+from pytest_flux.system.unpatched import os
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -54,6 +54,8 @@ def _drop_scripts(manager: dict[str, Any]) -> None:
 
 
 def _is_installed(program: str, command: list[Any]) -> bool:
+    from pytest_flux.system.unpatched import shutil
+
     if os.path.basename(program) == "flux":
         # Older sites run their scripts with `flux perilog-run`, which needs the IMP.
         return command[1:2] != ["perilog-run"]

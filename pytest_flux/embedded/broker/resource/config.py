@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import os
-import socket
 import sys
 from functools import lru_cache
 from itertools import chain
@@ -21,6 +20,7 @@ from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.protocol.resource_set import Node, ResourceSet, is_property, resources_from_config
 from pytest_flux.protocol.verification import Verification
 from pytest_flux.system.python_path import with_stand_in
+from pytest_flux.system.sockets import gethostname
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -186,7 +186,7 @@ def load_topologies(path: str) -> ResourceSet:
             number = int(rank)
             check_limit("ranks of topologies", number, MAX_NODES)
             topology = Topology(_load_text(os.path.join(path, name)))
-            nodes[number] = topology.node(topology.hostname() or socket.gethostname())
+            nodes[number] = topology.node(topology.hostname() or gethostname())
     if not nodes:
         raise ProtocolError(f"{path}: invalid directory: no XML input files found")
     return ResourceSet(dict(sorted(nodes.items())))
