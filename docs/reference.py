@@ -20,6 +20,7 @@ from pytest_flux.embedded import broker
 from pytest_flux.embedded.broker.core.service import Service
 from pytest_flux.embedded.commands import LACKING
 from pytest_flux.embedded.commands.manual import flux_topic
+from pytest_flux.pedantic import ignored
 from pytest_flux.plugin import hooks, options
 
 DOCS = Path(__file__).parent
@@ -75,6 +76,10 @@ The terminal summary names the tests that rely on these. `Pedantic mode <pedanti
 differences, and also exposes the races that embedded brokers hide by answering sooner.
 
 {lenient}
+Ignored settings
+~~~~~~~~~~~~~~~~
+
+{ignored}
 Strict
 ------
 
@@ -105,6 +110,14 @@ def _embedded() -> str:
         lost=sum(len(each.lost_tests()) for each in differences),
         undetected=table("undetected"),
         lenient=table("lenient"),
+        ignored="".join(
+            _item("* ", f"{title}: {', '.join(f'`{name}`' for name in names)}")
+            for title, names in (
+                ("Environment variables", ignored.VARIABLES),
+                ("Broker attributes", ignored.ATTRIBUTES),
+                ("Configuration", ignored.CONFIG),
+            )
+        ),
         strict="".join(_item("* ", each.here) for each in differences if each.kind == "strict"),
     )
 

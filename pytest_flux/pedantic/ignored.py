@@ -82,6 +82,7 @@ _HONOURED = {
     "broker.sd-notify": "0",
     "exec.service": "rexec",
     "modules": {"alternatives": {"sched": "sched-simple"}},
+    "sched-fluxion-resource.match-format": "rv1_nosched",
     "tbon.tcp_user_timeout": "20s",
 }
 """Values that are defaults, or that describe what embedded brokers do anyway."""
@@ -154,6 +155,16 @@ def check_job(system: Mapping[str, Any], encoded: bytes, environment: object) ->
         _check_utf8(encoded.decode("utf-8", "surrogatepass"))
     if isinstance(environment, dict):
         _check_environment(environment)
+
+
+def check_overwrite(key: str) -> None:
+    """Check a KVS key below ``job.`` that a client is overwriting. Raises FluxError in pedantic mode."""
+    # The keys of a job are job.XXXX.XXXX.XXXX.XXXX.NAME (RFC 16).
+    name = key.split(".", 5)[5:]
+    if name == ["J"]:
+        pedantic.check("J is read after a restart only", key=key)
+    elif name == ["eventlog"]:
+        pedantic.check("event logs come in few pieces", key=key)
 
 
 def check_command(command: bytes) -> None:

@@ -8,8 +8,16 @@ from __future__ import annotations
 from errno import EBUSY, EEXIST, EINVAL, ENOENT, ENOTSUP
 
 LENIENCIES = {
+    "J is read after a restart only": (
+        ENOTSUP,
+        "{key} was overwritten, which embedded brokers ignore; flux-core's job shell would read the new value",
+    ),
     "a start without a shell": (ENOENT, "SHELL={shell} does not exist; flux-core needs it to run rc1"),
     "crontabs are read from files": (EINVAL, "`flux cron tab` was given {what}; flux-core {instead}"),
+    "event logs come in few pieces": (
+        ENOTSUP,
+        "{key} was overwritten, which its watchers may not notice; in flux-core they fail",
+    ),
     "files are read as people save them": (
         EINVAL,
         "{path} starts with a byte order mark, which flux-core reads as text; save it as plain UTF-8",
@@ -29,6 +37,10 @@ LENIENCIES = {
     "logs are followed to their end": (
         EINVAL,
         "`flux job eventlog --follow -p {path}` reached the end of the log, where flux-core fails",
+    ),
+    "mapped files are copied": (
+        ENOTSUP,
+        "`flux archive create --mmap` copied the files; flux-core maps them, so they must not change afterwards",
     ),
     "numbers in the environment": (
         EINVAL,

@@ -9,7 +9,7 @@ from __future__ import annotations
 import errno
 
 from pytest_flux import pedantic
-from pytest_flux.protocol.errors import FluxError, ProtocolError
+from pytest_flux.protocol.errors import FluxError
 from pytest_flux.system.unpatched import os
 
 TYPE_CHECKING = False
@@ -35,7 +35,7 @@ def ask(uri: str | None, text: str) -> bool | None:
             connection.rpc(TOPIC, {"text": text}).get()
     except FluxError as error:
         return False if error.errnum == errno.EINVAL else None
-    except (OSError, ProtocolError):
+    except (OSError, ValueError):
         return None
     return True
 

@@ -184,7 +184,7 @@ DIFFERENCES = {
         UNDETECTED, "`flux submit --wait` survives a closed stdout.", "May exit with 1 or 120."
     ),
     "mapped files are copied": Difference(
-        UNDETECTED,
+        LENIENT,
         "`flux archive create --mmap` copies the file.",
         "Later changes corrupt the archive.",
         lost="t0033 4; t2617 24",
@@ -267,7 +267,7 @@ DIFFERENCES = {
         STRICT, "Jobs fail if `exec.job-shell` is not flux-shell.", lost="t2417 9,12,17,22-23,27-30"
     ),
     "J is read after a restart only": Difference(
-        UNDETECTED,
+        LENIENT,
         "Overwriting a pending job's `J` has no effect until a restart.",
         "The shell reads it.",
         lost="t2602 3",
@@ -279,7 +279,7 @@ DIFFERENCES = {
         STRICT, "`flux job wait-event -p` rejects keys that are not eventlogs."
     ),
     "event logs come in few pieces": Difference(
-        UNDETECTED, "Watchers may survive an overwritten eventlog.", "They fail.", lost="t4612 1"
+        LENIENT, "Watchers may survive an overwritten eventlog.", "They fail.", lost="t4612 1"
     ),
     "system.batch is not read": Difference(
         LENIENT, "The jobspec attribute `system.batch` is ignored.", "Read by the job shell.", lost="t2613 4"
@@ -308,9 +308,7 @@ DIFFERENCES = {
     "ambiguous files are rejected": Difference(
         STRICT, "Files that flux-core silently misreads are rejected, such as a `-t 2 h` directive."
     ),
-    "ignored settings": Difference(
-        LENIENT, "Settings for systemd, modprobe, shell plugins and ZeroMQ are ignored.", "Acts on them."
-    ),
+    "ignored settings": Difference(LENIENT, "The settings listed below are ignored.", "Acts on them."),
     "numbers in the environment": Difference(
         LENIENT, "A jobspec's environment may contain numbers.", "They become `(null)`."
     ),

@@ -97,6 +97,25 @@ CASES = {
     "background": Case("signals reach what a task has left", _LEFT_BEHIND, "background processes"),
     "SHELL": Case("a start without a shell", "SHELL=/no/such/shell flux start env true", "/no/such/shell"),
     "hosts": Case("hosts of --test-hosts are believed", _HOSTS, "resource.noverify"),
+    "J": Case(
+        "J is read after a restart only",
+        "id=$(flux submit --urgency=0 true); flux kvs put $(flux job id --to=kvs $id).J=x\n"
+        "flux job urgency $id 16; flux job status $id",
+        ".J was overwritten",
+    ),
+    "eventlog": Case(
+        "event logs come in few pieces",
+        "key=$(flux job id --to=kvs $(flux submit --wait-event=clean true)).eventlog\n"
+        "flux kvs get --raw $key | flux kvs put --raw $key=-",
+        ".eventlog was overwritten",
+        fails_on_flux_core=False,
+    ),
+    "mmap": Case(
+        "mapped files are copied",
+        "seq 9999 >file; flux archive create --mmap file; flux archive remove",
+        "--mmap",
+        fails_on_flux_core=False,
+    ),
     "alternatives": Case("ignored settings", "flux alloc -n1 --conf=modules.alternatives.sched=no true", "modules"),
     "attribute": Case(
         "ignored settings",

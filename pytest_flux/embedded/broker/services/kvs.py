@@ -14,6 +14,7 @@ from pytest_flux.embedded.broker.kvs.namespace import Waiter
 from pytest_flux.embedded.broker.kvs.transaction import Op, Transaction, decode_op, steps_of
 from pytest_flux.embedded.broker.kvs.tree import TREEOBJ, Credentials, Lookup
 from pytest_flux.embedded.broker.kvs.watch import Watch, check_flags
+from pytest_flux.pedantic.ignored import check_overwrite
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.limits import MAX_STEPS, Budget, check_limit
 from pytest_flux.protocol.message import FLAG_UPSTREAM, USERID_UNKNOWN, Message
@@ -156,6 +157,8 @@ class KvsService(Service):
         for value in values:
             ops.append(decode_op(value))
             steps.spend(steps_of(ops[-1]))
+            if ops[-1].key.startswith("job.") and ops[-1].entry is not None and not ops[-1].flags:
+                check_overwrite(ops[-1].key)
         if not request.is_owner:
             for op in ops:
                 _check_guest(op)

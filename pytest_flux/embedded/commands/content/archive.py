@@ -12,6 +12,7 @@ import os
 import stat
 import sys
 
+from pytest_flux import pedantic
 from pytest_flux.client.kvs import PRIMARY, WAITCREATE, Kvs, value_of
 from pytest_flux.embedded.commands.command import Command, CommandError, Context, reason
 from pytest_flux.embedded.commands.content.content import BlobClient
@@ -238,6 +239,8 @@ LIST_OPTIONS = (
 
 def create(options: Options, context: Context) -> int:
     """Put files into an archive."""
+    if options.has("mmap"):
+        pedantic.check("mapped files are copied")
     chunk_size, small = options.size("chunksize", "1M"), options.size("small-file-threshold", "1K")
     with context.open() as flux:
         archive = _Archive(flux, options)
