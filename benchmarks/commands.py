@@ -8,6 +8,7 @@ reports the least CPU time of the command's process instead of the median elapse
 from __future__ import annotations
 
 import argparse
+import compileall
 import contextlib
 import resource
 import shutil
@@ -51,6 +52,8 @@ def main():
     parser.add_argument("--rounds", type=int, default=50)
     parser.add_argument("--cpu", action="store_true")
     options = parser.parse_args()
+    # pip does this on install. In a clone with PYTHONDONTWRITEBYTECODE, each command would compile its modules.
+    compileall.compile_dir(pytest_flux.__path__[0], quiet=1)
     measure, summarize = (cpu_time, min) if options.cpu else (run, statistics.median)
     brokers = ["embedded", *([options.system] if options.system else [])]
     with contextlib.ExitStack() as stack:
