@@ -292,6 +292,9 @@ def serve(descriptor: int, guardian: str) -> NoReturn:
         if not descriptors:
             _rundirs.append(marshal.loads(request))
             continue
+        fields, *environment = marshal.loads(request)
+        if LaunchSpec(*fields).clock:
+            _preload_clock()
         # Block SIGCHLD: otherwise our handler could run in the child, and reap the children of the session.
         signal.pthread_sigmask(signal.SIG_BLOCK, (signal.SIGCHLD,))
         try:
@@ -303,7 +306,7 @@ def serve(descriptor: int, guardian: str) -> NoReturn:
             connection.close()
         signal.pthread_sigmask(signal.SIG_UNBLOCK, (signal.SIGCHLD,))
         if pid == 0:
-            _run(*marshal.loads(request), *descriptors)
+            _run(fields, *environment, *descriptors)
         if pid > 0:
             _sessions.add(pid)
         for each in descriptors:
@@ -352,6 +355,15 @@ def _reap(signum: int, frame: object) -> None:
         while (pid := os.waitpid(-1, os.WNOHANG)[0]) != 0:
             _sessions.discard(pid)
     except ChildProcessError:
+        return
+
+
+def _preload_clock() -> None:
+    """Import the virtual clock once, rather than in each broker of each instance that has one."""
+    try:
+        __import__("pytest_flux.embedded.broker.clock.service")
+    except ImportError:
+        # The broker that needs the module reports the error.
         return
 
 

@@ -104,7 +104,7 @@ class Follower:
         # Released when all threads wait.
         self._all_waiting = threading.Lock()
         self._all_waiting.acquire()
-        self._programs = Programs(flux.uri)
+        self.programs = Programs(flux.uri)
         self._pace = pace.Pace()
         self._watch = ThreadWatch()
         self._last_look: tuple[int, int, object] = (now, 0, None)
@@ -304,17 +304,17 @@ class Follower:
     def note_program(self, pid: int = 0) -> None:
         """Record that this process starts a program, or waits for the program ``pid``."""
         with self.lock:
-            self._programs.add(pid)
+            self.programs.add(pid)
             self._requests += 1
             self._due = -math.inf
 
     def _list_programs(self) -> list[int]:
         requests, has_running = self._requests, self._waiting < len(self._threads)
-        pids = self._programs.pids()
+        pids = self.programs.pids()
         with self.lock:
             # A running thread may be about to start the program that it has announced.
             if not pids and not has_running and requests == self._requests:
-                self._programs.may_exist = False
+                self.programs.may_exist = False
         return pids
 
     def see(self, now: float) -> None:
@@ -332,7 +332,7 @@ class Follower:
         payload = {
             "to": max(goal, self.now) / MICROSECONDS,
             "programs": programs,
-            "passive": self._programs.passive(),
+            "passive": self.programs.passive(),
         }
         state = self._ask({**payload, "first": is_deadline})
         with self.lock:
@@ -344,9 +344,9 @@ class Follower:
                 self.note_event()
         due = math.inf if state["next"] is None else round(state["next"] * MICROSECONDS)
         activity = Activity(**state["activity"])
-        if now < max(goal, self.now) or (activity.state == WAITING and self._programs.recheck(activity.pid)):
+        if now < max(goal, self.now) or (activity.state == WAITING and self.programs.recheck(activity.pid)):
             return due, Activity(WORKING)
-        return due, activity
+        return due, Activity(WAITING) if activity.state == RESTING and self.programs.has_orphans else activity
 
     def _ask(self, payload: dict[str, Any]) -> dict[str, Any]:
         with real_time:
@@ -532,7 +532,7 @@ class Follower:
 
     def _remember(self, due: float, requests: int) -> None:
         """Allow local jumps up to ``due``, unless a request or a program may start another timer."""
-        if requests == self._requests and not self._programs.may_exist:
+        if requests == self._requests and not self.programs.may_exist:
             self._due = due
 
     def _fail_if_stuck(self, *, has_running: bool) -> None:

@@ -101,10 +101,16 @@ def _announcing(start: Callable[..., Any]) -> Callable[..., Any]:
 
 def _replace_communicate(original: Callable[..., Any]) -> Callable[..., Any]:
     def communicate_followed(self: Any, *arguments: Any) -> Any:  # noqa: ANN401
+        thread = current()
+        if thread is None:
+            return original(self, *arguments)
         # The program may have been started before follow().
-        for follower in followers:
-            follower.note_program(self.pid)
-        return original(self, *arguments)
+        thread.follower.note_program(self.pid)
+        thread.follower.programs.read.add(self.pid)
+        try:
+            return original(self, *arguments)
+        finally:
+            thread.follower.programs.read.discard(self.pid)
 
     return communicate_followed
 

@@ -21,6 +21,8 @@ class Programs:
         self.may_exist = self._ignored != children
         """False if there are certainly no such children, so that nobody needs to list them."""
         self._passive: set[int] = set()
+        self.read: set[int] = set()
+        """The children whose output the test is reading to its end."""
 
     def add(self, pid: int = 0) -> None:
         """Record that a child is about to be started, or that the test waits for the child ``pid``."""
@@ -30,6 +32,11 @@ class Programs:
     def pids(self) -> list[int]:
         """The process ids of the children."""
         return sorted(process_table.children() - self._ignored - process_table.own_servers) if self.may_exist else []
+
+    @property
+    def has_orphans(self) -> bool:
+        """Whether the test waits for the output of a child that has exited, and so for its background processes."""
+        return any(map(process_table.has_exited, list(self.read)))
 
     def recheck(self, pid: int) -> bool:
         """Look at a process that the broker has found waiting. Return whether it is only blocked on a lock.

@@ -32,22 +32,41 @@ def sleep_on_clock(seconds: float, *, or_real: bool = False) -> None:
     With ``or_real``, also return after that much real time if nobody is going to move the clock.
     """
     start = time.monotonic()
-    length = "null" if seconds >= _FOREVER else repr(float(seconds))
-    line = f'{{"sleep": {length}, "pid": {os.getpid()}, "or_real": {"true" if or_real else "false"}}}\n'
-    if seconds > 0 and not ask(line.encode()):
+    if seconds > 0 and not _receive(start_alarm(seconds, or_real=or_real)):
         while (left := seconds - (time.monotonic() - start)) > 0:
             time.sleep(min(left, _LONGEST_REAL_SLEEP))
 
 
-def ask(line: bytes, timeout: float | None = None) -> bytes:
-    """Send a request to the clock and return the answer, which is empty if the clock cannot be reached."""
+def start_alarm(seconds: float, *, or_real: bool) -> socket | None:
+    """Return a socket that receives data when :func:`sleep_on_clock` would return; None if there is no clock."""
+    length = "null" if seconds >= _FOREVER else repr(float(seconds))
+    return _send(f'{{"sleep": {length}, "pid": {os.getpid()}, "or_real": {"true" if or_real else "false"}}}')
+
+
+def read_clock(timeout: float) -> int | None:
+    """The time in microseconds since the epoch; None if the clock cannot be reached."""
+    answer = _receive(_send('{"now": true}'), timeout)
+    return int(answer) if answer else None
+
+
+def _send(request: str) -> socket | None:
     connection = socket(AF_UNIX, SOCK_STREAM)
     try:
         connection.connect(os.environ[VARIABLE])
-        connection.settimeout(timeout)
-        connection.sendall(line)
-        return connection.recv(4096)
+        connection.sendall(f"{request}\n".encode())
     except (KeyError, OSError):
+        connection.close()
+        return None
+    return connection
+
+
+def _receive(connection: socket | None, timeout: float | None = None) -> bytes:
+    if connection is None:
+        return b""
+    try:
+        connection.settimeout(timeout)
+        return connection.recv(4096)
+    except OSError:
         return b""
     finally:
         connection.close()

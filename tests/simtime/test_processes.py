@@ -62,6 +62,28 @@ def test_an_unrelated_server_does_not_slow_the_clock(instance):
         server.kill()
 
 
+def test_a_background_process_that_keeps_the_output_open(flux):
+    assert subprocess.check_output("(/bin/sleep 0.3; echo late) &", shell=True, timeout=3600) == b"late\n"
+
+
+def test_the_timeouts_of_flux_commands_are_virtual(flux):
+    job, begin = flux.submit_mock("1h"), time.time()
+    flux.run("flux kvs eventlog append log first", check=True)
+    for command in (f"job wait-event -t10m {job} clean", "queue drain -t10m", "kvs eventlog wait-event -t10m log no"):
+        assert "timeout" in flux.run(f"flux {command}").stderr
+    assert time.time() - begin == pytest.approx(1800, abs=0.001)
+    assert flux.run(f"flux job wait-event -t1h {job} clean").returncode == 0
+
+
+@pytest.mark.slow
+def test_an_allocation_through_a_proxy(flux):
+    begin = time.time()
+    jobid = flux.run("flux alloc --bg -n1 -t2h", check=True).stdout.strip()
+    flux.run(f"flux proxy {jobid} flux run sleep 1h", check=True)
+    assert time.time() - begin == pytest.approx(3600, abs=60)
+    assert flux.job(jobid).wait() == "TIMEOUT"
+
+
 def test_a_real_sleep_beside_a_virtual_one(flux):
     begin = time.time()
     output = subprocess.check_output("(sleep 1h; echo virtual) & /bin/sleep 0.3; echo real; wait", shell=True)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import select
+import shutil
 import signal
 import socket
 import subprocess
@@ -96,6 +97,12 @@ def test_file_times(flux, tmp_path):
 def test_the_clocks_of_other_processes(flux):
     assert int(subprocess.check_output(["date", "+%s"])) > YEAR_2020
     assert int(flux.submit(["date", "+%s"]).output().stdout) > YEAR_2020
+
+
+def test_the_timeout_command(flux):
+    if shutil.which("timeout") is None:
+        pytest.skip("needs timeout(1)")
+    assert subprocess.run(["timeout", "600", "sleep", "1h"], check=False).returncode == 0
 
 
 def test_alarms(flux):

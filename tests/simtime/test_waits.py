@@ -120,10 +120,8 @@ def test_time_jumps_while_a_thread_waits_for_the_lock_of_a_sleeping_one(clock):
     assert time.time() - begin == pytest.approx(7200, abs=60)
 
 
-@pytest.mark.filterwarnings("ignore:.*multi-threaded.*:DeprecationWarning")
-@pytest.mark.parametrize(
-    "method", ["fork", *(pytest.param(m, marks=pytest.mark.slow) for m in ("spawn", "forkserver"))]
-)
+@pytest.mark.slow
+@pytest.mark.parametrize("method", ["fork", "spawn", "forkserver"])
 def test_process_pool(pytester, method):
     """In a process of its own, because multiprocessing keeps its servers until the interpreter exits."""
     script = f"""

@@ -41,11 +41,11 @@ def make_clock(attributes: Attributes) -> VirtualClock:
 
 def make_shared_clock(attributes: Attributes) -> VirtualClock | None:
     """Make the clock of a nested broker, which starts at the outermost instance's time. None if that is gone."""
-    answer = clock_socket.ask(b'{"now": true}\n', _TIMEOUT)
-    if not answer:
+    now = clock_socket.read_clock(_TIMEOUT)
+    if now is None:
         return None
     attributes.set("clock.mode", SHARED)
-    return VirtualClock(int(answer) / MICROSECONDS)
+    return VirtualClock(now / MICROSECONDS)
 
 
 def _parse_start(text: str) -> float:

@@ -134,6 +134,7 @@ class LocalConnector:
         self._intercepted = {
             "connector-local.disconnect-all": self._disconnect_all,
             reporter.TOPIC: self._report_leniency,
+            "connector-local.relay": self._relay,
             "connector-local.slow": self._slow,
             "connector-local.spare": self._spare,
             "event.subscribe": self._subscribe,
@@ -302,6 +303,11 @@ class LocalConnector:
     def _report_leniency(self, _: Client, request: Request) -> None:
         _check_owner(request)
         reporter.answer(request)
+
+    def _relay(self, client: Client, request: Request) -> None:
+        """``connector-local.relay {pid}``: our `flux proxy` names the process whose messages it passes on."""
+        _check_owner(request)
+        client.connection.pid = request.field("pid", int)
 
     # -- faults that tests cause on purpose (pytest_flux/injection/kinds.py); flux-core has no such requests
 

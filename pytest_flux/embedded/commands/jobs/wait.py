@@ -22,6 +22,7 @@ from pytest_flux.embedded.commands.command import COLOR, Command, CommandError, 
 from pytest_flux.embedded.commands.event_format import OPTIONS as FORMAT_OPTIONS
 from pytest_flux.embedded.commands.event_format import EventFormatter
 from pytest_flux.embedded.commands.jobs.common import parse_id
+from pytest_flux.embedded.commands.timeouts import wait_for_response
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.eventlog import decode_eventlog
 from pytest_flux.protocol.fluid import f58
@@ -214,7 +215,8 @@ class _Wait:
             rpc = watch_log(flux, self._jobid, self._path, self.flags)
             while True:
                 try:
-                    answer = rpc.get(self.timeout)
+                    wait_for_response(flux, rpc, self.timeout)
+                    answer = rpc.get()
                 except TimeoutError:
                     raise CommandError(f"wait-event timeout on event '{self._event}'") from None
                 except FluxError as error:

@@ -11,6 +11,7 @@ from pytest_flux.embedded.commands.command import COLOR, Command, CommandError, 
 from pytest_flux.embedded.commands.event_format import EventFormatter
 from pytest_flux.embedded.commands.kvs.namespace import NAMESPACE, open_kvs
 from pytest_flux.embedded.commands.stdio import encode, write
+from pytest_flux.embedded.commands.timeouts import wait_for_response
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.eventlog import decode_eventlog, encode_event, make_event
 from pytest_flux.protocol.options import Option
@@ -116,11 +117,12 @@ def wait_event(options: Options, context: Context) -> int:
     flags = WATCH | WATCH_APPEND | (WAITCREATE if options.has("waitcreate") else 0)
     with context.open() as flux, naming("flux_kvs_lookup_get"):
         rpc = open_kvs(flux, options).lookup(key, flags)
-        # As in flux-core, 0 means no limit.
-        rpc.timeout = timeout if timeout > 0 else None
         try:
-            while not _find(_events(rpc), wanted, formatter, options):
-                pass
+            while True:
+                # As in flux-core, 0 means no limit.
+                wait_for_response(flux, rpc, timeout if timeout > 0 else None)
+                if _find(_events(rpc), wanted, formatter, options):
+                    break
         except TimeoutError:
             raise CommandError(f"wait-event timeout on event '{wanted}'") from None
         except FluxError as error:

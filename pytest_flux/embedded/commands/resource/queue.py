@@ -11,6 +11,7 @@ from pytest_flux.embedded.commands.arguments import ArgumentCommand, connect
 from pytest_flux.embedded.commands.command import CommandError, explaining, reason
 from pytest_flux.embedded.commands.format import Format, find_format
 from pytest_flux.embedded.commands.resource.resource import in_queue
+from pytest_flux.embedded.commands.timeouts import wait_for_response
 from pytest_flux.protocol.config_tables import queue_table
 from pytest_flux.protocol.duration import parse_duration
 from pytest_flux.protocol.errors import FluxError
@@ -303,7 +304,9 @@ def _wait(options: Options, context: Context, method: str) -> dict[str, Any]:
     timeout = parse_fsd(options.get("timeout") or "") if options.has("timeout") else None
     with connect() as flux:
         try:
-            return flux.rpc(f"job-manager.{method}").get(timeout)
+            rpc = flux.rpc(f"job-manager.{method}")
+            wait_for_response(flux, rpc, timeout)
+            return rpc.get()
         except TimeoutError:
             raise CommandError(f"{method}: timeout") from None
         except FluxError as error:
