@@ -38,14 +38,17 @@ def wait_all(instance: FluxInstance, timeout: float) -> None:
     is_manual = "clock.mode" in instance.client.lsattr() and instance.clock.mode == "manual"
     while jobs := active_jobs(instance):
         try:
-            # The last job tends to finish last, which makes the other waits short.
+            # The last job tends to finish last, which makes the other waits unnecessary.
             for job in reversed(jobs):
                 if is_manual:
                     _run_clock(instance.clock, job, deadline)
                 job.result(max(deadline - time.monotonic(), 0))
+                if not instance.rpc("job-manager.stats-get", rank=0)["active_jobs"]:
+                    break
         except (TimeoutError, ClockError) as error:
             if left := active_jobs(instance):
-                why = f"within {timeout:g} s" if isinstance(error, TimeoutError) else "and nothing more is scheduled"
+                is_late = isinstance(error, TimeoutError)
+                why = f"within {timeout:g} s" if is_late else f"({str(error).rpartition(': ')[2]})"
                 raise JobTimeout(_describe(left, why)) from None
 
 

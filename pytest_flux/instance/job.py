@@ -25,13 +25,13 @@ _T = TypeVar("_T")
 
 
 class JobTimeout(TimeoutError):
-    """A job has not reached the expected state in time. The text describes the job."""
+    """A job did not reach the expected state in time. The message describes the job."""
 
     __module__ = "pytest_flux"
 
 
 class JobLookupError(LookupError):
-    """A job has ended without the expected event. The text describes the job."""
+    """A job finished without the expected state or event. The message describes the job."""
 
     __module__ = "pytest_flux"
 
@@ -44,7 +44,7 @@ OTHER_NAMES = {
     "kill()": "terminate send_signal signal",
     "wait()": "join wait_for wait_status wait_until wait_state until",
     "cancel()": "stop abort delete remove",
-    "info(), which has it": "ranks t_submit t_run t_cleanup",
+    "info()": "ranks t_submit t_run t_cleanup",
     "'hosts'": "nodelist",
     "'time_limit'": "duration walltime",
     "'id'": "jobid job_id uid",
@@ -56,7 +56,7 @@ OTHER_NAMES = {
 class Job(JobDetails):
     """A job of the instance. Timeouts are seconds, durations such as ``"90s"``, or timedeltas.
 
-    In text, a job is shown as its id, so that it can be used in commands: ``f"flux job info {job} R"``.
+    A job formats as its id, so that it can be used in commands: ``f"flux job info {job} R"``.
     """
 
     _others = OTHER_NAMES
@@ -90,29 +90,29 @@ class Job(JobDetails):
 
     @property
     def f58(self) -> str:
-        """The id of the job in the form that users see."""
+        """The job id in F58, as `flux jobs` shows it."""
         return f58(self.id)
 
     @property
     def state(self) -> str:
-        """The present state: DEPEND, PRIORITY, SCHED, RUN, CLEANUP, INACTIVE."""
+        """The current state: DEPEND, PRIORITY, SCHED, RUN, CLEANUP, INACTIVE."""
         return self._so_far().state
 
     @property
     def status(self) -> str:
-        """The status as `flux jobs` shows it: the state; after the end COMPLETED, FAILED, CANCELED or TIMEOUT."""
+        """As in `flux jobs`: the state, or finally COMPLETED, FAILED, CANCELED or TIMEOUT."""
         return self._so_far().status
 
     @property
     def returncode(self) -> int | None:
-        """The return code as `flux jobs` shows it; None before the end of the job."""
+        """The return code as `flux jobs` shows it, or None until the job has finished."""
         result = self._so_far()
         return result.returncode if result.state == "INACTIVE" else None
 
     @property
     def jobs(self) -> JobList:
         """The jobs submitted inside this batch job or allocation so far, also after it has finished."""
-        ids = named(f"job {self.f58}", self._source.nested(self.id).ids)
+        ids = named(f"job {self.f58}", self._source.nested(self.id).ids) if self._current().is_instance else []
         return JobList(map(self._inner, ids))
 
     def _inner(self, jobid: int) -> Job:
@@ -126,6 +126,8 @@ class Job(JobDetails):
         return self._name(lambda flux: flux.jobs.lookup(self.id, *keys))
 
     def _so_far(self) -> JobResult:
+        if self._final is not None and self._final.result is not None:
+            return self._final.result
         return self._name(lambda flux: job_sync.progress(flux, self.id, self._timeout))
 
     @overload
@@ -135,11 +137,11 @@ class Job(JobDetails):
     def wait(self, state: str, timeout: Timeout | None = None) -> None: ...
 
     def wait(self, state: str | None = None, timeout: Timeout | None = None) -> JobResult | None:
-        """Wait until the job has ended, and return its result: ``assert job.wait() == 0``.
+        """Wait for the job to finish, and return its result: ``assert job.wait() == 0``.
 
         With a ``state``, wait until the job is or was in that state: ``job.wait("RUN")``. Raises JobLookupError if
-        the job ends without reaching it, and ValueError for an unknown state. Waiting for RUN also gives the tasks
-        up to 3 seconds to start.
+        the job finishes without reaching it, and ValueError for an unknown state. Waiting for RUN also gives the
+        tasks up to 3 seconds to start.
         """
         if state is None:
             return self.result(timeout)
@@ -148,7 +150,7 @@ class Job(JobDetails):
         return None
 
     def result(self, timeout: Timeout | None = None) -> JobResult:
-        """Wait until the job has ended, and return its result: ``status``, ``returncode``, ``check()``, ..."""
+        """Wait for the job to finish, and return its result."""
         return self._wait("ended", timeout, lambda flux, patience: flux.jobs.result(self.id, patience))
 
     @overload
@@ -158,7 +160,7 @@ class Job(JobDetails):
     def output(self, timeout: Timeout | None = None, *, text: Literal[True]) -> JobText: ...
 
     def output(self, timeout: Timeout | None = None, *, text: bool = False) -> JobOutput | JobText:
-        """Wait until the job has ended, and return its output: ``stdout`` and ``stderr``.
+        """Wait for the job to finish, and return its output: ``stdout`` and ``stderr``.
 
         With ``text``, both are str, otherwise bytes.
         """
@@ -190,7 +192,7 @@ class Job(JobDetails):
         except FluxError as error:
             if "not running" not in str(error):
                 raise
-            hint = "first job.wait('RUN'), or job.cancel(), which ends a job in any state"
+            hint = "first job.wait('RUN'), or job.cancel(), which works in any state"
             raise FluxError(error.errnum, f"{error.text}: {hint}") from None
 
     def info(self) -> dict[str, Any]:

@@ -115,8 +115,8 @@ _TEXTS = ("name", "queue", "bank", "requires")
 _TRUTHS = ("exclusive", "label", "unbuffered")
 _KINDS: dict[str, tuple[type, str]] = {
     **dict.fromkeys(_NUMBERS, (int, "an integer")),
-    **dict.fromkeys(_TEXTS, (str, "text")),
-    **dict.fromkeys(_TRUTHS, (bool, "true or false")),
+    **dict.fromkeys(_TEXTS, (str, "a string")),
+    **dict.fromkeys(_TRUTHS, (bool, "True or False")),
 }
 _URGENCIES = {"hold": URGENCY_HOLD, "default": URGENCY_DEFAULT, "expedite": URGENCY_EXPEDITE}
 """The words that `flux submit --urgency` accepts."""
@@ -145,7 +145,7 @@ class Submission:
         if isinstance(command, Mapping):
             extra = sorted(how.keys() - {"urgency", "flags"})
             if extra:
-                raise TypeError(f"submit(): {extra[0]}=: a complete jobspec takes only urgency= and flags=")
+                raise TypeError(f"submit(): {extra[0]}=: a complete jobspec only accepts urgency= and flags=")
             self.jobspec = dict(command)
         else:
             self.jobspec = _jobspec(_argv(command), how, environ)
@@ -156,11 +156,11 @@ def _argv(command: Any) -> list[str]:  # noqa: ANN401 - of any type
         # Let a shell run a command that is a string, as FluxInstance.run() does.
         return ["/bin/sh", "-c", command]
     if not isinstance(command, (os.PathLike, Iterable)):
-        raise TypeError(f"submit(): {command!r}: a command is expected, as in submit(['echo', 'hello'])")
+        raise TypeError(f"submit(): {command!r}: expected a command, such as submit(['echo', 'hello'])")
     words = [command] if isinstance(command, os.PathLike) else list(command)
     for word in words:
         if not isinstance(word, (str, os.PathLike)):
-            raise TypeError(f"submit(): {word!r} in the command: text or a path is expected")
+            raise TypeError(f"submit(): {word!r} in the command: expected a string or a path")
     if not words:
         raise ValueError("submit(): the command is empty")
     return [os.fspath(word) for word in words]
@@ -173,11 +173,11 @@ def _jobspec(argv: list[str], how: Mapping[str, Any], environ: Mapping[str, str]
         if known is None:
             continue
         if known in values:
-            raise TypeError(f"submit(): {name}=: two keywords for one thing ({known})")
+            raise TypeError(f"submit(): {name}= and another keyword for {known} are mutually exclusive")
         values[known] = _checked(name, known, value)
     if "env" in how:
         if "environment" in values:
-            raise TypeError("submit(): env= adds to the environment, environment= replaces it: one of the two")
+            raise TypeError("submit(): env= and environment= are mutually exclusive")
         values["environment"] = {**environ, **_environment("env", how["env"])}
     values.setdefault("environment", environ)
     if "cwd" not in values:
@@ -206,7 +206,7 @@ def _working_directory() -> str:
     try:
         return os.getcwd()
     except FileNotFoundError:
-        text = "submit(): the working directory of this process has been deleted: give cwd="
+        text = "submit(): the working directory of this process has been deleted; pass cwd="
         raise FileNotFoundError(text) from None
 
 
@@ -217,7 +217,7 @@ def _checked(name: str, known: str, value: Any) -> Any:  # noqa: ANN401 - of any
         kind, words = _KINDS[known]
         # Check for bool separately: it is a subclass of int.
         if not isinstance(value, kind) or (isinstance(value, bool) and kind is int):
-            raise TypeError(f"submit(): {name}={value!r}: {words} is expected")
+            raise TypeError(f"submit(): {name}={value!r}: expected {words}")
     if known == "environment":
         return _environment(name, value)
     if known == "duration" and isinstance(value, datetime.timedelta):
@@ -228,30 +228,30 @@ def _checked(name: str, known: str, value: Any) -> Any:  # noqa: ANN401 - of any
         except ValueError as error:
             raise ValueError(f"submit(): {name}={value!r}: {error}") from None
     if known == "duration" and (isinstance(value, bool) or not isinstance(value, (int, float, str))):
-        raise TypeError(f"submit(): {name}={value!r}: seconds, a duration as '8h', or a timedelta is expected")
+        raise TypeError(f"submit(): {name}={value!r}: expected seconds, a duration such as '8h', or a timedelta")
     if known in _PATHS and (not isinstance(value, (str, os.PathLike)) or "\n" in os.fspath(value)):
-        hint = "submit('echo hello | cat') has text" if known == "stdin" else "output() has what the job writes"
-        raise TypeError(f"submit(): {name}={value!r}: the path of a file is expected; {hint}")
+        hint = "for text, use submit('echo hello | cat')" if known == "stdin" else "see job.output()"
+        raise TypeError(f"submit(): {name}={value!r}: expected the path of a file; {hint}")
     return os.fspath(value) if known in _PATHS else value
 
 
 def _timestamp(moment: datetime.datetime | float) -> float:
     if isinstance(moment, datetime.datetime):
         if moment.tzinfo is None:
-            raise ValueError(f"submit(): begin_time={moment}: a datetime with a time zone is expected")
+            raise ValueError(f"submit(): begin_time={moment}: expected a datetime with a time zone")
         return moment.timestamp()
     if not isinstance(moment, (int, float)):
-        text = "a datetime with a time zone, or seconds since the epoch, is expected"
+        text = "expected a datetime with a time zone, or seconds since the epoch"
         raise TypeError(f"submit(): begin_time={moment!r}: {text}")
     return float(moment)
 
 
 def _environment(name: str, values: Any) -> Mapping[str, str]:  # noqa: ANN401 - of any type
     if not isinstance(values, Mapping):
-        raise TypeError(f"submit(): {name}={values!r}: a mapping is expected")
+        raise TypeError(f"submit(): {name}={values!r}: expected a mapping")
     for key, value in values.items():
         if not isinstance(key, str) or not isinstance(value, str):
-            raise TypeError(f"submit(): {name}={{{key!r}: {value!r}}}: text is expected")
+            raise TypeError(f"submit(): {name}={{{key!r}: {value!r}}}: expected strings")
     return values
 
 
@@ -259,7 +259,7 @@ def _dependency(text: str) -> dict[str, str]:
     scheme, _, value = text.partition(":")
     # Every kind of dependency except singleton needs a value.
     if not value and scheme != "singleton":
-        raise ValueError(f"submit(): dependency={text!r}: SCHEME:VALUE is expected, as in 'afterok:ƒ2oLkTLb'")
+        raise ValueError(f"submit(): dependency={text!r}: expected SCHEME:VALUE, such as 'afterok:ƒ2oLkTLb'")
     return {"scheme": scheme, "value": value}
 
 
@@ -277,14 +277,14 @@ def _listed(name: str, how: Mapping[str, Any]) -> Sequence[str]:
     if isinstance(value, str):
         return value.split(",")
     if name == "dependency" and (hasattr(value, "id") or isinstance(value, int)):
-        raise TypeError(f"submit(): dependency={value!r}: say when: dependency=f'afterok:{{job.id}}'")
+        raise TypeError(f"submit(): dependency={value!r}: add a scheme: dependency=f'afterok:{{job.id}}'")
     if not isinstance(value, Iterable) or not all(isinstance(item, str) for item in value):
-        raise TypeError(f"submit(): {name}={value!r}: text, or a list of texts, is expected")
+        raise TypeError(f"submit(): {name}={value!r}: expected a string or a list of strings")
     return list(value)
 
 
 def _mapping(name: str, how: Mapping[str, Any]) -> Mapping[str, object]:
     value = how.get(name, {})
     if not isinstance(value, Mapping):
-        raise TypeError(f"submit(): {name}={value!r}: a mapping from paths to values is expected")
+        raise TypeError(f"submit(): {name}={value!r}: expected a mapping from dotted paths to values")
     return value

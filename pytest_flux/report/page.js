@@ -48,7 +48,8 @@ function option(value, text) {
 function seconds(value) {
   if (value === null || value === undefined) return "";
   const size = Math.abs(value);
-  if (size < 0.001 && size > 0) return `${(value * 1e6).toFixed(0)} µs`;
+  if (size === 0) return "0 s";
+  if (size < 0.001) return `${(value * 1e6).toFixed(0)} µs`;
   if (size < 1) return `${(value * 1000).toFixed(size < 0.1 ? 1 : 0)} ms`;
   if (size < 120) return `${value.toFixed(2)} s`;
   return duration(Math.round(value), 2);

@@ -147,7 +147,7 @@ WRONG: dict[str, tuple[Callable[[Any], object], str]] = {
     "words": (lambda flux: flux.submit("echo", "hi"), "submit(['echo', 'hi'])"),
     "words to run": (lambda flux: flux.run("echo", "hi"), "run(['echo', 'hi'])"),
     "function": (lambda flux: flux.submit(print), "Flux runs programs"),
-    "number": (lambda flux: flux.submit(5), "a command is expected"),
+    "number": (lambda flux: flux.submit(5), "expected a command"),
     "keyword": (lambda flux: flux.submit(["true"], walltime=5), "did you mean 'time_limit'?"),
     "keyword in capitals": (lambda flux: flux.submit(["true"], N=2), "did you mean 'nodes'?"),
     "kill before the start": (lambda flux: flux.submit(["true"], urgency="hold").kill(), "first job.wait('RUN')"),

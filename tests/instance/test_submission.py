@@ -81,19 +81,19 @@ def test_each_node_has_a_task(flux: pytest_flux.FluxInstance) -> None:
     [
         ({"num_task": 3}, "unknown keyword 'num_task': did you mean 'num_tasks'"),
         ({"time_limi": 3}, "did you mean 'time_limit'"),
-        ({"num_tasks": "3"}, "num_tasks='3': an integer is expected"),
-        ({"nodes": 1, "num_nodes": 1}, "two keywords for one thing"),
-        ({"env": {}, "environment": {}}, "env= adds to the environment, environment= replaces it"),
+        ({"num_tasks": "3"}, "num_tasks='3': expected an integer"),
+        ({"nodes": 1, "num_nodes": 1}, "are mutually exclusive"),
+        ({"env": {}, "environment": {}}, "env= and environment= are mutually exclusive"),
         ({"flags": "waitble"}, "did you mean 'waitable'"),
-        ({"dependency": "ƒ2"}, "SCHEME:VALUE is expected"),
-        ({"queue": 3}, "queue=3: text is expected"),
-        ({"urgency": "high"}, "urgency='high': an integer is expected"),
-        ({"exclusive": "yes"}, "exclusive='yes': true or false is expected"),
-        ({"env": {"A": 1}}, "env={'A': 1}: text is expected"),
-        ({"env": "A=1"}, "env='A=1': a mapping is expected"),
-        ({"time_limit": [1]}, "time_limit=.*: seconds, a duration as '8h', or a timedelta is expected"),
-        ({"dependency": 5}, "dependency=5: say when: dependency=f'afterok:"),
-        ({"attributes": 5}, "attributes=5: a mapping from paths to values is expected"),
+        ({"dependency": "ƒ2"}, "expected SCHEME:VALUE"),
+        ({"queue": 3}, "queue=3: expected a string"),
+        ({"urgency": "high"}, "urgency='high': expected an integer"),
+        ({"exclusive": "yes"}, "exclusive='yes': expected True or False"),
+        ({"env": {"A": 1}}, "env={'A': 1}: expected strings"),
+        ({"env": "A=1"}, "env='A=1': expected a mapping"),
+        ({"time_limit": [1]}, "time_limit=.*: expected seconds, a duration"),
+        ({"dependency": 5}, "dependency=5: add a scheme: dependency=f'afterok:"),
+        ({"attributes": 5}, "attributes=5: expected a mapping from dotted paths"),
     ],
 )
 def test_mistakes(how: dict[str, Any], told: str) -> None:
@@ -102,11 +102,11 @@ def test_mistakes(how: dict[str, Any], told: str) -> None:
 
 
 def test_mistakes_in_commands() -> None:
-    with pytest.raises(TypeError, match="3 in the command: text or a path"):
+    with pytest.raises(TypeError, match="3 in the command: expected a string"):
         Submission(["sleep", 3], {})  # type: ignore[list-item]
     with pytest.raises(ValueError, match="the command is empty"):
         Submission([], {})
-    with pytest.raises(TypeError, match="nodes=: a complete jobspec takes only"):
+    with pytest.raises(TypeError, match="nodes=: a complete jobspec only accepts"):
         Submission({"version": 1}, {"nodes": 1})
 
 

@@ -9,6 +9,8 @@ from datetime import timedelta
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from pytest_flux.client.hints import Hinting
+from pytest_flux.client.job_archive import nested_uri
+from pytest_flux.client.job_follow import JobResult
 from pytest_flux.protocol import job_request
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.eventlog import decode_eventlog
@@ -42,12 +44,16 @@ class Dependency(str):
 class _Current(NamedTuple):
     jobspec: Jobspec
     is_allocated: bool
+    is_instance: bool
+    # None until the job has finished.
+    result: JobResult | None
 
 
 class JobDetails(Hinting):
     """The base class of Job. Its attributes reflect the defaults of the job's queue, and `flux update`."""
 
-    # The jobspec of a finished job, which cannot change any more.
+    id: int
+    # The facts about a finished job, which cannot change any more.
     _final: _Current | None = None
 
     def _lookup(self, *keys: str) -> dict[str, Any]:
@@ -64,8 +70,13 @@ class JobDetails(Hinting):
         values = self._lookup("eventlog", "jobspec")
         events = decode_eventlog(values["eventlog"])
         names = {event["name"] for event in events}
-        current = _Current(job_request.with_updates(json.loads(values["jobspec"]), events), "alloc" in names)
+        jobspec, result = job_request.with_updates(json.loads(values["jobspec"]), events), None
         if "clean" in names:
+            result = JobResult(self.id)
+            for event in events:
+                result.add(event)
+        current = _Current(jobspec, "alloc" in names, nested_uri(events) is not None, result)
+        if result is not None:
             self._final = current
         return current
 

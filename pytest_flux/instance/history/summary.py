@@ -7,6 +7,7 @@ or machines: ids, times, hosts, the environment, and the names of temporary dire
 from __future__ import annotations
 
 import difflib
+import errno
 import re
 import shlex
 import sys
@@ -18,6 +19,7 @@ from typing import TYPE_CHECKING
 
 from pytest_flux.protocol import job_request
 from pytest_flux.protocol.duration import format_duration
+from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.fluid import encode_fluid
 from pytest_flux.protocol.job_request import counted
 from pytest_flux.protocol.jobspec import Jobspec, jobspec_counts
@@ -79,15 +81,22 @@ def _describe_all(jobs: Sequence[Job], prefix: str, cwd: str | None, outer: dict
         yield f"{label} {_mask_ids(job.name, ids)}: {_outcome(job)}"
         for line in _describe(job, cwd, ids):
             yield f"    {_mask_ids(line, ids)}"
-        for line in _describe_all(job.jobs, f"{label}.", job.cwd, ids):
+        try:
+            inner = job.jobs
+        except FluxError as error:
+            if error.errnum != errno.ENODATA:
+                raise
+            yield "    inner jobs: not archived"
+            continue
+        for line in _describe_all(inner, f"{label}.", job.cwd, ids):
             yield f"    {line}"
 
 
 def _outcome(job: Job) -> str:
     # The state of an unfinished job depends on timing, and so does the exit code of a canceled one.
-    if job.state != "INACTIVE":
+    result = job._current().result
+    if result is None:
         return "active"
-    result = job.result()
     has_code = result.status == "FAILED" and result.waitstatus is not None
     return f"FAILED, exit code {result.exit_code}" if has_code else result.status
 
@@ -102,7 +111,7 @@ def _describe(job: Job, cwd: str | None, ids: dict[str, str]) -> Iterator[str]:
             yield from _block("arguments", shlex.join(arguments))
     limit = job.time_limit
     request = [
-        *_resources(job.jobspec, is_instance=command[:2] == ["flux", "broker"]),
+        *_resources(job._current().jobspec, is_instance=command[:2] == ["flux", "broker"]),
         job.queue and f"queue {job.queue}",
         job.bank and f"bank {job.bank}",
         limit and f"time limit {format_duration(limit.total_seconds())}",

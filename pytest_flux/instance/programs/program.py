@@ -20,7 +20,6 @@ from pytest_flux.client.hints import Hinting
 from pytest_flux.instance.programs.outcome import Behaviour, Outcome
 from pytest_flux.instance.programs.server import Server
 from pytest_flux.instance.programs.stand_in import CANNOT_RUN
-from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.fluid import parse_fluid
 from pytest_flux.system import clock_socket
 from pytest_flux.system.directories import make_socket_directory
@@ -44,15 +43,17 @@ class Call(Hinting):
 
     __module__ = "pytest_flux"
 
+    argv: list[str]
+    """The name of the program, followed by its arguments."""
+    cwd: str
+    """The working directory."""
+    env: dict[str, str]
+    """The environment. For a parallel launch, it is that of the task with the lowest rank."""
+    job: Job | None
+    """The innermost job in which the program ran, or None if it ran outside of any job."""
+
     def __init__(self, argv: list[str], cwd: str, env: dict[str, str], job: Job | None) -> None:
-        self.argv = argv
-        """The name of the program, followed by its arguments."""
-        self.cwd = cwd
-        """The working directory."""
-        self.env = env
-        """The environment. For a parallel launch, it is that of the task with the lowest rank."""
-        self.job = job
-        """The innermost job in which the program ran, or None if it ran outside of any job."""
+        self.argv, self.cwd, self.env, self.job = argv, cwd, env, job
 
     def __repr__(self) -> str:
         return f"<Call {shlex.join(self.argv)}{'' if self.job is None else f' in job {self.job}'}>"
@@ -76,6 +77,13 @@ class Program(Hinting):
 
     __module__ = "pytest_flux"
 
+    name: str
+    """The name of the executable."""
+    path: str
+    """The path of the executable, for code that does not search PATH."""
+    calls: list[Call]
+    """The launches so far, in order."""
+
     def __init__(
         self,
         instance: FluxInstance,
@@ -84,9 +92,7 @@ class Program(Hinting):
         keywords: Mapping[str, Any],
     ) -> None:
         self.name = _checked_name(name)
-        """The name of the executable."""
-        self.calls: list[Call] = []
-        """The launches so far, in order."""
+        self.calls = []
         self._behaviour = Behaviour(self.name, function, keywords)
         self._instance = instance
         self._clock = instance.lifecycle.variables().get(clock_socket.VARIABLE, "")
@@ -105,7 +111,6 @@ class Program(Hinting):
         )
         self._bin = os.path.join(self._directory, "bin")
         self.path = os.path.join(self._bin, self.name)
-        """The path of the executable, for code that does not search PATH."""
         try:
             self._install(f"{self._rundir}/p{self._directory[-8:]}" if is_ours else f"{self._directory}/socket")
         except BaseException:
@@ -219,12 +224,18 @@ class Program(Hinting):
             return ()
         if uri not in self._paths:
             self._paths[uri] = None
-            with suppress(OSError, FluxError):
+            with suppress(OSError):
                 if uri.startswith("local://") and is_served(socket):
-                    with connect(uri, self._instance.settings.timeout) as flux:
-                        jobid, parent = parse_fluid(flux.getattr("jobid")), self._path_of(flux.getattr("parent-uri"))
-                    self._paths[uri] = None if parent is None else (*parent, jobid)
+                    self._paths[uri] = self._ask_path(uri)
         return self._paths[uri]
+
+    def _ask_path(self, uri: str) -> tuple[int, ...] | None:
+        with connect(uri, self._instance.settings.timeout) as flux:
+            # The brokers of an attached instance need not share a rundir.
+            if flux.rpc("attr.get", {"name": "rundir"}, nodeid=0).get()["value"] == self._rundir:
+                return ()
+            jobid, parent = parse_fluid(flux.getattr("jobid")), self._path_of(flux.getattr("parent-uri"))
+        return None if parent is None else (*parent, jobid)
 
     def _job(self, path: tuple[int, ...] | None) -> Job | None:
         job = self._instance.job(path[0]) if path else None

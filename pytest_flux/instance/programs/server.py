@@ -7,8 +7,8 @@ from collections.abc import Callable
 from contextlib import closing, suppress
 from typing import Any
 
-from pytest_flux.system.sockets import AF_UNIX, SOCK_STREAM, accept, socket
-from pytest_flux.system.unpatched import _thread, os
+from pytest_flux.system.sockets import AF_UNIX, SOCK_STREAM, accept, socket, socketpair
+from pytest_flux.system.unpatched import _thread, os, select
 
 _BACKLOG = 4096
 
@@ -23,7 +23,6 @@ class Server:
     def __init__(self, path: str, answer: Callable[..., Any]) -> None:
         self._path = path
         self._answer = answer
-        self._is_closing = False
         self._listener = socket(AF_UNIX, SOCK_STREAM)
         try:
             self._listener.bind(path)
@@ -33,18 +32,21 @@ class Server:
             raise
         self._accepting = _thread.allocate_lock()
         self._accepting.acquire()
-        _thread.start_new_thread(self._accept, ())
+        # Closing a socket does not wake a thread that waits for it, so the thread also watches this pair.
+        self._control, other_end = socketpair()
+        _thread.start_new_thread(self._accept, (other_end,))
 
-    def _accept(self) -> None:
+    def _accept(self, control: socket) -> None:
+        poll = select.poll()
+        for each in (control, self._listener):
+            poll.register(each, select.POLLIN)
         try:
-            with closing(self._listener), suppress(OSError):
-                while True:
-                    connection = accept(self._listener)
-                    if self._is_closing:
-                        connection.close()
-                        return
-                    _thread.start_new_thread(self._serve, (connection,))
+            with suppress(OSError):
+                while control.fileno() not in dict(poll.poll()):
+                    _thread.start_new_thread(self._serve, (accept(self._listener),))
         finally:
+            self._listener.close()
+            control.close()
             self._accepting.release()
 
     def _serve(self, connection: socket) -> None:
@@ -55,9 +57,9 @@ class Server:
 
     def close(self) -> None:
         """Stop accepting requests, and remove the socket."""
-        self._is_closing = True
-        # Closing a socket does not wake a thread that waits in accept(), but a connection does.
-        with closing(socket(AF_UNIX, SOCK_STREAM)) as visitor, suppress(OSError):
-            visitor.connect(self._path)
+        with closing(self._control):
+            with suppress(OSError):
+                self._control.sendall(b"\0")
             self._accepting.acquire()
+        with suppress(FileNotFoundError):
             os.unlink(self._path)

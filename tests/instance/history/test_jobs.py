@@ -105,6 +105,21 @@ def test_inner_jobs_that_were_purged_or_lost(tmp_path):
         assert "0123456789" in verbose.story()
         with pytest.raises(pytest_flux.FluxError, match="were not archived: its instance was killed"):
             _ = killed.jobs
+        assert flux.jobs.summary().endswith("    inner jobs: not archived\n")
+
+
+@pytest.mark.slow
+def test_inner_jobs_of_a_batch_job_that_times_out_or_is_canceled(tmp_path):
+    with pytest_flux.start(broker="embedded", clock="manual", conf=FAKE) as flux:
+        solver = flux.program("solver", takes="9h")
+        flux.run("for t in 1h 5h; do flux batch -N1 -t$t --wrap flux run solver; done", cwd=tmp_path, check=True)
+        short, long = flux.jobs
+        flux.clock.run_until(lambda: short.state == "INACTIVE")
+        long.cancel()
+        with flux.clock.follow():
+            assert [job.status for job in flux.wait_all()] == ["TIMEOUT", "CANCELED"]
+        assert {call.job for call in solver.calls} == {*short.jobs, *long.jobs}
+        assert [job.state for job in short.jobs + long.jobs] == ["INACTIVE", "INACTIVE"]
 
 
 @pytest.mark.parametrize(

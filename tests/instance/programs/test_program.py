@@ -107,6 +107,15 @@ def test_an_exception_in_a_function_is_raised_at_the_end():
     assert "ZeroDivisionError" in done.stderr
 
 
+def test_the_instance_exits_before_the_program_is_removed(flux):
+    flux.program("solver")
+    flux.run("flux shutdown")
+    flux.brokers[0].wait()
+    shutil.rmtree(flux.rundir, ignore_errors=True)
+    flux.kill()
+    assert "program-" not in os.environ["PATH"]
+
+
 def test_a_file_that_cannot_be_written(flux, tmp_path):
     (tmp_path / "out").mkdir()
     flux.program("writer", writes={"out": ""})
