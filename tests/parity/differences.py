@@ -299,7 +299,6 @@ DIFFERENCES = {
     "submission plugins": Difference(
         STRICT,
         "Submission plugins need the `bindings` extra.",
-        lost="t2717 8,13",
         since="0.77",
     ),
     "a start without a shell": Difference(

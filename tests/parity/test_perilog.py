@@ -101,14 +101,14 @@ def test_failed_epilog_does_not_fail_the_job(instance: FluxInstance, configure: 
 
 def test_cancel_stops_the_prolog(instance: FluxInstance, configure: Configure, tmp_path: Path) -> None:
     os.mkfifo(tmp_path / "started")
-    configure(prolog=script(f"echo >{tmp_path}/started; exec sleep 1000"))
+    configure(prolog=script(f"echo >{tmp_path}/started; exec sleep 1000"), epilog=script("true"))
     job = instance.submit(["true"])
     (tmp_path / "started").read_text()
     [running] = instance.rpc("job-manager.jobtap-query", {"name": "perilog.so"})["procs"].values()
     assert (running["name"], running["state"], running["active"]) == ("prolog", "running", 1)
     job.cancel()
     events = events_after_alloc(instance, job)
-    assert names(events) == "prolog-start exception prolog-finish free clean"
+    assert names(events) == "prolog-start exception epilog-start prolog-finish epilog-finish free clean"
     assert context(events, "prolog-finish")["status"] == 15
     assert drained(instance) == {}
 

@@ -166,7 +166,7 @@ def _try_site_plugins(name: str, arguments: Sequence[str]) -> None:
     from pytest_flux.system import cli_plugins
 
     plugins = cli_plugins.find_cli_plugins(os.environ) if name in cli_plugins.COMMANDS else []
-    if plugins and cli_plugins.has_bindings():
+    if (plugins or (name in cli_plugins.COMMANDS and "--list-plugins" in arguments)) and cli_plugins.has_bindings():
         _complain(become_python([os.path.join(os.path.dirname(_PY_RUNNER), "submit-with-plugins"), name, *arguments]))
     elif plugins:
         _complain(f"{plugins[0]} is not loaded: submission plugins need pip install 'pytest-flux[bindings]'")

@@ -179,10 +179,11 @@ class Perilog:
         epilog = self.config.epilog if name == "prolog" and (run.status or run.state != "running") else None
         if epilog is not None:
             # The job will have no ``finish`` event, but the epilog must undo what the prolog has done. In flux-core
-            # 0.88, the job does not wait for this epilog, and so never logs its end.
+            # 0.88, a job that is still in RUN does not wait for this epilog, and so never logs its end.
+            is_awaited = job.state != RUN
             self._post(job, "epilog", "start")
-            job.perilogs -= 1
-            self._start(job, epilog, is_awaited=False)
+            job.perilogs -= not is_awaited
+            self._start(job, epilog, is_awaited=is_awaited)
         if not run.is_awaited:
             return
         if run.is_abandoned or (run.status and run.state != "canceled"):
