@@ -83,12 +83,20 @@ def _copy_modules() -> dict[str, ModuleType]:
     popen = copies["subprocess"].Popen
     methods = {key: rebind(value) for key, value in vars(popen).items() if isinstance(value, FunctionType)}
     vars(copies["subprocess"])["Popen"] = type("Popen", (popen,), methods)
-    for name in _CLOCKS:
-        vars(copies["time"])[name] = _escape_time_machine(name, getattr(copies["time"], name))
-    vars(copies["select"])["poll"] = _yield_to_greenlets(copies["select"].poll)
     _follow_environ(originals["os"], copies["os"])
     _follow_tempdir(originals["tempfile"], copies["tempfile"], copies["posixpath"].isdir)
+    _close_gaps(copies)
     return copies
+
+
+def _close_gaps(copies: dict[str, ModuleType]) -> None:
+    """Replace the few functions for which a copy is not enough."""
+    for name in _CLOCKS:
+        vars(copies["time"])[name] = _escape_time_machine(name, getattr(copies["time"], name))
+    vars(copies["subprocess"])["_time"] = copies["time"].monotonic
+    # tempfile's own source of names is an object that calls the real os.getpid().
+    vars(copies["tempfile"])["_get_candidate_names"] = lambda: iter(lambda: copies["os"].urandom(4).hex(), None)
+    vars(copies["select"])["poll"] = _yield_to_greenlets(copies["select"].poll)
 
 
 def _escape_time_machine(name: str, read: Callable[[], float]) -> Callable[[], float]:

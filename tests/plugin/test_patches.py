@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import importlib.util
+import os
 import re
 import sys
 from pathlib import Path
@@ -63,8 +64,6 @@ PATCHES = {
     """,
 }
 """The body of a fixture that patches, by the module that it needs."""
-
-PLUGINS = {"pyfakefs": ["-p", "fakefs"], "pytest_subprocess": ["-p", "pytest-subprocess"]}
 
 CONFTEST = """
 import importlib, sys
@@ -131,6 +130,14 @@ def test_report(flux_instance):
 """
 
 
+@pytest.fixture
+def pytester(pytester, monkeypatch):
+    """Inner sessions load the two plugins whose fixtures they use."""
+    options = os.environ["PYTEST_ADDOPTS"]
+    monkeypatch.setenv("PYTEST_ADDOPTS", re.sub(r"-p no:(fakefs|pytest-subprocess)", "", options))
+    return pytester
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("order", ["patch, flux_instance", "flux_instance, patch"], ids=["before", "after"])
 @pytest.mark.parametrize("name", PATCHES)
@@ -139,7 +146,7 @@ def test_patch(pytester, name, order):
     pytester.makeconftest(CONFTEST.format(patch=PATCHES[name], order=order))
     pytester.makepyfile(test_it=TESTS)
     # A fresh interpreter, so that the plugin's lazy imports happen while the patches are in place.
-    result = pytester.runpytest_subprocess("--flux-broker=embedded", *PLUGINS.get(name, ()), timeout=100)
+    result = pytester.runpytest_subprocess("--flux-broker=embedded", timeout=100)
     result.assert_outcomes(passed=5, failed=1)
     result.stdout.fnmatch_lines(["E *exit code 3> == 0", "oh 42", "FAILED test_it.py::test_report*"])
 
@@ -182,4 +189,4 @@ def test_the_bindings_are_found_under_pyfakefs(pytester):
     if importlib.util.find_spec("flux") is None:
         pytest.skip("flux-python is not installed")
     pytester.makepyfile("def test_it(fs, flux_instance): assert flux_instance.handle().attr_get('size') == '1'")
-    pytester.runpytest_subprocess("--flux-broker=embedded", "-p", "fakefs").assert_outcomes(passed=1)
+    pytester.runpytest_subprocess("--flux-broker=embedded").assert_outcomes(passed=1)
