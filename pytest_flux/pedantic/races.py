@@ -112,6 +112,8 @@ class Races:
     def _window_for(self, step: str, job_id: int) -> Window | None:
         windows = self._windows
         if step in (SERVICES, GROUPS):
+            # Each change of a group is a new race.
+            windows.close(step)
             return windows.open(step)
         if step == SCHEDULE or not self._is_running:
             return windows.get(step)

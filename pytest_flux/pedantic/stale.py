@@ -54,7 +54,7 @@ class StaleKvs:
 
     def _origin(self, message: Message) -> str:
         """The uuid of the broker at which a request was made; empty for rank 0."""
-        routes = message.routes or ()
+        routes = message.routes or []
         is_remote = len(routes) > 1 and self._router.routes.get(routes[-1]) in self._router.peers.values()
         return routes[1] if is_remote else ""
 

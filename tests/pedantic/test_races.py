@@ -164,9 +164,10 @@ def members_after_join(flux, directory, correct):
     group = {"name": f"group{next(_serial)}"}
     flux.rpc("groups.join", group).get()
     members = flux.rpc("groups.get", group, streaming=correct)
-    while correct and not members.get()["members"]:
-        pass
-    return correct or members.get()["members"] == "0"
+    found = members.get()["members"]
+    if correct:
+        found = found or members.get()["members"]
+    return found == "0"
 
 
 @race("nested services are up at once")
