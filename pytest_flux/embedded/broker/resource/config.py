@@ -227,7 +227,7 @@ def _fake_resources(table: dict[str, Any] | None) -> ResourceSet | None:
     table.pop("start-queues", None)
     kinds = table.get("kinds", [table])
     if not isinstance(kinds, list) or not kinds or ("kinds" in table and len(table) > 1):
-        raise ProtocolError("[fake-resources] kinds must be a list of tables, beside which nothing else may stand")
+        raise ProtocolError("[fake-resources] kinds must be a list of tables, and excludes the other keys")
     nodes: dict[int, Node] = {}
     properties: dict[str, list[range]] = {}
     bits = Budget("bits of fake resources", MAX_RESOURCE_BITS)
@@ -264,7 +264,7 @@ def _add_fake_nodes(kind: object, nodes: dict[int, Node], bits: Budget) -> tuple
     unknown = sorted(kind.keys() - _FAKE_KINDS)
     if unknown:
         known = ", ".join(sorted(_FAKE_KINDS))
-        raise ProtocolError(f"[fake-resources] unknown key '{unknown[0]}': known are {known}")
+        raise ProtocolError(f"[fake-resources] unknown key '{unknown[0]}': valid keys: {known}")
     count, cores, gpus = (
         _count(kind, key, default, least, most)
         for key, default, least, most in (
@@ -308,5 +308,5 @@ def _node_of_topology(path: object) -> Node:
 def _count(table: dict[str, Any], key: str, default: int, least: int, most: int) -> int:
     value = table.get(key, default)
     if not isinstance(value, int) or isinstance(value, bool) or not least <= value <= most:
-        raise ProtocolError(f"[fake-resources] {key} must be a number from {least} to {most}")
+        raise ProtocolError(f"[fake-resources] {key} must be a number from {least} to {most}, got {value!r}"[:200])
     return value
