@@ -38,13 +38,13 @@ def link(directory: str, target: str | None) -> None:
     path = os.path.join(directory, "flux")
     real = installed_flux(os.environ)
     if real is not None:
-        raise LaunchError(f"--link={directory}: {path} would hide {real}, which is that of an installed Flux")
+        raise LaunchError(f"--link={directory}: {path} would hide the installed Flux at {real}")
     preamble = _START.format(libexec=ascii(os.path.dirname(EMBEDDED_BROKER)))
     if target is not None:
         preamble += _OTHERS.format(uri=ascii(_uri_of(target)))
     try:
         if os.path.lexists(path) and not is_flux_script(path):
-            raise LaunchError(f"--link={directory}: {path} exists, and is not ours")
+            raise LaunchError(f"--link={directory}: {path} exists and was not created by --link; remove it first")
         os.makedirs(directory, exist_ok=True)
         write_script(path, flux_script(sys.executable, preamble))
     except OSError as error:
@@ -71,10 +71,10 @@ def install_bindings() -> None:
     """
     directory = python_path.installed_files(os.environ)
     if os.path.isdir(directory):
-        print(f"{directory} has flux-python {python_path.FLUX_PYTHON} already; remove it to install it anew")
+        print(f"flux-python {python_path.FLUX_PYTHON} is already in {directory}; remove it to reinstall")
         return
     temporary = f"{directory}.{os.getpid()}"
-    print(f"the Python files of flux-python {python_path.FLUX_PYTHON}, from its wheel for {_PLATFORM}:", flush=True)
+    print(f"Installing the Python files of flux-python {python_path.FLUX_PYTHON} ({_PLATFORM}):", flush=True)
     try:
         os.makedirs(os.path.dirname(directory), exist_ok=True)
         _install_newest_wheel(temporary)
@@ -84,10 +84,10 @@ def install_bindings() -> None:
         raise LaunchError(f"--install-bindings: {error.filename}: {error.strerror}") from None
     finally:
         shutil.rmtree(temporary, ignore_errors=True)
-    print(f"They are in {directory}, which embedded instances and --flux-bindings use from now on.")
+    print(f"Installed in {directory}. Embedded instances and --flux-bindings will use this directory.")
     lacking = _lacking()
     if lacking:
-        print(f"They need {' and '.join(lacking)}, too: pip install 'pytest-flux[bindings]'")
+        print(f"The bindings also need {' and '.join(lacking)}: pip install 'pytest-flux[bindings]'")
 
 
 def _install_newest_wheel(directory: str) -> None:
@@ -106,7 +106,7 @@ def _install_newest_wheel(directory: str) -> None:
         if "No matching distribution found" not in done.stderr:
             break
     sys.stderr.write(done.stderr)
-    raise LaunchError(f"--install-bindings: pip ended with exit code {done.returncode}")
+    raise LaunchError(f"--install-bindings: pip failed with exit code {done.returncode}")
 
 
 def _lacking() -> list[str]:

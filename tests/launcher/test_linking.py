@@ -119,7 +119,7 @@ def test_it_does_not_hide_an_installed_flux(machine: Machine) -> None:
         program.chmod(0o755)
     done = machine.flux_start(f"--link={machine.bin}", PATH=f"{flux.parent}:/usr/bin:/bin")
     assert done.returncode == 1
-    text = f"{machine.bin}/flux would hide {flux}, which is that of an installed Flux"
+    text = f"{machine.bin}/flux would hide the installed Flux at {flux}"
     assert done.stderr == f"flux-start: --link={machine.bin}: {text}\n"
     assert not machine.bin.exists()
 
@@ -181,5 +181,5 @@ def test_bindings_from_the_wheel_of_another_platform(machine: Machine) -> None:
 def test_bindings_that_pip_does_not_find(machine: Machine) -> None:
     done = machine.flux_start("--install-bindings", PIP_NO_INDEX="1")
     assert done.returncode == 1
-    assert done.stderr.splitlines()[-1] == "flux-start: --install-bindings: pip ended with exit code 1"
+    assert done.stderr.splitlines()[-1] == "flux-start: --install-bindings: pip failed with exit code 1"
     assert os.listdir(machine.home / ".local/share/pytest-flux") == []
