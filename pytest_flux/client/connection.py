@@ -15,9 +15,11 @@ from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.message import (
     FLAG_NORESPONSE,
     NODEID_ANY,
+    REQUEST,
     ROLE_NONE,
     USERID_UNKNOWN,
     Message,
+    encode_frame,
     encode_json,
 )
 from pytest_flux.system import waiting
@@ -93,10 +95,26 @@ def connect(uri: str) -> socket:
             if retries <= 0:
                 raise OSError(error.errno or errno.EIO, error.strerror, uri) from None
         else:
+            if "PYTEST_FLUX_CLOCK" in os.environ:
+                _introduce(sock)
             return sock
         retries -= 1
         waiting.sleep(delay)
         delay = min(delay * 2, _LONGEST_DELAY)
+
+
+def _introduce(sock: socket) -> None:
+    """Send our process id, which a broker with a virtual clock needs to see that we are waiting for it.
+
+    The broker cannot always ask the socket: not on every OS, and not behind `flux proxy`.
+    """
+    payload = encode_json({"pid": os.getpid()})
+    message = Message(REQUEST, "connector-local.pid", payload, flags=FLAG_NORESPONSE, aux1=NODEID_ANY, routes=[])
+    try:
+        sock.sendall(encode_frame(message))
+    except OSError:
+        # The caller finds out when it reads the greeting.
+        return
 
 
 def _retry_count() -> int:

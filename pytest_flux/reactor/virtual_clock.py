@@ -1,17 +1,14 @@
-"""A clock that stands still until somebody moves it.
+"""A clock that stands still until it is moved.
 
-Time is a whole number of microseconds, because ``advance(a); advance(b)`` must end at the same moment as ``advance(a
-+ b)``, to the last digit in an event log. Sums of floats would differ. So the timers here count microseconds since
-the start, not seconds.
+Time is an integer number of microseconds since the start, because ``advance(a); advance(b)`` must produce the same
+event logs as ``advance(a + b)``, and sums of floats would differ in the last digit.
 
-When time moves, it stops at each moment at which a timer is due: each callback sees the time at which it was due.
-Timers with a period are different. In a month that a test skips, a heartbeat every two seconds would be due 1.3
-million times, to no effect. So if a move skips several periods of a timer, the timer is due only at the last of them.
-``due`` ignores timers with a period: nobody moves time in order to reach a heartbeat.
+A move stops at every timer that is due, so each callback sees its own time. Periodic timers are the exception: a
+skipped month would contain 1.3 million heartbeats, so only the last period of a move fires. For the same reason,
+``due`` ignores periodic timers.
 
-The clock can also run at the pace of the system's clock (``run``), from the moment at which it stands. ``base`` is
-the real time at which the clock started to run. Brokers of one host share the system's monotonic clock, so brokers
-with the same ``state`` agree to the microsecond.
+After ``run``, the clock advances at the speed of the system's monotonic clock. All brokers are on one host and share
+that clock, so brokers with the same ``state`` agree to the microsecond.
 """
 
 from __future__ import annotations
@@ -83,8 +80,8 @@ class VirtualClock(Clock):
     def follow(self, moment: int, base: int | None) -> None:
         """Copy the state of another broker's clock.
 
-        If the other clock has stopped and this clock still runs, this clock is set back: it has run on while the news
-        of the stop was on its way.
+        If the other clock has stopped and this clock still runs, this clock is set back: it kept running while the
+        message was in transit.
         """
         if base is not None or self._base is not None:
             self._now = self._goal = moment

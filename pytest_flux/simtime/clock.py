@@ -8,8 +8,8 @@ from contextlib import contextmanager
 from datetime import datetime, timedelta, timezone
 from typing import TYPE_CHECKING, Any
 
-from pytest_flux.protocol.duration import parse_duration
-from pytest_flux.protocol.errors import FluxError, ProtocolError
+from pytest_flux.client.timeouts import to_seconds
+from pytest_flux.protocol.errors import FluxError
 from pytest_flux.simtime.pace import Pace, describe
 from pytest_flux.system import waiting
 from pytest_flux.system.activity import RESTING, Activity
@@ -19,25 +19,25 @@ if TYPE_CHECKING:
     from pytest_flux.client import Flux, Rpc
 
 _SHORT = 1.0
-"""The time, in seconds, within which a healthy instance answers a request about its clock."""
+"""Seconds within which a healthy instance answers a request about its clock."""
 
 Delay = float | str | timedelta
 """A delay: seconds, a Flux Standard Duration such as "8h" (RFC 23), or a timedelta."""
 
 
 on_time: list[Callable[[float], None]] = []
-"""Functions that get the time of an instance whenever the instance reports it to this process."""
+"""Callbacks that receive the time whenever an instance reports it to this process."""
 
 
 class ClockError(Exception):
-    """Time cannot be moved, or not as far as requested. The text gives the reason."""
+    """The clock cannot be moved as far as requested."""
 
 
 class InstanceClock:
-    """The time of one instance. It stands still until you move it (``manual``), or jumps by itself (``auto``).
+    """The virtual clock of an instance. It stands still until you move it (``manual``) or jumps by itself (``auto``).
 
-    Methods that move time return only when everything that became due has happened, on all ranks, with all its
-    consequences. So the next line of the test need not wait. ``timeout`` is in real seconds.
+    Methods that move time return once everything that became due has happened, on all ranks and with all its
+    consequences, so the test does not have to wait afterwards.
     """
 
     def __init__(self, connect: Callable[[], Flux], timeout: float) -> None:
@@ -51,7 +51,7 @@ class InstanceClock:
 
     @property
     def mode(self) -> str:
-        """The mode of the clock, ``manual`` or ``auto``. It can be changed."""
+        """The mode of the clock, ``manual`` or ``auto``. Assign to it to change the mode."""
         return str(self._ask("now")["mode"])
 
     @mode.setter
@@ -67,15 +67,15 @@ class InstanceClock:
         return self._see(self._ask("now"))
 
     def advance(self, delay: Delay) -> datetime:
-        """Let time pass: seconds, a duration such as ``"8h"`` (RFC 23), or a timedelta. Return the new time."""
+        """Move the clock forward by seconds, a duration such as ``"8h"`` or a timedelta, and return the new time."""
         return self._see(self._ask("advance", {"seconds": seconds_of(delay)}))
 
     def advance_to(self, moment: datetime) -> datetime:
-        """Let time pass until ``moment``, which must have a time zone. Raises ClockError if it is in the past."""
+        """Move the clock to ``moment``, which must have a time zone. Raises ClockError if it is in the past."""
         return self._see(self._ask("advance", {"to": _timestamp(moment)}))
 
     def next_event(self) -> datetime | None:
-        """When the next timer of the instance is due; None if there is none. Timers of heartbeats do not count.
+        """Return the time of the instance's next timer, ignoring heartbeats, or None if there is none.
 
         If it is due after the year 9999, where Python's dates end, this is ``datetime.max``, in UTC.
         """
@@ -166,41 +166,34 @@ class InstanceClock:
 
     def _describe_wait(self, flux: Flux) -> str:
         """Describe why time has not moved."""
-        text = f"the instance has not come to rest within {self._timeout:g} s"
+        text = f"the instance did not become idle within {self._timeout:g} s"
         try:
             state = flux.rpc("clock.now", nodeid=0).get(_SHORT)
         except TimeoutError:
             return f"{text}: rank 0 does not respond"
         if state["waiting"]:
             ranks = ", ".join(map(str, state["waiting"]))
-            text += f": rank {ranks}, or one below, does not respond or is busy"
+            text += f": rank {ranks} or one of its descendants is busy or does not respond"
         elif state["nested"]:
             text += ": a nested instance does not respond or is busy"
         elif state["unsettled"]:
             text += ": a job is being started or killed"
         else:
-            text += ": more was due than it could do"
-        return f"{text}; time has come to {self._see(state)}"
+            text += ": too many events were due"
+        return f"{text}; the clock has reached {self._see(state)}"
 
 
 def seconds_of(delay: Delay) -> float:
     """Convert a delay to seconds. Raises ValueError if it is negative, infinite or malformed."""
-    if isinstance(delay, timedelta):
-        seconds = delay.total_seconds()
-    elif isinstance(delay, str):
-        try:
-            # Flux reads an empty text as 0. We replace it by a malformed one, to get an error.
-            seconds = parse_duration(delay or "nothing")
-        except ProtocolError:
-            raise ValueError(f"{delay!r}: a duration is expected, as '90s', '8h' or '7d'") from None
-    elif isinstance(delay, (int, float)):
-        seconds = float(delay)
-    else:
-        raise TypeError(f"{delay!r}: seconds, a duration as '8h', or a timedelta is expected")
-    if seconds < 0:
-        raise ValueError(f"{delay!r}: time does not go back")
-    if not math.isfinite(seconds):
-        raise ValueError(f"{delay!r}: a finite number of seconds is expected")
+    problem = f"invalid duration {delay!r}: expected seconds, a string such as '8h', or a timedelta"
+    if not isinstance(delay, (int, float, str, timedelta)):
+        raise TypeError(problem)
+    try:
+        seconds = float(to_seconds(delay))
+    except ValueError:
+        raise ValueError(problem) from None
+    if not 0 <= seconds < math.inf:
+        raise ValueError(f"invalid duration {delay!r}: expected a finite number of seconds >= 0")
     return seconds
 
 
@@ -219,7 +212,7 @@ def _moment(timestamp: float) -> datetime:
 
 def _timestamp(moment: datetime) -> float:
     if not isinstance(moment, datetime):
-        raise TypeError(f"{moment!r}: a datetime with a time zone is expected")
+        raise TypeError(f"expected a datetime with a time zone, got {moment!r}")
     if moment.tzinfo is None:
-        raise ValueError(f"{moment}: a datetime with a time zone is expected, as {moment}+00:00")
+        raise ValueError(f"expected a datetime with a time zone, got {moment}; pass tzinfo=timezone.utc")
     return moment.timestamp()

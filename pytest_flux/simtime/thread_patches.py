@@ -66,7 +66,12 @@ class _Waiter:
                 # The lock stays locked: the waiting thread has it now.
                 self._is_awaited = False
                 self._follower.note_event()
-                self._follower.wake(self._thread)
+                if here.thread is not None and here.thread.is_executor and not self._follower.is_over:
+                    # Wake the thread once the executor has handled all events of this moment. Otherwise it would
+                    # depend on the OS which futures the thread sees as done.
+                    self._thread.deadline = self._follower.now
+                else:
+                    self._follower.wake(self._thread)
             else:
                 self._is_locked = False
 
@@ -99,6 +104,9 @@ def _start_thread(self: threading.Thread) -> None:
         here.thread = thread
         thread.attach()
         try:
+            if thread.is_executor:
+                # Let the other threads go first, so that its first poll does not race with their submissions.
+                follower.sleep(thread, 0)
             run()
         finally:
             thread.done.set()

@@ -97,11 +97,7 @@ def peer_credentials(connection: socket) -> tuple[int, int]:
         return uid, pid
     # macOS and the BSDs: struct xucred {u_int version; uid_t uid; ...}, level SOL_LOCAL = 0, LOCAL_PEERCRED = 1.
     _, uid = struct.unpack("=II", connection.getsockopt(0, 1, 76)[:8])
-    try:
-        # LOCAL_PEERPID = 2, which only macOS has.
-        return uid, connection.getsockopt(0, 2)
-    except OSError:
-        return uid, 0
+    return uid, 0
 
 
 def send_descriptors(connection: socket, data: bytes | memoryview, descriptors: Sequence[int]) -> int:

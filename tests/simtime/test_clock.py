@@ -63,11 +63,11 @@ def test_rank_0_that_hangs(instance: FluxInstance) -> None:
 
 def test_mistakes(instance: FluxInstance) -> None:
     for wrong in ("2030-01-01", date(2030, 1, 1), 5, None):
-        with pytest.raises(TypeError, match="a datetime with a time zone is expected"):
+        with pytest.raises(TypeError, match="expected a datetime with a time zone"):
             instance.clock.advance_to(wrong)  # type: ignore[arg-type]
-    with pytest.raises(TypeError, match="seconds, a duration as '8h', or a timedelta is expected"):
+    with pytest.raises(TypeError, match="invalid duration None: expected seconds"):
         instance.clock.advance(None)  # type: ignore[arg-type]
-    with pytest.raises(ValueError, match="'': a duration is expected"):
+    with pytest.raises(ValueError, match="invalid duration '': expected seconds"):
         instance.clock.advance("")
     now = instance.clock.now()
     with pytest.raises(ClockError, match=f"time does not go back: it is {now:%Y-%m-%dT%H:%M:%S}"):

@@ -215,6 +215,24 @@ def test_an_auto_clock_waits_for_the_test():
         assert job.wait() == 0
 
 
+def test_flux_executor_does_not_race_with_the_test():
+    with start(broker="embedded", clock="manual", conf={"exec": {"mock": "1h"}}) as flux, flux.environ():
+        job, handled = pytest.importorskip("flux.job"), []
+        spec = job.JobspecV1.from_command(["work"])
+        with flux.clock.follow(), job.FluxExecutor() as executor:
+            begin = time.time()
+            # Give the executor's thread the chance to poll before the first submission.
+            select.select([], [], [], 0.02)
+            future = executor.submit(spec)
+            future.add_done_callback(lambda _: handled.append(select.select([], [], [], 0.02)))
+            future.result()
+            assert handled
+            assert time.time() - begin == 3600
+    # Close the executor's connection.
+    executor = future = None
+    gc.collect()
+
+
 def test_the_idle_polls_of_flux_executor_are_skipped():
     """A month has 26 million of them. A job that a callback submits must still start on time."""
     conf = {"exec": {"mock": "30d"}}

@@ -83,7 +83,7 @@ class ClockService(Service):
         else:
             seconds = request.field("seconds", float)
             if not 0 <= seconds <= LAST_DATE:
-                raise FluxError(errno.EINVAL, f"cannot advance by {seconds} seconds")
+                raise FluxError(errno.EINVAL, f"cannot advance the clock by {seconds} seconds")
             # Use a relative goal, so that the requests of two clients add up: the clock moves by the sum of both.
             return self._add(request, None, by=round(seconds * MICROSECONDS))
         if goal < clock.state[0]:

@@ -134,7 +134,7 @@ class LocalConnector:
         self._intercepted = {
             "connector-local.disconnect-all": self._disconnect_all,
             reporter.TOPIC: self._report_leniency,
-            "connector-local.relay": self._relay,
+            "connector-local.pid": self._set_pid,
             "connector-local.slow": self._slow,
             "connector-local.spare": self._spare,
             "event.subscribe": self._subscribe,
@@ -304,8 +304,8 @@ class LocalConnector:
         _check_owner(request)
         reporter.answer(request)
 
-    def _relay(self, client: Client, request: Request) -> None:
-        """``connector-local.relay {pid}``: our `flux proxy` names the process whose messages it passes on."""
+    def _set_pid(self, client: Client, request: Request) -> None:
+        """``connector-local.pid {pid}``: our clients send their process id if the clock is virtual."""
         _check_owner(request)
         client.connection.pid = request.field("pid", int)
 

@@ -6,7 +6,7 @@ import os
 import signal
 import sys
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 
 from pytest_flux.client import Flux
 from pytest_flux.client.connection import connect, relay
@@ -15,9 +15,7 @@ from pytest_flux.embedded.commands.argument_values import positional
 from pytest_flux.embedded.commands.arguments import ArgumentCommand
 from pytest_flux.embedded.commands.command import Command, CommandError, Context, reason
 from pytest_flux.protocol.errors import FluxError
-from pytest_flux.protocol.message import FLAG_NORESPONSE, NODEID_ANY, REQUEST, Message, encode_frame, encode_json
 from pytest_flux.protocol.options import Option
-from pytest_flux.system.sockets import peer_credentials
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -165,12 +163,6 @@ def _serve_client(client: socket, uri: str) -> None:
     except (OSError, ValueError):
         client.close()
         return
-    if "PYTEST_FLUX_CLOCK" in os.environ:
-        # Virtual time only jumps if the broker knows which process is waiting for it.
-        payload = encode_json({"pid": peer_credentials(client)[1]})
-        header = Message(REQUEST, "connector-local.relay", payload, flags=FLAG_NORESPONSE, aux1=NODEID_ANY, routes=[])
-        with suppress(OSError):
-            broker.sendall(encode_frame(header))
     relay([(client.fileno(), broker.fileno()), (broker.fileno(), client.fileno())])
     broker.close()
     client.close()

@@ -151,9 +151,9 @@ def test_wrong_requests(single: FluxInstance) -> None:
         single.clock.advance_to(START - timedelta(days=1))
     with pytest.raises(ValueError, match="time zone"):
         single.clock.advance_to(datetime(2100, 1, 1))  # noqa: DTZ001
-    with pytest.raises(ValueError, match="a duration is expected"):
+    with pytest.raises(ValueError, match="invalid duration 'soon'"):
         single.clock.advance("soon")
-    with pytest.raises(ValueError, match="does not go back"):
+    with pytest.raises(ValueError, match=">= 0"):
         single.clock.advance(-1)
     for endless in (math.inf, math.nan, "infinity"):
         with pytest.raises(ValueError, match="finite"):
@@ -336,7 +336,7 @@ def test_a_rank_that_dies_or_is_stopped() -> None:
         instance.clock.advance("1h")
         assert instance.clock.now() == START + timedelta(hours=1)
         instance.brokers[1].stop()
-        with pytest.raises(TimeoutError, match="rank 1, or one below, does not respond"):
+        with pytest.raises(TimeoutError, match="rank 1 or one of its descendants is busy or does not respond"):
             instance.clock.advance("1h")
         instance.brokers[1].cont()
         assert instance.clock.next_event() is None
