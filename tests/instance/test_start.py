@@ -92,7 +92,7 @@ with pytest_flux.start(broker="embedded") as flux:
     )
     assert done.returncode == 0, done.stderr
     assert done.stdout.splitlines() == [
-        "submit(): the working directory of this process has been deleted: give cwd=",
+        "submit(): the working directory of this process has been deleted; pass cwd=",
         "b'/\\n'",
     ]
 
