@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import argparse
 import collections
+import contextlib
 import itertools
 import json
 import random
@@ -93,8 +94,10 @@ class Run:
             self.observe(step)
         self.flux.rpc("job-manager.queue-start", {"all": True, "start": False})
         for job in (*self.waiting, *self.running):
-            job.cancel()
-        for job in self.jobs:
+            # The scheduler may still reject a job when the one before it is gone.
+            with contextlib.suppress(pytest_flux.FluxError):
+                self.flux.client.jobs.cancel(job)
+        for job in (*self.waiting, *self.running):
             job.wait()
         if self.drained is not None:
             self.toggle_drain()
@@ -111,7 +114,7 @@ class Run:
         elif 0.31 <= chance < 0.34:
             self.toggle_drain(pick % self.flux.size)
         else:
-            job = self.flux.submit_mock("100d", **keywords)
+            job = self.flux.submit_mock("100d", environment={}, **keywords)
             self.jobs.append(job)
             self.waiting.append(job)
             self.until(lambda: job.id in self.known() or job.state == "INACTIVE")
@@ -140,9 +143,9 @@ class Run:
             assert time.monotonic() < deadline, "the scheduler has not noticed a step"
             time.sleep(0.002)
 
-    def lists(self):
-        """The scheduler's running and waiting jobs, after enough round trips for a pass over all of them."""
-        for _ in range(2 * len(self.waiting) + 4):
+    def lists(self, rounds=1):
+        """The scheduler's running and waiting jobs, after some round trips to both of its modules."""
+        for _ in range(rounds):
             self.flux.rpc(f"{RESOURCE}.params")
             queues = self.flux.rpc(f"{QMANAGER}.stats-get")["queues"]
         running = [job for _, queue in sorted(queues.items()) for job in queue["scheduled_queues"]["running"]]
@@ -154,7 +157,8 @@ class Run:
         return running + waiting
 
     def observe(self, step):
-        running, waiting = self.lists()
+        # Fluxion's two modules exchange a message per job; the embedded scheduler finishes a pass before it answers.
+        running, waiting = self.lists(1 if self.flux.settings.broker == "embedded" else 2 * len(self.waiting) + 4)
         for job in [self.flux.job(jobid) for jobid in running]:
             if job in self.waiting:
                 selection = job.wait_event("alloc")["context"]["annotations"]["sched"]["selection_type"]
