@@ -89,6 +89,9 @@ DIFFERENCES = {
     "resources change under the scheduler": Difference(
         LENIENT, "`flux resource reload` works with sched-simple loaded.", "Fails."
     ),
+    "Fluxion has no resource graph": Difference(
+        STRICT, "With `scheduler=fluxion`, there are only nodes, cores and GPUs, and no `flux ion-resource`."
+    ),
     "jobtap plugins in C": Difference(
         STRICT, "Third-party jobtap plugins need an installed flux-core.", lost="t2290 28-31; t2800 96-98"
     ),

@@ -11,7 +11,8 @@ RECORDED = json.loads(Path(__file__).with_name("recorded.json").read_text())
 
 
 @pytest.mark.parametrize(
-    "name", [name if case_of(name)[1:] in POLICIES else pytest.param(name, marks=pytest.mark.slow) for name in RECORDED]
+    "name",
+    [name if case_of(name)[1:] in POLICIES else pytest.param(name, marks=pytest.mark.slow) for name in RECORDED],
 )
 def test_recorded_workload(name):
     assert list(play([case_of(name)], "embedded")) == [RECORDED[name]]
