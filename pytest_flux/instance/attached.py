@@ -108,7 +108,9 @@ class AttachedLifecycle(Lifecycle):
     def brokers(self) -> Sequence[BrokerHandle]:
         """The brokers, by rank. Raises InstanceError if the instance is not ours."""
         if not self.is_ours:
-            raise InstanceError(f"brokers of {self.uri}: this instance was not started for tests, and is left alone")
+            raise InstanceError(
+                f"brokers of {self.uri}: this instance was not started for tests, so its brokers cannot be controlled"
+            )
         return super().brokers
 
     def dead_brokers(self) -> dict[int, int]:

@@ -154,4 +154,4 @@ class Brokers(list[BrokerHandle]):
         except IndexError:
             raise IndexError(f"rank {rank} of an instance of {len(self)}") from None
         except TypeError:
-            raise TypeError(f"brokers[{rank!r}]: the number of a rank is expected, as in brokers[1]") from None
+            raise TypeError(f"brokers[{rank!r}]: expected a rank, as in brokers[1]") from None

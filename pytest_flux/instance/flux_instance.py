@@ -117,7 +117,7 @@ class FluxInstance(Hinting):
         def __setattr__(self, name: str, value: object) -> None:
             if name in NAMES:
                 how = f"@pytest.mark.flux({name}={value!r}), or flux_instance_factory({name}={value!r})"
-                raise AttributeError(f"{name}={value!r}: a setting is given before the start: {how}")
+                raise AttributeError(f"{name}={value!r}: settings cannot be changed on an instance; use {how}")
             object.__setattr__(self.lifecycle if name in MOVED_TO_LIFECYCLE else self, name, value)
 
     def __enter__(self) -> FluxInstance:
@@ -360,7 +360,7 @@ class FluxInstance(Hinting):
     def _name_rank(self, topic: str, rank: int, ask: Callable[[], _T]) -> _T:
         """Call ``ask``, which sends a request to ``rank``. If there is no such rank, the error says so."""
         if not isinstance(rank, int):
-            raise TypeError(f"rank={rank!r}: the number of a broker is expected, as in rank=1")
+            raise TypeError(f"rank={rank!r}: expected an integer, as in rank=1")
         if rank == NODEID_ANY or rank < self.size:
             return ask()
         return named(f"{topic}: rank {rank} of an instance of {self.size}", ask)
@@ -388,7 +388,7 @@ class FluxInstance(Hinting):
 
         if self.settings.clock is None and "clock.mode" not in self.client.lsattr():
             text = 'start it with clock="manual", as in @pytest.mark.flux(clock="manual")'
-            raise ClockError(f"this instance has the time of the system, which nobody can move: {text}")
+            raise ClockError(f"this instance uses the system clock, which cannot be moved; {text}")
         return InstanceClock(lambda: self.client, self.settings.timeout)
 
     @property
