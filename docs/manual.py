@@ -71,10 +71,7 @@ def _options() -> list[tuple[str, str]]:
         option = f"--flux-{setting.name.replace('_', '-')}"
         default = f" (default: {setting.default})" if setting.default else ""
         found.append((f"{option}={setting.metavar}" if setting.metavar else option, f"{setting.text}{default}."))
-    found += [
-        (f"--flux-{name}={metavar}", f"{text}; may be given again.")
-        for name, (metavar, text) in options.PAIRS.items()
-    ]
+    found += [(f"--flux-{name}={metavar}", f"{text}; repeatable.") for name, (metavar, text) in options.PAIRS.items()]
     found += [(f"--flux-{name.replace('_', '-')}", f"{text}.") for name, text in options.COMMANDS.items()]
     return [*found, ("--flux-sweep[=all]", f"{options.SWEEP}.")]
 

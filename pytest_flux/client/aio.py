@@ -174,7 +174,7 @@ class AsyncFlux:
         self.abort()
 
     def abort(self) -> None:
-        """Close the connection without waiting. This also works when no loop is running any more."""
+        """Close the connection immediately. This does not need a running event loop."""
         self._error = self._error or ConnectionError(errno.ENOTCONN, "the connection is closed", self.uri)
         if self._socket is None:
             return
@@ -204,11 +204,10 @@ class AsyncFlux:
     async def stream(
         self, topic: str, payload: Payload = None, *, nodeid: int = NODEID_ANY, cancel: str | None = None
     ) -> AsyncGenerator[dict[str, Any], None]:
-        """Send a request, and yield its answers until the stream ends.
+        """Send a request and yield its responses until the stream ends.
 
-        If the caller leaves the iteration, we ask the service to cancel the stream (RFC 6, "Cancellation"), by the
-        topic ``cancel`` or, without one, ``<service>.cancel``. Most of Flux's services do not support that: they
-        continue to send answers, which are dropped.
+        If you stop iterating early, a request is sent to ``cancel`` (default: ``<service>.cancel``). Most services do
+        not support cancellation; their remaining responses are discarded.
         """
         call = Call(topic, nodeid, streaming=True)
         try:
@@ -263,7 +262,7 @@ class AsyncFlux:
         raise LookupError(f"never {state}: {result.status}")
 
     async def so_far(self, jobid: JobId) -> JobResult:
-        """The present state and result of the job."""
+        """Return the job's current state and result without waiting."""
         result = JobResult(job_id(jobid))
         answer = await self.rpc("job-info.lookup", {"id": result.id, "keys": [MAIN], "flags": 0})
         for event in decode_eventlog(answer[MAIN]):
@@ -271,7 +270,7 @@ class AsyncFlux:
         return result
 
     async def result(self, jobid: JobId) -> JobResult:
-        """Wait until the job is inactive. Returns its result."""
+        """Wait for the job to finish and return its result."""
         result = JobResult(job_id(jobid))
         async with aclosing(self.watch(jobid)) as events:
             async for event in events:
@@ -279,7 +278,7 @@ class AsyncFlux:
         return result
 
     async def output(self, jobid: JobId) -> JobOutput:
-        """Wait until the job is inactive. Returns its output."""
+        """Wait for the job to finish and return its output."""
         await self.result(jobid)
         log = OutputLog()
         try:
@@ -366,7 +365,7 @@ class AsyncFlux:
             if data:
                 self._core.feed(data)
             else:
-                self._fail(ConnectionResetError(errno.ECONNRESET, "the broker has hung up", self.uri))
+                self._fail(ConnectionResetError(errno.ECONNRESET, "the broker closed the connection", self.uri))
         except BlockingIOError:
             pass
         except OSError as error:

@@ -64,7 +64,7 @@ def local_path(uri: str) -> str:
     """The path of the socket that ``uri`` names. Raises ValueError for any URI but ``local://PATH``."""
     path = uri[len(_LOCAL) :] if uri.startswith(_LOCAL) else ""
     if not path:
-        raise ValueError(f"cannot connect to {uri!r}: only local://PATH and ssh://HOST/PATH are understood")
+        raise ValueError(f"cannot connect to {uri!r}: expected local://PATH or ssh://HOST/PATH")
     if len(os.fsencode(path)) > _MAX_PATH:
         raise ValueError(f"cannot connect to {uri!r}: the path is longer than {_MAX_PATH} bytes")
     return path
@@ -126,7 +126,7 @@ def _retry_count() -> int:
     except ValueError:
         count = -1
     if count < 0:
-        raise ValueError(f"{RETRIES_VARIABLE}={text}: not a number of retries")
+        raise ValueError(f"{RETRIES_VARIABLE}={text}: expected a number of retries")
     return count
 
 
@@ -137,7 +137,7 @@ def _ssh_command(uri: str) -> list[str]:
     if not colon:
         host, port = place, ""
     if not slash or not path or not host or host.startswith("-") or (colon and not port.isdigit()):
-        raise ValueError(f"cannot connect to {uri!r}: it is not ssh://[USER@]HOST[:PORT]/PATH")
+        raise ValueError(f"cannot connect to {uri!r}: expected ssh://[USER@]HOST[:PORT]/PATH")
     ports = ["-p", port] if port else []
     program = os.environ.get(SSH_VARIABLE) or "ssh"
     remote = (os.environ.get(COMMAND_VARIABLE) or "flux").split()
@@ -218,7 +218,7 @@ if TYPE_CHECKING:
 
 _CHUNK = 1 << 16
 _MAX_WRITE = 1 << 20
-_HUNG_UP = "the broker has hung up"
+_HUNG_UP = "the broker closed the connection"
 
 
 class Connection:
@@ -301,7 +301,7 @@ class Connection:
         self.flush()
 
     def abandon(self, rpc: Rpc) -> None:
-        """Drop all responses of ``rpc``: those that have arrived, and those that are still to come."""
+        """Discard all current and future responses to ``rpc``."""
         self._core.abandon(rpc)
 
     def dispatch(self, timeout: Timeout | None = 0) -> None:
@@ -328,7 +328,7 @@ class Connection:
         """Wait until everything is sent. Responses that arrive meanwhile are kept. Raises TimeoutError."""
         waiting.before_request("")
         self._send()
-        self.wait_for(lambda: not self._core.output, self.timeout, "the broker has not taken all that was sent")
+        self.wait_for(lambda: not self._core.output, self.timeout, "the broker did not accept all pending data")
 
     def wait_for(self, is_done: Callable[[], bool], timeout: Timeout | None, complaint: str) -> None:
         """Send and receive until ``is_done()`` is true. Raises TimeoutError, whose text begins with ``complaint``."""
@@ -360,7 +360,7 @@ class Connection:
 
     def _refuse_if_interrupted(self) -> None:
         if self.interrupted:
-            text = "a signal handler has interrupted this connection by an exception: open a new one"
+            text = "a signal handler has interrupted this connection with an exception; open a new one"
             raise ConnectionAbortedError(errno.ECONNABORTED, text, self.uri)
 
     def _write(self) -> None:
@@ -415,12 +415,11 @@ class Connection:
 
 
 class Rpc(Call):
-    """A request, through which to read its responses.
+    """A pending request.
 
-    Without ``streaming`` there is one response, and every call of :meth:`get` returns it. With ``streaming``, each
-    call returns the next response, and iterating yields all responses until the stream ends. An error response raises
-    :class:`~pytest_flux.protocol.errors.FluxError`, and each further call raises it again. ``timeout``, in seconds,
-    is the limit of each wait that has no timeout of its own; None waits for ever.
+    :meth:`get` returns the response. For a ``streaming`` request, each call returns the next response, and iterating
+    yields them all. An error response raises :class:`~pytest_flux.FluxError` on this and every later call.
+    ``timeout`` is the default for each wait, in seconds; None waits forever.
     """
 
     __slots__ = ("_connection", "_last", "callback", "timeout")
@@ -441,31 +440,31 @@ class Rpc(Call):
         self._last: Message | None = None
 
     def get(self, timeout: Timeout | None = None) -> dict[str, Any]:
-        """The response's JSON object; empty if it has no payload.
+        """Return the response's JSON object, or an empty dict if it has no payload.
 
-        Raises FluxError if the response is an error, TimeoutError if none came, ConnectionError if the broker is
-        gone, ProtocolError if the payload is not a JSON object.
+        Raises FluxError for an error response, TimeoutError if no response arrives, ConnectionError if the broker is
+        gone, and ProtocolError if the payload is not a JSON object.
         """
         message = self.get_message(timeout)
         return message.json() if message.payload else {}
 
     def get_bytes(self, timeout: Timeout | None = None) -> bytes:
-        """The response's payload, unchanged; empty if there is none. Raises the same errors as :meth:`get`."""
+        """Return the raw payload, which may be empty. Raises the same errors as :meth:`get`."""
         return self.get_message(timeout).payload or b""
 
     def get_text(self, timeout: Timeout | None = None) -> str:
-        """The response's payload as text, without its NUL. Bytes that are not UTF-8 become surrogates."""
+        """Return the payload as a string, without the trailing NUL. Invalid UTF-8 is decoded to surrogates."""
         return self.get_bytes(timeout).rstrip(b"\0").decode("utf-8", "surrogateescape")
 
     def get_message(self, timeout: Timeout | None = None) -> Message:
-        """The whole response. Raises the same errors as :meth:`get`, except those about the payload."""
+        """Return the response message without decoding its payload."""
         message = self.take(timeout)
         if message.errnum:
             raise FluxError(message.errnum, message.text())
         return message
 
     def take(self, timeout: Timeout | None = None) -> Message:
-        """The response, even if it is an error. Raises TimeoutError and ConnectionError."""
+        """Return the response message, even if it is an error. Raises TimeoutError or ConnectionError."""
         if self._last is not None and (not self.streaming or self._last.errnum):
             return self._last
         if self.abandoned:
@@ -515,7 +514,7 @@ class Rpc(Call):
             self._connection.post(topic or f"{service}.cancel", payload, self.nodeid)
 
     def abandon(self) -> None:
-        """Drop all responses, also those that are still to come. The service is not notified."""
+        """Discard all current and future responses, without notifying the service."""
         self._connection.abandon(self)
 
 

@@ -103,7 +103,7 @@ class ClientCore:
         call's nodeid cannot be a rank.
         """
         if not 0 <= call.nodeid <= NODEID_ANY:
-            raise FluxError(errno.EINVAL, f"{call.nodeid} is not the rank of a broker")
+            raise FluxError(errno.EINVAL, f"{call.nodeid} is not a valid broker rank")
         call.matchtag = self._next_matchtag()
         self._calls[call.matchtag] = call
         flags = FLAG_STREAMING if call.streaming else 0

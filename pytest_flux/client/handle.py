@@ -52,10 +52,7 @@ class Flux(Hinting, Connection):
         self._attributes: dict[str, str] = {}
 
     def getattr(self, name: str) -> str:
-        """The value of a broker attribute. Immutable ones are requested only once.
-
-        Raises FluxError, ENOENT for an attribute that does not exist or has no value.
-        """
+        """Return a broker attribute. Raises FluxError (ENOENT) if it does not exist or has no value."""
         value = self._attributes.get(name)
         if value is None:
             answer = self.rpc("attr.get", {"name": name}).get()
@@ -72,7 +69,7 @@ class Flux(Hinting, Connection):
         self.rpc("attr.set", payload).get()
 
     def lsattr(self) -> list[str]:
-        """The names of all attributes, sorted."""
+        """Return the sorted names of all attributes."""
         return sorted(self.rpc("attr.list").get()["names"])
 
     @property
@@ -140,7 +137,7 @@ class Flux(Hinting, Connection):
         return self._core.requests.popleft()
 
     def respond(self, request: Message, payload: Payload = None) -> None:
-        """Answer a request to one of our services."""
+        """Respond to a request to a registered service."""
         self._core.respond(request, encode_payload(payload))
         self.flush()
 
@@ -151,7 +148,7 @@ class Flux(Hinting, Connection):
 
     @property
     def events(self) -> deque[Message]:
-        """Events that have arrived and were not read yet."""
+        """The events that have been received but not yet read."""
         return self._core.events
 
 
@@ -159,7 +156,7 @@ class Flux(Hinting, Connection):
 
 
 def own_time(flux: Connection, timeout: float | None = None) -> float | None:
-    """The time of an instance's own clock; None if it has none. Raises OSError if the instance does not answer."""
+    """The time of an instance's own clock; None if it has none. Raises OSError if the instance is not responding."""
     try:
         flux.rpc("attr.get", {"name": "clock.mode"}).get(timeout)
         return float(flux.rpc("clock.now", nodeid=0).get(timeout)["now"])

@@ -26,7 +26,7 @@ def nearest(name: str, known: Collection[str], others: Mapping[str, str] | None 
             if spelling in names.split():
                 return f"did you mean {hint}?"
     near = difflib.get_close_matches(name, known, n=1)
-    return f"did you mean {near[0]!r}?" if near else f"known are {', '.join(known)}"
+    return f"did you mean {near[0]!r}?" if near else f"valid values: {', '.join(known)}"
 
 
 class Hinting:

@@ -119,19 +119,19 @@ class JobResult(Hinting):
 
     @property
     def f58(self) -> str:
-        """The id of the job in the form that users see."""
+        """The job id in F58, as `flux jobs` shows it."""
         from pytest_flux.protocol.fluid import f58
 
         return f58(self.id)
 
     @property
     def state(self) -> str:
-        """The state of the job: INACTIVE after its end."""
+        """The job's state, which is INACTIVE once it has finished."""
         return state_name(self._state)
 
     @property
     def status(self) -> str:
-        """The status as `flux jobs` shows it: COMPLETED, FAILED, CANCELED or TIMEOUT; before the end, the state."""
+        """COMPLETED, FAILED, CANCELED or TIMEOUT, or the state if the job is still active."""
         return result_name(self.result) if self._state == INACTIVE else self.state
 
     @property
@@ -153,7 +153,7 @@ class JobResult(Hinting):
 
     @property
     def exit_code(self) -> int:
-        """As :attr:`returncode`, but never negative: after a signal, it is 128 plus the number of the signal."""
+        """Like :attr:`returncode`, but 128 plus the signal number instead of a negative value."""
         if self.waitstatus is None:
             return 0 if self.success else 1
         return exit_code(self.waitstatus)
@@ -178,12 +178,12 @@ class JobResult(Hinting):
 
     @property
     def t_run(self) -> float:
-        """When the job got its resources; 0 if it got none."""
+        """The time at which resources were allocated, or 0."""
         return float(self.values.get("t_run", 0))
 
     @property
     def t_cleanup(self) -> float:
-        """When the job's last task ended; 0 if no task ran."""
+        """The time at which the last task exited, or 0."""
         return float(self.values.get("t_cleanup", 0))
 
     @property
@@ -201,12 +201,12 @@ class JobResult(Hinting):
 
     @property
     def succeeded(self) -> bool:
-        """As :attr:`success`."""
+        """An alias of :attr:`success`."""
         return self.success
 
     @property
     def return_code(self) -> int:
-        """As :attr:`returncode`."""
+        """An alias of :attr:`returncode`."""
         return self.returncode
 
     def json(self) -> dict[str, Any]:
@@ -220,7 +220,7 @@ class JobResult(Hinting):
 
 
 class JobFailed(RuntimeError):
-    """The job did not succeed. ``result`` has the details."""
+    """A job did not succeed. See ``result`` for details."""
 
     __module__ = "pytest_flux"
 
@@ -246,9 +246,9 @@ _OTHER_OUTPUT = {
 
 
 class JobOutput(Hinting):
-    """The output of a job, by stream.
+    """A job's ``stdout`` and ``stderr``.
 
-    ``redirects`` has the files to which streams were written instead. ``log`` has the messages of the job's shells.
+    ``redirects`` lists the files that streams were redirected to, and ``log`` contains the job shells' messages.
     """
 
     __slots__ = ("log", "redirects", "stderr", "stdout")
@@ -349,8 +349,8 @@ def check_event(name: str) -> None:
     if name in _EVENTS:
         return
     if name.startswith("shell."):
-        how = f"client.jobs.wait_event(job, {name!r}, {EXEC!r}) waits for those of its shells"
-        raise LookupError(f"no event {name!r} in the main log of a job: {how}")
+        how = f"client.jobs.wait_event(job, {name!r}, {EXEC!r}) waits for job shell events"
+        raise LookupError(f"no event {name!r} in a job's main event log: {how}")
     hint = nearest(name, _EVENTS, _OTHER_EVENTS)
     if hint.startswith("did you mean"):
         raise LookupError(f"no event {name!r}: {hint} For a state: wait('RUN')")

@@ -81,7 +81,7 @@ def _encoded(jobspec: Any) -> bytes:  # noqa: ANN401 - of any type, as programs 
     jobspec = getattr(jobspec, "jobspec", jobspec)
     if isinstance(jobspec, str) or not hasattr(jobspec, "keys"):
         how = "flux_instance.submit() and jobs.run() take a command"
-        raise TypeError(f"submit({jobspec!r}): a jobspec (RFC 14) is expected: {how}")
+        raise TypeError(f"submit({jobspec!r}): expected a jobspec (RFC 14); {how}")
     return encode_json(dict(jobspec)).rstrip(b"\0")
 
 
@@ -93,7 +93,7 @@ def job_id(job: JobId) -> int:
 
         return parse_fluid(found)
     if not isinstance(found, int):
-        raise TypeError(f"{job!r}: a job or its id is expected")
+        raise TypeError(f"{job!r}: expected a job or job id")
     return found
 
 
@@ -120,7 +120,7 @@ _OTHER_NAMES = {
 
 
 class Jobs(Hinting):
-    """The jobs of the instance that a handle is connected to."""
+    """Low-level access to an instance's jobs."""
 
     _others = _OTHER_NAMES
 
@@ -211,7 +211,7 @@ class Jobs(Hinting):
         raise LookupError(f"event '{name}' never received")
 
     def result(self, jobid: JobId, timeout: Timeout | None = None) -> JobResult:
-        """Wait until the job is inactive. Returns its result."""
+        """Wait for the job to finish and return its result."""
         result = JobResult(job_id(jobid))
         for event in self.watch(jobid, timeout=timeout):
             result.add(event)
@@ -230,7 +230,7 @@ class Jobs(Hinting):
         raise LookupError(f"never {state}: {result.status}")
 
     def so_far(self, jobid: JobId, timeout: Timeout | None = None) -> JobResult:
-        """The present state and result of the job."""
+        """Return the job's current state and result without waiting."""
         result = JobResult(job_id(jobid))
         request = {"id": result.id, "keys": [MAIN], "flags": 0}
         for event in decode_eventlog(self.flux.rpc("job-info.lookup", request).get(timeout)[MAIN]):
@@ -238,7 +238,7 @@ class Jobs(Hinting):
         return result
 
     def output(self, jobid: JobId, timeout: Timeout | None = None) -> JobOutput:
-        """Wait until the job is inactive. Returns its output."""
+        """Wait for the job to finish and return its output."""
         follower, output, _ = self._collect(jobid)
         self._finish(follower, timeout)
         return output
@@ -262,7 +262,7 @@ class Jobs(Hinting):
                     self._finish(follower, None, has_finished=True)
                     return
                 follower.detach()
-                raise TimeoutError(f"job {f58(follower.jobid)} has not ended within {timeout:g} s")
+                raise TimeoutError(f"job {f58(follower.jobid)} did not finish within {timeout:g} s")
             self.flux.dispatch(left)
         if follower.error is not None:
             raise follower.error
@@ -316,7 +316,7 @@ class Jobs(Hinting):
     # -- requests for information
 
     def lookup(self, jobid: JobId, *keys: str, flags: int = 0) -> dict[str, Any]:
-        """Values from the job's directory in the KVS: ``eventlog``, ``jobspec``, ``R``, ``guest.output``, ..."""
+        """Return values from the job's KVS directory, such as ``eventlog``, ``jobspec`` and ``R``."""
         request = {"id": job_id(jobid), "keys": list(keys), "flags": flags}
         return self.flux.rpc("job-info.lookup", request).get()
 
@@ -350,10 +350,10 @@ class Jobs(Hinting):
         return [with_names(job) for answer in answers_of_job_list(rpc) for job in answer["jobs"]]
 
     def last(self, slice_text: str = "[:1]") -> tuple[int, ...]:
-        """The ids of our own jobs, the latest first. ``slice_text`` selects a part of them, as a Python slice."""
+        """Return the ids of your jobs, newest first. ``slice_text`` selects a range, in Python slice syntax."""
         answer = self.flux.rpc("job-manager.history.get", {"slice": slice_text}).get()
         return tuple(answer["jobs"])
 
     def stats(self) -> dict[str, Any]:
-        """How many jobs there are, by state and result."""
+        """Return job counts by state and result."""
         return self.flux.rpc("job-list.job-stats", {}).get()

@@ -212,7 +212,7 @@ def parse_mock(text: str) -> dict[str, Any]:
         elif name == "status" and value.isdecimal():
             how[name] = int(value)
         else:
-            raise ValueError(f"--mock={text}: {word!r}: status=N or exception=init|run is expected")
+            raise ValueError(f"--mock={text}: {word!r}: expected status=N or exception=init|run")
     return how
 
 
@@ -223,11 +223,11 @@ def set_mock(jobspec: Jobspec, duration: float, *, status: int = 0, exception: s
     starts. Raises ValueError.
     """
     if not 0 < duration < float("inf"):
-        raise ValueError(f"mock: duration {duration!r}: a time of more than 0 seconds is expected")
+        raise ValueError(f"mock: duration {duration!r}: expected a duration > 0")
     if type(status) is not int or not 0 <= status <= 255:
-        raise ValueError(f"mock: status {status!r}: an exit code, from 0 to 255, is expected")
+        raise ValueError(f"mock: status {status!r}: expected an exit code from 0 to 255")
     if exception not in (None, "init", "run"):
-        raise ValueError(f"mock: exception {exception!r}: 'init' or 'run' is expected")
+        raise ValueError(f"mock: exception {exception!r}: expected 'init' or 'run'")
     # Write all digits: a very short time must not be rounded to 0, which means "unlimited".
     test: dict[str, Any] = {"run_duration": f"{float(duration)!r}s", "wait_status": status << 8}
     if exception is not None:
@@ -282,7 +282,7 @@ def _assemble(
     exclusive: bool,
 ) -> Jobspec:
     if isinstance(command, str):
-        raise TypeError(f"{command!r}: a list of words is expected, as in ['sh', '-c', {command!r}]")
+        raise TypeError(f"{command!r}: expected a list of arguments, such as ['sh', '-c', {command!r}]")
     resource: dict[str, Any] = {"type": "slot", "count": slots, "with": children, "label": "task"}
     if nodes is not None:
         whole = {"exclusive": True} if exclusive else {}

@@ -70,9 +70,9 @@ _OTHER_NAMES = {
 
 
 class Kvs(Hinting):
-    """One namespace of the store. It also works as a mapping: ``kvs["a.b"] = "c"``.
+    """A namespace of the key-value store. It can also be used as a mapping: ``kvs["a.b"] = "c"``.
 
-    ``at`` is the blobref or dirref of a root. The object then shows the store as it was at that root.
+    If ``at`` is the blobref or dirref of a root, the object is a snapshot of the store at that root.
     """
 
     _others = _OTHER_NAMES
@@ -106,11 +106,11 @@ class Kvs(Hinting):
         return self.flux.rpc(f"{service}.lookup", request, streaming=bool(flags & (WATCH | STREAM)))
 
     def entry(self, key: str, flags: int = TREEOBJ) -> TreeObject:
-        """The tree object of a key, which shows how its value is stored."""
+        """Return the tree object that stores a key's value."""
         return value_of(self.lookup(key, flags).get())
 
     def get(self, key: str, *default: Any) -> bytes:  # noqa: ANN401 - of the caller's type
-        """The value of a key. If the key does not exist, return ``default``; without a default, raise ENOENT."""
+        """Return a key's value. If the key is missing, return ``default`` if given, or else raise FluxError."""
         try:
             found = value_of(self.lookup(key, large_as_refs=True).get())
         except FluxError as error:
@@ -123,20 +123,20 @@ class Kvs(Hinting):
         return b"".join([self.flux.rpc("content.load", decode_blobref(ref)).get_bytes() for ref in found.data])
 
     def get_text(self, key: str) -> str:
-        """The value of a key as text. Bytes that are not UTF-8 become surrogates."""
+        """Return a key's value as a string. Invalid UTF-8 is decoded to surrogates."""
         return self.get(key).decode("utf-8", "surrogateescape")
 
     def get_json(self, key: str) -> Json:
-        """The value of a key, decoded from JSON. Raises ValueError."""
+        """Return a key's value decoded from JSON. Raises ValueError."""
         import json
 
         return json.loads(self.get(key))
 
     def ls(self, key: str = ".") -> dict[str, TreeObject]:
-        """The entries of a directory, by name."""
+        """Return the entries of a directory, by name."""
         found = self.entry(key, READDIR)
         if found.type != DIR:
-            raise ProtocolError("a directory was expected", key)
+            raise ProtocolError("expected a directory", key)
         return {name: found.data[name] for name in sorted(found.data)}
 
     def exists(self, key: str) -> bool:
@@ -150,14 +150,14 @@ class Kvs(Hinting):
         return True
 
     def readlink(self, key: str) -> tuple[str | None, str]:
-        """Namespace (if any) and target of a symlink. Raises EINVAL for another kind of entry."""
+        """Return a symlink's namespace (if any) and target. Raises FluxError if the key is not a symlink."""
         found = self.entry(key, READLINK)
         if found.type != SYMLINK:
-            raise ProtocolError("a symlink was expected", key)
+            raise ProtocolError("expected a symlink", key)
         return found.data.get("namespace"), found.data["target"]
 
     def walk(self, key: str = ".") -> Iterator[tuple[str, TreeObject]]:
-        """Keys and entries of everything in and below a directory, depth first."""
+        """Yield the keys and entries below a directory, depth first."""
         for name, entry in self.ls(key).items():
             below = join_key(key, name)
             yield below, entry
@@ -200,7 +200,7 @@ class Kvs(Hinting):
     # -- writing
 
     def transaction(self) -> Transaction:
-        """A new transaction. Its ``commit`` makes all changes in one step."""
+        """Return a new transaction, whose ``commit()`` applies all of its changes atomically."""
         return Transaction(self.flux, self.namespace)
 
     def put(self, key: str, value: bytes | str, *, sync: bool = False) -> Root:
@@ -220,11 +220,11 @@ class Kvs(Hinting):
         return self.transaction().unlink(key).commit()
 
     def mkdir(self, key: str) -> Root:
-        """Make an empty directory."""
+        """Create an empty directory."""
         return self.transaction().mkdir(key).commit()
 
     def symlink(self, key: str, target: str, namespace: str | None = None) -> Root:
-        """Make a symlink to a target."""
+        """Create a symlink."""
         return self.transaction().symlink(key, target, namespace).commit()
 
     def sync(self) -> Root:
@@ -256,7 +256,7 @@ class Kvs(Hinting):
         return Root(answer["rootref"], answer["rootseq"])
 
     def getroot(self) -> dict[str, Any]:
-        """The answer of `kvs.getroot`: ``{owner, rootseq, rootref, flags, namespace}``."""
+        """Return the response to `kvs.getroot`, with owner, rootseq, rootref, flags and namespace."""
         return self.flux.rpc("kvs.getroot", {"namespace": self.namespace, "flags": 0}).get()
 
     def wait_version(self, sequence: int, timeout: Timeout | None = None) -> Root:
@@ -266,7 +266,7 @@ class Kvs(Hinting):
         return Root(answer["rootref"], answer["rootseq"])
 
     def create_namespace(self, name: str, *, owner: int = _UNKNOWN, rootref: str | None = None) -> None:
-        """Create a namespace, which is empty unless ``rootref`` is given. FluxError EEXIST if it exists."""
+        """Create a namespace, empty unless ``rootref`` is given. Raises FluxError if it exists."""
         if rootref is None:
             hash_name = str(self.flux.rpc("attr.get", {"name": "content.hash"}).get()["value"])
             rootref = blobref_of(hash_name, treeobj.directory().encode())
@@ -276,11 +276,11 @@ class Kvs(Hinting):
         self.flux.rpc("kvs.namespace-create", request, nodeid=0).get()
 
     def remove_namespace(self, name: str) -> None:
-        """Remove a namespace, if it exists. ENOTSUP for the primary one."""
+        """Remove a namespace if it exists. The primary namespace cannot be removed."""
         self.flux.rpc("kvs.namespace-remove", {"namespace": name}, nodeid=0).get()
 
     def namespaces(self) -> list[dict[str, Any]]:
-        """The ``{namespace, owner, flags}`` of each namespace."""
+        """Return a dict with namespace, owner and flags for each namespace."""
         found: list[dict[str, Any]] = self.flux.rpc("kvs.namespace-list").get()["namespaces"]
         return found
 
@@ -365,5 +365,5 @@ def _json(value: object) -> bytes:
 
 def _encode(value: bytes | str) -> bytes:
     if not isinstance(value, (str, bytes, bytearray, memoryview)):
-        raise TypeError(f"{value!r}: text or bytes are expected; put_json() takes other values")
+        raise TypeError(f"{value!r}: expected str or bytes; use put_json() for other values")
     return value.encode("utf-8", "surrogateescape") if isinstance(value, str) else value

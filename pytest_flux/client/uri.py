@@ -70,7 +70,7 @@ def _find(target: str, *, wait: bool, force_local: bool) -> str:
     if colon and scheme == "pid":
         return _uri_of_process(rest)
     if colon and scheme in _FLUX_CORE_SCHEMES:
-        raise ValueError(f"{target}: only flux-core finds instances by way of {scheme}")
+        raise ValueError(f"{target}: the {scheme} scheme requires flux-core")
     if colon and scheme != "jobid":
         raise ValueError(f"No plugin for URI scheme {scheme}")
     path = rest if colon else target
@@ -109,11 +109,11 @@ def _uri_of_process(pid: str) -> str:
         source = next(iter(process.children()), None) if is_broker else process
         uri = source.environ().get("FLUX_URI") if source else None
     except ValueError:
-        raise ValueError(f"pid:{pid}: a process id is expected") from None
+        raise ValueError(f"pid:{pid}: expected a process id") from None
     except psutil.NoSuchProcess:
-        raise ValueError(f"pid:{pid}: there is no such process") from None
+        raise ValueError(f"pid:{pid}: no such process") from None
     except psutil.AccessDenied:
-        raise ValueError(f"pid:{pid}: its environment is not ours to read") from None
+        raise ValueError(f"pid:{pid}: no permission to read its environment") from None
     if source is None:
         raise ValueError(f"PID {pid} is a flux-broker and no child found")
     if not uri:

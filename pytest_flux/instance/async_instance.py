@@ -37,9 +37,9 @@ _T = TypeVar("_T")
 
 
 class AsyncJob(Hinting):
-    """A job of the instance, with the methods of Job as coroutines: ``await job.state``.
+    """The async counterpart of :class:`Job`. Properties are awaitable too: ``await job.state``.
 
-    Methods have no time limits. Use those of the event loop: ``asyncio.timeout``, ``move_on_after``.
+    Methods take no timeout; use ``asyncio.timeout`` or ``move_on_after`` instead.
     """
 
     _others = OTHER_NAMES
@@ -56,22 +56,22 @@ class AsyncJob(Hinting):
 
     @property
     def f58(self) -> str:
-        """The id of the job in the form that users see."""
+        """The job id in F58, as `flux jobs` shows it."""
         return f58(self.id)
 
     @property
     async def state(self) -> str:
-        """The present state: DEPEND, PRIORITY, SCHED, RUN, CLEANUP, INACTIVE."""
+        """The current state: DEPEND, PRIORITY, SCHED, RUN, CLEANUP or INACTIVE."""
         return (await self._so_far()).state
 
     @property
     async def status(self) -> str:
-        """The status as `flux jobs` shows it: the state; after the end COMPLETED, FAILED, CANCELED or TIMEOUT."""
+        """The job's state while it is active, and then COMPLETED, FAILED, CANCELED or TIMEOUT."""
         return (await self._so_far()).status
 
     @property
     async def returncode(self) -> int | None:
-        """The return code as `flux jobs` shows it; None before the end of the job."""
+        """The return code as `flux jobs` shows it, or None until the job has finished."""
         result = await self._so_far()
         return result.returncode if result.state == "INACTIVE" else None
 
@@ -90,9 +90,9 @@ class AsyncJob(Hinting):
     async def wait(self, state: str) -> None: ...
 
     async def wait(self, state: str | None = None) -> JobResult | None:
-        """Wait until the job has ended, and return its result.
+        """Wait for the job to finish and return its result.
 
-        With a ``state``, such as ``"RUN"``, wait until the job is or was in that state.
+        If a ``state`` such as ``"RUN"`` is given, wait only until the job has reached that state.
         """
         if state is None:
             return await self.result()
@@ -105,7 +105,7 @@ class AsyncJob(Hinting):
         return None
 
     async def result(self) -> JobResult:
-        """Wait until the job has ended, and return its result: ``status``, ``returncode``, ``check()``, ..."""
+        """Wait for the job to finish and return its result."""
         return await (await self._instance.client()).result(self.id)
 
     @overload
@@ -115,15 +115,12 @@ class AsyncJob(Hinting):
     async def output(self, *, text: Literal[True]) -> JobText: ...
 
     async def output(self, *, text: bool = False) -> JobOutput | JobText:
-        """Wait until the job has ended, and return its output: ``stdout`` and ``stderr``.
-
-        With ``text``, both are str, otherwise bytes.
-        """
+        """Wait for the job to finish and return its output, as str if ``text`` is true and as bytes otherwise."""
         output = await (await self._instance.client()).output(self.id)
         return JobText(output) if text else output
 
     async def wait_event(self, name: str) -> Any:  # noqa: ANN401 - an RFC 18 event
-        """Wait for an event in the job's main log. Raises JobLookupError if the job ends without it."""
+        """Wait for an event in the job's main event log. Raises JobLookupError if the job finishes without it."""
         client = await self._instance.client()
         try:
             check_event(name)
@@ -147,11 +144,11 @@ class AsyncJob(Hinting):
         await self._instance.call(lambda flux: flux.job(self.id).kill(signum))
 
     async def info(self) -> dict[str, Any]:
-        """The job's attributes from the service `job-list`: ``name``, ``nodelist``, ``t_run``, ..."""
+        """Return the job's `job-list` attributes, such as ``name``, ``nodelist`` and ``t_run``."""
         return await self._instance.call(lambda flux: flux.job(self.id).info())
 
     async def story(self) -> str:
-        """A description of the job for people."""
+        """Return a readable summary of the job."""
         return await self._instance.call(lambda flux: flux.job(self.id).story())
 
 
@@ -164,7 +161,7 @@ _BLOCKING = {
 
 
 class AsyncFluxInstance(Hinting):
-    """The methods of ``instance`` as coroutines. Connects on first use; :meth:`close` disconnects."""
+    """An async wrapper around ``instance``. It connects on first use; call :meth:`close` to disconnect."""
 
     _others = _BLOCKING
 
@@ -213,29 +210,29 @@ class AsyncFluxInstance(Hinting):
     async def rpc(
         self, topic: str, payload: dict[str, Any] | None = None, *, rank: int = NODEID_ANY
     ) -> dict[str, Any]:
-        """Send a request to a service, at ``rank`` or the nearest broker. Return its response. Raises FluxError."""
+        """Send a request to ``rank`` or the nearest broker, and return the response. Raises FluxError."""
         return await (await self.client()).rpc(topic, payload, nodeid=rank)
 
     async def getattr(self, name: str) -> str:
-        """A broker attribute of rank 0. Raises FluxError."""
+        """Return a broker attribute of rank 0. Raises FluxError."""
         try:
             return str((await self.rpc("attr.get", {"name": name}))["value"])
         except FluxError as error:
             raise FluxError(error.errnum, f"attribute {name!r}: {error.text or os.strerror(error.errnum)}") from None
 
     async def submit(self, command: Command | Mapping[str, Any], **how: Unpack[SubmitKeywords]) -> AsyncJob:
-        """Submit a command or a jobspec. Keywords are those of :meth:`FluxInstance.submit`."""
+        """Submit a command or jobspec. Accepts the same keywords as :meth:`FluxInstance.submit`."""
         submission = Submission(command, how, self.instance.lifecycle.job_environ(os.environ))
         client = await self.client()
         jobid = await client.submit(submission.jobspec, urgency=submission.urgency, flags=submission.flags)
         return AsyncJob(jobid, self)
 
     def job(self, jobid: JobId) -> AsyncJob:
-        """The job with this id, which may have any form (RFC 19)."""
+        """Return the job with the given id, in any encoding (RFC 19)."""
         return AsyncJob(job_id(jobid), self)
 
     def close(self) -> None:
-        """Close the connection. This also works when no event loop is running any more."""
+        """Close the connection. This does not need a running event loop."""
         if self._client is not None:
             self._client.abort()
             self._client = None

@@ -19,7 +19,7 @@ _MOST_OUTPUT = 4000
 
 
 class InstanceError(Exception):
-    """An instance did not start, or ended with an error. The text has the last log lines of each rank."""
+    """An instance failed to start or exited with an error. The message includes each rank's last log lines."""
 
     __module__ = "pytest_flux"
 
@@ -29,7 +29,7 @@ class BindingsError(ImportError):
 
 
 class ProgramFailed(subprocess.CalledProcessError):
-    """A program ended with a non-zero exit code. The text has the program's output."""
+    """A program exited with a nonzero code. The message includes its output."""
 
     __module__ = "pytest_flux"
 
@@ -38,7 +38,7 @@ class ProgramFailed(subprocess.CalledProcessError):
 
 
 class ProgramTimeout(subprocess.TimeoutExpired):
-    """A program did not end in time. The text has the program's output so far."""
+    """A program did not exit in time. The message includes its output so far."""
 
     __module__ = "pytest_flux"
 
@@ -60,9 +60,9 @@ def refuse_words(call: str, command: object, more: Sequence[object]) -> None:
     """Raise TypeError for a command that is a function, or whose words are separate arguments."""
     if callable(command):
         way = f"{call}([sys.executable, '-c', '...'])"
-        raise TypeError(f"{call}(): {command!r} is a function, and Flux runs programs: {way}")
+        raise TypeError(f"{call}(): {command!r} is a function, but Flux only runs programs: {way}")
     if more:
-        raise TypeError(f"{call}(): the words of a command are one list: {call}({[command, *more]!r})")
+        raise TypeError(f"{call}(): pass the command as a single list: {call}({[command, *more]!r})")
 
 
 def named(what: str, ask: Callable[[], _T]) -> _T:

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 
 class Events:
-    """A subscription to events. Iterate over it, or call :meth:`next`. The end of the with statement unsubscribes."""
+    """An event subscription. Iterate over it or call :meth:`next`. As a context manager, it unsubscribes on exit."""
 
     def __init__(self, client: Flux, topic: str, timeout: float) -> None:
         self._client = client

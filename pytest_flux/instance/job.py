@@ -100,7 +100,7 @@ class Job(JobDetails):
 
     @property
     def status(self) -> str:
-        """As in `flux jobs`: the state, or finally COMPLETED, FAILED, CANCELED or TIMEOUT."""
+        """The job's state while it is active, and then COMPLETED, FAILED, CANCELED or TIMEOUT."""
         return self._so_far().status
 
     @property
@@ -196,11 +196,11 @@ class Job(JobDetails):
             raise FluxError(error.errnum, f"{error.text}: {hint}") from None
 
     def info(self) -> dict[str, Any]:
-        """The job's attributes from the service `job-list`: ``name``, ``nodelist``, ``t_run``, ..."""
+        """Return the job's `job-list` attributes, such as ``name``, ``nodelist`` and ``t_run``."""
         return self._name(lambda flux: job_sync.info(flux, self.id, self._timeout))
 
     def story(self) -> str:
-        """Describe the job for people: state, reason for waiting, command, exceptions, output, failed inner jobs."""
+        """Return a readable summary of the job's state, command, exceptions, output and failed inner jobs."""
         from pytest_flux.client.story import tell
 
         return tell(self._source.connection_for(self.id), self.id)

@@ -141,7 +141,7 @@ class Lifecycle:
             reason = str(error)
             if isinstance(error, TimeoutError):
                 limit = self.settings.timeout
-                reason = f"not running after {limit:g} s; for more time: timeout={2 * limit or 1:g}"
+                reason = f"not running after {limit:g} s; to wait longer, pass timeout={2 * limit or 1:g}"
                 reason += f"\n{progress(self.output.text(), self.size)}"
             elif not isinstance(error, LaunchError):
                 # The broker is exiting, or has closed our connection. Ask the launcher for the reason.

@@ -101,7 +101,7 @@ class FixtureKeywords(TypedDict, total=False):
 
 
 class SettingsError(ValueError):
-    """Invalid settings. The text names the setting, its value and a valid alternative."""
+    """A setting is invalid. The message names the setting, its value and a valid alternative."""
 
     __module__ = "pytest_flux"
 
@@ -165,10 +165,10 @@ class Settings:
 
     def __post_init__(self) -> None:
         if type(self.size) is not int or self.size < 1:
-            raise SettingsError(f"size={self.size!r}: a number of brokers, at least 1, is expected")
+            raise SettingsError(f"size={self.size!r}: expected an integer >= 1")
         for name in ("attrs", "conf"):
             if not isinstance(getattr(self, name), Mapping):
-                raise SettingsError(f"{name}={getattr(self, name)!r}: a mapping is expected")
+                raise SettingsError(f"{name}={getattr(self, name)!r}: expected a mapping")
         mistake = find_mistake(self.conf)
         if mistake:
             raise SettingsError(f"conf: {mistake}")
@@ -181,16 +181,18 @@ class Settings:
         if self.clock is not None:
             _choose("clock", self.clock, CLOCK_MODES)
             if "clock.mode" in self.attrs:
-                raise SettingsError(f"clock={self.clock!r}, attrs={{'clock.mode': ...}}: two words for one thing")
+                raise SettingsError(
+                    f"clock={self.clock!r}, attrs={{'clock.mode': ...}}: these are mutually exclusive"
+                )
         for name in _SECONDS:
             object.__setattr__(self, name, _seconds(name, getattr(self, name)))
         if self.personality == "system":
             if self.hosts is not None:
-                raise SettingsError("hosts=, personality='system': that personality has host names of its own")
+                raise SettingsError("hosts=, personality='system': that personality sets its own hostnames")
             if self.rundir is not None:
-                raise SettingsError("rundir=, personality='system': its configuration is written for its own rundir")
+                raise SettingsError("rundir=, personality='system': that personality needs its own rundir")
         elif self.start_mode == "leader" and self.size > 1:
-            text = "brokers that meet over PMI wait for each other: did you mean personality='system'?"
+            text = "brokers that bootstrap over PMI must start together; did you mean personality='system'?"
             raise SettingsError(f"start_mode='leader', personality={self.personality!r}: {text}")
         if self.hosts is not None:
             self._check_hosts(self.hosts)
@@ -282,7 +284,7 @@ def _assignments(table: Mapping[str, Any], prefix: str) -> list[str]:
     for name, value in table.items():
         key = f"{prefix}{name}"
         if not _PLAIN_NAME.fullmatch(str(name)):
-            raise SettingsError(f"conf: {key!r}: the name of a table cannot have periods or equal signs here")
+            raise SettingsError(f"conf: {key!r}: a table name cannot contain '.' or '='")
         # Make a separate argument for each entry of a table, unless the table is empty or has a name that cannot be
         # part of a dotted name.
         if isinstance(value, Mapping) and value and all(_PLAIN_NAME.fullmatch(str(inner)) for inner in value):
@@ -319,7 +321,7 @@ def with_size(size: object, given: Mapping[str, Any]) -> Mapping[str, Any]:
     if size is None:
         return given
     if "size" in given:
-        raise SettingsError(f"{size!r}, size={given['size']!r}: the first argument is the size: give it once")
+        raise SettingsError(f"{size!r}, size={given['size']!r}: the size was given twice")
     return {"size": size, **given}
 
 

@@ -47,10 +47,10 @@ def _stop_all() -> None:
 
 
 def start(size: int | None = None, /, **given: Unpack[SettingsKeywords]) -> FluxInstance:
-    """Start an instance: ``flux = pytest_flux.start(size=4)``, or ``with pytest_flux.start(size=4) as flux:``.
+    """Start an instance outside pytest, as in ``with pytest_flux.start(size=4) as flux:``.
 
-    It runs until ``flux.stop()``, the end of the with statement, or the end of the program. Keywords are those of
-    Settings. Raises SettingsError, and InstanceError if the instance does not come up or ends with an error.
+    The instance runs until you call ``stop()``, the ``with`` block exits, or Python exits. See :class:`Settings` for
+    the keywords. Raises SettingsError for an invalid setting, and InstanceError if the instance fails.
     """
     settings = update(Settings(), with_size(size, given), "pytest_flux.start()")
     instance = FluxInstance(lifecycle=StandaloneLifecycle(settings))

@@ -56,7 +56,7 @@ def _newest() -> str:
         except OSError:
             continue
         return uri
-    raise ValueError("no instance of yours runs here")
+    raise ValueError("you have no running instances on this host")
 
 
 def _sockets() -> Iterator[tuple[float, str]]:
@@ -85,11 +85,11 @@ def _of_process(pid: int) -> str:
         process = psutil.Process(pid)
         family = [process, *process.children(recursive=True)]
     except psutil.Error:
-        raise ValueError("there is no such process") from None
+        raise ValueError("no such process") from None
     leaders = {member: uri for member in family if (uri := _led_by(member))}
     found = [uri for leader, uri in leaders.items() if leaders.keys().isdisjoint(leader.parents())]
     if len(found) > 1:
-        raise ValueError(f"this process has {len(found)} instances, name one of them: {', '.join(found)}")
+        raise ValueError(f"this process has {len(found)} instances; specify one of: {', '.join(found)}")
     return found[0] if found else resolve(f"pid:{pid}")
 
 

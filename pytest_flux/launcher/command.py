@@ -35,8 +35,7 @@ def broker_argv(spec: LaunchSpec, engine: Engine, rank: int | None, rundir: str)
     """
     if spec.clock is not None and engine.kind != "embedded":
         raise LaunchError(
-            f"--clock={spec.clock}: no real Flux can stop or move its time, and {engine.broker} is one: "
-            "use --broker=embedded"
+            f"--clock={spec.clock}: virtual time is not supported by {{engine.broker}}; use --broker=embedded"
         )
     if spec.scheduler is not None or (spec.conf and engine.kind != "embedded"):
         from pytest_flux.launcher.requirements import unmet_requirement
@@ -70,9 +69,9 @@ def with_conf_file(spec: LaunchSpec, engine: Engine, rundir: str | None) -> Laun
     """
     if not spec.conf or engine.kind == "embedded" or engine.release(os.environ) >= _FIRST_WITH_CONF:
         return spec
-    needs = f"--conf={spec.conf[0]}: {engine.broker} has no --conf, which came with flux-core 0.84"
+    needs = f"--conf={spec.conf[0]}: {engine.broker} has no --conf, which requires flux-core 0.84"
     if rundir is None or spec.config_path is not None or spec.sysconfig or spec.recovery:
-        raise LaunchError(f"{needs}: write a TOML file, and give its directory as --config-path")
+        raise LaunchError(f"{needs}: write a TOML file, and pass its directory as --config-path")
     import json
 
     tables: dict[str, Any] = {}
@@ -85,7 +84,7 @@ def with_conf_file(spec: LaunchSpec, engine: Engine, rundir: str | None) -> Laun
                 table = table.setdefault(parent, {})
             table[last] = json.loads(value)
         except (TypeError, AttributeError, ValueError):
-            raise LaunchError(f"{needs}: in its place, only NAME.NAME=JSON is understood") from None
+            raise LaunchError(f"{needs}: only the form NAME.NAME=JSON can be emulated") from None
     path = f"{rundir}/{CONF_FILE}"
     try:
         with open(path, "w", encoding="utf-8") as file:

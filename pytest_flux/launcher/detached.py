@@ -97,7 +97,7 @@ class DetachedSession:
     def check(self) -> None:
         """Raise LaunchError if the session has ended before it was running."""
         if self.poll() is not None:
-            problem = self._problem or f"the instance ended with exit code {self.exit_code} before it was up"
+            problem = self._problem or f"the instance exited with code {self.exit_code} during startup"
             raise LaunchError(problem)
 
     def terminate(self) -> None:

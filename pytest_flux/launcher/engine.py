@@ -117,15 +117,13 @@ def _at_path(path: str, environ: Mapping[str, str], dry_run: bool) -> Engine:
             problem = errno.EACCES
     if problem:
         reason = os.strerror(problem)
-        raise LaunchError(f"--broker={path}: {reason} (auto, system, embedded or the path of a broker is expected)")
+        raise LaunchError(f"--broker={path}: {reason} (expected auto, system, embedded or the path of a broker)")
     path = path if "/" in path else f"./{path}"
     if os.path.basename(path) != "flux":
         return _with_broker(path, environ, dry_run)
     engine = next(_installed([path], environ, dry_run), None)
     if engine is None:
-        raise LaunchError(
-            f"--broker={path}: this flux does not tell where its broker is (the path of a broker will do)"
-        )
+        raise LaunchError(f"--broker={path}: cannot locate this flux's broker; pass the broker's path instead")
     return engine
 
 

@@ -37,49 +37,49 @@ OPTIONS = (
         "[TARGET]",
         optional=True,
         attached=True,
-        usage="Recovery mode: start from a dump file or a statedir (default: those of the system instance)",
+        usage="Recovery mode: start from a dump file or a statedir (default: the system instance's)",
     ),
     Option("sysconfig", usage="Read the configuration of the system instance"),
     Option("verbose", "v", "[LEVEL]", optional=True, usage="1: show broker commands, 2: trace PMI as well"),
     Option("noexec", "X", usage="Do not start anything (useful with -v, --verbose)"),
     Option("broker-opts", "o", "OPTS", split=True, usage='Broker options separated by commas, e.g. "-o,-v"'),
     Option("wrap", argument="ARGS,...", split=True, group=1, usage="Run brokers under the command ARGS"),
-    Option("", usage="\nTest mode, brokers are started here:", group=2),
+    Option("", usage="\nTest mode (start all brokers on this host):", group=2),
     Option("test-size", "s", "N", group=2, usage="Start an instance of N brokers"),
     Option("test-hosts", argument="HOSTLIST", group=2, usage="Pretend to run on these hosts, one per broker"),
     Option(
         "test-exit-timeout",
         argument="FSD",
         group=2,
-        usage="How long other brokers may outlive the first to exit, before they are killed (default=20s)",
+        usage="Kill the remaining brokers this long after the first one exits (default=20s)",
     ),
     Option(
         "test-exit-mode",
         argument="any|leader",
         group=2,
-        usage="Whose exit starts that timer and sets the exit code (default=any)",
+        usage="Which broker's exit starts that timer and sets the exit code (default=any)",
     ),
     Option(
         "test-start-mode",
         argument="all|leader",
         group=2,
-        usage="Start all brokers at once or just the leader (default=all)",
+        usage="Start all brokers, or only the leader (default=all)",
     ),
     Option("test-rundir", argument="DIR", group=2, usage="Use the existing DIR as run directory, and keep it"),
-    Option("test-rundir-cleanup", group=2, usage="Remove the DIR of --test-rundir at the end"),
+    Option("test-rundir-cleanup", group=2, usage="Remove the --test-rundir directory on exit"),
     Option(
         "test-pmi-clique",
         argument="single|per-broker|none|TASKMAP",
         group=2,
-        usage="Set PMI_process_mapping, which brokers share a node (default=single)",
+        usage="Set PMI_process_mapping, which says which brokers share a node (default=single)",
     ),
-    Option("", usage="\nNot in flux start:", group=3),
+    Option("", usage="\nExtensions to flux start:", group=3),
     Option(
         "rundir",
         argument="DIR",
         exact=True,
         group=3,
-        usage="Use DIR as run directory (test mode); if it is missing, make it now and remove it at the end",
+        usage="Use DIR as the run directory (test mode); if missing, it is created and later removed",
     ),
     Option(
         "caliper-profile",
@@ -93,16 +93,16 @@ OPTIONS = (
         argument="auto|system|embedded|PATH",
         exact=True,
         group=3,
-        usage="Which broker to run (default=auto: that of an installed Flux, else the embedded one);"
-        " the path that -v shows tells which it is",
+        usage="Broker to run (default=auto: an installed Flux if there "
+        "is one, otherwise the embedded broker); -v shows the choice",
     ),
     Option(
         "clock",
         argument="manual|auto",
         exact=True,
         group=3,
-        usage="Time of the instance (embedded brokers only): manual stands still until `flux clock advance' moves it,"
-        " auto jumps to what is next whenever nothing runs",
+        usage="Use a virtual clock (embedded brokers only): manual advances only with "
+        "`flux clock advance', and auto skips to the next event when idle",
     ),
     Option(
         "cluster",
@@ -130,28 +130,27 @@ OPTIONS = (
         argument="URI|PID|last",
         exact=True,
         group=3,
-        usage="Run the command, or a shell, inside a running instance: that of a URI or a process, or your last one",
+        usage="Run the command or a shell in a running instance, given by URI or process id, or the latest",
     ),
     Option(
         "link",
         argument="DIR",
         exact=True,
         group=3,
-        usage="Put a flux into DIR that has flux start and, for the instance of FLUX_URI or --attach, every other"
-        " command; and exit",
+        usage="Install a flux command in DIR and exit; it connects to the instance given by FLUX_URI or --attach",
     ),
     Option(
         "install-bindings",
         exact=True,
         group=3,
-        usage="Have pip bring the files for `import flux' where PyPI has no wheel for the platform, and exit",
+        usage="Install the files for `import flux' on a platform without a wheel, and exit",
     ),
     Option(
         "report",
         argument="FILE",
         exact=True,
         group=3,
-        usage="When the command has ended, write an HTML page of its jobs, of the overlay and of the log to FILE",
+        usage="Write an HTML report of the jobs, overlay and log to FILE when the command exits",
     ),
     Option("version", exact=True, group=3, usage="Show the version and exit"),
     Option("killer-timeout", argument="FSD", hidden=True, usage="Old name of --test-exit-timeout"),
@@ -275,14 +274,14 @@ def _command(options: Options) -> tuple[str, ...]:
     path = os.path.abspath(path)
     if os.path.isdir(path) or not os.access(os.path.dirname(path), os.W_OK):
         what = "is a directory" if os.path.isdir(path) else f"cannot write into {os.path.dirname(path)}"
-        raise LaunchError(f"--report={options.get('report')}: {what}: give a file in a directory that exists")
+        raise LaunchError(f"--report={options.get('report')}: {what}: expected a file in an existing directory")
     program = os.path.join(os.path.dirname(EMBEDDED_BROKER), "flux-report")
     return (sys.executable, program, path, *options.arguments)
 
 
 def _rundir(options: Options) -> str | None:
     if options.has("rundir") and options.has("test-rundir"):
-        raise LaunchError("--rundir and --test-rundir exclude each other")
+        raise LaunchError("--rundir and --test-rundir are mutually exclusive")
     return options.get("rundir") if options.has("rundir") else options.get("test-rundir")
 
 
@@ -334,7 +333,7 @@ def _exclude_others(options: Options, name: str, *companions: str) -> None:
     allowed = ("", name, *companions)
     others = [option.name for option in OPTIONS if option.name not in allowed and options.has(option.name)]
     if others:
-        raise LaunchError(f"--{name} starts no instance, and excludes --{others[0]}")
+        raise LaunchError(f"--{name} starts no instance, and cannot be combined with --{others[0]}")
 
 
 def _print_session(spec: LaunchSpec, engine: Engine) -> int:

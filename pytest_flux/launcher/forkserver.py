@@ -137,7 +137,7 @@ class ForkServer:
             self._process.wait()
             raise
         if len(answer) < _LENGTH:
-            raise LaunchError("fork server: it has ended")
+            raise LaunchError("fork server: exited unexpectedly")
         pid = int.from_bytes(answer, "big", signed=True)
         if pid < 0:
             raise LaunchError(f"cannot fork the front of a session: {os.strerror(-pid)} {PROCESS_LIMITS}")

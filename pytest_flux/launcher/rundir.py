@@ -55,7 +55,7 @@ class Rundir(NamedTuple):
             fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
             os.close(descriptor)
-            raise LaunchError(f"{self.path}: another instance runs in this directory") from None
+            raise LaunchError(f"{self.path}: another instance is running in this directory") from None
         except OSError:
             # The file system does not support locks: continue without one.
             os.close(descriptor)
@@ -75,7 +75,7 @@ def prepare_rundir(spec: LaunchSpec) -> Rundir:
         raise LaunchError(f"{path}: {error.strerror}") from None
     if stat.S_ISLNK(link.st_mode) and link.st_uid not in (0, os.geteuid()):
         # Refuse the link: it could lead to another directory of ours, which we would then use and perhaps remove.
-        raise LaunchError(f"{path}: a link of another user (uid {link.st_uid})")
+        raise LaunchError(f"{path}: symlink owned by another user (uid {link.st_uid})")
     _check(path, status)
     cleanup = created or spec.rundir_cleanup
     return Rundir(path, cleanup, os.path.realpath(path), (status.st_dev, status.st_ino))
@@ -118,8 +118,7 @@ def _check_length(path: str) -> None:
     length = len(os.fsencode(path))
     if length > MAX_RUNDIR:
         raise LaunchError(
-            f"{path}: a path of {length} bytes is too long for a run directory:"
-            f" sockets in it need one of at most {MAX_RUNDIR}"
+            f"{path}: a path of {length} bytes is too long for a run directory: UNIX sockets limit it to {MAX_RUNDIR}"
         )
 
 

@@ -78,7 +78,7 @@ def validate(spec: LaunchSpec) -> None:
     if spec.start_mode not in START_MODES:
         raise LaunchError(f"unknown --test-start-mode: {spec.start_mode}")
     if spec.clock is not None and spec.clock not in CLOCK_MODES:
-        raise LaunchError(f"--clock={spec.clock}: {' or '.join(CLOCK_MODES)} is expected")
+        raise LaunchError(f"--clock={spec.clock}: expected {' or '.join(CLOCK_MODES)}")
     if spec.scheduler is not None and spec.scheduler not in SCHEDULERS:
         raise LaunchError(f"invalid --scheduler={spec.scheduler}: expected {' or '.join(SCHEDULERS)}")
     if spec.size is None:

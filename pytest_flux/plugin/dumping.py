@@ -125,7 +125,7 @@ def _write(instance: FluxInstance, path: str) -> list[str]:
         try:
             return _dump_remains(instance.statedir, path)
         except FluxError:
-            raise FluxError(errno.ETIMEDOUT, f"rank 0 does not answer: {problem}") from None
+            raise FluxError(errno.ETIMEDOUT, f"rank 0 is not responding: {problem}") from None
     return _dump_remains(instance.statedir, path)
 
 
@@ -160,13 +160,13 @@ def _dump_remains(statedir: str | None, path: str) -> list[str]:
     from pytest_flux.storage.dump_archive import write_archive
 
     if statedir is None or not os.path.exists(f"{statedir}/content.sqlite"):
-        raise FluxError(errno.ENOENT, "rank 0 does not run, and has left nothing behind")
+        raise FluxError(errno.ENOENT, "rank 0 is not running and left no data on disk")
     deadline = time.monotonic() + _DYING
     while True:
         try:
             with open_dump(statedir) as found:
                 lost = write_archive(path, found.kvs.load, found.kvs.root, found.timestamp)
-                return ["rank 0 does not run: this is what it has left behind", *found.problems, *lost]
+                return ["rank 0 is not running; this is the data it left on disk", *found.problems, *lost]
         except FluxError as error:
             if error.errnum != errno.EBUSY or time.monotonic() > deadline:
                 raise

@@ -71,7 +71,7 @@ def add_leaks(item: pytest.Item | None, leaks: list[str], *, strict: bool) -> No
     item.stash[_LEAKS] += leaks
     if strict:
         # Use a single line, because pytest's summary shows only the first one.
-        pytest.fail(f"flux: left behind: {'; '.join(leaks)}", pytrace=False)
+        pytest.fail(f"flux: leaked state: {'; '.join(leaks)}", pytrace=False)
 
 
 def note_end(item: pytest.Item | None, held: Held, *, failed: bool = False) -> None:
@@ -218,7 +218,7 @@ def _faults(held: Held) -> Iterator[tuple[str, str]]:
 
 
 def _jobs_if_any(held: Held, since: float, *, failed: bool) -> Iterator[tuple[str, str]]:
-    """As _jobs, but empty if the instance does not answer.
+    """As _jobs, but empty if the instance is not responding.
 
     With ``failed``, also detect whether another program has suspended rank 0. That takes time.
     """

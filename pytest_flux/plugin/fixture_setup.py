@@ -169,7 +169,7 @@ def attached_uri(config: pytest.Config) -> str | None:
         return None
     uri = os.environ.get("FLUX_URI", "")
     if not uri:
-        raise pytest.UsageError("--flux-attach: FLUX_URI is not set: run pytest inside of an instance")
+        raise pytest.UsageError("--flux-attach: FLUX_URI is not set: run pytest inside an instance")
     return uri
 
 
@@ -216,7 +216,7 @@ def refuse_if_attached(config: pytest.Config, what: str) -> None:
     """Skip a test that starts instances if the run has to use an existing one."""
     uri = attached_uri(config)
     if uri is not None:
-        pytest.skip(f"{what} starts instances, and this run is to use the one at {uri}")
+        pytest.skip(f"{what} cannot start instances, because this run uses the one at {uri}")
 
 
 def _attach(uri: str, settings: Settings) -> FluxInstance:
@@ -235,7 +235,7 @@ def _attach(uri: str, settings: Settings) -> FluxInstance:
             instance.kill()
             values = ", ".join(f"{name}={getattr(settings, name)!r}" for name in wanted)
             has = f"size {found['size']}, {found['clock'] or 'no'} clock"
-            pytest.skip(f"{values} is asked for, and the instance at {uri} is what it is ({has})")
+            pytest.skip(f"{values} was requested, but the instance at {uri} differs ({has})")
     if settings.pedantic:
         from pytest_flux.pedantic.reporter import is_lenient
 
@@ -281,8 +281,7 @@ def _require_clock(settings: Settings) -> None:
         return
     if engine.kind != "embedded":
         pytest.skip(
-            f"clock={settings.clock!r}: no real Flux can stop or move its time, and {engine.broker} is one"
-            " (broker='embedded' would do)"
+            f"clock={settings.clock!r}: virtual time is not supported by {engine.broker} (use broker='embedded')"
         )
 
 
@@ -290,7 +289,7 @@ NAME = "flux_instance_factory"
 
 
 class FluxInstanceFactory:
-    """Starts instances: ``flux_instance_factory(4)``. Each ends with the test or the fixture that started it."""
+    """The type of the ``flux_instance_factory`` fixture."""
 
     def __init__(self, pool: Pool, config: pytest.Config) -> None:
         self._pool = pool
@@ -301,7 +300,7 @@ class FluxInstanceFactory:
         return f"<FluxInstanceFactory, running: {', '.join(running) or 'none'}>"
 
     def __call__(self, size: int | None = None, /, **given: Unpack[SettingsKeywords]) -> FluxInstance:
-        """Start an instance, and wait until it is running. Keywords are those of Settings."""
+        """Start an instance and wait until it is running. See :class:`Settings` for the keywords."""
         request = current_request(self._config)
         item = current_item(self._config)
         node: Any = item if request is None or request.scope == "function" else request.node

@@ -29,21 +29,20 @@ def _configured_scope(fixture_name: str, config: pytest.Config) -> Any:  # noqa:
 
 @pytest.fixture(scope=_configured_scope)
 def flux_instance(request: pytest.FixtureRequest) -> Generator[FluxInstance, None, None]:
-    """A running Flux instance, by default a new one for each test.
+    """A running Flux instance. By default, each test gets a new one.
 
-    ``@pytest.mark.flux(size=, broker=, personality=, ...)`` on the test, its class or its module sets it up (see
-    Settings); options such as ``--flux-size``, or ini settings such as ``flux_size``, are the defaults of the run. A
-    list of values runs the test once for each value. With ``--flux-scope``, a class, module or session shares one
-    instance, whose first state is restored between tests.
+    Configure it with ``@pytest.mark.flux(...)`` on the test, class or module, or with options such as
+    ``--flux-size``. Passing a list parametrizes the test. With ``--flux-scope``, tests share the instance, and its
+    state is restored after each one.
     """
     yield from _provide(request, {}, shared=options.value_of(request.config, "shared"))
 
 
 @pytest.fixture
 def flux_executor(flux_instance: FluxInstance) -> Generator[Any, None, None]:
-    """A ``flux.job.FluxExecutor`` for ``flux_instance``. After the test, its jobs are cancelled.
+    """A ``flux.job.FluxExecutor`` connected to ``flux_instance``. Its jobs are cancelled after the test.
 
-    If `flux` cannot be imported, the test is skipped.
+    Skips the test if `flux` cannot be imported.
     """
     from pytest_flux.instance.executor import open_executor
 
@@ -53,7 +52,7 @@ def flux_executor(flux_instance: FluxInstance) -> Generator[Any, None, None]:
 
 @pytest.fixture
 def flux_instance_async(flux_instance: FluxInstance) -> Generator[AsyncFluxInstance, None, None]:
-    """``flux_instance`` for tests that are coroutines, run by the plugin for asyncio, anyio or trio."""
+    """The async counterpart of ``flux_instance``, for asyncio, anyio and trio tests."""
     from pytest_flux.instance.async_instance import AsyncFluxInstance
 
     awaited = AsyncFluxInstance(flux_instance)
@@ -63,9 +62,9 @@ def flux_instance_async(flux_instance: FluxInstance) -> Generator[AsyncFluxInsta
 
 @pytest.fixture(scope="session")
 def flux_instance_factory(request: pytest.FixtureRequest) -> FluxInstanceFactory:
-    """Start any number of instances: ``flux_instance_factory(4)``, in a test or in a fixture of any scope.
+    """A function that starts instances, such as ``flux_instance_factory(4)``.
 
-    An instance ends with the test or the fixture that started it.
+    It can be used in tests and in fixtures of any scope. Each instance is stopped when its caller is torn down.
     """
     pool = pool_of(request.config)
     from pytest_flux.plugin.fixture_setup import FluxInstanceFactory
@@ -83,12 +82,11 @@ def define(
     name: str | None = None,
     **given: Unpack[FixtureKeywords],
 ) -> Callable[..., Generator[FluxInstance, None, None]]:
-    """Define a fixture: ``four = pytest_flux.flux_instance(size=4, scope="module")`` in a conftest, module or class.
+    """Create a custom instance fixture, as in ``four = pytest_flux.flux_instance(size=4, scope="module")``.
 
-    Keywords are those of Settings. With a list of values, tests run once for each value. A function as value is
-    called with the request, and must return the actual value: ``conf=lambda request:
-    request.getfixturevalue("my_conf")``. With ``autouse``, every test uses the fixture. With ``shared``, all
-    pytest-xdist workers use one instance, and the scope is ``session``. Raises UsageError.
+    See :class:`Settings` for the keywords. Passing a list parametrizes the fixture. A function is called with
+    pytest's ``request`` to compute the value. With ``shared=True``, the scope is ``session`` and all pytest-xdist
+    workers use the same instance. Raises UsageError for an invalid keyword.
     """
     from pytest_flux.plugin import resolve_settings
 
@@ -99,7 +97,7 @@ def define(
     params = variants if axes else None
     ids = [resolve_settings.identify(variant, axes) for variant in variants] if axes else None
     if scope not in options.SCOPES:
-        raise pytest.UsageError(f"flux: scope={scope!r}: one of {', '.join(options.SCOPES)} is expected")
+        raise pytest.UsageError(f"flux: scope={scope!r}: valid values: {', '.join(options.SCOPES)}")
 
     # In a test class, pytest warns about fixtures that are not static methods, and does not recognize a static method
     # as a generator. So this function is not a generator.
@@ -117,10 +115,10 @@ def define(
 
 
 def mark(size: int | list[int] | None = None, /, **given: Unpack[MarkerKeywords]) -> pytest.MarkDecorator:
-    """``pytest.mark.flux(size=4)`` with keywords that type checkers know: ``@pytest_flux.mark(size=4)``.
+    """A typed equivalent of ``pytest.mark.flux``, as in ``@pytest_flux.mark(size=4)``.
 
-    Keywords are those of Settings. With a list of values, the test runs once for each value. With ``fresh=True``, the
-    test gets an instance that no other test uses, even if ``--flux-scope`` shares instances.
+    The keywords are the instance settings. Passing a list parametrizes the test. With ``fresh=True``, the test gets a
+    private instance regardless of ``--flux-scope``.
     """
     return pytest.mark.flux(**given) if size is None else pytest.mark.flux(size, **given)
 

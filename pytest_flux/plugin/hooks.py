@@ -13,33 +13,32 @@ if TYPE_CHECKING:
 
 @pytest.hookspec(firstresult=True)
 def pytest_flux_settings(config: pytest.Config, settings: Settings, nodeid: str) -> Settings | None:
-    """Change the settings of an instance: return new ones (``dataclasses.replace``), or None for no change.
+    """Called before an instance starts. Return modified settings (``dataclasses.replace``), or None.
 
-    ``nodeid`` identifies the test that needs the instance. For a fixture of wide scope, it identifies the module,
-    class or directory.
+    ``nodeid`` identifies the test, or the class, module or package for a fixture with a wider scope.
     """
 
 
 @pytest.hookspec(firstresult=True)
 def pytest_flux_engine(config: pytest.Config, broker: str) -> str | None:
-    """Provide an engine for a value of ``broker=``: return the path of its broker, or None.
+    """Return the path of the broker for a custom ``broker=`` name, or None.
 
-    This is called for every value except ``auto``, ``system``, ``embedded`` and paths.
+    Not called for ``auto``, ``system``, ``embedded`` or paths.
     """
 
 
 @pytest.hookspec
 def pytest_flux_instance_started(config: pytest.Config, instance: FluxInstance, nodeid: str) -> None:
-    """An instance is running, and no test has used it yet."""
+    """Called after an instance has started, before any test uses it."""
 
 
 @pytest.hookspec
 def pytest_flux_instance_failed(config: pytest.Config, settings: Settings, error: Exception, nodeid: str) -> None:
-    """An instance did not start. The error has the logs."""
+    """Called when an instance fails to start. The error includes the logs."""
 
 
 @pytest.hookspec
 def pytest_flux_instance_stopped(
     config: pytest.Config, instance: FluxInstance, error: Exception | None, nodeid: str
 ) -> None:
-    """An instance has ended, and its log is complete. ``error`` is set if it ended with an error."""
+    """Called after an instance has stopped. ``error`` is None unless it exited with an error."""

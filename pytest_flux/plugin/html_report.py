@@ -299,7 +299,7 @@ def register(config: pytest.Config, pool: Callable[[], Pool | None]) -> None:
     given: str = options.value_of(config, "report")
     path = os.path.abspath(os.path.join(config.invocation_params.dir, os.path.expanduser(given)))
     if os.path.isdir(path):
-        raise pytest.UsageError(f"--flux-report={given}: is a directory: give the name of a file")
+        raise pytest.UsageError(f"--flux-report={given}: is a directory; expected a file name")
     if not hasattr(config, "workerinput"):
         _check_place(given, os.path.dirname(path))
     from pytest_flux.plugin.sharing.pool import OBSERVER
@@ -314,7 +314,7 @@ def _check_place(given: str, directory: str) -> None:
     if not os.path.isdir(directory):
         raise pytest.UsageError(f"--flux-report={given}: {directory} is not a directory")
     if not os.access(directory, os.W_OK | os.X_OK):
-        raise pytest.UsageError(f"--flux-report={given}: {directory} cannot be written to")
+        raise pytest.UsageError(f"--flux-report={given}: {directory} is not writable")
 
 
 def _text(report: Any) -> str:  # noqa: ANN401 - of pytest
@@ -333,7 +333,7 @@ def _collect(use: _Use) -> dict[str, Any]:
     asked: dict[str, Any] = {"size": instance.size, "hosts": [], "overlay": [], "jobs": [], "stories": {}, "log": []}
     dead = instance.lifecycle.dead_brokers()
     if not use.is_answering():
-        asked["notes"] = ["rank 0 does not run: jobs, overlay and times are not known"]
+        asked["notes"] = ["rank 0 is not running, so jobs, overlay and times are unavailable"]
         about = {"size": str(instance.size)}
     else:
         asked = collect.collect(instance.client, _POOL_PATIENCE)

@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 MARKER = (
     "flux(size=, broker=, personality=, rundir=, recovery=, attrs=, conf=, hosts=, start_mode=, exit_timeout=, wrap=,"
     " timeout=, clock=, cluster=, pedantic=, scheduler=, "
-    "fresh=): what the instance of flux_instance is like; lists multiply the test"
+    "fresh=): configure flux_instance; a list parametrizes the test"
 )
 FAULTS_MARKER = (
     "flux_faults(drain(rank=1, at='3m'), ..., kinds=[]): faults to cause while the test runs, and the kinds of"
@@ -43,12 +43,12 @@ class _Setting(NamedTuple):
         try:
             converted = _truth(value) if kind is bool else kind(value)
         except (TypeError, ValueError):
-            what = _EXPECTED.get(kind, "a number is expected")
+            what = _EXPECTED.get(kind, "expected a number")
         else:
             if self.choices and converted not in self.choices:
-                what = f"one of {', '.join(filter(None, self.choices))} is expected"
+                what = f"valid values: {', '.join(filter(None, self.choices))}"
             elif kind is int and converted < 0:
-                what = "a number that is not negative is expected"
+                what = "expected a number >= 0"
             else:
                 return converted
         option = self.name.replace("_", "-")
@@ -72,43 +72,45 @@ def _seconds(value: float | str) -> float:
 
 
 _EXPECTED: dict[object, str] = {
-    bool: "true or false is expected",
+    bool: "expected true or false",
     _seconds: "expected seconds, or a duration such as 90s",
 }
 
 SHAPE = (
-    _Setting("size", "N", 1, "number of brokers of a Flux instance, unless a test says otherwise"),
-    _Setting("broker", "auto|system|embedded|PATH", "auto", "what runs as broker; auto: a real Flux if there is one"),
+    _Setting("size", "N", 1, "default number of brokers per instance"),
+    _Setting("broker", "auto|system|embedded|PATH", "auto", "broker to run; auto prefers an installed Flux"),
     _Setting("personality", "NAME", "full", "services: full, job, minimal, kvs or system", PERSONALITIES),
     _Setting("scheduler", "simple|fluxion", "", "the scheduler; embedded brokers imitate Fluxion", ("", *SCHEDULERS)),
     _Setting("pedantic", "", False, "make embedded brokers reject what flux-core rejects, and lose its races"),
     _Setting("cluster", "PATH", "", "model a site, given its Flux configuration (a TOML file or a directory)"),
-    _Setting("recovery", "PATH", "", "begin with what an instance left behind: a dump archive or a state directory"),
+    _Setting("recovery", "PATH", "", "start instances from a dump archive or state directory"),
     _Setting("start_mode", "all|leader", "all", "brokers to start", ("all", "leader")),
-    _Setting("exit_timeout", "SECONDS", 20.0, "how long brokers may survive the first that exits"),
+    _Setting("exit_timeout", "SECONDS", 20.0, "how long brokers keep running after the first one exits"),
     _Setting("wrap", "ARGS,...", "", "wrap brokers in a command"),
-    _Setting("timeout", "SECONDS", 60.0, "how long the start and the stop of an instance may each take"),
+    _Setting("timeout", "SECONDS", 60.0, "timeout for startup, shutdown and other waits"),
 )
 """Settings of instances. Markers and calls override them."""
 
 RUN = (
-    _Setting("scope", "SCOPE", "function", "scope of the fixture flux_instance", SCOPES),
-    _Setting("shared", "", False, "one instance for all pytest-xdist workers, as flux_instance"),
-    _Setting("strict", "", False, "what a test leaves behind in an instance of wider scope is an error"),
-    _Setting("keep", "failed|all", "no", "keep rundir, state and log of instances, and say where", KEPT),
-    _Setting("dump", "failed|all", "no", "dump the KVS of instances, and say how to open that again", KEPT),
-    _Setting("dump_dir", "DIR", "", "where dumps go (default: in pytest's cache directory)"),
-    _Setting("report", "FILE", "", "write an HTML page of the run: tests, instances, their jobs, overlays and logs"),
-    _Setting("prestart", "N", 0, "start N instances ahead of the tests that will need them"),
-    _Setting("require", "system", "", "tests that need this engine fail where it is absent", ("", "system")),
-    _Setting("pmi_trace", "", False, "trace the PMI conversations, for the reports of failed tests"),
-    _Setting("keep_alive", "", False, "leave instances to the next run that wants the same"),
-    _Setting("bindings", "", False, "`import flux` in tests, without libflux (pip install 'pytest-flux[bindings]')"),
-    _Setting("max_instances", "N", 8, "how many instances of wide scope, shared or kept alive may run at once"),
+    _Setting("scope", "SCOPE", "function", "scope of the flux_instance fixture", SCOPES),
+    _Setting("shared", "", False, "share flux_instance between all pytest-xdist workers"),
+    _Setting("strict", "", False, "report state leaked into a shared instance as an error"),
+    _Setting(
+        "keep", "failed|all", "no", "keep the rundir, state and log of instances, and print their location", KEPT
+    ),
+    _Setting("dump", "failed|all", "no", "dump the KVS of instances, and print how to open the dump", KEPT),
+    _Setting("dump_dir", "DIR", "", "directory for dumps (default: pytest's cache directory)"),
+    _Setting("report", "FILE", "", "write an HTML report of the tests, instances, jobs and logs"),
+    _Setting("prestart", "N", 0, "start up to N instances in advance"),
+    _Setting("require", "system", "", "fail instead of skipping tests if this engine is unavailable", ("", "system")),
+    _Setting("pmi_trace", "", False, "include a PMI trace in failure reports"),
+    _Setting("keep_alive", "", False, "keep instances running for reuse by the next run"),
+    _Setting("bindings", "", False, "enable `import flux` without libflux (pip install 'pytest-flux[bindings]')"),
+    _Setting("max_instances", "N", 8, "maximum number of shared or kept-alive instances"),
     _Setting("workers", "", False, "run the workers of pytest-xdist (-n) as tasks of a Flux job"),
     _Setting("workers_args", "ARGS", "", "options of flux submit for --flux-workers, such as '-c 2 -q debug'"),
-    _Setting("uri", "URI", "", "use the instance at URI, and start none"),
-    _Setting("attach", "", False, "use the instance that pytest runs in (FLUX_URI), and start none"),
+    _Setting("uri", "URI", "", "use the existing instance at URI"),
+    _Setting("attach", "", False, "use the instance that pytest is running in (FLUX_URI)"),
     _Setting("bad_days", "N", 0, "run each test on N days with random faults, and report the smallest failing day"),
     _Setting("faults", "KIND,...", "drain,stop_queue", "the kinds of faults that --flux-bad-days causes"),
 )
@@ -116,14 +118,14 @@ RUN = (
 
 PAIRS = {
     "attr": ("NAME=VALUE", "a broker attribute"),
-    "conf": ("TABLE.NAME=VALUE", "a value of the broker configuration"),
+    "conf": ("TABLE.NAME=VALUE", "a broker configuration value"),
 }
 """Settings of instances that can be given several times, each time with a name and a value."""
 
 COMMANDS = {
-    "show_config": "show the settings and where each comes from, and exit",
+    "show_config": "show each setting and its source, and exit",
 }
-SWEEP = "remove what earlier runs have left behind, and exit; all: also what --flux-keep has kept"
+SWEEP = "clean up after earlier runs and exit; all also removes directories saved by --flux-keep"
 
 
 def add_options(parser: pytest.Parser) -> None:
@@ -139,8 +141,8 @@ def add_options(parser: pytest.Parser) -> None:
         parser.addini(dest, text, type=_ini_type(setting), default=None)
     for name, (metavar, text) in PAIRS.items():
         option, dest = f"--flux-{name}", f"flux_{name}"
-        group.addoption(option, dest=dest, action="append", metavar=metavar, help=f"{text}; may be given again")
-        parser.addini(dest, f"{text}, one a line", type="linelist")
+        group.addoption(option, dest=dest, action="append", metavar=metavar, help=f"{text}; repeatable")
+        parser.addini(dest, f"{text}, one per line", type="linelist")
     for name, text in COMMANDS.items():
         group.addoption(f"--flux-{name.replace('_', '-')}", dest=f"flux_{name}", action="store_true", help=text)
     group.addoption("--flux-sweep", dest="flux_sweep", nargs="?", const="leftovers", metavar="all", help=SWEEP)
@@ -189,7 +191,7 @@ def pairs(config: pytest.Config, name: str) -> dict[str, tuple[str, str]]:
     for text, place in texts:
         key, equals, value = text.partition("=")
         if not equals or not key.strip():
-            raise pytest.UsageError(f"--flux-{name}, flux_{name}: {text!r}: NAME=VALUE is expected")
+            raise pytest.UsageError(f"--flux-{name}, flux_{name}: {text!r}: expected NAME=VALUE")
         result[key.strip()] = value.strip(), place
     return result
 
@@ -205,7 +207,7 @@ def conf_of(config: pytest.Config) -> dict[str, Any]:
         for parent in parents:
             inner = inner.setdefault(parent, {})
             if not isinstance(inner, dict):
-                raise pytest.UsageError(f"--flux-conf, flux_conf: {key!r}: {parent!r} has a value, and is no table")
+                raise pytest.UsageError(f"--flux-conf, flux_conf: {key!r}: {parent!r} is a value, not a table")
         try:
             inner[last] = json.loads(value)
         except ValueError:

@@ -84,7 +84,7 @@ def marked(node: Node) -> dict[str, Any]:
         raise pytest.UsageError(f"flux: {node.nodeid}: pytest.mark.{FIXTURE}: did you mean pytest.mark.flux?")
     for marker in reversed(list(node.iter_markers("flux"))):
         if len(marker.args) > 1:
-            text = f"pytest.mark.flux{marker.args!r}: one size, or keywords, as in size=4"
+            text = f"pytest.mark.flux{marker.args!r}: expected a single size, or keywords such as size=4"
             raise pytest.UsageError(f"flux: {node.nodeid}: {text}")
         given.update(with_size(marker.args[0] if marker.args else None, marker.kwargs))
     return given
@@ -97,7 +97,7 @@ def check(given: Given, where: str, others: tuple[str, ...] = ()) -> None:
     """
     for name in axes_of(given):
         if not given[name]:
-            raise pytest.UsageError(f"flux: {where}: {name}=[]: an empty list leaves no test")
+            raise pytest.UsageError(f"flux: {where}: {name}=[]: the list must not be empty")
     for variant in variants(given):
         known = {name: value for name, value in variant.items() if not callable(value) or name not in NAMES}
         try:
@@ -117,7 +117,7 @@ def generate(metafunc: pytest.Metafunc) -> None:
         names = marker.args[0] if marker.args else marker.kwargs.get("argnames", ())
         names = names.split(",") if isinstance(names, str) else names
         if FIXTURE in [name.strip() for name in names]:
-            text = f"{axes[0]}={given[axes[0]]} and parametrize({FIXTURE!r}): one of the two can multiply a test"
+            text = f"{axes[0]}={given[axes[0]]} and parametrize({FIXTURE!r}): these are mutually exclusive"
             raise pytest.UsageError(f"flux: {metafunc.definition.nodeid}: {text}")
     params = [{name: variant[name] for name in axes} for variant in variants(given)]
     ids = [identify(param, axes) for param in params]
@@ -161,7 +161,7 @@ def _merge(config: pytest.Config, node: Node, parameter: Given, given: Given, wh
             keywords[name] = variant[name]
         elif name not in parameter and name not in given:
             text = (
-                f"a list multiplies a test only if its function has the argument {FIXTURE}, and not in a TestCase or "
+                f"a list can parametrize only test functions that request {FIXTURE}, and not in a TestCase or "
                 "in a marker that a hook adds after the collection"
             )
             raise pytest.UsageError(f"flux: {where}: {name}={keywords[name]}: {text}")
@@ -197,7 +197,7 @@ def _decode(value: object, fixture: str) -> dict[str, Any]:
     if isinstance(value, int):
         return {"size": value}
     if value is not None and not isinstance(value, Mapping):
-        text = f"{value!r}: a number of brokers or a mapping of keywords is expected"
+        text = f"{value!r}: expected a number of brokers or a mapping of keywords"
         raise pytest.UsageError(f"flux: parameter of {fixture}: {text}")
     return dict(value or {})
 

@@ -151,7 +151,7 @@ def search(config: pytest.Config) -> None:
 
         bad_days.register(config)
     elif config.getoption("flux_faults") is not None:
-        raise pytest.UsageError("--flux-faults selects faults for --flux-bad-days=N, which is not given")
+        raise pytest.UsageError("--flux-faults requires --flux-bad-days=N")
 
 
 def command(config: pytest.Config) -> int | None:

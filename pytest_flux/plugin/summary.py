@@ -13,7 +13,7 @@ import pytest
 
 SECTIONS = {
     "lenient": ("flux: may not pass on a real Flux (try --flux-pedantic)", "{nodeid}: {text}"),
-    "leaks": ("flux: left behind by tests, and put right", "{nodeid}: {text}"),
+    "leaks": ("flux: state leaked by tests (restored)", "{nodeid}: {text}"),
     "missed_faults": ("flux: planned faults that never happened", "{nodeid}: {text}"),
     "dumps": ("flux: dumps", "{nodeid}:\n  {text}"),
     "kept": ("flux: kept", "{nodeid}: {text}"),

@@ -96,7 +96,7 @@ class DumpJob:
 
     @property
     def f58(self) -> str:
-        """The id of the job in the form that users see."""
+        """The job id in F58, as `flux jobs` shows it."""
         return encode_fluid(self.id)
 
     def log(self, name: str = "guest.exec.eventlog") -> list[Event]:
@@ -206,7 +206,7 @@ class DumpKvs:
         self.root = ""
 
     def get(self, key: str) -> bytes:
-        """The value of a key."""
+        """Return a key's value."""
         return self._found(key, 0).value()
 
     def get_json(self, key: str) -> Any:  # noqa: ANN401 - JSON
@@ -232,7 +232,7 @@ class DumpKvs:
         return self.get(key).decode("utf-8", "surrogateescape")
 
     def ls(self, key: str = ".") -> Sequence[str]:
-        """The same as :meth:`list`."""
+        """An alias of :meth:`list`."""
         return self.list(key)
 
     def exists(self, key: str) -> bool:
@@ -277,7 +277,7 @@ class DumpKvs:
     def _found(self, key: str, flags: int) -> TreeObject:
         found = self._find(key, flags)
         if found is None or (found.type == SYMLINK and not flags):
-            raise FluxError(errno.ENOENT, f"{key}: there is no such key")
+            raise FluxError(errno.ENOENT, f"{key}: no such key")
         return found
 
     def _find(self, key: str, flags: int) -> TreeObject | None:
@@ -346,7 +346,7 @@ class Dump:
         if chosen is None:
             # There is no checkpoint if the instance was killed while it was starting. Show an empty store, because a
             # broker that starts from such a statedir also has an empty store.
-            self.problems.append(f"{self.path}: there is no checkpoint of a key-value store: it is empty")
+            self.problems.append(f"{self.path}: no KVS checkpoint found, so the store is empty")
             self.kvs.root, self.timestamp = store_empty_directory(backing), 0.0
             return
         self.kvs.root = chosen[0]
@@ -355,18 +355,18 @@ class Dump:
         )
         time = value.get("timestamp", 0.0)
         if not isinstance(time, (int, float)) or not 0 <= time < _LATEST:
-            self.problems.append(f"the checkpoint is of the time {time!r:.40}, which is none: 1970 is assumed")
+            self.problems.append(f"invalid checkpoint timestamp {time!r:.40}; assuming 1970")
             time = 0.0
         self.timestamp = float(time)
 
     # -- jobs
 
     def jobs(self) -> list[DumpJob]:
-        """All jobs, the latest first. Jobs that cannot be read are in ``problems``."""
+        """Return all jobs, newest first. Unreadable jobs are reported in ``problems``."""
         return sorted(self._all_jobs().values(), key=lambda job: (job.t_submit, job.id), reverse=True)
 
     def trace(self) -> list[TraceJob]:
-        """The jobs that ran and have ended, as input for :func:`pytest_flux.replay`."""
+        """Return the finished jobs as input for :func:`pytest_flux.replay`."""
         return [
             TraceJob(
                 job.f58,
@@ -383,7 +383,7 @@ class Dump:
         ]
 
     def job(self, job_id: int | str) -> DumpJob:
-        """The job with this id, which may have any form (RFC 19). Raises KeyError if there is none."""
+        """Return the job with the given id, in any encoding (RFC 19). Raises KeyError if there is none."""
         number = parse_fluid(job_id) if isinstance(job_id, str) else job_id
         try:
             return self._all_jobs()[number]
@@ -398,7 +398,7 @@ class Dump:
     # -- closing
 
     def close(self) -> None:
-        """Close the dump, and remove our temporary copy."""
+        """Close the dump and remove its temporary copy."""
         close, self._close = self._close, lambda: None
         close()
         shutil.rmtree(self._directory, ignore_errors=True)

@@ -6,10 +6,7 @@ import os
 
 
 class ProtocolError(ValueError):
-    """Input that breaks the rules of its format.
-
-    ``what`` names the rule, ``where`` the input or the place in it. The error message contains both.
-    """
+    """Malformed input. ``what`` describes the problem, and ``where`` identifies the input or position."""
 
     def __init__(self, what: str, where: str = "") -> None:
         super().__init__(f"{what}: {where}" if where else what)

@@ -147,7 +147,7 @@ class OptionParser:
         permute: bool = False,
     ) -> None:
         self.program = program
-        self.table = (Option("help", "h", usage="Show this text and exit"), *table)
+        self.table = (Option("help", "h", usage="Show this help and exit"), *table)
         self.usage = usage
         self.width = width
         self.permute = permute

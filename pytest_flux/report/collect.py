@@ -57,7 +57,7 @@ class Collector:
         # Ask for logs last: a stopped rank uses up the rest of the time limit.
         log = self._log(range(min(size, _MOST_RANKS)))
         if size > _MOST_RANKS:
-            self.notes.append(f"log: of the ranks below {_MOST_RANKS} only")
+            self.notes.append(f"log: only ranks below {_MOST_RANKS} are shown")
         return {
             "size": size,
             "attributes": {name: value for name in _ATTRIBUTES if (value := self._attribute(name)) is not None},

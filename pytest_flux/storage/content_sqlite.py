@@ -102,7 +102,7 @@ def check_schema(query: Callable[[str], list[Any]], name: str) -> None:
             # Accept only the indices that SQLite makes by itself. They have no SQL text.
             is_plain = kind == "index" and not text
         if not is_plain:
-            raise FluxError(errno.EINVAL, f"{name}: {kind} {part!r:.80} is none of Flux's")
+            raise FluxError(errno.EINVAL, f"{name}: {kind} {part!r:.80} is not part of Flux's schema")
 
 
 def _begins(text: str) -> bool:

@@ -389,7 +389,7 @@ class Pieces:
         first = self._file.read(PIECE)
         for magic, name in _NOT_READ:
             if first.startswith(magic):
-                raise ProtocolError(f"archives of the format {name} are not understood")
+                raise ProtocolError(f"unsupported archive format {name}")
         make = next((make for magic, make in _MAGIC if first.startswith(magic)), None)
         if make is not None:
             yield from _decompress(self._file, first, make)
@@ -421,7 +421,7 @@ def _decompress(file: IO[bytes], data: bytes, make: Callable[[], Any]) -> Iterat
         data = b""
         given += len(piece)
         if given > _GIVEN_MIN and given > _RATIO_MAX * taken:
-            raise ProtocolError(f"the compressed archive becomes more than {_RATIO_MAX} times as large")
+            raise ProtocolError(f"the compressed archive expands to more than {_RATIO_MAX} times its size")
         if piece:
             yield piece
         if decompressor.eof:

@@ -96,7 +96,7 @@ def _require_file(path: str) -> None:
     if stat.S_ISDIR(mode):
         raise IsADirectoryError(errno.EISDIR, os.strerror(errno.EISDIR), path)
     if not stat.S_ISREG(mode):
-        raise FluxError(errno.EINVAL, f"{path} is no file")
+        raise FluxError(errno.EINVAL, f"{path} is not a file")
 
 
 def _lock(descriptor: int, path: str) -> None:
@@ -106,7 +106,7 @@ def _lock(descriptor: int, path: str) -> None:
     except OSError as error:
         # Any other error means that the file system has no locks. Then go on, although the statedir may be in use.
         if error.errno in (errno.EAGAIN, errno.EACCES):
-            raise FluxError(errno.EBUSY, f"{path} is in use by an instance that is running") from None
+            raise FluxError(errno.EBUSY, f"{path} is in use by a running instance") from None
 
 
 def _copy(source: str, target: str) -> None:

@@ -176,7 +176,7 @@ def _checksum(header: bytes) -> int:
 
 def _decimal(text: bytes, where: str) -> int:
     if not text.isdigit() or len(text) > 20:
-        raise ProtocolError("a member of no size", where)
+        raise ProtocolError("a member without a valid size", where)
     return int(text)
 
 

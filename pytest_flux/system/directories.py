@@ -114,7 +114,7 @@ def check_private(path: str) -> None:
         problem = f"accessible to others (mode {stat.S_IMODE(status.st_mode):04o})"
     else:
         return
-    problem += f", owned by {_name_of(status.st_uid)}: remove it, or set TMPDIR to another place"
+    problem += f", owned by {_name_of(status.st_uid)}: remove it, or use a different TMPDIR"
     raise PermissionError(errno.EPERM, problem, path)
 
 

@@ -299,7 +299,7 @@ def test_nobody_there(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.mark.parametrize("count", ["x", "-1", ""])
 def test_retry_count_that_is_none(count: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("FLUX_LOCAL_CONNECTOR_RETRY_COUNT", count)
-    with pytest.raises(ValueError, match="not a number of retries"):
+    with pytest.raises(ValueError, match="expected a number of retries"):
         Flux("local:///nonexistent/local")
 
 
@@ -357,7 +357,7 @@ def test_close_is_seen_by_the_broker(broker: ScriptedBroker) -> None:
 def test_ranks_that_are_none_and_endless_waits(flux: Flux) -> None:
     """An error of Flux's kind, whatever a user has made of a rank or a duration."""
     for nodeid in (-1, 1 << 32):
-        with pytest.raises(FluxError, match="is not the rank of a broker"):
+        with pytest.raises(FluxError, match="is not a valid broker rank"):
             flux.rpc("echo.echo", {}, nodeid=nodeid)
     for timeout in (1e300, float("inf")):
         assert flux.rpc("echo.echo", {"a": 1}).get(timeout=timeout) == {"a": 1}

@@ -156,7 +156,7 @@ WRONG: dict[str, tuple[Callable[[Any], object], str]] = {
     "command for a jobspec": (lambda flux: flux.client.jobs.submit(["true"]), "flux_instance.submit()"),
     "text for a jobspec": (lambda flux: flux.client.jobs.submit("true"), "flux_instance.submit()"),
     "text for a list": (lambda flux: flux.client.jobs.run("true"), "['sh', '-c', 'true']"),
-    "no job": (lambda flux: flux.client.jobs.result(None), "a job or its id is expected"),
+    "no job": (lambda flux: flux.client.jobs.result(None), "expected a job or job id"),
     "text for input": (lambda flux: flux.submit(["cat"], input="hi\n"), "submit('echo hello | cat')"),
     "signal": (lambda flux: flux.submit(["true"]).kill("TREM"), "did you mean 'SIGTERM'?"),
     "rank": (lambda flux: flux.rpc("attr.list", rank="1"), "as in rank=1"),

@@ -104,7 +104,7 @@ with pytest_flux.start(broker="embedded") as flux:
         ("{'queues': 1}", "queues=1: a table is expected"),
         ("{'queues': {'a': 1}}", "queues.a=1: a table is expected"),
         ("{'resource': {'norverify': True}}", "unknown key resource.norverify: did you mean 'noverify'?"),
-        ("{'resource': {'noverify': 1}}", "resource.noverify=1: true or false is expected"),
+        ("{'resource': {'noverify': 1}}", "resource.noverify=1: expected true or false"),
         ("{'kvs': {'gc-threshold': True}}", "kvs.gc-threshold=True: an integer is expected"),
     ],
 )
@@ -124,7 +124,7 @@ def test_boot_that_times_out_says_how_far_each_rank_got(tmp_path: Path) -> None:
     with pytest.raises(pytest_flux.InstanceError) as caught:
         pytest_flux.start(size=3, broker="embedded", attrs=attrs, timeout=3)
     lines = str(caught.value).splitlines()
-    assert lines[0] == "instance of 3 brokers: not running after 3 s; for more time: timeout=6"
+    assert lines[0] == "instance of 3 brokers: not running after 3 s; to wait longer, pass timeout=6"
     assert lines[1] == "rank 0: in state init"
     assert lines[2].startswith("ranks 1-2: ")
 

@@ -246,7 +246,7 @@ def test_rundir_is_made_and_removed(place: Place) -> None:
     [
         (["--rundir=r"], "--rundir only works with --test-size"),
         (["-s1", "--rundir=a/b"], "a/b: No such file or directory"),
-        (["-s1", "--rundir=a", "--test-rundir=a"], "--rundir and --test-rundir exclude each other"),
+        (["-s1", "--rundir=a", "--test-rundir=a"], "--rundir and --test-rundir are mutually exclusive"),
     ],
 )
 def test_rundir_refused(args: list[str], text: str, place: Place) -> None:

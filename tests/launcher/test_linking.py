@@ -136,8 +136,11 @@ def test_it_does_not_hide_a_real_flux(machine: Machine, system_flux: str) -> Non
     [
         (["--link=x", "--attach=0"], "--attach=0: "),
         (["--link="], "--link=: "),
-        (["--link=x", "-s2"], "--link starts no instance, and excludes --test-size"),
-        (["--install-bindings", "--attach=last"], "--install-bindings starts no instance, and excludes --attach"),
+        (["--link=x", "-s2"], "--link starts no instance, and cannot be combined with --test-size"),
+        (
+            ["--install-bindings", "--attach=last"],
+            "--install-bindings starts no instance, and cannot be combined with --attach",
+        ),
         (["--link=x", "true"], "--link and --install-bindings take no command"),
         (["--install-bindings", "true"], "--link and --install-bindings take no command"),
         (["--link=/etc/passwd/x"], "--link=/etc/passwd/x: /etc/passwd/x: Not a directory"),

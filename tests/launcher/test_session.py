@@ -214,7 +214,7 @@ def test_run_directory_is_for_one_instance_at_a_time(start: Start, private_tmpdi
     first = start("-s1", option, broker="echo up; exec sleep 60")
     assert first.stdout.line() == "up"
     second = start("-s1", option, "--test-rundir-cleanup", broker="echo up").end()
-    assert second == (1, "", f"flux-start: {rundir}: another instance runs in this directory\n")
+    assert second == (1, "", f"flux-start: {rundir}: another instance is running in this directory\n")
     assert (rundir / "start").is_socket()
     first.signal(signal.SIGTERM)
     first.end()

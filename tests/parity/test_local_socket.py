@@ -53,7 +53,7 @@ class Raw:
     def receive(self) -> Message:
         while True:
             data = self.socket.recv(65536)
-            assert data, "the broker has hung up"
+            assert data, "the broker closed the connection"
             for message in self._decoder.feed(data):
                 return message
 

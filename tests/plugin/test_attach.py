@@ -194,7 +194,7 @@ def test_what_is_kept_alive_is_put_right_at_hand_over(run: Run, pytester: pytest
                 "*flux: kept alive for the next run*",
                 f"{uri}  (broker='embedded')",
                 f"  attach: *flux-start --attach {uri}",
-                "  end all: pytest --flux-sweep",
+                "  stop all: pytest --flux-sweep",
             ]
         )
         command = [sys.executable, "-m", "pytest_flux.launcher.flux_start"]
@@ -243,14 +243,14 @@ def test_attach_says_what_it_cannot_find() -> None:
     command = [sys.executable, "-m", "pytest_flux.launcher.flux_start", "--attach"]
     for target, told in (
         ("local:///nonexistent/local-0", "No such file or directory"),
-        ("999999999", "there is no such process"),
+        ("999999999", "no such process"),
         ("ftp:x", "No plugin for URI scheme ftp"),
     ):
         done = subprocess.run([*command, target, "true"], capture_output=True, text=True)
         assert (done.returncode, done.stdout) == (1, "")
         assert f"--attach={target}: {told}" in done.stderr
     done = subprocess.run([*command, "last", "-s2"], capture_output=True, text=True)
-    assert "--attach starts no instance, and excludes --test-size" in done.stderr
+    assert "--attach starts no instance, and cannot be combined with --test-size" in done.stderr
 
 
 def test_attach_to_a_process_with_several_instances(tmp_path: Path) -> None:
@@ -269,7 +269,7 @@ with pytest_flux.start(broker="embedded") as one:
     with pytest_flux.start(broker="embedded") as other:
         refused = attach()
         assert refused.returncode == 1
-        assert f"--attach={{os.getpid()}}: this process has 2 instances, name one of them: " in refused.stderr
+        assert f"--attach={{os.getpid()}}: this process has 2 instances; specify one of: " in refused.stderr
         assert one.uri in refused.stderr and other.uri in refused.stderr
 """
     done = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True)

@@ -154,4 +154,4 @@ def test_no_bindings_is_a_loud_skip(run: Run) -> None:
         "-rs",
     )
     result.assert_outcomes(skipped=1)
-    result.stdout.fnmatch_lines(["SKIPPED*no Python bindings of Flux: `import flux` says*"])
+    result.stdout.fnmatch_lines(["SKIPPED*cannot import Flux's Python bindings:*"])

@@ -220,7 +220,7 @@ def test(flux_instance, is_awaited):
 @pytest.mark.slow
 def test_an_instance_whose_rank_0_is_dead(run: Run) -> None:
     result = run(KILLED, "--flux-dump=failed")
-    assert result.stdout.str().count("rank 0 does not run: this is what it has left behind") == 2
+    assert result.stdout.str().count("rank 0 is not running; this is the data it left on disk") == 2
     for command in commands(result):
         assert look(command, "name") == "kept"
         assert re.search(r" true +CD +1 +1 ", call(command).stdout)
@@ -235,7 +235,7 @@ def test_an_instance_that_cannot_be_dumped(run: Run) -> None:
         """,
         "--flux-dump=failed",
     )
-    assert "none: rank 0 does not run, and has left nothing behind" in result.stdout.str()
+    assert "none: rank 0 is not running and left no data on disk" in result.stdout.str()
 
 
 @pytest.mark.slow
@@ -250,7 +250,7 @@ def test_an_instance_that_does_not_answer(run: Run) -> None:
         "--flux-dump=failed",
     )
     assert result.parseoutcomes()["failed"] == 1
-    result.stdout.fnmatch_lines(["none: rank 0 does not answer: *"])
+    result.stdout.fnmatch_lines(["none: rank 0 is not responding: *"])
 
 
 def test_instances_that_make_way_are_not_those_of_the_next_test(run: Run) -> None:

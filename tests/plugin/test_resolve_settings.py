@@ -77,7 +77,7 @@ def test_lists_that_cannot_multiply_are_usage_errors(run: Run) -> None:
         """
     )
     result.assert_outcomes(passed=3, failed=2, errors=2)
-    text = "a list multiplies a test only if its function has the argument flux_instance"
+    text = "a list can parametrize only test functions that request flux_instance"
     for test in ("TestOld::test_old", "test_late", "test_own", "test_factory"):
         result.stdout.fnmatch_lines([f"*UsageError: flux: test_it.py::{test}: size=[[]1, 2]: {text}*"])
 
@@ -178,11 +178,11 @@ def test_fixtures_of_a_class(run: Run) -> None:
         ("start_mode='leeder'", "start_mode='leeder': did you mean 'leader'?"),
         ("hosts='a,b', size=3", "hosts='a,b', size=3: that is 2 hosts: did you mean size=2?"),
         ("exit_timeout=-1", "exit_timeout=-1: expected seconds, a duration"),
-        ("attrs=1", "attrs=1: a mapping is expected"),
-        ("size=[]", "::test: size=[[]]: an empty list leaves no test"),
+        ("attrs=1", "attrs=1: expected a mapping"),
+        ("size=[]", "::test: size=[[]]: the list must not be empty"),
         ("frsh=True", "unknown keyword 'frsh': did you mean 'fresh'?"),
         ("faults=1", "unknown keyword 'faults': did you mean pytest.mark.flux_faults(...)*"),
-        ("4, 5", "pytest.mark.flux(4, 5): one size, or keywords, as in size=4"),
+        ("4, 5", "pytest.mark.flux(4, 5): expected a single size, or keywords such as size=4"),
         ("personality='system', rundir='/tmp/x'", "personality='system'"),
     ],
 )
@@ -232,8 +232,8 @@ def test_settings_are_shown_with_their_origins(run: Run, pytester: pytest.Pytest
 @pytest.mark.parametrize(
     ("argument", "told"),
     [
-        ("--flux-size=many", "--flux-size, flux_size: 'many': a number is expected"),
-        ("--flux-size=0", "flux: settings: size=0: a number of brokers, at least 1, is expected"),
+        ("--flux-size=many", "--flux-size, flux_size: 'many': expected a number"),
+        ("--flux-size=0", "flux: settings: size=0: expected an integer >= 1"),
         (
             "--flux-personality=fool",
             "--flux-personality, *'fool': one of full, job, minimal, kvs, system *",
@@ -242,12 +242,12 @@ def test_settings_are_shown_with_their_origins(run: Run, pytester: pytest.Pytest
             "--flux-scope=modul",
             "--flux-scope, *'modul': one of function, class, module, package, session *",
         ),
-        ("--flux-prestart=-1", "--flux-prestart, *'-1': a number that is not negative is expected"),
-        ("--override-ini=flux_strict=ja", "--flux-strict, flux_strict: 'ja': true or false is expected"),
+        ("--flux-prestart=-1", "--flux-prestart, *'-1': expected a number >= 0"),
+        ("--override-ini=flux_strict=ja", "--flux-strict, flux_strict: 'ja': expected true or false"),
         ("--flux-broker=sytem", "flux: broker='sytem': did you mean 'system'?*"),
         ("--flux-broker=/no/such", "flux: broker='/no/such': --broker=/no/such: No such file or directory *"),
         ("--flux-wrap=nosuch,-v", "flux: *wrap='nosuch,-v': nosuch: No such file or directory"),
-        ("--flux-attach", "--flux-attach: FLUX_URI is not set: run pytest inside of an instance"),
+        ("--flux-attach", "--flux-attach: FLUX_URI is not set: run pytest inside an instance"),
         ("--flux-uri=local:///no/such", "--flux-uri: instance at local:///no/such: *No such file or directory*"),
     ],
 )
@@ -358,7 +358,7 @@ def test_toml_with_types(run: Run, pytester: pytest.Pytester) -> None:
     (pytester.path / "pyproject.toml").write_text('[tool.pytest]\nflux_size = "two"\n')
     result = run(source)
     assert result.ret == pytest.ExitCode.USAGE_ERROR
-    result.stderr.fnmatch_lines(["ERROR: --flux-size, flux_size: 'two': a number is expected"])
+    result.stderr.fnmatch_lines(["ERROR: --flux-size, flux_size: 'two': expected a number"])
 
 
 def test_values_of_any_type_are_converted() -> None:
@@ -399,7 +399,7 @@ def test_attributes_and_configuration_of_the_run(run: Run, pytester: pytest.Pyte
     run(source, *arguments).assert_outcomes(passed=2)
     result = run(source, *arguments, "--flux-show-config")
     result.stdout.fnmatch_lines(["flux_attr[[]log-stderr-level] = 4 *(command line)", "flux_conf[[]x.y] = 1 *(ini)"])
-    for wrong, told in (("--flux-attr=a", "'a': NAME=VALUE is expected"), ("--flux-conf=x.y.z=1", "no table")):
+    for wrong, told in (("--flux-attr=a", "'a': expected NAME=VALUE"), ("--flux-conf=x.y.z=1", "no table")):
         result = run(source, wrong)
         assert result.ret == pytest.ExitCode.USAGE_ERROR
         result.stderr.fnmatch_lines([f"ERROR: *{told}"])

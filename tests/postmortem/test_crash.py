@@ -215,7 +215,7 @@ def test_a_running_instance_is_left_alone(state: Path) -> None:
     with EMBEDDED.running("-s1", f"-Sstatedir={state}") as running:
         kvs = Kvs(running.client())
         kvs.put("a", "1", sync=True)
-        with pytest.raises(OSError, match="is in use by an instance that is running"):
+        with pytest.raises(OSError, match="is in use by a running instance"):
             pytest_flux.open_dump(state)
         kvs.put("a", "2", sync=True)
     with pytest_flux.open_dump(state) as dump:

@@ -146,11 +146,11 @@ def test_databases_that_compute(statement: str, tmp_path: Path) -> None:
     database = sqlite3.connect(tmp_path / "content.sqlite")
     database.executescript(statement)
     database.close()
-    with pytest.raises(FluxError, match="is none of Flux's"):
+    with pytest.raises(FluxError, match="is not part of Flux's schema"):
         pytest_flux.open_dump(tmp_path)
     done = shell("-s1", f"-Sstatedir={tmp_path}", script="true", cwd=tmp_path)
     assert done.code == 1
-    assert "is none of Flux's" in done.stderr
+    assert "is not part of Flux's schema" in done.stderr
 
 
 @pytest.mark.parametrize("name", ["content.sqlite", "content.sqlite-wal"])

@@ -211,7 +211,7 @@ def test_values_keep_their_order() -> None:
 
 HELP = """\
 Usage: flux-try [OPTIONS]...
-  -h, --help             Show this text and exit
+  -h, --help             Show this help and exit
   -S, --setattr=ATTR=VAL Set an attribute
   -r, --recovery=[TARGET]
                          Recover

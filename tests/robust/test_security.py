@@ -112,7 +112,7 @@ def test_link_of_others_is_refused_as_rundir(shared: Path) -> None:
     ours = shared / "ours"
     ours.mkdir(0o700)
     assert as_nobody(lambda: os.symlink(ours, shared / "link")) == ""
-    with pytest.raises(LaunchError, match=r"link: (a link of another user|Permission denied)"):
+    with pytest.raises(LaunchError, match=r"link: (symlink owned by another user|Permission denied)"):
         prepare_rundir(LaunchSpec(size=1, rundir=str(shared / "link"), rundir_cleanup=True))
     assert ours.is_dir()
 

@@ -52,7 +52,7 @@ def test_report_does_not_ask_a_suspended_rank_0(run: Run, pytester: pytest.Pytes
     )
     result.assert_outcomes(failed=1)
     assert "rank 0 is suspended" in (pytester.path / "out.xml").read_text()
-    result.stdout.fnmatch_lines(["*rank 0 does not answer: *it is suspended"])
+    result.stdout.fnmatch_lines(["*rank 0 is not responding: *it is suspended"])
 
 
 def test_canceled_tasks_that_flood() -> None:

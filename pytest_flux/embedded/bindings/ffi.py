@@ -180,7 +180,7 @@ class Callback:
     def __call__(self, *arguments: Any) -> Any:
         """Call the Python function that was defined for this callback."""
         if self.call is None:
-            raise RuntimeError(f"nobody has defined {self.name}")
+            raise RuntimeError(f"{self.name} is not defined")
         try:
             return self.call(*arguments)
         except Exception:  # noqa: BLE001 - see above

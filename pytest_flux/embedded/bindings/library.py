@@ -216,7 +216,7 @@ def _argument(words: str) -> str:
 def _missing(name: str, signature: str) -> Callable[..., Any]:
     def function(*_: Any) -> Any:
         raise NotImplementedError(
-            f"{name}() of flux-core {_version_of_wheel()} is not among the bindings of pytest-flux ({_why(name)}); "
+            f"{name}() of flux-core {_version_of_wheel()} is not implemented by pytest-flux ({_why(name)}); "
             "with a Flux that is installed, use its own Python bindings"
         )
 

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 # Manual pages and shell completion are generated from a tree of all commands.
 
-HELP = Option("help", "h", usage="Show this text and exit")
+HELP = Option("help", "h", usage="Show this help and exit")
 
 
 class Topic(NamedTuple):

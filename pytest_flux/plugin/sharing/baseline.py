@@ -111,7 +111,7 @@ class Inquiry:
         return self._instance.client
 
     def ask(self) -> Facts:
-        """Request the facts. Raises FluxError or OSError if rank 0 does not answer."""
+        """Request the facts. Raises FluxError or OSError if rank 0 is not responding."""
         if self._changeable is None:
             self._changeable = self._learn()
         simple = {topic: self._send(topic, payload) for topic, payload in _QUESTIONS.items()}
@@ -331,7 +331,7 @@ class Baseline:
         """Make the present state the baseline, after the set-up of a fixture of wide scope.
 
         Return a function to call when the fixture has ended: it removes the fixture's changes from the baseline.
-        Raises FluxError or OSError if the instance does not answer.
+        Raises FluxError or OSError if the instance is not responding.
         """
         facts, known = self._inquiry.ask(), self._state
         entries = {
@@ -371,21 +371,21 @@ class Baseline:
         may_skip_keys, self.is_due = not self.is_due, False
         verdict = Verdict()
         with suppress(FluxError, OSError):
-            # Ignore errors: if the instance does not answer, the checks below find that.
+            # Ignore errors: if the instance is not responding, the checks below find that.
             self._instance.lifecycle.forget_faults(repair=True)
         self._instance.lifecycle.await_killed(_KILL_PATIENCE)
         dead = {
             rank: code for rank, code in self._instance.lifecycle.dead_brokers().items() if rank not in self._dead
         }
         if dead:
-            verdict.leaks = [f"broker {rank} has ended with exit code {dead[rank]}" for rank in sorted(dead)]
+            verdict.leaks = [f"broker {rank} exited with code {dead[rank]}" for rank in sorted(dead)]
             verdict.broken = verdict.leaks[0]
             return verdict
         try:
             self._resume(verdict.leaks)
             self._compare(verdict, may_skip_keys=may_skip_keys)
         except (FluxError, OSError) as error:
-            verdict.broken = f"the instance does not answer: {error}"
+            verdict.broken = f"the instance is not responding: {error}"
             verdict.leaks.append(verdict.broken)
         return verdict
 
@@ -458,9 +458,9 @@ def _difference(before: Facts, now: Facts, leaks: list[str]) -> str:
     """Describe the first fact that was not restored; '' if there is none."""
     for name in ("attributes", "config", "modules", "namespaces", "queues", "drains", "cron", "processes"):
         if getattr(before, name) != getattr(now, name):
-            return f"{name} could not be put back ({'; '.join(leaks)})"
+            return f"{name} could not be restored ({'; '.join(leaks)})"
     if before.jobs.keys() - now.jobs.keys():
-        return f"jobs could not be put back ({'; '.join(leaks)})"
+        return f"jobs could not be restored ({'; '.join(leaks)})"
     return "jobs are still active" if now.jobs.keys() - before.jobs.keys() else ""
 
 
@@ -580,7 +580,7 @@ class _Restoration:
             self._leaks.append(f"drain of rank {rank} ({now.drains[rank]})")
             self._rpc("resource.undrain", {"targets": rank})
         for rank in sorted(before.drains.keys() - now.drains.keys(), key=int):
-            self._leaks.append(f"rank {rank} not drained any more")
+            self._leaks.append(f"rank {rank} no longer drained")
             self._rpc("resource.drain", {"targets": rank, "reason": before.drains[rank]})
         for task in sorted(now.cron.keys() - before.cron.keys(), key=int):
             self._leaks.append(f"cron task {task} ({now.cron[task]})")

@@ -23,4 +23,4 @@ def list_kept(terminalreporter: Any, config: pytest.Config) -> None:  # noqa: AN
     for record in records:
         terminalreporter.line(f"{record.uri}  ({record.shape})")
         terminalreporter.line(f"  attach: {attach_command(record.uri)}")
-    terminalreporter.line("  end all: pytest --flux-sweep")
+    terminalreporter.line("  stop all: pytest --flux-sweep")

@@ -202,7 +202,9 @@ class Pool:
         """Let hooks change the settings, and find the path of the engine. Raises UsageError."""
         changed = self.config.hook.pytest_flux_settings(config=self.config, settings=settings, nodeid=nodeid)
         if changed is not None and not isinstance(changed, Settings):
-            raise pytest.UsageError(f"flux: the hook pytest_flux_settings has returned {changed!r}: no Settings")
+            raise pytest.UsageError(
+                f"flux: the hook pytest_flux_settings returned {changed!r}; expected Settings or None"
+            )
         return with_engine(changed or settings, self.config)
 
     def make(self, settings: Settings) -> FluxInstance:
@@ -419,9 +421,7 @@ class Pool:
             tear_down(held.request)
         except Exception as error:  # noqa: BLE001 - of any fixture
             culprit = held.last or current_item(self.config)
-            text = (
-                f"a fixture cannot clean up, since this test has broken its instance: {type(error).__name__}: {error}"
-            )
+            text = f"fixture teardown failed because this test broke the instance: {type(error).__name__}: {error}"
             self._late.append(Late(culprit, held.nodeid, text))
 
     @staticmethod
@@ -600,7 +600,7 @@ def with_engine(settings: Settings, config: pytest.Config) -> Settings:
     path = config.hook.pytest_flux_engine(config=config, broker=settings.broker)
     if path is None:
         near = nearest(settings.broker, _NAMED_ENGINES)
-        text = f"{near} Paths, and what the hook pytest_flux_engine provides, are known as well"
+        text = f"{near} Paths and names provided by the pytest_flux_engine hook are also accepted"
         raise pytest.UsageError(f"flux: broker={settings.broker!r}: {text}")
     return dataclasses.replace(settings, broker=path)
 

@@ -27,13 +27,13 @@ def check(config: pytest.Config) -> None:
     """Raise UsageError if ``--flux-workers`` is used wrongly."""
     if hasattr(config, "workerinput") or not options.value_of(config, "workers"):
         if options.value_of(config, "workers_args") and not options.value_of(config, "workers"):
-            raise pytest.UsageError("--flux-workers-args: this has an effect with --flux-workers only")
+            raise pytest.UsageError("--flux-workers-args requires --flux-workers")
         return
     if not config.pluginmanager.hasplugin("xdist"):
         raise pytest.UsageError("--flux-workers: pytest-xdist is not installed")
     # `-n0` is valid: it turns workers off.
     if config.getoption("numprocesses", None) is None and not config.getoption("tx", None):
-        raise pytest.UsageError("--flux-workers: how many? Add -n N, or -n auto for all cores of the instance")
+        raise pytest.UsageError("--flux-workers: missing number of workers; add -n N, or -n auto to use all cores")
 
 
 def _workers_of(config: pytest.Config) -> FluxWorkers | None:

@@ -174,7 +174,7 @@ def dial(address: str, about: dict[str, Any], timeout: float) -> socket.socket:
             connection.close()
         else:
             return connection
-    raise ConnectionRefusedError(f"nobody answers at {parsed['places']}: {', '.join(reasons) or 'refused'}")
+    raise ConnectionRefusedError(f"could not connect to {parsed['places']}: {', '.join(reasons) or 'refused'}")
 
 
 def node_directory(address: str) -> str:

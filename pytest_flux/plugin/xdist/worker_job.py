@@ -293,7 +293,7 @@ class FluxWorkers:
             with contextlib.suppress(FluxError, OSError):
                 self._instance.client.jobs.cancel(self._job.id, "pytest has ended")
             if not self._job.has_ended.wait(_CANCEL_LIMIT):
-                _say(f"flux: job {f58(self._job.id)} of the workers has not ended within {_CANCEL_LIMIT:g} s")
+                _say(f"flux: job {f58(self._job.id)} of the workers did not finish within {_CANCEL_LIMIT:g} s")
         self._instance.kill()
 
 
@@ -339,6 +339,6 @@ def uri_of(config: pytest.Config) -> str:
     uri: str = options.value_of(config, "uri") or os.environ.get("FLUX_URI", "")
     if not uri:
         raise pytest.UsageError(
-            "--flux-workers: FLUX_URI is not set: run pytest inside of an instance, or --flux-uri"
+            "--flux-workers: FLUX_URI is not set: run pytest inside an instance, or pass --flux-uri"
         )
     return uri

@@ -117,7 +117,9 @@ def main() -> int:
         os.setpgid(0, 0)
     address = os.environ.pop(ENVIRONMENT, None)
     if address is None:
-        sys.stderr.write(f"pytest-flux: {ENVIRONMENT} is not set: this program is a task of pytest --flux-workers\n")
+        sys.stderr.write(
+            f"pytest-flux: {ENVIRONMENT} is not set: this program must be started by pytest --flux-workers\n"
+        )
         return 1
     about = {"task": int(os.environ["FLUX_TASK_RANK"]), "host": socket.gethostname()}
     for name in _OF_THE_JOB:

@@ -110,9 +110,7 @@ def test_a_missing_function_says_so_when_it_is_called() -> None:
     done = subprocess.run([sys.executable, "-c", script], env=environ, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stderr
     first, second = done.stdout.splitlines()
-    assert re.match(
-        r"flux_plugin_create\(\) of flux-core [\d.]+ is not among the bindings of pytest-flux \(plugins", first
-    )
+    assert re.match(r"flux_plugin_create\(\) of flux-core [\d.]+ is not implemented by pytest-flux \(plugins", first)
     assert second.startswith("flux_stats_count() of flux-core ")
 
 

@@ -293,7 +293,7 @@ def test_instance_that_is_not_there(
 def test_broker_that_goes_away(bed: ScriptedBroker, capsys: pytest.CaptureFixture[str]) -> None:
     bed.on("log.dmesg", lambda bed, connection, _: connection.close())
     assert main(["dmesg"]) == 1
-    assert capsys.readouterr().err == f"flux-dmesg: {bed.uri}: the broker has hung up\n"
+    assert capsys.readouterr().err == f"flux-dmesg: {bed.uri}: the broker closed the connection\n"
 
 
 def test_the_flux_that_runs_is_the_flux_that_is_found(tmp_path: Path) -> None:

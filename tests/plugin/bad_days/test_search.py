@@ -176,7 +176,7 @@ def test_failures_without_a_reason_in_the_day(run: Run) -> None:
             ["--flux-bad-days=3", "--flux-faults=drian"],
             "*--flux-faults, flux_faults: 'drian': did you mean 'drain'*",
         ),
-        (["--flux-faults=drain"], "*--flux-faults selects faults for --flux-bad-days=N, which is not given*"),
+        (["--flux-faults=drain"], "*--flux-faults requires --flux-bad-days=N*"),
     ],
 )
 def test_wrong_options(run: Run, options: list[str], text: str) -> None:

@@ -74,7 +74,7 @@ def test_leaks_are_put_right_and_named(run: Run, leak: str, told: str, same: boo
     assert "test_next:" not in result.stdout.str()
     if strict:
         result.stdout.fnmatch_lines(
-            ["*ERROR at teardown of test_culprit*", f"flux: left behind: flux_instance: {told}*"]
+            ["*ERROR at teardown of test_culprit*", f"flux: leaked state: flux_instance: {told}*"]
         )
 
 
@@ -94,7 +94,7 @@ def test_last_test_of_a_module_is_a_culprit_too(run: Run) -> None:
     )
     result.assert_outcomes(passed=1, errors=1)
     # Before pytest 7.3, a summary line of an error ends with the name of the test.
-    result.stdout.fnmatch_lines(["flux: left behind: flux_instance: KVS key left", "ERROR test_it.py::test*"])
+    result.stdout.fnmatch_lines(["flux: leaked state: flux_instance: KVS key left", "ERROR test_it.py::test*"])
 
 
 def test_report_of_a_leak_does_not_show_the_stop_of_the_instance(run: Run) -> None:

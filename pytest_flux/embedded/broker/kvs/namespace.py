@@ -102,7 +102,7 @@ def _decode(value: Any) -> tuple[str, int]:  # noqa: ANN401 - JSON
     except (KeyError, TypeError, AttributeError, ProtocolError) as error:
         raise FluxError(errno.EINVAL, f"it makes no sense ({error})") from None
     if type(sequence) is not int or version not in _VERSIONS:
-        raise FluxError(errno.EINVAL, "it is of an unknown version")
+        raise FluxError(errno.EINVAL, "unknown version")
     return ref, sequence
 
 

@@ -355,7 +355,7 @@ def _loader(ending: str, environ: Mapping[str, str], chosen: str | None) -> list
     if flux is not None:
         return [flux, chosen or _LOADERS[ending]]
     if chosen is not None:
-        raise FluxError(errno.ENOTSUP, "a module loader of one's own needs an installed flux-core")
+        raise FluxError(errno.ENOTSUP, "a custom module loader needs an installed flux-core")
     if ending != ".py":
         raise FluxError(errno.ENOTSUP, "modules in C need an installed flux-core, whose `flux` must be on PATH")
     return [sys.executable, f"{LIBEXEC}/module-python-exec"]

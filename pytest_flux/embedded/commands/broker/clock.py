@@ -19,10 +19,7 @@ if TYPE_CHECKING:
     from pytest_flux.client import Flux
     from pytest_flux.protocol.options import Options
 
-_NO_CLOCK = (
-    "this instance has the time of the system, which nobody can move"
-    " (start it with: flux-start --broker=embedded --clock=manual)"
-)
+_NO_CLOCK = "this instance uses the system clock (start it with: flux-start --broker=embedded --clock=manual)"
 
 
 def _ask(flux: Flux, method: str, payload: dict[str, Any] | None = None) -> dict[str, Any]:
@@ -66,16 +63,14 @@ def _advance(flux: Flux, text: str) -> dict[str, Any]:
     try:
         seconds = parse_duration(text.removeprefix("+"))
         if seconds == math.inf:
-            raise CommandError(f"{text}: time cannot be moved without end")
+            raise CommandError(f"{text}: cannot advance the clock by an infinite duration")
         return _ask(flux, "advance", {"seconds": seconds})
     except ProtocolError:
         pass
     try:
         moment = parse_iso_or_date(text, _ask(flux, "now")["now"])
     except ValueError:
-        raise CommandError(
-            f"{text}: a duration such as 8h, or a time such as 2030-01-31T12:00, is expected"
-        ) from None
+        raise CommandError(f"{text}: expected a duration such as 8h, or a time such as 2030-01-31T12:00") from None
     return _ask(flux, "advance", {"to": moment})
 
 

@@ -53,7 +53,7 @@ DEBUG_OPTIONS = (
 )
 LOAD_OPTIONS = (
     Option("name", argument="NAME", usage="Give the module another name"),
-    Option("exec", usage="Run the module in a process of its own"),
+    Option("exec", usage="Run the module in a separate process"),
 )
 REMOVE_OPTIONS = (
     Option("force", "f", usage="Do not complain if the module is not loaded"),

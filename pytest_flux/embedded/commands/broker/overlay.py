@@ -99,7 +99,7 @@ STATUS_OPTIONS = (
         optional=True,
         usage="1: how long each has been in its state; 2: also how long it took to ask",
     ),
-    Option("timeout", "t", "FSD", usage="Wait so long for each answer (default 0.5s, 0 for ever)"),
+    Option("timeout", "t", "FSD", usage="Timeout for each response (default 0.5s, 0 for none)"),
     Option("summary", usage="Only the state of the whole"),
     Option("down", usage="Only the parts that are not full"),
     Option("no-pretty", usage="Do not draw a tree"),
@@ -322,7 +322,7 @@ def _marked_ranks(flux: Flux, targets: list[str]) -> set[int]:
     return marked
 
 
-ERRORS_OPTIONS = (Option("timeout", "t", "FSD", usage="Wait so long for each answer (default 0.5s, 0 for ever)"),)
+ERRORS_OPTIONS = (Option("timeout", "t", "FSD", usage="Timeout for each response (default 0.5s, 0 for none)"),)
 DISCONNECT_OPTIONS = (
     Option("parent", "r", "NODEID", usage="Ask this rank to do it (default: the parent in the tree)"),
 )

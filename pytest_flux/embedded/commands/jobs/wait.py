@@ -39,7 +39,7 @@ if TYPE_CHECKING:
 STATUS_OPTIONS = (
     Option("verbose", "v", usage="Increase verbosity"),
     Option("exception-exit-code", "e", "N", usage="The exit code for jobs that only an exception ended (1)", group=1),
-    Option("json", "j", usage="Print what is known of each job's result, as JSON"),
+    Option("json", "j", usage="Print each job's result as JSON"),
 )
 WAIT_OPTIONS = (
     Option("all", "a", usage="Wait for all (waitable) jobs"),

@@ -371,7 +371,7 @@ PUT_OPTIONS = (
     *RESULT,
     Option("raw", "r", usage="Values are bytes; '-' reads them from stdin"),
     Option("treeobj", "t", usage="Values are RFC 11 objects; '-' reads one from stdin"),
-    Option("no-merge", "n", usage="Have a root of its own, not one shared with other commits"),
+    Option("no-merge", "n", usage="Do not merge this commit with others"),
     Option("append", "A", usage="Append to values, do not replace them"),
     Option("sync", "S", usage="Have it on disk before it is done"),
 )

@@ -21,7 +21,7 @@ def open_kvs(flux: Flux, options: Options) -> Kvs:
 
 
 CREATE_OPTIONS = (
-    Option("owner", "o", "USERID", usage="Let another user own it"),
+    Option("owner", "o", "USERID", usage="Set the owner to another user"),
     Option("rootref", "r", "BLOBREF", usage="Begin with this root"),
 )
 GETROOT_OPTIONS = (

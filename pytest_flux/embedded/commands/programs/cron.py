@@ -59,7 +59,7 @@ def _count(options: Options, name: str) -> float | None:
     text = options.get(name)
     value = _number(text)
     if value is None and text is not None:
-        raise CommandError(f"--{name}={text}: a number is expected")
+        raise CommandError(f"--{name}={text}: expected a number")
     return value
 
 
@@ -70,7 +70,9 @@ def _settings(text: str) -> dict[str, float]:
         key, _, number = setting.partition("=")
         value = _number(number)
         if key not in _SETTINGS or value is None:
-            raise CommandError(f"--options={setting}: expected is NAME=NUMBER, with one of {', '.join(_SETTINGS)}")
+            raise CommandError(
+                f"--options={setting}: expected NAME=NUMBER, where NAME is one of {', '.join(_SETTINGS)}"
+            )
         settings[key] = value
     return settings
 
@@ -456,7 +458,7 @@ COMMANDS = (
                 "dump",
                 dump,
                 usage="[OPTIONS] ID",
-                summary="Print what is known of an entry",
+                summary="Print the details of an entry",
                 options=(Option("key", "k", "KEY", usage="Print this value only"),),
             ),
             _command(
@@ -466,7 +468,7 @@ COMMANDS = (
                 summary="Let commands wait for an event",
                 options=(
                     Option("disable", "d", usage="Let them wait no more"),
-                    Option("epsilon", "e", "TIME", usage="Run them at once for so long after the event"),
+                    Option("epsilon", "e", "TIME", usage="Run tasks immediately within this time after the event"),
                 ),
             ),
         ),

@@ -92,7 +92,7 @@ def _mistake_in(rule: str) -> str | None:
     if value and value[0] in _QUOTES and value[-1] in _QUOTES:
         return f"{name}: flux-core takes quotes for a part of the value: remove them"
     if " # " in value:
-        return f"{name}: flux-core takes a comment behind a value for a part of it: put it on a line of its own"
+        return f"{name}: flux-core reads a trailing comment as part of the value; move it to its own line"
     return find_look_alike(name)
 
 

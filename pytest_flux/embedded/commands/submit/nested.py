@@ -316,7 +316,7 @@ COMMANDS = (
         "flux batch",
         batch,
         usage="[OPTIONS...] [SCRIPT] [ARGS...]",
-        summary="Submit a script that runs in an instance of its own",
+        summary="Submit a script to run in a new instance",
         options=BATCH_OPTIONS,
         permute=False,
         rewrites=NEST_REWRITES,

@@ -98,7 +98,11 @@ BULK = (
 )
 NEST = (
     Option("add-brokers", argument="N", hidden=True),
-    Option("conf", argument="CONF", usage="Configure the instance: KEY=VALUE, a file in TOML or JSON, or its text"),
+    Option(
+        "conf",
+        argument="CONF",
+        usage="Configure the instance: KEY=VALUE, a TOML or JSON file, or inline TOML or JSON",
+    ),
     Option("broker-opts", argument="OPTS", usage="Options for its brokers"),
     Option("dump", argument="FILE", optional=True, usage="Dump the instance's KVS at the end"),
     Option("nslots", "n", "N", usage="Number of slots"),
