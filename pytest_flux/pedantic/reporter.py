@@ -1,7 +1,7 @@
 """Carry the report of a leniency to the stderr of the outermost instance.
 
-Commands send reports to their broker, and nested instances send them to their parent: the stderr of a command or job
-is often what a test asserts on, so a report must not change it.
+Commands send reports to their broker, and brokers send them to the instance in which they were started: the stderr of
+a command or job is often what a test asserts on, so a report must not change it.
 """
 
 from __future__ import annotations
@@ -57,6 +57,7 @@ class Reporter:
 
     def __init__(self, attributes: Attributes) -> None:
         self._attributes = attributes
+        self._outer_uri = os.environ.get("FLUX_URI")
         self._early: list[str] | None = []
         self._seen: set[str] = set()
 
@@ -67,17 +68,19 @@ class Reporter:
             self.report(text)
 
     def report(self, text: str) -> None:
-        """Send a report to the parent instance, or print it."""
+        """Send a report to the outer instance, or print it."""
         if self._early is not None:
             self._early.append(text)
             return
         text = " ".join(text[:_LONGEST].splitlines())
         if text in self._seen:
             return
-        # Without an initial program, the instance may serve several tests, each of which needs its own report.
-        if "broker.rc2_none" not in self._attributes:
+        # A top-level instance without an initial program is a fixture. It may serve several tests, each of which
+        # needs its own report, and the plugin looks for them in this instance's stderr.
+        is_fixture = "broker.rc2_none" in self._attributes and not self._attributes.get("parent-uri")
+        if not is_fixture:
             self._seen.add(text)
-        if ask(self._attributes.get("parent-uri"), text):
+        if not is_fixture and ask(self._outer_uri, text):
             return
         try:
             os.write(2, f"{pedantic.PREFIX}{text}\n".encode(errors="backslashreplace"))

@@ -134,7 +134,7 @@ CASES = {
     ),
 }
 _OWN_INSTANCE = ("hosts", "SHELL")
-"""These start an instance that is not a job, so it has no parent to report to or to inherit the mode from."""
+"""These start an instance that is not a job, so it only inherits the mode through the environment."""
 _QUICK = ("job cancel", "number", "stderr of a task", "virtual queue")
 NAMES = [name if name in _QUICK else pytest.param(name, marks=pytest.mark.slow) for name in CASES]
 
@@ -151,9 +151,9 @@ def test_reported_by_default(lenient, tmp_path, name):
     before = len(lenient.log)
     done = _run(lenient, name, tmp_path)
     assert done.returncode == 0, done.stderr
-    (report,) = find_reports(done.stderr if name in _OWN_INSTANCE else lenient.log[before:])
+    (report,) = find_reports(lenient.log[before:])
     assert CASES[name].reported in report
-    assert name in _OWN_INSTANCE or PREFIX not in done.stderr
+    assert PREFIX not in done.stderr
 
 
 @pytest.mark.parametrize("name", NAMES)

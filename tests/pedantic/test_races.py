@@ -156,7 +156,9 @@ def lookup_on_another_rank(flux, directory, correct):
         root = Kvs(flux).put(key, "new")
         if correct:
             Kvs(other).wait_version(root.sequence)
-        return Kvs(other).exists(key)
+        exists = Kvs(other).exists(key)
+    Kvs(flux).unlink(key)
+    return exists
 
 
 @race("groups are known at once")
