@@ -45,7 +45,7 @@ def submit_times(flux: Connection) -> dict[int, float]:
 
 
 def read_key(flux: Connection, jobid: int, key: str, timeout: float | None = None) -> str | None:
-    """Return the value of a key in a job's KVS directory, or None if no such key or job."""
+    """Return the value of a key in a job's KVS directory, or None if there is no such key or job."""
     try:
         return str(flux.rpc("job-info.lookup", {"id": jobid, "keys": [key], "flags": 0}).get(timeout)[key])
     except FluxError as error:

@@ -45,7 +45,7 @@ def with_fake_nodes(site: Site, config: dict[str, Any]) -> dict[str, Any]:
 
 
 def _bootstrap_hosts(site: Site) -> list[str]:
-    """The hosts in ``bootstrap.hosts``, whose order determines the ranks; empty if no such key."""
+    """The hosts in ``bootstrap.hosts``, whose order determines the ranks; empty if there is no such key."""
     table = site.config.get("bootstrap")
     entries = table.get("hosts", []) if isinstance(table, dict) else []
     if not isinstance(entries, list):
