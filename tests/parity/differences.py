@@ -71,6 +71,9 @@ DIFFERENCES = {
         "Noticed at the next message, or never for a parent over ipc://.",
         lost="t4583 1",
     ),
+    "nested instances archive their jobs": Difference(
+        COSMETIC, "A nested instance stores its jobs in the key `guest.pytest-flux-jobs` of its job, for `Job.jobs`."
+    ),
     "hang-ups are named": Difference(
         COSMETIC, "Commands report a broker that hangs up.", "They print `flux_reactor_run: Success`."
     ),
