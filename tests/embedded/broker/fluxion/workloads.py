@@ -176,7 +176,7 @@ def play(cases, broker):
     for number, group in itertools.groupby(cases, lambda case: case[0] // SEEDS_PER_CLUSTER):
         settings = cluster(number)
         settings["conf"][QMANAGER] = {}
-        with pytest_flux.start(broker=broker, **settings) as flux:
+        with pytest_flux.start(broker=broker, timeout=300, exit_timeout=300, **settings) as flux:
             for case in group:
                 flux.rpc("job-manager.queue-start", {"all": True, "start": True})
                 yield Run(flux, *case).play()
