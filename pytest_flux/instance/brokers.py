@@ -31,7 +31,7 @@ _OTHER_NAMES = {
 
 
 class BrokerHandle(Hinting):
-    """One broker. Its methods use the launcher's `start` service, as Flux's own tests do."""
+    """A handle for controlling one broker process."""
 
     _others = _OTHER_NAMES
 
@@ -69,12 +69,12 @@ class BrokerHandle(Hinting):
 
     @property
     def is_running(self) -> bool:
-        """Whether the broker's process exists. A suspended process counts, too."""
+        """Whether the broker's process exists, even if it is suspended."""
         return self.pid >= 0
 
     @property
     def is_suspended(self) -> bool:
-        """Whether the broker's process is suspended (SIGSTOP), by us or by others."""
+        """Whether the broker's process has been suspended with SIGSTOP."""
         return process_table.is_suspended(self.pid)
 
     def send_signal(self, signum: int | str) -> None:
@@ -91,7 +91,7 @@ class BrokerHandle(Hinting):
         self.send_signal(signum)
 
     def stop(self) -> None:
-        """Suspend the broker (SIGSTOP). It then answers no requests."""
+        """Suspend the broker with SIGSTOP, so that it stops responding."""
         self.send_signal(signal.SIGSTOP)
         self._lifecycle.suspended.add(self.rank)
 
@@ -116,7 +116,7 @@ class BrokerHandle(Hinting):
         except FluxError as error:
             if error.errnum != errno.EEXIST:
                 raise
-            raise FluxError(errno.EEXIST, f"broker {self.rank} runs already (pid {self.pid})") from None
+            raise FluxError(errno.EEXIST, f"broker {self.rank} is already running (pid {self.pid})") from None
         self._lifecycle.killed.discard(self.rank)
 
     def _can_rejoin(self) -> bool:
@@ -127,7 +127,7 @@ class BrokerHandle(Hinting):
         return find_engine(settings.broker, os.environ, dry_run=True).kind == "embedded"
 
     def wait(self, timeout: Timeout | None = None) -> int:
-        """Wait until the broker ends, and return its exit code, 128 + n for signal n. Raises TimeoutError."""
+        """Wait for the broker to exit and return its exit code (128 + n for signal n). Raises TimeoutError."""
         try:
             return int(self._ask("start.wait", {"rank": self.rank}, timeout)["exit_rc"])
         except OSError as error:

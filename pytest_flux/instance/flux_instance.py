@@ -75,14 +75,14 @@ _OTHER_NAMES = {
 
 
 class FluxInstance(Hinting):
-    """An instance of ``settings.size`` brokers, for a with statement, or from ``start`` to ``stop``.
+    """A Flux instance with ``settings.size`` brokers.
 
-    The instance has a ``uri`` only while it runs. When the process that started the instance ends, for whatever
-    reason, the whole instance ends, too. With ``keep``, the rundir is kept after the end, including state and log. If
-    ``keep`` is set to False while the instance runs, the rundir is kept only if the instance ends with an error. The
-    path of a kept rundir is in the error's text and in ``kept_at``. With ``durable``, the state is on disk, in case
-    rank 0 dies. With ``trace``, the log contains PMI conversations. ``output`` receives the log. For ``lifeline`` see
-    DetachedSession.
+    Use it as a context manager, or call :meth:`start` and :meth:`stop`. The instance is killed if the process that
+    started it exits.
+
+    With ``keep``, the rundir, state and log are kept after shutdown, at :attr:`kept_at`. If ``keep`` is later set to
+    False, they are kept only after an error. ``durable`` stores the state on disk so that it survives the death of
+    rank 0, and ``trace`` adds PMI traffic to the log. ``output`` and ``lifeline`` are for the plugin's use.
     """
 
     _others = _OTHER_NAMES
@@ -236,7 +236,7 @@ class FluxInstance(Hinting):
 
     @property
     def env(self) -> dict[str, str]:
-        """The environment for programs that must connect to the instance: ours, with its `flux` on PATH."""
+        """A copy of ``os.environ`` with the instance's ``FLUX_URI``, and its `flux` command on ``PATH``."""
         return self._entered(os.environ)
 
     def _entered(self, environ: Mapping[str, str]) -> dict[str, str]:
@@ -249,9 +249,10 @@ class FluxInstance(Hinting):
 
     @contextlib.contextmanager
     def environ(self) -> Iterator[None]:
-        """Within a with statement, set ``os.environ`` to :attr:`env`, for tested code that runs in this process.
+        """Return a context manager that sets ``os.environ`` to :attr:`env`.
 
-        ``import flux`` then finds the bindings of the installed Flux, or our replacement for libflux.
+        Use it for code under test that runs in this process. Inside it, ``import flux`` finds the installed Flux's
+        bindings, or the pure-Python replacement.
         """
         before, inside = dict(os.environ), self.env
         changed = [name for name in before.keys() | inside.keys() if before.get(name) != inside.get(name)]
@@ -304,13 +305,12 @@ class FluxInstance(Hinting):
         *more: NoReturn,
         **options: Any,  # noqa: ANN401
     ) -> subprocess.CompletedProcess[str]:
-        """Run a program in the environment of the instance, and wait until it ends.
+        """Run a program in the instance's environment and wait for it to exit.
 
-        Options are those of ``subprocess.run``. By default, output is captured as text, where U+FFFD replaces bytes
-        that are not UTF-8; ``text=False`` captures bytes. A string is run by a shell. ``env=`` replaces our
-        environment, except for the variables of the instance: ``FLUX_URI``, and its `flux` command on ``PATH``. With
-        ``check=True`` or ``timeout=``, the text of the error has the program's output. Without ``timeout=``, there is
-        no time limit.
+        Accepts the arguments of ``subprocess.run``. A string is run by a shell. Output is captured as text by
+        default, with invalid UTF-8 replaced by U+FFFD; pass ``text=False`` for bytes. ``env=`` replaces the
+        environment, except for the instance's ``FLUX_URI`` and `flux` command. Exceptions raised for ``check=True``
+        and ``timeout=`` include the output. There is no timeout by default.
         """
         refuse_words("run", argv, more)
         defaults: dict[str, Any] = {"text": True, "stdin": subprocess.DEVNULL, "env": None}
@@ -340,7 +340,7 @@ class FluxInstance(Hinting):
         return done
 
     def dump(self, path: str | os.PathLike[str]) -> None:
-        """Write the key-value store to an archive, as `flux dump` does. CalledProcessError if that fails."""
+        """Write the KVS to an archive, like `flux dump`. Raises CalledProcessError on failure."""
         self.run(["flux", "dump", "--quiet", os.fspath(path)], check=True)
 
     # -- services
@@ -353,7 +353,7 @@ class FluxInstance(Hinting):
         rank: int = NODEID_ANY,
         timeout: Timeout | None = None,
     ) -> dict[str, Any]:
-        """Send a request to a service, at ``rank`` or the nearest broker. Return its response. Raises FluxError."""
+        """Send a request to ``rank`` or the nearest broker, and return the response. Raises FluxError."""
         wait = self.lifecycle.patience(timeout)
         return self._name_rank(topic, rank, lambda: self.client.rpc(topic, payload, nodeid=rank).get(wait))
 
@@ -366,7 +366,7 @@ class FluxInstance(Hinting):
         return named(f"{topic}: rank {rank} of an instance of {self.size}", ask)
 
     def getattr(self, name: str) -> str:
-        """A broker attribute of rank 0. For an unknown one, FluxError ENOENT suggests the nearest name."""
+        """Return a broker attribute of rank 0. Raises FluxError (ENOENT) if it does not exist."""
         try:
             return self.client.getattr(name)
         except FluxError as error:
@@ -378,22 +378,22 @@ class FluxInstance(Hinting):
             raise FluxError(errno.ENOENT, f"attribute {name!r}: {os.strerror(errno.ENOENT)}{hint}") from None
 
     def events(self, topic: str = "", timeout: Timeout | None = None) -> Events:
-        """Subscribe to the events whose topic begins with ``topic``, on a separate connection."""
+        """Subscribe to events whose topic starts with ``topic``, using a separate connection."""
         return Events(connect(self.uri, self.lifecycle.patience(timeout)), topic, self.lifecycle.patience(timeout))
 
     @property
     def clock(self) -> InstanceClock:
-        """Control over the instance's time, if it was started with ``clock="manual"`` or ``"auto"``."""
+        """The virtual clock. Requires ``clock="manual"`` or ``clock="auto"``."""
         from pytest_flux.simtime.clock import ClockError, InstanceClock
 
         if self.settings.clock is None and "clock.mode" not in self.client.lsattr():
-            text = 'start it with clock="manual", as in @pytest.mark.flux(clock="manual")'
+            text = 'pass clock="manual", as in @pytest.mark.flux(clock="manual")'
             raise ClockError(f"this instance uses the system clock, which cannot be moved; {text}")
         return InstanceClock(lambda: self.client, self.settings.timeout)
 
     @property
     def faults(self) -> Faults:
-        """Faults on purpose: ``flux_instance.faults.add(drain(rank=2, at="3m"))``. See :mod:`pytest_flux.faults`."""
+        """The fault injector, as in ``flux_instance.faults.add(drain(rank=2, at="3m"))``."""
         if self.lifecycle.faults is None:
             from pytest_flux.injection.injector import Faults
 
@@ -408,7 +408,7 @@ class FluxInstance(Hinting):
 
     @property
     def resources(self) -> dict[str, Any]:
-        """The states of resources, from the service `resource`: ``{R, drain, online, offline, exclude, torpid}``."""
+        """The state of the resources, as a dict with the keys R, drain, online, offline, exclude and torpid."""
         return self.client.rpc("resource.status", nodeid=0).get(self.settings.timeout)
 
     def submit(
@@ -439,11 +439,11 @@ class FluxInstance(Hinting):
         exception: str | None = None,
         **how: Unpack[SubmitKeywords],
     ) -> Job:
-        """Submit a job that runs nothing and ends after ``runtime``: seconds, ``"8h"`` (RFC 23), or a timedelta.
+        """Submit a job that runs no tasks and finishes after ``runtime`` (seconds, ``"8h"`` or a timedelta).
 
-        Its exit code is ``status``. The ``exception`` ``"init"`` makes the job fail before it starts, ``"run"`` when
-        it starts. Other keywords are those of :meth:`submit`. If the instance's clock jumps, such jobs take no real
-        time.
+        The job exits with ``status``. With ``exception="init"`` it fails before it starts, and with
+        ``exception="run"`` as soon as it starts. Other keywords are as for :meth:`submit`. With a virtual clock, mock
+        jobs take no real time.
         """
         from pytest_flux.client.jobspec import MOCK_COMMAND, set_mock
         from pytest_flux.instance.submission import Submission
@@ -454,7 +454,7 @@ class FluxInstance(Hinting):
         return self.submit(submission.jobspec, urgency=submission.urgency, flags=how.get("flags", ()))
 
     def job(self, jobid: JobId) -> Job:
-        """The job with this id, which may have any form (RFC 19)."""
+        """Return the job with the given id, in any encoding (RFC 19)."""
         from pytest_flux.client.jobs import job_id
 
         if isinstance(jobid, Job):
@@ -500,11 +500,11 @@ class FluxInstance(Hinting):
         admin.set_queue(self.client, name, start=True)
 
     def handle(self) -> Any:  # noqa: ANN401 - flux.Flux has no types
-        """A ``flux.Flux`` of Flux's own Python bindings. If they cannot be imported, the test is skipped."""
+        """Return a ``flux.Flux`` handle. Skips the test if Flux's Python bindings cannot be imported."""
         try:
             flux = bindings.import_flux(self._python_path())
         except ImportError as error:
-            raise BindingsError(f"no Python bindings of Flux: `import flux` says {error}") from None
+            raise BindingsError(f"cannot import Flux's Python bindings: {error}") from None
         return flux.Flux(self.uri)
 
     def wait_status(self, status: str, *, rank: int = 0, timeout: Timeout | None = None) -> None:

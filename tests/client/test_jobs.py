@@ -252,7 +252,7 @@ def test_asyncio_under_pressure(uri: str) -> None:
                 await asyncio.wait_for(
                     flux.rpc("kvs.wait-version", {"namespace": "primary", "rootseq": 1 << 30}), 0.05
                 )
-            with pytest.raises(FluxError, match="not the rank"):
+            with pytest.raises(FluxError, match="not a valid broker rank"):
                 await flux.rpc("broker.ping", {}, nodeid=-1)
             waiting = asyncio.create_task(flux.event())
             await asyncio.sleep(0)

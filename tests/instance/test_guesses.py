@@ -146,7 +146,7 @@ WRONG: dict[str, tuple[Callable[[Any], object], str]] = {
     "attribute of an instance": (lambda flux: flux.check_output("true"), "did you mean run()?"),
     "words": (lambda flux: flux.submit("echo", "hi"), "submit(['echo', 'hi'])"),
     "words to run": (lambda flux: flux.run("echo", "hi"), "run(['echo', 'hi'])"),
-    "function": (lambda flux: flux.submit(print), "Flux runs programs"),
+    "function": (lambda flux: flux.submit(print), "Flux only runs programs"),
     "number": (lambda flux: flux.submit(5), "expected a command"),
     "keyword": (lambda flux: flux.submit(["true"], walltime=5), "did you mean 'time_limit'?"),
     "keyword in capitals": (lambda flux: flux.submit(["true"], N=2), "did you mean 'nodes'?"),
@@ -163,7 +163,7 @@ WRONG: dict[str, tuple[Callable[[Any], object], str]] = {
     "broker": (lambda flux: flux.brokers["1"], "as in brokers[1]"),
     "setting": (lambda _: untyped.Settings(siz=2), "did you mean 'size'?"),
     "size": (lambda _: untyped.start(nodes=2), "did you mean 'size'?"),
-    "two sizes": (lambda _: pytest_flux.start(2, size=2), "give it once"),
+    "two sizes": (lambda _: pytest_flux.start(2, size=2), "the size was given twice"),
     "name": (lambda _: untyped.strat, "did you mean 'start'?"),
 }
 

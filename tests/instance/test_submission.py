@@ -126,7 +126,7 @@ def test_errors_name_what_they_are_about(flux: pytest_flux.FluxInstance) -> None
         assert told in str(caught.value)
     with pytest.raises(IndexError, match="rank 9 of an instance of 2"):
         flux.brokers[9]
-    with pytest.raises(ValueError, match="known are full"):
+    with pytest.raises(ValueError, match="valid values: full"):
         flux.wait_status("fool")
     with flux.events("nothing") as events, pytest.raises(TimeoutError, match="no event 'nothing' within"):
         events.next(0.1)

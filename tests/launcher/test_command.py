@@ -213,7 +213,7 @@ def test_conf_of_a_broker_without_the_option(tmp_path: Path) -> None:
         spec._replace(conf=("/x.toml",)),
         spec._replace(conf=("a=1", "a.b=1")),
     ):
-        with pytest.raises(LaunchError, match=r"came with flux-core 0\.84"):
+        with pytest.raises(LaunchError, match=r"requires flux-core 0\.84"):
             with_conf_file(refused, engine, str(tmp_path))
 
 

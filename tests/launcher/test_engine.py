@@ -210,7 +210,7 @@ def test_the_broker_of_a_flux_by_its_path(tmp_path: Path) -> None:
     assert (engine.kind, engine.broker) == ("system", str(broker))
     assert engine.environ["FLUX_EXEC_PATH"] == str(broker.parent)
     other = executable(tmp_path / "other" / "flux")
-    assert refusal(str(other), BASE).startswith(f"--broker={other}: this flux does not tell where its broker is")
+    assert refusal(str(other), BASE).startswith(f"--broker={other}: cannot locate this flux's broker")
 
 
 def test_brokers_that_are_refused(tmp_path: Path) -> None:

@@ -123,7 +123,7 @@ def test_what_would_harm_an_attached_instance_is_refused(run: Run, outside: pyte
         "-rs",
     )
     result.assert_outcomes(passed=1, skipped=2)
-    result.stdout.fnmatch_lines(["*size=2 is asked for, and the instance at * is what it is (size 1, no clock)"])
+    result.stdout.fnmatch_lines(["*size=2 was requested, but the instance at * differs (size 1, no clock)"])
 
 
 def test_an_attached_instance_that_has_the_clock(run: Run) -> None:
@@ -136,7 +136,7 @@ def test_an_attached_instance_that_has_the_clock(run: Run) -> None:
     with pytest_flux.start(broker="embedded", clock="manual") as outside:
         run(source.replace("CLOCK", "manual"), f"--flux-uri={outside.uri}").assert_outcomes(passed=1)
         result = run(source.replace("CLOCK", "auto"), f"--flux-uri={outside.uri}", "-rs")
-    result.stdout.fnmatch_lines(["*clock='auto' is asked for, * is what it is (size 1, manual clock)"])
+    result.stdout.fnmatch_lines(["*clock='auto' was requested, * differs (size 1, manual clock)"])
 
 
 def test_keep_alive_and_sweep(run: Run, pytester: pytest.Pytester, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -374,7 +374,7 @@ def test_hooks(run: Run, pytester: pytest.Pytester) -> None:
     result.assert_outcomes(passed=2, errors=2)
     for line in ("started 2 *test_two", "failed 30* *test_fails", "stopped None *test_two"):
         result.stdout.fnmatch_lines([f"*{line}*"])
-    result.stdout.fnmatch_lines(["*broker='yours': known are auto, system, embedded*"])
+    result.stdout.fnmatch_lines(["*broker='yours': valid values: auto, system, embedded*"])
 
 
 def test_hooks_that_fail(run: Run, pytester: pytest.Pytester) -> None:

@@ -200,7 +200,7 @@ def test_an_archive_that_never_ends(opener: Callable[..., Any], tmp_path: Path) 
     # Streams that follow each other are one.
     with open(path, "ab") as file:
         file.writelines(piece for _ in range(100))
-    with pytest.raises(ProtocolError, match="more than 200 times as large"):
+    with pytest.raises(ProtocolError, match="more than 200 times its size"):
         pytest_flux.open_dump(path)
 
 

@@ -256,7 +256,7 @@ def test_help_is_wrapped(monkeypatch: pytest.MonkeyPatch) -> None:
     assert OptionParser("p", table, "ARGS", width=27).help() == (
         "Usage: p ARGS\n"
         "  -h, --help               Show this\n"
-        "                           text and exit\n"
+        "                           help and exit\n"
         "      --modes=single|per-broker|none\n"
         "                           One of\n"
         "                           several modes\n"

@@ -72,7 +72,7 @@ def test_mistakes(instance: FluxInstance) -> None:
     now = instance.clock.now()
     with pytest.raises(ClockError, match=f"time does not go back: it is {now:%Y-%m-%dT%H:%M:%S}"):
         instance.clock.advance_to(now - timedelta(seconds=1))
-    with pytest.raises(pytest_flux.SettingsError, match="two words for one thing"):
+    with pytest.raises(pytest_flux.SettingsError, match="mutually exclusive"):
         pytest_flux.start(clock="manual", attrs={"clock.mode": "auto"})
 
 

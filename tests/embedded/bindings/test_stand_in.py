@@ -93,7 +93,9 @@ except NotImplementedError as error:
 def test_a_function_of_a_newer_version_is_named_when_it_is_called() -> None:
     environ = {**os.environ, "PYTHONPATH": bindings.directory()}
     done = subprocess.run([sys.executable, "-c", NEWER], env=environ, capture_output=True, text=True, check=False)
-    assert done.stdout.startswith("flux_brand_new() of flux-core 0.99.0 is not among the bindings"), done.stderr
+    assert done.stdout.startswith("flux_brand_new() of flux-core 0.99.0 is not implemented by pytest-flux"), (
+        done.stderr
+    )
     assert "upgrade pytest-flux" in done.stdout
 
 

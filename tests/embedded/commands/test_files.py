@@ -140,7 +140,7 @@ MISTAKES = [
     ("env", 'B="a b"\n', "line 1: B: flux-core takes quotes for a part of the value"),
     ("env", "B=“a”\n", "line 1: B: flux-core takes quotes for a part of the value"),
     ("env", "B\u200b=a\n", "line 1: .* is an invisible character"),
-    ("env", "B=1 # one\n", "line 1: B: flux-core takes a comment behind a value for a part of it"),
+    ("env", "B=1 # one\n", "line 1: B: flux-core reads a trailing comment as part of the value"),
     (
         "script",
         "#!/bin/sh\n#FLUX: -n1 -t 2 h\n",

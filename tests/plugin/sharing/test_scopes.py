@@ -704,7 +704,7 @@ def test_a_fixture_that_cannot_clean_up_is_the_fault_of_who_broke_its_instance(r
     )
     result.assert_outcomes(passed=2, errors=1)
     result.stdout.fnmatch_lines(
-        ["*ERROR at teardown of test_culprit*", "a fixture cannot clean up, *: FluxError: *job ƒ*"]
+        ["*ERROR at teardown of test_culprit*", "fixture teardown failed because *: FluxError: *job ƒ*"]
     )
 
 

@@ -95,11 +95,11 @@ def test_mock_jobs(instance: FluxInstance) -> None:
 
 
 def test_the_launcher_checks_the_mode_and_the_engine() -> None:
-    with pytest.raises(LaunchError, match="--clock=slow: manual or auto is expected"):
+    with pytest.raises(LaunchError, match="--clock=slow: expected manual or auto"):
         validate(LaunchSpec(size=1, clock="slow"))
     spec = LaunchSpec(size=1, clock="auto")
     assert "-Sclock.mode=auto" in broker_argv(spec, find_engine("embedded", {}), 0, "/nonexistent")
-    with pytest.raises(LaunchError, match="no real Flux can stop or move its time"):
+    with pytest.raises(LaunchError, match="virtual time is not supported by"):
         broker_argv(spec, Engine("system", "/usr/libexec/flux/cmd/flux-broker", {}), 0, "/nonexistent")
 
 
@@ -119,7 +119,7 @@ def test_a_test_is_skipped_with_a_real_flux(pytester: pytest.Pytester, run_pytes
     )
     result = run_pytest(f"--flux-broker={broker}", "-rs")
     result.assert_outcomes(skipped=1)
-    result.stdout.fnmatch_lines(["*clock='manual': no real Flux can stop or move its time*"])
+    result.stdout.fnmatch_lines(["*clock='manual': virtual time is not supported by*"])
 
 
 @pytest.mark.slow

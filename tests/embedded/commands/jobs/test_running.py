@@ -296,7 +296,7 @@ def test_search(flux: Commands) -> None:
 def test_uri_of_a_process(flux: Commands) -> None:
     found = flux("run", "sh", "-c", f"{' '.join(flux.program)} uri pid:$$; exit 0")
     assert found.out.startswith("local://")
-    assert "process id is expected" in flux("uri", "pid:x").err
+    assert "expected a process id" in flux("uri", "pid:x").err
     assert flux("uri", "pid:999999999").code == 1
 
 
