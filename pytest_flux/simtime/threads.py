@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import math
 import sys
 import threading
@@ -165,6 +166,19 @@ def _read(thread: FollowedThread) -> tuple[str, float]:
 
 def is_in_debugger(threads: Collection[FollowedThread]) -> bool:
     """Whether one of the threads is stopped in a debugger."""
+    # Before Python 3.12, creating a frame object can start a garbage collection. If a finalizer then lets the other
+    # thread return from that frame, the object points to freed memory and the interpreter crashes.
+    pauses_collector = sys.version_info < (3, 12) and gc.isenabled()
+    if pauses_collector:
+        gc.disable()
+    try:
+        return _has_prompt(threads)
+    finally:
+        if pauses_collector:
+            gc.enable()
+
+
+def _has_prompt(threads: Collection[FollowedThread]) -> bool:
     frames = sys._current_frames()
     for thread in threads:
         frame: FrameType | None = frames.get(thread.ident)
