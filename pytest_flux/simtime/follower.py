@@ -501,6 +501,10 @@ class Follower:
         self._stuck_since = None
         with self._moving:
             if goal > self.now:
+                if self._is_busy and goal > self.now + 1:
+                    # A process may wake a thread that does not wait for ``_moving``, so move our own clocks first.
+                    # A step of one microsecond only runs into a fault's guard, where the instance may not move.
+                    self.see(goal / MICROSECONDS)
                 due, processes = self._look(int(goal), is_event=goal == due, is_deadline=goal == deadline)
                 if processes.state != RESTING:
                     return 0.0

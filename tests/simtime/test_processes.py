@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import select
 import subprocess
 import sys
 import time
@@ -12,6 +13,7 @@ import pytest
 from pytest_flux import flux_instance, start
 from pytest_flux.faults import NothingDue
 from pytest_flux.simtime import pace
+from pytest_flux.simtime.follower import Follower
 
 pytest.importorskip("time_machine")
 
@@ -89,6 +91,23 @@ def test_a_real_sleep_beside_a_virtual_one(flux):
     output = subprocess.check_output("(sleep 1h; echo virtual) & /bin/sleep 0.3; echo real; wait", shell=True)
     assert output.split() == [b"real", b"virtual"]
     assert time.time() - begin == pytest.approx(3600, abs=60)
+
+
+@pytest.mark.needs("exact processor time")
+def test_a_thread_that_a_program_wakes_sees_the_new_time(flux, monkeypatch):
+    """Even if the OS is slow to run the thread that has moved the clock."""
+    ask, begin = Follower._ask, time.time()
+
+    def ask_slowly(self, payload):
+        answer = ask(self, payload)
+        if answer["now"] >= begin + 3600:
+            select.select([], [], [], 0.3)
+        return answer
+
+    monkeypatch.setattr(Follower, "_ask", ask_slowly)
+    with subprocess.Popen(["sleep", "1h"], stdout=subprocess.PIPE) as child:
+        child.stdout.read()
+        assert time.time() - begin == pytest.approx(3600, abs=60)
 
 
 def test_timeouts_of_programs_are_virtual(flux):
