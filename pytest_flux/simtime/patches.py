@@ -8,6 +8,7 @@ current thread is followed. A wait that we do not replace takes real time (``pac
 from __future__ import annotations
 
 import os
+import sys
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from datetime import timedelta
@@ -91,6 +92,9 @@ def follow(flux: Flux, now: int, *, stretch: bool) -> Iterator[Follower]:
     """
     if followers:
         raise RuntimeError("clock.follow(): this process already follows the clock of another instance or thread")
+    monkey = sys.modules.get("gevent.monkey")
+    if monkey is not None and monkey.is_module_patched("threading"):
+        raise RuntimeError("clock.follow() does not work after gevent has patched threading; use clock.advance()")
     with find_time_machine().travel(now // MICROSECONDS, tick=False) as traveller, ExitStack() as stack:
 
         def shift(passed: int) -> None:
