@@ -154,11 +154,17 @@ def test_patch(pytester, name, order):
 @pytest.mark.slow
 def test_gevent_before_pytest(pytester):
     pytest.importorskip("gevent")
-    pytester.makepyfile(test_it=TESTS)
-    result = pytester.run(
-        sys.executable, "-m", "gevent.monkey", "--module", "pytest", "--flux-broker=embedded", timeout=100
-    )
-    result.assert_outcomes(passed=5, failed=1)
+    follow = """
+        import pytest
+
+        @pytest.mark.flux(clock="manual")
+        def test_follow(flux_instance):
+            with pytest.raises(RuntimeError, match="after gevent"), flux_instance.clock.follow():
+                pass
+    """
+    pytester.makepyfile(test_it=TESTS, test_follow=follow)
+    command = [sys.executable, "-m", "gevent.monkey", "--module", "pytest", "--flux-broker=embedded"]
+    pytester.run(*command, timeout=100).assert_outcomes(passed=6, failed=1)
 
 
 def test_modules_survive_their_removal_from_sys_modules():
