@@ -69,19 +69,28 @@ def install_bindings() -> None:
     The files come from a wheel for x86-64. They are the same for each Python, and our bindings need no other files.
     Raises LaunchError.
     """
+    from filelock import FileLock
+
     directory = python_path.installed_files(os.environ)
+    try:
+        os.makedirs(os.path.dirname(directory), exist_ok=True)
+        # Parallel CI jobs often share a home directory.
+        with FileLock(f"{directory}.lock"):
+            _install_once(directory)
+    except OSError as error:
+        raise LaunchError(f"--install-bindings: {error.filename}: {error.strerror}") from None
+
+
+def _install_once(directory: str) -> None:
     if os.path.isdir(directory):
         print(f"flux-python {python_path.FLUX_PYTHON} is already in {directory}; remove it to reinstall")
         return
     temporary = f"{directory}.{os.getpid()}"
     print(f"Installing the Python files of flux-python {python_path.FLUX_PYTHON} ({_PLATFORM}):", flush=True)
     try:
-        os.makedirs(os.path.dirname(directory), exist_ok=True)
         _install_newest_wheel(temporary)
         _keep_files_of_flux(temporary)
         os.rename(temporary, directory)
-    except OSError as error:
-        raise LaunchError(f"--install-bindings: {error.filename}: {error.strerror}") from None
     finally:
         shutil.rmtree(temporary, ignore_errors=True)
     print(f"Installed in {directory}. Embedded instances and --flux-bindings will use this directory.")

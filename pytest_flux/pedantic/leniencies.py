@@ -8,6 +8,7 @@ from __future__ import annotations
 from errno import EBUSY, EEXIST, EINVAL, ENOENT, ENOTSUP
 
 LENIENCIES = {
+    "ISO dates": (EINVAL, "flux-core misreads the date {date}; use a space instead of the T"),
     "J is read after a restart only": (
         ENOTSUP,
         "{key} was overwritten, which embedded brokers ignore; flux-core's job shell would read the new value",

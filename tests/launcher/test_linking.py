@@ -7,6 +7,7 @@ import subprocess
 import sys
 import zipfile
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -170,7 +171,10 @@ def test_bindings_from_the_wheel_of_another_platform(machine: Machine) -> None:
         archive.writestr(f"{info}/WHEEL", f"Wheel-Version: 1.0\nTag: {version}-{version}-manylinux_2_17_x86_64\n")
         archive.writestr(f"{info}/RECORD", "")
     pip = {"PIP_NO_INDEX": "1", "PIP_FIND_LINKS": str(machine.home), "PIP_DISABLE_PIP_VERSION_CHECK": "1"}
-    done = machine.flux_start("--install-bindings", **pip)
+    with ThreadPoolExecutor() as pool:
+        both = list(pool.map(lambda _: machine.flux_start("--install-bindings", **pip), range(2)))
+    done, second = sorted(both, key=lambda each: "already" in each.stdout)
+    assert second.returncode == 0, second.stderr
     directory = python_path.installed_files({"HOME": "", "XDG_DATA_HOME": str(machine.home / ".local/share")})
     assert done.returncode == 0, done.stderr
     assert f"--target {directory}" in done.stdout
@@ -185,4 +189,4 @@ def test_bindings_that_pip_does_not_find(machine: Machine) -> None:
     done = machine.flux_start("--install-bindings", PIP_NO_INDEX="1")
     assert done.returncode == 1
     assert done.stderr.splitlines()[-1] == "flux-start: --install-bindings: pip failed with exit code 1"
-    assert os.listdir(machine.home / ".local/share/pytest-flux") == []
+    assert [path for path in (machine.home / ".local/share/pytest-flux").iterdir() if path.suffix != ".lock"] == []

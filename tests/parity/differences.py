@@ -221,6 +221,7 @@ DIFFERENCES = {
     "logs are followed to their end": Difference(
         LENIENT, "`flux job eventlog --follow -p exec` succeeds.", "Fails when the log ends.", until="0.88"
     ),
+    "ISO dates": Difference(LENIENT, "`--begin-time=2030-01-31T12:00` works.", "Reads the year as a time of day."),
     "job cancel": Difference(LENIENT, "`flux job cancel` works.", "Removed; use `flux cancel`.", since="0.79"),
     "what is missed first": Difference(
         COSMETIC,

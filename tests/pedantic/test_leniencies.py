@@ -44,6 +44,11 @@ test ! -e alive
 """
 CASES = {
     "job cancel": Case("job cancel", "flux job cancel $(flux submit --urgency=0 true)", "use `flux cancel`"),
+    "ISO date": Case(
+        "ISO dates",
+        "flux submit --dry-run --begin-time=2033-05-18T03:33:20+00:00 true | grep -q 2000000000",
+        "misreads the date 2033-05-18T03:33:20+00:00",
+    ),
     "byte order mark": Case(
         "files are read as people save them",
         r"printf '\357\273\277[a]\nb=1\n' >a.toml; flux config load a.toml; echo {} | flux config load",

@@ -11,13 +11,19 @@ def parse_date(text: str, now: float) -> float:
     """Return the time that ``text`` denotes at the time ``now``, in seconds since the epoch. Raises ValueError.
 
     Like flux-core, this passes everything except offsets to parsedatetime, and so has the same quirks: ``March 3``
-    keeps the current time of day, and ISO 8601 with a ``T`` is misread. A test should see what the cluster would do.
+    keeps the current time of day. ISO 8601 with a ``T`` is read correctly and reported, since flux-core misreads it.
     """
     if text == "now":
         return now
     if text[:1] in ("+", "-"):
         offset = parse_duration(text[1:])
         return now + offset if text[0] == "+" else now - offset
+
+    if "T" in text and (timestamp := _parse_iso(text)) is not None:
+        from pytest_flux import pedantic
+
+        if pedantic.tolerate("ISO dates", date=text):
+            return timestamp
 
     from datetime import datetime
 
@@ -32,14 +38,19 @@ def parse_date(text: str, now: float) -> float:
 
 
 def parse_iso_or_date(text: str, now: float) -> float:
-    """Like :func:`parse_date`, but read ISO 8601 correctly. For commands that flux-core does not have."""
+    """Like :func:`parse_date`, but ISO 8601 is not reported. For commands that flux-core does not have."""
+    timestamp = _parse_iso(text)
+    return parse_date(text, now) if timestamp is None else timestamp
+
+
+def _parse_iso(text: str) -> float | None:
     from datetime import datetime
 
     try:
         # fromisoformat() accepts "Z" only from Python 3.11 on.
         return datetime.fromisoformat(text.replace("Z", "+00:00")).timestamp()
     except ValueError:
-        return parse_date(text, now)
+        return None
 
 
 def brief_duration(seconds: float) -> str:

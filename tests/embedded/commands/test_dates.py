@@ -7,6 +7,7 @@ from datetime import datetime
 
 import pytest
 
+from pytest_flux import pedantic
 from pytest_flux.embedded.commands.dates import parse_date, parse_iso_or_date
 
 NOW = datetime(2024, 3, 1, 10, 0).timestamp()  # noqa: DTZ001 - users mean their own time
@@ -35,7 +36,8 @@ DATES = [
 
 
 @pytest.mark.parametrize(("text", "expected"), DATES)
-def test_dates(text: str, expected: str) -> None:
+def test_dates(text: str, expected: str, monkeypatch) -> None:
+    monkeypatch.setenv(pedantic.VARIABLE, "1")
     assert parse_date(text, NOW) == datetime.fromisoformat(expected).timestamp()
 
 
