@@ -43,7 +43,7 @@ def test_the_limit_of_the_handle_holds_for_jobs(uri: str) -> None:
     with Flux(uri) as flux:
         job = flux.jobs.submit(from_command(["sleep", "60"]), urgency=0)
         flux.timeout = 0.01
-        with pytest.raises(TimeoutError, match="has not ended within"):
+        with pytest.raises(TimeoutError, match="did not finish within"):
             flux.jobs.output(job)
         flux.timeout = WAIT
         flux.jobs.cancel(job)

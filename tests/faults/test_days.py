@@ -77,7 +77,7 @@ def test_a_day_on_which_clients_lose_their_connection() -> None:
     with bad_day(disconnect(at="1h")).instance() as flux, pytest_flux.Flux(flux.uri) as tested:
         own, job = threading.Thread(target=flux.submit_mock("3h").wait), flux.submit_mock("2h")
         own.start()
-        with pytest.raises(ConnectionError, match="hung up"):
+        with pytest.raises(ConnectionError, match="closed the connection"):
             tested.jobs.wait_event(job.id, "clean")
         assert flux.clock.now() == datetime(2000, 1, 1, 1, tzinfo=timezone.utc)
         with pytest_flux.Flux(flux.uri) as again:

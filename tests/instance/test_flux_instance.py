@@ -76,7 +76,7 @@ def test_wrong_keywords() -> None:
 
 def test_handle_without_bindings(outside: pytest_flux.FluxInstance, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, "flux", None)
-    with pytest.raises(BindingsError, match="no Python bindings of Flux"):
+    with pytest.raises(BindingsError, match="cannot import Flux's Python bindings"):
         outside.handle()
 
 
@@ -134,7 +134,7 @@ def test_programs_find_the_instance_whatever_their_environment(outside: pytest_f
 def test_a_killed_broker_starts_again() -> None:
     with pytest_flux.start(size=2, broker="embedded", exit_timeout=60) as flux:
         broker = flux.brokers[1]
-        with pytest.raises(pytest_flux.FluxError, match=rf"broker 1 runs already \(pid {broker.pid}\)"):
+        with pytest.raises(pytest_flux.FluxError, match=rf"broker 1 is already running \(pid {broker.pid}\)"):
             broker.start()
         for _ in range(5):
             broker.kill()

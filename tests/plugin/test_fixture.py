@@ -67,8 +67,8 @@ def test_every_rank_answers_by_rank(pytester: pytest.Pytester, run_pytest: Run) 
     ("marker", "message"),
     [
         ("siez=4", "unknown keyword 'siez': did you mean 'size'?"),
-        ("size=0", "size=0: a number of brokers, at least 1"),
-        ("size='4'", "size='4': a number of brokers"),
+        ("size=0", "size=0: expected an integer >= 1"),
+        ("size='4'", "size='4': expected an integer"),
     ],
 )
 def test_wrong_marker_is_a_usage_error(pytester: pytest.Pytester, run_pytest: Run, marker: str, message: str) -> None:

@@ -124,7 +124,7 @@ def test_rank_0_is_dead(run: Run, pytester: pytest.Pytester) -> None:
     )
     result.assert_outcomes(failed=1)
     (instance,) = page_of(pytester)["instances"]
-    assert instance["notes"][0].startswith("rank 0 does not run")
+    assert instance["notes"][0].startswith("rank 0 is not running")
     assert "quorum-full" in " ".join(line[4] for line in instance["log"] if line[1] == 0)
     assert {line[5] for line in instance["log"]} == {"test_it.py::test"}
 

@@ -321,8 +321,7 @@ def test_the_summary_on_ci_has_first_lines(run: Run, monkeypatch: pytest.MonkeyP
     assert "--full-trace" not in result.stdout.str()
     start, stop = sorted(summary)
     assert start.endswith(
-        "test_start - pytest_flux.InstanceError: instance of 1 broker: "
-        "the instance ended with exit code 7 before it was up"
+        "test_start - pytest_flux.InstanceError: instance of 1 broker: the instance exited with code 7 during startup"
     )
     assert stop.endswith("test_stop - InstanceError: instance of 1 broker ended: rank 0 with exit code 7")
 

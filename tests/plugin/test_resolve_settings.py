@@ -212,7 +212,7 @@ def test_one_marker_and_one_parametrization_exclude_each_other(run: Run) -> None
         def test(flux_instance): pass
         """
     )
-    result.stdout.fnmatch_lines(["*size=[[]1, 2] and parametrize('flux_instance'): one of the two*"])
+    result.stdout.fnmatch_lines(["*size=[[]1, 2] and parametrize('flux_instance'): these are mutually exclusive*"])
 
 
 def test_settings_are_shown_with_their_origins(run: Run, pytester: pytest.Pytester) -> None:
@@ -236,11 +236,11 @@ def test_settings_are_shown_with_their_origins(run: Run, pytester: pytest.Pytest
         ("--flux-size=0", "flux: settings: size=0: expected an integer >= 1"),
         (
             "--flux-personality=fool",
-            "--flux-personality, *'fool': one of full, job, minimal, kvs, system *",
+            "--flux-personality, *'fool': valid values: full, job, minimal, kvs, system",
         ),
         (
             "--flux-scope=modul",
-            "--flux-scope, *'modul': one of function, class, module, package, session *",
+            "--flux-scope, *'modul': valid values: function, class, module, package, session",
         ),
         ("--flux-prestart=-1", "--flux-prestart, *'-1': expected a number >= 0"),
         ("--override-ini=flux_strict=ja", "--flux-strict, flux_strict: 'ja': expected true or false"),
@@ -286,7 +286,7 @@ def test_errors_of_users_are_not_explained_with_our_source(run: Run) -> None:
     )
     result.assert_outcomes(failed=1, errors=1)
     result.stdout.no_fnmatch_line("*pytest_flux/*.py:*")
-    result.stdout.fnmatch_lines(["E *InstanceError: * exit code 7 before it was up", "E *did you mean 'size'?"])
+    result.stdout.fnmatch_lines(["E *InstanceError: * code 7 during startup", "E *did you mean 'size'?"])
 
 
 @pytest.mark.parametrize("personality", ["full", "job", "minimal", "kvs", "system"])

@@ -50,8 +50,8 @@ LEFT = (
     ("flux.client.setattr('log-stderr-level', '3')", "attribute log-stderr-level=3 (was 6)", True),
     ("flux.rpc('config.load', {'a': 1})", "configuration", True),
     (BACKGROUND, "process *sleep (pid *) on rank 1", True),
-    ("flux.brokers[1].kill(); flux.brokers[1].wait()", "broker 1 has ended with exit code 137", False),
-    ("flux.brokers[1].kill()", "broker 1 has ended with exit code 137", False),
+    ("flux.brokers[1].kill(); flux.brokers[1].wait()", "broker 1 exited with code 137", False),
+    ("flux.brokers[1].kill()", "broker 1 exited with code 137", False),
     ("flux.brokers[1].stop()", "broker 1, which was stopped (SIGSTOP)", True),
 )
 
@@ -738,7 +738,7 @@ def test_a_broker_that_is_killed_by_a_test_that_does_not_use_it(run: Run) -> Non
         "--flux-scope=session",
     )
     result.assert_outcomes(passed=5)
-    told = "test_it.py::test_culprit: flux_instance: broker 0 has ended with exit code 137"
+    told = "test_it.py::test_culprit: flux_instance: broker 0 exited with code 137"
     assert result.outlines.count(told) == 2
 
 

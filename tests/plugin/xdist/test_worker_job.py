@@ -98,8 +98,8 @@ def test_a_worker_that_crashes_gets_a_successor(run: Run, inside: pytest_flux.Fl
 @pytest.mark.parametrize(
     ("arguments", "told"),
     [
-        (["--flux-workers"], "--flux-workers: how many? Add -n N*"),
-        (["--flux-workers-args=-c2"], "--flux-workers-args: *with --flux-workers only"),
+        (["--flux-workers"], "--flux-workers: missing number of workers; add -n N*"),
+        (["--flux-workers-args=-c2"], "--flux-workers-args requires --flux-workers"),
         pytest.param(
             ["-n1", "--flux-workers", "--flux-uri=local:///nowhere"],
             "--flux-workers: instance at local:///nowhere: *",
