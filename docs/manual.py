@@ -50,7 +50,7 @@ def plugin_page() -> str:
         fixture = getattr(plugin, name)
         lines += manual.entry(_bold(name), _plain(getattr(fixture, "__wrapped__", fixture)))
     lines += [".SH SETTINGS", *_settings()]
-    lines += [".SH OPTIONS", "On the command line as below, in the ini file as \\fBflux_NAME\\fR."]
+    lines += [".SH OPTIONS", "Each option can also be set in the ini file as \\fBflux_NAME\\fR."]
     for option, text in _options():
         lines += manual.entry(_bold(option), text)
     return manual.finish([*lines, *manual.see_also("pytest-flux-start(1)", "pytest-flux-commands(1)", "pytest(1)")])

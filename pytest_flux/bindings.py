@@ -113,8 +113,8 @@ def _warn_of(version: str) -> None:
     function, and that call fails with the function's name and the version.
     """
     message = (
-        f"flux-python {version} is newer than pytest-flux, which follows {FLUX_PYTHON}. A call of a C function that "
-        "is new fails with NotImplementedError. To avoid that, upgrade pytest-flux"
+        f"flux-python {version} is newer than pytest-flux, which follows {FLUX_PYTHON}. Calling a newer C function "
+        "raises NotImplementedError. To avoid that, upgrade pytest-flux"
     )
     with contextlib.suppress(NewerFluxPythonWarning):
         warnings.warn(message, NewerFluxPythonWarning, stacklevel=3)

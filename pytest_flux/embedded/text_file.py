@@ -36,7 +36,7 @@ def checked_text(data: bytes, name: str) -> str:
         from pytest_flux import pedantic
 
         pedantic.check("files are read as people save them", path=name)
-        note(name, "it begins with a byte order mark, which flux-core takes for text: save it as UTF-8 without one")
+        note(name, "it starts with a byte order mark, which flux-core reads as text: save it as UTF-8 without one")
     return text
 
 

@@ -122,28 +122,28 @@ def _suggesting(kind: type[_T]) -> type[_T]:
 @_suggesting
 @dataclass(frozen=True)
 class Settings:
-    """The settings of one instance.
+    """The settings of an instance.
 
     * ``size``: the number of brokers, at least 1.
     * ``broker``: ``auto``, ``system``, ``embedded`` or the path of a broker.
-    * ``personality``: the services of the instance, as in Flux's own tests: ``full``; ``job``, with 2 fake cores on
-      each rank; ``kvs``; ``minimal``, without rc scripts; ``system``, bootstrapped from a configuration file, with
+    * ``personality``: the services to run, as in Flux's test suite: ``full``; ``job``, with 2 fake cores per
+      rank; ``kvs``; ``minimal``, without rc scripts; ``system``, bootstrapped from a configuration file, with
       hosts named fake0 and so on.
-    * ``rundir``: a directory for the sockets; None for a temporary one. A missing directory is created, and removed
-      at the end.
+    * ``rundir``: a directory for the sockets (default: a temporary one). A missing directory is created, and
+      removed afterwards.
     * ``recovery``: a state directory or dump file to start from; True for the state of the system instance.
-    * ``attrs``: broker attributes by name; ``conf``: the broker's configuration, as tables of tables.
+    * ``attrs``: broker attributes by name; ``conf``: the broker's configuration, as nested mappings.
     * ``hosts``: the host names of the brokers, as a hostlist (RFC 29).
-    * ``start_mode``: ``all``; or ``leader``, where ``brokers[rank].start()`` starts the other brokers.
-    * ``exit_timeout``: how long, in seconds, brokers may survive the first that exits.
-    * ``wrap``: words to put before a broker's command line: a sequence, or a string with commas.
-    * ``clock``: ``manual`` or ``auto`` if the test controls the time, with ``flux_instance.clock`` (embedded brokers
-      only); None for the system's time.
-    * ``cluster``: the Flux configuration of a site, whose nodes, queues and limits the instance gets: a file, a
+    * ``start_mode``: ``all``, or ``leader`` to start only rank 0; ``brokers[rank].start()`` starts the others.
+    * ``exit_timeout``: seconds for which brokers keep running after the first one exits.
+    * ``wrap``: a command to wrap brokers in, as a sequence or a comma-separated string.
+    * ``clock``: ``manual`` or ``auto`` for virtual time, controlled by ``flux_instance.clock`` (embedded brokers
+      only); None for the system clock.
+    * ``cluster``: a site's Flux configuration, which provides the nodes, queues and limits: a file, a
       directory, or a tuple of them. ``conf`` overrides single values.
     * ``scheduler``: ``simple`` or ``fluxion``. None selects Fluxion if it is configured or installed.
-    * ``pedantic``: make embedded brokers reject what flux-core rejects, and lose every race that it has.
-    * ``timeout``: the limit, in seconds, for the start, for the stop, and by default for each other wait.
+    * ``pedantic``: make embedded brokers reject what flux-core rejects, and expose its race conditions.
+    * ``timeout``: the timeout in seconds for startup and shutdown, and the default for other waits.
     """
 
     size: int = 1

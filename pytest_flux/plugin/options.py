@@ -18,8 +18,8 @@ MARKER = (
     "fresh=): configure flux_instance; a list parametrizes the test"
 )
 FAULTS_MARKER = (
-    "flux_faults(drain(rank=1, at='3m'), ..., kinds=[]): faults to cause while the test runs, and the kinds of"
-    " faults that --flux-bad-days may cause in it"
+    "flux_faults(drain(rank=1, at='3m'), ..., kinds=[]): faults to inject while the test runs, and the kinds of"
+    " faults that --flux-bad-days may inject"
 )
 SCOPES = ("function", "class", "module", "package", "session")
 KEPT = ("no", "failed", "all")
@@ -81,7 +81,7 @@ SHAPE = (
     _Setting("broker", "auto|system|embedded|PATH", "auto", "broker to run; auto prefers an installed Flux"),
     _Setting("personality", "NAME", "full", "services: full, job, minimal, kvs or system", PERSONALITIES),
     _Setting("scheduler", "simple|fluxion", "", "the scheduler; embedded brokers imitate Fluxion", ("", *SCHEDULERS)),
-    _Setting("pedantic", "", False, "make embedded brokers reject what flux-core rejects, and lose its races"),
+    _Setting("pedantic", "", False, "make embedded brokers reject what flux-core rejects, and expose races"),
     _Setting("cluster", "PATH", "", "model a site, given its Flux configuration (a TOML file or a directory)"),
     _Setting("recovery", "PATH", "", "start instances from a dump archive or state directory"),
     _Setting("start_mode", "all|leader", "all", "brokers to start", ("all", "leader")),
@@ -112,7 +112,7 @@ RUN = (
     _Setting("uri", "URI", "", "use the existing instance at URI"),
     _Setting("attach", "", False, "use the instance that pytest is running in (FLUX_URI)"),
     _Setting("bad_days", "N", 0, "run each test on N days with random faults, and report the smallest failing day"),
-    _Setting("faults", "KIND,...", "drain,stop_queue", "the kinds of faults that --flux-bad-days causes"),
+    _Setting("faults", "KIND,...", "drain,stop_queue", "kinds of faults that --flux-bad-days injects"),
 )
 """Settings of the whole run."""
 

@@ -40,7 +40,7 @@ def blobref_of(name: str, data: bytes) -> str:
 def decode_blobref(text: object) -> bytes:
     """The digest in a blobref. Raises ProtocolError if it is not a blobref."""
     if not isinstance(text, str):
-        raise ProtocolError("a blobref is a string", repr(text)[:80])
+        raise ProtocolError("blobref must be a string", repr(text)[:80])
     name, _, digits = text.partition("-")
     if len(digits) != 2 * DIGEST_SIZES.get(name, -1) or not _HEX.issuperset(digits):
         raise ProtocolError("not a blobref", text[:80])

@@ -127,12 +127,12 @@ def find_mistake(conf: Mapping[str, Any]) -> str:
                 return f"unknown table {name!r}: did you mean {near[0]!r}?"
             continue
         if not isinstance(table, Mapping):
-            return f"{name}={table!r}: a table is expected"
+            return f"{name}={table!r}: expected a table"
         if name == "queues":
             mistakes = (
                 _in_table(f"queues.{queue}", values, _QUEUE)
                 if isinstance(values, Mapping)
-                else f"queues.{queue}={values!r}: a table is expected"
+                else f"queues.{queue}={values!r}: expected a table"
                 for queue, values in table.items()
             )
             mistake = next(filter(None, mistakes), "")
@@ -150,7 +150,7 @@ def _in_table(name: str, table: Mapping[str, Any], known: Mapping[str, Type]) ->
             # Check for bool separately: it is a subclass of int.
             is_wrong = isinstance(value, bool) and not {bool, object} & {*types}
             if is_wrong or not isinstance(value, types):
-                return f"{name}.{key}={value!r}: {_WORDS[types]} is expected"
+                return f"{name}.{key}={value!r}: expected {_WORDS[types]}"
         elif near := difflib.get_close_matches(str(key), known, n=1, cutoff=_NEAR):
             return f"unknown key {name}.{key}: did you mean {near[0]!r}?"
     return ""

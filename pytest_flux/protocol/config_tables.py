@@ -425,7 +425,7 @@ def check_scheduler(config: Config) -> None:
         return
     policy = table.get("queue-policy", QUEUE_POLICIES[0])
     if policy not in QUEUE_POLICIES:
-        raise ProtocolError(f"sched-simple.queue-policy={policy!r}: one of {', '.join(QUEUE_POLICIES)} is expected")
+        raise ProtocolError(f"sched-simple.queue-policy={policy!r}: expected one of {', '.join(QUEUE_POLICIES)}")
     depth = table.get("queue-depth", "unlimited")
     if depth != "unlimited" and (not isinstance(depth, int) or isinstance(depth, bool) or depth < 1):
         raise ProtocolError(

@@ -159,7 +159,7 @@ def encode_fluid(fluid: int, form: str = "f58") -> str:
         "words": words,
     }
     if form not in encoders:
-        raise ProtocolError("unknown form of a job id", form[:40])
+        raise ProtocolError("unknown job id format", form[:40])
     return encoders[form](fluid)
 
 
@@ -279,8 +279,8 @@ class FluidGenerator:
             # If the time is too large for an id, flux-core also returns an error, but with an arbitrary errno.
             raise FluxError(
                 errno.EOVERFLOW,
-                f"no job ids are left: they last for 2**{_TIMESTAMP_BITS} ms (17.4 years) from the first job of an "
-                "instance, and its clock is past that; start a new one, whose clock.start can be any date",
+                f"no job ids are left: they last for 2**{_TIMESTAMP_BITS} ms (17.4 years) from an instance's first "
+                "job; start a new instance, with clock.start set to any date",
             )
         return self._timestamp
 

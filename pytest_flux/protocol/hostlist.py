@@ -74,7 +74,7 @@ def decode_host_lines(text: str) -> list[str]:
     for number, line in numbered_lines(text):
         try:
             if stray := re.search("[\"';#|]", line):
-                raise ProtocolError(f"{stray[0]!r} is in no host name: write names, with spaces or commas between")
+                raise ProtocolError(f"{stray[0]!r} is invalid in a host name: separate names with spaces or commas")
             if problem := find_look_alike(line):
                 raise ProtocolError(problem)
             hosts += decode_hostlist(line)

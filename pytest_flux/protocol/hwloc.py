@@ -26,13 +26,13 @@ class Topology:
 
         if "<!ENTITY" in xml:
             # Refuse entities: hwloc writes none, and a few entities can expand to a text of any size.
-            raise ProtocolError("no topology of hwloc: it defines entities")
+            raise ProtocolError("invalid hwloc topology: it defines entities")
         try:
             self._root = ElementTree.fromstring(xml)
         except ElementTree.ParseError as error:
-            raise ProtocolError(f"no topology of hwloc: {error}") from None
+            raise ProtocolError(f"invalid hwloc topology: {error}") from None
         if self._root.tag != "topology" or self._root.find("object") is None:
-            raise ProtocolError("no topology of hwloc")
+            raise ProtocolError("invalid hwloc topology")
 
     def objects(self, kind: str) -> list[Element]:
         """The objects of one type, in the order of their logical indices."""

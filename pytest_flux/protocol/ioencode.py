@@ -54,7 +54,7 @@ def decode_io(value: object) -> StreamData:
     try:
         data = _decode_base64(text or "") if encoding == "base64" else (text or "").encode()
     except ValueError:
-        raise ProtocolError("io data is not what its encoding says") from None
+        raise ProtocolError("io data does not match its encoding") from None
     return StreamData(stream, rank, data, bool(eof))
 
 
@@ -72,11 +72,11 @@ def decode_data(message: dict[str, Any]) -> bytes:
     """The bytes in a message of :func:`encode_data`. Raises ProtocolError."""
     data, encoding = message.get("data"), message.get("encoding")
     if not isinstance(data, str) or encoding not in (None, "base64"):
-        raise ProtocolError("no data of a terminal", str(encoding))
+        raise ProtocolError("terminal data is missing", str(encoding))
     try:
         return data.encode() if encoding is None else _decode_base64(data)
     except ValueError:
-        raise ProtocolError("data of a terminal are neither Unicode nor base64") from None
+        raise ProtocolError("terminal data is neither Unicode nor base64") from None
 
 
 def _encode_base64(data: bytes) -> str:

@@ -78,7 +78,7 @@ class Jobtap:
         if settings is not None and not isinstance(settings, dict):
             raise FluxError(errno.EINVAL, "jobptap: plugin conf must be a JSON object")
         if is_library(path):
-            raise FluxError(errno.ENOSYS, f"{path}: an embedded broker cannot load plugins in C when it starts")
+            raise FluxError(errno.ENOSYS, f"{path}: an embedded broker cannot load C plugins at startup")
         if os.path.basename(path) == PERILOG:
             if PERILOG in self._settings:
                 raise FluxError(errno.EEXIST, f"{PERILOG} already loaded")

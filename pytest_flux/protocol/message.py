@@ -258,7 +258,7 @@ def decode_message(data: bytes | memoryview) -> Message:
     if kind not in _TYPES:
         raise ProtocolError(f"unknown message type {kind}")
     if flags & FLAG_NORESPONSE and flags & FLAG_STREAMING:
-        raise ProtocolError("message is both streaming and without response")
+        raise ProtocolError("message has both streaming and noresponse flags")
     try:
         index, routes = _take_routes(parts) if flags & FLAG_ROUTE else (0, None)
         topic = payload = None
@@ -267,7 +267,7 @@ def decode_message(data: bytes | memoryview) -> Message:
         if flags & FLAG_PAYLOAD:
             payload = parts[index]
     except IndexError:
-        raise ProtocolError("message lacks a part that its flags promise") from None
+        raise ProtocolError("message lacks a part required by its flags") from None
     except UnicodeDecodeError:
         raise ProtocolError("topic or route is not UTF-8") from None
     return Message(

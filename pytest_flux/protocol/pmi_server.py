@@ -342,7 +342,7 @@ class Barriers:
         """
         group = self._groups.get(name) or self._parse(name)
         if group.members is not None and rank not in group.members:
-            raise ProtocolError("PMI barrier of a group by one who is not in it")
+            raise ProtocolError("PMI group barrier entered by a non-member")
         if self._waiting_in.get(rank, 0) >= GROUPS_MAX:
             raise ProtocolError(f"PMI client in more than {GROUPS_MAX} barriers")
         self._groups[name] = group

@@ -85,7 +85,7 @@ class _Reader:
 
     def _count(self) -> int | str:
         in_brackets = self._take("[")
-        text = self._string(_COUNT, "a positive number, or a range of them")
+        text = self._string(_COUNT, "a positive number or a range")
         if in_brackets:
             self._expect("]")
         return int(text) if text.isdecimal() else text
@@ -110,7 +110,7 @@ class _Reader:
             try:
                 value, self._place = json.JSONDecoder().raw_decode(self._text, self._place)
             except ValueError:
-                raise self._error("an array in JSON") from None
+                raise self._error("a JSON array") from None
             return value
         is_quoted = self._rest()[:1] in ("'", '"')
         text = self._string(_WORD, "a value").strip()
@@ -149,4 +149,4 @@ class _Reader:
         return rest
 
     def _error(self, expected: str) -> ValueError:
-        return ValueError(f"{self._text!r}: {expected} is expected at position {self._place}")
+        return ValueError(f"{self._text!r}: expected {expected} at position {self._place}")

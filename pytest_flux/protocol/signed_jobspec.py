@@ -60,7 +60,7 @@ def _userid(header: bytes) -> int:
     if set(values) - {b"version", b"userid", b"mechanism"}:
         raise ProtocolError("signature header has an unknown field")
     if values.get(b"version") != b"i1" or values.get(b"mechanism") != b"snone":
-        raise ProtocolError("signature header is not of version 1 and mechanism none")
+        raise ProtocolError("signature header must have version 1 and mechanism none")
     match = re.fullmatch(_INTEGER, values.get(b"userid", b""))
     if match is None or int(match[1]) > _MAX_USERID:
         raise ProtocolError("signature header has no valid userid")

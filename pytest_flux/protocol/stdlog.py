@@ -133,7 +133,7 @@ def _after_structured_data(text: str, start: int) -> int:
             depth -= 1
         elif character == " " and depth == 0:
             return position + 1
-    raise ProtocolError("log line without an end of its structured data", ascii(text[:80]))
+    raise ProtocolError("log line has unterminated structured data", ascii(text[:80]))
 
 
 def _local_time(timestamp: str) -> str:

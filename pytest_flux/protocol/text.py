@@ -45,7 +45,7 @@ def decode_text(data: bytes, name: str) -> str:
     """Decode the text of a file, and end all lines with a newline. Raises ProtocolError, with ``name`` and line."""
     encoding = encoding_of(data)
     if encoding != "utf-16" and b"\0" in data:
-        raise _not_text(name, data.count(b"\n", 0, data.index(b"\0")) + 1, "no text, or not utf-8 (byte 0x00)")
+        raise _not_text(name, data.count(b"\n", 0, data.index(b"\0")) + 1, "binary data, or not utf-8 (byte 0x00)")
     try:
         text = data.decode(encoding)
     except UnicodeDecodeError as error:
@@ -89,7 +89,7 @@ def split_words(line: str) -> list[str]:
     unquoted = re.sub(r"""\\.|"(\\.|[^"])*"|'[^']*'""", "x", line)
     text, mark, _ = unquoted.partition("#")
     if mark and text[-1:].strip():
-        raise ValueError(f"{text.split()[-1]}#: all from # on is a comment: put the word into quotes")
+        raise ValueError(f"{text.split()[-1]}#: the # starts a comment: quote the word")
     if problem := find_look_alike(text):
         raise ValueError(problem)
     lexer = shlex.shlex(line, posix=True, punctuation_chars=True)

@@ -178,21 +178,21 @@ def decode_treeobj(value: object) -> TreeObject:
 
 def _decode(value: object, depth: int) -> TreeObject:
     if not isinstance(value, dict) or value.keys() != _MEMBERS:
-        raise ProtocolError("a tree object has the members ver, type and data")
+        raise ProtocolError("tree object must have the members ver, type and data")
     if type(value["ver"]) is not int or value["ver"] != VERSION:
-        raise ProtocolError("unknown version of a tree object", repr(value["ver"])[:80])
+        raise ProtocolError("unknown tree object version", repr(value["ver"])[:80])
     kind, data = value["type"], value["data"]
     if kind == DIR:
         return TreeObject(DIR, _decode_entries(data, depth))
     check = _CHECKS.get(kind) if isinstance(kind, str) else None
     if check is None:
-        raise ProtocolError("unknown type of a tree object", repr(kind)[:80])
+        raise ProtocolError("unknown tree object type", repr(kind)[:80])
     return TreeObject(kind, check(data))
 
 
 def _decode_entries(data: object, depth: int) -> dict[str, TreeObject]:
     if not isinstance(data, dict):
-        raise ProtocolError("the data of a dir is an object")
+        raise ProtocolError("dir data must be an object")
     if depth >= MAX_TREE_DEPTH:
         raise ProtocolError(f"a tree object is nested too deeply, more than {MAX_TREE_DEPTH} levels")
     return {name: _decode(entry, depth + 1) for name, entry in data.items()}
@@ -219,13 +219,13 @@ def decode_base64(text: str) -> bytes:
 
 def _check_text(data: object) -> object:
     if not isinstance(data, str):
-        raise ProtocolError("the data of a val is a string")
+        raise ProtocolError("val data must be a string")
     return data
 
 
 def _check_refs(data: object) -> object:
     if not isinstance(data, list) or not data:
-        raise ProtocolError("the data of a reference is a list of blobrefs")
+        raise ProtocolError("reference data must be a list of blobrefs")
     for ref in data:
         decode_blobref(ref)
     return data
@@ -233,9 +233,9 @@ def _check_refs(data: object) -> object:
 
 def _check_link(data: object) -> object:
     if not isinstance(data, dict) or not isinstance(data.get("target"), str):
-        raise ProtocolError("a symlink has a target")
+        raise ProtocolError("symlink must have a target")
     if not isinstance(data.get("namespace", ""), str):
-        raise ProtocolError("the namespace of a symlink is a string")
+        raise ProtocolError("symlink namespace must be a string")
     return data
 
 

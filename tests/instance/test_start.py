@@ -101,11 +101,11 @@ with pytest_flux.start(broker="embedded") as flux:
     ("conf", "told"),
     [
         ("{'queue': {}}", "unknown table 'queue': did you mean 'queues'?"),
-        ("{'queues': 1}", "queues=1: a table is expected"),
-        ("{'queues': {'a': 1}}", "queues.a=1: a table is expected"),
+        ("{'queues': 1}", "queues=1: expected a table"),
+        ("{'queues': {'a': 1}}", "queues.a=1: expected a table"),
         ("{'resource': {'norverify': True}}", "unknown key resource.norverify: did you mean 'noverify'?"),
         ("{'resource': {'noverify': 1}}", "resource.noverify=1: expected true or false"),
-        ("{'kvs': {'gc-threshold': True}}", "kvs.gc-threshold=True: an integer is expected"),
+        ("{'kvs': {'gc-threshold': True}}", "kvs.gc-threshold=True: expected an integer"),
     ],
 )
 def test_wrong_configuration(conf: str, told: str) -> None:

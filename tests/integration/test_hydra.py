@@ -81,4 +81,4 @@ def test_brokers_of_several_hosts_are_refused(mpiexec: str) -> None:
     elsewhere = [unshare, "--uts", "sh", "-c", 'hostname elsewhere && exec "$@"', "sh", *broker]
     result = run([mpiexec, "-n", "1", *broker, ":", "-n", "2", *elsewhere])
     assert result.returncode != 0
-    assert "ranks 1-2 run on elsewhere: install flux-core for instances of several hosts" in result.stderr
+    assert "ranks 1-2 run on elsewhere: install flux-core for multi-host instances" in result.stderr

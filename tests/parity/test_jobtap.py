@@ -158,12 +158,12 @@ def test_plugins_in_c_without_flux(monkeypatch: pytest.MonkeyPatch) -> None:
     with pytest_flux.start(broker="embedded") as instance:
         job = instance.submit(["sleep", "inf"])
         assert ask(instance, "job-manager.jobtap", load="./x.so") == (
-            "EBUSY: ./x.so: plugins in C can be loaded while no job is active"
+            "EBUSY: ./x.so: C plugins can only be loaded while no job is active"
         )
         job.cancel()
         job.wait_event("clean")
         refused = ask(instance, "job-manager.jobtap", load="./x.so")
-        assert refused.startswith("ENOSYS: ./x.so: plugins in C need the job manager of an installed flux-core")
+        assert refused.startswith("ENOSYS: ./x.so: C plugins need the job manager of an installed flux-core")
 
 
 @pytest.mark.system_flux

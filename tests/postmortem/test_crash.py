@@ -171,7 +171,7 @@ def test_the_root_of_the_newest_checkpoint_is_gone(state: Path, tmp_path: Path) 
         done = shell("-s1", start, script="flux kvs get a", cwd=tmp_path)
         assert (done.code, done.stdout) == (0, "2\n")
         assert f"checkpoint 0 (sequence {ends[0]['sequence']}, {ends[0]['rootref']}): " in done.stderr
-        assert f"beginning with the older checkpoint {len(lost)} " in done.stderr
+        assert f"starting from the older checkpoint {len(lost)} " in done.stderr
 
 
 def _age(path: Path, *, value: str | None = None) -> None:

@@ -93,7 +93,7 @@ def nested_root(maker: Maker) -> None:
 MADE: dict[Callable[[Maker], None], str] = {
     repeated: "File too large",
     inflated: "a blob of 536870912 bytes",
-    countless: "more jobs than can be: the others are left out",
+    countless: "too many jobs: skipping the rest",
     nested: "failed to decode job: RecursionError",
     nested_events: "event is not JSON",
     nested_root: "the KVS cannot be read",

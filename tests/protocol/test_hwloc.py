@@ -39,8 +39,8 @@ def test_a_node_has_the_cores_and_gpus_of_its_topology() -> None:
 @pytest.mark.parametrize(
     ("xml", "complaint"),
     [
-        ("<topology>", "no topology of hwloc: no element found"),
-        ("<other/>", "no topology of hwloc"),
+        ("<topology>", "invalid hwloc topology: no element found"),
+        ("<other/>", "invalid hwloc topology"),
         ('<!DOCTYPE topology [<!ENTITY a "b">]><topology><object/></topology>', "it defines entities"),
         ('<topology><object type="Machine"/></topology>', "the topology has no cores"),
     ],

@@ -47,7 +47,7 @@ def test_configuration() -> None:
     assert jobtap.names()[-1] == ".begin-time"
     for plugins, text in (
         ([{"remove": "x"}], r"\[0\]: remove x: Failed to find plugin to remove"),
-        ([{"load": ".history"}, {"load": "x.so"}], r"\[1\]: load: x.so: an embedded broker cannot load plugins in C"),
+        ([{"load": ".history"}, {"load": "x.so"}], r"\[1\]: load: x.so: an embedded broker cannot load C plugins"),
         ([{"load": ".nope"}], r"\[0\]: load: No such file or directory"),
         ([7], r"\[0\]: Expected object, got integer"),
     ):

@@ -19,7 +19,7 @@ def test_encodings_and_ends_of_lines(encoding: str, end: str) -> None:
     [
         ("a\nb\ncafé".encode("latin-1"), "f: line 3: not utf-8 (byte 0xe9): save the file as UTF-8"),
         (b"\xef\xbb\xbfa\n\xe9", "f: line 2: not utf-8 (byte 0xe9): save the file as UTF-8"),
-        ("a\nb".encode("utf-16-le"), "f: line 1: no text, or not utf-8 (byte 0x00): save the file as UTF-8"),
+        ("a\nb".encode("utf-16-le"), "f: line 1: binary data, or not utf-8 (byte 0x00): save the file as UTF-8"),
         (b"\xff\xfea\0\n\0b", "f: line 2: not utf-16-le (byte 0x62): save the file as UTF-8"),
     ],
 )
@@ -61,7 +61,7 @@ def test_words(line: str, words: list[str]) -> None:
     [
         ("--name=“a b”", "typographic quote"),
         ("-n1\u00a0-N1", "non-breaking space"),
-        ("--name=run#5 -n1", "--name=run#: all from # on is a comment"),
+        ("--name=run#5 -n1", "--name=run#: the # starts a comment"),
         ("'a", "No closing quotation"),
     ],
 )

@@ -52,7 +52,7 @@ def test_shared(shared):
     assert shared.submit(["true"]).result().returncode == 0
 """
 
-SENTENCE = r"ERROR: no thread can start here, but pytest-xdist .*\n+"
+SENTENCE = r"ERROR: cannot start threads, but pytest-xdist .*\n+"
 
 pytestmark = [
     pytest.mark.slow,

@@ -70,7 +70,7 @@ def test_mistakes(instance: FluxInstance) -> None:
     with pytest.raises(ValueError, match="invalid duration '': expected seconds"):
         instance.clock.advance("")
     now = instance.clock.now()
-    with pytest.raises(ClockError, match=f"time does not go back: it is {now:%Y-%m-%dT%H:%M:%S}"):
+    with pytest.raises(ClockError, match=f"cannot move the clock back: it is already {now:%Y-%m-%dT%H:%M:%S}"):
         instance.clock.advance_to(now - timedelta(seconds=1))
     with pytest.raises(pytest_flux.SettingsError, match="mutually exclusive"):
         pytest_flux.start(clock="manual", attrs={"clock.mode": "auto"})

@@ -118,7 +118,7 @@ def test_a_replay_that_is_killed(tmp_path: Path, mode: str, during: str, count: 
             with subprocess.Popen(["flux", "replay", f"{tmp_path}/trace"], env=instance.env) as replay:
                 while instance.clock.mode != during:
                     assert replay.poll() is None
-                with pytest.raises(FluxError, match="another client has the clock"):
+                with pytest.raises(FluxError, match="another client is using the clock"):
                     replay_on(instance.client, JOBS)
                 replay.send_signal(number)
             while instance.clock.mode != mode:

@@ -139,7 +139,7 @@ class Struct:
 
     def __getitem__(self, index: int) -> Struct:
         if index:
-            raise IndexError("a pointer to one struct has no element but 0")
+            raise IndexError("a pointer to a single struct only has element 0")
         return self
 
 

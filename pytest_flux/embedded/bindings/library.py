@@ -16,28 +16,28 @@ from pytest_flux.system.unpatched import open, os
 
 _UNUSED = "no Python file of the wheel uses it"
 
-_VARIADIC = "it takes a format and any number of arguments, which Python has no need of: pass JSON"
+_VARIADIC = "it takes a format and variable arguments; from Python, pass JSON"
 
 _REASONS = {
     "flux_plugin_": "plugins of flux-core are shared objects",
-    "flux_module_": "it serves modules in C",
-    "flux_register_default_methods": "it serves modules in C",
-    "flux_subprocess_": "it serves C programs; from Python, use flux.subprocess or the RPCs of RFC 42",
-    "flux_cmd_": "it serves C programs; from Python, use flux.subprocess or the RPCs of RFC 42",
-    "flux_rexec": "it serves C programs; from Python, use flux.subprocess or the RPCs of RFC 42",
-    "flux_local_exec": "it serves C programs; from Python, use the module subprocess",
-    "flux_jobspec1_": "it serves C programs; from Python, use flux.job.JobspecV1",
+    "flux_module_": "it is only for C modules",
+    "flux_register_default_methods": "it is only for C modules",
+    "flux_subprocess_": "it is for C programs; from Python, use flux.subprocess or the RPCs of RFC 42",
+    "flux_cmd_": "it is for C programs; from Python, use flux.subprocess or the RPCs of RFC 42",
+    "flux_rexec": "it is for C programs; from Python, use flux.subprocess or the RPCs of RFC 42",
+    "flux_local_exec": "it is for C programs; from Python, use the subprocess module",
+    "flux_jobspec1_": "it is for C programs; from Python, use flux.job.JobspecV1",
     "flux_conf_": "it reads TOML for C programs; from Python, use Flux.conf_get()",
     "flux_get_conf": "it reads TOML for C programs; from Python, use Flux.conf_get()",
     "flux_set_conf": "it reads TOML for C programs; from Python, use Flux.conf_get()",
-    "flux_handle_create": "it makes handles from connectors that are written in C",
-    "flux_handle_destroy": "it makes handles from connectors that are written in C",
+    "flux_handle_create": "it creates handles from C connectors",
+    "flux_handle_destroy": "it creates handles from C connectors",
     "flux_stats_": "it sends statistics to a statsd server from C programs",
     "flux_msglist_": "it is a list of messages for C programs; Python has lists",
     "flux_msg_handler_addvec": "it takes a table of C functions",
     "flux_msg_handler_delvec": "it takes a table of C functions",
     "flux_msg_fprint": "it prints to a C stream",
-    "flux_msg_aux_": "Python objects carry what belongs to them",
+    "flux_msg_aux_": "use Python attributes instead",
     "flux_periodic_watcher_": "no Python file of the wheel uses it; a timer watcher repeats, too",
     "flux_stat_watcher_": _UNUSED,
     "flux_future_and_then": "its callbacks are C functions; from Python, use FutureExt",
@@ -47,8 +47,8 @@ _REASONS = {
     "flux_opt_": "its options are for connectors that are written in C",
     "flux_comms_error_set": "its callback is a C function",
     "flux_log_set_redirect": "its callback is a C function",
-    "flux_get_msgcounters": "nothing here counts messages",
-    "flux_clr_msgcounters": "nothing here counts messages",
+    "flux_get_msgcounters": "messages are not counted",
+    "flux_clr_msgcounters": "messages are not counted",
     "flux_match_": "it fills a struct that Python makes by ffi.new()",
     "flux_control_": "control messages pass between brokers only",
     "flux_msg_": _UNUSED,
@@ -217,7 +217,7 @@ def _missing(name: str, signature: str) -> Callable[..., Any]:
     def function(*_: Any) -> Any:
         raise NotImplementedError(
             f"{name}() of flux-core {_version_of_wheel()} is not implemented by pytest-flux ({_why(name)}); "
-            "with a Flux that is installed, use its own Python bindings"
+            "with an installed Flux, use its own Python bindings"
         )
 
     function.__name__ = name

@@ -49,7 +49,7 @@ def main(name: str) -> None:
 
 
 def _add_mock_option(command: Any) -> None:
-    command.parser.add_argument("--mock", metavar="FSD[,status=N]", help="Run nothing, and finish after this time")
+    command.parser.add_argument("--mock", metavar="FSD[,status=N]", help="Simulate a job of this duration")
     create = command.jobspec_create
 
     def create_mock(arguments: Any) -> Any:

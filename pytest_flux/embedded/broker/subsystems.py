@@ -326,7 +326,7 @@ class Subsystems:
         exists = os.path.exists(database)
         if exists and not os.path.getsize(database):
             # Log the loss, because SQLite would use the file as a new database.
-            self._log.write(LOG_ERR, f"{database} is empty: what it held is lost")
+            self._log.write(LOG_ERR, f"{database} is empty: its data has been lost")
         if "content-sqlite" in self._config:
             # Open the store now, so that a mistake in its configuration fails the start.
             _ = self.content

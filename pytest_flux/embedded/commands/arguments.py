@@ -147,7 +147,7 @@ class ArgumentParser(OptionParser):
             if not option.hidden and f"--{name}".startswith(given)
         ]
         if len(given) > len("--") and meant:
-            refusal.text += f"{given} is {' or '.join(meant)}: flux-core 0.87 and newer want the whole name\n"
+            refusal.text += f"{given} is {' or '.join(meant)}: flux-core 0.87 and newer reject abbreviations\n"
         return refusal
 
     def unrecognized(self, what: str) -> OptionExit:

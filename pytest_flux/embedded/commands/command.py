@@ -22,7 +22,7 @@ COLOR = Option(
     "WHEN",
     optional=True,
     attached=True,
-    usage="Use color: 'always' (also without WHEN), 'never', or 'auto', when on a terminal (default)",
+    usage="Use color: 'always' (if WHEN is omitted), 'never' or 'auto' (default)",
 )
 
 

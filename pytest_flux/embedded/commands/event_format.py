@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 OPTIONS = (
     Option("format", "f", "FORMAT", usage="text or json"),
     Option("time-format", "T", "FORMAT", usage="raw, iso, offset or human"),
-    Option("human", "H", usage="Print times for people"),
+    Option("human", "H", usage="Print human-readable timestamps"),
 )
 """The options of commands that print an event log."""
 
@@ -131,11 +131,11 @@ def _iso(timestamp: float, zone_colon: str) -> str:
 # `flux module trace` and `flux overlay trace` print the messages that a broker sends and receives.
 
 TRACE_OPTIONS = (
-    Option("full", "f", usage="Print the payloads of messages, which are JSON"),
+    Option("full", "f", usage="Print JSON message payloads"),
     Option("type", "t", "TYPE,...", usage="Only messages of these types: request, response, event, control"),
     COLOR,
-    Option("human", "H", usage="Print times for people"),
-    Option("delta", "d", usage="With --human, print the time since the message before"),
+    Option("human", "H", usage="Print human-readable timestamps"),
+    Option("delta", "d", usage="With --human, show the time between messages"),
 )
 _TYPES = {"request": REQUEST, "response": RESPONSE, "event": EVENT, "control": CONTROL}
 _SIGNS = {REQUEST: ">", RESPONSE: "<", EVENT: "e", CONTROL: "c"}

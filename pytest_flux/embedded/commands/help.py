@@ -28,7 +28,7 @@ class FluxParser(OptionParser):
         for section in dict.fromkeys(entry.section for entry in TABLE):
             lines += ["", section]
             lines += [f"   {entry.name:<18} {entry.summary}" for entry in TABLE if entry.section == section]
-        lines += ["", "'flux help COMMAND' tells more about a command."]
+        lines += ["", "'flux help COMMAND' shows help for a command."]
         return super().help() + "\n".join(lines) + "\n"
 
 

@@ -36,7 +36,7 @@ class Topic(NamedTuple):
 
 
 def flux_start_topic(
-    name: str = "flux-start", summary: str = "start a Flux instance, here or as one of its brokers"
+    name: str = "flux-start", summary: str = "start a Flux instance, or one of its brokers"
 ) -> Topic:
     """Return the documentation data of `flux-start`, or of `flux start`, which is the same program."""
     return Topic(name, "[OPTIONS] command ...", summary, (HELP, *flux_start.OPTIONS))
@@ -47,7 +47,7 @@ def flux_topic() -> Topic:
     return Topic(
         "flux",
         "[OPTIONS] COMMAND ARGS",
-        "the command of a Flux instance",
+        "run jobs and manage a Flux instance",
         (HELP, *OPTIONS),
         tuple(topic_of(entry) for entry in TABLE),
     )
@@ -96,16 +96,15 @@ def runs_program(topic: Topic) -> bool:
 
 
 _ABOUT_FLUX = """\
-In an instance of pytest-flux with the embedded broker, this is the command on PATH. It has commands and options of
-flux-core 0.88, in pure Python, and works with real brokers as well. The variable FLUX_URI says which instance it acts
-on; flux-start(1) sets it."""
+This is the flux command on PATH in an embedded instance. It implements commands and options of flux-core 0.88 in
+pure Python, and also works with real brokers. FLUX_URI, which flux-start(1) sets, selects the instance."""
 _ABOUT_START = """\
-With --test-size=N, flux-start starts the N brokers of an instance here, runs the command in the instance, and ends
-it. Without a command it opens a shell. Without --test-size, it becomes one broker of an instance that Slurm, Hydra
-or Flux starts. It needs no installed Flux: if there is none, an embedded broker in Python runs.
+With --test-size=N, flux-start starts a local instance of N brokers, runs the command (by default, a shell) in it, and
+shuts it down. Without --test-size, it runs as one broker of an instance launched by Slurm, Hydra or Flux. If Flux is
+not installed, it uses an embedded broker written in Python.
 
-The exit code is that of the command, or 128+n if signal n has ended the instance. SIGTERM, SIGINT and SIGHUP shut the
-instance down in order; the second one kills it. Nothing is left, even after SIGKILL."""
+The exit code is the command's, or 128+n if the instance was terminated by signal n. SIGTERM, SIGINT and SIGHUP shut
+the instance down cleanly; a second signal kills it. Nothing is left behind, even after SIGKILL."""
 
 
 def pages() -> Iterator[tuple[str, str]]:

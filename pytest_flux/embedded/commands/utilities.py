@@ -41,7 +41,7 @@ def lptest(options: Options, context: Context) -> int:
 def keygen(options: Options, context: Context) -> int:
     """Fail, because the certificates are for ZeroMQ, which embedded brokers do not use."""
     del options, context
-    raise CommandError("only flux-core makes CURVE certificates: embedded brokers have no ZeroMQ and need none")
+    raise CommandError("CURVE certificates require flux-core; embedded brokers do not use ZeroMQ and need none")
 
 
 # `flux version` prints the versions of the commands and of the broker.
@@ -68,17 +68,17 @@ COMMANDS = (
         "flux lptest",
         lptest,
         usage="[length] [count]",
-        summary="Print lines of regular output, for tests of standard I/O",
+        summary="Print a ripple pattern, for testing standard I/O",
         prefix="flux-lptest",
     ),
     Command(
         "flux-keygen",
         keygen,
         usage="[OPTIONS] [PATH]",
-        summary="Make a certificate for encryption between brokers (only in flux-core)",
+        summary="Generate a certificate for encryption between brokers (requires flux-core)",
         options=(
             Option("name", "n", "NAME", usage="The name of the certificate"),
-            Option("meta", argument="KEYVALS", usage="More metadata, as key=value,..."),
+            Option("meta", argument="KEYVALS", usage="Additional metadata, as key=value,..."),
         ),
     ),
     Command("flux version", version, usage="[OPTIONS]...", summary="Print versions", prefix="flux"),

@@ -152,7 +152,7 @@ class BadDays:
             recording.reports[-1].flux_survived = search.hits  # type: ignore[attr-defined]
         elif day is not None and not recording.has_failed:
             recording = search.runs[day]
-            section = ("flux: bad day", f"{day!r}\nThe test does not fail each time on this day.")
+            section = ("flux: bad day", f"{day!r}\nThe test fails only intermittently on this day.")
             next(report for report in recording.reports if report.failed).sections.insert(0, section)
         return recording
 
@@ -187,7 +187,7 @@ class BadDays:
         missed = [nodeid for nodeid, hits in self._survived.items() if not hits]
         tests, days = len(self._survived) - len(missed), sum(self._survived.values())
         terminalreporter.section("flux: bad days")
-        terminalreporter.line(f"tests that have survived: {tests}, on {days} days with faults")
+        terminalreporter.line(f"tests that survived: {tests}, on {days} days with faults")
         for nodeid in missed:
             terminalreporter.line(f"{nodeid}: no fault could hit this test")
 

@@ -31,6 +31,6 @@ def check_threads(config: pytest.Config) -> None:
             thread.join()
     except RuntimeError:
         raise pytest.UsageError(
-            f"no thread can start here, but {' and '.join(users)} need threads: add {' '.join(users.values())}, or"
+            f"cannot start threads, but {' and '.join(users)} need threads: add {' '.join(users.values())}, or"
             " raise `ulimit -u`, or use a newer container runtime (older ones forbid clone3)"
         ) from None

@@ -106,7 +106,7 @@ def _end(worker: subprocess.Popen[bytes], limit: float) -> None:
 
 def _report(worker: subprocess.Popen[bytes]) -> None:
     code = worker.returncode
-    how = f"was killed by signal {-code} ({signal.strsignal(-code)})" if code < 0 else f"ended with exit code {code}"
+    how = f"was killed by signal {-code} ({signal.strsignal(-code)})" if code < 0 else f"exited with code {code}"
     # Begin a new line: the worker's last one may be incomplete.
     os.write(2, f"\npytest-flux: the worker (pid {worker.pid}) {how}\n".encode())
 

@@ -42,7 +42,7 @@ def test_an_empty_database_is_told(tmp_path: Path) -> None:
     (tmp_path / "content.sqlite").touch()
     done = _start(f"-Sstatedir={tmp_path}", "true", cwd=tmp_path)
     assert done.returncode == 0
-    assert "content.sqlite is empty: what it held is lost" in done.stderr
+    assert "content.sqlite is empty: its data has been lost" in done.stderr
 
 
 @pytest.mark.slow
@@ -67,7 +67,7 @@ def test_admin_commands_run_at_the_end_in_their_order(tmp_path: Path) -> None:
     done = _start("sh", "-c", script + "true", cwd=tmp_path)
     assert [line.split(": ")[-1] for line in done.stderr.splitlines()] == [
         "commands array is empty",
-        "only flux-core has system scripts, which flux-imp runs for jobs of several users",
+        "system scripts require flux-core, where flux-imp runs them for multi-user jobs",
         *("1", "2", "3", "the last"),
     ]
 
@@ -155,7 +155,7 @@ def test_pstree_counts(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("words", "text"),
     [
-        (["keygen"], "only flux-core makes CURVE certificates"),
+        (["keygen"], "CURVE certificates require flux-core"),
         (["filemap", "map", "x"], "Use flux-archive(1) instead."),
         (["config", "builtin", "shell_path"], "shell_path is a part of flux-core"),
         (["config", "builtin", "nope"], "nope is invalid"),

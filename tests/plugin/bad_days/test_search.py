@@ -64,7 +64,7 @@ def test_the_smallest_day_is_shown(run: Run) -> None:
             "bad_day(*, size=1)",
             "*flux: faults (flux_instance)*",
             "* begins",
-            "tests that have survived: 1, on 5 days with faults",
+            "tests that survived: 1, on 5 days with faults",
         ]
     )
 
@@ -162,7 +162,7 @@ def test_failures_without_a_reason_in_the_day(run: Run) -> None:
             "E *ValueError: run 1",
             "The test fails without a fault.*",
             "bad_day(*)",
-            "The test does not fail each time on this day.",
+            "The test fails only intermittently on this day.",
         ]
     )
 
@@ -269,7 +269,7 @@ def test_each_run_starts_afresh(run: Run) -> None:
         *("--flux-bad-days=2", "--doctest-modules", "-Wdefault"),
     )
     result.assert_outcomes(passed=2, warnings=1)
-    result.stdout.fnmatch_lines(["tests that have survived: 2, *"])
+    result.stdout.fnmatch_lines(["tests that survived: 2, *"])
 
 
 @pytest.mark.skipif(pytest.version_tuple < (9,), reason="subtests are new in pytest 9")

@@ -130,8 +130,8 @@ def require_one_machine(cards: Sequence[Bizcard], method: str) -> None:
     subject = f"rank {remote[0]} runs" if len(remote) == 1 else f"ranks {encode_idset(remote)} run"
     hosts = encode_hostlist(dict.fromkeys(cards[rank].host for rank in remote))
     raise BootError(
-        f"this embedded broker serves one host; {subject} on {hosts}: "
-        "install flux-core for instances of several hosts"
+        f"this embedded broker supports only one host; {subject} on {hosts}: "
+        "install flux-core for multi-host instances"
     )
 
 

@@ -87,7 +87,9 @@ class ClockService(Service):
             # Use a relative goal, so that the requests of two clients add up: the clock moves by the sum of both.
             return self._add(request, None, by=round(seconds * MICROSECONDS))
         if goal < clock.state[0]:
-            raise FluxError(errno.EINVAL, f"time does not go back: it is {format_timestamp(clock.time())} already")
+            raise FluxError(
+                errno.EINVAL, f"cannot move the clock back: it is already {format_timestamp(clock.time())}"
+            )
         return self._add(request, goal)
 
     @method("step", waits=True)
@@ -186,7 +188,7 @@ class ClockService(Service):
     def borrow(self, request: Request) -> Later:
         """``{mode}`` → empty. The previous mode is restored when the client cancels this request or disconnects."""
         if next(self.held_for(request.topic), None) is not None:
-            raise FluxError(errno.EBUSY, "another client has the clock for a replay; wait until it has finished")
+            raise FluxError(errno.EBUSY, "another client is using the clock for a replay; wait for it to finish")
         before = self._keeper.mode
         self._keeper.set_mode(request.field("mode", str))
         self._mode_before = before
@@ -200,7 +202,7 @@ class ClockService(Service):
 
     def _moment(self, seconds: float) -> int:
         if not 0 <= seconds <= LAST_DATE:
-            raise FluxError(errno.EINVAL, f"{seconds} is not a time that this clock can reach")
+            raise FluxError(errno.EINVAL, f"{seconds} is out of range for this clock")
         return round(seconds * MICROSECONDS) - self._keeper.clock.start
 
     def _add(self, request: Request, goal: int | None, *, by: int | None = None, is_step: bool = False) -> Later:

@@ -203,7 +203,7 @@ class Service:
                 raise FluxError(errno.EPERM, "Request requires owner credentials")
             if waits and (size := len(message.payload or b"")) > MAX_WAITING:
                 raise FluxError(
-                    errno.E2BIG, f"payload of a request that waits: {size} exceeds the limit of {MAX_WAITING}"
+                    errno.E2BIG, f"payload of a pending request: {size} exceeds the limit of {MAX_WAITING}"
                 )
             answer = handler(self, request)
             if not isinstance(answer, Later):

@@ -343,7 +343,7 @@ class JobExec:
             )
         self._check_shell(work.jobspec)
         if not any(entry["rank"] for entry in work.resources["execution"]["R_lite"]):
-            raise ProtocolError("R_lite has no ranks: the scheduler has given the job no resources")
+            raise ProtocolError("R_lite has no ranks: the scheduler allocated no resources")
         method = method_of(self._config)
         try:
             unpack(nested(work.jobspec, "attributes", "system", "exec", method) or {}, _METHOD_OPTIONS)

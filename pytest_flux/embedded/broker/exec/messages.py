@@ -238,4 +238,4 @@ def _decode(table: dict[str, type[_Said]], name: object, particulars: object) ->
     try:
         return kind(**particulars)
     except TypeError:
-        raise ProtocolError("message between a job and its shell lacks particulars", str(name)) from None
+        raise ProtocolError("message between a job and its shell is incomplete", str(name)) from None

@@ -87,7 +87,7 @@ class IngestWorker:
                 # A plugin has printed this line, so it is unclear which requests the next lines answer. End this
                 # process. The next request starts a new process.
                 written = line[:_MOST_SHOWN].decode("utf-8", "replace")
-                text = f"{written!r} on standard output is no answer: plugins must print to sys.stderr"
+                text = f"{written!r} on standard output is not a valid response: plugins must print to sys.stderr"
                 self._stop({"errnum": errno.EINVAL, "errstr": f"{self._kind}: {text}"})
                 return
             if self._waiting:

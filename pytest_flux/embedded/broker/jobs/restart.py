@@ -49,7 +49,7 @@ class JobWalk:
         for name in self._list_names(key):
             self._visits -= 1
             if self._visits < 0:
-                raise ProtocolError("more jobs than can be: the others are left out", key)
+                raise ProtocolError("too many jobs: skipping the rest", key)
             if levels > 1:
                 yield from self._keys(f"{key}.{name}", levels - 1)
             else:
@@ -59,7 +59,7 @@ class JobWalk:
         """Count data that was read. Raises ProtocolError if it is more than the store can contain."""
         self._bytes -= sum(len(data) for data in read if data is not None)
         if self._bytes < 0:
-            raise ProtocolError("more data of jobs than can be: the others are left out")
+            raise ProtocolError("too much job data: skipping the rest")
 
 
 def replay_job(job_id: int, eventlog: bytes, jobspec: bytes, resources: bytes | None) -> Job:
@@ -101,7 +101,7 @@ def stored_jobs(store: Store, log: BrokerLog) -> Iterator[Job]:
                     raise ProtocolError("no eventlog or no jobspec")
                 job = replay_job(parse_fluid(key), eventlog, jobspec, resources)
                 if job.is_readonly:
-                    raise ProtocolError("the event invalidate has closed its log, so it can never end")
+                    raise ProtocolError("an invalidate event closed its eventlog, so it can never finish")
                 yield job
             except ProtocolError as error:
                 log.write(LOG_ERR, f"job {key} not replayed: {error}", "job-manager")

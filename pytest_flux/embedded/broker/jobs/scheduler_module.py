@@ -271,4 +271,4 @@ class SchedulerModule:
         elif kind == _CANCEL:
             self._requeue(job)
         else:
-            raise ProtocolError("unknown type of answer", f"{f58(job_id)}: {kind}")
+            raise ProtocolError("unknown response type", f"{f58(job_id)}: {kind}")

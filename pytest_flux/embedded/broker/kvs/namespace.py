@@ -88,7 +88,7 @@ def choose_checkpoint(found: list[Any], tree: Tree, complain: Callable[[str], No
             complain(reason)
             continue
         if index:
-            complain(f"beginning with the older checkpoint {index}{_name(value)}")
+            complain(f"starting from the older checkpoint {index}{_name(value)}")
         return ref, sequence
     if problem:
         raise FluxError(errno.EINVAL, f"the KVS cannot be read: {problem}")

@@ -357,7 +357,7 @@ def _loader(ending: str, environ: Mapping[str, str], chosen: str | None) -> list
     if chosen is not None:
         raise FluxError(errno.ENOTSUP, "a custom module loader needs an installed flux-core")
     if ending != ".py":
-        raise FluxError(errno.ENOTSUP, "modules in C need an installed flux-core, whose `flux` must be on PATH")
+        raise FluxError(errno.ENOTSUP, "C modules need an installed flux-core, whose `flux` must be on PATH")
     return [sys.executable, f"{LIBEXEC}/module-python-exec"]
 
 

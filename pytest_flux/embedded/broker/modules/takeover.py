@@ -36,11 +36,11 @@ def take_over(router: Router, modules: Modules, plugin: str, request: Message) -
     undone.
     """
     if QMANAGER in modules:
-        text = 'plugins in C do not work with the embedded scheduler="fluxion": use an installed Flux with Fluxion'
+        text = 'C plugins do not work with the embedded scheduler="fluxion": use an installed Flux with Fluxion'
         raise FluxError(errno.ENOSYS, f"{plugin}: {text}")
     files = find_files(os.environ)
     if len(files) < len(JOB_MODULES):
-        text = "plugins in C need the job manager of an installed flux-core, whose `flux` must be on PATH"
+        text = "C plugins need the job manager of an installed flux-core, whose `flux` must be on PATH"
         raise FluxError(errno.ENOSYS, f"{plugin}: {text}")
     loaded = [name for name in JOB_MODULES if name in modules]
     arguments = {name: modules.arguments(name) for name in loaded}

@@ -105,7 +105,7 @@ class ParentLink:
             raise FluxError(
                 errno.EPROTONOSUPPORT,
                 f"parent endpoint {endpoint}: embedded brokers talk over {IPC} only; "
-                "install flux-core for instances of several hosts",
+                "install flux-core for multi-host instances",
             )
         self.peer: Peer | None = None
         self.rank = rank

@@ -44,7 +44,7 @@ def _converted(events: list[Event], hosts: Sequence[str]) -> list[Event]:
             event for event in converted if event["name"] == "resource-define" or _name_hosts(event["context"], hosts)
         ]
     except (AttributeError, KeyError, TypeError, ValueError) as error:
-        raise ProtocolError(f"resource-init does not make sense ({error!r})") from None
+        raise ProtocolError(f"malformed resource-init event ({error!r})") from None
 
 
 def _name_hosts(context: dict[str, Any], hosts: Sequence[str]) -> bool:

@@ -161,7 +161,7 @@ class ContentService(Service):
         request.field("name", str)
         if self._store.is_backed:
             raise FluxError(errno.EBUSY, "content backing store is already active")
-        raise FluxError(errno.ENOTSUP, "an embedded broker has no backing store but content-sqlite")
+        raise FluxError(errno.ENOTSUP, "embedded brokers support only the content-sqlite backing store")
 
     @method("unregister-backing")
     def unregister_backing(self, request: Request) -> Answer:
@@ -238,7 +238,7 @@ class ContentBackingService(Service):
             raise FluxError(errno.EINVAL, text)
         digests = [decode_blobref(ref) for ref in hashes]
         if any(len(digest) != self._store.digest_size for digest in digests):
-            raise ProtocolError("a blobref is of another hash", request.topic)
+            raise ProtocolError("blobref uses a different hash type", request.topic)
         return {"marked": self._store.backing.mark(epoch, digests)}
 
     @method("sweep")

@@ -452,7 +452,7 @@ class JobManagerService(Service):
         plugin = request.field("load", str, None)
         if plugin is not None and is_library(plugin):
             if self._table.active:
-                raise FluxError(errno.EBUSY, f"{plugin}: plugins in C can be loaded while no job is active")
+                raise FluxError(errno.EBUSY, f"{plugin}: C plugins can only be loaded while no job is active")
             self._take_over(plugin, request.message)
             return LATER
         if (pattern := request.field("remove", str, None)) is not None:

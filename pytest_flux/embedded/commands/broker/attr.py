@@ -31,7 +31,7 @@ def _of_fake_node(name: str, flux: Flux) -> str | None:
     return os.environ.get(variable)
 
 
-SETATTR_OPTIONS = (Option("force", "f", usage="Set it even if it is not meant to change at run time"),)
+SETATTR_OPTIONS = (Option("force", "f", usage="Set the attribute even if it is not meant to change at runtime"),)
 
 
 def set_attribute(options: Options, context: Context) -> int:

@@ -54,7 +54,7 @@ def advance(options: Options, context: Context) -> int:
     with context.open() as flux:
         answer = _ask(flux, "step") if options.has("next") else _advance(flux, options.arguments[0])
         if options.has("next") and not answer["stepped"]:
-            raise CommandError("nothing is due: the instance waits for jobs or commands, not for time")
+            raise CommandError("no timer is pending: the instance is waiting for jobs or commands")
         _print_time(answer["now"], raw=options.has("raw"))
     return 0
 
@@ -90,22 +90,22 @@ COMMANDS = (
     Command(
         "flux clock",
         usage="now|advance|mode",
-        summary="Show or move the time of the instance. This command is pytest-flux's: flux-core has none.",
+        summary="Show or advance the instance's clock. This command is not part of flux-core.",
         subcommands=(
             Command("flux clock now", now, nargs=0, options=(_RAW,), summary="Print the time"),
             Command(
                 "flux clock advance",
                 advance,
                 usage="[OPTIONS] DURATION|TIME",
-                options=(Option("next", "n", usage="To the next moment at which something is due"), _RAW),
-                summary="Let time pass, and return when all that became due has happened",
+                options=(Option("next", "n", usage="Advance to the next timer"), _RAW),
+                summary="Advance the clock, and wait for the timers that expire",
             ),
             Command(
                 "flux clock mode",
                 mode,
                 nargs=(0, 1),
                 usage="[manual|auto]",
-                summary="Print the mode, or change it: time stands still (manual), or jumps to what is due (auto)",
+                summary="Print or set the mode: manual (time stands still) or auto (time jumps to the next timer)",
             ),
         ),
     ),

@@ -25,16 +25,16 @@ GET_OPTIONS = (
         "config-path",
         "c",
         "PATH|system|security|imp",
-        usage="Read this file or directory (or that in /etc/flux) instead of asking the broker",
+        usage="Read this file or directory (or one in /etc/flux) instead of querying the broker",
     ),
     Option(
         "type",
         "t",
         "TYPE",
-        usage="What the value must be: string, integer, real, boolean, object, array, "
-        "fsd, fsd-integer, fsd-real (the last two: in seconds), or any",
+        usage="Required type: string, integer, real, boolean, object, array, fsd, fsd-integer, fsd-real "
+        "(the last two print seconds), or any",
     ),
-    Option("quiet", "q", usage="Do not complain about a value that is not set"),
+    Option("quiet", "q", usage="Suppress the error if the value is not set"),
     Option("default", "d", "VAL", usage="Print this if the value is not set"),
 )
 
@@ -135,7 +135,7 @@ SET_OPTIONS = (
         "type",
         "t",
         "TYPE",
-        usage="What the value is: string, integer, real, boolean, object, array or fsd (default: as before)",
+        usage="Type: string, integer, real, boolean, object, array or fsd (default: unchanged)",
     ),
 )
 
@@ -332,20 +332,20 @@ def reload(options: Options, context: Context) -> int:
 COMMANDS = (
     Command(
         "flux config",
-        summary="Look at the broker's configuration, and change it",
+        summary="Query or change the broker's configuration",
         subcommands=(
             Command(
                 "flux config load",
                 load,
                 nargs=(0, 1),
                 usage="[PATH]",
-                summary="Replace it by that in PATH, or on stdin",
+                summary="Load a new configuration from PATH or stdin",
             ),
             Command(
                 "flux config reload",
                 reload,
                 nargs=0,
-                summary="Have the broker read its configuration files again",
+                summary="Reload the configuration files",
                 options=(Option("follower-noop", usage="Do nothing unless on rank 0"),),
             ),
             Command(
@@ -370,7 +370,7 @@ COMMANDS = (
                 builtin,
                 nargs=1,
                 usage="NAME",
-                summary="Print a path that is built in",
+                summary="Print a built-in path",
                 options=(
                     Option("intree", usage="For compatibility with flux-core"),
                     Option("installed", usage="For compatibility with flux-core"),

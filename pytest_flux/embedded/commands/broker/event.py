@@ -15,10 +15,10 @@ if TYPE_CHECKING:
     from pytest_flux.protocol.options import Options
 
 PUB_OPTIONS = (
-    Option("raw", "r", usage="The payload is bytes, not JSON"),
+    Option("raw", "r", usage="Treat the payload as bytes, not JSON"),
     Option("synchronous", "s", usage="Wait for the event's sequence number, and print it"),
-    Option("loopback", "l", usage="Wait until the event has come back"),
-    Option("private", "p", usage="Only the instance owner gets to see it"),
+    Option("loopback", "l", usage="Wait until the event is received back"),
+    Option("private", "p", usage="Restrict the event to the instance owner"),
 )
 SUB_OPTIONS = (Option("count", "c", "N", usage="Stop after N events"),)
 

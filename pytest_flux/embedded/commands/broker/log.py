@@ -28,12 +28,12 @@ if TYPE_CHECKING:
     from pytest_flux.protocol.options import Options
 
 DMESG_OPTIONS = (
-    Option("clear", "C", usage="Clear the log, print nothing"),
+    Option("clear", "C", usage="Clear the log without printing it"),
     Option("read-clear", "c", usage="Clear the log after printing it"),
-    Option("follow", "f", usage="Go on with new messages as they are logged"),
-    Option("new", "n", usage="Leave out what was logged before"),
-    Option("human", "H", usage="Print times as people like them"),
-    Option("delta", "d", usage="With --human: time since the message before"),
+    Option("follow", "f", usage="Follow new messages as they are logged"),
+    Option("new", "n", usage="Show only new messages"),
+    Option("human", "H", usage="Print human-readable timestamps"),
+    Option("delta", "d", usage="With --human, show the time between messages"),
     COLOR,
 )
 
@@ -160,7 +160,7 @@ def _print_log(flux: Flux, printer: Printer, *, follow: bool, new: bool) -> None
 
 LOGGER_OPTIONS = (
     Option("severity", "s", "LEVEL", usage="emerg, alert, crit, err, warning, notice (default), info or debug"),
-    Option("appname", "n", "NAME", usage="Who says so (default: logger)"),
+    Option("appname", "n", "NAME", usage="Application name (default: logger)"),
 )
 
 # flux-core shortens names to the limits of RFC 5424.
@@ -203,7 +203,7 @@ COMMANDS = (
         "flux dmesg",
         dmesg,
         usage="[OPTIONS...]",
-        summary="Print the log of the broker, or clear it",
+        summary="Print or clear the broker's log",
         options=DMESG_OPTIONS,
     ),
     Command(

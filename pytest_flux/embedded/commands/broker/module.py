@@ -31,9 +31,9 @@ if TYPE_CHECKING:
 
 LIST_OPTIONS = (Option("long", "l", usage="Print the path of each module too"),)
 STATS_OPTIONS = (
-    Option("parse", "p", "OBJNAME", usage="Print this part only; names are joined by periods"),
+    Option("parse", "p", "OBJNAME", usage="Print only this dot-separated key"),
     Option("scale", "s", "N", usage="Multiply the number by N"),
-    Option("type", "t", "int|double", usage="Print the number as one of these"),
+    Option("type", "t", "int|double", usage="Convert the number to this type"),
     Option(
         "rusage",
         "R",
@@ -42,8 +42,8 @@ STATS_OPTIONS = (
         attached=True,
         usage="Print resource usage instead (default: self)",
     ),
-    Option("clear", "c", usage="Set the statistics of this broker's module to zero"),
-    Option("clear-all", "C", usage="The same on all brokers"),
+    Option("clear", "c", usage="Clear the module's statistics on this broker"),
+    Option("clear-all", "C", usage="Clear the statistics on all brokers"),
 )
 DEBUG_OPTIONS = (
     Option("clear", "C", usage="Clear all flags"),
@@ -52,12 +52,12 @@ DEBUG_OPTIONS = (
     Option("clearbit", "c", "MASK", usage="Clear these flags"),
 )
 LOAD_OPTIONS = (
-    Option("name", argument="NAME", usage="Give the module another name"),
+    Option("name", argument="NAME", usage="Override the module name"),
     Option("exec", usage="Run the module in a separate process"),
 )
 REMOVE_OPTIONS = (
-    Option("force", "f", usage="Do not complain if the module is not loaded"),
-    Option("cancel", usage="Stop a module that does not answer"),
+    Option("force", "f", usage="Ignore a module that is not loaded"),
+    Option("cancel", usage="Cancel an unresponsive module"),
 )
 
 _MAX_IDLE = 99
@@ -151,7 +151,7 @@ def _parse_mask(text: str) -> int:
     try:
         return int(text, 0)
     except ValueError:
-        raise CommandError(f"'{text}' is not a mask of flags") from None
+        raise CommandError(f"'{text}' is not a valid flag mask") from None
 
 
 def load(options: Options, context: Context) -> int:
@@ -217,13 +217,13 @@ def trace_messages(options: Options, context: Context) -> int:
         return 0
 
 
-_DRY_RUN = Option("dry-run", usage="Print what would be done, and do nothing")
+_DRY_RUN = Option("dry-run", usage="Print the actions without performing them")
 _VERBOSE = Option("verbose", "v", usage="Print tasks as they run")
-_SHOW_DEPS = Option("show-deps", usage="Print which tasks come before which, as JSON")
-_TIMING = Option("timing", usage="Store how long tasks took, in the key modprobe.stats")
+_SHOW_DEPS = Option("show-deps", usage="Print task dependencies as JSON")
+_TIMING = Option("timing", usage="Store task timings in the key modprobe.stats")
 _CHOICE = (
     Option("set-alternative", "S", argument="NAME=MODULE", usage="Let MODULE provide the service NAME"),
-    Option("disable", "D", argument="NAME", usage="Leave out a module or task"),
+    Option("disable", "D", argument="NAME", usage="Disable a module or task"),
 )
 
 
@@ -235,7 +235,7 @@ def _modprobe(**settings: bool) -> Any:  # noqa: ANN401 - Flux has no types
         from flux.modprobe import Modprobe
     except ImportError as error:
         raise CommandError(
-            f"{error}: modprobe works with the Python package flux: pip install 'pytest-flux[bindings]'"
+            f"{error}: modprobe requires the flux Python package: pip install 'pytest-flux[bindings]'"
         ) from None
     return Modprobe(**settings).configure_modules()
 
@@ -365,7 +365,7 @@ COMMANDS = (
                 stats,
                 nargs=1,
                 usage="[OPTIONS] module",
-                summary="Print what a module counts",
+                summary="Print module statistics",
                 options=STATS_OPTIONS,
             ),
             Command(
@@ -407,13 +407,16 @@ COMMANDS = (
                 trace_messages,
                 usage="[OPTIONS] [module...]",
                 summary="Print messages between the broker and its modules",
-                options=(Option("topic", "T", "GLOB", usage="Only messages with such a topic"), *TRACE_OPTIONS),
+                options=(
+                    Option("topic", "T", "GLOB", usage="Show only messages with a matching topic"),
+                    *TRACE_OPTIONS,
+                ),
             ),
         ),
     ),
     ArgumentCommand(
         "flux-modprobe",
-        summary="Load and remove modules with what they require, and run scripts rc1 and rc3",
+        summary="Load and remove modules with their dependencies, and run rc1 and rc3",
         subcommands=(
             ArgumentCommand(
                 "flux-modprobe load", load_required, usage="[--dry-run] MODULE [MODULE ...]", options=(_DRY_RUN,)
@@ -430,7 +433,7 @@ COMMANDS = (
                 "flux-modprobe list-dependencies",
                 list_dependencies,
                 usage="[OPTIONS] MODULE",
-                options=(*_CHOICE, Option("full", "f", usage="Show modules as often as they are required")),
+                options=(*_CHOICE, Option("full", "f", usage="Include duplicate dependencies")),
             ),
             ArgumentCommand("flux-modprobe show", show, usage="[OPTIONS] MODULE", options=_CHOICE),
         ),

@@ -91,22 +91,22 @@ def find_parent(flux: Flux, rank: int) -> int:
 DEFAULT_TIMEOUT = 0.5
 
 STATUS_OPTIONS = (
-    Option("rank", "r", "NODEID", usage="Begin at this rank (default 0)"),
+    Option("rank", "r", "NODEID", usage="Start at this rank (default 0)"),
     Option(
         "verbose",
         "v",
         "[LEVEL]",
         optional=True,
-        usage="1: how long each has been in its state; 2: also how long it took to ask",
+        usage="1: show the time in the current state; 2: also show round-trip times",
     ),
     Option("timeout", "t", "FSD", usage="Timeout for each response (default 0.5s, 0 for none)"),
-    Option("summary", usage="Only the state of the whole"),
-    Option("down", usage="Only the parts that are not full"),
+    Option("summary", usage="Show only the overall status"),
+    Option("down", usage="Show only subtrees that are not full"),
     Option("no-pretty", usage="Do not draw a tree"),
-    Option("no-ghost", usage="Leave out brokers that cannot be asked because their parent is lost or offline"),
+    Option("no-ghost", usage="Omit brokers whose parent is lost or offline"),
     COLOR,
-    Option("highlight", "H", "TARGET", usage="Mark these ranks or hosts, and the way to them"),
-    Option("wait", "w", "STATE", usage="Wait until it is full, partial, degraded, lost or offline"),
+    Option("highlight", "H", "TARGET", usage="Highlight these ranks or hosts and their ancestors"),
+    Option("wait", "w", "STATE", usage="Wait for this status: full, partial, degraded, lost or offline"),
 )
 
 _STATES = ("full", "partial", "degraded", "lost", "offline")
@@ -323,9 +323,7 @@ def _marked_ranks(flux: Flux, targets: list[str]) -> set[int]:
 
 
 ERRORS_OPTIONS = (Option("timeout", "t", "FSD", usage="Timeout for each response (default 0.5s, 0 for none)"),)
-DISCONNECT_OPTIONS = (
-    Option("parent", "r", "NODEID", usage="Ask this rank to do it (default: the parent in the tree)"),
-)
+DISCONNECT_OPTIONS = (Option("parent", "r", "NODEID", usage="Send the request to this rank (default: the parent)"),)
 
 # With more brokers than this, the default timeout is longer: the root of a flat tree may need more time to answer.
 _LARGE = 2048
@@ -433,7 +431,7 @@ def trace_messages(options: Options, context: Context) -> int:
 COMMANDS = (
     Command(
         "flux overlay",
-        summary="Look at the network of brokers",
+        summary="Inspect the overlay network",
         subcommands=(
             Command(
                 "flux overlay trace",
@@ -441,12 +439,15 @@ COMMANDS = (
                 nargs=(0, 1),
                 usage="[OPTIONS] [topic-glob]",
                 summary="Print messages between this broker and its neighbours",
-                options=(Option("rank", "r", "NODEID", usage="Only messages from and to this rank"), *TRACE_OPTIONS),
+                options=(
+                    Option("rank", "r", "NODEID", usage="Show only messages to and from this rank"),
+                    *TRACE_OPTIONS,
+                ),
             ),
             Command(
                 "flux overlay errors",
                 errors,
-                summary="List the hosts that are lost, and why",
+                summary="List lost hosts and their errors",
                 options=ERRORS_OPTIONS,
             ),
             Command(
@@ -471,7 +472,7 @@ COMMANDS = (
                 "flux overlay disconnect",
                 disconnect,
                 usage="[OPTIONS] TARGET",
-                summary="Cut off TARGET, a rank or host, and those below it",
+                summary="Disconnect TARGET (a rank or host) and its subtree",
                 options=DISCONNECT_OPTIONS,
             ),
         ),

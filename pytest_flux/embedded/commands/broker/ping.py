@@ -19,12 +19,12 @@ if TYPE_CHECKING:
     from pytest_flux.protocol.options import Options
 
 OPTIONS = (
-    Option("rank", "r", "RANK", usage="Look for TARGET at this rank or host, or at 'any' or 'upstream'"),
+    Option("rank", "r", "RANK", usage="Send to this rank or host, or to 'any' or 'upstream'"),
     Option("pad", "p", "N", usage="Add N bytes to each request; N may end in k, M or G"),
     Option("interval", "i", "N", usage="Send one request every N seconds (default 1)"),
     Option("count", "c", "N", usage="Send N requests, then stop"),
     Option("batch", "b", usage="Read responses only after all requests are sent"),
-    Option("userid", "u", usage="Print the userid and rolemask that the request had"),
+    Option("userid", "u", usage="Print the userid and rolemask of the request"),
 )
 
 _NANOSECONDS = 10**9

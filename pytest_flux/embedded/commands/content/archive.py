@@ -206,26 +206,35 @@ class _Archive:
 
 
 _NAME = Option("name", "n", "NAME", usage="The archive's name (default: main)")
-_NAMESPACE = Option("no-force-primary", usage="Use the default namespace, not always the primary one")
+_NAMESPACE = Option("no-force-primary", usage="Use the default namespace instead of the primary one")
 CREATE_OPTIONS = (
     _NAME,
     _NAMESPACE,
     Option("directory", "C", "DIR", usage="Change to this directory first"),
     Option("verbose", "v", "[LEVEL]", optional=True, usage="Print the names of files"),
-    Option("overwrite", usage="Replace an archive of that name"),
-    Option("append", usage="Add to an archive of that name"),
-    Option("preserve", usage="Keep the data when the instance is restarted with garbage collection"),
+    Option("overwrite", usage="Overwrite an existing archive"),
+    Option("append", usage="Append to an existing archive"),
+    Option("preserve", usage="Preserve the data across a restart with garbage collection"),
     Option("mmap", usage="Let the broker of rank 0 map large files (an embedded broker copies them)"),
-    Option("chunksize", argument="N[KMG]", hidden=True, usage="The largest blob in bytes (default: 1M; 0: no limit)"),
-    Option("small-file-threshold", argument="N[KMG]", hidden=True, usage="The largest small file (default: 1K)"),
+    Option(
+        "chunksize", argument="N[KMG]", hidden=True, usage="Maximum blob size in bytes (default: 1M; 0: no limit)"
+    ),
+    Option(
+        "small-file-threshold", argument="N[KMG]", hidden=True, usage="Maximum size of a small file (default: 1K)"
+    ),
 )
-REMOVE_OPTIONS = (_NAME, _NAMESPACE, Option("force", "f", usage="Do not complain if there is none of that name"))
+REMOVE_OPTIONS = (_NAME, _NAMESPACE, Option("force", "f", usage="Ignore a missing archive"))
 EXTRACT_OPTIONS = (
     _NAME,
     Option("verbose", "v", "[LEVEL]", optional=True, usage="Print the names of files on stderr"),
     Option("directory", "C", "DIR", usage="Change to this directory first"),
-    Option("overwrite", usage="Replace files that exist"),
-    Option("waitcreate", argument="[FSD]", optional=True, usage="Wait for the archive (for so long at the most)"),
+    Option("overwrite", usage="Overwrite existing files"),
+    Option(
+        "waitcreate",
+        argument="[FSD]",
+        optional=True,
+        usage="Wait for the archive to appear, with an optional timeout",
+    ),
     _NAMESPACE,
     Option("list-only", "t", usage="Print the names of files only"),
 )
@@ -233,7 +242,7 @@ LIST_OPTIONS = (
     _NAME,
     _NAMESPACE,
     Option("long", "l", usage="Print type, mode and size, too"),
-    Option("raw", usage="Print the objects as they are (RFC 37)"),
+    Option("raw", usage="Print raw RFC 37 objects"),
 )
 
 
@@ -430,14 +439,14 @@ def filemap(options: Options, context: Context) -> int:
 COMMANDS = (
     Command(
         "flux archive",
-        summary="Keep files in the KVS",
+        summary="Manage file archives in the KVS",
         subcommands=(
             Command(
                 "flux archive create",
                 create,
                 nargs=(1, None),
                 usage="[-n NAME] [-C DIR] [--preserve] PATH ...",
-                summary="Put files into an archive",
+                summary="Create an archive",
                 options=CREATE_OPTIONS,
             ),
             Command(
@@ -452,7 +461,7 @@ COMMANDS = (
                 "flux archive extract",
                 extract,
                 usage="[-n NAME] [--overwrite] [-C DIR] [PATTERN]",
-                summary="Copy files from an archive",
+                summary="Extract files from an archive",
                 options=EXTRACT_OPTIONS,
             ),
             Command(

@@ -92,11 +92,11 @@ def is_kvs_running(flux: Flux) -> bool:
 LOAD_OPTIONS = (Option("bypass-cache", "b", usage="Load from the backing store of rank 0"),)
 STORE_OPTIONS = (
     Option("bypass-cache", "b", usage="Store in the backing store of rank 0"),
-    Option("chunksize", argument="N", usage="Make blobs of at most N bytes; 0, the default, means one blob"),
+    Option("chunksize", argument="N", usage="Split the input into blobs of at most N bytes (default: 0, no limit)"),
 )
 LIST_OPTIONS = (
-    Option("no-header", "n", usage="Print no line of headings"),
-    Option("json", "j", usage="Print checkpoints as they are, in JSON"),
+    Option("no-header", "n", usage="Omit the header"),
+    Option("json", "j", usage="Print raw checkpoints as JSON"),
 )
 
 
@@ -262,11 +262,11 @@ class Repair:
 
 
 OPTIONS = (
-    Option("verbose", "v", usage="List keys as they are looked at"),
-    Option("quiet", "q", usage="Print what is wrong, and no more"),
-    Option("rootref", "r", "BLOBREF", usage="Begin with this root"),
-    Option("repair", "R", usage="Move what is left of damaged values to lost+found"),
-    Option("job-aware", "j", usage="Move all of a job to lost+found if any of it is damaged"),
+    Option("verbose", "v", usage="List keys as they are checked"),
+    Option("quiet", "q", usage="Print only errors"),
+    Option("rootref", "r", "BLOBREF", usage="Start from this root"),
+    Option("repair", "R", usage="Move the remains of damaged values to lost+found"),
+    Option("job-aware", "j", usage="Move a whole job to lost+found if any part is damaged"),
 )
 
 _JOB = re.compile(r"job(\.[0-9a-fA-F]{4}){4}")
@@ -413,11 +413,11 @@ COMMANDS = (
                 options=LOAD_OPTIONS,
             ),
             Command("flux content store", store, summary="Store stdin, print blobrefs", options=STORE_OPTIONS),
-            Command("flux content dropcache", dropcache, summary="Drop from memory what is on disk"),
-            Command("flux content flush", flush, summary="Have all blobs be on disk"),
+            Command("flux content dropcache", dropcache, summary="Drop clean blobs from the cache"),
+            Command("flux content flush", flush, summary="Flush all blobs to disk"),
             Command(
                 "flux content checkpoint",
-                summary="Look at the KVS's checkpoints",
+                summary="Manage KVS checkpoints",
                 subcommands=(
                     Command(
                         "flux content checkpoint list",
@@ -431,11 +431,11 @@ COMMANDS = (
                         update_checkpoint,
                         nargs=1,
                         usage="[OPTIONS] blobref",
-                        summary="Have the KVS begin with another root next time",
+                        summary="Set the root that the KVS uses on its next start",
                     ),
                 ),
             ),
         ),
     ),
-    Command("flux fsck", fsck, nargs=0, summary="Find what is missing in the content store", options=OPTIONS),
+    Command("flux fsck", fsck, nargs=0, summary="Check the content store for missing blobs", options=OPTIONS),
 )

@@ -27,10 +27,10 @@ DUMP_OPTIONS = (
     Option("verbose", "v", usage="List keys on stderr as they are archived"),
     Option("quiet", "q", usage="Show no progress"),
     Option("checkpoint", usage="Dump the newest checkpoint"),
-    Option("no-cache", usage="Go past the content cache"),
-    Option("ignore-failed-read", usage="Leave out what cannot be loaded"),
-    Option("sd-notify", usage="Tell systemd, by way of the broker, how far it is"),
-    Option("maxreqs", argument="N", usage="Have at most N requests waiting (default 2)"),
+    Option("no-cache", usage="Bypass the content cache"),
+    Option("ignore-failed-read", usage="Skip data that cannot be loaded"),
+    Option("sd-notify", usage="Report progress to systemd through the broker"),
+    Option("maxreqs", argument="N", usage="Allow at most N outstanding requests (default 2)"),
 )
 
 
@@ -132,12 +132,12 @@ def _write(client: BlobClient, root: str, writer: ArchiveWriter, progress: Progr
 RESTORE_OPTIONS = (
     Option("verbose", "v", usage="List keys on stderr as they are restored"),
     Option("quiet", "q", usage="Show no progress"),
-    Option("checkpoint", usage="Have the KVS begin with it when it is loaded"),
+    Option("checkpoint", usage="Restore to a checkpoint, which the KVS loads on startup"),
     Option("key", argument="KEY", usage="Restore to a key of the KVS"),
-    Option("no-cache", usage="Go past the content cache"),
-    Option("size-limit", argument="SIZE", usage="Leave out values of more than SIZE bytes"),
-    Option("maxreqs", argument="N", usage="Have at most N requests waiting (default 256)"),
-    Option("sd-notify", usage="Tell systemd, by way of the broker, how far it is"),
+    Option("no-cache", usage="Bypass the content cache"),
+    Option("size-limit", argument="SIZE", usage="Skip values larger than SIZE bytes"),
+    Option("maxreqs", argument="N", usage="Allow at most N outstanding requests (default 256)"),
+    Option("sd-notify", usage="Report progress to systemd through the broker"),
 )
 
 _SHORT_DIGITS = 8
@@ -233,7 +233,7 @@ COMMANDS = (
         restore,
         nargs=1,
         usage="[OPTIONS] INFILE",
-        summary="Read a tar archive into the KVS",
+        summary="Restore the KVS from a tar archive",
         options=RESTORE_OPTIONS,
     ),
 )

@@ -29,9 +29,9 @@ if TYPE_CHECKING:
     from pytest_flux.protocol.options import Options
 
 OPTIONS = (
-    Option("no-cache", usage="Go past the content cache"),
-    Option("maxreqs", argument="N", usage="Have at most N requests waiting (default 2)"),
-    Option("verbose", "v", usage="Tell what is done"),
+    Option("no-cache", usage="Bypass the content cache"),
+    Option("maxreqs", argument="N", usage="Allow at most N outstanding requests (default 2)"),
+    Option("verbose", "v", usage="Show progress"),
 )
 
 _BATCH = 100
@@ -144,7 +144,7 @@ COMMANDS = (
         "flux gc",
         collect_garbage,
         nargs=0,
-        summary="Remove blobs that nothing refers to from the content store",
+        summary="Remove unreferenced blobs from the content store",
         options=OPTIONS,
         prefix="flux",
     ),

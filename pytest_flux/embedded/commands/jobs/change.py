@@ -34,12 +34,12 @@ if TYPE_CHECKING:
     from pytest_flux.protocol.options import Options
 
 CANCEL_OPTIONS = (
-    Option("all", usage="All of our jobs"),
+    Option("all", usage="Select all of your jobs"),
     Option("dry-run", "n", usage="Cancel nothing"),
     Option("dry", hidden=True),
-    Option("quiet", "q", usage="Say nothing if there are no such jobs"),
-    Option("user", "u", "USER", usage="The jobs of this user, or 'all'"),
-    Option("states", "S", "STATES", usage="The jobs in these states (active)"),
+    Option("quiet", "q", usage="Suppress output if no jobs match"),
+    Option("user", "u", "USER", usage="Select the jobs of this user, or 'all'"),
+    Option("states", "S", "STATES", usage="Select jobs in these states (default: active)"),
     Option("state", argument="STATES", hidden=True),
     Option("message", "m", "NOTE", usage="Why"),
 )
@@ -115,10 +115,10 @@ def _tell(text: str) -> None:
 
 
 UPDATE_OPTIONS = (
-    Option("dry-run", "n", usage="Change nothing, but print what would be sent"),
+    Option("dry-run", "n", usage="Print the update without sending it"),
     Option("dry", hidden=True),
-    Option("verbose", "v", usage="Say what was changed"),
-    Option("wait", usage="Wait until the job's log says so"),
+    Option("verbose", "v", usage="Print the applied updates"),
+    Option("wait", usage="Wait for the update to appear in the eventlog"),
 )
 _DURATION = "attributes.system.duration"
 _CURRENT = 3
@@ -197,7 +197,7 @@ COMMANDS = (
         "flux-update",
         update,
         usage="[OPTIONS] JOBID KEY=VALUE...",
-        summary="Change jobs that were submitted",
+        summary="Update submitted jobs",
         options=UPDATE_OPTIONS,
         rewrites={"dry": ("dry-run", str)},
     ),

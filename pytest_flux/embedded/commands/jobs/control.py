@@ -142,7 +142,7 @@ def submit(options: Options, context: Context) -> int:
 
 
 _SIGNAL = Option("signal", "s", "SIG", usage="Send signal SIG (default SIGTERM)")
-_USER = Option("user", "u", "USER", usage="Of this user, or 'all' (instance owner only)")
+_USER = Option("user", "u", "USER", usage="Select this user, or 'all' (instance owner only)")
 _FORCE = Option("force", "f", usage="Confirm the command")
 _MESSAGE = Option("message", "m", "NOTE", usage="Set exception note")
 RAISE_OPTIONS = (
@@ -272,7 +272,7 @@ COMMANDS = (
         memo,
         nargs=(2, None),
         usage="[--volatile] id key=value [key=value, ...]",
-        options=(Option("volatile", usage="Do not write it to the log; a restart loses it"),),
+        options=(Option("volatile", usage="Do not write the memo to the eventlog; it is lost on restart"),),
         permute=True,
     ),
     Command(

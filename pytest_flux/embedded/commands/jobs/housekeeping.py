@@ -123,26 +123,24 @@ def kill(options: Options, context: Context) -> int:
 COMMANDS = (
     ArgumentCommand(
         "flux-housekeeping",
-        summary="List and signal the cleaning of nodes after jobs",
+        summary="List and signal housekeeping tasks",
         subcommands=(
             ArgumentCommand(
                 "flux-housekeeping list",
                 list_jobs,
-                summary="List jobs whose nodes are being cleaned",
+                summary="List jobs in housekeeping",
                 options=(
                     Option("include", "i", "HOSTS|RANKS", usage="Only these nodes"),
                     Option("no-header", "n", usage="Print no header"),
-                    Option(
-                        "format", "o", "FORMAT", usage="The output format, or the name of one; 'help' lists those"
-                    ),
+                    Option("format", "o", "FORMAT", usage="Output format or format name; 'help' lists the names"),
                 ),
             ),
             ArgumentCommand(
                 "flux-housekeeping kill",
                 kill,
-                summary="Signal the program that cleans",
+                summary="Signal housekeeping tasks",
                 options=(
-                    Option("signal", "s", "SIGNUM", usage="The number of the signal; by default 15, SIGTERM"),
+                    Option("signal", "s", "SIGNUM", usage="Signal number (default: 15, SIGTERM)"),
                     Option("targets", "t", "RANKS|HOSTS", usage="Only on these nodes"),
                     Option("jobid", "j", "JOBID", usage="Only for this job"),
                     Option("all", usage="For all jobs"),

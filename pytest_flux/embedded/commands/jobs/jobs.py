@@ -170,15 +170,15 @@ OPTIONS = (
     *FILTERS,
     Option("no-header", "n", usage="Print no header"),
     Option("suppress-header", hidden=True),
-    Option("format", "o", "FORMAT", usage="The output format, or the name of one; 'help' lists those"),
+    Option("format", "o", "FORMAT", usage="Output format or format name; 'help' lists the names"),
     Option("sort", argument="KEY,...", usage="Sort by these fields"),
-    Option("width", "w", "N", optional=True, usage="Cut off lines there, or at the terminal's width"),
+    Option("width", "w", "N", optional=True, usage="Truncate lines to this width, or to the terminal's"),
     Option("json", usage="Print JSON"),
-    Option("from-stdin", hidden=True, usage="Read jobs from stdin, a JSON object of job-list in each line"),
+    Option("from-stdin", hidden=True, usage="Read jobs from stdin, one job-list JSON object per line"),
     Option("color", argument="WHEN", optional=True, usage="Use color: never, always or auto (default)"),
-    Option("recursive", "R", usage="List the jobs of instances that are jobs, too"),
-    Option("level", "L", "N", usage="With -R, so many levels of them"),
-    Option("recurse-all", usage="With -R, those of other users, too"),
+    Option("recursive", "R", usage="Include the jobs of nested instances"),
+    Option("level", "L", "N", usage="With -R, limit the depth"),
+    Option("recurse-all", usage="With -R, include instances of other users"),
     Option("threads", argument="N", hidden=True),
     Option("stats", usage="Begin with statistics"),
     Option("stats-only", usage="Print statistics only; exit with 1 if no job is active"),
@@ -209,7 +209,7 @@ def _read_records() -> Iterator[JobRecord]:
         try:
             record = JobRecord(json.loads(line))
             if not isinstance(record.values.get("state"), int):
-                raise TypeError("state must be a number, as in the answers of job-list")
+                raise TypeError("state must be a number, as in job-list responses")
             yield record
         except (TypeError, ValueError) as error:
             raise CommandError(f"JSON input error: line {number}: {error}") from None
@@ -349,13 +349,13 @@ CHOICE = (
     Option("a", "a", usage="Search jobs in all states"),
     Option("A", "A", usage="Search jobs of all users"),
     *(option for option in FILTERS if option.name in ("filter", "user", "queue")),
-    Option("count", "c", "N", usage="Only the first N that match"),
+    Option("count", "c", "N", usage="Limit the output to N matches"),
     Option("max-entries", argument="N", usage="Search N jobs at most (default 1000)"),
 )
 PGREP_OPTIONS = (
     *CHOICE,
     Option("no-header", "n", usage="Print no header"),
-    Option("format", "o", "FORMAT", usage="The output format, or the name of one; 'help' lists those"),
+    Option("format", "o", "FORMAT", usage="Output format or format name; 'help' lists the names"),
 )
 _DEFAULT = "{id.f58}"
 _FULL = ("full flux-pgrep format string", FORMATS["default"][1])
@@ -485,6 +485,6 @@ COMMANDS = (
         pkill,
         usage="[OPTIONS] EXPRESSION...",
         summary="Cancel jobs by name or range of ids",
-        options=(*CHOICE, Option("wait", usage="Wait until they are over")),
+        options=(*CHOICE, Option("wait", usage="Wait for the jobs to finish")),
     ),
 )

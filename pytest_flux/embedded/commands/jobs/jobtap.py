@@ -109,7 +109,7 @@ def post_event(options: Options, context: Context) -> int:
 COMMANDS = (
     ArgumentCommand(
         "flux-jobtap",
-        summary="Look at the job manager's plugins",
+        summary="Manage jobtap plugins",
         subcommands=(
             ArgumentCommand(
                 "flux-jobtap load",
@@ -124,7 +124,7 @@ COMMANDS = (
                 "flux-jobtap list",
                 list_plugins,
                 summary="List plugins",
-                options=(Option("all", "a", usage="List those that are built in, too"),),
+                options=(Option("all", "a", usage="Include built-in plugins"),),
             ),
             ArgumentCommand("flux-jobtap query", query, usage="PLUGIN", summary="Print details of a plugin"),
         ),

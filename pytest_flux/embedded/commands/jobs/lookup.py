@@ -31,7 +31,7 @@ LIST_OPTIONS = (
     Option("all-user", "a", usage="List my jobs, regardless of state"),
     Option("all", "A", usage="List jobs for all users, regardless of state"),
 )
-INACTIVE_OPTIONS = (_COUNT, Option("since", "s", "T", usage="Only those that became inactive since this time"))
+INACTIVE_OPTIONS = (_COUNT, Option("since", "s", "T", usage="List only jobs that became inactive since this time"))
 IDS_OPTIONS = (Option("wait-state", "W", "STATE", usage="Wait until the jobs have reached this state"),)
 
 

@@ -34,11 +34,11 @@ if TYPE_CHECKING:
 FILTERS = (
     Option("count", "c", "N", usage="List N jobs at most (default 1000)"),
     Option("filter", "f", "STATE|RESULT", usage="List jobs with these states or results"),
-    Option("since", argument="WHEN", usage="Those that became inactive since then; implies -a"),
-    Option("user", "u", "[USERNAME|UID]", usage="Those of this user, or 'all'"),
-    Option("name", argument="JOB-NAME", usage="Those of this name"),
-    Option("queue", "q", "QUEUE,...", usage="Those in these queues"),
-    Option("include", "i", "HOSTS|RANKS", usage="Those that have been on these hosts or ranks"),
+    Option("since", argument="WHEN", usage="List jobs that became inactive since this time; implies -a"),
+    Option("user", "u", "[USERNAME|UID]", usage="List the jobs of this user, or 'all'"),
+    Option("name", argument="JOB-NAME", usage="List jobs with this name"),
+    Option("queue", "q", "QUEUE,...", usage="List jobs in these queues"),
+    Option("include", "i", "HOSTS|RANKS", usage="List jobs that ran on these hosts or ranks"),
 )
 _ALL = PENDING | RUNNING | INACTIVE
 _DEFAULT_COUNT = 1000

@@ -29,9 +29,9 @@ if TYPE_CHECKING:
 TASKMAP_OPTIONS = (
     Option("taskids", argument="NODEID", usage="Print idset of tasks on node NODEID"),
     Option("ntasks", argument="NODEID", usage="Print number of tasks on node NODEID"),
-    Option("nodeid", argument="TASKID", usage="Print the number of the node on which a task is"),
-    Option("hostname", argument="TASKID", usage="Print the hostname on which a task is"),
-    Option("to", argument="FORMAT", usage="Print it in another form: raw, pmi, hosts or multiline"),
+    Option("nodeid", argument="TASKID", usage="Print the node id of a task"),
+    Option("hostname", argument="TASKID", usage="Print the hostname of a task"),
+    Option("to", argument="FORMAT", usage="Convert to this format: raw, pmi, hosts or multiline"),
 )
 
 

@@ -320,12 +320,14 @@ COMMANDS = (
         top,
         nargs=(0, 1),
         usage="[OPTIONS] [TARGET]",
-        summary="Show the instance and its running jobs; q quits, enter opens a job that is an instance",
+        summary="Show the instance and its running jobs; q quits, Enter opens a nested instance",
         options=(
             Option("color", argument="WHEN", optional=True, usage="Use color: always, never or auto (default)"),
             Option("queue", "q", "NAME", usage="Show this queue only"),
             Option("test-exit", hidden=True, usage="Exit after the first view"),
-            Option("test-exit-dump", argument="FILE", hidden=True, usage="The same, and write the view to a file"),
+            Option(
+                "test-exit-dump", argument="FILE", hidden=True, usage="Exit after writing the first view to a file"
+            ),
         ),
     ),
 )

@@ -38,7 +38,13 @@ if TYPE_CHECKING:
 
 STATUS_OPTIONS = (
     Option("verbose", "v", usage="Increase verbosity"),
-    Option("exception-exit-code", "e", "N", usage="The exit code for jobs that only an exception ended (1)", group=1),
+    Option(
+        "exception-exit-code",
+        "e",
+        "N",
+        usage="Exit code for jobs that failed only with an exception (default: 1)",
+        group=1,
+    ),
     Option("json", "j", usage="Print each job's result as JSON"),
 )
 WAIT_OPTIONS = (
@@ -136,17 +142,17 @@ def _wait_one(flux: Flux, jobid: int, context: Context) -> int:
 _FORMATS = (
     *FORMAT_OPTIONS,
     COLOR,
-    Option("path", "p", "PATH", usage="Another log of the job: exec, output, input, or its key"),
+    Option("path", "p", "PATH", usage="Eventlog to read: exec, output, input, or a key"),
 )
-EVENTLOG_OPTIONS = (*_FORMATS, Option("follow", "F", usage="Print events as they come, until the log ends"))
+EVENTLOG_OPTIONS = (*_FORMATS, Option("follow", "F", usage="Follow the eventlog until it ends"))
 WAIT_EVENT_OPTIONS = (
     *_FORMATS,
-    Option("timeout", "t", "DURATION", usage="Do not wait longer for any event"),
-    Option("match-context", "m", "KEY=VAL", usage="The event has to have this in its context"),
-    Option("count", "c", "COUNT", usage="How many such events there have to be (1)"),
+    Option("timeout", "t", "DURATION", usage="Timeout for each event"),
+    Option("match-context", "m", "KEY=VAL", usage="Require this value in the event's context"),
+    Option("count", "c", "COUNT", usage="Number of matching events to wait for (default: 1)"),
     Option("quiet", "q", usage="Do not print the event"),
-    Option("verbose", "v", usage="Print the events before it as well"),
-    Option("waitcreate", "W", usage="The log need not exist yet"),
+    Option("verbose", "v", usage="Also print the preceding events"),
+    Option("waitcreate", "W", usage="Wait for the eventlog to be created"),
 )
 _PATHS = {"exec": EXEC, "output": OUTPUT, "input": INPUT}
 _LAST_EVENTS = {MAIN: "clean", EXEC: "done"}

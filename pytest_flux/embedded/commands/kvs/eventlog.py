@@ -25,25 +25,28 @@ if TYPE_CHECKING:
 
 _WAITCREATE = Option("waitcreate", "W", usage="Wait for a key that does not exist yet")
 _FORMAT = (
-    Option("unformatted", "u", usage="Print events as they are, in JSON (RFC 18)"),
-    Option("human", "H", usage="Print times for people"),
+    Option("unformatted", "u", usage="Print raw events as JSON (RFC 18)"),
+    Option("human", "H", usage="Print human-readable timestamps"),
     COLOR,
 )
-APPEND_OPTIONS = (NAMESPACE, Option("timestamp", "t", "SECONDS", usage="When it was, since the epoch; otherwise now"))
+APPEND_OPTIONS = (
+    NAMESPACE,
+    Option("timestamp", "t", "SECONDS", usage="Timestamp in seconds since the epoch (default: now)"),
+)
 GET_OPTIONS = (
     NAMESPACE,
     _WAITCREATE,
-    Option("watch", "w", usage="Print events that are appended, too"),
-    Option("count", "c", "COUNT", usage="With --watch: stop after so many events"),
+    Option("watch", "w", usage="Follow appended events"),
+    Option("count", "c", "COUNT", usage="With --watch: stop after this many events"),
     *_FORMAT,
-    Option("stream", "S", usage="Have a long log sent in pieces"),
+    Option("stream", "S", usage="Stream a long eventlog in chunks"),
 )
 WAIT_OPTIONS = (
     NAMESPACE,
     _WAITCREATE,
-    Option("timeout", "t", "DURATION", usage="Do not wait longer than this (RFC 23)"),
+    Option("timeout", "t", "DURATION", usage="Time out after this duration (RFC 23)"),
     Option("quiet", "q", usage="Do not print the event"),
-    Option("verbose", "v", usage="Print the events before it, too"),
+    Option("verbose", "v", usage="Also print the preceding events"),
     *_FORMAT,
 )
 
@@ -164,7 +167,7 @@ def _formatter(options: Options, context: Context) -> EventFormatter:
 
 EVENTLOG = Command(
     "flux-kvs eventlog",
-    summary="Append to event logs, print them, wait for events",
+    summary="Append to, print and wait on eventlogs",
     subcommands=(
         Command(
             "flux-kvs eventlog append",

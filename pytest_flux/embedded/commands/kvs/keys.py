@@ -26,25 +26,25 @@ if TYPE_CHECKING:
     from pytest_flux.protocol.options import Options
     from pytest_flux.protocol.treeobj import TreeObject
 
-AT = Option("at", "a", "TREEOBJ", usage="Look in the snapshot of which this is the root")
+AT = Option("at", "a", "TREEOBJ", usage="Look up keys in the snapshot with this root")
 GET_OPTIONS = (
     NAMESPACE,
-    Option("raw", "r", usage="Write values as they are, without newlines"),
+    Option("raw", "r", usage="Write raw values, without newlines"),
     Option("treeobj", "t", usage="Print RFC 11 objects"),
     AT,
     Option("label", "l", usage="Print KEY= in front of each value"),
     Option("waitcreate", "W", usage="Wait for a key that does not exist yet"),
-    Option("watch", "w", usage="Print the value again when it is written"),
-    Option("uniq", "u", usage="With --watch: only if it differs"),
-    Option("append", "A", usage="With --watch: only what is appended"),
-    Option("full", "f", usage="With --watch: also what changes without a write to the key itself"),
-    Option("count", "c", "COUNT", usage="With --watch: stop after so many values"),
-    Option("stream", "S", usage="Have large values sent in pieces"),
+    Option("watch", "w", usage="Print the value each time it is written"),
+    Option("uniq", "u", usage="With --watch, skip duplicate values"),
+    Option("append", "A", usage="With --watch, print only appended data"),
+    Option("full", "f", usage="With --watch, also report changes made without writing the key itself"),
+    Option("count", "c", "COUNT", usage="With --watch, stop after this many values"),
+    Option("stream", "S", usage="Stream large values in chunks"),
 )
 READLINK_OPTIONS = (
     NAMESPACE,
     AT,
-    Option("namespace-only", "o", usage="Print the namespace only, for links into another one"),
+    Option("namespace-only", "o", usage="Print only the target's namespace"),
     Option("key-only", "k", usage="Print the key only"),
 )
 
@@ -186,24 +186,24 @@ READLINK = Command(
     readlink,
     nargs=(1, None),
     usage="[OPTIONS] key [key...]",
-    summary="Print where links lead",
+    summary="Print link targets",
     options=READLINK_OPTIONS,
 )
 
-WIDTH = Option("width", "w", "COLS", usage="Write to so many columns; 0 means no limit")
+WIDTH = Option("width", "w", "COLS", usage="Output width in columns; 0 means no limit")
 DIR_OPTIONS = (
     NAMESPACE,
-    Option("recursive", "R", usage="Show what is in directories, too"),
+    Option("recursive", "R", usage="Show directories recursively"),
     Option("directory", "d", usage="Show names, not values"),
     WIDTH,
     AT,
 )
 LS_OPTIONS = (
     NAMESPACE,
-    Option("recursive", "R", usage="List what is in directories, too"),
-    Option("directory", "d", usage="List directories themselves, not what is in them"),
+    Option("recursive", "R", usage="List directories recursively"),
+    Option("directory", "d", usage="List directories instead of their contents"),
     WIDTH,
-    Option("1", "1", usage="List one entry a line"),
+    Option("1", "1", usage="List one entry per line"),
     Option("classify", "F", usage="Mark directories with '.', links with '@'"),
 )
 
@@ -361,7 +361,7 @@ LS = Command("flux-kvs ls", ls, usage="[OPTIONS] [key...]", summary="List direct
 # `flux kvs put`, `unlink`, `link`, `mkdir`, `copy` and `move` change keys.
 
 RESULT = (
-    Option("treeobj-root", "O", usage="Print the new root as RFC 11 object"),
+    Option("treeobj-root", "O", usage="Print the new root as an RFC 11 object"),
     Option("blobref", "b", usage="Print the blobref of the new root"),
     Option("sequence", "s", usage="Print the sequence number of the new root"),
 )
@@ -372,14 +372,14 @@ PUT_OPTIONS = (
     Option("raw", "r", usage="Values are bytes; '-' reads them from stdin"),
     Option("treeobj", "t", usage="Values are RFC 11 objects; '-' reads one from stdin"),
     Option("no-merge", "n", usage="Do not merge this commit with others"),
-    Option("append", "A", usage="Append to values, do not replace them"),
-    Option("sync", "S", usage="Have it on disk before it is done"),
+    Option("append", "A", usage="Append to values instead of replacing them"),
+    Option("sync", "S", usage="Flush the commit to disk before returning"),
 )
 UNLINK_OPTIONS = (
     NAMESPACE,
     *RESULT,
-    Option("recursive", "R", usage="Remove directories with all that is in them"),
-    Option("force", "f", usage="Pass over keys that do not exist"),
+    Option("recursive", "R", usage="Remove directories recursively"),
+    Option("force", "f", usage="Ignore missing keys"),
 )
 LINK_OPTIONS = (
     NAMESPACE,
@@ -526,7 +526,7 @@ LINK = Command(
     link,
     nargs=(1, None),
     usage="[OPTIONS] target linkname",
-    summary="Give a key another name",
+    summary="Create a symbolic link to a key",
     options=LINK_OPTIONS,
 )
 MKDIR = Command(
@@ -541,13 +541,13 @@ COPY = Command(
     "flux-kvs copy",
     copy,
     usage="[OPTIONS] source destination",
-    summary="Copy a key, with all that is below it",
+    summary="Copy a key recursively",
     options=COPY_OPTIONS,
 )
 MOVE = Command(
     "flux-kvs move",
     move,
     usage="[OPTIONS] source destination",
-    summary="Move a key, with all that is below it",
+    summary="Move a key recursively",
     options=COPY_OPTIONS,
 )

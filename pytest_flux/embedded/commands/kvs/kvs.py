@@ -8,7 +8,7 @@ from pytest_flux.embedded.commands.kvs import eventlog, keys, namespace
 COMMANDS = (
     Command(
         "flux-kvs",
-        summary="Read, write and follow keys of the key-value store",
+        summary="Read, write and watch keys in the KVS",
         subcommands=(
             namespace.GROUP,
             keys.GET,

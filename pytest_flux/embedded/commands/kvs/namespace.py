@@ -22,7 +22,7 @@ def open_kvs(flux: Flux, options: Options) -> Kvs:
 
 CREATE_OPTIONS = (
     Option("owner", "o", "USERID", usage="Set the owner to another user"),
-    Option("rootref", "r", "BLOBREF", usage="Begin with this root"),
+    Option("rootref", "r", "BLOBREF", usage="Start from this root"),
 )
 GETROOT_OPTIONS = (
     NAMESPACE,
@@ -108,7 +108,7 @@ def sync(options: Options, context: Context) -> int:
 
 GROUP = Command(
     "flux-kvs namespace",
-    summary="Make, remove and list namespaces",
+    summary="Create, remove and list namespaces",
     subcommands=(
         Command(
             "flux-kvs namespace create",
@@ -134,4 +134,4 @@ WAIT = Command(
     options=(NAMESPACE,),
 )
 GETROOT = Command("flux-kvs getroot", getroot, nargs=0, summary="Print the root", options=GETROOT_OPTIONS)
-SYNC = Command("flux-kvs sync", sync, nargs=0, summary="Have all that was committed be on disk")
+SYNC = Command("flux-kvs sync", sync, nargs=0, summary="Flush all commits to disk")

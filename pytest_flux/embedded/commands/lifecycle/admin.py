@@ -27,7 +27,7 @@ def cleanup_push(options: Options, context: Context) -> int:
 def system_scripts(options: Options, context: Context) -> int:
     """Fail, because only an installed flux-core has system scripts."""
     del options, context
-    raise CommandError("only flux-core has system scripts, which flux-imp runs for jobs of several users")
+    raise CommandError("system scripts require flux-core, where flux-imp runs them for multi-user jobs")
 
 
 COMMANDS = (
@@ -39,7 +39,7 @@ COMMANDS = (
                 "flux-admin cleanup-push",
                 cleanup_push,
                 usage="[COMMAND...]",
-                summary="Run COMMAND, or each line of standard input, when the initial program has ended",
+                summary="Run COMMAND, or each line of standard input, after the initial program exits",
                 permute=False,
             ),
             ArgumentCommand(

@@ -44,11 +44,11 @@ def broker(options: Options, context: Context) -> int:
 
 
 SHUTDOWN_OPTIONS = (
-    Option("skip-gc", usage="Do not collect garbage of the KVS, even if the instance is set to"),
-    Option("gc", usage="Collect garbage of the KVS (same as --dump=auto)"),
+    Option("skip-gc", usage="Skip KVS garbage collection, even if it is configured"),
+    Option("gc", usage="Garbage collect the KVS (same as --dump=auto)"),
     Option("dump", argument="PATH", usage="Write the KVS to an archive"),
-    Option("background", usage="Return at once"),
-    Option("quiet", usage="Print warnings and worse only"),
+    Option("background", usage="Return immediately"),
+    Option("quiet", usage="Print only warnings and errors"),
     Option("verbose", "v", "[LEVEL]", optional=True, usage="1: print all messages"),
     Option("yes", "y", usage="Answer every question with yes"),
     Option("no", "n", usage="Answer every question with no"),
@@ -355,7 +355,7 @@ COMMANDS = (
         "flux uptime",
         uptime,
         usage="[OPTIONS]...",
-        summary="Tell how long the instance has been running",
+        summary="Show how long the instance has been running",
         prefix="flux",
     ),
 )

@@ -237,12 +237,12 @@ def read_crontab(path: str) -> list[Line]:
             raise CommandError(f"{place}Failed to process crontab line: {line}")
         command = words.pop().rstrip()
         if mark and (before[-1:].strip() or not _is_whole(command)):
-            hint = "flux-core takes all from the last # on for a comment: put the command into a script"
+            hint = "flux-core treats the last # as the start of a comment: move the command into a script"
             raise CommandError(f"{place}{hint}")
         lines.append(Line(place, dict(zip(_FIELDS, words, strict=True)), command))
     if lines and len(lines) <= text.rstrip("\n").count("\n"):
         pedantic.check(_CRONTABS, what="comments or empty lines", instead="rejects them")
-        note(name, "flux-core refuses a crontab with lines that are empty or comments")
+        note(name, "flux-core rejects a crontab with empty lines or comments")
     return lines
 
 
@@ -399,11 +399,11 @@ def sync(options: Options, context: Context) -> int:
     return 0
 
 
-_COUNT = Option("count", "c", "N", usage="Run it N times at most")
+_COUNT = Option("count", "c", "N", usage="Run the command at most N times")
 _NAME = Option("name", "N", "NAME", usage="The entry's name (default: the command's)")
 _RUN = (
     Option("options", "o", "LIST", usage=f"Further options, as NAME=NUMBER,...: {', '.join(_SETTINGS)}"),
-    Option("preserve-env", "E", usage="Run it in our environment, not the broker's"),
+    Option("preserve-env", "E", usage="Use the current environment instead of the broker's"),
     Option("working-dir", "d", "DIR", usage="Run it in this directory, not the broker's"),
 )
 
@@ -419,24 +419,24 @@ def _command(
 COMMANDS = (
     Command(
         "flux-cron",
-        summary="Run commands at intervals, at dates and upon events",
+        summary="Run commands at intervals, at given times or on events",
         subcommands=(
             _command(
                 "interval",
                 interval,
                 usage="[OPTIONS] INTERVAL COMMAND",
                 summary="Run COMMAND every INTERVAL",
-                options=(_COUNT, _NAME, Option("after", "a", "TIME", usage="The first time, after TIME"), *_RUN),
+                options=(_COUNT, _NAME, Option("after", "a", "TIME", usage="Delay the first run by TIME"), *_RUN),
             ),
             _command(
                 "event",
                 event,
                 usage="[OPTIONS] TOPIC COMMAND",
-                summary="Run COMMAND upon events",
+                summary="Run COMMAND on events",
                 options=(
-                    Option("nth", "n", "N", usage="Upon every Nth event"),
-                    Option("after", "a", "N", usage="The first time, after N events"),
-                    Option("min-interval", "i", "TIME", usage="Wait so long between two runs"),
+                    Option("nth", "n", "N", usage="Run on every Nth event"),
+                    Option("after", "a", "N", usage="Delay the first run by N events"),
+                    Option("min-interval", "i", "TIME", usage="Minimum interval between runs"),
                     _COUNT,
                     _NAME,
                     *_RUN,
@@ -450,7 +450,7 @@ COMMANDS = (
                 delete,
                 usage="[OPTIONS] ID...",
                 summary="Delete entries",
-                options=(Option("kill", "k", usage="Kill what they run"),),
+                options=(Option("kill", "k", usage="Kill running tasks"),),
             ),
             _command("stop", stop, usage="ID...", summary="Stop entries"),
             _command("start", start, usage="ID...", summary="Start entries that were stopped"),
@@ -465,9 +465,9 @@ COMMANDS = (
                 "sync",
                 sync,
                 usage="[OPTIONS] [TOPIC]",
-                summary="Let commands wait for an event",
+                summary="Synchronize tasks with an event",
                 options=(
-                    Option("disable", "d", usage="Let them wait no more"),
+                    Option("disable", "d", usage="Disable synchronization"),
                     Option("epsilon", "e", "TIME", usage="Run tasks immediately within this time after the event"),
                 ),
             ),

@@ -111,7 +111,7 @@ COMMANDS = (
         "flux env",
         env,
         usage="[OPTIONS...] [COMMAND...]",
-        summary="Print the environment of commands, or run COMMAND in it",
+        summary="Print the flux environment, or run COMMAND in it",
         prefix="flux",
     ),
     Command("flux python", python, usage="[PYTHON ARGUMENTS...]", summary="Run Python", takes_all=True),

@@ -225,22 +225,22 @@ def _bracketed(ranks: Iterable[int]) -> str:
 
 OPTIONS = (
     Option("rank", "r", "IDSET", usage="Run on these ranks (default: all)"),
-    Option("exclude", "x", "IDSET", usage="But not on these"),
-    Option("bg", usage="Leave it running in the background: print rank and pid of each"),
-    Option("waitable", usage="With --bg: keep the exit status until somebody asks for it"),
-    Option("attach", usage="Follow what runs in the background; the argument is its pid or label"),
-    Option("label", argument="LABEL", usage="A name for the process, instead of its pid"),
+    Option("exclude", "x", "IDSET", usage="Exclude these ranks"),
+    Option("bg", usage="Run in the background, and print each rank and pid"),
+    Option("waitable", usage="With --bg, keep the exit status until it is collected"),
+    Option("attach", usage="Attach to a background process by pid or label"),
+    Option("label", argument="LABEL", usage="Label the process, for use in place of its pid"),
     Option("dir", "d", "PATH", usage="Run it in this directory (default: the current one)"),
     Option("label-io", "l", usage="Print the rank before each line of output"),
-    Option("noinput", "n", usage="Give it an empty stdin"),
-    Option("verbose", "v", usage="Tell what is going on"),
-    Option("quiet", "q", usage="Do not list the exit codes that are not zero"),
-    Option("service", argument="NAME", hidden=True, usage="Ask this service (default: rexec)"),
+    Option("noinput", "n", usage="Redirect stdin from /dev/null"),
+    Option("verbose", "v", usage="Show progress"),
+    Option("quiet", "q", usage="Do not report nonzero exit codes"),
+    Option("service", argument="NAME", hidden=True, usage="Use this service (default: rexec)"),
     Option("setopt", argument="NAME=VALUE", hidden=True, usage="Set an option of the process"),
-    Option("stdin-flow", argument="on|off", hidden=True, usage="Whether stdin waits for credit"),
+    Option("stdin-flow", argument="on|off", hidden=True, usage="Enable or disable flow control for stdin"),
     Option("with-imp", usage="Run it under 'flux-imp run'"),
     Option("jobid", "j", "JOBID", usage="Run it next to the shells of a job (not in embedded instances)"),
-    Option("sign", hidden=True, usage="Sign the requests (not here)"),
+    Option("sign", hidden=True, usage="Sign requests (not supported)"),
 )
 
 
@@ -368,14 +368,14 @@ def _run_in_background(
 # `flux sproc` controls the processes that `flux exec` has started in the background.
 
 _COMMON = (
-    Option("rank", "r", "RANK", usage="Ask the broker of this rank (default: the nearest)"),
-    Option("service", "s", "SERVICE", usage="Ask this service (default: rexec)"),
+    Option("rank", "r", "RANK", usage="Use the broker of this rank (default: the local one)"),
+    Option("service", "s", "SERVICE", usage="Use this service (default: rexec)"),
 )
-KILL_OPTIONS = (*_COMMON, Option("wait", "w", usage="Wait for the process, and exit as it did"))
-WAIT_OPTIONS = (*_COMMON, Option("output", "o", usage="Print what it wrote, as far as that was kept"))
+KILL_OPTIONS = (*_COMMON, Option("wait", "w", usage="Wait for the process and exit with its status"))
+WAIT_OPTIONS = (*_COMMON, Option("output", "o", usage="Print the retained output"))
 PS_OPTIONS = (
     *_COMMON,
-    Option("format", "o", "FORMAT", usage="Print lines of this form, e.g. '{pid} {state} {label} {rank} {cmd}'"),
+    Option("format", "o", "FORMAT", usage="Output format, e.g. '{pid} {state} {label} {rank} {cmd}'"),
     Option("no-header", "n", usage="Do not print a header"),
 )
 
@@ -451,7 +451,7 @@ COMMANDS = (
     Command("flux-exec", execute, usage="[OPTIONS]...", options=OPTIONS),
     ArgumentCommand(
         "flux-sproc",
-        summary="List, signal and wait for programs that flux exec left running",
+        summary="List, signal and wait for background processes of flux exec",
         subcommands=(
             ArgumentCommand("flux-sproc kill", kill, usage="[OPTIONS] SIGNUM PID|LABEL", options=KILL_OPTIONS),
             ArgumentCommand("flux-sproc wait", wait, usage="[OPTIONS] PID|LABEL", options=WAIT_OPTIONS),

@@ -39,9 +39,9 @@ if TYPE_CHECKING:
 
 
 OPTIONS = (
-    Option("method", argument="URI", usage="Use this method; otherwise the first that works"),
-    Option("libpmi-noflux", hidden=True, usage="Accepted; there are no libraries here"),
-    Option("libpmi2-cray", hidden=True, usage="Accepted; there are no libraries here"),
+    Option("method", argument="URI", usage="Use this method (default: the first that works)"),
+    Option("libpmi-noflux", hidden=True, usage="Ignored; PMI libraries are not supported"),
+    Option("libpmi2-cray", hidden=True, usage="Ignored; PMI libraries are not supported"),
     Option("verbose", "v", "[LEVEL]", optional=True, usage="Print each operation"),
     Option("timeout", "t", "FSD", usage="Give up after this time"),
 )
@@ -51,7 +51,7 @@ BARRIER_OPTIONS = (
     Option("test-timing", usage="Enter another barrier first, then measure"),
 )
 GET_OPTIONS = (Option("ranks", argument="{IDSET|all}", usage="Print on these ranks (default 0)"),)
-EXCHANGE_OPTIONS = (Option("count", argument="N", usage="Do it N times (default 1)"),)
+EXCHANGE_OPTIONS = (Option("count", argument="N", usage="Repeat N times (default 1)"),)
 
 
 class Client:
@@ -214,7 +214,7 @@ def exchange(options: Options, context: Context) -> int:
 COMMANDS = (
     Command(
         "flux pmi",
-        summary="Try out the process management interface",
+        summary="Test the process management interface",
         options=OPTIONS,
         subcommands=(
             Command("flux pmi barrier", barrier, nargs=0, summary="Enter a barrier", options=BARRIER_OPTIONS),

@@ -25,8 +25,8 @@ if TYPE_CHECKING:
     from pytest_flux.system.sockets import socket
 
 URI_OPTIONS = (
-    Option("remote", usage="Print it for other hosts"),
-    Option("local", usage="Print it for this host"),
+    Option("remote", usage="Print a remote URI"),
+    Option("local", usage="Print a local URI"),
     Option("wait", usage="Wait until a job has a URI"),
 )
 
@@ -45,9 +45,9 @@ def print_uri(options: Options, context: Context) -> int:
 
 
 PROXY_OPTIONS = (
-    Option("force", "f", usage="Connect whatever the versions are (they are not compared here)"),
+    Option("force", "f", usage="Skip the version check (always skipped)"),
     Option("nohup", "n", usage="Send no SIGHUP to the command if the connection is lost"),
-    Option("reconnect", usage="The same: what the command runs then connects by itself as soon as it can"),
+    Option("reconnect", usage="Like --nohup; the command's clients reconnect automatically"),
 )
 
 

@@ -24,21 +24,21 @@ if TYPE_CHECKING:
     from pytest_flux.protocol.options import Options
 
 OPTIONS = (
-    Option("expand", "e", usage="Print the names one by one"),
-    Option("delimiter", "d", "S", usage="What stands between these names (default: a space)"),
+    Option("expand", "e", usage="Expand the hostlist"),
+    Option("delimiter", "d", "S", usage="Delimiter for expanded names (default: a space)"),
     Option("count", "c", usage="Print the number of hosts"),
-    Option("nth", "n", "[-]IDS", usage="Take the hosts at these indices; -IDS counts from the end"),
+    Option("nth", "n", "[-]IDS", usage="Select the hosts at these indices; -IDS counts from the end"),
     Option("find", "F", "HOSTS", usage="Print the indices of hosts"),
-    Option("limit", "L", "N", usage="Take the first N hosts; -N: the last"),
+    Option("limit", "L", "N", usage="Select the first N hosts, or the last with -N"),
     Option("sort", "S", usage="Sort the hosts"),
-    Option("exclude", "x", "HOSTS|IDS", usage="Leave out hosts, by name or by index"),
-    Option("union", "u", usage="Sort the hosts, and take each once"),
-    Option("unique", usage="Do the same as --union"),
-    Option("intersect", "i", usage="Take the hosts that all sources have"),
-    Option("minus", "m", usage="Take the hosts of the first source without those of the others"),
-    Option("xor", "X", usage="Take the hosts that an odd number of sources have"),
-    Option("fallback", "f", usage="Take a job id that is not found for the name of a host"),
-    Option("local", "l", usage="Read the hosts of the job or instance instead of stdin, without SOURCES"),
+    Option("exclude", "x", "HOSTS|IDS", usage="Exclude hosts by name or index"),
+    Option("union", "u", usage="Sort the hosts and remove duplicates"),
+    Option("unique", usage="Same as --union"),
+    Option("intersect", "i", usage="Print the intersection of all sources"),
+    Option("minus", "m", usage="Subtract the other sources from the first"),
+    Option("xor", "X", usage="Print the symmetric difference of all sources"),
+    Option("fallback", "f", usage="Treat an unknown job id as a host name"),
+    Option("local", "l", usage="Default to the hosts of the job or instance instead of stdin"),
     Option("quiet", "q", usage="Print nothing; the exit code is 1 if there is no host"),
 )
 _EXCLUSIVE = (("expand", "count"), ("intersect", "minus", "xor"))
@@ -246,10 +246,7 @@ COMMANDS = (
         "flux-hostlist",
         hostlist,
         usage="[OPTIONS] [SOURCES ...]",
-        summary=(
-            "Combine lists of hosts. SOURCES may include instance, local, avail, stdin (-), the id of a job, a list "
-            "of hosts"
-        ),
+        summary=("Combine hostlists. SOURCES may be instance, local, avail, stdin (-), a job id or a hostlist"),
         options=OPTIONS,
     ),
 )

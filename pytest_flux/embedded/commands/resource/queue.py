@@ -163,21 +163,21 @@ def print_queues(options: Options) -> None:
 
 
 _QUEUE = Option("queue", "q", "NAME", hidden=True)
-_VERBOSE = Option("verbose", "v", usage="Tell more about the job manager")
+_VERBOSE = Option("verbose", "v", usage="Show job manager details")
 _CHANGE = (
     _QUEUE,
-    Option("all", "a", usage="All queues, if none is named"),
+    Option("all", "a", usage="Apply to all queues if none is named"),
     Option("quiet", usage="Print errors only"),
     _VERBOSE,
 )
 _STOP = (
-    Option("nocheckpoint", usage="A restart of the instance undoes it"),
+    Option("nocheckpoint", usage="Do not preserve the change across a restart"),
     Option("message", "m", "REASON", usage="Why"),
 )
-_TIMEOUT = Option("timeout", "t", "DURATION", usage="Do not wait longer")
+_TIMEOUT = Option("timeout", "t", "DURATION", usage="Time out after this duration")
 LIST_OPTIONS = (
     Option("queue", "q", "QUEUE,...", usage="Only these queues"),
-    Option("format", "o", "FORMAT", usage="The output format, or the name of one; 'help' lists those"),
+    Option("format", "o", "FORMAT", usage="Output format or format name; 'help' lists the names"),
     Option("no-header", "n", usage="Print no header"),
 )
 _ENABLE, _START = "enable", "start"

@@ -352,10 +352,10 @@ _COLOR = Option("color", "L", "WHEN", optional=True, usage="Use color: never, al
 EVENTLOG_OPTIONS = (
     *FORMAT_OPTIONS,
     _COLOR,
-    Option("follow", "F", usage="Print events as they come"),
-    Option("timeout", "t", "TIME", usage="Follow or wait for no longer"),
-    Option("wait", "w", "EVENT", usage="Print events until there is one of this name"),
-    Option("match-context", "m", "KEY=VAL", usage="The event that is waited for has to have this in its context"),
+    Option("follow", "F", usage="Follow new events"),
+    Option("timeout", "t", "TIME", usage="Stop following or waiting after this duration"),
+    Option("wait", "w", "EVENT", usage="Print events until one has this name"),
+    Option("match-context", "m", "KEY=VAL", usage="Require this value in the context of the awaited event"),
     Option("include", "i", "TARGETS", usage="Only events about these ranks (an idset) or hosts"),
 )
 _CHOICES = {"format": ("text", "json"), "time-format": ("raw", "iso", "offset", "human", "reltime")}
@@ -447,16 +447,16 @@ def _context_of(words: list[str]) -> dict[str, Any]:
     return wanted
 
 
-_FORMAT = Option("format", "o", "FORMAT", usage="The output format, or the name of one; 'help' lists those")
+_FORMAT = Option("format", "o", "FORMAT", usage="Output format or format name; 'help' lists the names")
 _STATES = Option("states", "s", "STATE,...", usage="Show resources in these states")
 _STATE = Option("state", argument="STATE,...", hidden=True)
 _INCLUDE = Option("include", "i", "TARGETS", usage="Only these ranks (an idset) or hosts")
 _QUEUE = Option("queue", "q", "QUEUE,...", usage="Only the resources of these queues")
 _NO_HEADER = Option("no-header", "n", usage="Print no header")
-_SKIP = Option("skip-empty", usage="Leave out lines without resources")
-_NO_SKIP = Option("no-skip-empty", usage="Print them in any case")
-_FORCE = Option("force", "f", usage="Overwrite the reason; twice, the time also")
-_UPDATE = Option("update", "u", usage="Leave those alone that are in that state already")
+_SKIP = Option("skip-empty", usage="Omit lines without resources")
+_NO_SKIP = Option("no-skip-empty", usage="Include lines without resources")
+_FORCE = Option("force", "f", usage="Overwrite the reason; if given twice, also the timestamp")
+_UPDATE = Option("update", "u", usage="Skip targets that are already in that state")
 _REWRITES = {"state": ("states", str)}
 _FROM = (Option("from-stdin", hidden=True), Option("config-file", argument="FILE", hidden=True))
 

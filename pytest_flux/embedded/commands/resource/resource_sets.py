@@ -28,20 +28,20 @@ if TYPE_CHECKING:
 ENCODE_OPTIONS = (
     Option("ranks", "r", "IDSET", usage="The ranks (default: as many as hosts, from 0)"),
     Option("cores", "c", "IDS", usage="Cores of each rank (default: 0)"),
-    Option("gpus", "g", "IDS", usage="Gpus of each rank (default: none)"),
+    Option("gpus", "g", "IDS", usage="GPUs per rank (default: none)"),
     Option("hosts", "H", "HOSTS", usage="Hosts of the ranks (default: this host, for each rank)"),
-    Option("property", "p", "NAME[:RANKS]", usage="Give a property to ranks (default: to all)"),
-    Option("local", "l", usage="Take cores and gpus of this machine"),
-    Option("xml", "f", "FILE", usage="Take cores and gpus from a file with hwloc's XML"),
+    Option("property", "p", "NAME[:RANKS]", usage="Assign a property to ranks (default: all)"),
+    Option("local", "l", usage="Use the cores and GPUs of this machine"),
+    Option("xml", "f", "FILE", usage="Read cores and GPUs from an hwloc XML file"),
 )
 DECODE_OPTIONS = (
     Option("short", "s", usage="Print it in short form"),
     Option("nodelist", "n", usage="Print the list of hosts"),
     Option("ranks", "r", usage="Print the ranks"),
-    Option("count", "c", "TYPE", usage="Print how many there are of a type: node, core, gpu"),
-    Option("include", "i", "RANKS", usage="Take only these ranks"),
-    Option("exclude", "x", "RANKS", usage="Leave these ranks out"),
-    Option("properties", "p", "LIST", usage="Take only ranks that have these properties, or ^PROPERTY: lack them"),
+    Option("count", "c", "TYPE", usage="Count resources of a type: node, core or gpu"),
+    Option("include", "i", "RANKS", usage="Include only these ranks"),
+    Option("exclude", "x", "RANKS", usage="Exclude these ranks"),
+    Option("properties", "p", "LIST", usage="Include only ranks with these properties; ^PROPERTY negates"),
 )
 
 
@@ -307,21 +307,23 @@ def parse_config(options: Options, context: Context) -> int:
 COMMANDS = (
     Command(
         "flux R",
-        summary="Make, combine and print resource sets",
+        summary="Create, combine and print resource sets",
         subcommands=(
-            Command("flux-R encode", encode, summary="Print a set made of these options", options=ENCODE_OPTIONS),
-            Command("flux-R append", append, usage="", summary="Print all sets on stdin together"),
+            Command("flux-R encode", encode, summary="Create a resource set from options", options=ENCODE_OPTIONS),
+            Command("flux-R append", append, usage="", summary="Merge all sets on stdin"),
             Command("flux-R diff", difference, usage="", summary="Subtract the later sets on stdin from the first"),
-            Command("flux-R intersect", intersection, usage="", summary="Print what all sets on stdin share"),
+            Command(
+                "flux-R intersect", intersection, usage="", summary="Print the intersection of all sets on stdin"
+            ),
             Command("flux-R remap", remap, usage="", summary="Number the ranks of all sets on stdin from 0"),
             Command("flux-R rerank", rerank, usage="HOSTLIST", summary="Number ranks by the order of hosts"),
-            Command("flux-R decode", decode, summary="Print the sets on stdin, or facts", options=DECODE_OPTIONS),
+            Command("flux-R decode", decode, summary="Print or summarize the sets on stdin", options=DECODE_OPTIONS),
             Command("flux-R verify", verify, usage="", summary="Compare two sets on stdin"),
             Command(
                 "flux-R set-property",
                 set_property,
                 usage="PROPERTY:RANKS [PROPERTY:RANKS]...",
-                summary="Give properties to ranks of the sets on stdin",
+                summary="Assign properties to ranks of the sets on stdin",
             ),
             Command("flux-R parse-config", parse_config, usage="PATH", summary="Print the set of a configuration"),
         ),

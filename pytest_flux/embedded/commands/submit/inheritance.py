@@ -88,9 +88,9 @@ def _mistake_in(rule: str) -> str | None:
         return None
     name, _, value = rule.partition("=")
     if any(letter.isspace() or letter in "\"'" for letter in name):
-        return f"{name!r} is no name of a variable: write NAME=VALUE, without export, quotes and spaces"
+        return f"{name!r} is not a valid variable name: write NAME=VALUE, without export, quotes and spaces"
     if value and value[0] in _QUOTES and value[-1] in _QUOTES:
-        return f"{name}: flux-core takes quotes for a part of the value: remove them"
+        return f"{name}: flux-core treats quotes as part of the value: remove them"
     if " # " in value:
         return f"{name}: flux-core reads a trailing comment as part of the value; move it to its own line"
     return find_look_alike(name)

@@ -112,7 +112,7 @@ COMMANDS = (
         "flux-multi-prog",
         multi_prog,
         usage="[OPTIONS] CONFIG",
-        summary="Run another program for each task of a job",
+        summary="Run a different program for each task of a job",
         options=(Option("dry-run", "n", "IDS", usage="Print what these ranks would run"),),
     ),
 )

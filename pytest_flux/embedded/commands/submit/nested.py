@@ -163,7 +163,7 @@ def _find(name: str) -> str:
     raise ValueError(f"--conf: named config '{name}' not found")
 
 
-BATCH_OPTIONS = (*COMMON, *NEST, Option("wrap", usage="Make a script of the words, or of stdin"))
+BATCH_OPTIONS = (*COMMON, *NEST, Option("wrap", usage="Wrap the arguments or stdin in a script"))
 _SHELL = "#!/bin/sh\n"
 
 
@@ -212,7 +212,7 @@ def _with_directives(script: str, name: str, request: Request, context: Context)
             if options.arguments:
                 where = f"{name}: line {directive.line}"
                 surplus = " ".join(options.arguments)
-                raise ValueError(f"{where}: {surplus!r} belongs to no option: an argument with spaces needs quotes")
+                raise ValueError(f"{where}: {surplus!r} is unexpected: quote arguments that contain spaces")
             said = _request(options, context, BATCH_OPTIONS)
         except OptionExit as end:
             sys.stderr.write(end.text)
@@ -231,8 +231,8 @@ def _with_directives(script: str, name: str, request: Request, context: Context)
 ALLOC_OPTIONS = (
     *COMMON,
     *NEST,
-    Option("verbose", "v", usage="Say more on stderr; may be repeated"),
-    Option("bg", usage="Leave once the instance is ready, and print the job's id"),
+    Option("verbose", "v", usage="Increase verbosity on stderr; may be repeated"),
+    Option("bg", usage="Print the job id and return once the instance is ready"),
 )
 
 

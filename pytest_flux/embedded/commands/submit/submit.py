@@ -204,8 +204,8 @@ BULKSUBMIT_OPTIONS = (
     *TASKS,
     *BULK,
     Option("shuffle", usage="Submit in random order"),
-    Option("sep", argument="STRING", usage="What separates inputs: newline by default, 'none' for any white space"),
-    Option("define", argument="NAME=CODE", usage="Name a Python expression on an input x, for {0.NAME}"),
+    Option("sep", argument="STRING", usage="Input separator (default: newline); 'none' splits on whitespace"),
+    Option("define", argument="NAME=CODE", usage="Define {0.NAME} as a Python expression of the input x"),
 )
 _MARK = ":::"
 
@@ -268,7 +268,7 @@ def split_inputs(
         mark, inputs = words[start], words[start + 1 : end]
         if mark.startswith(_MARK + ":"):
             if not inputs:
-                raise ValueError(f"{mark}: the name of a file is missing")
+                raise ValueError(f"{mark}: missing file name")
             if len(inputs) > 1:
                 raise ValueError("Multiple args not allowed after ::::")
             inputs = _read_inputs(inputs[0], separator)
@@ -302,7 +302,7 @@ def combine(lists: list[list[str]], links: list[tuple[int, list[str]]]) -> list[
 RUN_OPTIONS = (
     *COMMON,
     *TASKS,
-    Option("wait-event", argument="NAME", usage="Leave at this event of the job"),
+    Option("wait-event", argument="NAME", usage="Detach at this job event"),
 )
 
 
@@ -366,7 +366,7 @@ COMMANDS = (
         "flux run",
         run,
         usage="[OPTIONS...] COMMAND [ARGS...]",
-        summary="Run a job, with its output here",
+        summary="Run a job and show its output",
         options=RUN_OPTIONS,
         permute=False,
         rewrites=REWRITES,

@@ -306,15 +306,15 @@ class _WatchedJob:
 
 
 WATCH_OPTIONS = (
-    Option("active", "a", usage="All active jobs of ours"),
-    Option("all", "A", usage="All jobs of ours"),
-    Option("count", "c", "N", usage="N jobs at most"),
-    Option("filter", "f", "STATE|RESULT", usage="Those with these states or results"),
-    Option("since", argument="WHEN", usage="Those that became inactive since then"),
+    Option("active", "a", usage="Watch all of your active jobs"),
+    Option("all", "A", usage="Watch all of your jobs"),
+    Option("count", "c", "N", usage="Watch at most N jobs"),
+    Option("filter", "f", "STATE|RESULT", usage="Watch jobs with these states or results"),
+    Option("since", argument="WHEN", usage="Watch jobs that became inactive since this time"),
     Option("progress", usage="Show a progress bar"),
-    Option("jps", usage="With it, show jobs per second"),
-    Option("label-io", "l", usage="Begin each line with the job and the task's rank"),
-    Option("verbose", "v", usage="Say more on stderr; may be repeated"),
+    Option("jps", usage="With --progress, show jobs per second"),
+    Option("label-io", "l", usage="Prefix output lines with the job id and task rank"),
+    Option("verbose", "v", usage="Increase verbosity on stderr; may be repeated"),
 )
 _ACTIVE = {"pending", "running"}
 

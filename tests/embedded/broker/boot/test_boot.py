@@ -243,7 +243,7 @@ def test_put_get_and_abort() -> None:
 # -- several hosts
 
 
-REFUSAL = "this embedded broker serves one host; {}: install flux-core for instances of several hosts"
+REFUSAL = "this embedded broker supports only one host; {}: install flux-core for multi-host instances"
 
 
 def exchange_from(machines: list[str], hosts: list[str]) -> list[str]:

@@ -147,7 +147,7 @@ def test_a_process_holds_no_time_back_in_manual_mode(single: FluxInstance) -> No
 
 
 def test_wrong_requests(single: FluxInstance) -> None:
-    with pytest.raises(ClockError, match="time does not go back"):
+    with pytest.raises(ClockError, match="cannot move the clock back"):
         single.clock.advance_to(START - timedelta(days=1))
     with pytest.raises(ValueError, match="time zone"):
         single.clock.advance_to(datetime(2100, 1, 1))  # noqa: DTZ001

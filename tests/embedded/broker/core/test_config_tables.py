@@ -126,7 +126,7 @@ def test_accepted_while_the_instance_runs(text: str) -> None:
         (
             {"job-manager": {"plugins": [{"load": "a"}]}},
             "job-manager",
-            "[job-manager.plugins][0]: load: a: an embedded broker cannot load plugins in C when it starts",
+            "[job-manager.plugins][0]: load: a: an embedded broker cannot load C plugins at startup",
         ),
     ],
 )

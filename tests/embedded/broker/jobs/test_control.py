@@ -310,7 +310,7 @@ def test_posted_events(tmp_path: Path) -> None:
         assert flux.job(job_id).state == INACTIVE
         other = flux.submit(jobspec(), urgency=0)
         payload = {"id": other, "name": "finish", "context": {}}
-        with pytest.raises(FluxError, match="does not make sense"):
+        with pytest.raises(FluxError, match="malformed event"):
             flux.rpc("job-manager.post-event.post", payload)
 
 

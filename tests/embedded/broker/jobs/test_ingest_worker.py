@@ -131,7 +131,9 @@ def test_a_plugin_that_prints(tmp_path: Path, text: str) -> None:
     config = {"ingest": {"validator": {"plugins": [str(validator)]}}}
     with pytest_flux.start(size=1, broker="embedded", conf=config) as instance:
         jobs = instance.client.jobs
-        with pytest.raises(FluxError, match=r"validator: .* is no answer: plugins must print to sys\.stderr"):
+        with pytest.raises(
+            FluxError, match=r"validator: .* is not a valid response: plugins must print to sys\.stderr"
+        ):
             jobs.submit(from_command(["echo", text]))
         with pytest.raises(FluxError, match="false is forbidden here"):
             jobs.submit(from_command(["false"]))

@@ -674,7 +674,7 @@ def test_an_older_checkpoint_takes_the_place_of_one_of_no_use(tmp_path: Path) ->
     assert [line.split(":")[0].split(" (")[0] for line in store.complaints] == [
         "checkpoint 0",
         "checkpoint 1",
-        "beginning with the older checkpoint 2",
+        "starting from the older checkpoint 2",
     ]
     store.close()
 

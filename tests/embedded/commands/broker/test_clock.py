@@ -36,10 +36,10 @@ def test_now_advance_and_mode(fresh: FluxInstance) -> None:
 
 def test_errors(instance: FluxInstance) -> None:
     for words, text in (
-        ("advance -n", "nothing is due"),
+        ("advance -n", "no timer is pending"),
         ("advance tomorrowish", "a duration such as 8h"),
         ("advance infinity", "without end"),
-        ("advance 1999-01-01", "time does not go back"),
+        ("advance 1999-01-01", "cannot move the clock back"),
         ("mode fast", "'fast'"),
         ("now then", "Usage: flux clock now"),
         ("advance --next 5m", "Usage: flux clock advance"),

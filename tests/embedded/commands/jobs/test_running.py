@@ -164,7 +164,7 @@ def test_bulksubmit(flux: Commands) -> None:
         ("bulksubmit --define=a=x.b echo {0.a} ::: i", "--define: a: 'str' object has no attribute 'b' (x is 'i')"),
         ("bulksubmit --define=a=int(x) echo {0.a} ::: i", "--define: a: invalid literal for int() with base 10: 'i'"),
         ("bulksubmit echo {} ::: i :::+", ":::+: there are no inputs"),
-        ("bulksubmit echo {} ::::", "::::: the name of a file is missing"),
+        ("bulksubmit echo {} ::::", "::::: missing file name"),
         ("submit --cc=1 --job-name={cc.a} true", "{cc.a}: 'int' object has no attribute 'a'"),
         ("submit --cc=1 echo {cc[0]}", "Invalid replacement string in command: '{cc[0]}'"),
         ("housekeeping list -i nosuch", "host nosuch not found in host map"),
@@ -329,5 +329,5 @@ def test_resources_that_are_written_out(flux: Commands, tmp_path: Path) -> None:
         (tmp_path / "resources").write_text(json.dumps(value))
         assert flux("run", f"--resources-json={tmp_path}/resources", "echo", "x").out == "x\n" * 4
     failed = flux("run", f"--resources-shape={shape}=", "true")
-    complaint = "a positive number, or a range of them is expected at position 19"
+    complaint = "expected a positive number or a range at position 19"
     assert failed.shown == (1, "", f"flux-run: ERROR: --resources-shape: '{shape}=': {complaint}\n")

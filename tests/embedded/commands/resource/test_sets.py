@@ -75,7 +75,7 @@ def test_the_set_of_a_topology(capsys: Capture, monkeypatch: pytest.MonkeyPatch)
     assert _run(["R", "decode", "--short"], written, monkeypatch) == 0
     assert capsys.readouterr().out == "rank[0-1]/core[0-2],gpu[0-2]\n"
     assert _run(["R", "encode", "--xml=-"], "<topology/>", monkeypatch) == 1
-    assert capsys.readouterr().err == "flux-R: no topology of hwloc\n"
+    assert capsys.readouterr().err == "flux-R: invalid hwloc topology\n"
 
 
 def test_the_set_of_a_configuration(capsys: Capture, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
