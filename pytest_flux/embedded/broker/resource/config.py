@@ -227,7 +227,7 @@ def _fake_resources(table: dict[str, Any] | None) -> ResourceSet | None:
     table.pop("start-queues", None)
     kinds = table.get("kinds", [table])
     if not isinstance(kinds, list) or not kinds or ("kinds" in table and len(table) > 1):
-        raise ProtocolError("[fake-resources] kinds must be a list of tables, and the only key")
+        raise ProtocolError("[fake-resources] kinds must be a list of tables, with no other keys")
     nodes: dict[int, Node] = {}
     properties: dict[str, list[range]] = {}
     bits = Budget("bits of fake resources", MAX_RESOURCE_BITS)

@@ -361,7 +361,7 @@ def test_a_log_from_before_flux_core_0_62(start: Starter) -> None:
         ({"fake-resources": {"nnodes": 1, "hwloc-xml-path": "/x"}}, "hwloc-xml-path: /x: No such file"),
         ({"fake-resources": {"nnodes": 1, "hwloc-xml-path": __file__}}, r"test_resource.py: invalid hwloc topology"),
         ({"fake-resources": {"kinds": []}}, "must be a list of tables"),
-        ({"fake-resources": {"kinds": [{"nnodes": 1}], "nnodes": 1}}, "nothing else may stand"),
+        ({"fake-resources": {"kinds": [{"nnodes": 1}], "nnodes": 1}}, "with no other keys"),
         ({"fake-resources": {"kinds": [{"nnodes": 1}, {"nnodes": 1}]}}, "give each kind a host-prefix"),
         ({"fake-resources": {"nnodes": 1, "properties": ["a!"]}}, "properties must be a list of names"),
         ({"fake-resources": {"nnodes": 1, "host-prefix": "a b"}}, "host-prefix='a b': not a host name"),

@@ -38,7 +38,7 @@ def test_errors(instance: FluxInstance) -> None:
     for words, text in (
         ("advance -n", "no timer is pending"),
         ("advance tomorrowish", "a duration such as 8h"),
-        ("advance infinity", "without end"),
+        ("advance infinity", "an infinite duration"),
         ("advance 1999-01-01", "cannot move the clock back"),
         ("mode fast", "'fast'"),
         ("now then", "Usage: flux clock now"),
