@@ -26,8 +26,8 @@ from pytest_flux.plugin import hooks, options
 DOCS = Path(__file__).parent
 DIFFERENCES = DOCS.parent / "tests/parity/differences.py"
 REFERENCE = """\
-Reference
-=========
+Fixtures, settings, options and hooks
+=====================================
 
 This page lists the plugin's fixtures, settings, options and hooks. For classes and functions, see the `API reference
 <api.rst>`_.
