@@ -60,7 +60,7 @@ def test_pristine(run: Run) -> None:
     result.assert_outcomes(passed=3)
     for told in TOLD:
         result.stdout.fnmatch_lines([f"test_it.py::test_culprit: flux_instance: {told}"])
-    result.stdout.fnmatch_lines(["test_it.py::test_next: flux_instance: broker 1 has ended with exit code 137"])
+    result.stdout.fnmatch_lines(["test_it.py::test_next: flux_instance: broker 1 exited with code 137"])
     assert "process" not in result.stdout.str()
 
 
