@@ -78,7 +78,7 @@ class NamingKvs(Kvs):
 
     def _named(self, key: str, ask: Callable[[], _T]) -> _T:
         where = "" if self.namespace == PRIMARY else f" in namespace {self.namespace}"
-        return named(f"Kvs key {key!r}{where}", ask)
+        return named(f"KVS key {key!r}{where}", ask)
 
     def entry(self, key: str, flags: int = TREEOBJ) -> TreeObject:
         """The tree object of a key, which shows how its value is stored."""
@@ -94,7 +94,7 @@ class NamingKvs(Kvs):
             return self._named(key, lambda: super(NamingKvs, self).wait_create(key, timeout))
         except TimeoutError:
             limit = self.flux.timeout if timeout is None else to_seconds(timeout)
-            raise TimeoutError(f"Kvs key {key!r} was not created within {limit:g} s") from None
+            raise TimeoutError(f"KVS key {key!r} was not created within {limit:g} s") from None
 
     def watch(self, key: str, **how: Any) -> Iterator[bytes]:  # noqa: ANN401 - as Kvs has it
         """Yield the value, and yield it again whenever it is written."""

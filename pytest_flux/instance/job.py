@@ -151,7 +151,7 @@ class Job(JobDetails):
 
     def result(self, timeout: Timeout | None = None) -> JobResult:
         """Wait for the job to finish, and return its result."""
-        return self._wait("ended", timeout, lambda flux, patience: flux.jobs.result(self.id, patience))
+        return self._wait("finished", timeout, lambda flux, patience: flux.jobs.result(self.id, patience))
 
     @overload
     def output(self, timeout: Timeout | None = None, *, text: Literal[False] = False) -> JobOutput: ...
@@ -164,7 +164,7 @@ class Job(JobDetails):
 
         With ``text``, both are str, otherwise bytes.
         """
-        output = self._wait("ended", timeout, lambda flux, patience: flux.jobs.output(self.id, patience))
+        output = self._wait("finished", timeout, lambda flux, patience: flux.jobs.output(self.id, patience))
         return JobText(output) if text else output
 
     def wait_event(self, name: str, timeout: Timeout | None = None) -> Any:  # noqa: ANN401 - an RFC 18 event

@@ -112,9 +112,9 @@ def test_mistakes_in_commands() -> None:
 
 def test_errors_name_what_they_are_about(flux: pytest_flux.FluxInstance) -> None:
     for ask, told in (
-        (lambda: flux.kvs.get("no.such"), "Kvs key 'no.such': No such file"),
-        (lambda: flux.kvs.wait_create("later", 0.1), "Kvs key 'later' was not created within 0.1 s"),
-        (lambda: next(flux.kvs.watch("no.such")), "Kvs key 'no.such'"),
+        (lambda: flux.kvs.get("no.such"), "KVS key 'no.such': No such file"),
+        (lambda: flux.kvs.wait_create("later", 0.1), "KVS key 'later' was not created within 0.1 s"),
+        (lambda: next(flux.kvs.watch("no.such")), "KVS key 'no.such'"),
         (lambda: flux.getattr("sise"), "attribute 'sise': No such file or directory: did you mean 'size'"),
         (lambda: flux.rpc("broker.ping", rank=9), "broker.ping: rank 9 of an instance of 2"),
         (lambda: flux.wait_status("full", rank=9), "rank 9 of an instance of 2"),

@@ -62,7 +62,7 @@ GOLDEN = {
     "pending": (
         PENDING,
         """\
-E JobTimeout: job ID has not ended within 0.2 s
+E JobTimeout: job ID has not finished within 0.2 s
 E hostname: SCHED, waiting because queue default is stopped (closed)
 E command: hostname -s
 flux: active job ID (flux_instance)
@@ -73,7 +73,7 @@ command: hostname -s
     "hung": (
         HUNG,
         """\
-E JobTimeout: job ID has not ended within 0.2 s
+E JobTimeout: job ID has not finished within 0.2 s
 E sh: RUN, running on rank 0
 E command: /bin/sh -c 'echo on the way; echo oops >&2; exec sleep 1000'
 E stdout:
@@ -115,7 +115,7 @@ exception cancel, severity 0: not needed
     "dependent": (
         DEPENDENT,
         """\
-E JobTimeout: job ID has not ended within 0.2 s
+E JobTimeout: job ID has not finished within 0.2 s
 E true: DEPEND, waiting for its dependency after-success of job ID
 E command: true
 flux: active job ID (flux_instance)
@@ -129,7 +129,7 @@ command: true
     "drained": (
         DRAINED,
         """\
-E JobTimeout: job ID has not ended within 0.2 s
+E JobTimeout: job ID has not finished within 0.2 s
 E true: SCHED, waiting for resources: it needs 1 core; 0 of 2 cores are free; drained: rank 0 (a fan is broken)
 E command: true
 flux: active job ID (flux_instance)
@@ -140,7 +140,7 @@ command: true
     "too large": (
         TOO_LARGE,
         """\
-E JobTimeout: job ID has not ended within 0.2 s
+E JobTimeout: job ID has not finished within 0.2 s
 E true: SCHED, waiting for resources: it needs 2 cores on 1 node; 0 of 2 cores are free
 E command: true
 flux: active job ID (flux_instance)
