@@ -399,7 +399,7 @@ def test_attributes_and_configuration_of_the_run(run: Run, pytester: pytest.Pyte
     run(source, *arguments).assert_outcomes(passed=2)
     result = run(source, *arguments, "--flux-show-config")
     result.stdout.fnmatch_lines(["flux_attr[[]log-stderr-level] = 4 *(command line)", "flux_conf[[]x.y] = 1 *(ini)"])
-    for wrong, told in (("--flux-attr=a", "'a': expected NAME=VALUE"), ("--flux-conf=x.y.z=1", "no table")):
+    for wrong, told in (("--flux-attr=a", "'a': expected NAME=VALUE"), ("--flux-conf=x.y.z=1", "not a table")):
         result = run(source, wrong)
         assert result.ret == pytest.ExitCode.USAGE_ERROR
         result.stderr.fnmatch_lines([f"ERROR: *{told}"])

@@ -46,7 +46,9 @@ def test_jobs_of_users_that_are_not_here(tmp_path: Path) -> None:
             member.size = len(data)
             there.addfile(member, io.BytesIO(data))
     done = shell("-s1", "--recovery=there.tar", script="flux jobs -a -n -o '{userid} {status}'", cwd=tmp_path)
-    assert (done.code, done.stderr) == (0, "")
+    assert done.code == 0
+    (report,) = done.stderr.splitlines()
+    assert report.endswith("flux-core only lists them with `flux jobs -A`")
     assert done.stdout.splitlines() == ["4711 FAILED", "4711 COMPLETED"]
 
 

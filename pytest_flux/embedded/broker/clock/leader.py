@@ -154,6 +154,7 @@ class LeadingTimekeeper(Timekeeper):
         if self._listener is not None:
             self._listener.close()
             self._listener = None
+            os.environ.pop(clock_socket.VARIABLE, None)
 
     def _serve(self, channel: Channel, request: dict[str, Any]) -> None:
         if "sleep" in request:
