@@ -160,9 +160,9 @@ def test_what_is_no_file(name: str, tmp_path: Path) -> None:
     for make in (os.mkfifo, lambda path: os.symlink("/dev/zero", path)):
         path.unlink(missing_ok=True)
         make(path)
-        with pytest.raises(FluxError, match="is no file"):
+        with pytest.raises(FluxError, match="is not a file"):
             pytest_flux.open_dump(tmp_path)
-        assert "is no file" in shell("-s1", f"--recovery={tmp_path}", script="true", cwd=tmp_path).stderr
+        assert "is not a file" in shell("-s1", f"--recovery={tmp_path}", script="true", cwd=tmp_path).stderr
 
 
 @pytest.mark.parametrize("name", ["content.sqlite", "content.sqlite-wal", "dump.tar"])

@@ -119,7 +119,9 @@ def test_report_of_a_leak_does_not_show_the_stop_of_the_instance(run: Run) -> No
         "--flux-strict",
     )
     result.assert_outcomes(passed=1, errors=1)
-    result.stdout.fnmatch_lines(["signals in the log: 1", "(normal boot)", "*: of the test", "*= flux: state leaked*"])
+    result.stdout.fnmatch_lines(
+        ["signals in the log: 1", "(normal boot)", "*: of the test", "*= flux: state leaked*"]
+    )
     assert "signal 15" not in result.stdout.str()
     assert "run->cleanup" not in result.stdout.str()
 

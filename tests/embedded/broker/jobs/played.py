@@ -227,8 +227,8 @@ def played_instance(
     try:
         yield PlayedInstance(broker, ranks)
     finally:
-        if broker.timekeeper is not None:
-            broker.timekeeper.close()
+        if broker._timekeeper is not None:
+            broker._timekeeper.close()
         broker.subsystems.kvs.close()
         broker.subsystems.content.close()
         reactor.close()

@@ -85,7 +85,7 @@ def test_mock_jobs(instance: FluxInstance) -> None:
     assert jobs[1].result().name == "FAILED"
     for words, text in (
         ("--mock=10s,code=3", "'code=3': expected status=N or exception=init|run"),
-        ("--mock=0s", "more than 0 seconds"),
+        ("--mock=0s", "expected a duration > 0"),
         ("--mock=1s,status=300", "from 0 to 255"),
         ("--mock=1s,exception=never", "'init' or 'run'"),
     ):
