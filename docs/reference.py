@@ -48,7 +48,7 @@ Not implemented: {lacking}.
 Services
 --------
 
-Every service also implements ``disconnect`` and ``stats-get``, and those that are modules in flux-core implement
+Every service also implements ``disconnect`` and ``stats-get``, and services that are modules in flux-core implement
 {common}. Other requests fail with ``ENOSYS``.
 
 {services}"""
@@ -56,24 +56,27 @@ EMBEDDED = """\
 The embedded broker
 ===================
 
-When Flux is not installed, tests run on this Python broker. It runs on one host and speaks flux-core's protocols, so
-flux-core's tools, its Python bindings and MPI programs work with it. With flux-core 0.88's commands, it passes all
-but {lost} of the {tests:,} tests in {files} files of flux-core's own suite.
+When Flux is not installed, tests run on the embedded broker, which is written in Python. It runs on one host and
+speaks flux-core's protocols, so flux-core's tools, its Python bindings and MPI programs work with it. Driven by the
+commands of flux-core 0.88, it passes all but {lost} of the {tests:,} tests in {files} files of flux-core's own
+suite.
 
-This page lists the known differences by their effect on a test (the classification is model-labelled). Differences
-in wording and statistics are only listed in ``tests/parity/differences.py``.
+This page groups the known differences by their effect on a test (the classification is model-labelled). A difference
+is *lenient* if the embedded broker is more forgiving than flux-core, and *strict* if it is less so. Differences
+in wording and statistics are listed only in ``tests/parity/differences.py``.
 
 Lenient and undetected
 ----------------------
 
-A test that relies on one of these can pass here and fail on a cluster, **without a report, even in pedantic mode**.
+A test that relies on one of these differences can pass on the embedded broker and fail on a cluster,
+**without a report, even in pedantic mode**.
 
 {undetected}
 Lenient and reported
 --------------------
 
-The terminal summary names the tests that rely on these. `Pedantic mode <pedantic.rst>`_ removes the
-differences, and also exposes the races that embedded brokers hide by answering sooner.
+The terminal summary names the tests that rely on these differences. `Pedantic mode <pedantic.rst>`_ removes the
+differences, and also exposes the races that embedded brokers hide by responding sooner than flux-core.
 
 {lenient}
 Ignored settings
@@ -83,7 +86,7 @@ Ignored settings
 Strict
 ------
 
-A test that needs one of these fails here although it can pass on a cluster.
+A test that runs into one of these differences fails on the embedded broker, although it can pass on a cluster.
 
 {strict}"""
 

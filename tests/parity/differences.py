@@ -68,7 +68,7 @@ DIFFERENCES = {
     "losses are noticed at once": Difference(
         UNDETECTED,
         "A dead broker is noticed immediately.",
-        "Noticed at the next message, or never for a parent over ipc://.",
+        "It is noticed at the next message. A dead parent that was connected over ipc:// is never noticed.",
         lost="t4583 1",
     ),
     "nested instances archive their jobs": Difference(
@@ -87,13 +87,14 @@ DIFFERENCES = {
     ),
     "no auxiliary channels": Difference(STRICT, "`rexec.exec` has no auxiliary channels.", lost="t0005-rexec 18-21"),
     "modules are built in": Difference(
-        STRICT, "C modules need an installed flux-core and cannot run beside their built-in namesake."
+        STRICT, "C modules need an installed flux-core and cannot run alongside a built-in module of the same name."
     ),
     "resources change under the scheduler": Difference(
-        LENIENT, "`flux resource reload` works with sched-simple loaded.", "Fails."
+        LENIENT, "`flux resource reload` works with sched-simple loaded.", "It fails."
     ),
     "Fluxion has no resource graph": Difference(
-        STRICT, "With `scheduler=fluxion`, there are only nodes, cores and GPUs, and no `flux ion-resource`."
+        STRICT,
+        "With `scheduler=fluxion`, the only resources are nodes, cores and GPUs, and `flux ion-resource` is missing.",
     ),
     "jobtap plugins in C": Difference(
         STRICT, "Third-party jobtap plugins need an installed flux-core.", lost="t2290 28-31; t2800 96-98"
@@ -108,7 +109,7 @@ DIFFERENCES = {
     ),
     "no hwloc": Difference(
         STRICT,
-        "`resource.topo-get` fails: cores are counted without hwloc.",
+        "`resource.topo-get` fails, because cores are counted without hwloc.",
         lost="t0001 94; t2310 17,19-21,23,26; t2619 2,4-5,7; t2712 32",
     ),
     "no hooks for tests": Difference(
@@ -134,13 +135,17 @@ DIFFERENCES = {
         "It can outlive a killed broker.",
         lost="t0036 25,40",
     ),
-    "signals are heard from the start": Difference(UNDETECTED, "A starting broker exits on a signal.", "Ignores it."),
-    "stopped programs": Difference(UNDETECTED, "^Z suspends the instance.", "Hangs."),
+    "signals are heard from the start": Difference(
+        UNDETECTED, "A broker exits if it receives a signal during startup.", "The signal is ignored."
+    ),
+    "stopped programs": Difference(UNDETECTED, "^Z suspends the instance.", "The instance hangs."),
     "fewer hops": Difference(COSMETIC, "`flux ping` shows two fewer hops."),
     "JSON is read by Python": Difference(
         COSMETIC, "JSON errors are worded by Python's parser, not by jansson.", varying=(r"(?<=invalid JSON: ).*",)
     ),
-    "jobs may have bytes that are not UTF-8": Difference(LENIENT, "Jobspecs may contain invalid UTF-8.", "Rejected."),
+    "jobs may have bytes that are not UTF-8": Difference(
+        LENIENT, "Jobspecs may contain invalid UTF-8.", "They are rejected."
+    ),
     "descriptors are numbered as they come": Difference(
         COSMETIC, "`PMI_FD` has a different value.", varying=(r"(?<=PMI_FD=)\d+",)
     ),
@@ -171,58 +176,60 @@ DIFFERENCES = {
         LENIENT, "Signals reach the background processes of an exited task.", "They do not; cancellation takes 25 s."
     ),
     "nothing outlives an instance": Difference(
-        UNDETECTED, "Background processes end with the instance.", "They keep running."
+        UNDETECTED, "Background processes are killed when the instance exits.", "They keep running."
     ),
     "directories in /tmp have random names": Difference(
         COSMETIC, "`FLUX_JOB_TMPDIR` has a random name when it is outside the rundir."
     ),
     "exit code of a job shell that gives up": Difference(
-        UNDETECTED, "A fatal shell error gives exit code 1.", "Sometimes 143."
+        UNDETECTED, "A fatal shell error gives exit code 1.", "The exit code is sometimes 143."
     ),
     "no debuggers": Difference(STRICT, "Debuggers cannot stop tasks at startup (`stop-tasks-in-exec`)."),
     "an interrupted wait is no success": Difference(STRICT, "^C makes `flux submit --wait` and `flux watch` fail."),
     "a lost answer is an error": Difference(STRICT, "Commands fail if stdout cannot be written."),
-    "output of exec is whole": Difference(LENIENT, "`flux exec` prints NUL bytes.", "Truncates the output."),
+    "output of exec is whole": Difference(LENIENT, "`flux exec` prints NUL bytes.", "It truncates the output."),
     "help is in our words": Difference(
         COSMETIC, "Help texts differ, and `flux kvs --help` exits with 0.", "Exits with 1."
     ),
     "the reader of the output has left": Difference(
-        UNDETECTED, "`flux submit --wait` survives a closed stdout.", "May exit with 1 or 120."
+        UNDETECTED, "`flux submit --wait` survives a closed stdout.", "It may exit with code 1 or 120."
     ),
     "mapped files are copied": Difference(
         LENIENT,
         "`flux archive create --mmap` copies the file.",
-        "Later changes corrupt the archive.",
+        "Later changes to the file corrupt the archive.",
         lost="t0033 4; t2617 24",
     ),
     "filemap": Difference(STRICT, "The deprecated `flux filemap` is missing."),
-    "pstree counts": Difference(LENIENT, "`flux pstree --count` limits the jobs shown.", "Ignored."),
+    "pstree counts": Difference(LENIENT, "`flux pstree --count` limits the jobs shown.", "The option is ignored."),
     "fsck beside the KVS": Difference(
-        LENIENT, "`flux fsck --repair` works with the KVS loaded.", "Fails.", since="0.78"
+        LENIENT, "`flux fsck --repair` works with the KVS loaded.", "It fails.", since="0.78"
     ),
     "no values below values": Difference(STRICT, "`flux config set a.b.c` fails if `a.b` is a string.", since="0.82"),
     "units of cron": Difference(STRICT, "`flux cron` rejects malformed arguments."),
     "files are read as people save them": Difference(
-        LENIENT, "Files may have a byte order mark or be UTF-16.", "Rejected or misread."
+        LENIENT, "Files may have a byte order mark or be UTF-16.", "Such files are rejected or misread."
     ),
     "crontabs are read from files": Difference(
-        LENIENT, "`flux cron tab` reads a file, with comments.", "Reads stdin; rejects comments."
+        LENIENT, "`flux cron tab` reads a file and allows comments.", "It reads stdin and rejects comments."
     ),
     "certificates and plugins": Difference(
         STRICT, "`flux keygen` and some `flux config builtin` keys are missing.", lost="t0041 9"
     ),
     "ssh is not needed for the own host": Difference(
-        UNDETECTED, "URIs of the local host work without ssh.", "Needs sshd."
+        UNDETECTED, "URIs of the local host work without ssh.", "They need a running sshd."
     ),
-    "virtual queues": Difference(LENIENT, "A queue may have a `parent`.", "Rejected.", until="0.88"),
+    "virtual queues": Difference(LENIENT, "A queue may have a `parent`.", "The key is rejected.", until="0.88"),
     "jobs do not notice that job-exec is gone": Difference(
         LENIENT, "Jobs survive the removal of job-exec.", "They are lost."
     ),
     "logs are followed to their end": Difference(
-        LENIENT, "`flux job eventlog --follow -p exec` succeeds.", "Fails when the log ends.", until="0.88"
+        LENIENT, "`flux job eventlog --follow -p exec` succeeds.", "It fails when the log ends.", until="0.88"
     ),
-    "ISO dates": Difference(LENIENT, "`--begin-time=2030-01-31T12:00` works.", "Reads the year as a time of day."),
-    "job cancel": Difference(LENIENT, "`flux job cancel` works.", "Removed; use `flux cancel`.", since="0.79"),
+    "ISO dates": Difference(LENIENT, "`--begin-time=2030-01-31T12:00` works.", "The year is read as a time of day."),
+    "job cancel": Difference(
+        LENIENT, "`flux job cancel` works.", "It has been removed; use `flux cancel`.", since="0.79"
+    ),
     "what is missed first": Difference(
         COSMETIC,
         "If a jobspec lacks several keys, the error may name a different one.",
@@ -237,12 +244,14 @@ DIFFERENCES = {
         COSMETIC, "If several modules reject a configuration, `flux config load` always names job-manager."
     ),
     "input for a job that has ended": Difference(
-        UNDETECTED, "`yes | flux run true` succeeds.", "Often fails.", lost="t2607 10"
+        UNDETECTED, "`yes | flux run true` succeeds.", "It often fails.", lost="t2607 10"
     ),
     "hosts of --test-hosts are believed": Difference(
-        LENIENT, "Fake hostnames are not verified.", "Drains the rank, unless `resource.noverify` is set."
+        LENIENT, "Fake hostnames are not verified.", "The rank is drained, unless `resource.noverify` is set."
     ),
-    "recovery shows all jobs": Difference(LENIENT, "In recovery, `flux jobs` lists all users' jobs.", "Needs `-A`."),
+    "recovery shows all jobs": Difference(
+        LENIENT, "In recovery, `flux jobs` lists all users' jobs.", "This requires `-A`."
+    ),
     "there may be room again": Difference(UNDETECTED, "The KVS recovers from a full disk.", "Commits hang."),
     "traced one by one": Difference(
         COSMETIC, "`overlay.trace` reports an event once per child.", "Once.", since="0.65"
@@ -252,7 +261,7 @@ DIFFERENCES = {
         COSMETIC, "An invalid configuration table is reported before rc1 runs.", "Reported by rc1.", lost="t0025 9"
     ),
     "services are there without rc1": Difference(
-        LENIENT, "A running built-in module can be loaded once more.", "Fails.", lost="t2100 32"
+        LENIENT, "A running built-in module can be loaded a second time.", "Loading it again fails.", lost="t2100 32"
     ),
     "no rexec in job shells": Difference(
         STRICT, "`flux exec --jobid` is not supported.", lost="t0005-exec-jobid 4,6-7,9-10"
@@ -262,7 +271,7 @@ DIFFERENCES = {
         COSMETIC, "`RUNDIR/bin/flux` is a script.", "A symbolic link.", lost="t1106 2"
     ),
     "mock jobs can be killed": Difference(
-        UNDETECTED, "Signals and node failures end mock jobs, as they do real ones.", "Mock jobs ignore them."
+        UNDETECTED, "Signals and node failures terminate mock jobs, just like real jobs.", "Mock jobs ignore them."
     ),
     "jobspecs have version 1": Difference(STRICT, "Only version 1 jobspecs are accepted.", lost="t2110 13"),
     "jobs are validated in the broker": Difference(
@@ -276,7 +285,7 @@ DIFFERENCES = {
     "J is read after a restart only": Difference(
         LENIENT,
         "Overwriting a pending job's `J` has no effect until a restart.",
-        "The shell reads it.",
+        "The job shell reads the new value.",
         lost="t2602 3",
     ),
     "shells have their logs at once": Difference(
@@ -289,7 +298,7 @@ DIFFERENCES = {
         LENIENT, "Watchers may survive an overwritten eventlog.", "They fail.", lost="t4612 1"
     ),
     "system.batch is not read": Difference(
-        LENIENT, "The jobspec attribute `system.batch` is ignored.", "Read by the job shell.", lost="t2613 4"
+        LENIENT, "The jobspec attribute `system.batch` is ignored.", "The job shell reads it.", lost="t2613 4"
     ),
     "R has what RFC 20 names": Difference(
         STRICT, "`fake-resources.amend-r` cannot add nonstandard keys to R.", lost="t6010 14-15", since="0.86"
@@ -309,19 +318,19 @@ DIFFERENCES = {
         since="0.77",
     ),
     "a start without a shell": Difference(
-        LENIENT, "An instance starts although `SHELL` does not exist.", "rc1 fails.", lost="t0001 49"
+        LENIENT, "An instance starts even if `SHELL` names a missing program.", "rc1 fails.", lost="t0001 49"
     ),
     "ambiguous files are rejected": Difference(
-        STRICT, "Files that flux-core silently misreads are rejected, such as a `-t 2 h` directive."
+        STRICT, "Files that flux-core silently misreads, such as a script with a `-t 2 h` directive, are rejected."
     ),
-    "ignored settings": Difference(LENIENT, "The settings listed below are ignored.", "Acts on them."),
+    "ignored settings": Difference(LENIENT, "The settings listed below are ignored.", "They take effect."),
     "numbers in the environment": Difference(
         LENIENT, "A jobspec's environment may contain numbers.", "They become `(null)`."
     ),
     "standard streams are pipes": Difference(
         LENIENT,
-        "Tasks can open `/dev/stderr`. (Only reported for commands and batch scripts that mention it.)",
-        "Fails.",
+        "Tasks can open `/dev/stderr`. (This is reported only if a command or batch script mentions the path.)",
+        "Opening it fails.",
     ),
     "jobs are scheduled at once": Difference(RACE, "A job has R as soon as it is submitted."),
     "eventlogs are committed at once": Difference(
