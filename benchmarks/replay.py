@@ -201,9 +201,9 @@ def overload(policies: list[str]) -> None:
     jobs = [job._replace(user=f"u{source.randrange(50)}", queue=source.choice("abc")) for job in lublin(40_000)]
     limits = {"a": {"jobs": 3}, "b": {"processors": 64}}
     print("policy | rules | 10,000 jobs | 40,000 jobs | ratio")
-    for policy in policies:
-        # Unlimited conservative backfill plans the whole queue in each pass, and would take hours here.
-        depth = 128 if policy == "conservative" else "unlimited"
+    # Unlimited conservative backfill plans the whole queue in each pass, and would take hours here.
+    depths = {"fcfs": ["unlimited"], "easy": ["unlimited", 32], "conservative": [32]}
+    for policy, depth in ((name, each) for name in policies for each in depths[name]):
         for name, rules in (("none", {}), ("fair share", {"priority": "fair-share"}), ("limits", {"limits": limits})):
             took = []
             for count in (10_000, 40_000):

@@ -112,7 +112,11 @@ if not TYPE_CHECKING:
     def __getattr__(name: str) -> object:
         if name not in _PLACES:
             hint = ""
-            if not name.startswith("_"):
+            from pytest_flux.system.unpatched import os
+
+            # `from pytest_flux import SUBMODULE` looks here first, and must not pay for importing the hints.
+            path = os.path.join(__path__[0], name)
+            if not name.startswith("_") and not os.path.isdir(path) and not os.path.isfile(f"{path}.py"):
                 from pytest_flux.client.hints import nearest
 
                 hint = f": {nearest(name, __all__, _OTHER_NAMES)}"

@@ -25,7 +25,7 @@ UNUSED_BY_THE_FRONT = {
 
 UNUSED_BY_BROKERS = {
     *UNUSED_ANYWHERE,
-    *("datetime", "inspect", "platform", "random"),
+    *("datetime", "difflib", "inspect", "platform", "random"),
     *("shutil", "tempfile", "threading", "traceback", "typing", "uuid"),
 }
 """They make an instance larger: brokers write to some pages of memory of each module. Services may import them."""

@@ -33,6 +33,7 @@ def test_nodes_and_policy(trace, tmp_path, capsys, policy, wait):
     ("options", "error"),
     [
         (["--nodes=2"], "every job was rejected by this cluster of 2 processors; pass a larger --nodes"),
+        (["--nodes=8", "--policy=easy", "--policy=fcfs"], "--policy was given more than once"),
         (["--policy=easy"], "--policy describes a simulated cluster, and requires --nodes"),
         (["--nodes=8", "--policy=best"], "--policy='best': valid values: fcfs"),
         (["--nodes=8", "--timezone=UTC"], "a time zone applies only to sacct output"),

@@ -49,6 +49,8 @@ def replay(options: Options, context: Context) -> int:
     for name in () if options.has("nodes") else _OF_SIMULATION:
         if options.has(name):
             raise CommandError(f"--{name} describes a simulated cluster, and requires --nodes")
+    if len(set(options.all("policy"))) > 1:
+        raise CommandError("--policy was given more than once; run one replay for each policy")
     is_dump = kind == _DUMP or (kind is None and _is_dump(path))
     if is_dump and timezone is not None:
         raise CommandError(f"--timezone applies only to sacct output, and {path} is a dump")
