@@ -125,6 +125,20 @@ def system_flux() -> str:
     return flux.path
 
 
+@pytest.fixture
+def no_flux_on_path(tmp_path_factory, monkeypatch):
+    """Hide an installed `flux`, to which embedded instances pass on what they cannot do themselves."""
+    places = os.environ.get("PATH", os.defpath).split(os.pathsep)
+    for number, place in enumerate(places):
+        if shutil.which("flux", path=place):
+            # The directory may be /usr/bin, so keep its other programs.
+            copy = tmp_path_factory.mktemp("bin")
+            for name in set(os.listdir(place)) - {"flux"}:
+                (copy / name).symlink_to(os.path.join(place, name))
+            places[number] = str(copy)
+    monkeypatch.setenv("PATH", os.pathsep.join(places))
+
+
 @pytest.fixture(scope="session")
 def flux_python() -> str:
     """The version of `flux-python`; skips where `import flux` fails."""

@@ -86,8 +86,9 @@ def _reload_of_resources(instance: FluxInstance, directory: Path) -> None:
 
 
 @_shows("jobtap plugins in C")
-def _jobtap_plugins(instance: FluxInstance) -> None:
-    assert _refusal(instance, "job-manager.jobtap", {"load": "x.so"})[0] == errno.ENOSYS
+def _jobtap_plugins() -> None:
+    with pytest_flux.start(broker="embedded") as instance:
+        assert _refusal(instance, "job-manager.jobtap", {"load": "x.so"})[0] == errno.ENOSYS
 
 
 @_shows("one backing store")
@@ -327,6 +328,7 @@ def _crontab(instance: FluxInstance, tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     "name", [name for name, difference in DIFFERENCES.items() if difference.lost or name in CHECKS]
 )
+@pytest.mark.usefixtures("no_flux_on_path")
 def test_difference_is_there(instance: FluxInstance, tmp_path: Path, name: str) -> None:
     assert name in CHECKS, "a difference that costs tests has a check"
     given = (instance, tmp_path)

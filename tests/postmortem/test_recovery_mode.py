@@ -14,7 +14,7 @@ from tests.capabilities import read_terminal
 from tests.launcher.sessions import DEADLINE
 from tests.postmortem.test_commands import EMBEDDED, RECORDED, shell
 
-LOOK = "flux resource list -n -o '{state} {nnodes}'; flux jobs -a -n -o '{id}' | wc -l"
+LOOK = "flux resource list -n -o '{state} {nnodes}'; flux jobs -A -a -n -o '{id}' | wc -l"
 
 
 def test_peers_are_refused(tmp_path: Path) -> None:
@@ -50,6 +50,8 @@ def test_jobs_of_users_that_are_not_here(tmp_path: Path) -> None:
     (report,) = done.stderr.splitlines()
     assert report.endswith("flux-core only lists them with `flux jobs -A`")
     assert done.stdout.splitlines() == ["4711 FAILED", "4711 COMPLETED"]
+    portable = shell("-s1", "--recovery=there.tar", script="flux jobs -A -a -n -o '{userid} {status}'", cwd=tmp_path)
+    assert (portable.stdout, portable.stderr) == (done.stdout, "")
 
 
 def test_more_brokers_than_there_were(tmp_path: Path) -> None:

@@ -335,6 +335,7 @@ def test_nobody_reads_the_messages_of_an_instance() -> None:
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="the limit of another process cannot be set")
+@pytest.mark.flux(broker="embedded")
 def test_clients_leave_descriptors_for_jobs(flux_instance: FluxInstance) -> None:
     resource.prlimit(flux_instance.brokers[0].pid, resource.RLIMIT_NOFILE, (200, 200))
     with contextlib.ExitStack() as stack:

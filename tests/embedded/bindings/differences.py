@@ -22,12 +22,13 @@ DIFFERENCES = {
         "Timers that are due at the same time fire in the order in which they were started."
     ),
     "malformed hostlists, idsets and job ids": (
-        "Hostlists with two brackets, idsets with numbers over 32 bits, and job ids over 64 bits are rejected "
-        "instead of misread."
+        "Hostlists with two pairs of brackets in one name, idsets with numbers over 32 bits, and job ids over 64 "
+        "bits are rejected instead of misread."
     ),
     "digits before a bracket": ("``rack0[1-3]`` is normalized to the equivalent ``rack[01-03]``."),
     "what cannot be watched": (
-        "Watching a closed descriptor or SIGKILL is an error; the C module aborts or never fires."
+        "Watching a closed file descriptor or SIGKILL is an error. With the C module, the process aborts or the "
+        "watcher never fires."
     ),
     "signals in other threads": ("Signals can only be watched in the main thread."),
 }

@@ -91,6 +91,7 @@ def test_commands_are_well_formed(command: Command) -> None:
     assert (command.run is None) == bool(command.subcommands)
 
 
+@pytest.mark.usefixtures("no_flux_on_path")
 def test_unknown_command(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["xyzzyplugh"]) == 1
     assert capsys.readouterr().err == "flux: `xyzzyplugh' is not a flux command.  See 'flux --help'\n"
@@ -104,6 +105,7 @@ def test_unknown_command(capsys: pytest.CaptureFixture[str]) -> None:
         ("etattr", ["The most similar commands are", "\tgetattr", "\tsetattr"]),
     ],
 )
+@pytest.mark.usefixtures("no_flux_on_path")
 def test_suggestions(word: str, lines: list[str], capsys: pytest.CaptureFixture[str]) -> None:
     assert main([word]) == 1
     assert capsys.readouterr().err.splitlines()[1:] == [f"flux: {line}" for line in lines]
@@ -115,6 +117,7 @@ def test_edit_distance(one: str, other: str, distance: int) -> None:
 
 
 @pytest.mark.parametrize("name", sorted(LACKING))
+@pytest.mark.usefixtures("no_flux_on_path")
 def test_commands_of_flux_core_are_known(name: str, capsys: pytest.CaptureFixture[str]) -> None:
     assert main([name, "--some-option"]) == 1
     assert "flux-core" in capsys.readouterr().err

@@ -214,20 +214,20 @@ _COMPARE: dict[str, Callable[[float, float], bool]] = {
 
 def compile_match(
     constraint: object,
-    everybody: int = USERID_UNKNOWN,
+    means_all: Callable[[int], bool] = lambda _: False,
     max_comparisons: int = 0,
     parents: Mapping[str, str | None] = MappingProxyType({}),
 ) -> Matcher:
     """Compile ``constraint`` to a function that tells whether a job matches it. The constraint ``{}`` matches all.
 
-    ``everybody`` is a user id that stands for all users. ``parents`` has the parent of each virtual queue: a
+    ``means_all`` says if a user id stands for all users. ``parents`` has the parent of each virtual queue: a
     constraint that selects the parent also selects the jobs of its virtual queues. Raises ProtocolError, in
     flux-core's words, if the constraint is invalid. The returned function raises ProtocolError after
     ``max_comparisons`` comparisons (``job-list.max_comparisons``); 0 means no limit.
     """
     finish = partial(_count, [max_comparisons]) if max_comparisons > 0 else _as_it_is
     makers: Makers = {
-        "userid": partial(_userid, everybody),
+        "userid": partial(_userid, means_all),
         "name": _name,
         "queue": partial(_queue, parents),
         "states": _states,
@@ -283,13 +283,13 @@ def _combine(operator: str, parts: list[Matcher]) -> Matcher:
     return lambda job: not all(part(job) for part in parts)
 
 
-def _userid(everybody: int, values: list[object]) -> Matcher:
+def _userid(means_all: Callable[[int], bool], values: list[object]) -> Matcher:
     wanted = set()
     for value in values:
         if not isinstance(value, int) or isinstance(value, bool):
             raise ProtocolError("userid value must be an integer")
         wanted.add(value & USERID_UNKNOWN)
-    is_anybody = not wanted.isdisjoint((USERID_UNKNOWN, everybody))
+    is_anybody = USERID_UNKNOWN in wanted or any(map(means_all, wanted))
     return lambda job: is_anybody or job.userid in wanted
 
 

@@ -21,7 +21,6 @@ from pytest_flux.embedded.broker.jobs.listing import (
 )
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.job_state import ACTIVE, INACTIVE, NEW, PENDING, RUNNING
-from pytest_flux.protocol.message import USERID_UNKNOWN
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -54,7 +53,7 @@ class JobListService(Service):
         self._is_paused = False
         # By default, tools request the jobs of their own user. In recovery mode, such requests return the jobs of all
         # users: a saved instance is often inspected on another machine, where the user has another user id.
-        self._everybody = manager.owner if manager.is_recovery and _shows_other_users(manager) else USERID_UNKNOWN
+        self._means_all = partial(_shows_other_users, manager)
         manager.events.listen(self._event)
 
     # -- lists
@@ -72,7 +71,7 @@ class JobListService(Service):
             payload = request.json()
             chosen_by = payload["constraint"] if "constraint" in payload else _legacy(request)
             limit_of_all = self._config.get("job-list", {}).get("max_comparisons", 0)
-            match = compile_match(chosen_by, self._everybody, limit_of_all, self._queues.parents)
+            match = compile_match(chosen_by, self._means_all, limit_of_all, self._queues.parents)
         except ProtocolError as error:
             raise FluxError(errno.EPROTO, f"invalid payload: constraint object invalid: {error}") from None
         found = describe_all(self._select(self._visible(request, match), since, limit), attributes)
@@ -222,7 +221,9 @@ class JobListService(Service):
         }
 
 
-def _shows_other_users(manager: JobManager) -> bool:
+def _shows_other_users(manager: JobManager, userid: int) -> bool:
+    if not manager.is_recovery or userid != manager.owner:
+        return False
     jobs = (*manager.table.active.values(), *manager.table.inactive.values())
     return any(job.userid != manager.owner for job in jobs) and pedantic.tolerate("recovery shows all jobs")
 

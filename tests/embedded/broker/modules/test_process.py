@@ -125,6 +125,7 @@ def test_module_that_cannot_begin_says_why(instance: FluxInstance, path: str) ->
     assert (errnum, text) == (errno.EINVAL, "could not determine loader from path suffix")
 
 
+@pytest.mark.usefixtures("no_flux_on_path")
 def test_bindings_that_are_missing(path: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     (tmp_path / "sitecustomize.py").write_text("import sys; sys.modules['flux'] = None")
     monkeypatch.setenv("PYTHONPATH", str(tmp_path))

@@ -213,7 +213,9 @@ def test_content_without_a_backing_store(instance: FluxInstance) -> None:
     instance.rpc("config.load", before)
 
 
-def test_modules_that_cannot_be_loaded_here(instance: FluxInstance) -> None:
+@pytest.mark.usefixtures("no_flux_on_path")
+def test_modules_that_cannot_be_loaded_here(flux_instance_factory) -> None:
+    instance = flux_instance_factory(broker="embedded")
     reasons = {"/usr/lib/flux/modules/kvs.so": "built into", "/x/other.so": "need an installed flux-core"}
     for path, reason in reasons.items():
         errnum, text = _refusal(lambda path=path: _load(instance, path))  # type: ignore[misc]
