@@ -258,19 +258,22 @@ class FluxionScheduler:
         while queue.reserved:
             self._timeline.remove(queue.reserved.pop())
         place = tried = 0
-        has_progressed = False
+        has_progressed = is_decided = False
         while place < len(queue.pending) and tried < queue.policy.depth:
             waiting = self._waiting[queue.pending[place][1]]
             if len(queue.reserved) < queue.policy.reservations:
                 self._start_or_reserve(waiting, pool)
             elif not self._start_or_reject(waiting, pool):
                 self._estimate(waiting, 0)
-            has_progressed |= waiting.job.id not in self._waiting
+            has_left = waiting.job.id not in self._waiting
+            has_progressed |= has_left
+            is_decided = has_left or queue.reserved[-1:] == [waiting.job.id]
             tried += waiting.key not in queue.blocked
             place = bisect_left(queue.pending, (waiting.key[0], waiting.key[1] + 1))
             yield True
-        # Jobs that started have made room for others within the depth.
-        self._is_due |= has_progressed and place < len(queue.pending)
+        # Jobs that started have made room for others within the depth. Fluxion only remembers the outcome for the
+        # last job, so if that one keeps waiting, the others wait for the next event.
+        self._is_due |= has_progressed and is_decided and place < len(queue.pending)
 
     def _start_or_reject(self, waiting: _Waiting, pool: ResourcePool) -> bool:
         """Start a job if it fits now, or reject it if it never will. Return whether it has left the queue."""
