@@ -30,8 +30,9 @@ VARIABLE = "PYTEST_FLUX_PEDANTIC"
 PREFIX = "flux-start: not portable: "
 """The start of each report on stderr."""
 
-SCHEDULE, START, OUTPUT, RELEASE, SERVICES, GROUPS = "schedule", "start", "output", "release", "services", "groups"
-"""The steps that :func:`delay` can hold back. ``races`` explains them."""
+# The steps that :func:`delay` can hold back. ``races`` explains them.
+SCHEDULE, START, OUTPUT, RELEASE = "schedule", "start", "output", "release"
+SERVICES, GROUPS, LOSS = "services", "groups", "loss"
 
 races: Races | None = None
 """The races of this process, if it is rank 0 of a pedantic instance."""

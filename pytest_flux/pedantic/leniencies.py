@@ -5,7 +5,7 @@ The names are those of ``tests/parity/differences.py``. The errno is that of the
 
 from __future__ import annotations
 
-from errno import EBUSY, EEXIST, EINVAL, ENOENT, ENOTSUP
+from errno import EBUSY, EEXIST, EINVAL, ENOENT, ENOSPC, ENOTSUP, EPIPE
 
 LENIENCIES = {
     "ISO dates": (EINVAL, "flux-core misreads the date {date}; use a space instead of the T"),
@@ -29,6 +29,10 @@ LENIENCIES = {
         "the resource configuration names fake hosts; flux-core drains them unless resource.noverify is true",
     ),
     "ignored settings": (ENOTSUP, "{setting} has no effect on embedded brokers; flux-core {effect}"),
+    "input for a job that has ended": (
+        EINVAL,
+        "a job ended before it had received all of its standard input; flux-core fails: stdin not accepted by job",
+    ),
     "job cancel": (EINVAL, "`flux job cancel` was removed in flux-core 0.79; use `flux cancel`"),
     "jobs do not notice that job-exec is gone": (
         EBUSY,
@@ -43,6 +47,7 @@ LENIENCIES = {
         ENOTSUP,
         "`flux archive create --mmap` copied the files; flux-core maps them, so they must not change afterwards",
     ),
+    "mock jobs can be killed": (EINVAL, "a mock job was ended by {cause}, which flux-core's mock jobs ignore"),
     "numbers in the environment": (
         EINVAL,
         "the variable {variable} in a jobspec is {value!r}, not a string; flux-core sets it to '(null)'",
@@ -72,6 +77,18 @@ LENIENCIES = {
     "system.batch is not read": (
         ENOTSUP,
         "the jobspec attribute system.batch has no effect on embedded brokers; flux-core runs the script in it",
+    ),
+    "tasks end with their shell": (
+        EINVAL,
+        "a job shell was killed, and its tasks were killed with it; in flux-core they keep running",
+    ),
+    "the reader of the output has left": (
+        EPIPE,
+        "`flux submit` or `flux bulksubmit` wrote to a pipe that its reader had closed; flux-core fails there",
+    ),
+    "there may be room again": (
+        ENOSPC,
+        "the KVS was synced after its disk had been full; flux-core 0.88 hangs there until it is restarted",
     ),
     "virtual queues": (EINVAL, "queues.{queue}.parent defines a virtual queue, which flux-core 0.88 rejects"),
 }

@@ -14,6 +14,8 @@ SERVICES
     A nested instance publishes its URI before rc1 has loaded its services.
 GROUPS
     A broker answers `groups.join` and `groups.leave` before rank 0 has heard of them.
+LOSS
+    Rank 0 notices that a child has died only when it next sends it a message.
 
 The others are outdated answers:
 
@@ -30,7 +32,7 @@ from __future__ import annotations
 
 import errno
 
-from pytest_flux.pedantic import GROUPS, OUTPUT, RELEASE, SCHEDULE, SERVICES, START
+from pytest_flux.pedantic import GROUPS, LOSS, OUTPUT, RELEASE, SCHEDULE, SERVICES, START
 from pytest_flux.pedantic.stale import StaleKvs
 from pytest_flux.pedantic.windows import LIMIT, Windows
 from pytest_flux.protocol.errors import ProtocolError
@@ -51,6 +53,7 @@ EVENTLOG = "eventlog"
 _OUTPUT_BATCH = 0.5
 _OF_JOBS = (SCHEDULE, START, OUTPUT, RELEASE, EVENTLOG)
 _JOB_SERVICES = frozenset(("job-info", "job-list", "job-manager", "resource", "sched"))
+_ABOUT_BROKERS = frozenset(("groups", "overlay", "resource", "sched"))
 _LOADED_BY_RC1 = frozenset((*_JOB_SERVICES, "content", "cron", "job-exec", "job-ingest", "kvs", "kvs-watch"))
 
 _WATCHES = frozenset(
@@ -119,6 +122,8 @@ class Races:
             return windows.get(step)
         if (window := windows.get(step, job_id)) is not None:
             return window
+        if step == LOSS:
+            return windows.open(step)
         if step == OUTPUT:
             return windows.open(step, job_id, _OUTPUT_BATCH)
         return windows.open(step, job_id) if self._is_followed(job_id) else None
@@ -177,6 +182,8 @@ class Races:
             if windows.get(SERVICES) is not None:
                 self._router.refuse(message, errno.ENOSYS, f"No service matching {topic} is registered")
                 return True
+        if service in _ABOUT_BROKERS:
+            windows.look((LOSS,))
         if topic == "state-machine.wait":
             windows.close(SERVICES)
         elif topic == "groups.get":

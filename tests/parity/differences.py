@@ -66,7 +66,7 @@ DIFFERENCES = {
         lost="t0027 20; t2010 10; t2808 21",
     ),
     "losses are noticed at once": Difference(
-        UNDETECTED,
+        RACE,
         "A dead broker is noticed immediately.",
         "It is noticed at the next message. A dead parent that was connected over ipc:// is never noticed.",
         lost="t4583 1",
@@ -138,7 +138,7 @@ DIFFERENCES = {
     "signals are heard from the start": Difference(
         UNDETECTED, "A broker exits if it receives a signal during startup.", "The signal is ignored."
     ),
-    "stopped programs": Difference(UNDETECTED, "^Z suspends the instance.", "The instance hangs."),
+    "stopped programs": Difference(UNDETECTED, "^Z in a terminal suspends the instance.", "The instance hangs."),
     "fewer hops": Difference(COSMETIC, "`flux ping` shows two fewer hops."),
     "JSON is read by Python": Difference(
         COSMETIC, "JSON errors are worded by Python's parser, not by jansson.", varying=(r"(?<=invalid JSON: ).*",)
@@ -170,7 +170,7 @@ DIFFERENCES = {
         " t3001 1-3,5-7",
     ),
     "tasks end with their shell": Difference(
-        UNDETECTED, "Killing a job shell kills its tasks.", "They keep running.", lost="t2406 37; t2612 4"
+        LENIENT, "Killing a job shell kills its tasks.", "They keep running.", lost="t2406 37; t2612 4"
     ),
     "signals reach what a task has left": Difference(
         LENIENT, "Signals reach the background processes of an exited task.", "They do not; cancellation takes 25 s."
@@ -192,7 +192,7 @@ DIFFERENCES = {
         COSMETIC, "Help texts differ, and `flux kvs --help` exits with 0.", "Exits with 1."
     ),
     "the reader of the output has left": Difference(
-        UNDETECTED, "`flux submit --wait` survives a closed stdout.", "It may exit with code 1 or 120."
+        LENIENT, "`flux submit --wait` survives a closed stdout.", "It may exit with code 1 or 120."
     ),
     "mapped files are copied": Difference(
         LENIENT,
@@ -217,7 +217,9 @@ DIFFERENCES = {
         STRICT, "`flux keygen` and some `flux config builtin` keys are missing.", lost="t0041 9"
     ),
     "ssh is not needed for the own host": Difference(
-        UNDETECTED, "URIs of the local host work without ssh.", "They need a running sshd."
+        UNDETECTED,
+        "URIs of the local host work without ssh.",
+        "They need a running sshd, which clusters have but containers often lack.",
     ),
     "virtual queues": Difference(LENIENT, "A queue may have a `parent`.", "The key is rejected.", until="0.88"),
     "jobs do not notice that job-exec is gone": Difference(
@@ -244,7 +246,7 @@ DIFFERENCES = {
         COSMETIC, "If several modules reject a configuration, `flux config load` always names job-manager."
     ),
     "input for a job that has ended": Difference(
-        UNDETECTED, "`yes | flux run true` succeeds.", "It often fails.", lost="t2607 10"
+        LENIENT, "`yes | flux run true` succeeds.", "It often fails.", lost="t2607 10"
     ),
     "hosts of --test-hosts are believed": Difference(
         LENIENT, "Fake hostnames are not verified.", "The rank is drained, unless `resource.noverify` is set."
@@ -252,7 +254,9 @@ DIFFERENCES = {
     "recovery shows all jobs": Difference(
         LENIENT, "In recovery, `flux jobs` lists all users' jobs.", "This requires `-A`."
     ),
-    "there may be room again": Difference(UNDETECTED, "The KVS recovers from a full disk.", "Commits hang."),
+    "there may be room again": Difference(
+        LENIENT, "The KVS can be synced again after a full disk.", "Syncing hangs."
+    ),
     "traced one by one": Difference(
         COSMETIC, "`overlay.trace` reports an event once per child.", "Once.", since="0.65"
     ),
@@ -271,7 +275,9 @@ DIFFERENCES = {
         COSMETIC, "`RUNDIR/bin/flux` is a script.", "A symbolic link.", lost="t1106 2"
     ),
     "mock jobs can be killed": Difference(
-        UNDETECTED, "Signals and node failures terminate mock jobs, just like real jobs.", "Mock jobs ignore them."
+        LENIENT,
+        "Signals and node failures terminate mock jobs. (This is not reported with a virtual clock.)",
+        "Mock jobs ignore them.",
     ),
     "jobspecs have version 1": Difference(STRICT, "Only version 1 jobspecs are accepted.", lost="t2110 13"),
     "jobs are validated in the broker": Difference(

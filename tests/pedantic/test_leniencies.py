@@ -14,6 +14,7 @@ from typing import NamedTuple
 import pytest
 
 import pytest_flux
+from pytest_flux.faults import fill_disk
 from pytest_flux.pedantic import PREFIX, find_reports, ignored
 from pytest_flux.pedantic.leniencies import LENIENCIES
 from pytest_flux.protocol.fluid import kvs_key
@@ -41,6 +42,21 @@ read _ <ready
 flux job kill -s KILL $id
 (flux job wait-event -t 1 $id finish || { echo >ready; flux job wait-event $id finish; }) >/dev/null
 test ! -e alive
+"""
+_ORPHAN = """
+mkfifo ready
+flux run sh -c 'echo $$ >pid; kill -9 $PPID; exec cat ready' </dev/null || true
+if ps -o stat= -p $(cat pid) | grep -qv Z; then echo >ready; exit 1; fi
+"""
+_MOCK = """
+id=$(flux submit --wait-event=start --setattr=exec.test.run_duration=1h true)
+flux job kill -s KILL $id
+flux job wait-event -t 2 $id finish || { flux cancel $id; exit 1; }
+"""
+_CLOSED_OUTPUT = """
+mkfifo closed
+{ read _ <closed; flux submit --watch seq 9999 && touch succeeded; } | { exec <&-; echo >closed; }
+test -e succeeded
 """
 CASES = {
     "job cancel": Case("job cancel", "flux job cancel $(flux submit --urgency=0 true)", "use `flux cancel`"),
@@ -100,6 +116,15 @@ CASES = {
         fails_on_flux_core=False,
     ),
     "background": Case("signals reach what a task has left", _LEFT_BEHIND, "background processes"),
+    "killed shell": Case("tasks end with their shell", _ORPHAN, "they keep running"),
+    "mock job": Case("mock jobs can be killed", _MOCK, "ended by a signal"),
+    "closed output": Case("the reader of the output has left", _CLOSED_OUTPUT, "its reader had closed"),
+    "late input": Case("input for a job that has ended", "yes | flux run head -n1", "stdin not accepted"),
+    "input after the end": Case(
+        "input for a job that has ended",
+        "echo late >input; flux job attach $(flux submit --wait-event=clean true) <input",
+        "stdin not accepted",
+    ),
     "SHELL": Case("a start without a shell", "SHELL=/no/such/shell flux start env true", "/no/such/shell"),
     "hosts": Case("hosts of --test-hosts are believed", _HOSTS, "resource.noverify"),
     "J": Case(
@@ -177,7 +202,7 @@ def test_fails_in_pedantic_mode(pedantic, tmp_path, monkeypatch, name):
 @pytest.mark.parametrize("name", [name for name, case in CASES.items() if case.fails_on_flux_core])
 def test_fails_on_flux_core(system_flux, tmp_path, name):
     command = [system_flux, "start", "sh", "-c", 'sh -ec "$0"; echo status=$?', CASES[name].script]
-    done = subprocess.run(command, cwd=tmp_path, input="", capture_output=True, text=True, errors="replace")
+    done = subprocess.run(command, cwd=tmp_path, input="", capture_output=True, errors="replace", timeout=100)
     assert int(done.stdout.rpartition("status=")[2]) != 0
 
 
@@ -194,10 +219,33 @@ def test_jobs_of_other_users_in_recovery(tmp_path, is_pedantic):
         assert (bool(listed), "`flux jobs -A`" in second.log) == (not is_pedantic, not is_pedantic)
 
 
+@pytest.mark.parametrize("is_pedantic", [False, True])
+@pytest.mark.parametrize("command", ["flux kvs put --sync b=1", "flux content flush"])
+def test_sync_after_a_full_disk(command, is_pedantic):
+    with pytest_flux.start(broker="embedded", pedantic=is_pedantic) as flux:
+        flux.faults.add(fill_disk(lasts=None))
+        for _ in range(2):
+            assert "No space left" in flux.run("flux kvs put --sync a=1").stderr
+        assert PREFIX not in flux.log
+        flux.faults.end()
+        assert (flux.run(command).returncode, "flux-core 0.88 hangs" in flux.log) == (is_pedantic, not is_pedantic)
+
+
+@pytest.mark.parametrize(("clock", "is_reported"), [(None, True), ("manual", False)])
+def test_mock_job_on_a_lost_node(clock, is_reported):
+    with pytest_flux.start(2, broker="embedded", clock=clock) as flux:
+        job = flux.submit_mock("1h", nodes=2)
+        job.wait("RUN")
+        flux.kill(rank=1)
+        assert job.wait() == "FAILED"
+        assert ("ended by the loss of a node" in flux.log) == is_reported
+
+
 def test_every_lenient_difference_is_detected_and_tested():
     lenient = {name for name, difference in DIFFERENCES.items() if difference.kind == LENIENT}
     assert lenient == LENIENCIES.keys()
-    assert lenient == {case.difference for case in CASES.values()} | {"recovery shows all jobs"}
+    tested_above = {"recovery shows all jobs", "there may be room again"}
+    assert lenient == {case.difference for case in CASES.values()} | tested_above
 
 
 def _flux_start(*arguments, **variables):

@@ -17,6 +17,7 @@ import pytest_flux
 from pytest_flux import Flux, FluxError, Kvs
 from pytest_flux.client.job_follow import EXEC, OUTPUT
 from pytest_flux.client.jobspec import from_command
+from pytest_flux.pedantic.reporter import ask
 from pytest_flux.protocol.job_state import FLAG_WAITABLE, INACTIVE
 from tests.parity.differences import DIFFERENCES, RACE
 
@@ -186,6 +187,21 @@ def request_after_uri(flux, directory, correct):
     fifo.write_text("")
     assert flux.jobs.result(job).success
     return is_up
+
+
+@race("losses are noticed at once")
+def health_after_kill(flux, directory, correct):
+    # A real broker cannot rejoin, so each run needs an instance of its own.
+    is_embedded = ask(flux.uri, "") is not None
+    settings = {"broker": "embedded", "pedantic": True} if is_embedded else {"broker": "system"}
+    with pytest_flux.start(2, **settings) as own:
+        own.kill(rank=1)
+        own.brokers[1].wait()
+        health = own.client.rpc("overlay.health", streaming=correct)
+        status = health.get()["status"]
+        while correct and status == "full":
+            status = health.get()["status"]
+    return status == "degraded"
 
 
 def _outcomes(instance, directory, name, *, correct, runs):

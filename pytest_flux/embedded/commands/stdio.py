@@ -73,6 +73,18 @@ class Stdin:
             self._ended = True
             self._on_data(b"")
 
+    def has_unread_data(self) -> bool:
+        """Whether a pipe or file has data that could be read now. Keys typed in a terminal do not count."""
+        if self._ended or os.isatty(self._fd):
+            return False
+        import fcntl
+        import termios
+
+        try:
+            return any(fcntl.ioctl(self._fd, termios.FIONREAD, bytes(4)))
+        except OSError:
+            return False
+
     def close(self) -> None:
         """Stop reading, and close the descriptor that :func:`_open_pipe` opened."""
         self.allow(0)
@@ -166,18 +178,36 @@ class _LastingOutput(_WaitingOutput):
             return len(data)
 
 
+class _LenientOutput(_WaitingOutput):
+    """Like _LastingOutput, for commands whose originals in flux-core fail instead."""
+
+    _discards = False
+
+    def write(self, data: Any, /) -> int:  # noqa: ANN401, any buffer
+        try:
+            return super().write(data)
+        except BrokenPipeError:
+            from pytest_flux import pedantic
+
+            self._discards = self._discards or pedantic.tolerate("the reader of the output has left")
+            if not self._discards:
+                raise
+            return len(data)
+
+
 def await_readers() -> None:
     """Let stdout and stderr wait for slow readers, even if another program has made their pipe non-blocking."""
     _replace_outputs(_WaitingOutput)
 
 
-def outlive_readers() -> None:
+def outlive_readers(*, is_lenient: bool = False) -> None:
     """Let stdout and stderr discard output after their readers have gone, instead of ending the program.
 
-    In Flux, commands that wait for jobs (run, submit, alloc, exec) continue after their reader has gone, as in ``flux
-    run ... | head -1``, and return the exit code of the job. Other commands end by SIGPIPE.
+    In Flux, commands that wait for jobs (run, alloc, exec) continue after their reader has gone, as in
+    ``flux run ... | head -1``, and return the exit code of the job. With ``is_lenient``, flux-core's command would
+    fail, so continuing is reported.
     """
-    _replace_outputs(_LastingOutput)
+    _replace_outputs(_LenientOutput if is_lenient else _LastingOutput)
 
 
 def _replace_outputs(kind: type[io.FileIO]) -> None:

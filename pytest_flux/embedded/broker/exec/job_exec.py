@@ -8,6 +8,7 @@ import signal
 from collections.abc import Callable, Mapping
 from math import inf
 
+from pytest_flux import pedantic
 from pytest_flux.embedded.broker.exec.ending import is_time_limit
 from pytest_flux.embedded.broker.exec.execution import Execution, method_of
 from pytest_flux.embedded.broker.exec.fake_nodes import ProcessLimit
@@ -171,8 +172,15 @@ class MockExecution:
 
     def kill(self, signum: int) -> None:
         """End the job as if the signal had killed its tasks: the job shell's exit code is then 128 + ``signum``."""
-        if self._is_running and signum in signal.valid_signals() and signum not in _HARMLESS:
+        is_deadly = signum in signal.valid_signals() and signum not in _HARMLESS
+        if self._is_running and is_deadly and self._is_ended_by("a signal"):
             self._complete((128 + signum) << 8)
+
+    def _is_ended_by(self, cause: str) -> bool:
+        """Whether the job ends as a real one would, although flux-core's mock jobs ignore ``cause``."""
+        # With a virtual clock or ``exec.mock``, which flux-core lacks, mock jobs only stand in for real ones.
+        is_stand_in = self._reactor.clock.is_virtual or not is_mock(self._work.jobspec)
+        return is_stand_in or pedantic.tolerate("mock jobs can be killed", cause=cause)
 
     def stats(self) -> dict[str, object]:
         """See Execution."""
@@ -190,7 +198,7 @@ class MockExecution:
         ranks = [
             each for entry in self._work.resources["execution"]["R_lite"] for each in decode_idset(entry["rank"])
         ]
-        if rank in ranks and not self._is_over:
+        if rank in ranks and not self._is_over and self._is_ended_by("the loss of a node"):
             # If the leading shell is lost, the job fails with exit code 1. If another shell is lost, the leading
             # shell ends the tasks with SIGTERM.
             self._status_of_loss = 1 << 8 if rank == ranks[0] else (128 + signal.SIGTERM) << 8

@@ -461,7 +461,7 @@ class Shell:
             self.is_over = True
             self._status = status
             for task in self.tasks:
-                task.destroy()
+                task.destroy(kill=self._process is None or not self._process.spares_tasks)
             if self._pmi is not None:
                 self._pmi.close()
             if self._staging is not None:

@@ -42,11 +42,12 @@ import struct
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence, Set
 
+from pytest_flux import pedantic
 from pytest_flux.reactor.program import STDIN, Program, close_all, spawn
 from pytest_flux.reactor.reactor import Reactor
 from pytest_flux.system.current_process import close_all_but
 from pytest_flux.system.optional_features import allowed_cpus, name_process, traits, use_cpus
-from pytest_flux.system.process_table import with_environment
+from pytest_flux.system.process_table import has_exited, with_environment
 from pytest_flux.system.sockets import receive_descriptors, send_descriptors, socket, socketpair
 
 TYPE_CHECKING = False
@@ -91,6 +92,8 @@ class ShellProcess:
         self._size = 0
         self._received = b""
         self.is_shared = False
+        self.spares_tasks = False
+        """Whether the process was killed, and its tasks must keep running as in flux-core (pedantic mode)."""
         self.cpus: frozenset[int] | None = None
         self._socket: socket | None
         self._socket, theirs = socketpair()
@@ -275,7 +278,9 @@ class ShellProcess:
         while self._read():
             # Read what the process sent before it ended.
             pass
-        if os.WIFSIGNALED(status) and self._job:
+        is_lost = self.ended is not _ignore and not all(map(has_exited, self._tasks))
+        self.spares_tasks = is_lost and not pedantic.tolerate("tasks end with their shell")
+        if os.WIFSIGNALED(status) and self._job and not self.spares_tasks:
             _kill_orphans(f"FLUX_JOB_TMPDIR={self._job}")
         self._close()
         self.pid = 0

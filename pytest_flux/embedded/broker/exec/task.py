@@ -236,10 +236,10 @@ class Task:
             else:
                 os.kill(self.pid, signum)
 
-    def destroy(self) -> None:
-        """Kill all remaining processes of the task, and close the streams. The shell is not notified."""
+    def destroy(self, *, kill: bool) -> None:
+        """Close the streams and, with ``kill``, kill the task's remaining processes. The shell is not notified."""
         self._is_over = True
-        if self.pid and (self.status is None or self.is_open):
+        if kill and self.pid and (self.status is None or self.is_open):
             self._kill(signal.SIGKILL)
         for reader in self._readers:
             reader.close()

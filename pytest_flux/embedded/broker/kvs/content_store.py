@@ -6,6 +6,7 @@ import errno
 import os
 from collections import OrderedDict
 
+from pytest_flux import pedantic
 from pytest_flux.embedded.broker.boot.recovery import is_recovery, place
 from pytest_flux.protocol.blobref import DIGEST_SIZES, hasher
 from pytest_flux.protocol.errors import FluxError
@@ -110,6 +111,7 @@ class ContentStore:
         self._held: dict[bytes, tuple[Source, int]] = {}
         self._superseded: OrderedDict[bytes, Source] = OrderedDict()
         self.failure: FluxError | None = None
+        self._has_been_full = False
         self._hash: Callable[[bytes], bytes] | None = None
         self._reactor = reactor
         self._complain = complain
@@ -324,6 +326,12 @@ class ContentStore:
             self._write_batch()
         self.failure = None
 
+    def check_recovery(self) -> None:
+        """Report that a client is syncing after the disk has recovered from being full. Raises FluxError."""
+        if self._has_been_full:
+            self.flush()
+            pedantic.check("there may be room again")
+
     def _flush_in_background(self) -> None:
         """Write some blobs now, and the rest in the next rounds of the reactor, so that requests are served."""
         self._timer = None
@@ -353,6 +361,7 @@ class ContentStore:
             if self.failure is None or self.failure.errnum != error.errnum:
                 self._complain(f"content store: {error.text or error.strerror}")
             self.failure = error if self._is_backed else None
+            self._has_been_full = self._has_been_full or error.errnum == errno.ENOSPC
             self._arm(_FLUSH_DELAY)
             raise
         self.failure = None

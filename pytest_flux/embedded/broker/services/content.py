@@ -78,6 +78,7 @@ class ContentService(Service):
     @method("flush")
     def flush(self, request: Request) -> Answer:
         """→ an empty response, sent once all blobs are in the backing store."""
+        self._store.check_recovery()
         self._store.flush()
         return None
 

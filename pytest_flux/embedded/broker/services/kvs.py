@@ -11,7 +11,7 @@ import itertools
 from pytest_flux.embedded.broker.core.flow import WIDE, Flow
 from pytest_flux.embedded.broker.core.service import ALL, LATER, Answer, Later, Request, Service, method
 from pytest_flux.embedded.broker.kvs.namespace import Waiter
-from pytest_flux.embedded.broker.kvs.transaction import Op, Transaction, decode_op, steps_of
+from pytest_flux.embedded.broker.kvs.transaction import SYNC, Op, Transaction, decode_op, steps_of
 from pytest_flux.embedded.broker.kvs.tree import TREEOBJ, Credentials, Lookup
 from pytest_flux.embedded.broker.kvs.watch import Watch, check_flags
 from pytest_flux.pedantic.ignored import check_overwrite
@@ -163,6 +163,8 @@ class KvsService(Service):
             for op in ops:
                 _check_guest(op)
         self._kvs.namespace(name, credentials_of(request))
+        if flags & SYNC:
+            self._kvs.content.check_recovery()
 
         def done(error: FluxError | None, ref: str, sequence: int) -> None:
             if error is not None:

@@ -8,6 +8,7 @@ import signal
 import sys
 import time
 
+from pytest_flux import pedantic
 from pytest_flux.client.handle import instance_time
 from pytest_flux.client.job_follow import INITIAL_SENTINEL, MAIN, JobFollower
 from pytest_flux.embedded.commands.command import Command, CommandError, Context, reason
@@ -267,6 +268,8 @@ class AttachSession:
         self._pty: PtyClient | None = None
         self._is_finished = self._has_left = False
         self._has_sent = False
+        # Whether the job has yet to accept the last piece of stdin.
+        self._is_sending = False
         self._verdict = ""
         self._output = AttachOutput(options)
         self._status = StatusLine(flux, jobid, options.name, self._reactor, self._dispatch)
@@ -289,6 +292,7 @@ class AttachSession:
         self._reactor.call_soon(self._dispatch)
         try:
             self._reactor.run()
+            self._check_late_input()
         finally:
             if self._pty is not None:
                 self._pty.stop()
@@ -408,6 +412,7 @@ class AttachSession:
 
     def _send_stdin(self, data: bytes) -> None:
         self._has_sent |= bool(data)
+        self._is_sending |= bool(data)
         self._send(self._options.stdin_ranks, data)
 
     def _send(self, ranks: str, data: bytes) -> None:
@@ -432,6 +437,7 @@ class AttachSession:
                 self._flux.rpc("job-list.list-id", request).then(self._refused)
                 self._reactor.call_soon(self._dispatch)
         else:
+            self._is_sending = False
             if self._stdin is not None:
                 self._stdin.allow(_MAX_INPUT)
 
@@ -442,6 +448,14 @@ class AttachSession:
         except FluxError:
             has_ended = False
         if not has_ended:
+            self._failure = CommandError("stdin not accepted by job")
+
+    def _check_late_input(self) -> None:
+        """flux-core fails if the job has ended while there was still input for it."""
+        if self._failure is not None or self._fatal or not self._is_finished:
+            return
+        is_late = self._is_sending or (self._stdin is not None and self._stdin.has_unread_data())
+        if is_late and not pedantic.tolerate("input for a job that has ended"):
             self._failure = CommandError("stdin not accepted by job")
 
     def _end_stdin(self) -> None:

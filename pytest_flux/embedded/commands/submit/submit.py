@@ -129,7 +129,7 @@ class SubmitSession:
 
     def _connect(self) -> Flux:
         if self._flux is None:
-            outlive_readers()
+            outlive_readers(is_lenient=True)
             self._flux = connect()
             self._watch = WatchSession(
                 self._flux,
