@@ -14,8 +14,7 @@ if TYPE_CHECKING:
     from pytest_flux.client.handle import Flux
     from pytest_flux.client.job_follow import JobFailed, JobOutput, JobResult
     from pytest_flux.client.kvs import Kvs
-    from pytest_flux.faults.days import bad_day
-    from pytest_flux.faults.strategies import bad_days
+    from pytest_flux.faults import bad_day, bad_days
     from pytest_flux.instance.async_instance import AsyncFluxInstance, AsyncJob
     from pytest_flux.instance.errors import InstanceError, ProgramFailed, ProgramTimeout
     from pytest_flux.instance.events import Events
@@ -91,8 +90,8 @@ _PLACES = {
     "ProgramTimeout": ("pytest_flux.instance.errors", "ProgramTimeout"),
     "Settings": ("pytest_flux.instance.settings", "Settings"),
     "SettingsError": ("pytest_flux.instance.settings", "SettingsError"),
-    "bad_day": ("pytest_flux.faults.days", "bad_day"),
-    "bad_days": ("pytest_flux.faults.strategies", "bad_days"),
+    "bad_day": ("pytest_flux.faults", "bad_day"),
+    "bad_days": ("pytest_flux.faults", "bad_days"),
     "flux_instance": ("pytest_flux.plugin.fixtures", "define"),
     "mark": ("pytest_flux.plugin.fixtures", "mark"),
     "open_dump": ("pytest_flux.postmortem.dump", "open_dump"),

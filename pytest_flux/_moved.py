@@ -14,8 +14,8 @@ if TYPE_CHECKING:
 MOVED = {
     "pytest_flux.client.replay": "pytest_flux.traces.on_instance",
     "pytest_flux.instance.clock": "pytest_flux.simtime.clock",
-    "pytest_flux.instance.fault": "pytest_flux.injection.kinds",
-    "pytest_flux.instance.faults": "pytest_flux.injection.injector",
+    "pytest_flux.instance.fault": "pytest_flux.fault_injection.kinds",
+    "pytest_flux.instance.faults": "pytest_flux.fault_injection.injector",
     "pytest_flux.protocol.lz4": "pytest_flux.storage.lz4",
     "pytest_flux.protocol.trace": "pytest_flux.traces.formats",
     "pytest_flux.reactor.processes": "pytest_flux.system.process_table",

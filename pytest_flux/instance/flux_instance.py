@@ -39,7 +39,7 @@ if TYPE_CHECKING:
     from pytest_flux.client.jobs import HasJobspec, JobId
     from pytest_flux.client.kvs import Kvs
     from pytest_flux.client.timeouts import Timeout
-    from pytest_flux.injection.injector import Faults
+    from pytest_flux.fault_injection.injector import Faults
     from pytest_flux.instance.programs.outcome import ProgramKeywords
     from pytest_flux.instance.programs.program import Call, Program
     from pytest_flux.instance.settings import SettingsKeywords
@@ -395,7 +395,7 @@ class FluxInstance(Hinting):
     def faults(self) -> Faults:
         """The fault injector, as in ``flux_instance.faults.add(drain(rank=2, at="3m"))``."""
         if self.lifecycle.faults is None:
-            from pytest_flux.injection.injector import Faults
+            from pytest_flux.fault_injection.injector import Faults
 
             self.lifecycle.faults = Faults(self)
         return self.lifecycle.faults

@@ -30,7 +30,7 @@ from pytest_flux.system.unpatched import os, select, time
 if TYPE_CHECKING:
     from pytest_flux.client import Flux
     from pytest_flux.client.timeouts import Timeout
-    from pytest_flux.injection.injector import Faults, History
+    from pytest_flux.fault_injection.injector import Faults, History
     from pytest_flux.instance.programs.program import Program
 
 _STOPPED_BY_US = 128 + 15

@@ -212,7 +212,7 @@ def _start_of(item: pytest.Item, held: Held) -> float:
 def _faults(held: Held) -> Iterator[tuple[str, str]]:
     """Yield a section with the faults that were caused on purpose in an instance, if there were any."""
     if held.instance.lifecycle.fault_history:
-        from pytest_flux.injection.injector import tell
+        from pytest_flux.fault_injection.injector import tell
 
         yield f"flux: faults ({held.name})", tell(held.instance.lifecycle.fault_history)
 

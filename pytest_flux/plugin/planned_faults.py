@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from pytest_flux.injection import notices
+from pytest_flux.fault_injection import notices
 from pytest_flux.plugin import summary
 from pytest_flux.plugin.bad_days import attempt
 from pytest_flux.plugin.tracebacks import is_plain

@@ -76,31 +76,18 @@ def import_ours() -> None:
     shadowing.import_unshadowed(_modules())
 
 
-_IN_PYTEST = (
-    *(
-        "protocol",
-        "system",
-        "reactor",
-        "client",
-        "report",
-        "simtime",
-        "launcher",
-        "traces",
-        "instance",
-        "faults",
-        "plugin",
-    ),
-)
+_IN_PYTEST = "protocol system reactor client report simtime launcher traces fault_injection instance plugin".split()
 
 
 def _modules() -> Iterator[str]:
     import pkgutil
 
+    yield "pytest_flux.faults"
     root = os.path.dirname(os.path.dirname(__file__))
     for folder in _IN_PYTEST:
         for module in pkgutil.walk_packages([f"{root}/{folder}"], f"pytest_flux.{folder}."):
             # Hypothesis is optional, and slow to import.
-            if module.name != "pytest_flux.faults.strategies":
+            if module.name != "pytest_flux.fault_injection.strategies":
                 yield module.name
 
 

@@ -19,8 +19,8 @@ import pytest
 from pytest_flux.plugin.tracebacks import is_plain
 
 if TYPE_CHECKING:
+    from pytest_flux.fault_injection.base import Fault
     from pytest_flux.faults import BadDay
-    from pytest_flux.injection.base import Fault
     from pytest_flux.instance.flux_instance import FluxInstance
     from pytest_flux.instance.settings import Settings
 
@@ -51,7 +51,7 @@ def marked(item: pytest.Item) -> Marked | None:
     marker = item.get_closest_marker("flux_faults")
     if marker is None:
         return None
-    from pytest_flux.injection.base import Fault
+    from pytest_flux.fault_injection.base import Fault
 
     text = ""
     kinds = marker.kwargs.get("kinds", ())
@@ -102,7 +102,7 @@ class Attempt:
         """Change the settings of the first instance, so that faults can happen in it."""
         if self._changed is not None or settings.broker not in EMBEDDED:
             return settings
-        from pytest_flux.faults.days import settings_for_faults
+        from pytest_flux.fault_injection.days import settings_for_faults
 
         self._wanted = settings
         self._changed = replace(settings, **settings_for_faults(settings.attrs))

@@ -34,8 +34,8 @@ from pytest_flux.simtime.patches import find_time_machine, leave
 from pytest_flux.system.unpatched import time
 
 if TYPE_CHECKING:
+    from pytest_flux.fault_injection.base import Fault
     from pytest_flux.faults import BadDay
-    from pytest_flux.injection.base import Fault
 
 _ALONE = ("uri", "attach", "shared", "keep_alive")
 """Options with which a test would not have an instance of its own."""
@@ -58,7 +58,7 @@ def register(config: pytest.Config) -> None:
             option = f"--flux-{name.replace('_', '-')}"
             raise pytest.UsageError(f"--flux-bad-days, {option}: each test needs its own instances for its bad days")
     try:
-        import_module("pytest_flux.faults.strategies")
+        import_module("pytest_flux.fault_injection.strategies")
         find_time_machine()
     except ImportError as error:
         raise pytest.UsageError(f"--flux-bad-days: {error}") from None
@@ -70,7 +70,7 @@ def _kinds(names: str) -> list[type[Fault]]:
     """The kinds of faults with these names. Raises UsageError."""
     from pytest_flux import faults
     from pytest_flux.client.hints import nearest
-    from pytest_flux.injection.base import Fault
+    from pytest_flux.fault_injection.base import Fault
 
     values = {name: getattr(faults, name) for name in faults.__all__}
     known = {name: value for name, value in values.items() if isinstance(value, type) and issubclass(value, Fault)}
@@ -212,7 +212,7 @@ class _Search:
         import hypothesis
         from hypothesis.errors import NoSuchExample
 
-        from pytest_flux.faults.strategies import bad_days
+        from pytest_flux.faults import bad_days
 
         settings = first.settings()
         if settings.get("personality") in _WITHOUT_JOBS:

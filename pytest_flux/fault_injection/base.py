@@ -16,7 +16,7 @@ from pytest_flux.system.unpatched import time
 
 if TYPE_CHECKING:
     from pytest_flux.client.jobs import HasId
-    from pytest_flux.injection.journal import KnownJob
+    from pytest_flux.fault_injection.journal import KnownJob
 
     JobSelector = int | str | HasId
 

@@ -13,11 +13,11 @@ from contextlib import contextmanager, suppress
 from types import CodeType
 
 from pytest_flux.client.control_connection import connect
-from pytest_flux.injection.base import Fault, Instance, has_clock, time_of
-from pytest_flux.injection.journal import Journal
-from pytest_flux.injection.notices import notify
-from pytest_flux.injection.plan import Broken, Condition, History, Plan
-from pytest_flux.injection.watcher import Watcher
+from pytest_flux.fault_injection.base import Fault, Instance, has_clock, time_of
+from pytest_flux.fault_injection.journal import Journal
+from pytest_flux.fault_injection.notices import notify
+from pytest_flux.fault_injection.plan import Broken, Condition, History, Plan
+from pytest_flux.fault_injection.watcher import Watcher
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.simtime.patches import interrupt
 from pytest_flux.system import waiting

@@ -6,31 +6,18 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any
 
-from pytest_flux.injection.base import Fault, as_text
-from pytest_flux.injection.injector import tell
+from pytest_flux.fault_injection.base import Fault, as_text
+from pytest_flux.fault_injection.injector import tell
 from pytest_flux.simtime.clock import Delay
 
 if TYPE_CHECKING:
-    from typing_extensions import Unpack
-
     from pytest_flux.instance.flux_instance import FluxInstance
-    from pytest_flux.instance.settings import SettingsKeywords
 
     Condition = Callable[[FluxInstance], object]
 
 
 SIZE = 4
 """The number of nodes, if none is given."""
-
-
-def bad_day(*faults: Fault, mock: Delay | None = None, **settings: Unpack[SettingsKeywords]) -> BadDay:
-    """Create a BadDay from faults: ``bad_day(drain(rank=2, at="3m"), kill(job=5, at="7m"))``.
-
-    With ``mock="10m"``, no job runs its command: each takes ten minutes and succeeds. The other keywords are those
-    of Settings; ``size`` defaults to 4.
-    """
-    return BadDay(faults, mock, settings)
-
 
 _NEVER = 1e6
 """Seconds of real time that an instance lives on after it has lost a broker."""
@@ -43,10 +30,8 @@ def settings_for_faults(attrs: Mapping[str, object]) -> dict[str, Any]:
     return {"broker": "embedded", "clock": "manual", "exit_timeout": _NEVER, "attrs": attrs}
 
 
-class BadDay:
-    """Faults, and the settings of the instance in which they happen. Its repr can be pasted into a test."""
-
-    __module__ = "pytest_flux.faults"
+class Day:
+    """Faults, and the settings of their instance. ``pytest_flux.faults.BadDay`` adds the method that starts it."""
 
     def __init__(
         self, faults: Sequence[Fault], mock: Delay | None, settings: Mapping[str, Any], *, is_generated: bool = False
@@ -66,35 +51,21 @@ class BadDay:
         return f"bad_day({', '.join(words)})"
 
     def __eq__(self, other: object) -> bool:
-        return isinstance(other, BadDay) and repr(self) == repr(other)
+        return isinstance(other, Day) and repr(self) == repr(other)
 
     def __hash__(self) -> int:
         return hash(repr(self))
 
-    @contextmanager
-    def instance(
-        self, *, always: Condition | tuple[Condition, ...] = (), stretch: bool = False
-    ) -> Iterator[FluxInstance]:
-        """Start the instance in which the faults happen. Code in the ``with`` block uses the time of the instance.
-
-        ``always`` is a condition for :meth:`Faults.always`, or a tuple of conditions. An exception that leaves the
-        block gets a note with the code of this day and the faults that have happened. ``stretch`` is passed to
-        ``clock.follow()``.
-        """
-        from pytest_flux.instance.standalone import start
-        from pytest_flux.simtime.patches import find_time_machine
-
-        find_time_machine()
+    def instance_settings(self) -> dict[str, Any]:
+        """Return the keywords with which the instance of this day is started."""
         settings = {"size": SIZE, **self.settings, **settings_for_faults(self.settings.get("attrs", {}))}
         if self.mock is not None:
             settings["conf"] = _with_mock(settings.get("conf"), self.mock)
-        conditions = always if isinstance(always, tuple) else (always,)
-        with start(**settings) as flux, flux.environ(), self.happen(flux, *conditions, stretch=stretch):
-            yield flux
+        return settings
 
     @contextmanager
     def happen(self, flux: FluxInstance, *always: Condition, stretch: bool = False) -> Iterator[None]:
-        """Cause the faults in ``flux``, which is already running. For the other arguments see :meth:`instance`."""
+        """Cause the faults in ``flux``, which is already running. Other arguments: see ``BadDay.instance``."""
         faults = flux.faults
         try:
             with flux.clock.follow(stretch=stretch):

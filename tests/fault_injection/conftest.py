@@ -7,5 +7,5 @@ import pytest
 def notices(monkeypatch):
     """What the user is told about faults that never happened."""
     found = []
-    monkeypatch.setattr("pytest_flux.injection.notices.listeners", [found.append])
+    monkeypatch.setattr("pytest_flux.fault_injection.notices.listeners", [found.append])
     return found

@@ -13,10 +13,9 @@ from collections.abc import Mapping, Sequence
 from dataclasses import fields
 from typing import Any
 
-from pytest_flux.faults.days import SIZE
-from pytest_flux.injection.base import Fault
-from pytest_flux.injection.kinds import hold, lose
-from pytest_flux.instance.settings import Settings
+from pytest_flux.fault_injection.base import Fault
+from pytest_flux.fault_injection.days import SIZE
+from pytest_flux.fault_injection.kinds import hold, lose
 from pytest_flux.system.unpatched import os
 
 Keywords = dict[str, Any]
@@ -93,7 +92,7 @@ def _ranks(settings: Mapping[str, Any]) -> tuple[Sequence[int], Sequence[int]]:
     if settings.get("cluster") is not None:
         from pytest_flux.launcher.cluster import cluster_config
 
-        cluster: Any = Settings(cluster=settings["cluster"]).cluster
+        cluster = settings["cluster"]
         config = cluster_config([os.fspath(path) for path in (cluster if isinstance(cluster, tuple) else (cluster,))])
     if "fake-resources" in config:
         from pytest_flux.embedded.broker.resource.config import decode_config

@@ -13,6 +13,7 @@ from typing import Any
 import pytest
 
 import pytest_flux
+from pytest_flux.fault_injection.base import OfJob
 from pytest_flux.faults import (
     disconnect,
     drain,
@@ -27,7 +28,6 @@ from pytest_flux.faults import (
     stop_queue,
     time_out,
 )
-from pytest_flux.injection.base import OfJob
 from pytest_flux.instance.flux_instance import FluxInstance
 from tests.parity.instances import eventually
 

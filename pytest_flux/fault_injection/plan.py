@@ -11,11 +11,11 @@ from datetime import datetime, timezone
 from functools import partial
 from typing import TYPE_CHECKING
 
-from pytest_flux.injection.base import Fault, Instance, Lasting, OfJob, TooLate, time_of
+from pytest_flux.fault_injection.base import Fault, Instance, Lasting, OfJob, TooLate, time_of
 from pytest_flux.simtime.clock import seconds_of
 
 if TYPE_CHECKING:
-    from pytest_flux.injection.journal import Journal, KnownJob
+    from pytest_flux.fault_injection.journal import Journal, KnownJob
 
 Condition = Callable[[Instance], object]
 

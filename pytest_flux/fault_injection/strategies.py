@@ -8,14 +8,14 @@ near copies of the previous day, and would need about twice as many runs to shri
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Callable, Collection, Mapping
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import Any, TypeVar
 
-from pytest_flux.faults.catalog import Catalog, sample
-from pytest_flux.faults.days import SIZE, BadDay
-from pytest_flux.injection.base import Fault
-from pytest_flux.injection.kinds import drain, hold, kill, lose, preempt, refuse, slow, stop_queue, time_out
+from pytest_flux.fault_injection.base import Fault
+from pytest_flux.fault_injection.catalog import Catalog, sample
+from pytest_flux.fault_injection.days import SIZE
+from pytest_flux.fault_injection.kinds import kill, preempt, time_out
 from pytest_flux.simtime.clock import Delay, seconds_of
 
 try:
@@ -23,13 +23,7 @@ try:
 except ImportError:
     raise ImportError("bad_days() needs Hypothesis: pip install 'pytest-flux[faults]'") from None
 
-if TYPE_CHECKING:
-    from typing_extensions import Unpack
-
-    from pytest_flux.instance.settings import SettingsKeywords
-
-_KINDS: tuple[type[Fault], ...] = (kill, preempt, time_out, drain, hold, lose, stop_queue, refuse, slow)
-"""The default kinds of faults. If several kinds make a test fail, Hypothesis shows the first of them."""
+_Day = TypeVar("_Day")
 
 _ENDING_JOBS = (kill, preempt, time_out)
 
@@ -43,22 +37,15 @@ _ALPHABET, _MOST_VARIANTS = 0xF0000, 0xFFFE
 """Private-use characters, which do not occur among the strings that Hypothesis collects from source code."""
 
 
-def bad_days(
-    *,
-    within: Delay = "12h",
-    jobs: int = 20,
-    most: int = 8,
-    faults: Collection[type[Fault]] = _KINDS,
-    mock: Delay | None = None,
-    **settings: Unpack[SettingsKeywords],
-) -> st.SearchStrategy[BadDay]:
-    """A Hypothesis strategy that generates BadDay objects with one to ``most`` faults.
-
-    A fault begins at the start, when one of the first ``jobs`` jobs starts, or at a time up to ``within``. Lasting
-    faults, such as ``drain``, end after at most three hours. ``faults`` selects the kinds: ``faults=[drain, kill]``.
-    By default there is no ``disconnect`` or ``expire``, which few tools survive, and no ``fill_disk``, which few
-    tools notice. The other keywords are those of ``bad_day``.
-    """
+def random_days(
+    make_day: Callable[[list[Fault]], _Day],
+    within: Delay,
+    jobs: int,
+    most: int,
+    faults: Collection[type[Fault]],
+    settings: Mapping[str, Any],
+) -> st.SearchStrategy[_Day]:
+    """Return a strategy that passes random faults to ``make_day``. The other arguments are those of ``bad_days``."""
     for name, value in (("jobs", jobs), ("most", most)):
         if type(value) is not int or value < 1:
             raise ValueError(f"bad_days(): invalid {name}={value!r}: expected an integer >= 1")
@@ -79,10 +66,10 @@ def bad_days(
     alphabet = st.characters(min_codepoint=_ALPHABET, max_codepoint=_ALPHABET + min(len(table), _MOST_VARIANTS) - 1)
 
     @st.composite
-    def days(draw: st.DrawFn) -> BadDay:
+    def days(draw: st.DrawFn) -> _Day:
         first = draw(st.sampled_from([None, *first_faults]))
         others = draw(st.text(alphabet, min_size=0 if first else 1, max_size=most - bool(first)))
         makers = [*filter(None, [first]), *(table[ord(character) - _ALPHABET] for character in others)]
-        return BadDay([make() for make in makers], mock, settings, is_generated=True)
+        return make_day([make() for make in makers])
 
     return days()

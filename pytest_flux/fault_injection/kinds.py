@@ -10,7 +10,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from pytest_flux.injection.base import STARTED, Fault, Instance, Lasting, OfJob, TooLate, time_of
+from pytest_flux.fault_injection.base import STARTED, Fault, Instance, Lasting, OfJob, TooLate, time_of
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.eventlog import decode_eventlog
 from pytest_flux.protocol.job_state import NEW, RUN, URGENCY_HOLD
@@ -19,7 +19,7 @@ from pytest_flux.simtime.patches import expect_late_answers, outlive
 from pytest_flux.system.unpatched import signal
 
 if TYPE_CHECKING:
-    from pytest_flux.injection.journal import KnownJob
+    from pytest_flux.fault_injection.journal import KnownJob
 
 _REASON = "a bad day"
 """The reason that Flux shows for drained nodes and stopped queues."""

@@ -1,0 +1,122 @@
+"""Fault injection: lost nodes, killed jobs, stopped queues and more.
+
+The repr of a :class:`BadDay` is Python code, and ``from pytest_flux.faults import *`` imports the names that it uses.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator
+from contextlib import contextmanager
+from typing import TYPE_CHECKING, Any
+
+from pytest_flux.fault_injection.base import Fault
+from pytest_flux.fault_injection.days import Day
+from pytest_flux.fault_injection.injector import Broken, Faults
+from pytest_flux.fault_injection.kinds import (
+    disconnect,
+    drain,
+    expire,
+    fill_disk,
+    hold,
+    kill,
+    lose,
+    preempt,
+    refuse,
+    slow,
+    stop_queue,
+    time_out,
+)
+from pytest_flux.instance.settings import Settings
+from pytest_flux.instance.standalone import start
+from pytest_flux.simtime.clock import Delay
+from pytest_flux.simtime.follower import NothingDue
+from pytest_flux.simtime.patches import find_time_machine
+
+if TYPE_CHECKING:
+    from hypothesis.strategies import SearchStrategy
+    from typing_extensions import Unpack
+
+    from pytest_flux.fault_injection.days import Condition
+    from pytest_flux.instance.flux_instance import FluxInstance
+    from pytest_flux.instance.settings import SettingsKeywords
+
+__all__ = [
+    "BadDay",
+    "Broken",
+    "Faults",
+    "NothingDue",
+    "bad_day",
+    "disconnect",
+    "drain",
+    "expire",
+    "fill_disk",
+    "hold",
+    "kill",
+    "lose",
+    "preempt",
+    "refuse",
+    "slow",
+    "stop_queue",
+    "time_out",
+]
+
+_KINDS: tuple[type[Fault], ...] = (kill, preempt, time_out, drain, hold, lose, stop_queue, refuse, slow)
+"""The default kinds of faults. If several kinds make a test fail, Hypothesis shows the first of them."""
+
+
+class BadDay(Day):
+    """Faults, and the settings of the instance in which they happen. Its repr can be pasted into a test."""
+
+    @contextmanager
+    def instance(
+        self, *, always: Condition | tuple[Condition, ...] = (), stretch: bool = False
+    ) -> Iterator[FluxInstance]:
+        """Start the instance in which the faults happen. Code in the ``with`` block uses the time of the instance.
+
+        ``always`` is a condition for :meth:`Faults.always`, or a tuple of conditions. An exception that leaves the
+        block gets a note with the code of this day and the faults that have happened. ``stretch`` is passed to
+        ``clock.follow()``.
+        """
+        find_time_machine()
+        conditions = always if isinstance(always, tuple) else (always,)
+        with (
+            start(**self.instance_settings()) as flux,
+            flux.environ(),
+            self.happen(flux, *conditions, stretch=stretch),
+        ):
+            yield flux
+
+
+def bad_day(*faults: Fault, mock: Delay | None = None, **settings: Unpack[SettingsKeywords]) -> BadDay:
+    """Create a BadDay from faults: ``bad_day(drain(rank=2, at="3m"), kill(job=5, at="7m"))``.
+
+    With ``mock="10m"``, no job runs its command: each takes ten minutes and succeeds. The other keywords are those
+    of Settings; ``size`` defaults to 4.
+    """
+    return BadDay(faults, mock, settings)
+
+
+def bad_days(
+    *,
+    within: Delay = "12h",
+    jobs: int = 20,
+    most: int = 8,
+    faults: Collection[type[Fault]] = _KINDS,
+    mock: Delay | None = None,
+    **settings: Unpack[SettingsKeywords],
+) -> SearchStrategy[BadDay]:
+    """A Hypothesis strategy that generates BadDay objects with one to ``most`` faults.
+
+    A fault begins at the start, when one of the first ``jobs`` jobs starts, or at a time up to ``within``. Lasting
+    faults, such as ``drain``, end after at most three hours. ``faults`` selects the kinds: ``faults=[drain, kill]``.
+    By default there is no ``disconnect`` or ``expire``, which few tools survive, and no ``fill_disk``, which few
+    tools notice. The other keywords are those of ``bad_day``.
+    """
+    from pytest_flux.fault_injection.strategies import random_days
+
+    resolved: dict[str, Any] = dict(settings)
+    if resolved.get("cluster") is not None:
+        resolved["cluster"] = Settings(cluster=resolved["cluster"]).cluster
+    return random_days(
+        lambda day: BadDay(day, mock, settings, is_generated=True), within, jobs, most, faults, resolved
+    )
