@@ -409,7 +409,7 @@ class JobFollower:
     It reads the main log up to the ``wait_event``, and the execution log from the job's submission on. It begins to
     read the output log when the shells start or, if they never start, when the job ends. Logs without a callback are
     not read. ``done`` is set when all logs have been read. If an error ended a log early, ``failed_log`` is that log
-    and ``error`` the error. ``has_no_output`` is set if there is no output log, as for a job that never ran.
+    and ``error`` the error.
     ``has_output_begun`` is set when the follower begins to read the output log.
     """
 
@@ -419,7 +419,6 @@ class JobFollower:
         self.done = False
         self.error: FluxError | None = None
         self.failed_log = ""
-        self.has_no_output = False
         self.on_event: EventCallback = ignore
         self.on_exec: EventCallback | None = ignore
         self.on_output: EventCallback | None = ignore
@@ -496,7 +495,6 @@ class JobFollower:
             for rpc in self._watches.values():
                 rpc.abandon()
             self._watches.clear()
-        self.has_no_output |= missing_output
         self._check_done()
 
     def _check_done(self) -> None:

@@ -43,6 +43,11 @@ def parse_duration(text: str) -> float:
     Raises ProtocolError for NaN, a negative number, an unknown unit (units are case sensitive), and a unit on an
     infinite number.
     """
+    digits = text.rstrip("msdh")
+    unit = text[len(digits) :]
+    if unit in _SECONDS and len(digits) < 20 and digits.isascii() and digits.replace(".", "", 1).isdigit():
+        # Compiling the pattern would take a hundredth of an instance's start.
+        return float(digits) * _SECONDS[unit]
     import re
 
     match = re.fullmatch(_DURATION, text)

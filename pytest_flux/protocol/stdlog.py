@@ -45,9 +45,8 @@ _NIL = "-"
 # Compile this pattern only at first use: that takes 1 ms, and few processes read log lines.
 _HEADER = r"<([0-9]{1,5})>[0-9]{1,3} ([^ ]+) ([^ ]+) ([^ ]+) ([^ ]+) [^ ]+ "
 _TIMESTAMP = r"(?a)(\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d)(?:\.(\d{1,6})\d*)?Z"
-_NEWLINES = r"[\r\n]+"
 # Replace these characters in header fields: blanks and control characters would shift the fields after them.
-_UNFIT = r"[\x00-\x20\x7f]"
+_UNFIT = dict.fromkeys([*range(0x21), 0x7F], "_")
 
 
 class LogEntry(NamedTuple):
@@ -79,7 +78,8 @@ def split_text(text: str) -> list[str]:
     Blank lines and the final newline are dropped. An empty text is still one entry. As in flux-core, a text
     that begins with a blank line gives an empty first entry.
     """
-    return re.split(_NEWLINES, text.rstrip("\r\n"))
+    first, *others = text.replace("\r", "\n").split("\n")
+    return [first, *filter(None, others)]
 
 
 def encode_entry(entry: LogEntry) -> bytes:
@@ -119,7 +119,7 @@ def format_stderr(entry: LogEntry, *, local: bool) -> str:
 
 
 def _field(value: str, limit: int) -> str:
-    return re.sub(_UNFIT, "_", value)[:limit] or _NIL
+    return value[:limit].translate(_UNFIT) or _NIL
 
 
 def _after_structured_data(text: str, start: int) -> int:

@@ -196,8 +196,15 @@ def read_status(pid: int | str) -> list[bytes]:
 
 def read_file(pid: int | str, name: str) -> bytes:
     """The content of /proc/PID/NAME; empty if it cannot be read."""
+    # Virtual time reads thousands of these files per second, and a file object would double the cost.
     try:
-        with open(f"/proc/{pid}/{name}", "rb") as file:
-            return file.read()
+        descriptor = os.open(f"/proc/{pid}/{name}", os.O_RDONLY | os.O_CLOEXEC)
+        try:
+            data = b""
+            while more := os.read(descriptor, 4096):
+                data += more
+            return data
+        finally:
+            os.close(descriptor)
     except OSError:
         return b""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import sys
 import threading
 import time
 from datetime import datetime, timezone
@@ -186,6 +187,7 @@ def test_a_right_campaign_survives() -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.skipif(sys.version_info < (3, 11), reason="exceptions have no notes")
 def test_a_planted_mistake_is_found() -> None:
     days = []
 

@@ -88,7 +88,12 @@ CASES = {
     "stdin of a task": Case("standard streams are pipes", "echo | flux run cat /dev/stdin", "/dev/stdin"),
     "stdout of exec": Case("standard streams are pipes", "flux exec sh -c 'echo >/dev/stdout'", "/dev/stdout"),
     "NUL": Case("output of exec is whole", r"flux exec printf 'a\0b\n' | tr -d '\0' | grep -q ab", "NUL"),
-    "follow": Case("logs are followed to their end", "flux job eventlog -F -p exec $(flux submit true)", "-p exec"),
+    "follow": Case(
+        "logs are followed to their end",
+        # flux-core hangs if the log has ended before the command begins to follow it.
+        "flux job eventlog -F -p exec $(flux submit --wait-event=start sleep 1)",
+        "-p exec",
+    ),
     "fsck": Case("fsck beside the KVS", "flux kvs put --sync a=1; flux fsck --repair", "fsck --repair"),
     "crontab file": Case(
         "crontabs are read from files",

@@ -32,7 +32,6 @@ from pytest_flux.embedded.broker.modules.table import Modules
 from pytest_flux.pedantic.reporter import Reporter
 from pytest_flux.pedantic.setup import attach
 from pytest_flux.protocol import schedulers
-from pytest_flux.protocol.duration import parse_duration
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.hostlist import decode_hostlist, encode_hostlist
 from pytest_flux.protocol.idset import decode_idset
@@ -90,7 +89,6 @@ _WARM_UP_SIZE = 4
 def prepare(size: int, rundir: str) -> None:
     """Do initial work once, in the process from which brokers are forked, not in each broker."""
     # Call these parsers once, so that they compile their patterns. Forked brokers then share the compiled patterns.
-    parse_duration("0")
     decode_idset("0")
     decode_hostlist(encode_hostlist(("a0", "a1")))
     decode_taskmap(Taskmap.single(1).encode_pmi())

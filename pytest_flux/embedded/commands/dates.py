@@ -44,11 +44,10 @@ def parse_iso_or_date(text: str, now: float) -> float:
 
 
 def _parse_iso(text: str) -> float | None:
-    from datetime import datetime
+    from pytest_flux.protocol.iso_date import parse_iso_date
 
     try:
-        # fromisoformat() accepts "Z" only from Python 3.11 on.
-        return datetime.fromisoformat(text.replace("Z", "+00:00")).timestamp()
+        return parse_iso_date(text).timestamp()
     except ValueError:
         return None
 

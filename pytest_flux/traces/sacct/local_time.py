@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import math
-import re
-from datetime import datetime, tzinfo
+from datetime import timezone as fixed_zone
+from datetime import tzinfo
+
+from pytest_flux.protocol.iso_date import parse_iso_date
 
 _DISORDER = 60.0
 """sacct lists jobs by id, which is submission order give or take this many seconds."""
@@ -16,7 +18,7 @@ def find_timezone(timezone: str | tzinfo | None) -> tzinfo | None:
         return timezone
     if timezone == "UTC":
         # Minimal systems have no time zone database.
-        return datetime.fromisoformat("2000-01-01T00:00+00:00").tzinfo
+        return fixed_zone.utc
     from zoneinfo import ZoneInfo
 
     try:
@@ -57,11 +59,7 @@ class LocalTime:
         if text.isdecimal():
             # SLURM_TIME_FORMAT=%s
             return float(text), float(text)
-        if text[-1:] == "Z" or len(text) > len("2024-01-31T10:00:00"):
-            # Python 3.10 accepts an offset only as +HH:MM.
-            text = re.sub(r"(?<=:\d\d)([+-]\d\d)(\d\d)?$", lambda found: f"{found[1]}:{found[2] or '00'}", text)
-            text = re.sub("Z$", "+00:00", text)
-        date = datetime.fromisoformat(text)
+        date = parse_iso_date(text)
         if date.tzinfo is None:
             date = date.replace(tzinfo=self._timezone)
         return date.timestamp(), date.replace(fold=1).timestamp()

@@ -16,7 +16,7 @@ from pytest_flux.embedded.broker.boot.pmi_client import BootError
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.hostlist import encode_hostlist
 from pytest_flux.protocol.idset import encode_idset
-from pytest_flux.protocol.json_value import compact_ascii
+from pytest_flux.protocol.json_value import compact_ascii, loads
 from pytest_flux.protocol.record import NamedTuple
 
 TYPE_CHECKING = False
@@ -67,10 +67,8 @@ class Bizcard(NamedTuple):
         Raises ProtocolError if the text is not a JSON object, lacks ``host`` or ``uri``, or has a value of the wrong
         type.
         """
-        import json
-
         try:
-            card = json.loads(text)
+            card = loads(text)
         except (ValueError, RecursionError) as error:
             raise ProtocolError("business card is not JSON", str(error)) from None
         if not isinstance(card, dict):

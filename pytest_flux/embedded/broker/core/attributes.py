@@ -245,6 +245,9 @@ class Attributes:
 
 def parse_integer(value: str | None) -> int | None:
     """Convert ``value`` as C's strtoll does; None if it is not an integer, or does not fit into 64 bits."""
+    if value and len(value) < 19 and value.isascii() and value.isdigit():
+        # Every broker gets here while it starts, and need not compile the pattern for plain digits.
+        return int(value)
     match = None if value is None else re.fullmatch(_INTEGER, value)
     if match is None:
         return None

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import errno
-import json
 from collections.abc import Callable
 
 from pytest_flux.embedded.broker.core.service import ALL, LATER, Answer, Later, Request, Service, method
@@ -90,6 +89,11 @@ class ConfigService(Service):
 
     def _is_known(self, config: dict[str, Any]) -> bool:
         """Whether a configuration equals the current one. Compare the JSON, because 1 equals True in Python."""
+        if not config or not self._config:
+            # Most instances have no configuration, and start faster without importing json.
+            return config == self._config
+        import json
+
         return json.dumps(config, sort_keys=True) == json.dumps(self._config, sort_keys=True)
 
     def _take(self, config: dict[str, Any], done: Callable[[FluxError | None], None]) -> None:
