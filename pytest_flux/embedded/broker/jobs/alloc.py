@@ -35,6 +35,12 @@ else:
 
 _encode = json.JSONEncoder(ensure_ascii=False).encode
 
+_FEW_RUNNING = 64
+"""With up to this many running jobs, the start times of waiting jobs are estimated after every pass."""
+
+_FORECAST_PAUSE = 0.001
+"""With more, the estimates follow after this many real seconds for each running job."""
+
 
 class AnyScheduler(Protocol):
     """The interface to a scheduler: the built-in one, or a module of the user."""
@@ -99,7 +105,7 @@ class Alloc:
         self._current: AnyScheduler = self.module
         self._window = Window(self.scheduler, self._annotate)
         self.housekeeping: Housekeeping | None = None
-        self._is_planned = False
+        self._is_planned = self._is_forecast_planned = False
         self._is_deferred = False
 
     @property
@@ -228,8 +234,17 @@ class Alloc:
             self._current.schedule()
             if self.scheduler.flags & EXPLAIN:
                 self._window.explain()
-            elif self._current is self.scheduler and self.scheduler.policy == "fcfs":
-                self._window.forecast()
+            elif self.scheduler.running <= _FEW_RUNNING:
+                self._forecast()
+            elif not self._is_forecast_planned:
+                # A forecast looks at every running job. Like flux-core, make one for many passes.
+                self._is_forecast_planned = True
+                self._reactor.call_later(self.scheduler.running * _FORECAST_PAUSE, self._forecast)
+
+    def _forecast(self) -> None:
+        self._is_forecast_planned = False
+        if self._current is self.scheduler and self.scheduler.policy == "fcfs":
+            self._window.forecast()
 
     def defer(self, *, deferred: bool) -> None:
         """Suspend the built-in scheduler, or resume it."""

@@ -193,6 +193,11 @@ class Scheduler:
         return self.pool is not None
 
     @property
+    def running(self) -> int:
+        """The number of jobs that hold resources."""
+        return len(self._running)
+
+    @property
     def pending(self) -> int:
         """The number of jobs in the window (window.py)."""
         if not self.is_online:

@@ -122,3 +122,11 @@ def test_sched_simple_estimates_start_times(engine):
         first, second = (flux.submit_mock("1h", nodes=2, exclusive=True, time_limit="10m") for _ in range(2))
         assert annotations(first, "t_estimate")["t_estimate"] == pytest.approx(end, abs=0.01)
         assert annotations(second, "t_estimate")["t_estimate"] == pytest.approx(end + 600, abs=0.01)
+
+
+def test_estimates_beside_many_running_jobs():
+    conf = {"fake-resources": {"nnodes": 1, "cores-per-node": 100}}
+    with pytest_flux.start(broker="embedded", clock="manual", conf=conf) as flux:
+        flux.run("flux submit --quiet --cc=1-100 -t1h --mock=1h true", check=True)
+        waiting = flux.submit_mock("1h", time_limit="1h")
+        assert annotations(waiting, "t_estimate")["t_estimate"] == flux.clock.now().timestamp() + 3600
