@@ -50,6 +50,16 @@ def wait_all(instance: FluxInstance, timeout: float) -> None:
                 is_late = isinstance(error, TimeoutError)
                 why = f"within {timeout:g} s" if is_late else f"({str(error).rpartition(': ')[2]})"
                 raise JobTimeout(_describe(left, why)) from None
+    _wait_for_event_logs(instance)
+
+
+def _wait_for_event_logs(instance: FluxInstance) -> None:
+    """Wait until ``Job`` can read the results. Flux commits events in order, so the latest job is enough."""
+    jobs = instance.client.jobs
+    # The job may have been purged, or belong to another user.
+    with waiting.real_time, suppress(FluxError):
+        for latest in jobs.list(["state"], constraint={"states": ["inactive"]}, max_entries=1):
+            jobs.result(latest["id"], instance.settings.timeout)
 
 
 def _run_clock(clock: InstanceClock, job: Job, deadline: float) -> None:

@@ -38,3 +38,13 @@ def test_a_manual_clock_moves_as_far_as_necessary():
         flux.submit_mock("1h", urgency="hold")
         with pytest.raises(pytest_flux.JobTimeout, match=r"(?s)1 job has not finished.*urgency is 0"):
             flux.wait_all()
+
+
+@pytest.mark.system_flux
+def test_results_are_known_although_event_logs_lag(system_flux):
+    with pytest_flux.start(broker=system_flux) as flux:
+        job = flux.submit(["true"], urgency=0)
+        job.wait("SCHED")
+        flux.rpc("job-manager.set-batch-timeout", {"timeout": 1.0})
+        flux.client.jobs.cancel(job)
+        assert [job.status for job in flux.wait_all()] == ["CANCELED"]
