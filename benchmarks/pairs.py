@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import statistics
 import subprocess
+import threading
 import time
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
@@ -21,8 +22,18 @@ class Comparison(NamedTuple):
 def run(command: Sequence[str], environ: Mapping[str, str] | None = None) -> float:
     """Seconds that a command takes from start to end. CalledProcessError if it fails."""
     started = time.perf_counter()
-    subprocess.run(command, env=environ, stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL, check=True, timeout=120)
-    return time.perf_counter() - started
+    with subprocess.Popen(command, env=environ, stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL) as process:
+        # wait(timeout=) polls, which would round the time up to a multiple of 50 ms.
+        limit = threading.Timer(120, process.kill)
+        limit.start()
+        try:
+            process.wait()
+            seconds = time.perf_counter() - started
+        finally:
+            limit.cancel()
+    if process.returncode:
+        raise subprocess.CalledProcessError(process.returncode, command)
+    return seconds
 
 
 def compare(

@@ -409,8 +409,7 @@ class JobFollower:
     It reads the main log up to the ``wait_event``, and the execution log from the job's submission on. It begins to
     read the output log when the shells start or, if they never start, when the job ends. Logs without a callback are
     not read. ``done`` is set when all logs have been read. If an error ended a log early, ``failed_log`` is that log
-    and ``error`` the error.
-    ``has_output_begun`` is set when the follower begins to read the output log.
+    and ``error`` the error. ``has_output_begun`` is set when the follower begins to read the output log.
     """
 
     def __init__(self, flux: Connection, jobid: int, *, wait_event: str = "clean", output_flags: int = 0) -> None:

@@ -21,8 +21,9 @@ def find_program(command: Sequence[str], environ: Mapping[str, str], cwd: str) -
     if command and "/" not in command[0]:
         # Skip the system's directories: reading `true` or `sleep` for every job would slow down short jobs.
         places = environ.get("PATH", "").split(os.pathsep)
-        paths += [os.path.join(place, command[0]) for place in places if place not in ("/bin", "/usr/bin")]
-    return next((path for path in (os.path.join(cwd, path) for path in paths) if _links_to_open_mpi(path)), None)
+        paths += [f"{place or '.'}/{command[0]}" for place in places if place not in ("/bin", "/usr/bin")]
+    absolute = [path if path[0] == "/" else os.path.join(cwd, path) for path in paths]
+    return next(filter(_links_to_open_mpi, absolute), None)
 
 
 def _links_to_open_mpi(path: str) -> bool:

@@ -28,7 +28,9 @@ class BuildError(Exception):
 
 def may_use_open_mpi(command: Sequence[str], environ: Mapping[str, str], cwd: str) -> bool:
     """Whether a job has Open MPI 4 on PATH, configures Open MPI, or runs a program that links to it."""
-    if any(name.startswith(("OMPI_", "OPAL_")) and name != _ALWAYS_SET for name in environ):
+    # This runs for every job, and searching one string is much faster than testing each name.
+    names = "\0".join(("", *environ, "")).replace(f"\0{_ALWAYS_SET}\0", "\0")
+    if "\0OMPI_" in names or "\0OPAL_" in names:
         return True
     if _find(("orted",), environ.get("PATH", os.defpath)) is not None:
         return True
