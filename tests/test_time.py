@@ -34,6 +34,7 @@ IN_REAL_TIME = {
     "embedded.broker.exec.execution": "shells that hang",
     "embedded.broker.exec.guest": "gathering lines",
     "embedded.broker.exec.shell_process": "the end of a process",
+    "embedded.broker.jobs.alloc": "the pause between two estimates of start times",
     "embedded.broker.jobs.manager": "the clean-up at the end",
     "embedded.broker.kvs.kvs": "a checkpoint that a full disk has prevented",
     "embedded.broker.modules.process": "modules that hang at the end",
