@@ -278,18 +278,25 @@ class ShellProcess:
         while self._read():
             # Read what the process sent before it ended.
             pass
-        is_lost = self.ended is not _ignore and not all(map(has_exited, self._tasks))
+        orphans = _find_by_directory(self._job) if os.WIFSIGNALED(status) and self._job else []
+        # A task can kill the process before its pid has been reported.
+        tasks = [*self._tasks, *(orphans if self._starting else ())]
+        is_lost = self.ended is not _ignore and not all(map(has_exited, tasks))
         self.spares_tasks = is_lost and not pedantic.tolerate("tasks end with their shell")
-        if os.WIFSIGNALED(status) and self._job and not self.spares_tasks:
-            _kill_orphans(f"FLUX_JOB_TMPDIR={self._job}")
+        if not self.spares_tasks:
+            _kill_all(orphans)
         self._close()
         self.pid = 0
         self.ended(status)
 
 
-def _kill_orphans(variable: str) -> None:
-    """Kill the processes whose environment contains ``variable``."""
-    for pid in with_environment([os.fsencode(variable) + b"\0"]):
+def _find_by_directory(directory: str) -> list[int]:
+    """Return the processes that have inherited the environment of the job with this FLUX_JOB_TMPDIR."""
+    return list(with_environment([os.fsencode(f"FLUX_JOB_TMPDIR={directory}\0")]))
+
+
+def _kill_all(pids: Sequence[int]) -> None:
+    for pid in pids:
         with contextlib.suppress(ProcessLookupError, PermissionError):
             os.kill(pid, signal.SIGKILL)
 
