@@ -19,6 +19,9 @@ MAX_READ = 1 << 20
 
 _STDIN, _STDERR = 0, 2
 
+_REFILL_TIME = 0.5
+"""Seconds that a writer of bulk data gets to refill the pipe before we conclude that it has nothing more to write."""
+
 
 class Stdin:
     """Reads stdin, up to the limit of :meth:`allow`. Calls ``on_data`` with the bytes; at the end, with ``b""``."""
@@ -29,6 +32,7 @@ class Stdin:
         self._room = 0
         self._ended = False
         self._watched = False
+        self._last_size = 0
         self._fd = _open_pipe()
         # True for regular files: they are always readable, and epoll does not accept them.
         self._always_ready = False
@@ -63,6 +67,7 @@ class Stdin:
             data = b""
         if data:
             self._room -= len(data)
+            self._last_size = len(data)
             self._on_data(data)
         else:
             self._end()
@@ -78,9 +83,13 @@ class Stdin:
         if self._ended or os.isatty(self._fd):
             return False
         import fcntl
+        import select
         import termios
 
         try:
+            if self._last_size >= select.PIPE_BUF:
+                # We may have emptied the pipe of a writer that has not been scheduled since.
+                select.select([self._fd], [], [], _REFILL_TIME)
             return any(fcntl.ioctl(self._fd, termios.FIONREAD, bytes(4)))
         except OSError:
             return False
