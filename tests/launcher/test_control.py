@@ -144,7 +144,11 @@ def test_errors_are_those_of_flux(
 
 
 def test_wait_returns_when_the_broker_ends(start: Start) -> None:
-    session = start("-s2", broker=BROKER)
+    # Rank 0 waits until rank 1 has a handler for the signal.
+    ready = start.directory / "ready"
+    os.mkfifo(ready)
+    wait = f"trap 'exit 5' USR1; if [ $PMI_RANK = 0 ]; then cat {ready}; else : >{ready}; fi"
+    session = start("-s2", broker=wait + BROKER)
     with connected(session) as client:
         client.send("start.wait", {"rank": 1}, tag=1)
         client.send("start.wait", {"rank": 1}, tag=2)
