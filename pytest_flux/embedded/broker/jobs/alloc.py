@@ -239,10 +239,13 @@ class Alloc:
             elif not self._is_forecast_planned:
                 # A forecast looks at every running job. Like flux-core, make one for many passes.
                 self._is_forecast_planned = True
-                self._reactor.call_later(self.scheduler.running * _FORECAST_PAUSE, self._forecast)
+                self._reactor.call_later(self.scheduler.running * _FORECAST_PAUSE, self._forecast_as_planned)
+
+    def _forecast_as_planned(self) -> None:
+        self._is_forecast_planned = False
+        self._forecast()
 
     def _forecast(self) -> None:
-        self._is_forecast_planned = False
         if self._current is self.scheduler and self.scheduler.policy == "fcfs":
             self._window.forecast()
 
