@@ -67,9 +67,14 @@ DIFFERENCES = {
     ),
     "losses are noticed at once": Difference(
         RACE,
-        "A dead broker is noticed immediately.",
-        "It is noticed at the next message. A dead parent that was connected over ipc:// is never noticed.",
+        "Rank 0 notices a dead child immediately.",
+        "It notices at the next message to that child.",
         lost="t4583 1",
+    ),
+    "other ranks notice losses at once": Difference(
+        UNDETECTED,
+        "Other ranks notice a dead child or parent immediately.",
+        "They notice a child at the next message to it, and never a parent that was connected over ipc://.",
     ),
     "nested instances archive their jobs": Difference(
         COSMETIC, "A nested instance stores its jobs in the key `guest.pytest-flux-jobs` of its job, for `Job.jobs`."

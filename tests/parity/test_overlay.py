@@ -185,7 +185,7 @@ def test_loss_of_an_internal_rank(engine: Engine, row: Running) -> None:
             flux.rpc("broker.ping", {}, nodeid=rank).get(WAIT)
         assert caught.value.errnum == errno.EHOSTUNREACH
     assert flux.rpc("overlay.health", nodeid=1).get(WAIT)["children"][0]["status"] == "lost"
-    if differs(engine, "losses are noticed at once"):
+    if differs(engine, "other ranks notice losses at once"):
         row.wait_for(r"broker\.info\[3\]: parent-fail: run->cleanup")
         row.wait_for(r"flux-start: 3 \(pid <PID>\) exited with rc=1$")
     else:
@@ -209,7 +209,7 @@ def test_loss_of_rank_0(engine: Engine, row: Running) -> None:
     row.kill(0)
     outcome = row.finish()
     assert outcome.code == 137
-    if differs(engine, "losses are noticed at once"):
+    if differs(engine, "other ranks notice losses at once"):
         assert "flux-start: 1 (pid <PID>) exited with rc=1" in outcome.log
         assert "<6>broker.info[1]: parent-fail: run->cleanup <TIME>" in outcome.log
 
@@ -224,7 +224,7 @@ def test_disconnect_by_request(engine: Engine, row: Running) -> None:
     with pytest.raises(FluxError) as caught:
         flux.rpc("overlay.disconnect-subtree", {"rank": 3}, nodeid=2).get(WAIT)
     assert (caught.value.errnum, caught.value.text) == (errno.EINVAL, "rank 3 is already lost")
-    if differs(engine, "losses are noticed at once"):
+    if differs(engine, "other ranks notice losses at once"):
         row.wait_for(r"broker\.info\[3\]: parent-fail: run->cleanup")
         row.wait_for(r"flux-start: 3 \(pid <PID>\) exited with rc=1$")
 
