@@ -73,16 +73,20 @@ class ProcessWatch:
         self._cpu: dict[int, float] = {}
         self._cpu_when_blocked: dict[int, float] = {}
         self._quiet_since: float | None = None
+        self._running: list[int] = []
 
     def look(self, roots: Iterable[int], clients: Collection[int], ignored: Collection[int]) -> Activity:
         """Classify ``roots`` and their descendants.
 
         ``clients`` have unanswered requests to the instance. Of the ``ignored`` processes, only the children count.
         """
+        if (starting := self._find_starting()) is not None:
+            return starting
         tree = _read_tree(roots)
         relevant = {pid: process for pid, process in tree.items() if pid not in ignored}
         previous, self._cpu = self._cpu, {pid: process.cpu for pid, process in relevant.items()}
         running = [pid for pid, process in relevant.items() if RUNNING in process.states]
+        self._running = list(running)
         changed = {*running, *(pid for pid, cpu in self._cpu.items() if previous.get(pid) != cpu)}
         has_lost = not previous.keys() <= relevant.keys()
         if changed or has_lost or self._quiet_since is None:
@@ -108,6 +112,17 @@ class ProcessWatch:
             # The caller will now wake processes, and we could not tell them from blocked ones before they have run.
             self._quiet_since = None
         return Activity()
+
+    def _find_starting(self) -> Activity | None:
+        """Check whether a process of the last look is still starting. That is much cheaper than reading the tree."""
+        while self._running:
+            pid = self._running[-1]
+            states, cpu = _read_from_proc(pid) or (set(), 0.0)
+            spent = cpu - self._cpu_when_blocked[pid]
+            if RUNNING in states and spent < _STARTUP_CPU:
+                return Activity(WORKING, pid, is_starting=True, cpu=spent)
+            self._running.pop()
+        return None
 
 
 def is_passive(pid: int) -> bool:

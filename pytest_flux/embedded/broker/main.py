@@ -33,8 +33,6 @@ from pytest_flux.pedantic.reporter import Reporter
 from pytest_flux.pedantic.setup import attach
 from pytest_flux.protocol import schedulers
 from pytest_flux.protocol.errors import FluxError
-from pytest_flux.protocol.hostlist import decode_hostlist, encode_hostlist
-from pytest_flux.protocol.idset import decode_idset
 from pytest_flux.protocol.options import Option, OptionExit, OptionParser, Options
 from pytest_flux.protocol.stdlog import LOG_CRIT, LOG_ERR, LOG_INFO
 from pytest_flux.protocol.taskmap import Taskmap, decode_taskmap
@@ -88,9 +86,7 @@ _WARM_UP_SIZE = 4
 
 def prepare(size: int, rundir: str) -> None:
     """Do initial work once, in the process from which brokers are forked, not in each broker."""
-    # Call these parsers once, so that they compile their patterns. Forked brokers then share the compiled patterns.
-    decode_idset("0")
-    decode_hostlist(encode_hostlist(("a0", "a1")))
+    # Call this parser once, so that it compiles its pattern. Forked brokers then share the compiled pattern.
     decode_taskmap(Taskmap.single(1).encode_pmi())
     if size >= _WARM_UP_SIZE:
         from pytest_flux.embedded.broker.warm_up import warm_up
@@ -286,7 +282,8 @@ def _check_tables(config: dict[str, Any], size: int, log: BrokerLog, *, is_new: 
 
 # Cleanup commands of flux-core's rc1, in reverse order, for instances that are jobs. The commands take a moment. So a
 # batch job is still running just after its script has ended, as with flux-core, and programs have time to find or
-# cancel the job. In other instances, Subsystems.settle ends the jobs without these commands.
+# cancel the job. In other instances, and on a virtual clock, where that moment takes no time, Subsystems.settle ends
+# the jobs without these commands.
 _CLEANUP = (
     "flux queue idle --quiet",
     "flux cancel --user=all --quiet --states RUN",
@@ -308,7 +305,8 @@ def _define_phases(broker: Broker, command: list[str], *, has_own_scripts: bool)
         for command_line in reversed(load_crontabs(attributes.get("cron.directory") or "")):
             broker.runat.push_shell("rc1", command_line, logged=True)
     is_of_job = broker.router.rank == 0 and attributes.get("instance-level") != "0"
-    if is_of_job and not has_own_scripts and "FLUX_DISABLE_JOB_CLEANUP" not in os.environ:
+    lingers = is_of_job and not broker.reactor.clock.is_virtual
+    if lingers and not has_own_scripts and "FLUX_DISABLE_JOB_CLEANUP" not in os.environ:
         for command_line in _CLEANUP:
             broker.runat.push_shell("cleanup", command_line, logged=True)
     if broker.router.rank == 0 and "broker.rc2_none" not in attributes:
