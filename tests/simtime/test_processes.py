@@ -160,6 +160,18 @@ def test_a_batch_job(flux):
 
 
 @pytest.mark.slow
+def test_a_batch_job_cancels_the_jobs_that_its_script_leaves(flux):
+    begin = time.time()
+    script = "flux submit -N1 --wait-event=start sleep inf; flux submit -N1 sleep inf; sleep 1h"
+    command = ["flux", "batch", "-N1", "-t3h", "--output=/dev/null", "--wrap", script]
+    job = flux.job(subprocess.check_output(command, text=True).strip())
+    assert job.wait() == 0
+    assert time.time() - begin == pytest.approx(3600, abs=0.001)
+    # As in flux-core, the queue is stopped first, and only running jobs are canceled.
+    assert [inner.status for inner in job.jobs] == ["CANCELED", "SCHED"]
+
+
+@pytest.mark.slow
 def test_a_shell_driver_gives_the_same_event_logs():
     script = """for limit in 10m 2h; do flux submit -t$limit --mock=45m true; sleep 0.7; done
         until [ -z "$(flux jobs -n)" ]; do sleep 20m; done; flux submit --mock=1m true"""
