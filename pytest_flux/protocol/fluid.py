@@ -84,10 +84,6 @@ def f58plain(fluid: int) -> str:
     return "f" + _base58(fluid)
 
 
-F58_VARIABLES = ("LC_ALL", "LC_CTYPE", "LANG", "FLUX_F58_FORCE_ASCII")
-"""The environment variables that :func:`wants_ascii` reads."""
-
-
 def f58_for(fluid: int, environ: Mapping[str, str]) -> str:
     """F58 as a program with this environment prints it: with ``ƒ``, unless :func:`wants_ascii` says otherwise."""
     return f58plain(fluid) if wants_ascii(environ) else "ƒ" + _base58(fluid)

@@ -50,19 +50,23 @@ def _find(programs: tuple[str, ...], search_path: str) -> str | None:
     return next((path for path in paths if os.access(path, os.X_OK)), None)
 
 
+@lru_cache(maxsize=1)
+def _library_name() -> str:
+    from zlib import crc32
+
+    with open(_SOURCE, "rb") as file:
+        # A cluster's home directories are shared by machines of different kinds.
+        return f"libpmi-{os.uname().machine}-{crc32(file.read()):08x}.so"
+
+
 def _library(rundir: str, search_path: str) -> str:
     """Return the path of the library, and compile it if necessary. Raises BuildError.
 
     If the user's cache is not writable, the library goes into ``rundir``. ``search_path`` is the PATH of the job.
     """
-    from zlib import crc32
-
-    with open(_SOURCE, "rb") as file:
-        # A cluster's home directories are shared by machines of different kinds.
-        name = f"libpmi-{os.uname().machine}-{crc32(file.read()):08x}.so"
     cache = os.environ.get("XDG_CACHE_HOME") or os.path.expanduser("~/.cache")
     for directory in (os.path.join(cache, "pytest-flux"), rundir):
-        path = os.path.abspath(os.path.join(directory, name))
+        path = os.path.abspath(os.path.join(directory, _library_name()))
         if os.path.exists(path):
             return path
         try:

@@ -35,7 +35,7 @@ from pytest_flux.embedded.broker.exec.output import Output, Send
 from pytest_flux.embedded.broker.exec.placement import Placement
 from pytest_flux.embedded.broker.exec.shell_process import ShellProcess
 from pytest_flux.embedded.broker.resource import discovery
-from pytest_flux.protocol.fluid import F58_VARIABLES, f58_for
+from pytest_flux.protocol.fluid import f58_for, f58plain
 from pytest_flux.protocol.resource_set import ids_of, text_of
 from pytest_flux.reactor.clock import Clock
 from pytest_flux.reactor.program import Program
@@ -229,10 +229,9 @@ def job_text(job_id: int, jobspec: dict[str, Any]) -> str:
 
     The id is in ASCII if the broker's locale, the broker's environment or the job's environment requires that.
     """
-    own = {name: os.environ[name] for name in F58_VARIABLES if name in os.environ}
     if nested(jobspec, "attributes", "system", "environment", "FLUX_F58_FORCE_ASCII") is not None:
-        own["FLUX_F58_FORCE_ASCII"] = ""
-    return f58_for(job_id, own)
+        return f58plain(job_id)
+    return f58_for(job_id, os.environ)
 
 
 def find_tmpdir(jobspec: dict[str, Any]) -> str:
