@@ -42,7 +42,7 @@ class NewerFluxPythonWarning(UserWarning):
 
 def directory() -> str:
     """The directory with our ``_flux``, for PYTHONPATH."""
-    return python_path.stand_in()
+    return python_path.STAND_IN
 
 
 def installed_directories(environ: Mapping[str, str]) -> list[str]:

@@ -49,7 +49,7 @@ def enter(
         if name in inside:
             result[name] = _join(inside[name], environ.get(name), separator)
     result["PATH"] = _with_command(environ.get("PATH", os.defpath), inside.get("PATH", ""))
-    is_embedded = python_path.stand_in() in inside.get("PYTHONPATH", "").split(os.pathsep)
+    is_embedded = python_path.STAND_IN in inside.get("PYTHONPATH", "").split(os.pathsep)
     modules = python_path.with_stand_in(environ) if is_embedded else python_path.without_stand_in(environ)
     result.pop("PYTHONPATH", None)
     if modules is not None:

@@ -32,11 +32,8 @@ FLUX_PYTHON = FOLLOWED
 NO_FLUX = 69
 """Exit code of the program that loads Python modules if ``import flux`` fails: EX_UNAVAILABLE of sysexits.h."""
 
-
-def stand_in() -> str:
-    """The directory that contains our ``_flux``."""
-    package = os.path.dirname(os.path.dirname(os.path.abspath(__file__)))
-    return os.path.join(package, "embedded", "bindings", "path")
+STAND_IN = os.path.join(os.path.dirname(os.path.dirname(os.path.abspath(__file__))), "embedded", "bindings", "path")
+"""The directory that contains our ``_flux``."""
 
 
 def installed_files(environ: Mapping[str, str]) -> str:
@@ -48,7 +45,7 @@ def installed_files(environ: Mapping[str, str]) -> str:
 def directories(environ: Mapping[str, str]) -> list[str]:
     """The directories that must be on PYTHONPATH to import `flux`, in order."""
     files = installed_files(environ)
-    return [stand_in(), files] if os.path.isdir(files) else [stand_in()]
+    return [STAND_IN, files] if os.path.isdir(files) else [STAND_IN]
 
 
 def with_stand_in(environ: Mapping[str, str]) -> str:
@@ -77,5 +74,7 @@ def prefer_installed() -> None:
 
 
 def _others(environ: Mapping[str, str]) -> list[str]:
-    value, ours = environ.get("PYTHONPATH"), (stand_in(), installed_files(environ))
-    return [place for place in value.split(os.pathsep) if place not in ours] if value else []
+    if not (value := environ.get("PYTHONPATH")):
+        return []
+    ours = (STAND_IN, installed_files(environ))
+    return [place for place in value.split(os.pathsep) if place not in ours]

@@ -40,7 +40,7 @@ BUILTIN = {
     "exec_path": LIBEXEC,
     "libexecdir": LIBEXEC,
     "module_path": LIBEXEC,
-    "python_path": python_path.stand_in(),
+    "python_path": python_path.STAND_IN,
     "rc1_path": "",
     "rc3_path": "",
     "rundir": "/run/flux",

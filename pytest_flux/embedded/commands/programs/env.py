@@ -36,7 +36,7 @@ def python(options: Options, context: Context) -> int:
         sys.stdout.write(context.command.parser().help())
         return 0
     if words[:1] == ["--get-path"]:
-        print(python_path.stand_in())
+        print(python_path.STAND_IN)
         return 0
     if words[:1] == ["--list-versions"]:
         sys.stdout.writelines(f"{name}\n" for name in _python_versions())
