@@ -230,8 +230,11 @@ def test_flux_core_has_the_race(system_flux, monkeypatch, tmp_path, name):
     monkeypatch.setenv("PATH", f"{os.path.dirname(system_flux)}:{os.environ['PATH']}")
     with pytest_flux.start(2, broker="system") as instance:
         assert _outcomes(instance, tmp_path, name, correct=True, runs=30) == [True] * 30
-        racy = _outcomes(instance, tmp_path, name, correct=False, runs=30)
-    print(f"{name}: failed {racy.count(False)} of 30 times")
+        # Some races are lost only once in dozens of runs. One loss proves that the race exists.
+        racy = []
+        while False not in racy and len(racy) < 600:
+            racy += _outcomes(instance, tmp_path, name, correct=False, runs=30)
+    print(f"{name}: failed {racy.count(False)} of {len(racy)} times")
     assert False in racy
 
 

@@ -89,7 +89,9 @@ class Stdin:
         try:
             if self._last_size >= select.PIPE_BUF:
                 # We may have emptied the pipe of a writer that has not been scheduled since.
-                select.select([self._fd], [], [], _REFILL_TIME)
+                readable = select.poll()
+                readable.register(self._fd, select.POLLIN)
+                readable.poll(_REFILL_TIME * 1000)
             return any(fcntl.ioctl(self._fd, termios.FIONREAD, bytes(4)))
         except OSError:
             return False
