@@ -160,16 +160,14 @@ def traits(pid: int) -> tuple[object, ...]:
     import resource
 
     from pytest_flux.system.limits import KINDS
+    from pytest_flux.system.process_table import read_file
 
     found: list[object] = [os.getpriority(os.PRIO_PROCESS, pid)]
     if hasattr(os, "sched_getscheduler"):
         found.append(os.sched_getscheduler(pid))
     if hasattr(resource, "prlimit"):
         found += [resource.prlimit(pid, kind) for kind in KINDS.values()]
-    if os.path.exists("/proc/self/oom_score_adj"):
-        with open(f"/proc/{pid}/oom_score_adj", "rb", buffering=0) as file:
-            found.append(file.read())
-    return tuple(found)
+    return (*found, read_file(pid, "oom_score_adj"))
 
 
 def open_nameless(directory: str) -> int:

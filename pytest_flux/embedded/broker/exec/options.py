@@ -345,7 +345,9 @@ def nested(options: dict[str, Any], *names: str) -> object:
     """The value at the end of a path through nested objects; None if it is missing."""
     value: Any = options
     for name in names:
-        value = value.get(name) if isinstance(value, dict) else None
+        if not isinstance(value, dict) or name not in value:
+            return None
+        value = value[name]
     return value
 
 

@@ -134,6 +134,7 @@ class Shell:
                 self.attributes,
                 self._rank,
                 self.job_id,
+                self._job,
                 self.jobspec,
                 self.placement,
                 self._tmpdir,

@@ -53,7 +53,7 @@ _ALIASES = {"ofile": "nofile"}
 
 
 class TaskSetup:
-    """Everything that the tasks of one shell get. ``prepare`` prepares it before the tasks start."""
+    """Everything that the tasks of one shell get. ``text`` is the job's id, from :func:`job_text`."""
 
     def __init__(
         self,
@@ -61,6 +61,7 @@ class TaskSetup:
         attributes: Attributes,
         rank: int,
         job_id: int,
+        text: str,
         jobspec: dict[str, Any],
         placement: Placement,
         tmpdir: str,
@@ -71,6 +72,7 @@ class TaskSetup:
         self._rank = rank
         self._host = attributes.host_in(placement.allocated, rank)
         self._job_id = job_id
+        self._text = text
         self._jobspec = jobspec
         self._options = options.shell_options(jobspec)
         self._placement = placement
@@ -80,7 +82,7 @@ class TaskSetup:
         self.tasks = [TagsOfTask(task, index) for index, task in enumerate(placement.tasks(self._shell))]
         self._tags = Tags(
             job_id,
-            job_text(job_id, jobspec),
+            text,
             job_name(jobspec),
             placement.ntasks,
             lambda shell: placement.describe(shell, attributes.host_in(placement.allocated, placement.ranks[shell])),
@@ -104,7 +106,9 @@ class TaskSetup:
         """Prepare everything for the tasks. Raises ShellFailure; minor problems are reported in the job's output."""
         self._tell_adjusted()
         self._enter_directory()
-        self._environ = job_environ(self._attributes, self._job_id, self._jobspec, self._placement, self._tmpdir)
+        self._environ = job_environ(
+            self._attributes, self._job_id, self._text, self._jobspec, self._placement, self._tmpdir
+        )
         if "TMPDIR" in self._environ and find_tmpdir(self._jobspec) != self._environ["TMPDIR"]:
             text = f"Unable to create TMPDIR={self._environ['TMPDIR']}, resetting TMPDIR=/tmp"
             self.output.log(WARNING, text, "tmpdir")
@@ -263,7 +267,7 @@ def _needs_our_flux(environ: dict[str, str], rundir: str) -> bool:
 
 
 def job_environ(
-    attributes: Attributes, job_id: int, jobspec: dict[str, Any], placement: Placement, tmpdir: str
+    attributes: Attributes, job_id: int, text: str, jobspec: dict[str, Any], placement: Placement, tmpdir: str
 ) -> dict[str, str]:
     """The environment for all tasks of a shell: that of the jobspec, and the variables of flux-environment(7)."""
     given = jobspec["attributes"].get("system", {}).get("environment")
@@ -273,7 +277,6 @@ def job_environ(
         environ |= defaults.environ(rundir, environ)
     environ = with_clock(environ, os.environ)
     environ.pop("FLUX_PROXY_REMOTE", None)
-    text = job_text(job_id, jobspec)
     path = attributes.get("jobid-path") or "/"
     environ |= {
         "FLUX_URI": attributes.get("local-uri") or "",

@@ -48,7 +48,8 @@ class JobListService(Service):
         self._stats = manager.stats
         self._reactor = manager.reactor
         self._config = manager.config
-        self._waiting: dict[int, list[Request]] = {}
+        # For each job, the requests and the states that they wait for.
+        self._waiting: dict[int, dict[Request, int]] = {}
         self._is_armed = False
         self._is_paused = False
         # By default, tools request the jobs of their own user. In recovery mode, such requests return the jobs of all
@@ -131,14 +132,14 @@ class JobListService(Service):
             raise FluxError(errno.ENOENT)
         if not self._is_paused and _is_awaited(job, state):
             return {"job": describe(job, chosen)}
-        self._waiting.setdefault(job_id, []).append(request)
+        self._waiting.setdefault(job_id, {})[request] = state
         return self.hold(request)
 
     def abandoned(self, request: Request) -> None:
         """See Service."""
         job_id = request.field("id", int, 0)
         if request in self._waiting.get(job_id, ()):
-            self._waiting[job_id].remove(request)
+            del self._waiting[job_id][request]
             if not self._waiting[job_id]:
                 del self._waiting[job_id]
 
@@ -150,10 +151,10 @@ class JobListService(Service):
 
     def _answer_waiting(self, job: Job) -> None:
         waiting = self._waiting[job.id]
-        for request in list(waiting):
-            if _is_awaited(job, request.field("state", int, 0)):
+        for request, state in list(waiting.items()):
+            if _is_awaited(job, state):
                 self.release(request)
-                waiting.remove(request)
+                del waiting[request]
                 if not self._may_see(request, job):
                     request.error(errno.ENOENT)
                     continue

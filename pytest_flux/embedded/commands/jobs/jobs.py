@@ -8,7 +8,6 @@ from _string import formatter_parser  # type: ignore[import-not-found]  # string
 
 from pytest_flux.client import Flux
 from pytest_flux.client.job_record import JobRecord
-from pytest_flux.client.resources import ResourceList, Resources
 from pytest_flux.embedded.commands.argument_values import color_is_on, integer, job_ids, queue_names
 from pytest_flux.embedded.commands.arguments import ArgumentCommand, connect, warn
 from pytest_flux.embedded.commands.command import CommandError, reason
@@ -25,6 +24,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Sequence
     from typing import Any
 
+    from pytest_flux.client.resources import ResourceList
     from pytest_flux.embedded.commands.command import Context
     from pytest_flux.protocol.options import Options
 
@@ -148,6 +148,8 @@ class Instance:
 
 def look_into(record: JobRecord) -> Instance | None:
     """Return data about the instance that runs as a job; None if the job is no instance, or cannot be reached."""
+    from pytest_flux.client.resources import Resources
+
     if not record.uri or record.status != "RUN":
         return None
     try:

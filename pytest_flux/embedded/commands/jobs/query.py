@@ -12,8 +12,6 @@ from pytest_flux.embedded.commands.arguments import warn
 from pytest_flux.embedded.commands.command import CommandError, Context
 from pytest_flux.embedded.commands.jobs.common import ANY_USER, user_argument
 from pytest_flux.protocol.errors import FluxError
-from pytest_flux.protocol.hostlist import decode_hostlist, encode_hostlist
-from pytest_flux.protocol.idset import decode_idset, encode_idset
 from pytest_flux.protocol.job_state import (
     INACTIVE,
     PENDING,
@@ -169,6 +167,9 @@ def parse_since(text: str) -> float:
 
 
 def _include(text: str) -> dict[str, Any]:
+    from pytest_flux.protocol.hostlist import decode_hostlist, encode_hostlist
+    from pytest_flux.protocol.idset import decode_idset, encode_idset
+
     try:
         return {"ranks": [encode_idset(decode_idset(text))]}
     except ValueError:
