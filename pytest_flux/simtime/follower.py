@@ -10,9 +10,8 @@ from the moment it is woken, not from when the OS schedules it, because time cou
 **Jumps.** Time jumps when all followed threads are waiting, all brokers are idle, and all processes that the test or
 the instance has started are resting (``system/activity.py``). It jumps to the earliest deadline of a thread or timer
 of the instance. The instance's events come first. Then the threads that are due wake one at a time, in the order in
-which they were started, so that their order does not depend on the OS. Sleeping processes come last.
- While anything is working, or waiting for
-something that we cannot see, ``pace.py`` decides how time moves.
+which they were started, so that their order does not depend on the OS. Sleeping processes come last. While
+anything is working, or waiting for something that we cannot see, ``pace.py`` decides how time moves.
 
 **Local jumps.** The instance tells us when its next timer is due. Up to that moment this process can move its own
 time without asking, until it sends a request that may change the timer or starts a program. The instance catches up
@@ -34,6 +33,7 @@ from pytest_flux.simtime.stretch import Stretcher
 from pytest_flux.simtime.threads import MICROSECONDS, FollowedThread, ThreadWatch, has_active_stranger, is_in_debugger
 from pytest_flux.simtime.time_patches import MonotonicClocks
 from pytest_flux.system.activity import RESTING, WAITING, WORKING, Activity
+from pytest_flux.system.process_table import is_runnable
 from pytest_flux.system.unpatched import select, time
 from pytest_flux.system.waiting import real_time
 
@@ -449,6 +449,10 @@ class Follower:
         if threads.state == WORKING and not self._pace.is_flowing:
             self._pace.note(threads)
             return self._pace.pause if self._is_busy else pace.LONGEST_PAUSE
+        if self._pace.is_early and any(map(is_runnable, self._list_programs())):
+            # A look would only confirm this, and compete with the program for the processors.
+            self._pace.note(Activity(WORKING))
+            return self._pace.pause
         with self._asking:
             with self.lock:
                 # Until we know the state of the instance, threads must not jump locally.

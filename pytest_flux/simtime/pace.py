@@ -21,6 +21,9 @@ _CPU_LIMIT = 2.0
 _WORKING_LIMIT = 20.0
 """Real seconds for which time stands still during any other work, such as an endless series of short processes."""
 
+_EARLY = 0.2
+"""Real seconds within which most commands finish."""
+
 SHORTEST_PAUSE, LONGEST_PAUSE = 0.001, 0.02
 
 
@@ -64,6 +67,11 @@ class Pace:
         seconds = max(min(self._credit, most), 0.0)
         self._credit -= seconds
         return seconds
+
+    @property
+    def is_early(self) -> bool:
+        """Whether the work has only just begun, so that no limit is near."""
+        return self.duration < _EARLY and not self.is_flowing
 
     @property
     def pause(self) -> float:
