@@ -12,7 +12,7 @@ then run `main`.
 
 What must stay true:
 
-* A forked broker never returns into the supervisor's frames: `_become` ends in `os._exit`, whatever happens.
+* A forked broker never returns into the supervisor's frames (`exit_after`).
 * Signals are blocked from before the fork until the child has its own handlers. Otherwise the supervisor's handlers
   could run in the child.
 * Nothing is allocated between two forks, and `gc.freeze` is called before them, because writing to a shared page
@@ -37,7 +37,7 @@ from pytest_flux.launcher.lifeline import Lifeline
 from pytest_flux.launcher.spec import PROCESS_LIMITS, LaunchError
 from pytest_flux.system.current_process import keep_to_ourselves, open_descriptors
 from pytest_flux.system.optional_features import name_process
-from pytest_flux.system.program_exit import flush_output
+from pytest_flux.system.program_exit import exit_after, flush_output
 from pytest_flux.system.unpatched import open, os, signal
 
 BrokerMain = Callable[[list[str], Lifeline], int]
@@ -133,7 +133,7 @@ class Spawner:
             for launch, environ in zip(launches, environs, strict=True):
                 launch.pid = os.fork()
                 if launch.pid == 0:
-                    self._become(launch, main, signals, descriptors, environ)
+                    exit_after(partial(self._become, launch, main, signals, descriptors, environ))
         except OSError as error:
             raise LaunchError(f"cannot fork broker {launch.rank}: {error.strerror} {PROCESS_LIMITS}") from None
         finally:
@@ -146,40 +146,26 @@ class Spawner:
         signals: Mapping[int, signal.Handlers],
         descriptors: int,
         environ: Mapping[str, str | None],
-    ) -> None:
-        status = 1
-        try:
-            if self._group:
-                os.setpgid(0, self._group)
-            name_process(f"flux-broker-{launch.rank}")
-            self._lifeline.attach()
-            first, second = sorted((launch.channel, self._lifeline.descriptor))
-            os.closerange(3, first)
-            os.closerange(first + 1, second)
-            os.closerange(second + 1, descriptors)
-            signal.set_wakeup_fd(-1)
-            for number, action in signals.items():
-                signal.signal(number, action)
-            signal.pthread_sigmask(signal.SIG_SETMASK, ())
-            self._limits.lower()
-            for name, value in environ.items():
-                if value is None:
-                    del os.environ[name]
-                else:
-                    os.environ[name] = value
-            status = main(launch.argv[1:], self._lifeline)
-        except SystemExit as end:
-            status = end.code if isinstance(end.code, int) else int(end.code is not None)
-        except BaseException:  # noqa: BLE001 - the frames above are the supervisor's
-            import traceback
-
-            traceback.print_exc()
-        finally:
-            # Exit here. Do not return: the calling frames and their clean-up belong to the supervisor.
-            try:
-                flush_output()
-            finally:
-                os._exit(status & 0xFF)
+    ) -> int:
+        if self._group:
+            os.setpgid(0, self._group)
+        name_process(f"flux-broker-{launch.rank}")
+        self._lifeline.attach()
+        first, second = sorted((launch.channel, self._lifeline.descriptor))
+        os.closerange(3, first)
+        os.closerange(first + 1, second)
+        os.closerange(second + 1, descriptors)
+        signal.set_wakeup_fd(-1)
+        for number, action in signals.items():
+            signal.signal(number, action)
+        signal.pthread_sigmask(signal.SIG_SETMASK, ())
+        self._limits.lower()
+        for name, value in environ.items():
+            if value is None:
+                del os.environ[name]
+            else:
+                os.environ[name] = value
+        return main(launch.argv[1:], self._lifeline)
 
 
 class _Limits:

@@ -42,7 +42,7 @@ from pytest_flux.system.unpatched import os, signal
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from typing import Any
+    from typing import Any, NoReturn
 
 
 STDIN, STDOUT, STDERR = range(3)
@@ -112,11 +112,14 @@ def start_program(
     return pid, ours
 
 
-def spawn(program: Program, streams: Mapping[int, int]) -> int:
+def spawn(
+    program: Program, streams: Mapping[int, int], replacements: Mapping[str, Callable[[], NoReturn]] | None = None
+) -> int:
     """Start a program and return its process id. Raises OSError if it cannot be executed.
 
     ``streams`` maps descriptor numbers in the program to our descriptors. The standard streams must come first in
-    ``streams``. The program inherits those of our standard streams that ``streams`` does not replace.
+    ``streams``. The program inherits those of our standard streams that ``streams`` does not replace. If the
+    program's path is in ``replacements``, a forked child calls that function instead (see ``posix_spawn``).
     """
     _settle_descriptors()
     restore: list[Callable[[], None]] = []
@@ -135,7 +138,7 @@ def spawn(program: Program, streams: Mapping[int, int]) -> int:
             if source == target:
                 os.set_inheritable(source, True)
                 restore.append(_later(os.set_inheritable, source, False))
-        return _execute(path, program, streams, limits)
+        return _execute(path, program, streams, limits, (replacements or {}).get(path))
     finally:
         for undo in reversed(restore):
             undo()
@@ -173,7 +176,13 @@ def close_all(descriptors: Iterable[int]) -> None:
         os.close(descriptor)
 
 
-def _execute(path: str, program: Program, streams: Mapping[int, int], limits: Sequence[tuple[int, int]]) -> int:
+def _execute(
+    path: str,
+    program: Program,
+    streams: Mapping[int, int],
+    limits: Sequence[tuple[int, int]],
+    instead: Callable[[], NoReturn] | None,
+) -> int:
     actions: list[tuple[Any, ...]] = []
     if program.terminal is not None:
         # A session leader that opens its first terminal gets it as controlling terminal.
@@ -188,6 +197,7 @@ def _execute(path: str, program: Program, streams: Mapping[int, int], limits: Se
         group=program.group,
         session=program.terminal is not None,
         limits=limits,
+        instead=instead,
     )
     try:
         return start(path, list(program.argv))

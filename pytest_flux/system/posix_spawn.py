@@ -35,15 +35,19 @@ def posix_spawn(
     group: int | None = None,
     session: bool = False,
     limits: Sequence[tuple[int, int]] = (),
+    instead: Callable[[], NoReturn] | None = None,
 ) -> int:
     """Start a program, with no signal blocked, and return its process id. Raises OSError if it cannot be executed.
 
     ``actions`` are the file actions of :func:`os.posix_spawn`. The signals ``defaults`` get their default actions.
     The program joins the process group ``group`` (a new one if it is 0), or leads a new ``session``. ``limits`` are
     pairs of a resource and its soft limit. A path without a slash is searched in PATH.
+
+    With ``instead``, the child calls that function in place of the program. It must set the environment itself, and
+    close the descriptors that it does not need: we wait until it has.
     """
     how: dict[str, Any] = {"setsid": True} if session else {} if group is None else {"setpgroup": group}
-    if not limits:
+    if not limits and instead is None:
         try:
             start = os.posix_spawn if "/" in path else os.posix_spawnp
             return start(path, argv, environ, file_actions=actions, setsigmask=(), setsigdef=defaults, **how)
@@ -62,6 +66,8 @@ def posix_spawn(
             _act(kind, descriptor, *arguments)
         _limit(limits)
         _reset_signals(defaults)
+        if instead is not None:
+            instead()
         os.execvpe(path, argv, dict(environ))
 
     # The child reports a failure through a pipe. The pipe's descriptor must have a higher number than all descriptors

@@ -6,6 +6,29 @@ import sys
 
 from pytest_flux.system.unpatched import os
 
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Callable
+    from typing import NoReturn
+
+
+def exit_after(main: Callable[[], int]) -> NoReturn:
+    """Run ``main`` as the program of a forked child, and exit. The frames that called this belong to the parent."""
+    status = 1
+    try:
+        status = main()
+    except SystemExit as end:
+        status = end.code if isinstance(end.code, int) else int(end.code is not None)
+    except BaseException:  # noqa: BLE001
+        import traceback
+
+        traceback.print_exc()
+    finally:
+        try:
+            flush_output()
+        finally:
+            os._exit(status & 0xFF)
+
 
 def end_program(status: int) -> int:
     """Flush the output and end this program at once, without the interpreter's own clean-up.

@@ -204,6 +204,10 @@ def _create(attributes: Attributes, options: Options, log: BrokerLog, clock: Clo
         boot.give_up()
         raise SystemExit(1) from None
     reporter.begin(boot.rank)
+    if clock.is_virtual:
+        from pytest_flux.embedded.broker.exec import forked_broker
+
+        forked_broker.enable(f"{attributes.get('rundir')}/bin/flux", main)
     return broker
 
 

@@ -31,10 +31,10 @@ if TYPE_CHECKING:
     from pytest_flux.instance.job import Job
 
 _MAIN = """\
-import sys
+import os, sys
 sys.path.append(sys.argv[1])
 from pytest_flux.instance.programs.stand_in import main
-sys.exit(main(sys.argv[2], sys.argv[3:]))
+os._exit(main(sys.argv[2], sys.argv[3:]))
 """
 
 

@@ -4,11 +4,10 @@ The shells of a job run inside the brokers. But some operations could end or blo
 separate process of the job: it starts the tasks and writes their files. On rank 0, a job calls its shell directly. It
 communicates with the other shells by messages of the service ``job-shell``. The modules:
 
-* ``job_exec``: all running jobs, on rank 0; ``execution``: one of them; ``mock``: a job that only takes time;
-* ``link`` and ``messages``: between a job and its shells;
+* ``job_exec``: all running jobs, on rank 0; ``execution``: one of them; ``messages``: between a job and its shells;
 * ``shells``: the shells of one broker; ``shell``: one of them; ``shell_process``: its process; ``task``: one task;
   ``task_setup``: environment, files, limits and processors of tasks; ``output``, ``terminal``, ``pmi``: their
-  connections;
+  connections; ``forked_broker``: tasks that are brokers;
 * ``placement``: which tasks run where; ``options``, ``mustache``: check the options of a jobspec, and fill in its
   templates;
 * ``guest``: a job's logs in the KVS; ``ending``: how jobs are killed.

@@ -43,6 +43,7 @@ from collections import deque
 from collections.abc import Callable, Mapping, Sequence, Set
 
 from pytest_flux import pedantic
+from pytest_flux.embedded.broker.exec import forked_broker
 from pytest_flux.reactor.program import STDIN, Program, close_all, spawn
 from pytest_flux.reactor.reactor import Reactor
 from pytest_flux.system.current_process import close_all_but
@@ -466,7 +467,8 @@ class _Server:
             if input_path is not None:
                 streams = {STDIN: os.open(input_path, os.O_RDONLY), **streams}
             self._bind(self._cpus if of_job is None else of_job, cpus)
-            pid = spawn(Program(argv, environ, cwd, group, limits, terminal), streams)
+            program = Program(argv, environ, cwd, group, limits, terminal)
+            pid = spawn(program, streams, forked_broker.replacements(program, streams))
         finally:
             close_all(streams.values())
         leads_group = group is not None or terminal is not None

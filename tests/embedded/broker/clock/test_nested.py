@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import json
+import sys
 
 import pytest
 
 import pytest_flux
 from pytest_flux import flux_instance
+from pytest_flux.embedded.broker.resource.discovery import cores
 
 instance = flux_instance(size=2, broker="embedded", clock="manual", scope="module")
 
@@ -63,3 +65,39 @@ def test_auto(tmp_path):
         job = batch(instance, tmp_path, "flux run sleep 2h; flux run --mock=2h true", "-n1 -t5h")
         assert job.wait() == 0
         assert 4 * 3600 < job.info()["t_cleanup"] - job.info()["t_run"] < 4 * 3600 + 300
+
+
+def test_a_nested_broker_is_forked_with_the_surroundings_of_its_job(instance, tmp_path):
+    script = """
+        flux python -c "import psutil; print(psutil.Process($(flux getattr broker.pid)).cmdline())"
+        flux exec -r0 sh -c 'echo "$MARK ${PYTEST_CURRENT_TEST-unset} $PWD"'
+        flux run sh -c 'echo ${PMI_SIZE}; yes | head -1'
+    """
+    options = f"-n1 -t1h --env=MARK=inner --env=-PYTEST_CURRENT_TEST --cwd={tmp_path}"
+    assert finish(instance, batch(instance, tmp_path, script, options)) == ("COMPLETED", 0)
+    command, *rest = (tmp_path / "out").read_text().splitlines()
+    assert "'broker'" not in command
+    assert rest == [f"inner unset {tmp_path}", "1", "y"]
+
+
+@pytest.mark.skipif(not sys.platform.startswith("linux") or len(cores()) < 2, reason="needs two cores and affinity")
+def test_a_nested_broker_binds_tasks_to_its_own_cores(instance, tmp_path):
+    first = instance.job(instance.run("flux submit --requires=rank:0 sleep inf", check=True).stdout.strip())
+    show = "grep Cpus_allowed_list /proc/self/status"
+    job = batch(instance, tmp_path, f"{show}; flux run {show}", "-n1 -t1h --requires=rank:0")
+    assert finish(instance, job) == ("COMPLETED", 0)
+    first.cancel()
+    assert finish(instance, first)[0] == "CANCELED"
+    of_script, of_task = (tmp_path / "out").read_text().splitlines()
+    assert of_task == of_script
+
+
+def test_a_nested_broker_reports_a_wrong_option(instance):
+    done = instance.run("flux run flux broker --nonsense")
+    assert (done.returncode, "--nonsense" in done.stderr) == (1, True)
+
+
+def test_a_users_own_flux_is_executed(instance, tmp_path):
+    (tmp_path / "flux").write_text('#!/bin/sh\necho "mine: $1"\n')
+    (tmp_path / "flux").chmod(0o755)
+    assert instance.run(f"flux run {tmp_path}/flux broker", check=True).stdout == "mine: broker\n"
