@@ -78,6 +78,18 @@ _MODULES = (
     "pytest_flux.launcher.session",
     "pytest_flux.launcher.supervisor",
 )
+# Modules for instances with a virtual clock. Their nested instances are forked too, and need all but the first.
+_CLOCK_MODULES = (
+    "pytest_flux.embedded.broker.clock.service",
+    "pytest_flux.client.job_archive",
+    "pytest_flux.embedded.broker.jobs.archive",
+    "pytest_flux.embedded.broker.lifecycle.enclosing",
+    "pytest_flux.embedded.broker.lifecycle.startlog",
+    "pytest_flux.embedded.broker.services.heartbeat",
+    "pytest_flux.embedded.broker.services.rexec",
+    "pytest_flux.storage.content_sqlite",
+    "shutil",
+)
 
 
 class ForkServer:
@@ -361,7 +373,8 @@ def _reap(signum: int, frame: object) -> None:
 def _preload_clock() -> None:
     """Import the virtual clock once, rather than in each broker of each instance that has one."""
     try:
-        __import__("pytest_flux.embedded.broker.clock.service")
+        for module in _CLOCK_MODULES:
+            __import__(module)
     except ImportError:
         # The broker that needs the module reports the error.
         return

@@ -113,13 +113,15 @@ def start_program(
 
 
 def spawn(
-    program: Program, streams: Mapping[int, int], replacements: Mapping[str, Callable[[], NoReturn]] | None = None
+    program: Program,
+    streams: Mapping[int, int],
+    replacement: Callable[[str], Callable[[], NoReturn] | None] = lambda _: None,
 ) -> int:
     """Start a program and return its process id. Raises OSError if it cannot be executed.
 
     ``streams`` maps descriptor numbers in the program to our descriptors. The standard streams must come first in
-    ``streams``. The program inherits those of our standard streams that ``streams`` does not replace. If the
-    program's path is in ``replacements``, a forked child calls that function instead (see ``posix_spawn``).
+    ``streams``. The program inherits those of our standard streams that ``streams`` does not replace. If
+    ``replacement`` returns a function for the program's path, a forked child calls that (see ``posix_spawn``).
     """
     _settle_descriptors()
     restore: list[Callable[[], None]] = []
@@ -138,7 +140,7 @@ def spawn(
             if source == target:
                 os.set_inheritable(source, True)
                 restore.append(_later(os.set_inheritable, source, False))
-        return _execute(path, program, streams, limits, (replacements or {}).get(path))
+        return _execute(path, program, streams, limits, replacement(path))
     finally:
         for undo in reversed(restore):
             undo()

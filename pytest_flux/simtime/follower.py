@@ -449,7 +449,7 @@ class Follower:
         if threads.state == WORKING and not self._pace.is_flowing:
             self._pace.note(threads)
             return self._pace.pause if self._is_busy else pace.LONGEST_PAUSE
-        if self._pace.is_early and any(map(is_runnable, self._list_programs())):
+        if self._pace.is_early and self._has_active_program(progress):
             # A look would only confirm this, and compete with the program for the processors.
             self._pace.note(Activity(WORKING))
             return self._pace.pause
@@ -466,6 +466,13 @@ class Follower:
             if activity.state == RESTING:
                 return self._jump(due, requests, progress)
             return self._flow(due, activity)
+
+    def _has_active_program(self, progress: object) -> bool:
+        """Whether a program of the test is running, or a thread is about to handle its output or its exit."""
+        programs = self._list_programs()
+        with self.lock:
+            has_news = bool(programs) and self._has_news(progress)
+        return has_news or any(map(is_runnable, programs))
 
     def _look_at_threads(self, running: list[FollowedThread], progress: object) -> Activity:
         (now, requests, before), self._last_look = self._last_look, (self.now, self._requests, progress)

@@ -53,7 +53,8 @@ class Pace:
         if self.is_flowing:
             self._credit += elapsed
         else:
-            self._waited += elapsed if is_waiting and self._was_waiting else 0.0
+            # A look can take long because brokers are at work, for example starting tasks. That is not waiting.
+            self._waited += min(elapsed, 2 * LONGEST_PAUSE) if is_waiting and self._was_waiting else 0.0
             if self._waited > _WAITING_LIMIT or activity.cpu > _CPU_LIMIT or self.duration > _WORKING_LIMIT:
                 self.is_flowing, self._credit = True, self._waited
         self._was_waiting = is_waiting
@@ -76,7 +77,7 @@ class Pace:
     @property
     def pause(self) -> float:
         """Real seconds until the next look. Most processes block soon after their start, so the first are short."""
-        return min(SHORTEST_PAUSE + self.duration / 10, LONGEST_PAUSE)
+        return min(SHORTEST_PAUSE + self.duration / 50, LONGEST_PAUSE)
 
 
 def describe(activity: Activity) -> str:

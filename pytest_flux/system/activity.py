@@ -74,6 +74,8 @@ class ProcessWatch:
         self._cpu_when_blocked: dict[int, float] = {}
         self._quiet_since: float | None = None
         self._running: list[int] = []
+        # The last tree, if nothing in it had changed. A change can give other processes new children.
+        self._still: dict[int, _Process] = {}
 
     def look(self, roots: Iterable[int], clients: Collection[int], ignored: Collection[int]) -> Activity:
         """Classify ``roots`` and their descendants.
@@ -82,13 +84,14 @@ class ProcessWatch:
         """
         if (starting := self._find_starting()) is not None:
             return starting
-        tree = _read_tree(roots)
+        tree = _read_tree(roots, self._still)
         relevant = {pid: process for pid, process in tree.items() if pid not in ignored}
         previous, self._cpu = self._cpu, {pid: process.cpu for pid, process in relevant.items()}
         running = [pid for pid, process in relevant.items() if RUNNING in process.states]
         self._running = list(running)
         changed = {*running, *(pid for pid, cpu in self._cpu.items() if previous.get(pid) != cpu)}
         has_lost = not previous.keys() <= relevant.keys()
+        self._still = {} if changed or has_lost else relevant
         if changed or has_lost or self._quiet_since is None:
             self._quiet_since = time.monotonic()
         unknown = [pid for pid, process in relevant.items() if UNKNOWN in process.states]
@@ -142,18 +145,37 @@ def _find_waiting(tree: dict[int, _Process], relevant: dict[int, _Process], clie
     return 0
 
 
-def _read_tree(roots: Iterable[int]) -> dict[int, _Process]:
-    """Read the live processes among ``roots`` and their descendants, parents before their children."""
+def _read_tree(roots: Iterable[int], known: dict[int, _Process]) -> dict[int, _Process]:
+    """Read the live processes among ``roots`` and their descendants, parents before their children.
+
+    The ``known`` processes are read again only if they have been woken.
+    """
     children_of = process_table.children_finder()
     read = _read_from_proc if process_table.has_proc() else _read_from_psutil
     tree: dict[int, _Process] = {}
     pending = list(roots)
     for pid in pending:
-        found = None if pid in tree else read(pid)
-        if found is not None:
+        if pid in tree:
+            continue
+        if pid in known and _has_slept(pid, known[pid]):
+            tree[pid] = known[pid]
+        elif (found := read(pid)) is not None:
             tree[pid] = _Process(*found, children_of(pid))
-            pending += tree[pid].children
+        else:
+            continue
+        pending += tree[pid].children
     return tree
+
+
+def _has_slept(pid: int, before: _Process) -> bool:
+    """Whether a process with one thread is blocked, and has not run since it was read."""
+    if UNKNOWN in before.states:
+        return False
+    fields = process_table.read_status(pid)
+    if fields[:1] != [b"S"] or fields[17] != b"1":
+        return False
+    precise = process_table.read_file(pid, "schedstat").split()
+    return bool(precise) and int(precise[0]) / 1e9 == before.cpu
 
 
 def _read_from_proc(pid: int) -> tuple[set[str], float] | None:

@@ -39,21 +39,26 @@ def sleep_on_clock(seconds: float, *, or_real: bool = False) -> None:
 
 def start_alarm(seconds: float, *, or_real: bool) -> socket | None:
     """Return a socket that receives data when :func:`sleep_on_clock` would return; None if there is no clock."""
+    return _send(alarm_request(seconds, os.getpid(), or_real=or_real))
+
+
+def alarm_request(seconds: float, pid: int, *, or_real: bool) -> bytes:
+    """Return the message with which the process ``pid`` begins to sleep."""
     length = "null" if seconds >= _FOREVER else repr(float(seconds))
-    return _send(f'{{"sleep": {length}, "pid": {os.getpid()}, "or_real": {"true" if or_real else "false"}}}')
+    return f'{{"sleep": {length}, "pid": {pid}, "or_real": {"true" if or_real else "false"}}}\n'.encode()
 
 
 def read_clock(timeout: float) -> int | None:
     """The time in microseconds since the epoch; None if the clock cannot be reached."""
-    answer = _receive(_send('{"now": true}'), timeout)
+    answer = _receive(_send(b'{"now": true}\n'), timeout)
     return int(answer) if answer else None
 
 
-def _send(request: str) -> socket | None:
+def _send(request: bytes) -> socket | None:
     connection = socket(AF_UNIX, SOCK_STREAM)
     try:
         connection.connect(os.environ[VARIABLE])
-        connection.sendall(f"{request}\n".encode())
+        connection.sendall(request)
     except (KeyError, OSError):
         connection.close()
         return None

@@ -8,6 +8,7 @@ harm.
 
 from __future__ import annotations
 
+import _signal  # type: ignore[import-not-found]  # `signal` converts each number to an enum, which is slow
 import errno
 from collections.abc import Callable, Mapping, Sequence
 
@@ -80,9 +81,9 @@ def _fork(path: str, execute: Callable[[], None], free: int) -> int:
     """Run ``execute`` in a child, which reports a failure through a descriptor whose number is at least ``free``."""
     reader, writer = os.pipe()
     # Block all signals, so that our handlers do not run in the child.
-    before = signal.pthread_sigmask(signal.SIG_BLOCK, ())
+    before = _signal.pthread_sigmask(signal.SIG_BLOCK, ())
     try:
-        signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
+        _signal.pthread_sigmask(signal.SIG_BLOCK, _signal.valid_signals())
         pid = os.fork()
         if pid == 0:
             _become(execute, writer, free)
@@ -91,7 +92,7 @@ def _fork(path: str, execute: Callable[[], None], free: int) -> int:
         raise
     finally:
         os.close(writer)
-        signal.pthread_sigmask(signal.SIG_SETMASK, before)
+        _signal.pthread_sigmask(signal.SIG_SETMASK, before)
     with open(reader, "rb") as pipe:
         failure = int(pipe.read() or b"0")
     if failure:
@@ -144,7 +145,7 @@ def _limit(limits: Sequence[tuple[int, int]]) -> None:
 def _reset_signals(defaults: Sequence[int]) -> None:
     """Remove our signal handlers, and unblock all signals."""
     signal.set_wakeup_fd(-1)
-    for number in signal.valid_signals():
-        if number in defaults or signal.getsignal(number) not in (signal.SIG_DFL, signal.SIG_IGN, None):
+    for number in _signal.valid_signals():
+        if number in defaults or callable(_signal.getsignal(number)):
             signal.signal(number, signal.SIG_DFL)
-    signal.pthread_sigmask(signal.SIG_SETMASK, ())
+    _signal.pthread_sigmask(signal.SIG_SETMASK, ())

@@ -59,8 +59,7 @@ def _listed_children(pid: int) -> list[int]:
     children: list[int] = []
     try:
         for task in os.listdir(f"/proc/{pid}/task"):
-            with open(f"/proc/{pid}/task/{task}/children", "rb") as file:
-                children += map(int, file.read().split())
+            children += map(int, read_file(pid, f"task/{task}/children").split())
     except (FileNotFoundError, ProcessLookupError, PermissionError):
         pass
     return children

@@ -12,7 +12,7 @@ from unittest import mock
 import pytest
 
 PACKAGE = Path(__file__).parents[2] / "pytest_flux"
-OTHER_PROCESSES = ("embedded/broker/", "embedded/commands/", "embedded/libexec/", "instance/programs/stand_in.py")
+OTHER_PROCESSES = ("embedded/broker/", "embedded/commands/", "embedded/libexec/", "system/stand_in.py")
 
 PATCHES = {
     "freezegun": """

@@ -68,3 +68,18 @@ def test_a_process_that_computes_is_working(system):
             activity = watch.look([root], [client], ())
             time.sleep(0.005)
         assert activity[:2] == (WORKING, root)
+
+
+def test_a_resting_process_that_starts_a_child_is_read_again(system):
+    with shell("trap '/bin/sleep 1000 &' USR1; CLIENT & wait; wait") as (root, client):
+        watch = ProcessWatch()
+        for _ in range(3):
+            while (activity := watch.look([root], [client], ())).is_starting:
+                time.sleep(0.005)
+            assert activity.state == RESTING
+        os.kill(root, signal.SIGUSR1)
+        while len(psutil.Process(root).children()) < 2:
+            time.sleep(0.005)
+        while (activity := watch.look([root], [client], ())).is_starting:
+            time.sleep(0.005)
+        assert (activity.state, psutil.Process(activity.pid).name()) == (WAITING, "sleep")

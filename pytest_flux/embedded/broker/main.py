@@ -205,9 +205,9 @@ def _create(attributes: Attributes, options: Options, log: BrokerLog, clock: Clo
         raise SystemExit(1) from None
     reporter.begin(boot.rank)
     if clock.is_virtual:
-        from pytest_flux.embedded.broker.exec import forked_broker
+        from pytest_flux.embedded.broker.exec import forked_tasks
 
-        forked_broker.enable(f"{attributes.get('rundir')}/bin/flux", main)
+        forked_tasks.enable(f"{attributes.get('rundir')}/bin/flux", main)
     return broker
 
 

@@ -1,8 +1,8 @@
 """A stand-in for an executable, and the record of its launches.
 
 The executable is a small script in a directory at the front of PATH. Jobs inherit PATH from their submitter, so the
-script is found in jobs, batch scripts and nested instances alike. It runs ``stand_in.py``, a real process that Flux
-can signal and time out. That process asks the test what to do, so that the answer can come from a Python closure.
+script is found in jobs, batch scripts and nested instances alike. It runs ``system/stand_in.py``, a real process that
+Flux can signal and time out. That process asks the test what to do, so that the answer can come from a closure.
 """
 
 from __future__ import annotations
@@ -14,14 +14,12 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
-import pytest_flux
 from pytest_flux.client.control_connection import connect
 from pytest_flux.client.hints import Hinting
 from pytest_flux.instance.programs.outcome import Behaviour, Outcome
 from pytest_flux.instance.programs.server import Server
-from pytest_flux.instance.programs.stand_in import CANNOT_RUN
 from pytest_flux.protocol.fluid import parse_fluid
-from pytest_flux.system import clock_socket
+from pytest_flux.system import clock_socket, stand_in
 from pytest_flux.system.directories import make_socket_directory
 from pytest_flux.system.sockets import is_served
 from pytest_flux.system.unpatched import _thread, open, os, shutil, tempfile
@@ -31,10 +29,10 @@ if TYPE_CHECKING:
     from pytest_flux.instance.job import Job
 
 _MAIN = """\
-import os, sys
+import posix, sys
 sys.path.append(sys.argv[1])
-from pytest_flux.instance.programs.stand_in import main
-os._exit(main(sys.argv[2], sys.argv[3:]))
+from stand_in import main
+posix._exit(main(sys.argv[2], sys.argv[3:]))
 """
 
 
@@ -124,11 +122,12 @@ class Program(Hinting):
         return f"<Program {self.name}, {len(self.calls)} call{'s' * (len(self.calls) != 1)}>"
 
     def _install(self, address: str) -> None:
-        root = os.path.dirname(os.path.dirname(pytest_flux.__file__))
-        command = shlex.join([sys.executable, "-I", "-S", "-c", _MAIN, root, address, self.name])
+        directory = os.path.dirname(stand_in.__file__)
+        command = shlex.join([sys.executable, "-I", "-S", "-c", _MAIN, directory, address, self.name])
         os.mkdir(self._bin)
         with open(self.path, "w", encoding="utf-8", errors="surrogateescape") as file:
             file.write(f'#!/bin/sh\nexec {command} "$@"\n')
+        os.symlink(address, self.path + stand_in.LINK_SUFFIX)
         os.chmod(self.path, 0o700)
         if not os.access(self.path, os.X_OK):
             raise PermissionError(f"program({self.name!r}): {self._bin} does not allow executables; change TMPDIR")
@@ -171,7 +170,8 @@ class Program(Hinting):
 
     # -- in the threads of the server
 
-    def _answer(self, argv: list[str], cwd: str, env: dict[str, str]) -> tuple[Any, ...]:
+    def _answer(self, argv: list[str], cwd: str, environ: dict[Any, Any], pid: int) -> tuple[Any, ...]:
+        env = {os.fsdecode(name): os.fsdecode(value) for name, value in environ.items()}
         try:
             launch, rank = self._find_launch(argv, cwd, env)
             with launch.lock:
@@ -183,7 +183,8 @@ class Program(Hinting):
         finally:
             self._instance.lifecycle.close_connection()
         outcome = launch.outcome if rank == launch.leader else Outcome(launch.outcome.takes, launch.outcome.status)
-        return (self._clock, *outcome[:-1], dict(outcome.writes))
+        alarm = clock_socket.alarm_request(outcome.takes, pid, or_real=False)
+        return (self._clock, alarm, *outcome[:-1], dict(outcome.writes))
 
     def _decide(self, launch: _Launch) -> Outcome:
         try:
@@ -193,7 +194,7 @@ class Program(Hinting):
 
             self._errors.append(error)
             text = "".join(traceback.format_exception(error))
-            return Outcome(status=CANNOT_RUN, stderr=text.encode(errors="backslashreplace"))
+            return Outcome(status=stand_in.CANNOT_RUN, stderr=text.encode(errors="backslashreplace"))
 
     def _find_launch(self, argv: list[str], cwd: str, env: dict[str, str]) -> tuple[_Launch, int]:
         with self._lock:

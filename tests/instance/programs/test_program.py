@@ -60,6 +60,28 @@ def test_killed_and_timed_out_before_it_writes(engine, tmp_path):
         assert list(tmp_path.iterdir()) == []
 
 
+def test_a_forked_stand_in_behaves_like_an_executed_one(tmp_path):
+    """On a virtual clock, the job shell forks tasks that are stand-ins."""
+    with pytest_flux.start(2, broker="embedded", clock="manual", personality="job") as flux:
+        solver = flux.program(
+            "solver", takes="1h", status=[3, -signal.SIGKILL, 0], stdout="out\n", stderr="err\n", writes={"d/e": "1"}
+        )
+        job = flux.submit(["solver", "a b", "\N{SNOWMAN}"], num_tasks=4, cwd=tmp_path, env={"A": "1"})
+        flux.wait_all()
+        assert (job.wait(), *job.output(), (tmp_path / "d/e").read_text()) == (3, b"out\n", b"err\n", "1")
+        [call] = solver.calls
+        assert (call.argv, call.cwd, call.job) == (["solver", "a b", "\N{SNOWMAN}"], str(tmp_path), job)
+        assert (call.env["A"], call.env["FLUX_TASK_RANK"]) == ("1", "0")
+        crashed = flux.submit([solver.path], cwd=tmp_path)
+        flux.wait_all()
+        assert crashed.wait() == 128 + signal.SIGKILL
+        for name in ("INT", "TERM", "USR1", "PIPE"):
+            killed = flux.submit(["solver"], cwd=tmp_path)
+            flux.clock.advance("1m")
+            killed.kill(name)
+            assert (killed.wait(), killed.output().stdout) == (128 + signal.Signals[f"SIG{name}"], b"")
+
+
 def test_takes_virtual_time(tmp_path):
     with pytest_flux.start(broker="embedded", clock="manual") as flux:
         flux.program("solver", takes=["2h", "5h", "1d"], writes={"result": ""})

@@ -139,6 +139,7 @@ class LeadingTimekeeper(Timekeeper):
         self._nested: dict[int, NestedInstance] = {}
         self._numbers = itertools.count(-1, -1)
         self._watch = ProcessWatch()
+        self._was_resting = False
         self._next_look: Timer | None = None
         self._active_since: float | None = None
 
@@ -271,7 +272,11 @@ class LeadingTimekeeper(Timekeeper):
             raise FluxError(errno.EAGAIN, "time can only be moved while the instance is in the state 'run'")
         self._advances.append(advance)
         self._delays_sleepers = False
-        if (advance.look is not None and advance.look.programs) or self._is_busy:
+        has_programs = advance.look is not None and bool(advance.look.programs)
+        # A client jumps just after a look has found everything resting. The survey after the jump is enough then.
+        is_jump = advance.look is not None and self._was_resting and (advance.goal or 0) > self.clock.state[0]
+        self._was_resting = False
+        if has_programs or (self._is_busy and not is_jump):
             self._look_again()
         self._reactor.stir()
 
@@ -502,7 +507,9 @@ class LeadingTimekeeper(Timekeeper):
                 due = self._guard_moment = now + 1
             answer = {**self.describe(), "next": self._seconds(due), "stepped": advance.has_stepped}
             if advance.look is not None:
-                answer["activity"] = self._look(advance.look.programs, advance.look.passive)._asdict()
+                activity = self._look(advance.look.programs, advance.look.passive)
+                self._was_resting = activity.state == RESTING
+                answer["activity"] = activity._asdict()
             advance.request.respond(answer)
             advance.answered(advance.request)
             self._reactor.stir()

@@ -7,7 +7,7 @@ communicates with the other shells by messages of the service ``job-shell``. The
 * ``job_exec``: all running jobs, on rank 0; ``execution``: one of them; ``messages``: between a job and its shells;
 * ``shells``: the shells of one broker; ``shell``: one of them; ``shell_process``: its process; ``task``: one task;
   ``task_setup``: environment, files, limits and processors of tasks; ``output``, ``terminal``, ``pmi``: their
-  connections; ``forked_broker``: tasks that are brokers;
+  connections; ``forked_tasks``: tasks that need no new interpreter;
 * ``placement``: which tasks run where; ``options``, ``mustache``: check the options of a jobspec, and fill in its
   templates;
 * ``guest``: a job's logs in the KVS; ``ending``: how jobs are killed.

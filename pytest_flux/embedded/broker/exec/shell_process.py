@@ -41,9 +41,10 @@ import signal
 import struct
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence, Set
+from functools import partial
 
 from pytest_flux import pedantic
-from pytest_flux.embedded.broker.exec import forked_broker
+from pytest_flux.embedded.broker.exec import forked_tasks
 from pytest_flux.reactor.program import STDIN, Program, close_all, spawn
 from pytest_flux.reactor.reactor import Reactor
 from pytest_flux.system.current_process import close_all_but
@@ -468,7 +469,7 @@ class _Server:
                 streams = {STDIN: os.open(input_path, os.O_RDONLY), **streams}
             self._bind(self._cpus if of_job is None else of_job, cpus)
             program = Program(argv, environ, cwd, group, limits, terminal)
-            pid = spawn(program, streams, forked_broker.replacements(program, streams))
+            pid = spawn(program, streams, partial(forked_tasks.replacement, program, streams))
         finally:
             close_all(streams.values())
         leads_group = group is not None or terminal is not None

@@ -1,34 +1,38 @@
 """The process that runs in place of a program. It asks the test what to do, waits, and does it.
 
-One of these starts for every task, so it imports as little as possible.
+The test's side is ``instance/programs/``. One of these starts for every task, so it is imported as a top-level module
+and uses only Python's built-in modules. Importing ``os`` and this package would add a third to its run time.
 """
-
-from __future__ import annotations
 
 import _signal  # type: ignore[import-not-found]
 import _socket
 import marshal
-import os
+import posix
 import sys
+import time  # noqa: TID251 - never runs inside pytest
 
 CANNOT_RUN = 126
 """The exit code if the stand-in itself fails, as for a command that a shell cannot execute."""
 
+LINK_SUFFIX = ".stand-in"
+"""Beside each stand-in executable, a link with this suffix points to the test's socket."""
 
-def main(address: str, argv: list[str]) -> int:
+_LONGEST_REAL_SLEEP = 86400.0
+
+_Environ = dict[bytes, bytes] | dict[str, str]
+_Answer = tuple[str, bytes, float, int, bytes, bytes, dict[str, bytes]]
+
+
+def main(address: str, argv: list[str], environ: _Environ = posix.environ) -> int:
     """Report the call to the test at the socket ``address``, and return the exit code."""
     # Undo Python's handling, so that every signal has the effect that it has on a program written in C.
     if _signal.getsignal(_signal.SIGINT) is _signal.default_int_handler:
         _signal.signal(_signal.SIGINT, _signal.SIG_DFL)
     _signal.signal(_signal.SIGPIPE, _signal.SIG_DFL)
     try:
-        clock, seconds, status, stdout, stderr, files = _ask(address, argv)
+        clock, alarm, seconds, status, stdout, stderr, files = _ask(address, argv, environ)
         if seconds:
-            from pytest_flux.system.clock_socket import VARIABLE, sleep_on_clock
-
-            # A subprocess of the test may not have the environment of the instance.
-            os.environ[VARIABLE] = clock
-            sleep_on_clock(seconds)
+            _sleep(clock, alarm, seconds)
         for path, data in files.items():
             _write(path, data)
         for stream, data in ((sys.stdout, stdout), (sys.stderr, stderr)):
@@ -39,22 +43,42 @@ def main(address: str, argv: list[str]) -> int:
         sys.stderr.write(f"{argv[0]} (stand-in from flux_instance.program): {error}\n")
         return CANNOT_RUN
     if status < 0:
-        os.kill(os.getpid(), -status)
+        posix.kill(posix.getpid(), -status)
     return status
 
 
-def _ask(address: str, argv: list[str]) -> tuple[str, float, int, bytes, bytes, dict[str, bytes]]:
+def _ask(address: str, argv: list[str], environ: _Environ) -> _Answer:
     connection = _socket.socket(_socket.AF_UNIX)
     try:
         connection.connect(address)
-        connection.sendall(marshal.dumps((argv, os.getcwd(), dict(os.environ))))
+        connection.sendall(marshal.dumps((argv, posix.getcwd(), environ, posix.getpid())))
         connection.shutdown(_socket.SHUT_WR)
         return marshal.loads(b"".join(iter(lambda: connection.recv(1 << 16), b"")))  # type: ignore[no-any-return]
     finally:
         connection.close()
 
 
+def _sleep(clock: str, alarm: bytes, seconds: float) -> None:
+    """Send the request ``alarm`` to the clock's socket and wait for the answer. Without a clock, really sleep."""
+    end = time.monotonic() + seconds
+    connection = _socket.socket(_socket.AF_UNIX)
+    try:
+        if clock:
+            connection.connect(clock)
+            connection.sendall(alarm)
+            if connection.recv(4096):
+                return
+    except OSError:
+        pass
+    finally:
+        connection.close()
+    while (left := end - time.monotonic()) > 0:
+        time.sleep(min(left, _LONGEST_REAL_SLEEP))
+
+
 def _write(path: str, data: bytes) -> None:
+    import os  # noqa: TID251
+
     if directory := os.path.dirname(path):
         os.makedirs(directory, exist_ok=True)
     with open(path, "wb") as file:
