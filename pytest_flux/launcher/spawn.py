@@ -16,7 +16,7 @@ What must stay true:
 * Signals are blocked from before the fork until the child has its own handlers. Otherwise the supervisor's handlers
   could run in the child.
 * Nothing is allocated between two forks, and `gc.freeze` is called before them, because writing to a shared page
-  copies it.
+  copies it. For the same reason brokers call ``_signal`` directly: the enums of ``signal`` cost each 25 KiB.
 * The child closes all descriptors except standard streams, its PMI channel and its lifeline. For programs, the
   supervisor makes all of its own descriptors close-on-exec (`keep_to_ourselves`).
 * The limit of open files is lowered to the user's during posix_spawn, which cannot set limits in the child. Jobs must
@@ -26,6 +26,7 @@ What must stay true:
 
 from __future__ import annotations
 
+import _signal  # type: ignore[import-not-found]
 import errno
 import gc
 import resource
@@ -143,7 +144,7 @@ class Spawner:
         self,
         launch: Launch,
         main: BrokerMain,
-        signals: Mapping[int, signal.Handlers],
+        signals: Mapping[int, int],
         descriptors: int,
         environ: Mapping[str, str | None],
     ) -> int:
@@ -157,8 +158,8 @@ class Spawner:
         os.closerange(second + 1, descriptors)
         signal.set_wakeup_fd(-1)
         for number, action in signals.items():
-            signal.signal(number, action)
-        signal.pthread_sigmask(signal.SIG_SETMASK, ())
+            _signal.signal(number, action)
+        _signal.pthread_sigmask(_signal.SIG_SETMASK, ())
         self._limits.lower()
         for name, value in environ.items():
             if value is None:
@@ -210,10 +211,10 @@ def _raise_open_files(size: int, at_once: int) -> _Limits:
     return _Limits((soft, hard), (raised, hard))
 
 
-def _changed_signals() -> dict[int, signal.Handlers]:
+def _changed_signals() -> dict[int, int]:
     """The signals whose action we have changed, with the action that they had when Python started."""
-    found = {number: signal.SIG_IGN if number in _PYTHON_IGNORES else signal.SIG_DFL for number in _SETTABLE}
-    return {number: action for number, action in found.items() if signal.getsignal(number) != action}
+    found = {number: _signal.SIG_IGN if number in _PYTHON_IGNORES else _signal.SIG_DFL for number in _SETTABLE}
+    return {number: action for number, action in found.items() if _signal.getsignal(number) != action}
 
 
 def _difference(before: Mapping[str, str], after: Mapping[str, str]) -> dict[str, str | None]:

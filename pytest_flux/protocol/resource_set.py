@@ -23,6 +23,8 @@ _UNFIT = frozenset("!&'\"^`|()")
 """Characters that a property's name may not contain (RFC 20, "R Format", properties)."""
 
 _MASK_TEXTS: dict[int, str] = {}
+_SINGLE_NODES: dict[str, dict[int, Node]] = {}
+_MAX_SINGLE_NODES, _MAX_KEY = 256, 200
 
 
 class Node(NamedTuple):
@@ -402,6 +404,17 @@ def _nodes(execution: dict[str, Any]) -> dict[int, Node]:
         raise ProtocolError("execution.R_lite is not an array")
     if not isinstance(nodelist, list):
         raise ProtocolError("execution.nodelist is not an array")
+    # Most jobs get one of the same few sets on one node, so remember those.
+    key = repr((lite, nodelist)) if len(lite) == len(nodelist) == 1 else ""
+    if key in _SINGLE_NODES:
+        return dict(_SINGLE_NODES[key])
+    nodes = _decode_nodes(lite, nodelist)
+    if 0 < len(key) <= _MAX_KEY and len(nodes) == 1 and len(_SINGLE_NODES) < _MAX_SINGLE_NODES:
+        _SINGLE_NODES[key] = dict(nodes)
+    return nodes
+
+
+def _decode_nodes(lite: list[Any], nodelist: list[Any]) -> dict[int, Node]:
     found: dict[int, tuple[int, int]] = {}
     ranks_left, bits = Budget("ranks in R", MAX_NODES), Budget("bits of resources in R", MAX_RESOURCE_BITS)
     for index, entry in enumerate(lite):

@@ -37,6 +37,7 @@ this moment.
 
 from __future__ import annotations
 
+import _signal  # type: ignore[import-not-found]  # saves memory: see launcher/spawn.py
 import math
 from collections import deque
 from collections.abc import Callable
@@ -180,7 +181,7 @@ class Reactor:
         if self._wakeup is not None:
             signal.set_wakeup_fd(-1)
             for signum, handler in self._previous.items():
-                signal.signal(signum, handler)  # type: ignore[arg-type]
+                _signal.signal(signum, handler)
             for fd in self._wakeup:
                 os.close(fd)
             self._wakeup = None
@@ -317,7 +318,7 @@ class Reactor:
             signal.set_wakeup_fd(self._wakeup[1], warn_on_full_buffer=False)
         if signum not in self._previous:
             # Use a handler that does nothing instead of SIG_IGN, which children would inherit.
-            self._previous[signum] = signal.signal(signum, lambda *_: None)
+            self._previous[signum] = _signal.signal(signum, lambda *_: None)
         self._signals[signum] = callback
 
     def _read_signals(self) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import _signal  # type: ignore[import-not-found]  # saves memory: see launcher/spawn.py
 import errno
 import gc
 import os
@@ -182,7 +183,7 @@ def _die_at_once() -> list[int]:
         raise SystemExit(128 + signum)
 
     for signum in _DEADLY:
-        signal.signal(signum, die)
+        _signal.signal(signum, die)
     return early
 
 

@@ -97,6 +97,7 @@ class ShellProcess:
         self.spares_tasks = False
         """Whether the process was killed, and its tasks must keep running as in flux-core (pedantic mode)."""
         self.cpus: frozenset[int] | None = None
+        self._traits = traits(os.getpid())
         self._socket: socket | None
         self._socket, theirs = socketpair()
         self._socket.setblocking(False)
@@ -119,9 +120,9 @@ class ShellProcess:
 
     @property
     def is_unchanged(self) -> bool:
-        """Whether the process has the same priority and limits as a new one."""
+        """Whether the process has the priority and limits with which it was started."""
         try:
-            return traits(self.pid) == traits(os.getpid())
+            return traits(self.pid) == self._traits
         except OSError:
             # The process has ended.
             return False
