@@ -13,7 +13,7 @@ import statistics
 import sys
 import tempfile
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from pathlib import Path
 
 import pytest_flux
@@ -49,7 +49,7 @@ def example(flux: str | None, rounds: int) -> None:
     pairs = [(timed(run_example), run(command) if flux else 0.0) for _ in range(rounds + 1)][1:]
     ours, theirs = (statistics.median(times) for times in zip(*pairs, strict=True))
     print(
-        f"example: {ours:.2f} s" + (f"; flux-core: {theirs:.2f} s; {theirs / ours:.1f} times as fast" if flux else "")
+        f"example: {ours:.2f} s" + (f"; flux-core: {theirs:.2f} s; {theirs / ours:.2f} times as fast" if flux else "")
     )
 
 
@@ -66,11 +66,16 @@ def record(count: int) -> dict[str, float]:
         }
 
 
-def jobs(count: int) -> None:
-    """Print the cost of ``count`` jobs and of ten times as many."""
+def medians(rounds: Sequence[dict[str, float]]) -> dict[str, float]:
+    """Return the median of each step, and of the totals."""
+    steps = {step: statistics.median(each[step] for each in rounds) for step in rounds[0]}
+    return {**steps, "total": statistics.median(sum(each.values()) for each in rounds)}
+
+
+def jobs(count: int, rounds: int) -> None:
+    """Print the cost of ``count`` jobs and of ten times as many, which take turns."""
     record(10)
-    few, many = record(count), record(10 * count)
-    few["total"], many["total"] = sum(few.values()), sum(many.values())
+    few, many = map(medians, zip(*((record(count), record(10 * count)) for _ in range(rounds)), strict=True))
     for step, seconds in few.items():
         ratio = many[step] / seconds
         print(f"{step}: {count} jobs {seconds:.2f} s, {10 * count} jobs {many[step]:.2f} s: {ratio:.1f} times")
@@ -95,7 +100,7 @@ def main() -> None:
     if options.only in (None, "example"):
         example(options.flux, options.rounds)
     if options.only in (None, "jobs"):
-        jobs(options.jobs)
+        jobs(options.jobs, options.rounds)
     if options.only in (None, "unused"):
         unused()
     forkserver.close()

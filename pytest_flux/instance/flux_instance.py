@@ -465,7 +465,7 @@ class FluxInstance(Hinting):
     @property
     def jobs(self) -> JobList:
         """Every job submitted since the test started, by any program, in order. Purged jobs are included."""
-        return JobList(map(self.job, self.lifecycle.history.ids()))
+        return JobList(self.lifecycle.history.jobs(self.job))
 
     def wait_all(self, timeout: Timeout | None = None) -> JobList:
         """Wait until all :attr:`jobs` have finished, including those submitted meanwhile, and return them.

@@ -30,6 +30,7 @@ from pytest_flux.system.unpatched import os, time
 
 if TYPE_CHECKING:
     from pytest_flux.client import Flux
+    from pytest_flux.instance.job import Job
 
 _T = TypeVar("_T")
 _PROBE_TIMEOUT = 2.0
@@ -44,8 +45,12 @@ class JobSource:
         # Whether the instance was not started for tests. It may then have other users, and span several hosts.
         self.is_foreign = False
         self._purged = PurgedJobs()
+        # The jobs that had been purged at the last listing. Asking the instance for them would be in vain.
+        self._gone: dict[int, job_archive.Record] = {}
         self._nested: dict[int, NestedJobs] = {}
         self._times: tuple[object, dict[int, float]] = (None, {})
+        self._listed: dict[int, Job] = {}
+        self._listed_by: Flux | None = None
 
     @property
     def timeout(self) -> float | None:
@@ -54,6 +59,8 @@ class JobSource:
 
     def ask(self, jobid: int, question: Callable[[Flux], _T]) -> _T:
         """Call ``question`` with a connection that can answer for the job."""
+        if jobid in self._gone:
+            return question(archived_flux(self._gone[jobid]))
         try:
             return question(self.connect())
         except OSError as error:
@@ -80,15 +87,25 @@ class JobSource:
         """Return the ids of all jobs, in order of submission."""
         return _in_order(self._submit_times())
 
+    def jobs(self, make: Callable[[int], Job]) -> list[Job]:
+        """Return a Job for each of :meth:`ids`. Earlier ones are reused, because they remember finished jobs."""
+        ids = self.ids()
+        listed = self._listed = {jobid: self._listed.get(jobid) or make(jobid) for jobid in ids}
+        return list(listed.values())
+
     def _submit_times(self) -> dict[int, float]:
         flux = self.connect()
+        if flux is not self._listed_by:
+            # The instance may have been restarted, and give the same ids to other jobs.
+            self._listed, self._listed_by, self._times = {}, flux, (None, {})
         stats = flux.rpc("job-manager.stats-get", nodeid=0).get()
         # Tests index ``jobs`` in loops, so list the jobs again only if one was added or purged.
         version = (stats["max_jobid"], stats["active_jobs"] + stats["inactive_jobs"])
         if version != self._times[0]:
             self._times = (version, submit_times(flux))
         times = self._times[1]
-        return _times_of(self._purged.records(set(times))) | times
+        self._gone = {jobid: each for jobid, each in self._purged.records(set(times)).items() if jobid not in times}
+        return _times_of(self._gone) | times
 
     def nested(self, jobid: int) -> NestedJobs:
         """Return the source of the jobs that run inside a job."""
@@ -97,8 +114,8 @@ class JobSource:
     def close(self) -> None:
         """Stop recording, and close the connections to nested instances."""
         self._purged.close()
-        self._purged = PurgedJobs()
-        self._times = (None, {})
+        self._purged, self._gone = PurgedJobs(), {}
+        self._listed, self._listed_by, self._times = {}, None, (None, {})
         while self._nested:
             self._nested.popitem()[1].close()
 

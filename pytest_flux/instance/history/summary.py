@@ -12,7 +12,8 @@ import re
 import shlex
 import sys
 import textwrap
-from collections.abc import Iterator, Sequence
+from collections import ChainMap
+from collections.abc import Iterator, Mapping, MutableMapping, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING
@@ -74,9 +75,11 @@ def summarize(jobs: Sequence[Job], base_directory: str | None) -> Summary:
     return Summary(_mask_paths(text, base_directory))
 
 
-def _describe_all(jobs: Sequence[Job], prefix: str, cwd: str | None, outer: dict[str, str]) -> Iterator[str]:
+def _describe_all(jobs: Sequence[Job], prefix: str, cwd: str | None, outer: MutableMapping[str, str]) -> Iterator[str]:
     labels = [f"{prefix}{number}" for number in range(1, len(jobs) + 1)]
-    ids = outer | {text: label for job, label in zip(jobs, labels, strict=True) for text in _spellings(job.id)}
+    own = {text: label for job, label in zip(jobs, labels, strict=True) for text in _spellings(job.id)}
+    # Copying the outer ids for each job would take quadratic time.
+    ids = ChainMap(own, outer)
     for job, label in zip(jobs, labels, strict=True):
         yield f"{label} {_mask_ids(job.name, ids)}: {_outcome(job)}"
         for line in _describe(job, cwd, ids):
@@ -101,7 +104,7 @@ def _outcome(job: Job) -> str:
     return f"FAILED, exit code {result.exit_code}" if has_code else result.status
 
 
-def _describe(job: Job, cwd: str | None, ids: dict[str, str]) -> Iterator[str]:
+def _describe(job: Job, cwd: str | None, ids: Mapping[str, str]) -> Iterator[str]:
     command, script = job.command, job.script
     if script is None:
         yield from _block("command", shlex.join(command))
@@ -154,7 +157,7 @@ def _spellings(jobid: int) -> Iterator[str]:
         yield from (f"f{digits}", str(jobid))
 
 
-def _mask_ids(text: str, ids: dict[str, str]) -> str:
+def _mask_ids(text: str, ids: Mapping[str, str]) -> str:
     return re.sub(r"(?<![^\W_])(?:[ƒf][0-9A-Za-z]+|[0-9]+)", lambda match: ids.get(match[0], match[0]), text)
 
 
