@@ -107,6 +107,7 @@ class Follower:
         self.programs = Programs(flux.uri)
         self._pace = pace.Pace()
         self._watch = ThreadWatch()
+        self._was_runnable = False
         self._last_look: tuple[int, int, object] = (now, 0, None)
         self._has_explained = False
         self._stuck_since: float | None = None
@@ -472,7 +473,9 @@ class Follower:
         programs = self._list_programs()
         with self.lock:
             has_news = bool(programs) and self._has_news(progress)
-        return has_news or any(map(is_runnable, programs))
+        was_runnable, self._was_runnable = self._was_runnable, any(map(is_runnable, programs))
+        # A program that has only just blocked is probably waiting for a response, which a look would delay.
+        return has_news or self._was_runnable or (was_runnable and bool(programs))
 
     def _look_at_threads(self, running: list[FollowedThread], progress: object) -> Activity:
         (now, requests, before), self._last_look = self._last_look, (self.now, self._requests, progress)

@@ -70,6 +70,16 @@ def test_a_process_that_computes_is_working(system):
         assert activity[:2] == (WORKING, root)
 
 
+def test_a_starting_process_is_not_overlooked_when_it_blocks(system):
+    with shell("CLIENT & while :; do :; done") as (root, client):
+        watch = ProcessWatch()
+        assert [watch.look([root], [client], ()).state for _ in range(3)] == [WORKING] * 3
+        os.kill(root, signal.SIGSTOP)
+        while (activity := watch.look([root], [client], ())).is_starting:
+            time.sleep(0.005)
+        assert activity.state == RESTING
+
+
 def test_a_resting_process_that_starts_a_child_is_read_again(system):
     with shell("trap '/bin/sleep 1000 &' USR1; CLIENT & wait; wait") as (root, client):
         watch = ProcessWatch()

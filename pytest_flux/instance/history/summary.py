@@ -75,7 +75,9 @@ def summarize(jobs: Sequence[Job], base_directory: str | None) -> Summary:
     return Summary(_mask_paths(text, base_directory))
 
 
-def _describe_all(jobs: Sequence[Job], prefix: str, cwd: str | None, outer: MutableMapping[str, str]) -> Iterator[str]:
+def _describe_all(
+    jobs: Sequence[Job], prefix: str, cwd: str | None, outer: MutableMapping[str, str]
+) -> Iterator[str]:
     labels = [f"{prefix}{number}" for number in range(1, len(jobs) + 1)]
     own = {text: label for job, label in zip(jobs, labels, strict=True) for text in _spellings(job.id)}
     # Copying the outer ids for each job would take quadratic time.

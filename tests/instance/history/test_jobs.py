@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import os
 from datetime import timedelta
+from unittest import mock
 
 import pytest
 
 import pytest_flux
+from pytest_flux.client.connection import Connection
 from pytest_flux.protocol import job_archive
 
 QUEUES = {
@@ -144,6 +146,18 @@ def test_totals(fake, options, expected):
 def fake():
     with pytest_flux.start(broker="embedded", clock="manual", conf=FAKE) as flux:
         yield flux
+
+
+def test_finished_and_purged_jobs_are_not_requested_again(monkeypatch):
+    with pytest_flux.start(broker="embedded", clock="manual") as flux:
+        flux.run("flux submit --cc=1-4 --mock=1m true", check=True)
+        flux.wait_all()
+        flux.run("flux job purge -f --num-limit=2", check=True)
+        rpc = mock.Mock(wraps=Connection.rpc)
+        monkeypatch.setattr(Connection, "rpc", lambda *arguments, **keywords: rpc(*arguments, **keywords))
+        for _ in range(2):
+            assert [(job.name, job.status) for job in flux.jobs] == [("true", "COMPLETED")] * 4
+        assert [call.args[1] for call in rpc.call_args_list].count("job-info.lookup") == 2
 
 
 def test_order_while_the_clock_stands_still():

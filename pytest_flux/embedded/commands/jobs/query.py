@@ -188,8 +188,8 @@ def fetch(flux: Flux, query: Query, ids: list[int], names: Sequence[str] = ()) -
         )
         now = instance_time(flux)
         return [JobRecord(values, now) for values in found], []
-    records, errors, now = [], [], instance_time(flux)
     calls = [flux.rpc("job-list.list-id", {"id": jobid, "attrs": query.attributes}) for jobid in ids]
+    records, errors, now = [], [], instance_time(flux)
     for name, call in zip(names, calls, strict=True):
         try:
             records.append(JobRecord(call.get()["job"], now))
