@@ -153,8 +153,8 @@ def test_finished_and_purged_jobs_are_not_requested_again(monkeypatch):
         flux.run("flux submit --cc=1-4 --mock=1m true", check=True)
         flux.wait_all()
         flux.run("flux job purge -f --num-limit=2", check=True)
-        rpc = mock.Mock(wraps=Connection.rpc)
-        monkeypatch.setattr(Connection, "rpc", lambda *arguments, **keywords: rpc(*arguments, **keywords))
+        rpc = mock.create_autospec(Connection.rpc, side_effect=Connection.rpc)
+        monkeypatch.setattr(Connection, "rpc", rpc)
         for _ in range(2):
             assert [(job.name, job.status) for job in flux.jobs] == [("true", "COMPLETED")] * 4
         assert [call.args[1] for call in rpc.call_args_list].count("job-info.lookup") == 2
