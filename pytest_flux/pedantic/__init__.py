@@ -84,9 +84,12 @@ def find_reports(stderr: str) -> list[str]:
     return list(dict.fromkeys(part.partition("\n")[0] for part in stderr.split(PREFIX)[1:]))
 
 
-def delay(step: str, job_id: int, proceed: Callable[[], None]) -> None:
-    """Call ``proceed`` now, or in pedantic mode once clients have had the chance to lose their race with ``step``."""
+def delay(step: str, job_id: int, proceed: Callable[[], None], time_limit: float = 0.0) -> None:
+    """Call ``proceed`` now, or in pedantic mode once clients have had the chance to lose their race with ``step``.
+
+    ``time_limit`` is that of the job if the delay counts against it, and otherwise 0.
+    """
     if races is None:
         proceed()
     else:
-        races.delay(step, job_id, proceed)
+        races.delay(step, job_id, proceed, time_limit)

@@ -51,6 +51,9 @@ if TYPE_CHECKING:
 EVENTLOG = "eventlog"
 
 _OUTPUT_BATCH = 0.5
+_SHARE_OF_TIME_LIMIT = 0.1
+"""A longer delay would make short jobs time out that finish in time on flux-core."""
+
 _OF_JOBS = (SCHEDULE, START, OUTPUT, RELEASE, EVENTLOG)
 _JOB_SERVICES = frozenset(("job-info", "job-list", "job-manager", "resource", "sched"))
 _ABOUT_BROKERS = frozenset(("groups", "overlay", "resource", "sched"))
@@ -104,13 +107,15 @@ class Races:
 
     # -- steps of the broker
 
-    def delay(self, step: str, job_id: int, proceed: Callable[[], None]) -> None:
+    def delay(self, step: str, job_id: int, proceed: Callable[[], None], time_limit: float = 0.0) -> None:
         """Call ``proceed`` when the window of a step closes, or now if no client could notice the window."""
         window = self._window_for(step, job_id)
         if window is None:
             proceed()
-        else:
-            window.steps.append(proceed)
+            return
+        window.steps.append(proceed)
+        if time_limit:
+            window.deadline = min(window.deadline, self._reactor.monotonic() + time_limit * _SHARE_OF_TIME_LIMIT)
 
     def _window_for(self, step: str, job_id: int) -> Window | None:
         windows = self._windows

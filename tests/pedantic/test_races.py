@@ -8,6 +8,7 @@ from __future__ import annotations
 import errno
 import os
 import signal
+import threading
 import time
 from itertools import count
 
@@ -255,6 +256,28 @@ def test_a_job_runs_although_nobody_asks_for_it(pedantic, tmp_path):
     job = pedantic.submit(["sh", "-c", f"echo ran >{tmp_path}/fifo"])
     assert (tmp_path / "fifo").read_text() == "ran\n"
     job.wait()
+
+
+def test_a_client_that_never_sleeps_does_not_use_up_the_time_limit(pedantic):
+    is_over = threading.Event()
+
+    def spin():
+        while not is_over.is_set():
+            pass
+
+    thread = threading.Thread(target=spin)
+    thread.start()
+    try:
+        with Flux(pedantic.uri, timeout=DEADLINE) as flux:
+            jobspec = from_command(["true"])
+            jobspec["attributes"]["system"]["duration"] = 1
+            job = flux.jobs.submit(jobspec, urgency=0)
+            finished = flux.rpc("job-list.list-id", {"id": job, "attrs": ["success"], "state": INACTIVE})
+            flux.rpc("job-manager.urgency", {"id": job, "urgency": 16}).get()
+            assert finished.get()["job"]["success"]
+    finally:
+        is_over.set()
+        thread.join()
 
 
 def test_an_event_orders_a_commit_before_a_lookup(pedantic):

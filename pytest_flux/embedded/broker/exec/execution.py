@@ -216,7 +216,10 @@ class Execution:
             return
         self._guest.log("starting")
         self._enter(State.RECORDING)
-        self._work.callbacks.started(lambda: pedantic.delay(pedantic.START, self._work.job_id, self._start_shells))
+        time_limit = max(self._expiration - self._resources.starttime, 0.0)
+        self._work.callbacks.started(
+            lambda: pedantic.delay(pedantic.START, self._work.job_id, self._start_shells, time_limit)
+        )
 
     def reject(self, note: str) -> None:
         """Fail the job instead of starting it."""
