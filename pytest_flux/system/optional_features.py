@@ -19,7 +19,7 @@ from pytest_flux.system.unpatched import open, os, select, signal
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Set
+    from collections.abc import Callable, Iterable, Set
     from typing import Any
 
 epoll: Any = getattr(select, "epoll", None)
@@ -153,21 +153,28 @@ def use_cpus(cpus: Set[int]) -> bool:
 
 
 def traits(pid: int) -> tuple[object, ...]:
-    """The priority, the limits and other settings that the user can change in a running process. Raises OSError.
+    """The priority, the limits and other settings that the user can change in a running process.
 
-    The processors of the process are not included. A setting that the system does not show is left out.
+    The processors of the process are not included. A setting that the system does not show is None.
     """
     import resource
 
     from pytest_flux.system.limits import KINDS
     from pytest_flux.system.process_table import read_file
 
-    found: list[object] = [os.getpriority(os.PRIO_PROCESS, pid)]
-    if hasattr(os, "sched_getscheduler"):
-        found.append(os.sched_getscheduler(pid))
-    if hasattr(resource, "prlimit"):
-        found += [resource.prlimit(pid, kind) for kind in KINDS.values()]
-    return (*found, read_file(pid, "oom_score_adj"))
+    return (
+        _if_shown(lambda: os.getpriority(os.PRIO_PROCESS, pid)),
+        _if_shown(lambda: os.sched_getscheduler(pid)),
+        _if_shown(lambda: [resource.prlimit(pid, kind) for kind in KINDS.values()]),
+        read_file(pid, "oom_score_adj"),
+    )
+
+
+def _if_shown(read: Callable[[], object]) -> object:
+    try:
+        return read()
+    except (AttributeError, OSError):
+        return None
 
 
 def open_nameless(directory: str) -> int:

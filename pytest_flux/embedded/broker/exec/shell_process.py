@@ -121,11 +121,7 @@ class ShellProcess:
     @property
     def is_unchanged(self) -> bool:
         """Whether the process has the priority and limits with which it was started."""
-        try:
-            return traits(self.pid) == self._traits
-        except OSError:
-            # The process has ended.
-            return False
+        return traits(self.pid) == self._traits
 
     # -- requests
 
