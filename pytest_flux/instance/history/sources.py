@@ -59,10 +59,12 @@ class JobSource:
 
     def ask(self, jobid: int, question: Callable[[Flux], _T]) -> _T:
         """Call ``question`` with a connection that can answer for the job."""
-        if jobid in self._gone:
-            return question(archived_flux(self._gone[jobid]))
         try:
-            return question(self.connect())
+            flux = self.connect()
+            # After a restart, the id of a purged job may belong to a new one.
+            record = self._gone.get(jobid) if flux is self._listed_by else None
+            if record is None:
+                return question(flux)
         except OSError as error:
             record = self._archived(jobid, error)
             if record is None:

@@ -160,6 +160,21 @@ def test_finished_and_purged_jobs_are_not_requested_again(monkeypatch):
         assert [call.args[1] for call in rpc.call_args_list].count("job-info.lookup") == 2
 
 
+def test_a_listing_of_purged_jobs_only_holds_for_its_connection():
+    with (
+        pytest_flux.start(broker="embedded", clock="manual") as old,
+        pytest_flux.start(broker="embedded", clock="manual") as new,
+    ):
+        purged, live = (flux.submit([name]) for flux, name in ((old, "true"), (new, "false")))
+        assert purged.id == live.id
+        old.wait_all()
+        old.run("flux job purge -f --num-limit=0", check=True)
+        assert [job.name for job in old.jobs] == ["true"]
+        history = old.lifecycle.history
+        with mock.patch.object(history, "connect", new.lifecycle.history.connect):
+            assert old.job(live.id).name == "false"
+
+
 def test_order_while_the_clock_stands_still():
     with pytest_flux.start(2, broker="embedded", clock="manual") as flux:
         flux.run("for r in 1 0 1; do flux exec -r$r flux submit --urgency=0 --job-name=$((i=i+1)) true; done")
