@@ -86,7 +86,6 @@ _CLOCK_MODULES = (
     "pytest_flux.embedded.broker.lifecycle.enclosing",
     "pytest_flux.embedded.broker.lifecycle.startlog",
     "pytest_flux.embedded.broker.services.heartbeat",
-    "pytest_flux.embedded.broker.services.rexec",
     "pytest_flux.storage.content_sqlite",
     "shutil",
 )

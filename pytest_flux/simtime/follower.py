@@ -451,7 +451,7 @@ class Follower:
             self._pace.note(threads)
             return self._pace.pause if self._is_busy else pace.LONGEST_PAUSE
         if self._pace.is_early and self._has_active_program(progress):
-            # A look would only confirm this, and compete with the program for the processors.
+            # Querying the broker would only confirm this, and take CPU time from the program.
             self._pace.note(Activity(WORKING))
             return self._pace.pause
         with self._asking:

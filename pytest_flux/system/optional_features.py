@@ -155,7 +155,7 @@ def use_cpus(cpus: Set[int]) -> bool:
 def traits(pid: int) -> tuple[object, ...]:
     """The priority, the limits and other settings that the user can change in a running process.
 
-    The processors of the process are not included. A setting that the system does not show is None.
+    CPU affinity is not included. Settings that the OS does not report are None.
     """
     import resource
 

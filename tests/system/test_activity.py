@@ -38,8 +38,8 @@ def shell(script):
             os.killpg(process.pid, signal.SIGKILL)
 
 
-def settle(root, clients):
-    watch = ProcessWatch()
+def settle(root, clients, watch=None):
+    watch = watch or ProcessWatch()
     while (activity := watch.look([root], clients, ())).is_starting:
         time.sleep(0.005)
     return activity
@@ -75,21 +75,16 @@ def test_a_starting_process_is_not_overlooked_when_it_blocks(system):
         watch = ProcessWatch()
         assert [watch.look([root], [client], ()).state for _ in range(3)] == [WORKING] * 3
         os.kill(root, signal.SIGSTOP)
-        while (activity := watch.look([root], [client], ())).is_starting:
-            time.sleep(0.005)
-        assert activity.state == RESTING
+        assert settle(root, [client], watch).state == RESTING
 
 
 def test_a_resting_process_that_starts_a_child_is_read_again(system):
     with shell("trap '/bin/sleep 1000 &' USR1; CLIENT & wait; wait") as (root, client):
         watch = ProcessWatch()
         for _ in range(3):
-            while (activity := watch.look([root], [client], ())).is_starting:
-                time.sleep(0.005)
-            assert activity.state == RESTING
+            assert settle(root, [client], watch).state == RESTING
         os.kill(root, signal.SIGUSR1)
         while len(psutil.Process(root).children()) < 2:
             time.sleep(0.005)
-        while (activity := watch.look([root], [client], ())).is_starting:
-            time.sleep(0.005)
+        activity = settle(root, [client], watch)
         assert (activity.state, psutil.Process(activity.pid).name()) == (WAITING, "sleep")
