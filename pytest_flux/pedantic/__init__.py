@@ -2,11 +2,10 @@
 
 Brokers and commands call :func:`check` or :func:`tolerate` wherever they are about to be more forgiving than
 flux-core. By default the leniency is reported and the operation continues. In pedantic mode it fails, or behaves as
-it does in flux-core. Brokers call :func:`delay` wherever flux-core takes a step later than we do.
+it does in flux-core. The races that pedantic mode exposes are in ``embedded/broker/races/``.
 
 * ``leniencies``: the catalogue of messages. ``ignored``: the settings and jobspecs that are checked.
-* ``reporter``: how a report reaches the stderr of the outermost instance, where the pytest plugin also finds it.
-* ``windows``: how long a race stays open. ``races``: which races there are. ``stale``: the outdated KVS views.
+* ``reporter``: how a report reaches a broker, and so the stderr in which the pytest plugin finds it.
 * ``stdio``: sockets instead of pipes.
 
 As with the ``warnings`` module, the state is per process, because the call sites are spread over all subsystems and
@@ -22,20 +21,11 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from pytest_flux.pedantic.races import Races
-
 VARIABLE = "PYTEST_FLUX_PEDANTIC"
 """The variable that makes a broker pedantic. Tasks get it too, so that nested instances inherit the mode."""
 
 PREFIX = "flux-start: not portable: "
 """The start of each report on stderr."""
-
-# The steps that :func:`delay` can hold back. ``races`` explains them.
-SCHEDULE, START, OUTPUT, RELEASE = "schedule", "start", "output", "release"
-SERVICES, GROUPS, LOSS = "services", "groups", "loss"
-
-races: Races | None = None
-"""The races of this process, if it is rank 0 of a pedantic instance."""
 
 report: Callable[[str], None] | None = None
 """Reports a message, if this process is a broker. Other processes ask the broker at FLUX_URI."""
@@ -82,14 +72,3 @@ def find_reports(stderr: str) -> list[str]:
     if PREFIX not in stderr:
         return []
     return list(dict.fromkeys(part.partition("\n")[0] for part in stderr.split(PREFIX)[1:]))
-
-
-def delay(step: str, job_id: int, proceed: Callable[[], None], time_limit: float = 0.0) -> None:
-    """Call ``proceed`` now, or in pedantic mode once clients have had the chance to lose their race with ``step``.
-
-    ``time_limit`` is that of the job if the delay counts against it, and otherwise 0.
-    """
-    if races is None:
-        proceed()
-    else:
-        races.delay(step, job_id, proceed, time_limit)

@@ -11,10 +11,8 @@ from pytest_flux.system.unpatched import os
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Callable, Mapping
     from typing import Any
-
-    from pytest_flux.embedded.broker.core.attributes import Attributes
 
 _SYSTEMD = "uses it to run jobs under systemd"
 _SHELL_RC = "runs the Lua scripts there in each job shell"
@@ -90,15 +88,15 @@ _HONOURED = {
 _STREAMS = (b"/dev/stdin", b"/dev/stdout", b"/dev/stderr")
 
 
-def check_start(attributes: Attributes, config: Mapping[str, Any]) -> None:
+def check_start(get_attribute: Callable[[str], str | None], config: Mapping[str, Any]) -> None:
     """Check the settings with which an instance starts. Raises FluxError in pedantic mode."""
     # An rc1 of the user's may run flux-core's `flux modprobe`, which honours these.
-    has_rc1 = bool(attributes.get("broker.rc1_path"))
+    has_rc1 = bool(get_attribute("broker.rc1_path"))
     for name, effect in VARIABLES.items():
         if not (has_rc1 and effect == _MODPROBE):
             _check(name, os.environ.get(name), effect)
     for name in ATTRIBUTES:
-        check_attribute(name, attributes.get(name))
+        check_attribute(name, get_attribute(name))
     check_config({name: table for name, table in config.items() if not (has_rc1 and name == "modules")}, {})
     shell = os.environ.get("SHELL", "")
     if shell.startswith("/") and not os.path.exists(shell):

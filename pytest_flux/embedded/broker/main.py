@@ -26,12 +26,12 @@ from pytest_flux.embedded.broker.boot.start_up import (
 from pytest_flux.embedded.broker.broker import Broker
 from pytest_flux.embedded.broker.core import defaults
 from pytest_flux.embedded.broker.core.attributes import Attributes
+from pytest_flux.embedded.broker.core.leniency_reports import Reporter
 from pytest_flux.embedded.broker.core.log import BrokerLog
 from pytest_flux.embedded.broker.lazy_services import preload
 from pytest_flux.embedded.broker.lifecycle.runat import extra_scripts, load_crontabs
 from pytest_flux.embedded.broker.modules.table import Modules
-from pytest_flux.pedantic.reporter import Reporter
-from pytest_flux.pedantic.setup import attach
+from pytest_flux.embedded.broker.pedantic_setup import attach
 from pytest_flux.protocol import schedulers
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.options import Option, OptionExit, OptionParser, Options

@@ -14,7 +14,7 @@ import errno
 import os
 from collections.abc import Callable, Mapping
 
-from pytest_flux import pedantic
+from pytest_flux.embedded.broker import races
 from pytest_flux.embedded.broker.boot.recovery import is_recovery, place
 from pytest_flux.embedded.broker.core import defaults
 from pytest_flux.embedded.broker.modules.table import Arguments, ModuleConfig, Modules
@@ -393,7 +393,7 @@ class Subsystems:
     @property
     def is_settled(self) -> bool:
         """Whether no job is being started or killed at the moment."""
-        if pedantic.races is not None and pedantic.races.holds_steps:
+        if races.active is not None and races.active.holds_steps:
             return False
         return self._executor is None or self._executor.is_settled
 

@@ -9,6 +9,7 @@ from collections.abc import Callable
 from functools import partial
 
 from pytest_flux.embedded.broker.core.flow import Ledger, Total
+from pytest_flux.embedded.broker.core.leniency_reports import answer_report
 from pytest_flux.embedded.broker.core.service import Request
 from pytest_flux.pedantic import reporter
 from pytest_flux.protocol.errors import FluxError, ProtocolError
@@ -302,7 +303,7 @@ class LocalConnector:
 
     def _report_leniency(self, _: Client, request: Request) -> None:
         _check_owner(request)
-        reporter.answer(request)
+        answer_report(request)
 
     def _set_pid(self, client: Client, request: Request) -> None:
         """``connector-local.pid {pid}``: our clients send their process id if the clock is virtual."""

@@ -30,7 +30,7 @@ import signal
 from collections.abc import Callable, Mapping
 from enum import Enum, auto
 
-from pytest_flux import pedantic
+from pytest_flux.embedded.broker import races
 from pytest_flux.embedded.broker.exec.ending import (
     ExitPolicy,
     KillLadder,
@@ -218,7 +218,7 @@ class Execution:
         self._enter(State.RECORDING)
         time_limit = max(self._expiration - self._resources.starttime, 0.0)
         self._work.callbacks.started(
-            lambda: pedantic.delay(pedantic.START, self._work.job_id, self._start_shells, time_limit)
+            lambda: races.delay(races.START, self._work.job_id, self._start_shells, time_limit)
         )
 
     def reject(self, note: str) -> None:

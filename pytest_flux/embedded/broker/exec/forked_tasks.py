@@ -21,6 +21,7 @@ from collections.abc import Callable, Collection, Sequence
 from functools import partial
 
 from pytest_flux import pedantic
+from pytest_flux.embedded.broker import races
 from pytest_flux.embedded.broker.resource import discovery
 from pytest_flux.protocol.fluid import wants_ascii, write_ascii
 from pytest_flux.reactor.program import PYTHON_IGNORES, Program
@@ -74,7 +75,7 @@ def _run_broker(main: Callable[[Sequence[str]], int], program: Program) -> int:
     write_ascii(wants_ascii(os.environ))
     sys.setrecursionlimit(sys.getrecursionlimit() + _INHERITED_FRAMES)
     _brokers.clear()
-    pedantic.races = pedantic.report = None
+    races.active = pedantic.report = None
     discovery.cores.cache_clear()
     discovery.described_node.cache_clear()
     keep_to_ourselves()

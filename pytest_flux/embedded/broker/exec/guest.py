@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from pytest_flux import pedantic
+from pytest_flux.embedded.broker import races
 from pytest_flux.embedded.broker.exec.options import (
     OUTPUT_LIMIT,
     WARNING,
@@ -190,15 +190,15 @@ class Streams:
                 return
             self._log(WARNING, f"{stream} will be truncated, {self._limit} limit exceeded", "output.kvs")
             text = cut(text, self._limit - before)
-        if pedantic.races is not None and self._is_batched:
-            pedantic.races.delay(pedantic.OUTPUT, self._guest.job_id, lambda: self._guest.append("output", text))
+        if races.active is not None and self._is_batched:
+            races.active.delay(races.OUTPUT, self._guest.job_id, lambda: self._guest.append("output", text))
         else:
             self._guest.append("output", text)
 
     def end(self) -> None:
         """After the end of all output, log how much was truncated."""
-        if pedantic.races is not None:
-            pedantic.races.flush_output(self._guest.job_id)
+        if races.active is not None:
+            races.active.flush_output(self._guest.job_id)
         for stream in ("stderr", "stdout"):
             size = self._sizes.get(stream, 0)
             if size > self._limit:

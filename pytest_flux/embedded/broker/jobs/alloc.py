@@ -6,7 +6,7 @@ import errno
 import json
 from collections.abc import Iterator
 
-from pytest_flux import pedantic
+from pytest_flux.embedded.broker import races
 from pytest_flux.embedded.broker.jobs.events import Events, merge_annotations
 from pytest_flux.embedded.broker.jobs.scheduler import EXPLAIN, Grant, Scheduler
 from pytest_flux.embedded.broker.jobs.scheduler_module import SchedulerModule
@@ -226,7 +226,7 @@ class Alloc:
         """Run the scheduler once, at the end of this round of the reactor."""
         if not self._is_planned:
             self._is_planned = True
-            self._reactor.call_soon(lambda: pedantic.delay(pedantic.SCHEDULE, 0, self._schedule))
+            self._reactor.call_soon(lambda: races.delay(races.SCHEDULE, 0, self._schedule))
 
     def _schedule(self) -> None:
         self._is_planned = False

@@ -8,7 +8,7 @@ from __future__ import annotations
 import json
 from collections.abc import Callable
 
-from pytest_flux import pedantic
+from pytest_flux.embedded.broker import races
 from pytest_flux.protocol.job_state import FLAG_DEBUG
 from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.protocol.signed_jobspec import unwrap_none
@@ -100,7 +100,7 @@ class _Running:
 
     def released(self, ranks: str = "all", *, final: bool = True) -> None:
         context = {"ranks": ranks, "final": final}
-        pedantic.delay(pedantic.RELEASE, self.job.id, lambda: self._start.post(self.job, "release", context))
+        races.delay(races.RELEASE, self.job.id, lambda: self._start.post(self.job, "release", context))
 
     def cancel_timer(self) -> None:
         if self.timer is not None:

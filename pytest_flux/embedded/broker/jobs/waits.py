@@ -5,7 +5,7 @@ from __future__ import annotations
 import errno
 from collections import OrderedDict, deque
 
-from pytest_flux import pedantic
+from pytest_flux.embedded.broker import races
 from pytest_flux.embedded.broker.jobs.job import JOBID_ANY
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.job_state import FLAG_WAITABLE, RUNNING
@@ -47,8 +47,8 @@ class Waits:
         """Called when a job has become inactive."""
         if job.flags & FLAG_WAITABLE:
             self._waitables -= 1
-            if pedantic.races is not None:
-                pedantic.races.hide_event(job.id, "clean")
+            if races.active is not None:
+                races.active.hide_event(job.id, "clean")
             if job.waiter is not None:
                 self._respond(job.waiter, job)
                 job.waiter = None

@@ -28,7 +28,7 @@ import re
 from collections import deque
 from collections.abc import Callable, Iterable
 
-from pytest_flux import pedantic
+from pytest_flux.embedded.broker import races
 from pytest_flux.protocol.duration import format_duration
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.hostlist import encode_hostlist
@@ -352,8 +352,8 @@ class StateMachine:
             self._timers.pop().cancel()
         getattr(self, "_enter_" + following.replace("-", "_"))()
         self._life.state_changed(following)
-        if pedantic.races is not None:
-            pedantic.races.state_changed(following)
+        if races.active is not None:
+            races.active.state_changed(following)
 
     def _after(self, delay: float, callback: Callable[[], None]) -> None:
         """Call ``callback`` after ``delay`` seconds, unless the state changes first. A negative delay means never."""
@@ -377,7 +377,7 @@ class StateMachine:
     def _enter_init(self) -> None:
         self.is_online = True
         if self._attributes.get("parent-uri"):
-            pedantic.delay(pedantic.SERVICES, 0, self._run_rc1)
+            races.delay(races.SERVICES, 0, self._run_rc1)
         else:
             self._run_rc1()
 

@@ -44,7 +44,7 @@ import errno
 import os
 from collections.abc import Callable
 
-from pytest_flux import pedantic
+from pytest_flux.embedded.broker import races
 from pytest_flux.embedded.broker.overlay.parent_link import IPC, ParentLink, remove_secret, secret_path, write_secret
 from pytest_flux.embedded.broker.overlay.peers import (
     DISCONNECT,
@@ -286,7 +286,7 @@ class Overlay:
 
     def _disconnected(self, connection: Connection) -> None:
         if connection.uuid in self._ranks:
-            pedantic.delay(pedantic.LOSS, 0, lambda: self._lose(connection))
+            races.delay(races.LOSS, 0, lambda: self._lose(connection))
 
     def _lose(self, connection: Connection) -> None:
         rank = self._ranks.get(connection.uuid)

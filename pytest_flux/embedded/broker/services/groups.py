@@ -6,6 +6,7 @@ import errno
 from collections.abc import Callable, Iterable
 
 from pytest_flux import pedantic
+from pytest_flux.embedded.broker import races
 from pytest_flux.embedded.broker.core.service import ALL, LATER, Answer, Later, Request, Service, method
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.idset import decode_idset, encode_idset
@@ -118,7 +119,7 @@ class GroupsService(Service):
         if name is None or name.startswith("broker."):
             self._apply(name, joining, leaving)
         else:
-            pedantic.delay(pedantic.GROUPS, 0, lambda: self._apply(name, joining, leaving))
+            races.delay(races.GROUPS, 0, lambda: self._apply(name, joining, leaving))
         return None
 
     def _apply(self, name: str | None, joining: Iterable[int], leaving: set[int]) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import errno
 import json
 
-from pytest_flux import pedantic
+from pytest_flux.embedded.broker import races
 from pytest_flux.embedded.broker.core.service import ALL, LATER, Answer, Later, Request, Service, method
 from pytest_flux.embedded.broker.jobs.follow import (
     INITIAL_SENTINEL,
@@ -94,8 +94,8 @@ class JobInfoService(Service):
             raise FluxError(error.errnum, f"{key}: {reason}") from None
         if not text:
             raise FluxError(errno.EPROTO, f"{key}: value is unexpectedly empty")
-        if key == "eventlog" and pedantic.races is not None:
-            return pedantic.races.eventlog(job.id, text)
+        if key == "eventlog" and races.active is not None:
+            return races.active.eventlog(job.id, text)
         if key not in UPDATES or not flags:
             return text
         try:

@@ -6,7 +6,7 @@ import errno
 import sys
 from functools import partial
 
-from pytest_flux import pedantic
+from pytest_flux.embedded.broker import races
 from pytest_flux.embedded.broker.core.service import ALL, LATER, Answer, Later, Request, Service, method
 from pytest_flux.embedded.broker.jobs.ingest_worker import IngestWorker
 from pytest_flux.embedded.broker.jobs.job import Job
@@ -201,8 +201,8 @@ class JobIngestService(Service):
         self._manager.submit(job, request.message.userid, urgency, flags)
         self._batch.put_of_job(job.id, "J", signed.encode())
         self._batch.put_of_job(job.id, "jobspec", encoded)
-        if pedantic.races is not None:
-            pedantic.races.submitted(job.id)
+        if races.active is not None:
+            races.active.submitted(job.id)
 
         def committed(errnum: int) -> None:
             if errnum:

@@ -8,7 +8,7 @@ import signal
 from collections.abc import Iterator
 from functools import partial
 
-from pytest_flux import pedantic
+from pytest_flux.embedded.broker import races
 from pytest_flux.embedded.broker.core.service import ALL, LATER, Answer, Later, Request, Service, method
 from pytest_flux.embedded.broker.jobs.exec_service import ExecServices
 from pytest_flux.embedded.broker.jobs.job import JOBID_ANY, authorize, is_restricted
@@ -114,8 +114,8 @@ class JobManagerService(Service):
             request.message.userid,
             request.field("wait_status", int, None),
         )
-        if pedantic.races is not None:
-            pedantic.races.hide_event(job.id, "exception")
+        if races.active is not None:
+            races.active.hide_event(job.id, "exception")
         return None
 
     @method("raiseall", roles=ALL)

@@ -1,8 +1,9 @@
-"""Connect a new broker with this package."""
+"""Connect a new broker with the checks and races of pedantic mode."""
 
 from __future__ import annotations
 
 from pytest_flux import pedantic
+from pytest_flux.embedded.broker import races
 from pytest_flux.pedantic.ignored import check_start
 
 TYPE_CHECKING = False
@@ -16,17 +17,17 @@ def attach(broker: Broker) -> None:
     router = broker.router
     if router.rank > 0:
         return
-    check_start(broker.attributes, broker.config)
+    check_start(broker.attributes.get, broker.config)
     if not pedantic.is_enabled():
         return
-    from pytest_flux.pedantic.races import Races
+    from pytest_flux.embedded.broker.races.tracker import Races
 
-    races = pedantic.races = Races(broker.reactor, router, broker.open_requests, broker.pid_of)
+    tracker = races.active = Races(broker.reactor, router, broker.open_requests, broker.pid_of)
     postpones = router.on_request
 
     def on_request(message: Message) -> bool:
         # A request that a virtual clock postpones comes here again, and must only be counted once.
-        return (postpones is not None and postpones(message)) or races.intercept(message)
+        return (postpones is not None and postpones(message)) or tracker.intercept(message)
 
     router.on_request = on_request
-    broker.overlay.tracers.append(races.kvs.sent)
+    broker.overlay.tracers.append(tracker.kvs.sent)

@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from typing import Any
 
     from pytest_flux.embedded.broker.core.router import Router
-    from pytest_flux.pedantic.windows import Windows
+    from pytest_flux.embedded.broker.races.windows import Windows
     from pytest_flux.protocol.message import Message
 
 KVS = "kvs"

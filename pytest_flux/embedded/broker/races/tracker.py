@@ -32,9 +32,9 @@ from __future__ import annotations
 
 import errno
 
-from pytest_flux.pedantic import GROUPS, LOSS, OUTPUT, RELEASE, SCHEDULE, SERVICES, START
-from pytest_flux.pedantic.stale import StaleKvs
-from pytest_flux.pedantic.windows import LIMIT, Windows
+from pytest_flux.embedded.broker.races.stale import StaleKvs
+from pytest_flux.embedded.broker.races.steps import GROUPS, LOSS, OUTPUT, RELEASE, SCHEDULE, SERVICES, START
+from pytest_flux.embedded.broker.races.windows import LIMIT, Windows
 from pytest_flux.protocol.errors import ProtocolError
 
 TYPE_CHECKING = False
@@ -44,7 +44,7 @@ if TYPE_CHECKING:
 
     from pytest_flux.embedded.broker.core.router import Router
     from pytest_flux.embedded.broker.core.service import Request
-    from pytest_flux.pedantic.windows import Window
+    from pytest_flux.embedded.broker.races.windows import Window
     from pytest_flux.protocol.message import Message
     from pytest_flux.reactor.reactor import Reactor
 

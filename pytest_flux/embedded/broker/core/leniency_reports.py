@@ -1,0 +1,61 @@
+"""Carry the report of a leniency from a broker to the stderr of the outermost instance."""
+
+from __future__ import annotations
+
+import errno
+
+from pytest_flux import pedantic
+from pytest_flux.pedantic.reporter import ask
+from pytest_flux.protocol.errors import FluxError
+from pytest_flux.system.unpatched import os
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from pytest_flux.embedded.broker.core.attributes import Attributes
+    from pytest_flux.embedded.broker.core.service import Request
+
+_LONGEST = 500
+
+
+def answer_report(request: Request) -> None:
+    """Handle a request for ``pedantic.reporter.TOPIC``."""
+    text = request.field("text", str)
+    if pedantic.is_enabled() or (text and not pedantic.allows(text)):
+        raise FluxError(errno.EINVAL)
+
+
+class Reporter:
+    """Reports the leniencies of one broker. Reports wait for :meth:`begin`, when the broker knows its parent."""
+
+    def __init__(self, attributes: Attributes) -> None:
+        self._attributes = attributes
+        self._outer_uri = os.environ.get("FLUX_URI")
+        self._early: list[str] | None = []
+        self._seen: set[str] = set()
+
+    def begin(self, rank: int) -> None:
+        """Send the reports about the configuration. All ranks read the same one, so only rank 0 reports them."""
+        early, self._early = self._early or [], None
+        for text in early if rank == 0 else ():
+            self.report(text)
+
+    def report(self, text: str) -> None:
+        """Send a report to the outer instance, or print it."""
+        if self._early is not None:
+            self._early.append(text)
+            return
+        text = " ".join(text[:_LONGEST].splitlines())
+        if text in self._seen:
+            return
+        # A top-level instance without an initial program is a fixture. It may serve several tests, each of which
+        # needs its own report, and the plugin looks for them in this instance's stderr.
+        is_fixture = "broker.rc2_none" in self._attributes and not self._attributes.get("parent-uri")
+        if not is_fixture:
+            self._seen.add(text)
+        if not is_fixture and ask(self._outer_uri, text):
+            return
+        try:
+            os.write(2, f"{pedantic.PREFIX}{text}\n".encode(errors="backslashreplace"))
+        except OSError:
+            # A closed stderr must not fail the operation that is being reported.
+            pass

@@ -1,0 +1,35 @@
+"""The races of flux-core, which a pedantic broker makes its clients lose.
+
+Components call :func:`delay` wherever flux-core takes a step later than we do.
+
+* ``steps``: the names of those steps. ``tracker``: the races, and the requests that open and close them.
+* ``windows``: how long a race stays open. ``stale``: the outdated KVS views.
+
+Every broker imports this file, but only rank 0 of a pedantic instance imports the tracker.
+"""
+
+from __future__ import annotations
+
+from pytest_flux.embedded.broker.races.steps import GROUPS, LOSS, OUTPUT, RELEASE, SCHEDULE, SERVICES, START
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from pytest_flux.embedded.broker.races.tracker import Races
+
+__all__ = ["GROUPS", "LOSS", "OUTPUT", "RELEASE", "SCHEDULE", "SERVICES", "START", "active", "delay"]
+
+active: Races | None = None
+"""The races of this process, if it is rank 0 of a pedantic instance."""
+
+
+def delay(step: str, job_id: int, proceed: Callable[[], None], time_limit: float = 0.0) -> None:
+    """Call ``proceed`` now, or in pedantic mode once clients have had the chance to lose their race with ``step``.
+
+    ``time_limit`` is that of the job if the delay counts against it, and otherwise 0.
+    """
+    if active is None:
+        proceed()
+    else:
+        active.delay(step, job_id, proceed, time_limit)

@@ -1,0 +1,4 @@
+"""The steps that a pedantic broker can hold back. ``tracker`` explains each race."""
+
+SCHEDULE, START, OUTPUT, RELEASE = "schedule", "start", "output", "release"
+SERVICES, GROUPS, LOSS = "services", "groups", "loss"
