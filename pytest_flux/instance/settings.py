@@ -23,9 +23,10 @@ if TYPE_CHECKING:
 
 _T = TypeVar("_T")
 
-_CHOICES = {"personality": PERSONALITIES, "start_mode": START_MODES}
 _PLAIN_NAME = re.compile(r"[^.=]+")
 _SECONDS = ("exit_timeout", "timeout")
+_OF_USE = ("broker", "rundir", "exit_timeout", "wrap", "timeout", "pedantic")
+"""Settings that an existing instance need not match. All others define the instance."""
 
 
 Path = str | os.PathLike[str]
@@ -148,17 +149,17 @@ class Settings:
 
     size: int = 1
     broker: str = "auto"
-    personality: str = "full"
+    personality: str = field(default="full", metadata={"choices": PERSONALITIES})
     rundir: str | os.PathLike[str] | None = None
     recovery: bool | str | os.PathLike[str] = False
     attrs: Mapping[str, object] = field(default_factory=dict)
     conf: Mapping[str, Any] = field(default_factory=dict)
     hosts: str | None = None
-    start_mode: str = "all"
+    start_mode: str = field(default="all", metadata={"choices": START_MODES})
     exit_timeout: float = 20.0
     wrap: str | Sequence[str] = ()
     timeout: float = 60.0
-    clock: str | None = None
+    clock: str | None = field(default=None, metadata={"choices": CLOCK_MODES})
     cluster: Cluster | None = None
     pedantic: bool = False
     scheduler: str | None = None
@@ -172,18 +173,15 @@ class Settings:
         mistake = find_mistake(self.conf)
         if mistake:
             raise SettingsError(f"conf: {mistake}")
-        for name, choices in _CHOICES.items():
-            _choose(name, getattr(self, name), choices)
+        for item in fields(self):
+            if "choices" in item.metadata and (value := getattr(self, item.name)) != item.default:
+                _choose(item.name, value, item.metadata["choices"])
         if not isinstance(self.pedantic, bool):
             raise SettingsError(f"pedantic={self.pedantic!r}: expected True or False")
         if self.scheduler:
             _choose("scheduler", self.scheduler, SCHEDULERS)
-        if self.clock is not None:
-            _choose("clock", self.clock, CLOCK_MODES)
-            if "clock.mode" in self.attrs:
-                raise SettingsError(
-                    f"clock={self.clock!r}, attrs={{'clock.mode': ...}}: these are mutually exclusive"
-                )
+        if self.clock is not None and "clock.mode" in self.attrs:
+            raise SettingsError(f"clock={self.clock!r}, attrs={{'clock.mode': ...}}: these are mutually exclusive")
         for name in _SECONDS:
             object.__setattr__(self, name, _seconds(name, getattr(self, name)))
         if self.personality == "system":
@@ -237,20 +235,15 @@ class Settings:
         target = None if isinstance(self.recovery, bool) else os.fspath(self.recovery)
         conf = tuple(_assignments(self.conf, ""))
         implied = "fluxion" if any(setting.startswith(FLUXION_MODULES) for setting in conf) else None
-        spec = LaunchSpec(
-            size=self.size,
+        # A setting goes to the field of the same name. Only those that need a conversion are named here.
+        spec = LaunchSpec(**{name: getattr(self, name) for name in NAMES if name in LaunchSpec._fields})._replace(
             rundir=None if self.rundir is None else os.fspath(self.rundir),
             rundir_create=self.rundir is not None,
-            broker=self.broker,
             setattrs=tuple(f"{name}={value}" for name, value in attrs.items()),
             conf=conf,
             recovery=bool(self.recovery),
             recovery_target=target,
-            hosts=self.hosts,
-            start_mode=self.start_mode,
             exit_timeout=float(self.exit_timeout),
-            clock=self.clock,
-            pedantic=self.pedantic,
             scheduler=self.scheduler or implied,
             wrap=wrap_words(self),
         )
@@ -264,6 +257,8 @@ def wrap_words(settings: Settings) -> tuple[str, ...]:
 
 
 NAMES = tuple(item.name for item in fields(Settings))
+DEFINING = tuple(name for name in NAMES if name not in _OF_USE)
+"""The settings that an existing instance must match for a test to run on it."""
 
 
 def _seconds(name: str, value: Timeout) -> float:

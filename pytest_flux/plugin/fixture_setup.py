@@ -20,7 +20,7 @@ from pytest_flux.client.releases import ask
 from pytest_flux.instance.attached import attached_instance
 from pytest_flux.instance.errors import InstanceError
 from pytest_flux.instance.flux_instance import FluxInstance
-from pytest_flux.instance.settings import SettingsError, describe
+from pytest_flux.instance.settings import DEFINING, SettingsError, describe
 from pytest_flux.launcher.engine import find_engine
 from pytest_flux.launcher.requirements import unmet_requirement
 from pytest_flux.launcher.spec import LaunchError
@@ -44,18 +44,6 @@ if TYPE_CHECKING:
     from pytest_flux.plugin.sharing.pool import Held, Maker, Pool
 
 __tracebackhide__ = is_plain
-_DEFINING = (
-    "size",
-    "personality",
-    "recovery",
-    "attrs",
-    "conf",
-    "hosts",
-    "start_mode",
-    "clock",
-    "cluster",
-    "scheduler",
-)
 
 
 def provide(
@@ -222,7 +210,7 @@ def refuse_if_attached(config: pytest.Config, what: str) -> None:
 def _attach(uri: str, settings: Settings) -> FluxInstance:
     instance = attached_instance(uri, settings)
     default = type(settings)()
-    wanted = [name for name in _DEFINING if getattr(settings, name) != getattr(default, name)]
+    wanted = [name for name in DEFINING if getattr(settings, name) != getattr(default, name)]
     if wanted:
         try:
             mode = instance.getattr("clock.mode") if "clock.mode" in instance.client.lsattr() else None

@@ -12,11 +12,6 @@ from pytest_flux.protocol.schedulers import SCHEDULERS
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-MARKER = (
-    "flux(size=, broker=, personality=, rundir=, recovery=, attrs=, conf=, hosts=, start_mode=, exit_timeout=, wrap=,"
-    " timeout=, clock=, cluster=, pedantic=, scheduler=, "
-    "fresh=): configure flux_instance; a list parametrizes the test"
-)
 FAULTS_MARKER = (
     "flux_faults(drain(rank=1, at='3m'), ..., kinds=[]): faults to inject while the test runs, and the kinds of"
     " faults that --flux-bad-days may inject"
@@ -90,6 +85,12 @@ SHAPE = (
     _Setting("timeout", "SECONDS", 60.0, "timeout for startup, shutdown and other waits"),
 )
 """Settings of instances. Markers and calls override them."""
+
+_OTHER_KEYWORDS = ("rundir", "attrs", "conf", "hosts", "clock", "fresh")
+"""Keywords of the marker that have no row in SHAPE."""
+
+_KEYWORDS = ", ".join(f"{name}=" for name in (*(setting.name for setting in SHAPE), *_OTHER_KEYWORDS))
+MARKER = f"flux({_KEYWORDS}): configure flux_instance; a list parametrizes the test"
 
 RUN = (
     _Setting("scope", "SCOPE", "function", "scope of the flux_instance fixture", SCOPES),

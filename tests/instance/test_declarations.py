@@ -1,0 +1,56 @@
+"""A setting is declared in ``Settings``. These tests name each other place that lacks it."""
+
+import re
+from collections.abc import Collection
+from pathlib import Path
+
+import pytest
+
+from pytest_flux.instance.settings import NAMES, FixtureKeywords, MarkerKeywords, Settings, SettingsKeywords
+from pytest_flux.launcher import flux_start
+from pytest_flux.launcher.spec import LaunchSpec
+from pytest_flux.plugin import options
+from pytest_flux.protocol.options import OptionParser
+
+DOCS = Path(__file__).parents[2] / "docs"
+NOT_FOR_THE_LAUNCHER = {"personality", "attrs", "timeout", "cluster"}
+"""Settings that the test's process uses itself, or converts to other fields of the spec."""
+
+FOR_THE_LAUNCHER = [name for name in NAMES if name not in NOT_FOR_THE_LAUNCHER]
+OPTIONS = {option.name.removeprefix("test-").replace("-", "_"): option for option in flux_start.OPTIONS}
+
+
+def quoted(text: str) -> list[str]:
+    return re.findall(r"``(\w+)", text)
+
+
+PLACES = {
+    "instance/settings.py:SettingsKeywords": SettingsKeywords.__annotations__,
+    "instance/settings.py:MarkerKeywords": MarkerKeywords.__annotations__,
+    "instance/settings.py:FixtureKeywords": FixtureKeywords.__annotations__,
+    "the docstring of instance/settings.py:Settings": quoted(Settings.__doc__ or ""),
+    "plugin/options.py:SHAPE": re.findall(r"(\w+)=", options.MARKER),
+    "docs/reference.rst (run python docs/reference.py)": quoted((DOCS / "reference.rst").read_text(encoding="utf-8")),
+    "launcher/spec.py:LaunchSpec": {*LaunchSpec._fields, *NOT_FOR_THE_LAUNCHER},
+    "launcher/flux_start.py:OPTIONS": {*OPTIONS, *NOT_FOR_THE_LAUNCHER},
+}
+
+
+@pytest.mark.parametrize("place", PLACES)
+def test_every_setting_is_declared(place: str) -> None:
+    declared: Collection[str] = PLACES[place]
+    missing = [name for name in NAMES if name not in declared]
+    assert not missing, f"add {', '.join(missing)} to {place}"
+
+
+def test_options_have_the_defaults_of_the_settings() -> None:
+    for option in options.SHAPE:
+        assert (getattr(Settings(), option.name) or None) == (option.default or None), option.name
+
+
+@pytest.mark.parametrize("name", FOR_THE_LAUNCHER)
+def test_flux_start_passes_its_option_on(name: str) -> None:
+    option = OPTIONS[name]
+    word = f"--{option.name}=7" if option.argument else f"--{option.name}"
+    spec = flux_start._make_spec(OptionParser("flux-start", flux_start.OPTIONS).parse([word]))
+    assert getattr(spec, name) != getattr(LaunchSpec(), name), f"set {name} in launcher/flux_start.py:_make_spec"
