@@ -3,15 +3,12 @@
 Python's parser accepts NaN, integers and reals of any size, and halves of surrogate pairs. jansson refuses them, and
 so does :func:`decode_json`: if we passed them on, other programs could not read our JSON.
 
-This module uses the C accelerator of `json` directly. Importing the package itself, which imports `re` and `enum`,
-would add half to the run time of a short `flux` command. It is imported only to report errors.
+The package `json` is slow to import (see ``accelerators.py``), so this module imports it only to report errors.
 """
 
 from __future__ import annotations
 
-import _json
-from _json import encode_basestring as encode_basestring  # noqa: PLC0414 - exported
-
+from pytest_flux.protocol.accelerators import encode_basestring, encode_basestring_ascii, json_encoder, json_scanner
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.limits import MAX_JSON, check_limit
 
@@ -70,7 +67,7 @@ class _Decoder:
 
     def __init__(self, *parsers: Callable[[str], Any]) -> None:
         self.parse_int, self.parse_float, self.parse_constant = parsers
-        self._scan = _json.make_scanner(self)  # type: ignore[arg-type]
+        self._scan = json_scanner(self)
 
     def decode(self, text: str) -> Any:  # noqa: ANN401 - JSON
         stripped = text.strip(" \t\n\r")
@@ -97,16 +94,6 @@ def loads(data: str | bytes) -> Any:  # noqa: ANN401 - JSON
     return _decode_leniently(data if isinstance(data, str) else data.decode("utf-8", "surrogatepass"))
 
 
-def _unsupported(value: object) -> NoReturn:
-    raise TypeError(f"Object of type {type(value).__name__} is not JSON serializable")
-
-
-def _encoder(text: Callable[[str], str]) -> Callable[[Any], str]:
-    """A faster ``json.dumps``, which creates Python's C encoder only once, not for each call."""
-    encode = _json.make_encoder(None, _unsupported, text, None, ":", ",", False, False, True)
-    return lambda value: "".join(encode(value, 0))
-
-
 _LONG = 1 << 12
 _FEW = 3
 # The backslash must be replaced first, because the other replacements contain backslashes.
@@ -129,13 +116,13 @@ def quote(text: str) -> str:
     return quoted
 
 
-compact = _encoder(encode_basestring)
+compact = json_encoder(encode_basestring)
 """The JSON text of a value without blanks, as Flux sends and stores it."""
 
-compact_long = _encoder(quote)
+compact_long = json_encoder(quote)
 """The same text as :data:`compact`: faster for values with long strings, such as the output of tasks, else slower."""
 
-compact_ascii = _encoder(_json.encode_basestring_ascii)
+compact_ascii = json_encoder(encode_basestring_ascii)
 """As :data:`compact`, but ASCII only, for places that refuse lone surrogates: arguments of programs, SQLite."""
 
 

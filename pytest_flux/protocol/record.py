@@ -13,7 +13,7 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import NamedTuple
 else:
-    from _collections import _tuplegetter
+    from pytest_flux.protocol.accelerators import tuple_field
 
     class _Record(tuple):
         __slots__ = ()
@@ -44,7 +44,7 @@ else:
             new = eval(f"lambda _cls, {listed}: _new(_cls, ({listed}))", {"_new": tuple.__new__})
             new.__defaults__ = tuple(namespace[field] for field in fields if field in namespace)
             new.__qualname__ = f"{name}.__new__"
-            namespace.update({field: _tuplegetter(index, None) for index, field in enumerate(fields)})
+            namespace.update({field: tuple_field(index, None) for index, field in enumerate(fields)})
             namespace.update(__new__=new, __slots__=(), __match_args__=fields, _fields=fields)
             return type(name, (_Record,), namespace)
 

@@ -8,10 +8,11 @@ from __future__ import annotations
 
 import binascii
 
+from pytest_flux.protocol.accelerators import encode_basestring
 from pytest_flux.protocol.blobref import decode_blobref
 from pytest_flux.protocol.containers import Cache
 from pytest_flux.protocol.errors import ProtocolError
-from pytest_flux.protocol.json_value import encode_basestring, loads
+from pytest_flux.protocol.json_value import loads
 from pytest_flux.protocol.limits import MAX_TREE_DEPTH
 
 TYPE_CHECKING = False

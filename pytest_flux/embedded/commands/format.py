@@ -12,9 +12,9 @@ from __future__ import annotations
 import os
 import sys
 import time
-from _string import formatter_parser  # type: ignore[import-not-found]  # string.Formatter would import `re`
 
 from pytest_flux.embedded.text_file import parse_json, read_text
+from pytest_flux.protocol.accelerators import parse_format
 from pytest_flux.protocol.duration import short_duration
 from pytest_flux.protocol.limits import MAX_FIELD_WIDTH, check_limit
 from pytest_flux.protocol.options import OptionExit
@@ -155,7 +155,7 @@ class Format:
                 text = text[match.end() :]
         self.parts = [
             Field(text, name or "", spec or "", conversion or "")
-            for text, name, spec, conversion in formatter_parser(text)
+            for text, name, spec, conversion in parse_format(text)
         ]
         for part in self.parts:
             if part.name and part.name not in headings:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import sys
-from _string import formatter_parser  # type: ignore[import-not-found]  # string.Formatter would import `re`
 
 from pytest_flux.client import Flux
 from pytest_flux.client.job_record import JobRecord
@@ -14,6 +13,7 @@ from pytest_flux.embedded.commands.command import CommandError, reason
 from pytest_flux.embedded.commands.format import Format, find_format
 from pytest_flux.embedded.commands.jobs.query import FILTERS, Query, count_pending, count_running, fetch, query_of
 from pytest_flux.embedded.text_file import read_stdin
+from pytest_flux.protocol.accelerators import parse_format
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.fluid import f58, parse_fluid
 from pytest_flux.protocol.options import Option
@@ -98,7 +98,7 @@ HEADINGS |= {f"instance.resources.all.n{kind}": kind.upper() for kind in ("cores
 def headings_for(form: str) -> dict[str, str]:
     """Return all headings, and one for each annotation in a format, because annotations can have any name."""
     headings = dict(HEADINGS)
-    for _, name, _, _ in formatter_parser(form):
+    for _, name, _, _ in parse_format(form):
         if not name or name in headings:
             continue
         first, _, rest = name.partition(".")
