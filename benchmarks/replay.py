@@ -37,8 +37,8 @@ from functools import partial
 
 from pytest_flux.traces.api import replay
 from pytest_flux.traces.files import read_trace
-from pytest_flux.traces.job import TraceJob
-from pytest_flux.traces.result import Replay, ReplayedJob
+from pytest_flux.traces.job import ReplayedJob, TraceJob
+from pytest_flux.traces.result import Replay
 
 _NODES = 128
 _SEED = 2003

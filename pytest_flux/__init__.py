@@ -5,8 +5,7 @@ before the text of an error, and has little room.
 """
 
 from pytest_flux import _moved  # noqa: F401 - installs the aliases
-
-__version__ = "0.1.0"
+from pytest_flux._version import __version__ as __version__
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

@@ -28,7 +28,6 @@ IN_INSTANCE_TIME = {
 }
 
 IN_REAL_TIME = {
-    "embedded.broker.warm_up": "the brokers of the warm-up",
     "embedded.broker.kvs.content_store": "writing to disk",
     "embedded.broker.exec.ending": "the kill ladder",
     "embedded.broker.exec.execution": "shells that hang",

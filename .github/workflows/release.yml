@@ -23,7 +23,7 @@ jobs:
           python-version: "3.13"
       - name: The tag is the version
         run: |
-          version=$(sed -n 's/^__version__ = "\(.*\)"$/\1/p' pytest_flux/__init__.py)
+          version=$(sed -n 's/^__version__ = "\(.*\)"$/\1/p' pytest_flux/_version.py)
           [ "v$version" = "$GITHUB_REF_NAME" ] || { echo "tag $GITHUB_REF_NAME, version $version"; exit 1; }
           grep -q "^version: $version$" CITATION.cff || { echo "CITATION.cff has another version"; exit 1; }
           grep -qx "$version" CHANGELOG.rst || { echo "CHANGELOG.rst has no section $version"; exit 1; }

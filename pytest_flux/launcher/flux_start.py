@@ -358,7 +358,7 @@ def _check_working_directory() -> None:
 
 
 def _show_version() -> int:
-    from pytest_flux import __version__
+    from pytest_flux._version import __version__
 
     print(f"flux-start {__version__}")
     return 0

@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import shlex
 
-from pytest_flux import __version__
+from pytest_flux._version import __version__
 from pytest_flux.client import Flux
 from pytest_flux.launcher.stderr import report
 from pytest_flux.report import collect, page

@@ -70,16 +70,14 @@ class Launch:
 class Spawner:
     """Starts the brokers of one engine. Raises LaunchError if the limit of open files is too low for them.
 
-    ``size`` is the number of all brokers, ``at_once`` the number of those that start together. ``rundir`` is the run
-    directory of the session. Brokers join the process group ``group``, or the supervisor's if it is 0. Forked brokers
-    get ``lifeline``.
+    ``size`` is the number of all brokers, ``at_once`` the number of those that start together. Brokers join the
+    process group ``group``, or the supervisor's if it is 0. Forked brokers get ``lifeline``.
     """
 
     def __init__(
         self,
         engine: Engine,
         size: int,
-        rundir: str,
         group: int,
         lifeline: Lifeline,
         *,
@@ -95,7 +93,7 @@ class Spawner:
             # Import the broker before the first fork, so that all brokers share the memory.
             from pytest_flux.embedded.broker.main import main, prepare
 
-            prepare(size, rundir)
+            prepare()
             self._main = main
             # Do not collect garbage before gc.freeze(): freed objects would leave holes in shared pages. Brokers
             # would fill the holes, and so copy the pages.

@@ -39,7 +39,7 @@ def pool_of(config: pytest.Config) -> Pool:
         _start_fork_server(config)
         from pytest_flux.plugin.sharing.pool import Pool
 
-        pool = config.stash[_POOL] = Pool(config)
+        pool = config.stash[_POOL] = Pool(config, failure_report.note_end)
     return pool
 
 

@@ -15,9 +15,9 @@ from pytest_flux.protocol.config_tables import QUEUE_POLICIES
 from pytest_flux.system.unpatched import os, time
 from pytest_flux.traces.cluster import Cluster, Priority
 from pytest_flux.traces.files import iterate_trace
-from pytest_flux.traces.job import TraceJob
+from pytest_flux.traces.job import ReplayedJob, TraceJob
 from pytest_flux.traces.options import ReplayOptions
-from pytest_flux.traces.result import JobFile, Path, Replay, ReplayedJob
+from pytest_flux.traces.result import JobFile, Path, Replay
 from pytest_flux.traces.sacct.local_time import find_timezone
 
 if TYPE_CHECKING:

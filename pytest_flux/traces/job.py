@@ -1,4 +1,4 @@
-"""A job as a trace records it, in any format."""
+"""A job as a trace records it, in any format, and as a replay ran it."""
 
 from __future__ import annotations
 
@@ -7,6 +7,8 @@ from pytest_flux.protocol.record import NamedTuple
 
 SHORTEST = 1e-6
 """The run time of a job that is recorded with 0 seconds: the resolution of a virtual clock."""
+_SHORT = 10.0
+"""The bounded slowdown (Feitelson and Rudolph) treats shorter jobs as if they had run for this many seconds."""
 _MOST_SECONDS = 1e10  # three centuries
 _MOST_PROCESSORS = 2**31 - 1
 
@@ -68,3 +70,52 @@ def checked(job: TraceJob, number: int) -> TraceJob:
         job = UnfitJob(*job)
         job.problem = f"line {number}: {error}"
     return job
+
+
+class ReplayedJob(NamedTuple):
+    """The result of one job of the trace. Times are seconds from the start of the replay."""
+
+    name: str
+    user: str
+    processors: int
+    limit: float
+    submit: float
+    start: float
+    end: float
+
+    # Names that `flux jobs` and dumps use for the same values.
+
+    @property
+    def t_submit(self) -> float:
+        """The same as ``submit``."""
+        return self.submit
+
+    @property
+    def t_run(self) -> float:
+        """The same as ``start``."""
+        return self.start
+
+    @property
+    def t_cleanup(self) -> float:
+        """The same as ``end``."""
+        return self.end
+
+    @property
+    def duration(self) -> float:
+        """The same as ``limit``."""
+        return self.limit
+
+    @property
+    def wait(self) -> float:
+        """Seconds from submission to start."""
+        return self.start - self.submit
+
+    @property
+    def turnaround(self) -> float:
+        """Seconds from submission to end."""
+        return self.end - self.submit
+
+    @property
+    def bounded_slowdown(self) -> float:
+        """The turnaround divided by the runtime, where jobs under ten seconds count as ten seconds; at least 1."""
+        return max(self.turnaround / max(self.end - self.start, _SHORT), 1.0)

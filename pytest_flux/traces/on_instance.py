@@ -19,9 +19,9 @@ from collections.abc import Iterable
 from pytest_flux.client.jobs import signed_request
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.job_state import URGENCY_DEFAULT
-from pytest_flux.traces.job import TraceJob
+from pytest_flux.traces.job import ReplayedJob, TraceJob
 from pytest_flux.traces.options import ReplayOptions
-from pytest_flux.traces.result import Replay, ReplayedJob
+from pytest_flux.traces.result import Replay
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

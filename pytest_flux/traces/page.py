@@ -14,9 +14,25 @@ from pytest_flux.system.unpatched import os
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from typing import Any
+    from collections.abc import Sequence
+    from typing import Any, Protocol
 
-    from pytest_flux.traces.result import Replay
+    from pytest_flux.traces.job import ReplayedJob
+
+    class Replay(Protocol):
+        """The parts of a replay's result that the page shows."""
+
+        jobs: Sequence[ReplayedJob]
+        refused: list[str]
+        reasons: list[str]
+        interrupted: list[str]
+        processors: int
+        trace: str
+        policy: str
+
+        def summary(self) -> dict[str, float]:
+            """Return the counts and means."""
+
 
 _MOST_REFUSED = 1000
 """The most refused jobs that the page lists."""

@@ -6,70 +6,18 @@ import csv
 import re
 from collections.abc import Iterable, Iterator, Sequence
 
-from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.system.unpatched import open, os
+from pytest_flux.traces.job import ReplayedJob
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any, TextIO
 
 
-_SHORT = 10.0
-"""The bounded slowdown (Feitelson and Rudolph) treats shorter jobs as if they had run for this many seconds."""
-
 _DERIVED = ("wait", "turnaround", "bounded_slowdown")
 """Computed columns of the table, in addition to the fields of ReplayedJob."""
 
 Path = str | os.PathLike[str]
-
-
-class ReplayedJob(NamedTuple):
-    """The result of one job of the trace. Times are seconds from the start of the replay."""
-
-    name: str
-    user: str
-    processors: int
-    limit: float
-    submit: float
-    start: float
-    end: float
-
-    # Names that `flux jobs` and dumps use for the same values.
-
-    @property
-    def t_submit(self) -> float:
-        """The same as ``submit``."""
-        return self.submit
-
-    @property
-    def t_run(self) -> float:
-        """The same as ``start``."""
-        return self.start
-
-    @property
-    def t_cleanup(self) -> float:
-        """The same as ``end``."""
-        return self.end
-
-    @property
-    def duration(self) -> float:
-        """The same as ``limit``."""
-        return self.limit
-
-    @property
-    def wait(self) -> float:
-        """Seconds from submission to start."""
-        return self.start - self.submit
-
-    @property
-    def turnaround(self) -> float:
-        """Seconds from submission to end."""
-        return self.end - self.submit
-
-    @property
-    def bounded_slowdown(self) -> float:
-        """The turnaround divided by the runtime, where jobs under ten seconds count as ten seconds; at least 1."""
-        return max(self.turnaround / max(self.end - self.start, _SHORT), 1.0)
 
 
 _TABLE = (*ReplayedJob._fields, *_DERIVED)

@@ -30,9 +30,8 @@ from pytest_flux.protocol.resource_set import Node, ResourceSet
 from pytest_flux.reactor.clock import Clock
 from pytest_flux.reactor.virtual_clock import MICROSECONDS
 from pytest_flux.traces.cluster import Cluster
-from pytest_flux.traces.job import TraceJob
+from pytest_flux.traces.job import ReplayedJob, TraceJob
 from pytest_flux.traces.options import ReplayOptions
-from pytest_flux.traces.result import ReplayedJob
 from pytest_flux.traces.site_queue import ReplayQueue, SimulatedJob, SiteQueue
 from pytest_flux.traces.site_rules import SiteRules
 

@@ -6,6 +6,7 @@ import os
 import time
 from collections.abc import Callable, Iterator
 
+from pytest_flux.embedded.broker.boot import tbon
 from pytest_flux.embedded.broker.boot.bizcard import Bizcard
 from pytest_flux.embedded.broker.boot.boot import Boot, BootError
 from pytest_flux.embedded.broker.boot.recovery import is_recovery
@@ -15,15 +16,14 @@ from pytest_flux.embedded.broker.core.local import Client, LocalConnector
 from pytest_flux.embedded.broker.core.log import BrokerLog
 from pytest_flux.embedded.broker.core.router import Router
 from pytest_flux.embedded.broker.core.service import Request, Service
+from pytest_flux.embedded.broker.core.topology import Topology
 from pytest_flux.embedded.broker.lazy_services import LazyServices
 from pytest_flux.embedded.broker.lifecycle.runat import Runat, program_environ
 from pytest_flux.embedded.broker.lifecycle.state_machine import StateMachine
 from pytest_flux.embedded.broker.modules.process import ModuleProcesses
 from pytest_flux.embedded.broker.modules.table import Modules
-from pytest_flux.embedded.broker.overlay import tbon
 from pytest_flux.embedded.broker.overlay.overlay import Overlay, TorpidWatch
 from pytest_flux.embedded.broker.overlay.peers import Child
-from pytest_flux.embedded.broker.overlay.topology import Topology
 from pytest_flux.embedded.broker.services.broker import (
     AttrService,
     BrokerService,
@@ -160,8 +160,9 @@ class Broker:
             ModuleService(
                 router,
                 log,
-                self.subsystems,
+                self.subsystems.modules,
                 self._lazy,
+                lambda deferred: self.subsystems.run_jobs().alloc.defer(deferred=deferred),
                 self._module_processes,
                 self._service_names,
                 self.reactor.clock,

@@ -81,18 +81,12 @@ PARSER = OptionParser(
 
 _GC_THRESHOLD = (10_000, 20, 20)
 _DEADLY = (signal.SIGHUP, signal.SIGINT, signal.SIGQUIT, signal.SIGTERM, signal.SIGALRM)
-# Instances with at least this many brokers start faster with a warm-up (warm_up.py).
-_WARM_UP_SIZE = 4
 
 
-def prepare(size: int, rundir: str) -> None:
+def prepare() -> None:
     """Do initial work once, in the process from which brokers are forked, not in each broker."""
     # Call this parser once, so that it compiles its pattern. Forked brokers then share the compiled pattern.
     decode_taskmap(Taskmap.single(1).encode_pmi())
-    if size >= _WARM_UP_SIZE:
-        from pytest_flux.embedded.broker.warm_up import warm_up
-
-        warm_up(rundir)
 
 
 def main(argv: Sequence[str] | None = None, lifeline: Lifeline | None = None) -> int:

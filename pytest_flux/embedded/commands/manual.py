@@ -180,7 +180,7 @@ def _sentence(text: str) -> str:
 
 def head(name: str, section: int, summary: str) -> list[str]:
     """Return the title line and the section NAME of a manual page."""
-    from pytest_flux import __version__
+    from pytest_flux._version import __version__
 
     title = f'.TH {quoted(name.upper())} {section} "" "pytest-flux {__version__}" "pytest-flux"'
     return [title, ".SH NAME", f"{escaped(name)} \\- {escaped(summary.rstrip('.'))}"]

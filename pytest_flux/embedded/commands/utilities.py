@@ -50,7 +50,7 @@ def keygen(options: Options, context: Context) -> int:
 def version(options: Options, context: Context) -> int:
     """Print the versions as Flux does, and a note that the commands come from pytest-flux."""
     del options
-    import pytest_flux
+    from pytest_flux._version import __version__
 
     print(f"commands:    \t\t{FOLLOWED}")
     print(f"libflux-core:\t\t{FOLLOWED}", flush=True)
@@ -59,7 +59,7 @@ def version(options: Options, context: Context) -> int:
         with context.open() as flux, naming("flux_attr_get"):
             print(f"broker:  \t\t{flux.getattr('version')}")
         print(f"FLUX_URI:\t\t{uri}")
-    print(f"build-options:\t\tembedded (pytest-flux {getattr(pytest_flux, '__version__', 'unknown')})")
+    print(f"build-options:\t\tembedded (pytest-flux {__version__})")
     return 0
 
 

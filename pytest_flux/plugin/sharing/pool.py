@@ -39,7 +39,7 @@ from pytest_flux.instance.history.job_list import JobList
 from pytest_flux.instance.settings import Settings
 from pytest_flux.launcher.engine import find_engine
 from pytest_flux.launcher.spec import LaunchError
-from pytest_flux.plugin import dumping, failure_report, options, resolve_settings
+from pytest_flux.plugin import dumping, options, resolve_settings
 from pytest_flux.plugin.current import add_finalizer, current_item, is_subtest, is_teardown, surroundings, tear_down
 from pytest_flux.plugin.sharing.baseline import Baseline, Verdict
 from pytest_flux.plugin.sharing.leased import KeptLifecycle, SharedLifecycle
@@ -171,8 +171,9 @@ class Observer(Protocol):
 class Pool:
     """All instances of a pytest process. There is one pool, made on first use."""
 
-    def __init__(self, config: pytest.Config) -> None:
+    def __init__(self, config: pytest.Config, note_end: Callable[[pytest.Item, Held], None]) -> None:
         self.config = config
+        self._note_end = note_end
         JobList.base_directory = _base_directory(config)
         self.held: list[Held] = []
         self.places: list[Place] = []
@@ -450,7 +451,7 @@ class Pool:
     def _go_back(self, held: Held, go_back: Callable[[], None]) -> None:
         """When a fixture of wide scope ends, report leftovers, and return to the baseline from before its set-up."""
         if held.user is not None and is_teardown(self.config):
-            failure_report.note_end(held.user, held)
+            self._note_end(held.user, held)
             self._leaks += self._check(held)
             held.end_use()
         go_back()

@@ -21,7 +21,7 @@ from pytest_flux.embedded.broker.boot.methods import (
     Store,
     open_store,
 )
-from pytest_flux.embedded.broker.overlay.topology import Topology
+from pytest_flux.embedded.broker.core.topology import Topology
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.hostlist import encode_hostlist
 from pytest_flux.protocol.record import NamedTuple

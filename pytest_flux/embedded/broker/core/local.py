@@ -39,9 +39,8 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any
 
+    from pytest_flux.embedded.broker.core.ports import Admission, Congestion
     from pytest_flux.embedded.broker.core.router import Router
-    from pytest_flux.embedded.broker.overlay.overlay import Overlay
-    from pytest_flux.embedded.broker.services.connector import ConnectorService
     from pytest_flux.reactor.clock import Clock, Timer
     from pytest_flux.reactor.reactor import Reactor
     from pytest_flux.system.sockets import socket
@@ -118,9 +117,9 @@ class LocalConnector:
         rundir: str,
         reactor: Reactor,
         router: Router,
-        overlay: Overlay,
+        overlay: Congestion,
         config: dict[str, Any],
-        connector: ConnectorService,
+        connector: Admission,
         is_online: Callable[[], bool],
     ) -> None:
         self._reactor = reactor

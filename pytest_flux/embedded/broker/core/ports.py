@@ -1,19 +1,18 @@
-"""Interfaces for parts that call the object that created them.
+"""Interfaces of objects that components use but cannot import, because the objects belong to a higher layer.
 
-Most parts get only what they use: the router, the log, the reactor, attributes. A few also call back the object that
-created them. These protocols describe that object, so that modules need not import each other. They are for type
-checkers only.
+Most components get only what they use: the router, the log, the reactor, attributes. A few also call the broker or
+one of its services. These protocols are for type checkers only.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Protocol
 
-    from pytest_flux.embedded.broker.overlay.peers import Tracers
+    from pytest_flux.protocol.message import Message
 else:
     Protocol = object
 
@@ -40,14 +39,40 @@ class Life(Protocol):
         """Called when the state machine has entered ``state``."""
 
 
-class Tree(Protocol):
-    """The methods and attributes of the overlay that the class ParentLink uses."""
+class Groups(Protocol):
+    """The named sets of ranks, such as ``broker.online``."""
 
-    status: int
-    tracers: Tracers
+    def join(self, name: str, done: Callable[[Message], None]) -> None:
+        """Add this broker to a group."""
 
-    def congest(self, congested: bool) -> None:
-        """Called with True when the parent reads too slowly, and with False when it has caught up."""
+    def watch(self, name: str, changed: Callable[[str], None]) -> None:
+        """Call ``changed`` with the members, as idset, now and after each change. Only on rank 0."""
 
-    def log(self, severity: int, text: str) -> None:
-        """Write to the log, with the overlay as the source."""
+    def unwatch(self, changed: Callable[[str], None]) -> None:
+        """Stop calling ``changed``."""
+
+
+class ModuleLoader(Protocol):
+    """Loads and removes the built-in modules. Its methods raise FluxError."""
+
+    def load(self, name: str, arguments: Sequence[object]) -> None:
+        """Load a module."""
+
+    def remove(self, name: str) -> None:
+        """Remove a module."""
+
+
+class Admission(Protocol):
+    """Decides whether the debug flags of ``connector-local`` affect the next client."""
+
+    def refuses(self, uid: int) -> bool:
+        """Whether to reject the connection."""
+
+    def demotes(self) -> bool:
+        """Whether to treat the owner as a guest."""
+
+
+class Congestion(Protocol):
+    """Reports that a neighbouring broker reads too slowly (True), or has caught up (False)."""
+
+    on_congestion: list[Callable[[bool], None]]

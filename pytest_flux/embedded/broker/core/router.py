@@ -32,7 +32,7 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any
 
-    from pytest_flux.embedded.broker.overlay.topology import Topology
+    from pytest_flux.embedded.broker.core.topology import Topology
 
 Receiver = Callable[[Message], None]
 EventCallback = Callable[[Message], None]

@@ -32,12 +32,12 @@ if TYPE_CHECKING:
 
     from pytest_flux.embedded.broker.core.attributes import Attributes
     from pytest_flux.embedded.broker.core.log import BrokerLog
+    from pytest_flux.embedded.broker.core.ports import Groups
     from pytest_flux.embedded.broker.core.router import Router
     from pytest_flux.embedded.broker.exec.shells import Shells
     from pytest_flux.embedded.broker.jobs.job import Job
     from pytest_flux.embedded.broker.jobs.start import Callbacks
     from pytest_flux.embedded.broker.kvs import Kvs
-    from pytest_flux.embedded.broker.services.groups import GroupsService
     from pytest_flux.protocol.message import Message
     from pytest_flux.reactor.reactor import Reactor
 
@@ -236,7 +236,7 @@ class JobExec:
         attributes: Attributes,
         config: Mapping[str, Any],
         kvs: Kvs,
-        groups: GroupsService,
+        groups: Groups,
         shells: Shells,
         log: BrokerLog,
     ) -> None:

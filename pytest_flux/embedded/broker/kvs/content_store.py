@@ -19,7 +19,6 @@ if TYPE_CHECKING:
 
     from pytest_flux.embedded.broker.core.attributes import Attributes
     from pytest_flux.embedded.broker.core.log import BrokerLog
-    from pytest_flux.embedded.broker.modules.table import Arguments
     from pytest_flux.reactor.clock import Timer
     from pytest_flux.reactor.reactor import Reactor
     from pytest_flux.storage.content_sqlite import SqliteBacking
@@ -120,7 +119,7 @@ class ContentStore:
         self._timer: Timer | None = None
         self._closed = False
         self._is_backed = True
-        self._options: Arguments = {}
+        self._options: dict[str, str] = {}
         self.blob_limit = _MAX_BLOB
 
     # -- the modules content and content-sqlite
@@ -130,7 +129,7 @@ class ContentStore:
         """Whether blobs are written to a file: only while the module content-sqlite is loaded."""
         return self._is_backed
 
-    def configure(self, options: Arguments) -> None:
+    def configure(self, options: dict[str, str]) -> None:
         """Set the arguments of the module content. FluxError EINVAL if one is invalid."""
         numbers = {name: _number(name, value) for name, value in options.items()}
         self.blob_limit = numbers.get("blob-size-limit", _MAX_BLOB)
@@ -150,12 +149,12 @@ class ContentStore:
         self.clean.clear()
         self._superseded.clear()
 
-    def use(self, options: Arguments) -> None:
+    def use(self, options: dict[str, str]) -> None:
         """Set the arguments with which content-sqlite will open the file. FluxError EINVAL if one is invalid."""
         _check_sqlite(options)
         self._options = options
 
-    def attach(self, options: Arguments) -> None:
+    def attach(self, options: dict[str, str]) -> None:
         """Open the database file, because the module content-sqlite is being loaded. ``options`` are its arguments.
 
         Raises FluxError if the file cannot be opened or an argument is invalid.
@@ -420,7 +419,7 @@ def _number(name: str, value: str) -> int:
     return int(value)
 
 
-def _check_sqlite(options: Arguments) -> None:
+def _check_sqlite(options: dict[str, str]) -> None:
     for name, known in (
         ("journal_mode", ("DELETE", "TRUNCATE", "PERSIST", "MEMORY", "WAL", "OFF")),
         ("synchronous", ("EXTRA", "FULL", "NORMAL", "OFF")),

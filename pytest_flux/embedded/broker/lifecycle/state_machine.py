@@ -41,11 +41,10 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from pytest_flux.embedded.broker.core.attributes import Attributes
     from pytest_flux.embedded.broker.core.log import BrokerLog
-    from pytest_flux.embedded.broker.core.ports import Life
+    from pytest_flux.embedded.broker.core.ports import Groups, Life
     from pytest_flux.embedded.broker.core.router import Router
     from pytest_flux.embedded.broker.lifecycle.runat import Runat
     from pytest_flux.embedded.broker.overlay.overlay import Overlay
-    from pytest_flux.embedded.broker.services.groups import GroupsService
     from pytest_flux.reactor.reactor import Reactor
 
 # The quorum of an instance: the brokers that must be online before it runs. Only rank 0 checks this.
@@ -72,7 +71,7 @@ class Quorum:
         router: Router,
         attributes: Attributes,
         log: BrokerLog,
-        groups: GroupsService,
+        groups: Groups,
         state: Callable[[], str],
         post: Callable[[str], None],
     ) -> None:
@@ -258,7 +257,7 @@ class StateMachine:
         log: BrokerLog,
         overlay: Overlay,
         runat: Runat,
-        groups: GroupsService,
+        groups: Groups,
     ) -> None:
         self._life = life
         self._reactor = reactor

@@ -29,10 +29,14 @@ from pytest_flux.system.sockets import AF_UNIX, SOCK_STREAM, peer_credentials, s
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
+    from typing import Protocol
+
     from pytest_flux.embedded.broker.core.attributes import Attributes
-    from pytest_flux.embedded.broker.core.ports import Tree
     from pytest_flux.embedded.broker.core.router import Router
+    from pytest_flux.embedded.broker.overlay.peers import Tracers
     from pytest_flux.reactor.reactor import Reactor
+else:
+    Protocol = object
 
 # A secret that a parent writes for its children into a file next to its socket, if brokers boot without PMI.
 
@@ -80,6 +84,19 @@ def remove_secret(path: str) -> None:
 
 IPC = "ipc://"
 _RETRY = 0.05
+
+
+class Tree(Protocol):
+    """The methods and attributes of the overlay that the class ParentLink uses."""
+
+    status: int
+    tracers: Tracers
+
+    def congest(self, congested: bool) -> None:
+        """Called with True when the parent reads too slowly, and with False when it has caught up."""
+
+    def log(self, severity: int, text: str) -> None:
+        """Write to the log, with the overlay as the source."""
 
 
 class ParentLink:

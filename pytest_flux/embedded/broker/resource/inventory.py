@@ -27,10 +27,10 @@ if TYPE_CHECKING:
 
     from pytest_flux.embedded.broker.core.attributes import Attributes
     from pytest_flux.embedded.broker.core.log import BrokerLog
+    from pytest_flux.embedded.broker.core.ports import Groups
     from pytest_flux.embedded.broker.jobs.alloc import Alloc
     from pytest_flux.embedded.broker.kvs import Kvs
     from pytest_flux.embedded.broker.lifecycle.enclosing import Enclosing
-    from pytest_flux.embedded.broker.services.groups import GroupsService
     from pytest_flux.protocol.eventlog import Event
     from pytest_flux.reactor.clock import Clock
 
@@ -175,7 +175,7 @@ class Inventory:
         config: dict[str, Any],
         log: BrokerLog,
         clock: Clock,
-        groups: GroupsService,
+        groups: Groups,
         kvs: Kvs,
         enclosing: Enclosing | None,
         *,

@@ -18,10 +18,10 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from pytest_flux.embedded.broker.core.log import BrokerLog
+    from pytest_flux.embedded.broker.core.ports import ModuleLoader
     from pytest_flux.embedded.broker.core.router import Router
-    from pytest_flux.embedded.broker.lazy_services import LazyServices
     from pytest_flux.embedded.broker.modules.process import ModuleProcesses
-    from pytest_flux.embedded.broker.subsystems import Subsystems
+    from pytest_flux.embedded.broker.modules.table import Modules
     from pytest_flux.reactor.clock import Clock
 
 _RUNNING = 1
@@ -41,16 +41,17 @@ class ModuleService(Service):
         self,
         router: Router,
         log: BrokerLog,
-        subsystems: Subsystems,
-        services: LazyServices,
+        modules: Modules,
+        services: ModuleLoader,
+        defer_scheduler: Callable[[bool], None],
         processes: ModuleProcesses,
         service_names: Callable[[], set[str]],
         clock: Clock,
     ) -> None:
         super().__init__(router, log)
-        self._subsystems = subsystems
+        self._defer_scheduler = defer_scheduler
         self._services = services
-        self._modules = subsystems.modules
+        self._modules = modules
         self._processes = processes
         self._service_names = service_names
         self._clock = clock
@@ -148,7 +149,7 @@ class ModuleService(Service):
                 process.defer(deferred=deferred)
         elif name == "sched-simple" and name in self._modules:
             if deferred is not None:
-                self._subsystems.run_jobs().alloc.defer(deferred=deferred)
+                self._defer_scheduler(deferred)
         elif name not in BUILTINS and name not in self._modules:
             raise FluxError(errno.ENOENT)
         return None

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import errno
 
+from pytest_flux.embedded.broker.boot import tbon
 from pytest_flux.embedded.broker.core.service import ALL, Answer, Later, Request, Service, method
-from pytest_flux.embedded.broker.overlay import tbon
 from pytest_flux.embedded.broker.overlay.peers import DISCONNECT, HEARTBEAT, OFFLINE, STATUS, STATUS_CHANGE, Child
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.message import CONTROL, RESPONSE, Message

@@ -17,7 +17,7 @@ import pytest
 
 from pytest_flux.embedded.broker.boot.bizcard import Bizcard
 from pytest_flux.embedded.broker.boot.boot import Boot, BootError, PeerCards, bootstrap, interface_hint, mapping
-from pytest_flux.embedded.broker.overlay.topology import Topology
+from pytest_flux.embedded.broker.core.topology import Topology
 from pytest_flux.protocol import pmi
 from pytest_flux.protocol.pmi_server import Abort, Finalized, PmiServer, Reply
 
@@ -528,7 +528,7 @@ PROGRAM = """
 import os, sys
 from pytest_flux.embedded.broker.boot.bizcard import Bizcard
 from pytest_flux.embedded.broker.boot.boot import bootstrap, mapping
-from pytest_flux.embedded.broker.overlay.topology import Topology
+from pytest_flux.embedded.broker.core.topology import Topology
 boot = bootstrap(os.environ, {}, "fake%d" % int(os.environ["PMI_RANK"]))
 mapping(boot)
 uris = ("ipc:///tmp/a dir/tbon-%d" % boot.rank,)

@@ -7,7 +7,7 @@ import errno
 import pytest
 
 from pytest_flux.embedded.broker.core.router import Router
-from pytest_flux.embedded.broker.overlay.topology import Topology
+from pytest_flux.embedded.broker.core.topology import Topology
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.message import (
     EVENT,

@@ -11,11 +11,11 @@ from typing import Any
 import pytest
 
 from pytest_flux.embedded.broker.core.router import Router
+from pytest_flux.embedded.broker.core.topology import Topology
 from pytest_flux.embedded.broker.jobs.dependencies import Dependencies
 from pytest_flux.embedded.broker.jobs.events import Events
 from pytest_flux.embedded.broker.jobs.job import Job, JobTable
 from pytest_flux.embedded.broker.jobs.store import Batch, Committed, Operation
-from pytest_flux.embedded.broker.overlay.topology import Topology
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.fluid import f58
 from pytest_flux.protocol.job_state import CLEANUP, DEPEND, INACTIVE, RUN, SCHED

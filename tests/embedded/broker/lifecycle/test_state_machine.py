@@ -9,16 +9,16 @@ from typing import TYPE_CHECKING
 
 import pytest
 
+from pytest_flux.embedded.broker.boot import tbon
 from pytest_flux.embedded.broker.core.attributes import Attributes
 from pytest_flux.embedded.broker.core.defaults import ATTRIBUTES
 from pytest_flux.embedded.broker.core.log import BrokerLog
 from pytest_flux.embedded.broker.core.router import Router
+from pytest_flux.embedded.broker.core.topology import Topology
 from pytest_flux.embedded.broker.lifecycle.runat import Runat
 from pytest_flux.embedded.broker.lifecycle.state_machine import NUMBER, STATES, StateMachine
-from pytest_flux.embedded.broker.overlay import tbon
 from pytest_flux.embedded.broker.overlay.overlay import Overlay
 from pytest_flux.embedded.broker.overlay.peers import FULL, LOST
-from pytest_flux.embedded.broker.overlay.topology import Topology
 from pytest_flux.embedded.broker.services.groups import GroupsService
 from pytest_flux.protocol.message import Message, encode_json
 from pytest_flux.protocol.stdlog import decode_entry

@@ -12,14 +12,14 @@ import pytest
 
 import pytest_flux
 from pytest_flux.client import Flux
+from pytest_flux.embedded.broker.boot import tbon
 from pytest_flux.embedded.broker.core.attributes import Attributes
 from pytest_flux.embedded.broker.core.log import BrokerLog
 from pytest_flux.embedded.broker.core.router import Router
+from pytest_flux.embedded.broker.core.topology import Topology
 from pytest_flux.embedded.broker.kvs.tree import WAITCREATE, WATCH
-from pytest_flux.embedded.broker.overlay import tbon
 from pytest_flux.embedded.broker.overlay.overlay import Overlay
 from pytest_flux.embedded.broker.overlay.peers import FULL, LOST, OFFLINE, PARTIAL, UNKNOWN, Child
-from pytest_flux.embedded.broker.overlay.topology import Topology
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.message import (
     CONTROL,

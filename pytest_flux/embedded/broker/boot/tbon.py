@@ -5,8 +5,8 @@ from __future__ import annotations
 import errno
 
 from pytest_flux.embedded.broker.core.attributes import Attributes
+from pytest_flux.embedded.broker.core.topology import Topology, custom_parents
 from pytest_flux.embedded.broker.overlay.parent_link import IPC
-from pytest_flux.embedded.broker.overlay.topology import Topology, custom_parents
 from pytest_flux.protocol.duration import format_duration, parse_duration
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.json_value import kind_of
