@@ -19,6 +19,9 @@ Wanted = Callable[[int], int]
 Parts = dict[tuple[int, int], int]
 """Resources of many ranks: cores and gpus of a rank → all ranks that have exactly these. All three are bit masks."""
 
+_FEW_OF_BUCKET = 50
+"""Ranks are moved one by one if their bucket has this many times as many; otherwise the bucket is rebuilt."""
+
 
 class Infeasible(Exception):
     """A request that can never be satisfied. The text gives the reason, in flux-core's words."""
@@ -58,6 +61,7 @@ class ResourcePool:
             rank: (node.cores, node.gpus) for rank, node in resources.nodes.items()
         }
         self._down: set[int] = set()
+        self._down_ranks: frozenset[int] | None = None
         self._buckets: dict[tuple[int, int], list[int]] = {}
         self.free_cores = 0
         self.has_single_cores = all(
@@ -75,7 +79,7 @@ class ResourcePool:
         copied.resources = self.resources
         copied._free, copied._down = dict(self._free), set(self._down)
         copied.free_cores, copied.has_single_cores = self.free_cores, self.has_single_cores
-        copied.fewest_cores = self.fewest_cores
+        copied.fewest_cores, copied._down_ranks = self.fewest_cores, self._down_ranks
         copied._buckets = {key: list(ranks) for key, ranks in self._buckets.items()}
         return copied
 
@@ -86,6 +90,7 @@ class ResourcePool:
         for rank in ranks:
             if rank in self._down:
                 self._down.remove(rank)
+                self._down_ranks = None
                 self._enter(rank)
 
     def mark_down(self, ranks: Iterable[int]) -> None:
@@ -94,6 +99,7 @@ class ResourcePool:
             if rank in self._free and rank not in self._down:
                 self._leave(rank)
                 self._down.add(rank)
+                self._down_ranks = None
 
     def shrink(self, ranks: Iterable[int]) -> None:
         """Remove these ranks for good, so that no job waits for them."""
@@ -105,6 +111,14 @@ class ResourcePool:
             del self._free[rank]
         if gone:
             self.resources = self.resources.without(gone)
+            self._down_ranks = None
+
+    @property
+    def down_ranks(self) -> frozenset[int]:
+        """The ranks that are down. This is the same object until they change."""
+        if self._down_ranks is None:
+            self._down_ranks = frozenset(self._down)
+        return self._down_ranks
 
     def down(self) -> ResourceSet:
         """The resources of ranks that are down."""
@@ -183,8 +197,12 @@ class ResourcePool:
     def _insert(self, key: tuple[int, int], ranks: list[int]) -> None:
         """Put ranks, which ascend, into a bucket."""
         bucket = self._buckets.setdefault(key, [])
-        if len(ranks) == 1:
-            insort(bucket, ranks[0])
+        first = bisect_left(bucket, ranks[0])
+        if first == len(bucket) or bucket[first] > ranks[-1]:
+            bucket[first:first] = ranks
+        elif len(ranks) * _FEW_OF_BUCKET < len(bucket):
+            for rank in ranks:
+                insort(bucket, rank)
         else:
             bucket += ranks
             # This is cheap: Python's sort merges two ascending runs.
@@ -199,6 +217,9 @@ class ResourcePool:
         first = bisect_left(bucket, ranks[0])
         if bucket[first : first + len(ranks)] == ranks:
             del bucket[first : first + len(ranks)]
+        elif len(ranks) * _FEW_OF_BUCKET < len(bucket):
+            for rank in ranks:
+                del bucket[bisect_left(bucket, rank)]
         else:
             gone = frozenset(ranks)
             bucket[:] = [rank for rank in bucket if rank not in gone]

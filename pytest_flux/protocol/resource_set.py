@@ -115,7 +115,7 @@ class ResourceSet:
         given = nodes or {}
         self.nodes: dict[int, Node] = {rank: given[rank] for rank in sorted(given)}
         self.properties = {
-            name: kept for name, ranks in (properties or {}).items() if (kept := frozenset(self.nodes.keys() & ranks))
+            name: kept for name, ranks in (properties or {}).items() if (kept := _among(ranks, self.nodes))
         }
         self.starttime = starttime
         self.expiration = expiration
@@ -373,6 +373,11 @@ def resources_from_config(entries: object) -> ResourceSet:
     if empty := [node.hostname for node in nodes.values() if not node.cores and not node.gpus]:
         raise ProtocolError(f"resource.config: {','.join(empty)[:200]} assigned no resources")
     return ResourceSet(nodes, {name: frozenset(of_name) for name, of_name in properties.items()})
+
+
+def _among(ranks: frozenset[int], nodes: Mapping[int, Node]) -> frozenset[int]:
+    """The ranks that have a node. This reads the smaller of the two, which for a job is not the site's property."""
+    return ranks.intersection(nodes) if len(nodes) <= len(ranks) else frozenset(filter(nodes.__contains__, ranks))
 
 
 def _bracketed(ids: str) -> str:

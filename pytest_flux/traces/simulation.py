@@ -24,7 +24,8 @@ from functools import partial
 from heapq import heapify, heappop, heappush
 
 from pytest_flux.embedded.broker.jobs.job import Job
-from pytest_flux.embedded.broker.jobs.scheduler import UNLIMITED, Grant, Request, Scheduler, make_request
+from pytest_flux.embedded.broker.jobs.request import Request, make_request
+from pytest_flux.embedded.broker.jobs.scheduler import UNLIMITED, Grant, Scheduler
 from pytest_flux.protocol.resource_pool import CountingPool, ResourcePool
 from pytest_flux.protocol.resource_set import Node, ResourceSet
 from pytest_flux.reactor.clock import Clock

@@ -15,7 +15,7 @@ from collections.abc import Callable, Hashable, Iterable, Iterator
 from heapq import heapify, heappop, heapreplace
 
 from pytest_flux.embedded.broker.jobs.job import Job
-from pytest_flux.embedded.broker.jobs.scheduler import Request
+from pytest_flux.embedded.broker.jobs.request import Request
 from pytest_flux.embedded.broker.jobs.waiting_jobs import WaitingJobs
 from pytest_flux.protocol.job_state import URGENCY_DEFAULT
 from pytest_flux.protocol.resource_set import ResourceSet

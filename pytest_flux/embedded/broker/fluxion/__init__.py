@@ -6,8 +6,11 @@ and annotations, and the reasons for rejections. It has no resource graph; a clu
 
 * ``options``: Fluxion's configuration tables and module arguments;
 * ``scheduler``: the queues and their policies, Fluxion's module qmanager;
-* ``matcher`` and ``ranking``: the choice of resources, Fluxion's module resource;
+* ``planner``: where and when a job can run, Fluxion's module resource;
+* ``matcher`` and ``ranking``: the choice among the free resources;
 * ``timeline``: which resources are in use when;
+* ``node_index``: sets of nodes as bit masks, which keep the cost of a job independent of the size of the site;
+* ``formats``: jobspecs and R;
 * ``modules``: the state of the loaded modules;
 * ``services``: statistics and parameters for clients.
 """

@@ -1,132 +1,188 @@
 """Choose the nodes, cores and GPUs of a job according to a match policy.
 
-Fluxion gives every node or slot that fits a score made of ids, and takes the highest or the lowest. A node's id is
-the number at the end of its host name, not its rank. The default policy, ``first``, scores only as many nodes as it
-needs, and visits them in an order that depends on history (see ``Matcher.note``).
+Fluxion gives every node or slot that fits a score made of ids, and takes the highest or the lowest. We visit the
+nodes in the order of their scores instead, and stop when no later one can win. Only if the last winner ties with the
+first loser do all candidates matter (``ranking``). That is usual for slots under ``low`` and ``high``, and otherwise
+takes two host names that end in the same number.
+
+The default policy, ``first``, scores only as many nodes as it needs, and visits them in an order that depends on
+history (see ``Matcher.note``).
 """
 
 from __future__ import annotations
 
-from bisect import bisect_left, insort
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from functools import lru_cache
+from itertools import islice
 
+from pytest_flux.embedded.broker.fluxion.node_index import NodeIndex, move_nodes
+from pytest_flux.embedded.broker.fluxion.options import MatchPolicy
 from pytest_flux.embedded.broker.fluxion.ranking import best
-from pytest_flux.protocol.resource_pool import Need
-from pytest_flux.protocol.resource_set import Node, ResourceSet, ids_of
+from pytest_flux.embedded.broker.fluxion.timeline import Room
+from pytest_flux.protocol.resource_pool import Need, slots_in
+from pytest_flux.protocol.resource_set import Node, ids_of, lowest
 
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from pytest_flux.embedded.broker.fluxion.options import MatchPolicy
-
-Free = Callable[[int, Node], tuple[int, int]]
+Free = Callable[[int], tuple[int, int]]
 """Returns the masks of the cores and GPUs of a rank that a job may use."""
 
-_Slot = tuple[list[int], list[int]]
-"""The ids of the cores and GPUs of one slot."""
+_Offer = tuple[int, int, int]
+"""A rank, and the masks of its free cores and GPUs."""
 
 _UNUSED = 2**63
-_NODE_FACTOR = 10_000
 
 
 class Matcher:
-    """Chooses among ``resources``."""
+    """Chooses among the nodes of ``index``."""
 
-    def __init__(self, resources: ResourceSet, policy: MatchPolicy) -> None:
+    def __init__(self, index: NodeIndex, policy: MatchPolicy) -> None:
+        self._index = index
         self._policy = policy
-        self._nodes = resources.nodes
-        self._ids = {rank: _host_number(node.hostname) for rank, node in self._nodes.items()}
-        # Fluxion numbers the nodes, cores and GPUs in the order of R. The numbers break ties between nodes.
-        self._serials: dict[int, int] = {}
-        serial = 1
-        for group in resources.groups:
-            for rank in group.ranks:
-                self._serials[rank] = serial
-                serial += 1 + group.cores.bit_count() + group.gpus.bit_count()
-        self._keys = {rank: (-_UNUSED, -serial, rank) for rank, serial in self._serials.items()}
-        self._order = sorted(self._keys.values())
+        # Scores are negated where high ids are preferred, so that the lowest always wins.
+        self._sign = -1 if policy.prefers_high else 1
+        self._highest_id = max((group.cores | group.gpus for group in index.resources.groups), default=0).bit_length()
+        self._noted: dict[int, int] = {}
+        self._by_noted = {_UNUSED: index.everything}
 
-    def note(self, rank: int, free_cores: int) -> None:
-        """Record that a job was given or promised a part of this node, which now has ``free_cores``.
+    def note(self, free_cores: Mapping[int, int]) -> None:
+        """Record that a job was given or promised a part of these ranks, which now have so many free cores.
 
         Policies that stop early visit unused nodes first, and then those that had the most free cores at their last
         use. Releasing resources does not change this order.
         """
-        if self._policy.stops_early:
-            del self._order[bisect_left(self._order, self._keys[rank])]
-            self._keys[rank] = -free_cores, -self._serials[rank], rank
-            insort(self._order, self._keys[rank])
+        moves: dict[tuple[int, int], list[int]] = {}
+        for rank, count in free_cores.items():
+            moves.setdefault((self._noted.get(rank, _UNUSED), count), []).append(rank)
+        self._noted.update(free_cores)
+        for (before, after), ranks in moves.items():
+            move_nodes(self._by_noted, self._index.mask(ranks), before, after)
 
-    def match(self, need: Need, free: Free) -> dict[int, Node] | None:
-        """Return the resources for a need by rank, or None if too few are free."""
-        chosen = self._match_nodes(need, free) if need.nnodes else self._match_slots(need, free)
+    def room_for(self, need: Need) -> Room:
+        """Return the room that a node must have to be of use for a need."""
+        slots = need.nslots // need.nnodes if need.nnodes else 1
+        is_whole = need.exclusive or self._policy.is_exclusive
+        return Room(slots * need.cores_per_slot, slots * need.gpus_per_slot, is_whole)
+
+    def fits(self, need: Need, candidates: int, free: Free) -> bool:
+        """Whether ``match`` would find resources."""
+        if candidates.bit_count() < need.nnodes:
+            return False
+        missing = need.nnodes or need.nslots
+        for _, cores, gpus in self._offers(need, self._index.ranks(candidates), free):
+            missing -= 1 if need.nnodes else slots_in(cores.bit_count(), gpus.bit_count(), need)
+            if missing <= 0:
+                return True
+        return False
+
+    def match(self, need: Need, candidates: int, free: Free) -> dict[int, Node] | None:
+        """Return the resources for a need by rank, or None if too few of the nodes in ``candidates`` are free."""
+        if candidates.bit_count() < need.nnodes or not (need.nnodes or self.fits(need, candidates, free)):
+            return None
+        offers = self._offers(need, self._visit(candidates), free)
+        chosen = self._choose_nodes(need, offers) if need.nnodes else self._choose_slots(need, offers)
         if chosen is None:
             return None
+        nodes = self._index.nodes
         if need.exclusive or self._policy.is_exclusive:
-            return {rank: self._nodes[rank] for rank in sorted(chosen)}
-        return {rank: self._node_of(rank, chosen[rank]) for rank in sorted(chosen)}
+            return {rank: nodes[rank] for rank, _, _ in chosen}
+        return {
+            rank: Node(
+                nodes[rank].hostname,
+                self._preferred(cores, slots * need.cores_per_slot),
+                self._preferred(gpus, slots * need.gpus_per_slot),
+            )
+            for (rank, cores, gpus), slots in chosen.items()
+        }
 
-    def _match_nodes(self, need: Need, free: Free) -> dict[int, list[_Slot]] | None:
-        per_node = need.nslots // need.nnodes
-        found = []
-        for rank, cores, gpus in self._candidates(need, per_node, free):
-            found.append((rank, cores, gpus))
-            if self._policy.stops_early and len(found) == need.nnodes:
-                break
-        if len(found) < need.nnodes:
-            return None
-        picked = (found[index] for index in self._best([self._ids[rank] for rank, _, _ in found], need.nnodes))
-        return {rank: self._slots(need, cores, gpus, per_node) for rank, cores, gpus in picked}
+    def _visit(self, candidates: int) -> Iterator[int]:
+        for count in sorted(self._by_noted, reverse=True):
+            yield from self._index.ranks(candidates & self._by_noted[count])
 
-    def _match_slots(self, need: Need, free: Free) -> dict[int, list[_Slot]] | None:
-        found: list[tuple[int, _Slot]] = []
-        for rank, cores, gpus in self._candidates(need, 1, free):
-            most = need.nslots if self._policy.stops_early else None
-            found += ((rank, slot) for slot in self._slots(need, cores, gpus, most))
-            if self._policy.stops_early and len(found) >= need.nslots:
-                break
-        if len(found) < need.nslots:
-            return None
-        chosen: dict[int, list[_Slot]] = {}
-        for index in self._best([self._score(rank, slot) for rank, slot in found], need.nslots):
-            chosen.setdefault(found[index][0], []).append(found[index][1])
-        return chosen
-
-    def _candidates(self, need: Need, slots: int, free: Free) -> Iterator[tuple[int, int, int]]:
-        """Yield the rank and the free cores and GPUs of each node that has room for ``slots``."""
-        is_whole = need.exclusive or self._policy.is_exclusive
-        for rank in (key[2] for key in self._order) if self._policy.stops_early else self._serials:
-            node = self._nodes[rank]
-            cores, gpus = free(rank, node)
-            if cores.bit_count() < slots * need.cores_per_slot or gpus.bit_count() < slots * need.gpus_per_slot:
-                continue
-            if not is_whole or (cores, gpus) == node[1:]:
+    def _offers(self, need: Need, ranks: Iterable[int], free: Free) -> Iterator[_Offer]:
+        """Yield the nodes that have room for their share of a need."""
+        least_cores, least_gpus, is_whole = self.room_for(need)
+        for rank in ranks:
+            cores, gpus = free(rank)
+            has_enough = cores.bit_count() >= least_cores and gpus.bit_count() >= least_gpus
+            if has_enough and (not is_whole or (cores, gpus) == self._index.nodes[rank][1:]):
                 yield rank, cores, gpus
 
-    def _slots(self, need: Need, cores: int, gpus: int, most: int | None) -> list[_Slot]:
-        """Divide the free cores and GPUs of a node into at most ``most`` slots, preferred ids first."""
-        step = -1 if self._policy.prefers_high else 1
-        core_ids, gpu_ids = ids_of(cores)[::step], ids_of(gpus)[::step]
-        ncores, ngpus = need.cores_per_slot, need.gpus_per_slot
-        count = min(len(core_ids) // ncores, len(gpu_ids) // ngpus if ngpus else _UNUSED, most or _UNUSED)
-        return [(core_ids[i * ncores : (i + 1) * ncores], gpu_ids[i * ngpus : (i + 1) * ngpus]) for i in range(count)]
+    def _choose_nodes(self, need: Need, offers: Iterator[_Offer]) -> dict[_Offer, int] | None:
+        """Return the number of slots on each chosen node."""
+        ids, found = self._index.ids, list(islice(offers, need.nnodes))
+        if len(found) < need.nnodes:
+            return None
+        loser = None if self._policy.stops_early else next(offers, None)
+        if loser is not None and ids[loser[0]] == ids[found[-1][0]]:
+            found = self._in_order_of_r([*found, loser, *offers])
+            found = [found[place] for place in best([self._sign * ids[offer[0]] for offer in found], need.nnodes)]
+        return dict.fromkeys(found, need.nslots // need.nnodes)
 
-    def _score(self, rank: int, slot: _Slot) -> int:
-        ids = slot[0] + slot[1]
-        if not self._policy.is_node_centric:
-            return sum(ids)
-        node_score = self._ids[rank] * _NODE_FACTOR + abs(self._serials[rank] % _NODE_FACTOR - 1)
-        return sum(ids) + len(ids) * node_score
+    def _choose_slots(self, need: Need, offers: Iterator[_Offer]) -> dict[_Offer, int]:
+        """Return the number of slots on each chosen node. The offers must suffice."""
+        found: list[_Offer] = []
+        missing = need.nslots
+        while missing > 0:
+            found.append(offer := next(offers))
+            missing -= slots_in(offer[1].bit_count(), offer[2].bit_count(), need)
+        if not self._policy.stops_early:
+            if self._policy.is_node_centric:
+                chosen = self._choose_without_ties(need, found, offers)
+                if chosen is not None:
+                    return chosen
+            found = self._in_order_of_r([*found, *offers])
+        scores, owners = self._score_slots(need, found)
+        return _count(owners[place] for place in best(scores, need.nslots))
 
-    def _best(self, scores: list[int], count: int) -> list[int]:
-        return best([-score for score in scores] if self._policy.prefers_high else scores, count)
+    def _choose_without_ties(
+        self, need: Need, found: list[_Offer], offers: Iterator[_Offer]
+    ) -> dict[_Offer, int] | None:
+        """Extend ``found`` by the offers that could beat it, and choose from these. Return None if there is a tie."""
+        worst = max(self._score_slots(need, found)[0])
+        size, best_id = need.cores_per_slot + need.gpus_per_slot, self._highest_id if self._policy.prefers_high else 0
+        for offer in offers:
+            found.append(offer)
+            if self._sign * size * (self._index.score(offer[0]) + best_id) > worst:
+                break
+        scores, owners = self._score_slots(need, found)
+        order = sorted(range(len(scores)), key=scores.__getitem__)
+        if len(order) > need.nslots and scores[order[need.nslots - 1]] == scores[order[need.nslots]]:
+            return None
+        return _count(owners[place] for place in order[: need.nslots])
 
-    def _node_of(self, rank: int, slots: list[_Slot]) -> Node:
-        cores = sum(1 << core for ids, _ in slots for core in ids)
-        gpus = sum(1 << gpu for _, ids in slots for gpu in ids)
-        return Node(self._nodes[rank].hostname, cores, gpus)
+    def _score_slots(self, need: Need, offers: list[_Offer]) -> tuple[list[int], list[_Offer]]:
+        """Return the score of each slot in these offers, and its offer."""
+        scores: list[int] = []
+        owners: list[_Offer] = []
+        size = need.cores_per_slot + need.gpus_per_slot
+        for offer in offers:
+            own = _slot_scores(offer[1], offer[2], need.cores_per_slot, need.gpus_per_slot, self._sign)
+            own = own[: need.nslots] if self._policy.stops_early else own
+            of_node = self._sign * size * self._index.score(offer[0]) if self._policy.is_node_centric else 0
+            scores += map(of_node.__add__, own)
+            owners += [offer] * len(own)
+        return scores, owners
+
+    def _in_order_of_r(self, offers: list[_Offer]) -> list[_Offer]:
+        return sorted(offers, key=lambda offer: self._index.serials[offer[0]])
+
+    def _preferred(self, mask: int, count: int) -> int:
+        """Return the mask of the ``count`` ids that the policy takes first."""
+        return mask ^ lowest(mask, mask.bit_count() - count) if self._policy.prefers_high else lowest(mask, count)
 
 
-def _host_number(hostname: str) -> int:
-    """Return the number at the end of a host name, or -1."""
-    digits = hostname[len(hostname.rstrip("0123456789")) :]
-    return int(digits) if digits else -1
+@lru_cache(maxsize=256)
+def _slot_scores(cores: int, gpus: int, ncores: int, ngpus: int, sign: int) -> tuple[int, ...]:
+    """Divide the free cores and GPUs of a node into slots, preferred ids first, and return their scores."""
+    core_ids, gpu_ids = ids_of(cores)[::sign], ids_of(gpus)[::sign]
+    count = min(len(core_ids) // ncores, len(gpu_ids) // ngpus if ngpus else _UNUSED)
+    return tuple(
+        sign * sum(core_ids[i * ncores : (i + 1) * ncores] + gpu_ids[i * ngpus : (i + 1) * ngpus])
+        for i in range(count)
+    )
+
+
+def _count(owners: Iterable[_Offer]) -> dict[_Offer, int]:
+    counts: dict[_Offer, int] = {}
+    for offer in owners:
+        counts[offer] = counts.get(offer, 0) + 1
+    return counts

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 
 from pytest_flux.embedded.broker import races
 from pytest_flux.embedded.broker.jobs.events import Events, merge_annotations
-from pytest_flux.embedded.broker.jobs.scheduler import EXPLAIN, Grant, Scheduler
+from pytest_flux.embedded.broker.jobs.scheduler import EXPLAIN, Scheduler
 from pytest_flux.embedded.broker.jobs.scheduler_module import SchedulerModule
 from pytest_flux.embedded.broker.jobs.store import encode_value
 from pytest_flux.embedded.broker.jobs.window import Window
@@ -20,18 +20,16 @@ from pytest_flux.protocol.schedulers import QMANAGER
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from typing import Any, Protocol
+    from typing import Any
 
     from pytest_flux.embedded.broker.core.log import BrokerLog
     from pytest_flux.embedded.broker.core.router import Router
-    from pytest_flux.embedded.broker.fluxion.scheduler import Allocation, FluxionScheduler
     from pytest_flux.embedded.broker.jobs.housekeeping import Housekeeping
     from pytest_flux.embedded.broker.jobs.job import Job, JobTable
     from pytest_flux.embedded.broker.jobs.queues import Queues
+    from pytest_flux.embedded.broker.jobs.scheduler_types import AnyScheduler, BuiltinScheduler, Granted
     from pytest_flux.embedded.broker.jobs.store import Batch
     from pytest_flux.reactor.reactor import Reactor
-else:
-    Protocol = object
 
 _encode = json.JSONEncoder(ensure_ascii=False).encode
 
@@ -40,39 +38,6 @@ _FEW_RUNNING = 64
 
 _FORECAST_PAUSE = 0.001
 """With more, the estimates follow after this many real seconds for each running job."""
-
-
-class AnyScheduler(Protocol):
-    """The interface to a scheduler: the built-in one, or a module of the user."""
-
-    @property
-    def is_online(self) -> bool:
-        """Whether the scheduler can schedule jobs."""
-
-    @property
-    def pending(self) -> int:
-        """How many of the waiting jobs the scheduler is considering at the moment."""
-
-    def __len__(self) -> int:
-        """The number of waiting jobs."""
-
-    def __iter__(self) -> Iterator[Job]:
-        """The waiting jobs, in the order in which they are considered."""
-
-    def add(self, job: Job) -> None:
-        """Add a job that waits for resources."""
-
-    def remove(self, job: Job) -> None:
-        """Remove a job that no longer waits."""
-
-    def free(self, job: Job) -> None:
-        """Return the resources of a job to the scheduler."""
-
-    def release(self, job: Job, resources: ResourceSet, *, final: bool) -> None:
-        """Return some of a job's resources to the scheduler. ``final`` means that the job keeps none."""
-
-    def schedule(self) -> None:
-        """Allocate resources to waiting jobs, or ask the user's scheduler module to do this."""
 
 
 class Alloc:
@@ -100,7 +65,7 @@ class Alloc:
         self._queues = queues
         self.wiring = reactor.clock, self._allocated, self._denied, self._annotate
         self.scheduler = Scheduler(*self.wiring)
-        self.builtin: Scheduler | FluxionScheduler = self.scheduler
+        self.builtin: BuiltinScheduler = self.scheduler
         self.module = SchedulerModule(router, log, self._grant, self._denied, self._annotate, self._requested)
         self._current: AnyScheduler = self.module
         self._window = Window(self.scheduler, self._annotate)
@@ -281,7 +246,7 @@ class Alloc:
         if job.flags & FLAG_DEBUG:
             self._events.post(job, "debug.alloc-request")
 
-    def _allocated(self, job: Job, grant: Grant | Allocation) -> None:
+    def _allocated(self, job: Job, grant: Granted) -> None:
         resources = grant.encode()
         # Write R with blanks, as flux-core's scheduler does, because `flux job info --base` shows the text unchanged.
         text = _encode(resources).encode("utf-8", "surrogatepass")

@@ -29,7 +29,6 @@ to one that has just failed (``Request.key``). Feasibility is checked once per d
 
 from __future__ import annotations
 
-import json
 import math
 import os
 import sys
@@ -38,14 +37,13 @@ from collections.abc import Callable, Iterator
 from heapq import heappop, heappush
 
 from pytest_flux.embedded.broker.jobs.plan import ALL_RANKS, Plan
+from pytest_flux.embedded.broker.jobs.request import Request, make_request
 from pytest_flux.embedded.broker.jobs.waiting_jobs import WaitingJobs
 from pytest_flux.protocol.config_tables import QUEUE_POLICIES
-from pytest_flux.protocol.constraint import Matcher, Node, compile_constraint
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.fluid import f58, f58_for
-from pytest_flux.protocol.jobspec import jobspec_counts, system_attributes
 from pytest_flux.protocol.record import NamedTuple
-from pytest_flux.protocol.resource_pool import Infeasible, Need, ResourcePool, Wanted, bits_of
+from pytest_flux.protocol.resource_pool import Infeasible, ResourcePool, Wanted, bits_of
 from pytest_flux.protocol.resource_set import ResourceSet
 
 TYPE_CHECKING = False
@@ -79,38 +77,6 @@ Denied = Callable[["Job", str], None]
 
 def _name(job: Job) -> str:
     return f58_for(job.id, os.environ)
-
-
-class Request(NamedTuple):
-    """The resources and the duration that a job requests.
-
-    Requests for equal resources have the same ``key``. Equal constraints have the same ``constraint_key``. A
-    ``duration`` of 0 means no limit.
-    """
-
-    need: Need
-    constraint: Matcher | None
-    duration: float
-    key: str
-    constraint_key: str
-
-    def wanted(self, resources: ResourceSet) -> Wanted | None:
-        """A function that tells whether a rank fulfils the constraint; None if every rank does."""
-        constraint = self.constraint
-        if constraint is None:
-            return None
-        nodes = resources.nodes
-        return lambda rank: constraint(Node(rank, nodes[rank].hostname, resources.properties_of(rank)))
-
-
-def make_request(jobspec: dict[str, Any]) -> Request:
-    """Read the request from a jobspec. Raises ProtocolError, in flux-core's words, if that is not possible."""
-    counts = jobspec_counts(jobspec)
-    need = Need(*counts[:5])
-    constraint = system_attributes(jobspec).get("constraints")
-    matcher = compile_constraint(constraint) if constraint else None
-    constraint_key = json.dumps(constraint, sort_keys=True) if constraint else ""
-    return Request(need, matcher, counts.duration, repr(need) + constraint_key, constraint_key)
 
 
 class Grant(NamedTuple):

@@ -13,7 +13,7 @@ from itertools import islice
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from pytest_flux.embedded.broker.jobs.job import Job
-    from pytest_flux.embedded.broker.jobs.scheduler import Request
+    from pytest_flux.embedded.broker.jobs.request import Request
 
 Key = tuple[int, int]
 """A job's place in the queue: its negated priority and its id."""

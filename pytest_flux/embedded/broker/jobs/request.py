@@ -1,0 +1,47 @@
+"""The part of a jobspec that schedulers read."""
+
+from __future__ import annotations
+
+import json
+
+from pytest_flux.protocol.constraint import Matcher, Node, compile_constraint
+from pytest_flux.protocol.jobspec import jobspec_counts, system_attributes
+from pytest_flux.protocol.record import NamedTuple
+from pytest_flux.protocol.resource_pool import Need, Wanted
+from pytest_flux.protocol.resource_set import ResourceSet
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from typing import Any
+
+
+class Request(NamedTuple):
+    """The resources and the duration that a job requests.
+
+    Requests for equal resources have the same ``key``. Equal constraints have the same ``constraint_key``. A
+    ``duration`` of 0 means no limit.
+    """
+
+    need: Need
+    constraint: Matcher | None
+    duration: float
+    key: str
+    constraint_key: str
+
+    def wanted(self, resources: ResourceSet) -> Wanted | None:
+        """A function that tells whether a rank fulfils the constraint; None if every rank does."""
+        constraint = self.constraint
+        if constraint is None:
+            return None
+        nodes = resources.nodes
+        return lambda rank: constraint(Node(rank, nodes[rank].hostname, resources.properties_of(rank)))
+
+
+def make_request(jobspec: dict[str, Any]) -> Request:
+    """Read the request from a jobspec. Raises ProtocolError, in flux-core's words, if that is not possible."""
+    counts = jobspec_counts(jobspec)
+    need = Need(*counts[:5])
+    constraint = system_attributes(jobspec).get("constraints")
+    matcher = compile_constraint(constraint) if constraint else None
+    constraint_key = json.dumps(constraint, sort_keys=True) if constraint else ""
+    return Request(need, matcher, counts.duration, repr(need) + constraint_key, constraint_key)
