@@ -292,15 +292,15 @@ def test_uri_that_is_none(uri: str) -> None:
 def test_nobody_there(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("FLUX_LOCAL_CONNECTOR_RETRY_COUNT", "0")
     with pytest.raises(FileNotFoundError) as caught:
-        Flux("local:///nonexistent/local")
-    assert caught.value.filename == "local:///nonexistent/local"
+        Flux("local:///no-such-path/local")
+    assert caught.value.filename == "local:///no-such-path/local"
 
 
 @pytest.mark.parametrize("count", ["x", "-1", ""])
 def test_retry_count_that_is_none(count: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("FLUX_LOCAL_CONNECTOR_RETRY_COUNT", count)
     with pytest.raises(ValueError, match="expected a number of retries"):
-        Flux("local:///nonexistent/local")
+        Flux("local:///no-such-path/local")
 
 
 def test_a_broker_that_is_just_starting(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -42,7 +42,7 @@ ENDINGS = frozenset(
 _NAMES: dict[str, tuple[Any, ...]] = {
     "namespace": ("primary", "primary", "nosuch"),
     "key": ("a", "a.b", ".", "c", "resource.R"),
-    "path": ("/dev/zero", "/nonexistent", "/", "/dev/full", "eventlog", "guest.output"),
+    "path": ("/dev/zero", "/no-such-path", "/", "/dev/full", "eventlog", "guest.output"),
     "flags": (0, 1, 2, 4, 8, 12, 16, 63, 256),
     "id": (1, 0, 2**62),
     "topic": ("x", "kvs.", "heartbeat.pulse", "kvs.namespace-primary-setroot", "job-purge-inactive", "shutdown"),

@@ -137,8 +137,8 @@ def test_programs_that_fail_show_what_they_wrote(flux: pytest_flux.FluxInstance)
         flux.run("echo out; echo err >&2; exit 3", check=True)
     with pytest.raises(Exception, match=r"(?s)timed out after.*stdout:\nout"):
         flux.run("echo out; exec sleep 100", timeout=0.5)
-    with pytest.raises(Exception, match=r"/nonexistent/x.tar"):
-        flux.dump("/nonexistent/x.tar")
+    with pytest.raises(Exception, match=r"/no-such-path/x.tar"):
+        flux.dump("/no-such-path/x.tar")
 
 
 def test_reprs(flux: pytest_flux.FluxInstance) -> None:

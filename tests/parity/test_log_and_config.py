@@ -116,8 +116,8 @@ def test_file_of_the_log(engine: Engine, tmp_path: Path) -> None:
         ("broker.shutdown-timeout=zz", "broker.crit[0]: Error parsing broker.shutdown-timeout attribute"),
         ("local-uri=foo", "broker.crit[0]: local-uri is malformed"),
         (
-            "local-uri=local:///nonexistent/x",
-            "broker.crit[0]: local-uri directory cannot stat /nonexistent: No such file or directory",
+            "local-uri=local:///no-such-path/x",
+            "broker.crit[0]: local-uri directory cannot stat /no-such-path: No such file or directory",
         ),
     ],
 )

@@ -91,7 +91,7 @@ def test_failed_prolog(instance: FluxInstance, configure: Configure, tmp_path: P
 
 
 def test_failed_epilog_does_not_fail_the_job(instance: FluxInstance, configure: Configure) -> None:
-    configure(epilog={"command": ["/nonexistent"], "per-rank": True})
+    configure(epilog={"command": ["/no-such-path"], "per-rank": True})
     job = instance.submit(["true"], nodes=2)
     exception = context(events_after_alloc(instance, job), "exception")
     assert (exception["severity"], exception["note"]) == (2, "epilog exited with code=127 on n[0-1] (rank 0-1)")

@@ -242,7 +242,7 @@ def test_instances_that_end_while_the_newest_is_sought(tmp_path: Path, monkeypat
 def test_attach_says_what_it_cannot_find() -> None:
     command = [sys.executable, "-m", "pytest_flux.launcher.flux_start", "--attach"]
     for target, told in (
-        ("local:///nonexistent/local-0", "No such file or directory"),
+        ("local:///no-such-path/local-0", "No such file or directory"),
         ("999999999", "no such process"),
         ("ftp:x", "No plugin for URI scheme ftp"),
     ):

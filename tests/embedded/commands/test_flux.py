@@ -284,10 +284,10 @@ def test_instance_that_is_not_there(
     words: list[str], monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setenv("FLUX_LOCAL_CONNECTOR_RETRY_COUNT", "0")
-    monkeypatch.setenv("FLUX_URI", "local:///nonexistent/local")
+    monkeypatch.setenv("FLUX_URI", "local:///no-such-path/local")
     assert main(words) == 1
     error = capsys.readouterr().err
-    assert error.endswith(": flux_open: No such file or directory (local:///nonexistent/local)\n")
+    assert error.endswith(": flux_open: No such file or directory (local:///no-such-path/local)\n")
     monkeypatch.setenv("FLUX_URI", "bogus")
     assert main(words) == 1
     assert "cannot connect to 'bogus'" in capsys.readouterr().err

@@ -51,7 +51,7 @@ _WORDS = (
     "a" * 5000,
     "\n",
     "%s",
-    "/nonexistent",
+    "/no-such-path",
     "/dev/null",
     "-",
     "--",
@@ -91,7 +91,7 @@ def no_instance(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.chdir(tmp_path)
 
 
-@pytest.mark.parametrize("uri", ["local:///nonexistent/local-0", "foo://x", "ssh://", "local://" + "x" * 200])
+@pytest.mark.parametrize("uri", ["local:///no-such-path/local-0", "foo://x", "ssh://", "local://" + "x" * 200])
 def test_no_instance(uri: str, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]) -> None:
     """Every command that needs an instance fails with a message."""
     monkeypatch.setenv("FLUX_URI", uri)

@@ -26,8 +26,8 @@ RECORDED = r"""
 {"resource":{"verify":{"x":"y"}}} resource: verify.x: unknown verify mode 'y'
 {"resource":{"history":"x"}} resource: invalid history time
 {"resource":{"journal-max":"x"}} resource: error parsing [resource] configuration: Expected integer, got string
-{"resource":{"path":"/nonexistent"}} resource: /nonexistent: unable to open /nonexistent: No such file or directory on line -1
-{"resource":{"scheduling":"/nonexistent"}} resource: resource.scheduling requires resource.path or [resource.config]
+{"resource":{"path":"/no-such-path"}} resource: /no-such-path: unable to open /no-such-path: No such file or directory on line -1
+{"resource":{"scheduling":"/no-such-path"}} resource: resource.scheduling requires resource.path or [resource.config]
 {"resource":{"noverify":1}} resource: error parsing [resource] configuration: Expected true or false, got integer
 {"access":{"x":1}} connector-local: error parsing [access] configuration: 1 object item(s) left unpacked: x
 {"access":{"roles":{"a":{"users":1}}}} connector-local: unknown role 'a' in [access.roles]

@@ -14,11 +14,11 @@ from pytest_flux.embedded.broker.exec.options import ShellFailure
 
 def test_they_are_in_the_rundir_and_used_again(tmp_path: Path) -> None:
     directories = Directories(str(tmp_path), 0)
-    first = directories.make("f1", 0, "/nonexistent")
+    first = directories.make("f1", 0, "/no-such-path")
     assert first == f"{tmp_path}/jobtmp-0-f1"
     inode = os.stat(first).st_ino
     directories.remove(first)
-    second = directories.make("f2", 0, "/nonexistent")
+    second = directories.make("f2", 0, "/no-such-path")
     assert (second, os.stat(second).st_ino) == (f"{tmp_path}/jobtmp-0-f2", inode)
     (Path(second) / "file").touch()
     directories.remove(second)

@@ -43,9 +43,9 @@ def test_the_environment_of_tasks(runner: Runner) -> None:
 
 def test_directory_and_its_loss(runner: Runner, tmp_path: Path) -> None:
     assert runner.run("pwd", cwd=str(tmp_path)).text() == f"{tmp_path}\n"
-    ended = runner.run("pwd", cwd="/nonexistent")
+    ended = runner.run("pwd", cwd="/no-such-path")
     assert ended.text() == "/tmp\n"
-    problem = "Could not change dir to /nonexistent: No such file or directory. Going to /tmp instead"
+    problem = "Could not change dir to /no-such-path: No such file or directory. Going to /tmp instead"
     assert ended.messages == [f"host {runner.instance.getattr('hostname')}: {problem}"]
 
 
@@ -119,7 +119,7 @@ def test_shells_share_a_file(runner: Runner, tmp_path: Path) -> None:
 
 
 def test_output_that_cannot_be_opened(runner: Runner) -> None:
-    options = {"output": {"stdout": {"type": "file", "path": "/nonexistent/out"}}}
+    options = {"output": {"stdout": {"type": "file", "path": "/no-such-path/out"}}}
     ended = runner.run("true", options=options)
     assert ended.exceptions[0]["note"] == "shell_init: No such file or directory"
     assert ended.status == 256
@@ -168,7 +168,7 @@ def test_standard_input_from_a_file(runner: Runner, tmp_path: Path) -> None:
     source.write_text("given\n")
     options = {"input": {"stdin": {"type": "file", "path": str(source)}}}
     assert runner.run("cat", tasks=2, options=options).text() == "given\ngiven\n"
-    options["input"]["stdin"]["path"] = "/nonexistent"
+    options["input"]["stdin"]["path"] = "/no-such-path"
     assert "error opening input file" in runner.run("cat", options=options).exceptions[0]["note"]
 
 

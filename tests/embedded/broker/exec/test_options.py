@@ -155,9 +155,9 @@ _NO_FILE = "shell_init: No such file or directory"
             ],
         ),
         (
-            {"taskmap": {"scheme": "hostfile", "value": "/nonexistent"}},
+            {"taskmap": {"scheme": "hostfile", "value": "/no-such-path"}},
             [
-                "failed to open hostfile: /nonexistent: No such file or directory",
+                "failed to open hostfile: /no-such-path: No such file or directory",
                 "failed to get hostlists from file and R",
                 "plugin 'taskmap.hostfile': taskmap.hostfile failed",
                 "taskmap.hostfile failed",

@@ -264,7 +264,7 @@ def test_other_resources_while_it_runs(start: Starter, tmp_path: Path) -> None:
     instance.rpc("resource.reload", {"path": path, "xml": False, "force": True})
     assert _sets(instance)["all"].summary() == "rank0/core[0-7] rank1/core0"
     with pytest.raises(FluxError, match="No such file"):
-        instance.rpc("resource.reload", {"path": "/nonexistent", "xml": False, "force": False})
+        instance.rpc("resource.reload", {"path": "/no-such-path", "xml": False, "force": False})
 
 
 def test_resources_are_remembered_although_nobody_asked(start: Starter, tmp_path: Path) -> None:
@@ -350,7 +350,7 @@ def test_a_log_from_before_flux_core_0_62(start: Starter) -> None:
     [
         ({"resource": {"path": 3}}, "Expected string, got integer"),
         ({"resource": {"odd": 3}}, "odd"),
-        ({"resource": {"path": "/nonexistent"}}, "No such file"),
+        ({"resource": {"path": "/no-such-path"}}, "No such file"),
         ({"resource": {"scheduling": "/x"}}, "requires resource.path"),
         ({"resource": {"config": []}}, "no hosts configured"),
         ({"resource": {"history": "x"}}, "invalid history time"),

@@ -263,7 +263,7 @@ def both(system_flux: str) -> Iterator[tuple[str, str]]:
         "exec -nv -r1 true",
         "exec -n -r0 nosuchprogram",
         "exec -n -r0 /etc/passwd",
-        "exec -n -r0 -d /nonexistent pwd",
+        "exec -n -r0 -d /no-such-path pwd",
         "exec -r 0-9 true",
         "exec -r x true",
         "exec --bg -r0-1 true",

@@ -98,9 +98,9 @@ def test_the_launcher_checks_the_mode_and_the_engine() -> None:
     with pytest.raises(LaunchError, match="--clock=slow: expected manual or auto"):
         validate(LaunchSpec(size=1, clock="slow"))
     spec = LaunchSpec(size=1, clock="auto")
-    assert "-Sclock.mode=auto" in broker_argv(spec, find_engine("embedded", {}), 0, "/nonexistent")
+    assert "-Sclock.mode=auto" in broker_argv(spec, find_engine("embedded", {}), 0, "/no-such-path")
     with pytest.raises(LaunchError, match="virtual time is not supported by"):
-        broker_argv(spec, Engine("system", "/usr/libexec/flux/cmd/flux-broker", {}), 0, "/nonexistent")
+        broker_argv(spec, Engine("system", "/usr/libexec/flux/cmd/flux-broker", {}), 0, "/no-such-path")
 
 
 @pytest.mark.slow

@@ -43,7 +43,7 @@ def test_config_get(bed: ScriptedBroker, words: list[str], output: str, capsys: 
         (["-t", "string"], "value does not have the requested type"),
         (["-t", "integer", "kvs.on"], "kvs.on does not have the requested type"),
         (["-t", "fsd", "kvs.n"], "kvs.n does not have the requested type"),
-        (["-c", "/nonexistent"], "stat: /nonexistent: No such file or directory"),
+        (["-c", "/no-such-path"], "stat: /no-such-path: No such file or directory"),
     ],
 )
 def test_config_get_that_fails(bed: ScriptedBroker, words: list[str], complaint: str, capsys: Capture) -> None:

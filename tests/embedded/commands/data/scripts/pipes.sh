@@ -13,5 +13,5 @@ flux cancel $id
 flux job wait-event $id clean >/dev/null
 # Messages that find no room on the disk are lost, and change nothing.
 flux run sh -c 'echo hi >&2; exit 3' 2>/dev/full; r test $? = 3
-flux run /nonexistent 2>/dev/full; r test $? = 127
+flux run /no-such-path 2>/dev/full; r test $? = 127
 flux getattr nonexistent 2>/dev/full; r test $? = 1
