@@ -204,7 +204,8 @@ def _settings() -> Iterator[str]:
     marker, text = options.FAULTS_MARKER.split(": ", 1)
     yield f"``pytest.mark.{marker}``\n    {text}\n"
     yield _heading("Options", "-")
-    yield "Each option ``--flux-NAME`` can also be set as ``flux_NAME`` in the ini file.\n"
+    yield "Each option ``--flux-NAME`` can also be set as ``flux_NAME`` in the ini file. The exceptions are"
+    yield "``--flux-show-config`` and ``--flux-sweep``, which perform an action instead of running tests.\n"
     for setting in (*options.SHAPE, *options.RUN):
         option = f"--flux-{setting.name.replace('_', '-')}"
         default = f" (default: {setting.default})" if setting.default else ""
