@@ -22,6 +22,7 @@ from pytest_flux.instance.submission import _OTHER, _SAME
 from pytest_flux.launcher.flux_start import OPTIONS
 from pytest_flux.plugin.options import MARKER
 from pytest_flux.plugin.resolve_settings import FRESH
+from pytest_flux.protocol.release import FOLLOWED
 
 ROOT = Path(__file__).parent.parent
 DOCS = ROOT / "docs"
@@ -107,6 +108,21 @@ def test_everything_public_is_documented() -> None:
     text = (DOCS / "api.rst").read_text(encoding="utf-8")
     documented = re.findall(r"^\.\. auto\w+:: pytest_flux\.(\w+)(?:\(\))?$", text, re.MULTILINE)
     assert set(pytest_flux.__all__) - set(documented) == set()
+
+
+def test_everything_documented_has_a_public_path() -> None:
+    text = (DOCS / "api.rst").read_text(encoding="utf-8")
+    paths = re.findall(r"^\.\. auto(?:class|exception|function):: pytest_flux\.([\w.]+)", text, re.MULTILINE)
+    assert [path for path in paths if path not in pytest_flux.__all__ and not path.startswith("faults.")] == []
+
+
+def test_the_followed_release_is_named_in_one_place() -> None:
+    """Other files may name it only for a fact about that very release, which stays true after the next one."""
+    package = ROOT / "pytest_flux"
+    release = FOLLOWED.removesuffix(".0")
+    naming = {str(path.relative_to(package)) for path in package.rglob("*.py") if release in path.read_text("utf-8")}
+    facts = {"embedded/broker/services/job_manager.py", "plugin/sharing/baseline.py"}
+    assert naming - facts == {"protocol/release.py"}
 
 
 @pytest.mark.parametrize("index", [DOCS / "index.rst", MAP / "index.rst"], ids=["docs", "architecture"])

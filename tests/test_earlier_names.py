@@ -15,7 +15,7 @@ import pytest
 import pytest_flux
 from tests.surface import of_help, surface
 
-RELEASES = sorted((Path(__file__).parent / "releases").iterdir())
+RELEASES = sorted((Path(__file__).parent / "releases").glob("*.txt"))
 """What each release has offered, in files that ``tests/surface.py`` writes."""
 
 PACKAGE = os.path.dirname(pytest_flux.__file__)
@@ -62,6 +62,9 @@ def test_the_module_of_hooks_has_its_earlier_name() -> None:
             for kind in "drain hold kill lose preempt refuse slow stop_queue time_out".split()
         ),
         *("postmortem.dump.Dump", "protocol.errors.ProtocolError", "protocol.trace.parse_sacct"),
+        *("instance.history.details.Dependency", "instance.history.summary.Summary", "postmortem.dump.DumpJob"),
+        *("instance.submission.SubmitKeywords", "postmortem.dump.DumpKvs", "simtime.clock.InstanceClock"),
+        *("simtime.clock.ClockError", "traces.job.TraceJob", "traces.result.Replay", "traces.result.ReplayedJob"),
     ],
 )
 def test_documented_import_paths_still_work(path):

@@ -1,4 +1,4 @@
-"""The `flux-start` command: `flux start` of Flux 0.88, including options that only its manual mentions."""
+"""The `flux-start` command: `flux start` of Flux, including options that only its manual mentions."""
 
 from __future__ import annotations
 

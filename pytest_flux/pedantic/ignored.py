@@ -1,6 +1,6 @@
 """Find the settings and jobspec contents that flux-core treats differently.
 
-The tables cover flux-environment(7), flux-broker-attributes(7) and flux-config(5) of flux-core 0.88. Remove a line
+The tables cover flux-environment(7), flux-broker-attributes(7) and flux-config(5) of flux-core. Remove a line
 when embedded brokers start to honour the setting. Unknown tables are left alone, because they may belong to a module.
 """
 

@@ -88,7 +88,7 @@ LENIENCIES = {
     ),
     "there may be room again": (
         ENOSPC,
-        "the KVS was synced after its disk had been full; flux-core 0.88 hangs there until it is restarted",
+        "the KVS was synced after its disk had been full; flux-core hangs there until it is restarted",
     ),
-    "virtual queues": (EINVAL, "queues.{queue}.parent defines a virtual queue, which flux-core 0.88 rejects"),
+    "virtual queues": (EINVAL, "queues.{queue}.parent defines a virtual queue, which flux-core rejects"),
 }

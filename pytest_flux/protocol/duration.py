@@ -2,7 +2,7 @@
 
 ``"1.5h"`` is 5400 seconds. Units are ``ms s m h d``; a number without a unit means seconds; ``inf`` has no unit.
 
-If flux-core 0.88 and RFC 23 disagree, this module follows flux-core: the empty string and ``"s"`` are 0, because
+If flux-core and RFC 23 disagree, this module follows flux-core: the empty string and ``"s"`` are 0, because
 strtod() returns 0 if there is no number.
 """
 

@@ -2,7 +2,7 @@
 
 ``"foo[1-3],bar"`` is the list foo1, foo2, foo3, bar: ordered, and names may repeat.
 
-If flux-core 0.88 and RFC 29 disagree, this module follows flux-core. Spaces and tabs separate names, as commas do.
+If flux-core and RFC 29 disagree, this module follows flux-core. Spaces and tabs separate names, as commas do.
 Separators may be repeated, and may begin or end the text. Each range has the width of its own first number:
 ``"[005,4]"`` is 005 and 4 (RFC 29: 005 and 004).
 

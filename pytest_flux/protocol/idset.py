@@ -2,7 +2,7 @@
 
 ``"0,2-5"`` is the set {0, 2, 3, 4, 5}; the empty string is the empty set.
 
-If flux-core 0.88 and RFC 22 disagree, this module follows flux-core: empty elements are skipped, so ``"1,,2,"`` is
+If flux-core and RFC 22 disagree, this module follows flux-core: empty elements are skipped, so ``"1,,2,"`` is
 ``"1-2"``, and a range of one id, ``"1-1"``, is refused. But flux-core lets an id wrap around at
 2**32; here ``"4294967297"`` is refused, like every other id past :data:`MAX_ID`.
 

@@ -13,7 +13,7 @@ It has four forms as text, which :func:`decode_taskmap` distinguishes:
 A map may come from any client, and a short one such as ``[[0,2147483647,1,9]]`` can describe billions of tasks. So
 blocks are expanded only if a result needs it, and methods whose results grow with the number of tasks have a limit.
 
-Errors have the messages of flux-core 0.88, because users see them (``flux start --test-pmi-clique``).
+Errors have the messages of flux-core, because users see them (``flux start --test-pmi-clique``).
 """
 
 from __future__ import annotations

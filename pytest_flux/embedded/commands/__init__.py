@@ -113,7 +113,7 @@ TABLE = (
     Entry("help", "help", "show this help, or help for a command", OTHER),
 )
 
-# Commands of flux-core 0.88 that are missing here, except those that only flux-core's own programs call.
+# Commands of flux-core that are missing here, except those that only flux-core's own programs call.
 LACKING = frozenset(("cgroup fortune heaptrace terminus").split())
 
 

@@ -149,7 +149,7 @@ def trace(topic: str, request: dict[str, Any], options: Options, context: Contex
         raise CommandError("--delta can only be used with --human")
     request |= {"typemask": _mask(options), "full": options.has("full")}
     color = wants_color(options, context)
-    # flux-core 0.88 accepts --delta here, but ignores it.
+    # flux-core accepts --delta here, but ignores it.
     human = HumanTimes(delta=options.has("delta"), of_minute=True) if options.has("human") else None
     with context.open() as flux:
         rpc = flux.rpc(topic, request, streaming=True)

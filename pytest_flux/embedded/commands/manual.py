@@ -9,6 +9,7 @@ from pytest_flux.embedded.commands.command import Command
 from pytest_flux.launcher import flux_start
 from pytest_flux.protocol.options import Option
 from pytest_flux.protocol.record import NamedTuple
+from pytest_flux.protocol.release import FOLLOWED
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -95,9 +96,10 @@ def runs_program(topic: Topic) -> bool:
     return not topic.subtopics and bool(re.search(r"\bcommand\b|\bCOMMAND\b", topic.usage))
 
 
-_ABOUT_FLUX = """\
-This is the flux command on PATH in an embedded instance. It implements commands and options of flux-core 0.88 in
-pure Python, and also works with real brokers. FLUX_URI, which flux-start(1) sets, selects the instance."""
+_ABOUT_FLUX = f"""\
+This is the flux command on PATH in an embedded instance. It implements commands and options of flux-core
+{FOLLOWED} in pure Python, and also works with real brokers. FLUX_URI, which flux-start(1) sets, selects the
+instance."""
 _ABOUT_START = """\
 With --test-size=N, flux-start starts a local instance of N brokers, runs the command (by default, a shell) in it, and
 shuts it down. Without --test-size, it runs as one broker of an instance launched by Slurm, Hydra or Flux. If Flux is

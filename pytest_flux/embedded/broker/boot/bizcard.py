@@ -1,6 +1,6 @@
 """Business cards: one line of JSON that each broker publishes over PMI, so that others can connect to it.
 
-flux-core 0.88 writes ``{"host":NAME,"uri":[URI...],"pubkey":KEY?}``, as recorded. Brokers of this package have no
+flux-core writes ``{"host":NAME,"uri":[URI...],"pubkey":KEY?}``, as recorded. Brokers of this package have no
 key. They add ``"machine"``, which identifies the real machine, whatever host name the broker has. Rank 0 also adds
 ``"secret"``. Only processes that the launcher has started can read it, so brokers use it to authenticate themselves
 to their parents.

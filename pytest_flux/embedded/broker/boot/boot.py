@@ -4,7 +4,7 @@ The methods and their order are Flux's: ``config`` (a ``[bootstrap]`` table), ``
 descriptor PMI_FD: flux-start, Flux, Hydra, Slurm), ``single``. The environment variables FLUX_PMI_CLIENT_METHODS and
 FLUX_PMI_DEBUG work as in Flux.
 
-A broker calls these functions in the order that was recorded from flux-core 0.88: bootstrap(), interface_hint()
+A broker calls these functions in the order that was recorded from flux-core: bootstrap(), interface_hint()
 (unless the attribute tbon.interface-hint is set), mapping(), Boot.exchange().
 """
 

@@ -1,6 +1,6 @@
 """The directories of a broker: rundir and statedir.
 
-The attributes ``rundir`` and ``statedir`` follow the rules of flux-core 0.88 (flux-broker-attributes(7)). If the
+The attributes ``rundir`` and ``statedir`` follow the rules of flux-core (flux-broker-attributes(7)). If the
 attribute is not set, a new directory is created. If the attribute names a missing directory, that directory is
 created. If it names a directory with the sticky bit, such as /tmp, a new directory is created inside. Any other
 directory is used and kept.

@@ -1,6 +1,6 @@
 """The ``[bootstrap]`` table of a configuration, which lists the brokers of an instance.
 
-Rules and error texts are flux-core 0.88's (flux-config-bootstrap(5)).
+Rules and error texts are flux-core's (flux-config-bootstrap(5)).
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """The configuration of an instance: TOML files and ``--conf``.
 
-The module accepts the same input as flux-core 0.88 (flux-broker(1), flux-config(5)), and returns the JSON object that
+The module accepts the same input as flux-core (flux-broker(1), flux-config(5)), and returns the JSON object that
 clients get from ``config.get``. Error texts are Flux's, except those of Python's parsers. TOML is version 1.0, but
 arrays of mixed types are refused, as in flux-core.
 """

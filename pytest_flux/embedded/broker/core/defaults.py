@@ -28,7 +28,7 @@ ATTRIBUTES = {
     "tbon.interface-hint": "default-route",
     "tbon.prefertcp": "0",
 }
-"""The values of flux-core 0.88, except rc1 and rc3: the services that those scripts load are built in here."""
+"""The values of flux-core, except rc1 and rc3: the services that those scripts load are built in here."""
 
 LIBEXEC = os.path.join(os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__)))), "libexec")
 """The directory of our `flux-broker`, so that a `flux-start` inside the instance finds it."""

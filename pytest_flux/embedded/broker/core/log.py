@@ -1,6 +1,6 @@
 """The log of one broker: lines in memory, and copies to standard error, a file, or rank 0.
 
-The rules are those of flux-core 0.88 (flux-broker-attributes(7), LOGGING). The broker's own lines up to ``log-level``
+The rules are those of flux-core (flux-broker-attributes(7), LOGGING). The broker's own lines up to ``log-level``
 are kept in a ring buffer. ``log-critical-level``, ``log-stderr-level`` and ``log-stderr-mode`` determine what goes to
 standard error. Lines up to ``log-forward-level`` are sent to rank 0, which alone writes ``log-filename``.
 

@@ -4,7 +4,7 @@ Rank 0 is the root. ``kary:K`` gives every rank up to K children (``kary:0``: al
 ``binomial`` is the binomial tree; ``mincrit[:K]`` has at most three levels, with K ranks in the middle one;
 ``custom`` takes the parents from the hosts of the ``[bootstrap]`` table.
 
-The shapes were compared with recordings of flux-core 0.88: ``overlay.topology`` of instances of eight brokers.
+The shapes were compared with recordings of flux-core: ``overlay.topology`` of instances of eight brokers.
 """
 
 from __future__ import annotations

@@ -178,8 +178,8 @@ class Perilog:
         del self._runs[job.id]
         epilog = self.config.epilog if name == "prolog" and (run.status or run.state != "running") else None
         if epilog is not None:
-            # The job will have no ``finish`` event, but the epilog must undo what the prolog has done. In flux-core
-            # 0.88, a job that is still in RUN does not wait for this epilog, and so never logs its end.
+            # The job will have no ``finish`` event, but the epilog must undo what the prolog has done. In flux-core,
+            # a job that is still in RUN does not wait for this epilog, and so never logs its end.
             is_awaited = job.state != RUN
             self._post(job, "epilog", "start")
             job.perilogs -= not is_awaited
