@@ -39,6 +39,8 @@ IN_REAL_TIME = {
     "embedded.broker.modules.process": "modules that hang at the end",
     "embedded.broker.overlay.parent_link": "connecting to a socket",
     "embedded.broker.overlay.overlay": "neighbours that do not respond",
+    "embedded.broker.races.catch_up": "a job that pedantic mode has held back",
+    "embedded.broker.races.windows": "racy clients",
     "embedded.broker.subsystems": "the first heartbeat of an instance that was just started",
     "embedded.broker.services.rexec": "the clean-up at the end",
     "embedded.broker.lifecycle.state_machine": "warnings about a missing quorum, and the clean-up at the end",

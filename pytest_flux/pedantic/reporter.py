@@ -10,6 +10,10 @@ import errno
 
 from pytest_flux.protocol.errors import FluxError
 
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from pytest_flux.client.connection import Connection
+
 TOPIC = "connector-local.lenient"
 """``{text}`` → empty, or EINVAL in pedantic mode. An empty text is not reported. flux-core has no such request."""
 
@@ -35,3 +39,12 @@ def ask(uri: str | None, text: str) -> bool | None:
 def is_lenient(uri: str) -> bool:
     """Return whether the broker at ``uri`` is an embedded one that is not pedantic."""
     return ask(uri, "") is True
+
+
+def is_pedantic(connection: Connection) -> bool:
+    """Return whether the broker at the other end of ``connection`` is a pedantic one."""
+    try:
+        connection.rpc(TOPIC, {"text": ""}).get()
+    except FluxError as error:
+        return error.errnum == errno.EINVAL
+    return False

@@ -8,6 +8,7 @@ from __future__ import annotations
 import errno
 import os
 import signal
+import subprocess
 import threading
 import time
 from itertools import count
@@ -90,6 +91,39 @@ def eventlog_after_cancel(flux, directory, correct):
     if correct:
         flux.jobs.wait_event(job, "exception")
     return "exception" in flux.jobs.lookup(job, "eventlog")["eventlog"]
+
+
+def _after_change(flux, correct, topic, payload, event, read):
+    job = _submit(flux, "true", urgency=0)
+    # An open watch must not close the race: flux-core's `event_wait` leaves one behind.
+    events = flux.jobs.watch(job)
+    next(each for each in events if each["name"] == "priority")
+    flux.rpc(topic, {"id": job, **payload}).get()
+    if correct:
+        next(each for each in events if each["name"] == event)
+    found = read(job)
+    _end(flux, job)
+    events.close()
+    return found
+
+
+@race("eventlogs are committed at once")
+def jobspec_after_update(flux, directory, correct):
+    def duration(job):
+        answer = flux.rpc("job-info.lookup", {"id": job, "keys": ["jobspec"], "flags": 3}).get()
+        return answer["jobspec"]["attributes"]["system"]["duration"]
+
+    update = {"updates": {"attributes.system.duration": 99}}
+    return _after_change(flux, correct, "job-manager.update", update, "jobspec-update", duration) == 99
+
+
+@race("eventlogs are committed at once")
+def eventlog_after_memo(flux, directory, correct):
+    memo = {"memo": {"color": "green"}}
+    found = _after_change(
+        flux, correct, "job-manager.memo", memo, "memo", lambda job: flux.jobs.lookup(job, "eventlog")
+    )
+    return "green" in found["eventlog"]
 
 
 def _start(flux, correct, *command):
@@ -242,6 +276,41 @@ def test_flux_core_has_the_race(system_flux, monkeypatch, tmp_path, name):
 def test_every_race_has_a_snippet():
     races = {name for name, difference in DIFFERENCES.items() if difference.kind == RACE}
     assert races == {difference for difference, _ in SNIPPETS.values()}
+
+
+def test_proxy_does_not_wait_for_a_nested_instance(pedantic):
+    job = pedantic.submit(["flux", "start", "sleep", "1000"])
+    uri = "local:///" + pedantic.client.jobs.wait_event(job.id, "memo")["context"]["uri"].split("/", 3)[3]
+    with pedantic.environ():
+        done = subprocess.run(["flux", "proxy", uri, "flux job stats"], capture_output=True, text=True)
+    _end(pedantic.client, job.id)
+    assert done.returncode == 1
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "assumes_pending",
+    [
+        "flux submit --dependency=afterok:$id true",
+        "flux cancel $id",
+        "flux job urgency $id 0",
+        "flux jobs -no {state} $id | grep -v INACTIVE",
+        "flux job eventlog $id | tail -1 | grep -v clean",
+        "test ! -e ran",
+    ],
+)
+def test_a_delay_does_not_help_code_that_assumes_a_job_is_pending(tmp_path, assumes_pending):
+    script = f"flux jobs; id=$(flux submit sh -c ': >ran; exit 1'); sleep 0.8; ! {{ {assumes_pending}; }}"
+    with pytest_flux.start(broker="embedded", pedantic=True) as instance, instance.environ():
+        assert subprocess.run(["sh", "-c", script], cwd=tmp_path).returncode == 0
+
+
+def test_urgency_cannot_be_changed_just_after_submission(pedantic):
+    with Flux(pedantic.uri, timeout=DEADLINE) as flux:
+        job = _submit(flux, "sleep", "1000")
+        with pytest.raises(FluxError, match="once resources are allocated"):
+            flux.rpc("job-manager.urgency", {"id": job, "urgency": 0}).get()
+        _end(flux, job)
 
 
 def test_polling_makes_progress_without_the_time_limit(pedantic):

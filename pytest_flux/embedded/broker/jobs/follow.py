@@ -7,6 +7,7 @@ from collections import deque
 from collections.abc import Callable
 
 from pytest_flux import pedantic
+from pytest_flux.embedded.broker import races
 from pytest_flux.embedded.broker.core.flow import WIDE, Flow
 from pytest_flux.embedded.broker.kvs.namespace import PRIMARY
 from pytest_flux.embedded.broker.kvs.tree import STREAM, WAITCREATE, WATCH, WATCH_APPEND, WATCH_INITIAL_SENTINEL
@@ -54,7 +55,7 @@ class Follower:
         self._lines: deque[bytes] = deque()
         self._parts = 0
         self._end: int | None = None
-        self._marked = False
+        self._marked = self._is_held = False
 
     def begin(self) -> None:
         """Send the past events, then each new event."""
@@ -86,6 +87,7 @@ class Follower:
     def stop(self) -> None:
         """Stop, and do not answer the request any more."""
         self._lines.clear()
+        self._is_held = False
         self._leave()
 
     def _leave(self) -> None:
@@ -118,8 +120,17 @@ class Follower:
             self._marked = True
             self.request.respond()
 
+    def _end_hold(self) -> None:
+        if self._is_held:
+            self._is_held = False
+            self._resume()
+
     def _send(self) -> None:
         """Send as many lines as flow control allows now."""
+        if races.active is not None and self.path == "eventlog":
+            self._is_held = self._is_held or races.active.holds_watcher(self.job.id, self._end_hold)
+            if self._is_held:
+                return
         while self._lines and self.flow.is_open:
             line = self._lines.popleft().decode("utf-8", "surrogatepass")
             self.flow.send(encode_json({"event": line}, long=True))

@@ -10,6 +10,7 @@ import errno
 import os
 from math import inf
 
+from pytest_flux.embedded.broker import races
 from pytest_flux.embedded.broker.jobs.pipeline import check_lifetime, check_limits
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.fluid import f58_for
@@ -129,6 +130,7 @@ class Update:
             self._events.post(job, "jobspec-update", updates)
             if expiration is not None:
                 self._events.post(job, "resource-update", {"expiration": expiration})
+            races.hide_event(job.id, "jobspec-update")
             request.respond()
 
         if feasibility:

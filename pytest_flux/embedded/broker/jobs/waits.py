@@ -47,8 +47,7 @@ class Waits:
         """Called when a job has become inactive."""
         if job.flags & FLAG_WAITABLE:
             self._waitables -= 1
-            if races.active is not None:
-                races.active.hide_event(job.id, "clean")
+            races.hide_event(job.id, "clean")
             if job.waiter is not None:
                 self._respond(job.waiter, job)
                 job.waiter = None

@@ -3,7 +3,8 @@
 Components call :func:`delay` wherever flux-core takes a step later than we do.
 
 * ``steps``: the names of those steps. ``tracker``: the races, and the requests that open and close them.
-* ``windows``: how long a race stays open. ``stale``: the outdated KVS views.
+* ``windows``: how long a race stays open. ``clients``: whether a client has paused.
+* ``catch_up``: why a delay gives no request an advantage. ``stale``: the outdated KVS views.
 
 Every broker imports this file, but only rank 0 of a pedantic instance imports the tracker.
 """
@@ -18,7 +19,7 @@ if TYPE_CHECKING:
 
     from pytest_flux.embedded.broker.races.tracker import Races
 
-__all__ = ["GROUPS", "LOSS", "OUTPUT", "RELEASE", "SCHEDULE", "SERVICES", "START", "active", "delay"]
+__all__ = ["GROUPS", "LOSS", "OUTPUT", "RELEASE", "SCHEDULE", "SERVICES", "START", "active", "delay", "hide_event"]
 
 active: Races | None = None
 """The races of this process, if it is rank 0 of a pedantic instance."""
@@ -33,3 +34,9 @@ def delay(step: str, job_id: int, proceed: Callable[[], None], time_limit: float
         proceed()
     else:
         active.delay(step, job_id, proceed, time_limit)
+
+
+def hide_event(job_id: int, name: str) -> None:
+    """In pedantic mode, hide a job's latest event for a moment: flux-core responds before it has committed it."""
+    if active is not None:
+        active.hide_event(job_id, name)

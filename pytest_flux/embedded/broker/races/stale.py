@@ -8,6 +8,7 @@ answers them from the previous root.
 
 from __future__ import annotations
 
+from pytest_flux.embedded.broker.races.steps import KVS
 from pytest_flux.protocol.message import CONTROL, ROLE_OWNER, encode_json
 
 TYPE_CHECKING = False
@@ -18,7 +19,6 @@ if TYPE_CHECKING:
     from pytest_flux.embedded.broker.races.windows import Windows
     from pytest_flux.protocol.message import Message
 
-KVS = "kvs"
 _BACKGROUND = ("heartbeat.", "clock-follow.", "kvs.")
 """Messages that do not bring a rank up to date: those that nobody synchronizes with, and the race itself."""
 

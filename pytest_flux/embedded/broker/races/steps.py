@@ -2,3 +2,6 @@
 
 SCHEDULE, START, OUTPUT, RELEASE = "schedule", "start", "output", "release"
 SERVICES, GROUPS, LOSS = "services", "groups", "loss"
+
+# These windows hold back an answer, not a step.
+EVENTLOG, KVS = "eventlog", "kvs"

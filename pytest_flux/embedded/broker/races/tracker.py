@@ -20,7 +20,8 @@ LOSS
 The others are outdated answers:
 
 EVENTLOG
-    The job manager responds to `submit`, `wait` and `raise` before it has committed the events.
+    The job manager responds to `submit`, `wait`, `raise`, `urgency`, `memo` and `update` before it has committed
+    the events.
 KVS
     See ``stale``.
 
@@ -32,8 +33,10 @@ from __future__ import annotations
 
 import errno
 
+from pytest_flux.embedded.broker.races.catch_up import CatchUp, overdue_steps
+from pytest_flux.embedded.broker.races.clients import LatestClient
 from pytest_flux.embedded.broker.races.stale import StaleKvs
-from pytest_flux.embedded.broker.races.steps import GROUPS, LOSS, OUTPUT, RELEASE, SCHEDULE, SERVICES, START
+from pytest_flux.embedded.broker.races.steps import EVENTLOG, GROUPS, LOSS, OUTPUT, RELEASE, SCHEDULE, SERVICES, START
 from pytest_flux.embedded.broker.races.windows import LIMIT, Windows
 from pytest_flux.protocol.errors import ProtocolError
 
@@ -48,14 +51,13 @@ if TYPE_CHECKING:
     from pytest_flux.protocol.message import Message
     from pytest_flux.reactor.reactor import Reactor
 
-EVENTLOG = "eventlog"
-
 _OUTPUT_BATCH = 0.5
 _SHARE_OF_TIME_LIMIT = 0.1
 """A longer delay would make short jobs time out that finish in time on flux-core."""
 
 _OF_JOBS = (SCHEDULE, START, OUTPUT, RELEASE, EVENTLOG)
 _JOB_SERVICES = frozenset(("job-info", "job-list", "job-manager", "resource", "sched"))
+_ABOUT_JOBS = frozenset((*_JOB_SERVICES, "job-ingest"))
 _ABOUT_BROKERS = frozenset(("groups", "overlay", "resource", "sched"))
 _LOADED_BY_RC1 = frozenset((*_JOB_SERVICES, "content", "cron", "job-exec", "job-ingest", "kvs", "kvs-watch"))
 
@@ -63,7 +65,9 @@ _WATCHES = frozenset(
     ("job-info.eventlog-watch", "job-list.list-id", "job-manager.events-journal", "kvs-watch.lookup")
 )
 """Requests that can tell a client about each step of a job."""
-_AFTER_COMMIT = frozenset((*_WATCHES, "job-list.job-stats", "job-manager.drain", "job-manager.idle"))
+_AFTER_COMMIT = frozenset(
+    (*_WATCHES, "job-info.update-watch", "job-list.job-stats", "job-manager.drain", "job-manager.idle")
+)
 _WAITS = frozenset((*_AFTER_COMMIT, "job-manager.wait", "groups.get"))
 """Requests that wait for jobs."""
 
@@ -86,7 +90,9 @@ class Races:
         self._router = router
         self._held = held
         self._pid_of = pid_of
-        self._windows = Windows(reactor, self._waiters)
+        self._client = LatestClient(reactor.monotonic)
+        self._windows = Windows(reactor, self._waiters, self._client)
+        self._catch_up = CatchUp(reactor, router.request)
         self.kvs = StaleKvs(router, self._windows)
         self._is_running = False
         self._latest = 0
@@ -97,7 +103,7 @@ class Races:
     @property
     def holds_steps(self) -> bool:
         """Whether a step is overdue, so that a virtual clock must not move."""
-        return self._windows.holds_steps
+        return self._windows.holds_steps or self._catch_up.is_active
 
     def state_changed(self, state: str) -> None:
         """Follow the broker's state. Jobs only race while it is "run", so that a shutdown is never delayed."""
@@ -131,7 +137,8 @@ class Races:
             return windows.open(step)
         if step == OUTPUT:
             return windows.open(step, job_id, _OUTPUT_BATCH)
-        return windows.open(step, job_id) if self._is_followed(job_id) else None
+        is_exposed = not self._catch_up.is_active and self._is_followed(job_id)
+        return windows.open(step, job_id) if is_exposed else None
 
     def flush_output(self, job_id: int) -> None:
         """Write a job's held output, as a shell does before it exits."""
@@ -163,8 +170,16 @@ class Races:
     def hide_event(self, job_id: int, name: str) -> None:
         """Hide an event that was just posted, unless a client is about to learn that it has been committed."""
         self._windows.close(EVENTLOG)
-        if self._is_running and not any(self._waiting(_AFTER_COMMIT)):
+        if self._is_running and not any(_sees_commit(each, job_id) for each in self._waiting(_AFTER_COMMIT)):
             self._lag = self._windows.open(EVENTLOG), job_id, name
+
+    def holds_watcher(self, job_id: int, resume: Callable[[], None]) -> bool:
+        """Whether a job's main eventlog has a hidden event. If so, call ``resume`` when watchers may have it."""
+        window = self._windows.get(EVENTLOG)
+        if window is None or self._lag[:2] != (window, job_id):
+            return False
+        window.steps.append(resume)
+        return True
 
     def eventlog(self, job_id: int, text: str) -> str:
         """Return the part of a job's eventlog that flux-core would have committed by now."""
@@ -177,9 +192,14 @@ class Races:
     # -- requests of clients
 
     def intercept(self, message: Message) -> bool:
-        """Observe a request before it is routed. Return True if it has been answered."""
-        if not message.wants_response or message.routes == [self._router.uuid]:
+        """Observe a request before it is routed. Return True if it has been answered or postponed."""
+        if message.routes == [self._router.uuid]:
             return False
+        if self._catch_up.postpone(message, self._release_overdue_steps(message)):
+            return True
+        if not message.wants_response:
+            return False
+        self._client.note_request(self._pid_of(message))
         topic, windows = message.topic or "", self._windows
         service = topic.partition(".")[0]
         if service in _LOADED_BY_RC1:
@@ -199,8 +219,6 @@ class Races:
             # Both expect everything that is due to have happened.
             windows.close_all()
         elif topic == "job-ingest.submit" and self._is_running:
-            # A submission takes flux-core long enough for the previous job to be scheduled.
-            windows.close(SCHEDULE)
             windows.open(SCHEDULE)
         elif service == "kvs":
             payload = _payload(message)
@@ -211,6 +229,23 @@ class Races:
             self._look(topic, _job_of(_payload(message)), waits=_waits(message))
         return False
 
+    def _release_overdue_steps(self, message: Message) -> float:
+        """Close the windows that would help a request. Return the longest time for which one has held a step."""
+        topic = message.topic or ""
+        if not message.wants_response or topic.partition(".")[0] not in _ABOUT_JOBS or _waits(message):
+            return 0.0
+        pid, longest = self._pid_of(message), 0.0
+        job_id = 0 if topic == "job-ingest.submit" else _job_of(_payload(message))
+        for key, window in self._windows.about(job_id):
+            if key[0] in overdue_steps(topic, is_new_process=pid not in window.witnesses):
+                if key[0] != EVENTLOG:
+                    longest = max(longest, self._reactor.monotonic() - window.opened)
+                self._windows.close(*key)
+        if longest:
+            # The released job must not be held back at its next step on account of earlier polls.
+            self._polled_until = 0.0
+        return longest
+
     def _look(self, topic: str, job_id: int, *, waits: bool = False) -> None:
         if not waits:
             self._polled_until = self._reactor.monotonic() + LIMIT
@@ -219,6 +254,13 @@ class Races:
         self._windows.close(SCHEDULE)
         if topic in _AFTER_COMMIT:
             self._windows.close(EVENTLOG)
+
+
+def _sees_commit(request: Request, job_id: int) -> bool:
+    """Whether a waiting request would reveal a job's hidden event. Watchers of the main eventlog are held instead."""
+    payload = _payload(request.message)
+    is_held = request.topic == "job-info.eventlog-watch" and payload.get("path") == "eventlog"
+    return not is_held and _job_of(payload) in (0, job_id)
 
 
 def _waits(message: Message) -> bool:

@@ -7,6 +7,8 @@ and too long for correct code. So the clients decide. A window closes:
 * at the second request that looks at it. The first is the racy one. A second means that the client is polling.
 * when a request is waiting, and the waiting processes have been asleep for a moment. A client that watches an
   eventlog does not say which event it wants, but if it goes back to sleep, it has not had that event yet.
+* when the latest client has paused (see ``clients``), if flux-core's own window lasts only milliseconds.
+* before a request that it would help (see ``catch_up``).
 * at its time limit, because a client may be waiting for something that we cannot see, such as a file.
 
 The times are real, whatever the instance's clock: they are about the clients' processes.
@@ -14,27 +16,38 @@ The times are real, whatever the instance's clock: they are about the clients' p
 
 from __future__ import annotations
 
+from pytest_flux.embedded.broker.races.steps import EVENTLOG, KVS, RELEASE, SCHEDULE, START
 from pytest_flux.system.process_table import is_runnable
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from pytest_flux.embedded.broker.races.clients import LatestClient
     from pytest_flux.reactor.reactor import Reactor
 
 LIMIT = 1.0
 """Seconds after which a window closes by itself. This is enough to start a `flux` command."""
+
+_BRIEF = frozenset((SCHEDULE, START, RELEASE, EVENTLOG, KVS))
+"""The windows that last only milliseconds in flux-core."""
+BRIEF_LIMIT = 0.3
 
 _TICK = 0.005
 _QUIET_TICKS = 3
 
 
 class Window:
-    """An open race. ``steps`` are called in order when it closes."""
+    """An open race. ``steps`` are called in order when it closes.
 
-    __slots__ = ("deadline", "looks", "quiet", "steps")
+    ``witnesses`` are the process ids of the clients that were active when it opened.
+    """
 
-    def __init__(self, deadline: float) -> None:
+    __slots__ = ("deadline", "looks", "opened", "quiet", "steps", "witnesses")
+
+    def __init__(self, opened: float, deadline: float, witnesses: set[int]) -> None:
+        self.opened = opened
+        self.witnesses = witnesses
         self.deadline = deadline
         self.looks = 0
         self.quiet = 0
@@ -47,7 +60,8 @@ class Windows:
     ``waiters`` returns the process ids of the clients that are waiting, with 0 for those on other ranks.
     """
 
-    def __init__(self, reactor: Reactor, waiters: Callable[[], set[int]]) -> None:
+    def __init__(self, reactor: Reactor, waiters: Callable[[], set[int]], client: LatestClient) -> None:
+        self._client = client
         self._reactor = reactor
         self._waiters = waiters
         self._open: dict[tuple[str, int], Window] = {}
@@ -64,8 +78,12 @@ class Windows:
 
     def open(self, kind: str, job_id: int = 0, limit: float = LIMIT) -> Window:
         """Open a window unless it is already open, and return it."""
-        window = self._open.setdefault((kind, job_id), Window(self._reactor.monotonic() + limit))
-        self._plan_tick()
+        window = self._open.get((kind, job_id))
+        if window is None:
+            now = self._reactor.monotonic()
+            deadline = now + (BRIEF_LIMIT if kind in _BRIEF else limit)
+            window = self._open[kind, job_id] = Window(now, deadline, {self._client.pid, *self._waiters()})
+            self._plan_tick()
         return window
 
     def close(self, kind: str, job_id: int = 0) -> None:
@@ -79,10 +97,14 @@ class Windows:
         for key in list(self._open):
             self.close(*key)
 
+    def about(self, job_id: int) -> list[tuple[tuple[str, int], Window]]:
+        """Return the keys and windows that concern one job, or all jobs if ``job_id`` is 0."""
+        return [(key, window) for key, window in self._open.items() if key[1] in (job_id, 0) or not job_id]
+
     def look(self, kinds: tuple[str, ...], job_id: int = 0) -> None:
         """Count a request about one job, or about all if ``job_id`` is 0. Close the windows that are being polled."""
-        for (kind, own_id), window in list(self._open.items()):
-            if kind in kinds and (own_id == job_id or not own_id or not job_id):
+        for (kind, own_id), window in self.about(job_id):
+            if kind in kinds:
                 window.looks += 1
                 if window.looks > 1:
                     self.close(kind, own_id)
@@ -95,9 +117,11 @@ class Windows:
     def _tick(self) -> None:
         self._is_ticking = False
         waiters = self._waiters()
-        is_quiet = bool(waiters) and not any(map(is_runnable, waiters - {0}))
+        are_asleep = not any(map(is_runnable, waiters - {0}))
+        has_paused = self._client.has_paused()
         now = self._reactor.monotonic()
         for key, window in list(self._open.items()):
+            is_quiet = are_asleep and (bool(waiters) or (has_paused and key[0] in _BRIEF))
             window.quiet = window.quiet + 1 if is_quiet else 0
             if window.quiet >= _QUIET_TICKS or now >= window.deadline:
                 self.close(*key)

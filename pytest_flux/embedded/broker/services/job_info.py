@@ -63,6 +63,8 @@ class JobInfoService(Service):
             text = self._kvs.lookup(kvs_key(job_id, "eventlog")).decode("utf-8", "surrogateescape")
         except FluxError:
             return []
+        if races.active is not None:
+            text = races.active.eventlog(job_id, text)
         try:
             events = decode_eventlog(text)
             int(events[0]["context"]["userid"])

@@ -114,8 +114,7 @@ class JobManagerService(Service):
             request.message.userid,
             request.field("wait_status", int, None),
         )
-        if races.active is not None:
-            races.active.hide_event(job.id, "exception")
+        races.hide_event(job.id, "exception")
         return None
 
     @method("raiseall", roles=ALL)
@@ -194,6 +193,7 @@ class JobManagerService(Service):
         before = job.urgency
         context = {"userid": request.message.userid, "urgency": urgency}
         self._events.post(job, "urgency", context)
+        races.hide_event(job.id, "urgency")
         return {"old_urgency": before}
 
     @method("memo", roles=ALL)
@@ -204,6 +204,8 @@ class JobManagerService(Service):
         job = self._table.find_active(job_id, errno.ENOENT)
         authorize(request, job, "guests can only add a memo to their own jobs")
         self._events.post(job, "memo", memo, commit=not volatile)
+        if not volatile:
+            races.hide_event(job.id, "memo")
         return None
 
     @method("update", roles=ALL)

@@ -14,6 +14,7 @@ from pytest_flux.client.uri import local_uri, remote_uri, resolve
 from pytest_flux.embedded.commands.argument_values import positional
 from pytest_flux.embedded.commands.arguments import ArgumentCommand
 from pytest_flux.embedded.commands.command import Command, CommandError, Context, reason
+from pytest_flux.pedantic.reporter import is_pedantic
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.options import Option
 
@@ -60,7 +61,9 @@ def proxy(options: Options, context: Context) -> int:
         raise CommandError(f"Unable to resolve {target} to a URI: {error}") from None
     try:
         flux = Flux(uri)
-        flux.rpc("state-machine.wait").get()
+        # flux-core's proxy does not wait for the instance to start, so its command can find the services missing.
+        if not is_pedantic(flux):
+            flux.rpc("state-machine.wait").get()
     except FluxError as error:
         raise CommandError(f"state-machine.wait: {reason(error)}") from None
     except (OSError, ValueError) as error:
