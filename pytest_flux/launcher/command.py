@@ -53,6 +53,8 @@ def broker_argv(spec: LaunchSpec, engine: Engine, rank: int | None, rundir: str)
     if config_path is not None:
         argv.append(f"-c{config_path}")
     argv += (f"--conf={value}" for value in spec.conf)
+    if spec.recovery and _may_configure_scripts(spec, engine):
+        argv.append("--conf=job-manager={}")
     if rank is not None:
         argv.append(f"--setattr=rundir={rundir}")
         if spec.hosts is not None:
@@ -110,6 +112,13 @@ def broker_environ(
             environ[pedantic.VARIABLE] = "1"
     elif "PYTHONPATH" in environ:
         _drop_stand_in(environ)
+    if spec.recovery and engine.kind != "embedded":
+        # flux-core only keeps the nodes offline. That stops neither a job that already has its resources, nor any
+        # job on fake nodes.
+        disabled = filter(None, (environ.get("FLUX_MODPROBE_DISABLE"), "job-exec", "cron"))
+        environ["FLUX_MODPROBE_DISABLE"] = ",".join(disabled)
+        # Without job-exec, the cleanup at shutdown would wait for ever for the jobs that have resources.
+        environ["FLUX_DISABLE_JOB_CLEANUP"] = "1"
     if spec.scheduler is not None:
         from pytest_flux.launcher.scheduler import choose_scheduler
 
@@ -164,6 +173,12 @@ def _config_path(spec: LaunchSpec, engine: Engine) -> str | None:
         # If the prefix is /usr, the configuration is in /etc, not in /usr/etc.
         return f"{'' if prefix == '/usr' else prefix}/etc/flux/system/conf.d"
     return None
+
+
+def _may_configure_scripts(spec: LaunchSpec, engine: Engine) -> bool:
+    """Whether the settings may give a real broker a prolog, epilog or housekeeping that ``--conf`` can undo."""
+    is_configured = bool(spec.conf or spec.broker_opts or spec.config_path or spec.sysconfig)
+    return is_configured and engine.kind != "embedded" and engine.release(os.environ) >= _FIRST_WITH_CONF
 
 
 def _recovers_system(spec: LaunchSpec) -> bool:

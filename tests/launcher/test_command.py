@@ -141,7 +141,8 @@ def test_recovery_from_a_file(tmp_path: Path) -> None:
     dump.touch()
     spec = LaunchSpec(setattrs=("a=1",), broker_opts=("-v",), conf=("c=1",), config_path="/x")
     spec = spec._replace(recovery=True, recovery_target=str(dump))
-    assert options(spec) == ["-Sa=1", "-v", *RECOVERY, f"-Scontent.restore={dump}", "-c/x", "--conf=c=1"]
+    as_in_flux = ["-Sa=1", "-v", *RECOVERY, f"-Scontent.restore={dump}", "-c/x", "--conf=c=1"]
+    assert options(spec) == [*as_in_flux, "--conf=job-manager={}"]
 
 
 def test_recovery_from_a_statedir(tmp_path: Path) -> None:

@@ -235,6 +235,8 @@ def _make(
         has_rc3="broker.rc3_path" in attributes,
         has_fluxion=_choose_scheduler(config) == "fluxion",
     )
+    if recovery.is_recovery(attributes) and "cron" in modules:
+        modules.remove("cron")
     for name, value in defaults.ATTRIBUTES.items():
         attributes.setdefault(name, value)
     try:
@@ -300,7 +302,7 @@ def _define_phases(broker: Broker, command: list[str], *, has_own_scripts: bool)
         elif not has_own_scripts:
             for script in reversed(extra_scripts(phase, os.environ)):
                 broker.runat.push(phase, [script], logged=True)
-    if broker.router.rank == 0 and not has_own_scripts:
+    if broker.router.rank == 0 and not has_own_scripts and not recovery.is_recovery(attributes):
         for command_line in reversed(load_crontabs(attributes.get("cron.directory") or "")):
             broker.runat.push_shell("rc1", command_line, logged=True)
     is_of_job = broker.router.rank == 0 and attributes.get("instance-level") != "0"

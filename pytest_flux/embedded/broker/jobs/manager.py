@@ -45,7 +45,11 @@ _SETTLE_TIMEOUT = 30.0
 
 
 class JobManager:
-    """Accepts jobs, moves ended ones to the inactive jobs, and saves queues and ids for a restart."""
+    """Accepts jobs, moves ended ones to the inactive jobs, and saves queues and ids for a restart.
+
+    With ``is_recovery``, the jobs may come from an untrusted file. Then no job reaches an executor, and the parts
+    that run prologs, epilogs and housekeeping are never created.
+    """
 
     def __init__(
         self,
@@ -82,13 +86,13 @@ class JobManager:
         self.purge = Purge(reactor, router, table, batch, self.save)
         self.update = Update(config, self.clock, router, log, table, events, self.queues, self.jobtap)
         self.stats = Stats(table, self.queues)
-        events.connect(self.alloc, self.start.start, self._retire)
+        events.connect(self.alloc, (lambda _: None) if is_recovery else self.start.start, self._retire)
         self.purge.configure(config)
         self._configure_housekeeping(config)
         self.perilog: Perilog | None = None
         self.configure_perilog(config)
         self._restart()
-        if self.perilog is not None and not is_recovery:
+        if self.perilog is not None:
             self.perilog.recover(table.active.values())
 
     def _commit_failed(self, errnum: int) -> None:
@@ -103,7 +107,7 @@ class JobManager:
 
     def configure_perilog(self, config: dict[str, Any]) -> None:
         """Apply the prolog and epilog if their plugin is loaded. Raises FluxError EINVAL if they are invalid."""
-        if self.perilog is None and PERILOG not in self.jobtap:
+        if self.is_recovery or (self.perilog is None and PERILOG not in self.jobtap):
             return
         from pytest_flux.embedded.broker.jobs.perilog import NOTHING, Perilog
         from pytest_flux.protocol.perilog_config import decode_perilog
@@ -115,7 +119,7 @@ class JobManager:
 
     def _configure_housekeeping(self, config: dict[str, Any]) -> None:
         alloc = self.alloc
-        if alloc.housekeeping is None and "housekeeping" in config.get("job-manager", {}):
+        if alloc.housekeeping is None and "housekeeping" in config.get("job-manager", {}) and not self.is_recovery:
             from pytest_flux.embedded.broker.jobs.housekeeping import Housekeeping
 
             alloc.housekeeping = Housekeeping(self.clock, self._router, self._log, self._environ, alloc.release)

@@ -24,6 +24,7 @@ import sys
 from collections.abc import Callable, Iterator
 from functools import cache, partial
 
+from pytest_flux.embedded.broker.boot.recovery import is_recovery
 from pytest_flux.embedded.broker.core.defaults import LIBEXEC
 from pytest_flux.embedded.broker.core.service import Request
 from pytest_flux.embedded.broker.overlay.peers import Pending
@@ -209,6 +210,8 @@ class ModuleProcesses:
         ``loader`` is the subcommand of `flux` that loads it; the default depends on the ending of ``path``.
         """
         stem, ending = _split(path)
+        if stem in ("job-exec", "job-manager") and is_recovery(self._attributes):
+            raise FluxError(errno.EPERM, f"{path} cannot be loaded in recovery mode, because it would run jobs")
         environ = self._environ()
         argv = [*_loader(ending, environ, loader), path]
         module = ModuleProcess(name or stem, path, self._router, request)
