@@ -256,8 +256,9 @@ class JobExecutor(Executor):
 def _complete(future: JobFuture, follower: JobFollower, result: JobResult) -> None:
     if follower.error is not None:
         future.set_exception(follower.error)
-    elif result.waitstatus is None:
-        values = result.values
-        future.set_exception(JobError(f"{values.get('exception_type')}: {values.get('exception_note', '')}"))
+    elif not result.success and not result.waitstatus:
+        # No return code tells of the failure: the job never ran, or its tasks exited with 0 after an exception.
+        kind, _, note = result.exception or (None, 0, "")
+        future.set_exception(JobError(f"{kind}: {note}"))
     else:
         future.set_result(result.returncode)

@@ -8,6 +8,7 @@ from pytest_flux.client.hints import Hinting, nearest
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.eventlog import decode_events
 from pytest_flux.protocol.job_state import (
+    CANCELED,
     INACTIVE,
     NEW,
     RESULTS,
@@ -31,7 +32,10 @@ if TYPE_CHECKING:
     EventCallback = Callable[[Event], None]
     from typing import Any
 
-# The result of a job, from its event log (RFC 21, "Event Descriptions"), as `flux job status` reports it.
+# The result of a job, from its event log (RFC 21, "Event Descriptions"). flux-core has two rules for it, which differ
+# if a job has a fatal exception and its tasks exit with 0, or if it has several exceptions. We follow job-list, as
+# `flux jobs` does. The other rule, that of flux_job_result(), calls such a job COMPLETED; only ``values`` and
+# ``json()``, which `flux job status` prints, follow it.
 
 
 _OTHER_NAMES = {
@@ -39,7 +43,8 @@ _OTHER_NAMES = {
     "'returncode'": "code exitcode exit_status status_code retcode",
     "'success'": "ok successful passed",
     "'status'": "canceled cancelled timed_out failed outcome",
-    "t_run and t_cleanup": "runtime elapsed duration time start_time end_time",
+    "job.runtime": "runtime elapsed duration time",
+    "t_run and t_cleanup": "start_time end_time",
     "check()": "raise_for_status check_returncode",
 }
 
@@ -52,8 +57,9 @@ def _status_name(word: str) -> str:
 class JobResult(Hinting):
     """The result of a job. It is true if the job succeeded: ``assert job.wait()``.
 
-    It also compares equal to its return code and to its status: ``job.wait() == 0``, ``job.wait() == "FAILED"``. In
-    a set or as a dict key it counts as its return code only, so write ``result.status in {"FAILED", "TIMEOUT"}``.
+    It also compares equal to its return code and to its status: ``job.wait() == 0``, ``job.wait() == "FAILED"``. It
+    equals 0 only if the job succeeded, although Flux can end a job whose return code is 0. In a set or as a dict key
+    it counts as its return code only, so write ``result.status in {"FAILED", "TIMEOUT"}``.
 
     :meth:`add` updates the result with each event; the result is complete once the job is inactive. ``values`` has
     the members of flux-core's result object: ``id``, ``t_submit``, ``t_run``, ``t_cleanup``, ``waitstatus``,
@@ -61,12 +67,14 @@ class JobResult(Hinting):
     Members that are not known yet are absent.
     """
 
-    __slots__ = ("_state", "values")
+    __slots__ = ("_exception", "_has_succeeded", "_state", "values")
     _others = _OTHER_NAMES
 
     def __init__(self, jobid: int) -> None:
         self.values: dict[str, Any] = {"id": jobid, "exception_occurred": False}
         self._state = NEW
+        self._exception: tuple[str, int, str] | None = None
+        self._has_succeeded = False
 
     def __repr__(self) -> str:
         end = f", exit code {self.exit_code}" if self._state == INACTIVE else ""
@@ -83,7 +91,9 @@ class JobResult(Hinting):
             return self.success == other
         if isinstance(other, Result):
             return self.result == other
-        return self.returncode == (other.returncode if isinstance(other, JobResult) else other)
+        if isinstance(other, JobResult):
+            return (self.returncode, self.success) == (other.returncode, other.success)
+        return self.returncode == other and (self.success or self.returncode != 0)
 
     def __hash__(self) -> int:
         return hash(self.returncode)
@@ -99,18 +109,22 @@ class JobResult(Hinting):
         elif name == "finish":
             self.values["t_cleanup"] = event["timestamp"]
             self.values["waitstatus"] = context["status"]
+            # An exception after this event, as during the epilog, does not turn a success into a failure.
+            self._has_succeeded = context["status"] == 0 and self.fatal_exception is None
         elif name == "exception":
             self._add_exception(context)
 
     def _add_exception(self, context: dict[str, Any]) -> None:
-        # Do as flux-core: keep the previous exception if it is more severe (has a smaller number) than the new one,
-        # but replace an exception of severity 0 by any new one.
+        if self._exception is None or context["severity"] < self._exception[1]:
+            self._exception = context["type"], context["severity"], context.get("note", "")
+        # As flux_job_result() does, keep the previous exception if it is more severe (has a smaller number) than the
+        # new one, but replace an exception of severity 0 by any new one.
         before = self.values.get("exception_severity", -1)
         if self.values["exception_occurred"] and 0 < before < context["severity"]:
             return
         self.values["exception_occurred"] = True
         for key in ("type", "note", "severity"):
-            self.values[f"exception_{key}"] = context[key]
+            self.values[f"exception_{key}"] = context.get(key, "")
 
     @property
     def id(self) -> int:
@@ -136,27 +150,26 @@ class JobResult(Hinting):
 
     @property
     def success(self) -> bool:
-        """Whether every task exited with 0."""
-        return self.result == RESULTS["COMPLETED"]
+        """Whether every task exited with 0, and no fatal exception ended the job."""
+        return self._has_succeeded
 
     @property
     def returncode(self) -> int:
         """The return code as `flux jobs` shows it: that of the tasks, or 128 plus the signal that ended a task.
 
-        It is negative if a signal ended the job's shell, and 1 if an exception ended the job before it ran.
+        It is negative if a signal ended the job's shell. If the job never ran, it is -128 after a cancellation and
+        otherwise 1. It can be 0 for a job that an exception ended, so check :attr:`success` or :attr:`status`.
         """
         if self.waitstatus is None:
-            return 1
+            return -128 if self.result == CANCELED else 1
         from pytest_flux.system.unpatched import os
 
         return os.waitstatus_to_exitcode(self.waitstatus)
 
     @property
     def exit_code(self) -> int:
-        """Like :attr:`returncode`, but 128 plus the signal number instead of a negative value."""
-        if self.waitstatus is None:
-            return 0 if self.success else 1
-        return exit_code(self.waitstatus)
+        """The exit code of `flux job status`: 128 plus the number of a signal, and 0 only if the job succeeded."""
+        return exit_code(self.waitstatus or 0) or int(not self.success)
 
     @property
     def waitstatus(self) -> int | None:
@@ -165,11 +178,13 @@ class JobResult(Hinting):
 
     @property
     def exception(self) -> tuple[str, int, str] | None:
-        """Type, severity and note of the most severe exception, if there was one."""
-        if not self.values["exception_occurred"]:
-            return None
-        kind, severity, note = (self.values[f"exception_{name}"] for name in ("type", "severity", "note"))
-        return kind, severity, note
+        """Type, severity and note of the most severe exception (the first of several), if there was one."""
+        return self._exception
+
+    @property
+    def fatal_exception(self) -> str | None:
+        """The type of the first exception of severity 0, if there was one."""
+        return self._exception[0] if self._exception is not None and self._exception[1] == 0 else None
 
     @property
     def t_submit(self) -> float:
@@ -189,8 +204,7 @@ class JobResult(Hinting):
     @property
     def result(self) -> int:
         """The result as a number. The number also compares equal to the name: ``result == "COMPLETED"``."""
-        succeeded = "t_run" in self.values and self.waitstatus == 0
-        return Result(job_result(succeeded, self.values.get("exception_type")))
+        return Result(job_result(self._has_succeeded, self._exception and self._exception[0]))
 
     # Aliases.
 
@@ -211,7 +225,8 @@ class JobResult(Hinting):
 
     def json(self) -> dict[str, Any]:
         """The result as JSON, as flux-core's ``flux_job_result()`` returns it."""
-        return {**self.values, "result": int(self.result)}
+        has_exited_with_0 = "t_run" in self.values and self.waitstatus == 0
+        return {**self.values, "result": job_result(has_exited_with_0, self.values.get("exception_type"))}
 
     def check(self) -> None:
         """Raise JobFailed unless the job succeeded."""
@@ -228,8 +243,8 @@ class JobFailed(RuntimeError):
         from pytest_flux.protocol.fluid import f58
 
         how = describe_failure(result.waitstatus) if result.waitstatus else ""
-        if result.values["exception_occurred"]:
-            how = f"{result.values['exception_type']}: {result.values['exception_note']}"
+        if result.exception is not None and result.fatal_exception is not None:
+            how = f"{result.fatal_exception}: {result.exception[2]}"
         super().__init__(f"job {f58(result.id)} {result.name.lower()}" + (f" ({how})" if how else ""))
         self.result = result
 

@@ -164,7 +164,9 @@ def _logged_state(jobid: int, events: list[Any]) -> str:
 def _state(flux: Flux, job: dict[str, Any], jobspec: Jobspec) -> str:
     if job["state"] == INACTIVE:
         status = job.get("waitstatus")
-        return f"{result_name(job['result']).lower()}, exit code {1 if status is None else exit_code(status)}"
+        return (
+            f"{result_name(job['result']).lower()}, exit code {exit_code(status or 0) or int(not job.get('success'))}"
+        )
     why = _quietly(lambda: _reason(flux, job, jobspec), "")
     if _quietly(lambda: flux.rpc("attr.get", {"name": "clock.mode"}).get(_TIMEOUT)["value"], "") == "manual":
         why = f"{why}; " * bool(why) + "time stands still until the test moves it (clock='manual')"

@@ -11,7 +11,8 @@ if TYPE_CHECKING:
 
 def to_seconds(timeout: Timeout) -> float:
     """Convert a timeout to seconds. Raises TypeError or ValueError if it is not a duration."""
-    if isinstance(timeout, (int, float)):
+    # Every comparison with NaN is false, so such a deadline would never pass.
+    if isinstance(timeout, (int, float)) and timeout == timeout:
         return timeout
     # Imported late, because the `flux` command passes only numbers and must start fast.
     from datetime import timedelta
@@ -22,10 +23,12 @@ def to_seconds(timeout: Timeout) -> float:
     if isinstance(timeout, timedelta):
         return timeout.total_seconds()
     problem = f"invalid timeout {timeout!r}: expected seconds, a duration such as '90s', or a timedelta"
+    if isinstance(timeout, float):
+        raise ValueError(problem)  # noqa: TRY004 - the type is right
     if not isinstance(timeout, str):
         if not hasattr(timeout, "__float__"):
             raise TypeError(problem)
-        return float(timeout)
+        return to_seconds(float(timeout))
     # Flux reads a string without a number, such as "" or "s", as 0; we reject it.
     if timeout.strip() in ("", "ms", "s", "m", "h", "d"):
         raise ValueError(problem)

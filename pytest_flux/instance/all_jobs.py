@@ -3,90 +3,104 @@
 from __future__ import annotations
 
 import errno
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
-from pytest_flux.instance import job_sync
 from pytest_flux.instance.job import Job, JobTimeout
+from pytest_flux.instance.job_sync import GRACE, time_left
 from pytest_flux.protocol.errors import FluxError
-from pytest_flux.simtime.clock import ClockError
+from pytest_flux.protocol.job_state import INACTIVE
+from pytest_flux.simtime.clock import ClockError, InstanceClock
 from pytest_flux.system import waiting
 from pytest_flux.system.unpatched import time
 
 if TYPE_CHECKING:
-    from pytest_flux.instance.flux_instance import FluxInstance
-    from pytest_flux.simtime.clock import InstanceClock
+    from pytest_flux.client import Flux
+    from pytest_flux.instance.history.sources import JobSource
+
+ListJobs = Callable[[], Sequence[Job]]
+"""A function that returns the test's jobs so far, in order of submission."""
 
 _MAX_STORIES = 3
 
 
-def active_jobs(instance: FluxInstance) -> list[Job]:
-    """Return the test's unfinished jobs, in order of submission."""
-    while True:
-        before = instance.jobs
-        listed = instance.client.rpc("job-manager.list", {"max_entries": 0}, nodeid=0).get()["jobs"]
-        active = {job["id"] for job in listed}
-        jobs = [job for job in before if job.id in active]
-        # A job may have submitted another one and finished between the two requests.
-        if jobs or instance.jobs == before:
-            return jobs
+def _unfinished(flux: Flux, jobs: Sequence[Job]) -> list[Job]:
+    listed = flux.rpc("job-manager.list", {"max_entries": 0}, nodeid=0).get()["jobs"]
+    # The job manager also lists finished jobs with the waitable flag, until somebody has waited for them.
+    active = {job["id"] for job in listed if job["state"] != INACTIVE}
+    return [job for job in jobs if job.id in active]
 
 
-def wait_all(instance: FluxInstance, timeout: float) -> None:
+def wait_all(source: JobSource, list_jobs: ListJobs, timeout: float) -> None:
     """Wait until the test has no unfinished job. Raises JobTimeout."""
     deadline = time.monotonic() + timeout
-    is_manual = "clock.mode" in instance.client.lsattr() and instance.clock.mode == "manual"
-    while jobs := active_jobs(instance):
+    try:
+        with source.answering_within(timeout):
+            _wait_until_idle(source.connect(), list_jobs, deadline)
+            _wait_for_event_logs(source.connect())
+    except (TimeoutError, ClockError) as error:
+        why = f"within {timeout:g} s" if isinstance(error, TimeoutError) else f"({str(error).rpartition(': ')[2]})"
         try:
-            # The last job tends to finish last, which makes the other waits unnecessary.
-            for job in reversed(jobs):
-                if is_manual:
-                    _run_clock(instance.clock, job, deadline)
-                job.result(max(deadline - time.monotonic(), 0))
-                if not instance.rpc("job-manager.stats-get", rank=0)["active_jobs"]:
-                    break
-        except (TimeoutError, ClockError) as error:
-            if left := active_jobs(instance):
-                is_late = isinstance(error, TimeoutError)
-                why = f"within {timeout:g} s" if is_late else f"({str(error).rpartition(': ')[2]})"
-                raise JobTimeout(_describe(left, why)) from None
-    _wait_for_event_logs(instance)
+            with source.answering_within(0):
+                left = _unfinished(source.connect(), list_jobs())
+        except TimeoutError:
+            raise JobTimeout(f"wait_all(): not finished {why}: the instance does not respond") from None
+        raise JobTimeout(_describe(left, why)) from None
 
 
-def _wait_for_event_logs(instance: FluxInstance) -> None:
+def _wait_until_idle(flux: Flux, list_jobs: ListJobs, deadline: float) -> None:
+    clock = InstanceClock(lambda: flux, max(time_left(deadline), GRACE))
+    is_manual = "clock.mode" in flux.lsattr() and clock.mode == "manual"
+    while True:
+        is_last_look, before = not time_left(deadline), list_jobs()
+        unfinished = _unfinished(flux, before)
+        # A job may have submitted another one and finished between the two requests.
+        if not unfinished and list_jobs() == before:
+            return
+        if is_last_look:
+            raise TimeoutError
+        # The last job tends to finish last, which makes the other waits unnecessary.
+        for job in reversed(unfinished):
+            if is_manual:
+                _run_clock(clock, job, deadline)
+            with suppress(TimeoutError):
+                job.result(time_left(deadline))
+            if not time_left(deadline) or not flux.rpc("job-manager.stats-get", nodeid=0).get()["active_jobs"]:
+                break
+
+
+def _wait_for_event_logs(flux: Flux) -> None:
     """Wait until ``Job`` can read the results. Flux commits events in order, so the latest job is enough."""
-    jobs = instance.client.jobs
     # The job may have been purged, or belong to another user.
     with waiting.real_time, suppress(FluxError):
-        for latest in jobs.list(["state"], constraint={"states": ["inactive"]}, max_entries=1):
-            jobs.result(latest["id"], instance.settings.timeout)
+        for latest in flux.jobs.list(["state"], constraint={"states": ["inactive"]}, max_entries=1):
+            flux.jobs.result(latest["id"])
 
 
 def _run_clock(clock: InstanceClock, job: Job, deadline: float) -> None:
-    def has_finished() -> bool:
-        if job.state == "INACTIVE":
-            return True
-        # A periodic timer would otherwise keep the clock running for ever.
-        if time.monotonic() > deadline:
-            raise TimeoutError
-        return False
+    def is_over() -> bool:
+        # Without the deadline, a periodic timer would keep the clock running for ever.
+        return not time_left(deadline) or job.state == "INACTIVE"
 
-    if not has_finished():
-        clock.run_until(has_finished)
+    if not is_over():
+        clock.run_until(is_over)
 
 
 def _describe(jobs: list[Job], why: str) -> str:
+    if not jobs:
+        return f"wait_all(): the jobs have not finished {why}, but none is active at this moment"
     count = "1 job has" if len(jobs) == 1 else f"{len(jobs)} jobs have"
     stories = [f"job {job}: {job.story()}" for job in jobs[:_MAX_STORIES]]
     more = [f"and {len(jobs) - _MAX_STORIES} more"] if len(jobs) > _MAX_STORIES else []
     return "\n".join([f"wait_all(): {count} not finished {why}", *stories, *more])
 
 
-def cancel_all(instance: FluxInstance, note: str | None) -> None:
+def cancel_all(flux: Flux, list_jobs: ListJobs, note: str | None) -> None:
     """Cancel the test's unfinished jobs, and give them a moment to stop, as ``Job.cancel`` does."""
-    jobs, client = active_jobs(instance), instance.client
+    jobs = _unfinished(flux, list_jobs())
     # Cancel the latest job first. Otherwise it could start on freed resources, or fail because of its dependency.
-    for request in [client.jobs.begin_raise(job, note=note) for job in reversed(jobs)]:
+    for request in [flux.jobs.begin_raise(job, note=note) for job in reversed(jobs)]:
         try:
             request.get()
         except FluxError as error:
@@ -94,8 +108,8 @@ def cancel_all(instance: FluxInstance, note: str | None) -> None:
             if error.errnum not in (errno.EINVAL, errno.ENOENT):
                 raise
     with waiting.real_time:
-        deadline = time.monotonic() + job_sync.GRACE
+        deadline = time.monotonic() + GRACE
         for job in jobs:
             job.wait("CLEANUP")
             with suppress(TimeoutError):
-                job.result(max(deadline - time.monotonic(), 0))
+                job.result(time_left(deadline))

@@ -474,14 +474,14 @@ class FluxInstance(Hinting):
         """
         from pytest_flux.instance.all_jobs import wait_all
 
-        wait_all(self, self.lifecycle.patience(timeout))
+        wait_all(self.lifecycle.history, lambda: self.jobs, self.lifecycle.patience(timeout))
         return self.jobs
 
     def cancel_all(self, note: str | None = None) -> None:
         """Cancel all :attr:`jobs` that have not finished. Like :meth:`Job.cancel`, wait until they have stopped."""
         from pytest_flux.instance.all_jobs import cancel_all
 
-        cancel_all(self, note)
+        cancel_all(self.lifecycle.client, lambda: self.jobs, note)
 
     def drain(self, nodes: admin.Nodes, reason: str | None = None) -> None:
         """Stop new jobs from starting on nodes: a rank, a host name, ``"0-3"``, ``"gpu[1-4]"`` or a list."""

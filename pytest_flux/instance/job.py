@@ -14,6 +14,7 @@ from pytest_flux.instance.history.job_list import JobList
 from pytest_flux.instance.history.sources import JobSource
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.fluid import f58
+from pytest_flux.system.unpatched import time
 
 if TYPE_CHECKING:
     from pytest_flux.client import Flux
@@ -145,8 +146,7 @@ class Job(JobDetails):
         """
         if state is None:
             return self.result(timeout)
-        self._wait(f"been {state}", timeout, lambda flux, left: flux.jobs.wait_state(self.id, state, left))
-        self._name(lambda flux: job_sync.settle(flux, self.id, state, timeout))
+        self._wait(f"been {state}", timeout, lambda flux, left: job_sync.wait_state(flux, self.id, state, left))
         return None
 
     def result(self, timeout: Timeout | None = None) -> JobResult:
@@ -203,7 +203,8 @@ class Job(JobDetails):
         """Return a readable summary of the job's state, command, exceptions, output and failed inner jobs."""
         from pytest_flux.client.story import tell
 
-        return tell(self._source.connection_for(self.id), self.id)
+        flux = self._source.connection_for(self.id)
+        return "its instance does not respond" if flux is None else tell(flux, self.id)
 
     def _name(self, ask: Callable[[Flux], _T]) -> _T:
         """Call ``ask``, which sends a request about the job. If it raises an error, add the job id to the text."""
@@ -212,8 +213,10 @@ class Job(JobDetails):
     def _wait(self, what: str, timeout: Timeout | None, ask: Callable[[Flux, float], _T]) -> _T:
         """Wait for ``ask`` to succeed. If it fails or times out, the error names ``what`` and describes the job."""
         patience = self._timeout if timeout is None else to_seconds(timeout)
+        deadline = time.monotonic() + patience
         try:
-            return self._name(lambda flux: ask(flux, patience))
+            with self._source.answering_within(patience):
+                return self._name(lambda flux: ask(flux, job_sync.time_left(deadline)))
         except TimeoutError:
             text = f"job {self.f58} has not {what} within {patience:g} s"
             raise JobTimeout(f"{text}\n{self.story()}") from None

@@ -15,15 +15,14 @@ from typing import TYPE_CHECKING, Any
 
 from pytest_flux.client.job_follow import EXEC
 from pytest_flux.client.jobs import signal_number
-from pytest_flux.client.timeouts import to_seconds
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.job_state import STATES, with_names
 from pytest_flux.system import waiting
+from pytest_flux.system.unpatched import time
 
 if TYPE_CHECKING:
     from pytest_flux.client import Flux
     from pytest_flux.client.job_follow import JobResult
-    from pytest_flux.client.timeouts import Timeout
 
 GRACE = 3.0
 """Seconds to wait for a step that normally takes milliseconds, but that a test may be delaying on purpose.
@@ -55,11 +54,18 @@ def is_run(state: str) -> bool:
     return state.upper() in ("RUN", "R", "RUNNING")
 
 
-def settle(flux: Flux, jobid: int, state: str, timeout: Timeout | None) -> None:
-    """Finish a wait for ``state``: in RUN, give the tasks up to GRACE seconds, or ``timeout``, to start."""
+def wait_state(flux: Flux, jobid: int, state: str, timeout: float) -> None:
+    """Wait for ``state``. In RUN, give the tasks up to GRACE seconds of the remaining time to start."""
+    deadline = time.monotonic() + timeout
+    flux.jobs.wait_state(jobid, state, timeout)
     if is_run(state):
         with waiting.real_time, suppress(TimeoutError):
-            _wait_for_tasks(flux, jobid, GRACE if timeout is None else min(GRACE, to_seconds(timeout)))
+            _wait_for_tasks(flux, jobid, min(GRACE, time_left(deadline)))
+
+
+def time_left(deadline: float) -> float:
+    """Return the seconds until a time of the monotonic clock, or 0 if it has passed."""
+    return max(deadline - time.monotonic(), 0)
 
 
 def cancel(flux: Flux, jobid: int, note: str | None, timeout: float) -> None:
@@ -85,10 +91,11 @@ def kill(flux: Flux, jobid: int, signum: int | str, timeout: float) -> None:
 
 def _wait_for_tasks(flux: Flux, jobid: int, timeout: float) -> None:
     """Wait until all tasks have started, or the job has finished without starting them."""
+    deadline = time.monotonic() + timeout
     with suppress(LookupError):
         flux.jobs.wait_event(jobid, "start", timeout=timeout)
         if not _is_mock(flux, jobid):
-            flux.jobs.wait_event(jobid, "shell.start", EXEC, timeout)
+            flux.jobs.wait_event(jobid, "shell.start", EXEC, time_left(deadline))
 
 
 def _is_mock(flux: Flux, jobid: int) -> bool:

@@ -10,8 +10,8 @@ import errno
 import math
 import sys
 import threading
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, contextmanager, suppress
 from typing import TYPE_CHECKING, TypeVar
 
 from pytest_flux.client.control_connection import connect
@@ -71,16 +71,31 @@ class JobSource:
                 raise
         return question(archived_flux(record))
 
-    def connection_for(self, jobid: int) -> Flux:
-        """Return the connection that can answer for the job, or that of the instance if none responds quickly."""
+    def connection_for(self, jobid: int) -> Flux | None:
+        """Return the connection that can answer for the job, or None if the instance does not respond quickly."""
 
         def probe(flux: Flux) -> Flux:
             flux.jobs.so_far(jobid, _PROBE_TIMEOUT)
             return flux
 
-        with suppress(OSError):
-            return self.ask(jobid, probe)
-        return self.connect()
+        try:
+            with self.answering_within(_PROBE_TIMEOUT):
+                return self.ask(jobid, probe)
+        except TimeoutError:
+            return None
+        except OSError:
+            return self.connect()
+
+    @contextmanager
+    def answering_within(self, seconds: float) -> Iterator[None]:
+        """Shorten the timeout of each request, so that the requests around a wait cannot outlast it by far."""
+        flux = self.connect()
+        usual = flux.timeout
+        flux.timeout = min(max(seconds, _PROBE_TIMEOUT), math.inf if usual is None else usual)
+        try:
+            yield
+        finally:
+            flux.timeout = usual
 
     def _archived(self, jobid: int, error: OSError) -> job_archive.Record | None:
         return self._purged.find(jobid) if isinstance(error, FluxError) and error.errnum == errno.ENOENT else None
@@ -208,6 +223,7 @@ class NestedJobs(JobSource):
     def _connect(self) -> Flux:
         uri, thread = self._find_uri(), threading.get_ident()
         if self._archive is None and thread in self._clients and not self._clients[thread].interrupted:
+            self._clients[thread].timeout = self.timeout
             return self._clients[thread]
         if uri is None or self._archive is not None or not _may_be_served(uri):
             raise ConnectionRefusedError(errno.ECONNREFUSED, "the nested instance is not running")
@@ -221,6 +237,10 @@ class NestedJobs(JobSource):
     def timeout(self) -> float | None:
         """See JobSource."""
         return self._parent.timeout
+
+    def answering_within(self, seconds: float) -> AbstractContextManager[None]:  # type: ignore[override]
+        """See JobSource."""
+        return self._parent.answering_within(seconds)
 
     def _read_archive(self) -> dict[int, job_archive.Record]:
         if self._archive is None:
