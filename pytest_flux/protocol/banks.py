@@ -1,0 +1,192 @@
+"""The tables ``[banks]`` and ``[bank-queues]``: what flux-accounting's database says about the user of an instance.
+
+Their keys are the columns of ``flux account view-user`` and ``flux account list-queues``, so a row of that output and
+a hand-written table are read alike. A limit that is left out is unlimited.
+"""
+
+from __future__ import annotations
+
+from difflib import get_close_matches
+
+from pytest_flux.protocol.errors import ProtocolError
+from pytest_flux.protocol.limits import MAX_BANKS
+from pytest_flux.protocol.record import NamedTuple
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+    from typing import Any
+
+BANKS, QUEUES = "banks", "bank-queues"
+UNLIMITED = 2**31 - 1
+"""The value that flux-accounting stores for "unlimited"."""
+
+
+class Bank(NamedTuple):
+    """The user's membership of one bank, which flux-accounting calls an association.
+
+    ``queues`` is None if the bank may use every queue.
+    """
+
+    bank: str
+    default_bank: str = ""
+    creation_time: int = 0
+    mod_time: int = 0
+    active: int = 1
+    shares: int = 1
+    job_usage: float = 0.0
+    fairshare: float = 0.5
+    max_running_jobs: int = UNLIMITED
+    max_active_jobs: int = UNLIMITED
+    max_nodes: int = UNLIMITED
+    max_cores: int = UNLIMITED
+    queues: tuple[str, ...] | None = None
+    projects: tuple[str, ...] = ("*",)
+    default_project: str = "*"
+    max_sched_jobs: int = UNLIMITED
+
+
+class BankQueue(NamedTuple):
+    """The limits of a queue for each bank. flux-accounting stores the three limits per job, but enforces none."""
+
+    queue: str
+    min_nodes_per_job: int = 1
+    max_nodes_per_job: int = 1
+    max_time_per_job: int = 60
+    priority: int = 0
+    max_running_jobs: int = UNLIMITED
+    max_nodes_per_assoc: int = UNLIMITED
+    max_sched_jobs: int = UNLIMITED
+    max_sched_nodes_per_assoc: int = UNLIMITED
+    max_sched_cores_per_assoc: int = UNLIMITED
+
+
+class Accounts(NamedTuple):
+    """The user's banks, the name of the default one, and the queues that flux-accounting knows."""
+
+    banks: dict[str, Bank]
+    default: str
+    queues: dict[str, BankQueue]
+
+
+class BankError(ProtocolError):
+    """A mistake in the tables. ``key`` is its path, and ``problem`` describes it."""
+
+    def __init__(self, key: tuple[str, ...], problem: str) -> None:
+        super().__init__(f"{'.'.join(key)}: {problem}")
+        self.key = key
+        self.problem = problem
+
+
+def decode_accounts(config: Mapping[str, Any]) -> Accounts | None:
+    """Read the tables; None if the configuration has no banks. Raises BankError."""
+    if BANKS not in config:
+        if QUEUES in config:
+            raise BankError((QUEUES,), "these limits apply to banks, but there are none: add [banks.NAME]")
+        return None
+    rows = _read_rows(config, BANKS, (*Bank._fields[1:], "default"))
+    if not rows:
+        raise BankError((BANKS,), "expected at least one bank, as in [banks.NAME]")
+    default = _find_default(rows)
+    banks = {name: _make_bank(name, row, default) for name, row in rows.items()}
+    queues = {name: BankQueue(name, **row) for name, row in _read_rows(config, QUEUES, BankQueue._fields[1:]).items()}
+    if QUEUES not in config and any(bank.queues for bank in banks.values()):
+        # flux-accounting only restricts queues that it knows. Without its list, assume that it knows them all.
+        named = [name for bank in banks.values() for name in bank.queues or ()]
+        queues = {name: BankQueue(name) for name in (*config.get("queues", ()), *named)}
+    return Accounts(banks, default, queues)
+
+
+def check_accounts(config: Mapping[str, Any]) -> None:
+    """Raise BankError if the tables are invalid."""
+    decode_accounts(config)
+
+
+def _read_rows(config: Mapping[str, Any], table: str, columns: tuple[str, ...]) -> dict[str, dict[str, Any]]:
+    given = config.get(table, {})
+    if not isinstance(given, dict):
+        raise BankError((table,), f"expected tables such as [{table}.NAME], got {_show(given)}")
+    if len(given) > MAX_BANKS:
+        raise BankError((table,), f"{len(given)} entries exceed the limit of {MAX_BANKS}")
+    rows = {}
+    for name, row in given.items():
+        if not _is_name(name):
+            raise BankError((table, name), "expected a name of 1 to 255 printable characters")
+        if not isinstance(row, dict):
+            raise BankError((table, name), f"expected a table such as [{table}.NAME], got {_show(row)}")
+        for key in row:
+            if key not in columns:
+                near = get_close_matches(key, columns, 1)
+                hint = f"did you mean {near[0]!r}?" if near else f"valid keys: {', '.join(columns)}"
+                raise BankError((table, name, key), f"unknown key: {hint}")
+        rows[name] = {key: _read_value((table, name, key), value) for key, value in row.items()}
+    return rows
+
+
+def _read_value(key: tuple[str, ...], value: object) -> object:
+    column = key[-1]
+    if column in ("queues", "projects"):
+        names = (value.split(",") if value.strip() else []) if isinstance(value, str) else value
+        if isinstance(names, list) and len(names) <= MAX_BANKS and all(map(_is_name, names)):
+            return tuple(names)
+        expected = f"a list of at most {MAX_BANKS} names"
+    elif column in ("default_bank", "default_project"):
+        if _is_name(value):
+            return value
+        expected = "a name"
+    elif column in ("active", "default"):
+        if isinstance(value, int) and value in (0, 1):
+            return int(value)
+        expected = "true or false"
+    elif column in ("fairshare", "job_usage"):
+        highest = 1 if column == "fairshare" else 1e300
+        if isinstance(value, (int, float)) and not isinstance(value, bool) and 0 <= value <= highest:
+            return float(value)
+        expected = "a number from 0 to 1" if column == "fairshare" else "a number >= 0"
+    elif column.startswith("max_"):
+        if value == "unlimited" or (type(value) is int and 0 <= value <= UNLIMITED):
+            return UNLIMITED if value == "unlimited" else value
+        expected = f'an integer from 0 to {UNLIMITED}, or "unlimited"'
+    else:
+        if type(value) is int and abs(value) < 2**63:
+            return value
+        expected = "an integer"
+    raise BankError(key, f"expected {expected}, got {_show(value)}")
+
+
+def _find_default(rows: dict[str, dict[str, Any]]) -> str:
+    """The bank that is marked as the default, or else the one that the rows name, or else the only one."""
+    marked = [name for name, row in rows.items() if row.get("default")]
+    if len(marked) > 1:
+        raise BankError((BANKS, marked[1], "default"), f"{marked[0]!r} is the default bank already")
+    if marked:
+        return marked[0]
+    named = {name: row["default_bank"] for name, row in rows.items() if "default_bank" in row}
+    default: str = next(iter(named.values()), next(iter(rows)))
+    for name, value in named.items():
+        if value != default or value not in rows:
+            expected = repr(default) if default in rows else f"one of {', '.join(rows)[:200]}"
+            raise BankError((BANKS, name, "default_bank"), f"expected {expected}, got {value!r}")
+    if not named and (len(rows) > 1 or "default" in rows[default]):
+        raise BankError((BANKS,), "no bank is the default: add default = true to one of them")
+    return default
+
+
+def _make_bank(name: str, row: dict[str, Any], default: str) -> Bank:
+    values = {key: value for key, value in row.items() if key != "default"}
+    # As in `flux account add-user`, the first project is the default, and everybody has the project "*".
+    projects = values.get("projects", ())
+    values["projects"] = projects if "*" in projects else (*projects, "*")
+    project = values.setdefault("default_project", values["projects"][0])
+    if project not in values["projects"]:
+        text = f"expected one of {', '.join(values['projects'])[:200]}, got {project!r}"
+        raise BankError((BANKS, name, "default_project"), text)
+    return Bank(name, **{**values, "default_bank": default})
+
+
+def _is_name(value: object) -> bool:
+    return isinstance(value, str) and 0 < len(value) < 256 and value.isprintable()
+
+
+def _show(value: object) -> str:
+    return repr(value)[:80]
