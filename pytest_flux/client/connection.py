@@ -293,6 +293,10 @@ class Connection:
         self._send()
         return rpc
 
+    def act_as(self, userid: int) -> None:
+        """Send further requests in the name of another user. Brokers honor this only for the instance owner."""
+        self._core.userid = userid
+
     def post(
         self, topic: str, payload: Payload = None, nodeid: int = NODEID_ANY, flags: int = FLAG_NORESPONSE
     ) -> None:

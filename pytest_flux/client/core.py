@@ -67,7 +67,7 @@ class ClientCore:
         self.output = bytearray()
         self.events: deque[Message] = deque()
         self.requests: deque[Message] = deque()
-        self._userid = userid
+        self.userid = userid
         self._rolemask = rolemask
         self._decoder = FrameDecoder()
         self._calls: dict[int, Call] = {}
@@ -141,7 +141,7 @@ class ClientCore:
     def send(self, message: Message) -> None:
         """Send a message. Missing credentials are replaced by those that were passed to the constructor."""
         if message.userid == USERID_UNKNOWN:
-            message.userid = self._userid
+            message.userid = self.userid
         if message.rolemask == ROLE_NONE:
             message.rolemask = self._rolemask
         self.output += encode_frame(message)

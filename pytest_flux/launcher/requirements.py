@@ -42,6 +42,8 @@ def unmet_requirement(spec: LaunchSpec, engine: Engine, environ: Mapping[str, st
         table, _, name = key.partition(".")
         if key in values or f'"{name}"' in values.get(table, ""):
             return f"{key} needs embedded brokers, and {real}: {alternative}"
+    if any(key.partition(".")[0] == "banks" for key in values):
+        return f"banks need embedded brokers, and {real}, which would ignore their limits"
     if any(key.startswith("fake-resources") for key in values) and engine.release(environ) < _FIRST_WITH_FAKE_NODES:
         return f"fake nodes need flux-core 0.86 or embedded brokers, and {engine.broker} is older"
     if len(values.get("resource", "")) > _MAX_ARGUMENT:

@@ -9,7 +9,6 @@ from __future__ import annotations
 from difflib import get_close_matches
 
 from pytest_flux.protocol.errors import ProtocolError
-from pytest_flux.protocol.limits import MAX_BANKS
 from pytest_flux.protocol.record import NamedTuple
 
 TYPE_CHECKING = False
@@ -20,6 +19,9 @@ if TYPE_CHECKING:
 BANKS, QUEUES = "banks", "bank-queues"
 UNLIMITED = 2**31 - 1
 """The value that flux-accounting stores for "unlimited"."""
+
+MAX_BANKS = 1 << 10
+"""The limit on banks, on queues, and on the names in one list."""
 
 
 class Bank(NamedTuple):
@@ -89,17 +91,12 @@ def decode_accounts(config: Mapping[str, Any]) -> Accounts | None:
         raise BankError((BANKS,), "expected at least one bank, as in [banks.NAME]")
     default = _find_default(rows)
     banks = {name: _make_bank(name, row, default) for name, row in rows.items()}
-    queues = {name: BankQueue(name, **row) for name, row in _read_rows(config, QUEUES, BankQueue._fields[1:]).items()}
-    if QUEUES not in config and any(bank.queues for bank in banks.values()):
-        # flux-accounting only restricts queues that it knows. Without its list, assume that it knows them all.
-        named = [name for bank in banks.values() for name in bank.queues or ()]
-        queues = {name: BankQueue(name) for name in (*config.get("queues", ()), *named)}
+    limits = _read_rows(config, QUEUES, (*BankQueue._fields[1:], "known"))
+    if any(bank.queues for bank in banks.values()) and isinstance(config.get("queues"), dict):
+        # flux-accounting only restricts the queues that it knows. Unless told otherwise, assume that it knows all.
+        limits |= {name: {} for name in config["queues"] if name not in limits}
+    queues = {name: BankQueue(name, **row) for name, row in limits.items() if row.pop("known", True)}
     return Accounts(banks, default, queues)
-
-
-def check_accounts(config: Mapping[str, Any]) -> None:
-    """Raise BankError if the tables are invalid."""
-    decode_accounts(config)
 
 
 def _read_rows(config: Mapping[str, Any], table: str, columns: tuple[str, ...]) -> dict[str, dict[str, Any]]:
@@ -134,7 +131,7 @@ def _read_value(key: tuple[str, ...], value: object) -> object:
         if _is_name(value):
             return value
         expected = "a name"
-    elif column in ("active", "default"):
+    elif column in ("active", "default", "known"):
         if isinstance(value, int) and value in (0, 1):
             return int(value)
         expected = "true or false"

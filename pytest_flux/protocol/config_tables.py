@@ -248,6 +248,10 @@ def _check_limits(limits: object, key: str) -> None:
 def check_job_manager(config: Config) -> None:
     """Check what flux-core's job-manager reads: policy, queues, ``[job-manager]``, ``[access]``."""
     check_policy(config)
+    if "banks" in config or "bank-queues" in config:
+        from pytest_flux.protocol.banks import decode_accounts
+
+        decode_accounts(config)
     unpack_table("", config.get("access"), {"private-mode": bool}, strict=False)
     table = config.get("job-manager")
     kinds: dict[str, type] = {"inactive-age-limit": str, "inactive-num-limit": int}

@@ -138,6 +138,9 @@ def _enter_instance(options: Options) -> int:
 
 def _run(name: str, arguments: Sequence[str], *, verbose: bool) -> int:
     entry = find_entry(name)
+    if name == "account" and any(_has_command(directory, name) for directory in _search_path()):
+        # This command is not part of flux-core, so flux-accounting's own, or a test's substitute, comes first.
+        entry = None
     if entry is not None:
         if "FLUX_CLI_PLUGINPATH" in os.environ or "FLUX_CLI_PLUGINPATH_OVERRIDE" in os.environ:
             _try_site_plugins(name, arguments)
@@ -158,6 +161,10 @@ def _run(name: str, arguments: Sequence[str], *, verbose: bool) -> int:
             _execute(path, [name, *arguments], verbose)
     _try_next_flux(name, arguments, verbose)
     return _complain(f"`{name}' is not a flux command.  See 'flux --help'", *similar_commands(name))
+
+
+def _has_command(directory: str, name: str) -> bool:
+    return any(os.access(os.path.join(directory, f"flux-{name}{suffix}"), os.X_OK) for suffix in ("", ".py"))
 
 
 def _try_site_plugins(name: str, arguments: Sequence[str]) -> None:

@@ -11,6 +11,7 @@ from __future__ import annotations
 import json
 
 from pytest_flux.embedded.broker.resource.config import configured_resources
+from pytest_flux.launcher.cluster.banks import has_only_users, with_banks
 from pytest_flux.launcher.cluster.files import read_site
 from pytest_flux.launcher.cluster.mistakes import check, check_queues
 from pytest_flux.launcher.cluster.nodes import with_fake_nodes
@@ -30,7 +31,9 @@ _COMPACT = (",", ":")
 def cluster_config(paths: Sequence[str]) -> dict[str, Any]:
     """The configuration for an instance that models the site in these files or directories. Raises LaunchError."""
     site = read_site(paths)
-    config = with_fake_nodes(site, without_site_only(site.config))
+    config = with_banks(site, without_site_only(site.config))
+    if not has_only_users(site):
+        config = with_fake_nodes(site, config)
     check(site, config)
     check_queues(site, config)
     return config

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import re
+
 from pytest_flux.launcher.spec import LaunchError
-from pytest_flux.protocol.banks import BANKS, QUEUES, Bank, BankQueue
-from pytest_flux.protocol.limits import MAX_BANKS
+from pytest_flux.protocol.banks import BANKS, MAX_BANKS, QUEUES, Bank, BankQueue
+from pytest_flux.system.unpatched import open
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -13,6 +15,15 @@ if TYPE_CHECKING:
 _COMMANDS = "the output of 'flux account view-user $USER' or 'flux account list-queues --json'"
 _REQUIRED = ("default_bank", "max_running_jobs", "max_active_jobs", "queues")
 """Columns that every release prints. Without them, a file that was cut down with --fields would lift the limits."""
+
+
+def has_account_rows(path: str) -> bool:
+    """Whether a file starts like the output of `flux account`."""
+    try:
+        with open(path, "rb") as file:
+            return bool(re.match(rb'\s*\[\s*\{[^}]*"(default_bank|max_nodes_per_job)"', file.read(4096)))
+    except OSError:
+        return False
 
 
 def tables_of_rows(where: str, rows: list[Any]) -> dict[str, Any]:

@@ -6,6 +6,7 @@ import json
 import re
 
 from pytest_flux.embedded.broker.core.config import ConfigError, parse_toml
+from pytest_flux.launcher.cluster.account_rows import has_account_rows, tables_of_rows
 from pytest_flux.launcher.spec import LaunchError
 from pytest_flux.protocol.config_tables import overlaid
 from pytest_flux.protocol.errors import ProtocolError
@@ -36,6 +37,11 @@ class Document(NamedTuple):
     def is_resource_set(self) -> bool:
         """Whether this is an R (RFC 20) rather than a configuration."""
         return "execution" in self.value
+
+    @property
+    def is_rows(self) -> bool:
+        """Whether ``text`` is an array that `flux account` printed. ``value`` then has a table for each row."""
+        return self.is_json and self.text.startswith("[")
 
 
 class Site:
@@ -74,22 +80,24 @@ def read_site(paths: Sequence[str]) -> Site:
 
 
 def _files_in(directory: str) -> list[str]:
-    """The TOML files of a ``conf.d``, or else the saved output of commands: ``*.json`` and ``R``."""
+    """The TOML files of a ``conf.d``, and saved banks; or else the saved output of commands: ``*.json`` and ``R``."""
     try:
         names = sorted(name for name in os.listdir(directory) if not name.startswith("."))
     except OSError as error:
         raise LaunchError(f"{directory}: {error.strerror}") from None
+    paths = [os.path.join(directory, name) for name in names]
+    banks = [path for path in paths if path.endswith(".json") and has_account_rows(path)]
     if "conf.d" in names:
-        return _files_in(os.path.join(directory, "conf.d"))
-    chosen = [name for name in names if name.endswith(".toml")]
-    chosen = chosen or [name for name in names if name.endswith(".json") or name == "R"]
-    if not chosen:
-        raise LaunchError(f"{directory}: expected *.toml files, or *.json files with the output of flux config get")
-    return [os.path.join(directory, name) for name in chosen]
+        return banks + _files_in(os.path.join(directory, "conf.d"))
+    if chosen := [path for path in paths if path.endswith(".toml")]:
+        return banks + chosen
+    if chosen := [path for path in paths if path.endswith((".json", "/R"))]:
+        return chosen
+    raise LaunchError(f"{directory}: expected *.toml files, or *.json files with the output of flux config get")
 
 
 def read_documents(path: str) -> list[Document]:
-    """Parse a file as TOML or as a series of JSON objects, whatever its name. Raises LaunchError."""
+    """Parse a file as TOML or as a series of JSON values, whatever its name. Raises LaunchError."""
     try:
         with open(path, "rb") as file:
             data = file.read(MAX_CONFIG_FILE + 1)
@@ -100,7 +108,7 @@ def read_documents(path: str) -> list[Document]:
         raise LaunchError(f"{path}: {error.strerror}") from None
     except ProtocolError as error:
         raise LaunchError(str(error)) from None
-    if text.lstrip().startswith("{") or path.endswith(".json"):
+    if re.match(r"\s*(\[\s*)?\{", text) or path.endswith(".json"):
         return list(_json_documents(path, text))
     try:
         return [Document(path, 1, text, False, parse_toml(text, path))]
@@ -120,6 +128,8 @@ def _json_documents(path: str, text: str) -> Iterator[Document]:
             raise LaunchError(f"{path}:{error.lineno}: {error.msg}{_quote(text, error.lineno)}") from None
         except (ValueError, RecursionError) as error:
             raise LaunchError(f"{path}:{line}: {error}") from None
+        if isinstance(value, list):
+            value = tables_of_rows(f"{path}:{line}", value)
         if not isinstance(value, dict):
             raise LaunchError(f"{path}:{line}: expected a JSON object, as flux config get and flux resource R print")
         yield Document(path, line, text[start:end], True, value)

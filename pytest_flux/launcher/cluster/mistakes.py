@@ -116,6 +116,8 @@ def error_at(site: Site, key: Key, text: str) -> LaunchError:
     if not key or document is None:
         return LaunchError(f"{site.name}: {text}")
     name = "".join(f"[{part}]" if isinstance(part, int) else f".{part}" for part in key)[1:]
+    if document.is_rows:
+        key = (list(document.value[str(key[0])]).index(key[1]), *key[2:]) if len(key) > 1 else ()
     line = _json_line(document, key) if document.is_json else _toml_line(document, key)
     return LaunchError(f"{document.path}:{line}: {name}: {text}")
 

@@ -285,6 +285,8 @@ class Events:
         self._router = router
         self._listeners: list[Listener] = []
         self._state_listeners: list[Callable[[Job, int], None]] = []
+        # Computes the priority of a job that is neither held nor expedited. A site's banks replace it.
+        self.compute_priority: Callable[[Job], int] = lambda job: job.urgency
         self._scheduling: Scheduling
         self._start: Callable[[Job], None]
         self._retire: Callable[[Job], None]
@@ -417,8 +419,9 @@ class Events:
                 self.raise_exception(job, "exec", 0, f"internal error: {error!r}")
 
     def _is_queued(self, job: Job, name: str) -> bool:
-        # Skip the first event in the queue, because that is the one being processed.
-        return len(job.queued_events) > 1 and any(event["name"] == name for event, _ in job.queued_events)
+        # Unless the job is held, the first event in the queue is the one being processed.
+        has_more = job.is_held or len(job.queued_events) > 1
+        return has_more and any(event["name"] == name for event, _ in job.queued_events)
 
     def _on_depend(self, job: Job) -> None:
         if not job.dependencies and not job.depend_posted and not self._is_queued(job, "dependency-add"):
@@ -433,11 +436,12 @@ class Events:
 
     def _prioritize(self, job: Job) -> None:
         """Derive the priority from the urgency (flux-core's plugin priority-default)."""
-        priority = job.urgency
         if job.urgency == URGENCY_HOLD:
             priority = PRIORITY_MIN
         elif job.urgency == URGENCY_EXPEDITE:
             priority = PRIORITY_MAX
+        else:
+            priority = self.compute_priority(job)
         self.post(job, "priority", {"priority": priority})
 
     def _on_sched(self, job: Job) -> None:

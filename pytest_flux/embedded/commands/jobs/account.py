@@ -20,7 +20,8 @@ def _make_query(name: str, summary: str, options: tuple[Option, ...], argument: 
     topic = name.replace("-", "_")
 
     def run(given: Options, context: Context) -> int:
-        del context
+        if argument and not given.arguments:
+            raise context.command.parser().usage_error(f"the following arguments are required: {argument.upper()}")
         request: dict[str, object] = {argument: given.arguments[0]} if argument else {}
         for option in options:
             value = given.get(option.name) or "" if option.argument else given.has(option.name)
@@ -29,10 +30,8 @@ def _make_query(name: str, summary: str, options: tuple[Option, ...], argument: 
             print(flux.rpc(f"accounting.{topic}", request).get()[topic])
         return 0
 
-    count = int(bool(argument))
-    return ArgumentCommand(
-        f"flux-account {name}", run, summary=summary, options=options, usage=argument.upper(), least=count, most=count
-    )
+    usage = f"[OPTIONS] {argument.upper()}".rstrip()
+    return ArgumentCommand(f"flux-account {name}", run, summary=summary, options=options, usage=usage)
 
 
 COMMANDS = (

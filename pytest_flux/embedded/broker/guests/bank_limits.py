@@ -1,0 +1,148 @@
+"""The limits that hold a job in DEPEND until the user's other jobs make room (flux-accounting's mf_priority.cpp).
+
+The plugin looks at the limits when a job is submitted, and again when a job of the same bank starts or finishes. It
+counts jobs that are running at that moment, not those that are about to. So a burst of jobs on an idle site can
+exceed the limit on running jobs, and several held jobs can be released into the same free nodes. We do the same,
+because code that relies on these limits being exact would fail on the cluster.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+
+from pytest_flux.protocol.job_state import RUN, SCHED
+from pytest_flux.protocol.record import NamedTuple
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator
+
+    from pytest_flux.protocol.banks import Bank, BankQueue
+
+
+class Demand(NamedTuple):
+    """The queue of a job ('' for none), and its size as flux-accounting counts it."""
+
+    queue: str
+    nodes: int
+    cores: int
+
+
+class Limit(NamedTuple):
+    """A bound on the ``unit`` ("jobs", "nodes" or "cores") of the jobs in ``state``, in one queue or in the bank.
+
+    ``column`` is the field of the Bank or BankQueue that holds the bound.
+    """
+
+    dependency: str
+    is_per_queue: bool
+    state: int
+    unit: str
+    column: str
+
+
+LIMITS = (
+    Limit("max-run-jobs-queue", True, RUN, "jobs", "max_running_jobs"),
+    Limit("max-sched-jobs-queue-limit", True, SCHED, "jobs", "max_sched_jobs"),
+    Limit("max-sched-nodes-queue-limit", True, SCHED, "nodes", "max_sched_nodes_per_assoc"),
+    Limit("max-sched-cores-queue-limit", True, SCHED, "cores", "max_sched_cores_per_assoc"),
+    Limit("max-resources-queue", True, RUN, "nodes", "max_nodes_per_assoc"),
+    Limit("max-running-jobs-user-limit", False, RUN, "jobs", "max_running_jobs"),
+    Limit("max-sched-jobs-user-limit", False, SCHED, "jobs", "max_sched_jobs"),
+    Limit("max-resources-user-limit", False, RUN, "nodes", "max_nodes"),
+    Limit("max-resources-user-limit", False, RUN, "cores", "max_cores"),
+)
+"""In the order in which the plugin adds the dependencies."""
+
+DEPENDENCIES = tuple(dict.fromkeys(limit.dependency for limit in LIMITS))
+
+
+class Usage:
+    """What the active jobs of one bank use, and the jobs that its limits hold."""
+
+    def __init__(self, bank: Bank, queues: dict[str, BankQueue]) -> None:
+        self.bank = bank
+        self.queues = queues
+        self.active = 0
+        # By queue (None for the whole bank), state and unit.
+        self._used: Counter[tuple[str | None, int, str]] = Counter()
+        self._held: dict[int, tuple[Demand, list[str]]] = {}
+        # The number of held jobs with each demand and dependency. A sweep has thousands of jobs but few such kinds.
+        self._kinds: dict[tuple[Demand, str], int] = {}
+
+    @property
+    def running(self) -> int:
+        """The number of jobs that have been given resources and are not inactive yet."""
+        return self._used[None, RUN, "jobs"]
+
+    def count(self, demand: Demand, state: int, sign: int) -> None:
+        """Add (``sign`` 1) or subtract (-1) an active job in ``state``."""
+        self.active += sign
+        for queue in (None, demand.queue):
+            for unit, amount in _amounts(demand).items():
+                self._used[queue, state, unit] += sign * amount
+
+    def exceeded(self, demand: Demand, released: Counter[str | None] | None = None) -> list[str]:
+        """The dependencies of the limits that a job would exceed. ``released`` jobs, by queue, count as running."""
+        found = []
+        for limit in LIMITS:
+            queue = demand.queue if limit.is_per_queue else None
+            bounds = self.bank if queue is None else self.queues.get(queue)
+            total = self._used[queue, limit.state, limit.unit] + _amounts(demand)[limit.unit]
+            if released and limit.column == "max_running_jobs":
+                total += released[queue]
+            if bounds is not None and total > getattr(bounds, limit.column) and limit.dependency not in found:
+                found.append(limit.dependency)
+        return found
+
+    def hold(self, jobid: int, demand: Demand, dependencies: list[str]) -> None:
+        """Remember a job that waits for these dependencies."""
+        self._held[jobid] = demand, list(dependencies)
+        for dependency in dependencies:
+            self._kinds[demand, dependency] = self._kinds.get((demand, dependency), 0) + 1
+
+    def forget(self, jobid: int) -> None:
+        """Forget a job if it is held."""
+        if jobid in self._held:
+            for dependency in list(self._held[jobid][1]):
+                self._drop_dependency(jobid, dependency)
+
+    def release(self, remove: Callable[[int, str], None]) -> None:
+        """Call ``remove`` with each job and dependency whose limit has room now, oldest job first."""
+        released: Counter[str | None] = Counter()
+        for jobid, demand, dependencies in self._candidates(released):
+            exceeded = self.exceeded(demand, released)
+            cleared = [dependency for dependency in dependencies if dependency not in exceeded]
+            for dependency in cleared:
+                self._drop_dependency(jobid, dependency)
+                remove(jobid, dependency)
+            if not dependencies:
+                released[None] += "max-running-jobs-user-limit" in cleared
+                released[demand.queue] += "max-run-jobs-queue" in cleared
+
+    def _candidates(self, released: Counter[str | None]) -> Iterator[tuple[int, Demand, list[str]]]:
+        """Yield the held jobs until no kind of job can lose a dependency, so that a long backlog costs nothing."""
+
+        def has_room() -> bool:
+            return any(dependency not in self.exceeded(demand, released) for demand, dependency in self._kinds)
+
+        for jobid in list(self._held) if has_room() else ():
+            if jobid in self._held:
+                demand, dependencies = self._held[jobid]
+                before = len(dependencies)
+                yield jobid, demand, dependencies
+                if len(dependencies) < before and not has_room():
+                    return
+
+    def _drop_dependency(self, jobid: int, dependency: str) -> None:
+        demand, dependencies = self._held[jobid]
+        dependencies.remove(dependency)
+        if not dependencies:
+            del self._held[jobid]
+        self._kinds[demand, dependency] -= 1
+        if not self._kinds[demand, dependency]:
+            del self._kinds[demand, dependency]
+
+
+def _amounts(demand: Demand) -> dict[str, int]:
+    return {"jobs": 1, "nodes": demand.nodes, "cores": demand.cores}

@@ -1,0 +1,199 @@
+"""Apply the user's banks to jobs, as flux-accounting's job manager plugin does (mf_priority.cpp).
+
+The banks belong to whoever runs the instance. Jobs of other users have no bank and no limits, and get the priority of
+the user's default bank, so that the queue stays in order of submission.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+
+from pytest_flux.embedded.broker.guests.bank_limits import DEPENDENCIES, Demand, Usage
+from pytest_flux.protocol.errors import FluxError, ProtocolError
+from pytest_flux.protocol.job_state import DEPEND, INACTIVE, NEW, PRIORITY_MAX, RUN, SCHED, URGENCY_DEFAULT
+from pytest_flux.protocol.jobspec import jobspec_counts, system_attributes
+from pytest_flux.protocol.record import NamedTuple
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from typing import Any
+
+    from pytest_flux.embedded.broker.jobs.events import Events
+    from pytest_flux.embedded.broker.jobs.job import Job, JobTable
+    from pytest_flux.protocol.banks import Accounts, Bank
+    from pytest_flux.protocol.eventlog import Event
+
+_BANK, _PROJECT, _QUEUE = (f"attributes.system.{name}" for name in ("bank", "project", "queue"))
+# flux-accounting's default weights. That of the bank is 0.
+_FAIRSHARE_WEIGHT, _QUEUE_WEIGHT, _URGENCY_WEIGHT = 100_000, 10_000, 1000
+
+
+class _Charge(NamedTuple):
+    """How an active job is counted at the moment."""
+
+    usage: Usage
+    demand: Demand
+    state: int
+
+
+class Banks:
+    """Checks submissions and updates, holds jobs that exceed a limit, and computes priorities."""
+
+    def __init__(self, accounts: Accounts, table: JobTable, events: Events) -> None:
+        self._userid = os.getuid()
+        self._table = table
+        self._events = events
+        self._usages: dict[str, Usage] = {}
+        self._charges: dict[int, _Charge] = {}
+        self.configure(accounts)
+        events.listen(self._on_event)
+        events.listen_states(self._on_state)
+        events.compute_priority = self._compute_priority
+
+    def configure(self, accounts: Accounts) -> None:
+        """Apply new banks and limits. The jobs of a bank that is gone keep its limits."""
+        self.accounts = accounts
+        for name, bank in accounts.banks.items():
+            usage = self._usages.setdefault(name, Usage(bank, accounts.queues))
+            usage.bank, usage.queues = bank, accounts.queues
+            usage.release(self._remove_dependency)
+
+    # -- submissions and updates
+
+    def check_submission(self, job: Job) -> None:
+        """Add the default bank and project to a new job. Raises FluxError EINVAL if the job is rejected."""
+        if job.userid != self._userid:
+            return
+        bank = self._check_access(job.jobspec)
+        if 0 < bank.max_active_jobs <= self._usages[bank.bank].active:
+            raise _reject("user has max active jobs")
+        self._check_size(bank, job.jobspec)
+        system = system_attributes(job.jobspec)
+        defaults = {_BANK: bank.bank, _PROJECT: bank.default_project}
+        if missing := {path: value for path, value in defaults.items() if path.rpartition(".")[2] not in system}:
+            self._events.post(job, "jobspec-update", missing)
+
+    def check_update(self, job: Job, updates: dict[str, Any], jobspec: dict[str, Any]) -> None:
+        """Raise FluxError EINVAL if ``updates``, which result in ``jobspec``, are rejected."""
+        if job.userid != self._userid:
+            return
+        if _QUEUE in updates and job.id in self._charges:
+            if not self._may_use(self._charges[job.id].usage.bank, updates[_QUEUE]):
+                raise _reject(f"mf_priority: queue not valid for user: {updates[_QUEUE]}")
+        if _BANK in updates:
+            self._check_new_bank(updates[_BANK])
+        self._check_size(self._check_access(jobspec), jobspec)
+
+    def _check_new_bank(self, name: object) -> None:
+        if not isinstance(name, str):
+            raise _reject("unable to unpack bank arg")
+        if name not in self.accounts.banks:
+            raise _reject(f"update_bank: cannot find flux-accounting entry for uid/bank: {self._userid}/{name}")
+        usage = self._usages[name]
+        if 0 < usage.bank.max_active_jobs <= usage.active:
+            raise _reject("new bank is already at max-active-jobs limit")
+        if 0 < usage.bank.max_running_jobs == usage.running:
+            text = "while it is already at max-run-jobs limit is not allowed; try again later"
+            raise _reject(f"updating to bank {name} {text}")
+
+    def _check_access(self, jobspec: dict[str, Any]) -> Bank:
+        """Return the job's bank, if the user may use it with the job's queue and project."""
+        system = system_attributes(jobspec)
+        if not all(isinstance(system.get(key, ""), str) for key in ("bank", "queue", "project")):
+            raise _reject("unable to unpack bank arg")
+        bank = self.accounts.banks.get(system.get("bank", self.accounts.default))
+        if bank is None:
+            raise _reject(f"cannot find user/bank or user/default bank entry for uid: {self._userid}")
+        if not bank.active:
+            raise _reject("user/bank entry has been disabled from flux-accounting DB")
+        if not self._may_use(bank, system.get("queue", "")):
+            valid = ",".join(bank.queues or ())
+            raise _reject(f'queue "{system["queue"]}" not valid for user; valid queues for user: {valid}')
+        if system.get("project", "*") not in bank.projects:
+            valid = ",".join(bank.projects)
+            raise _reject(f'project "{system["project"]}" not valid for user; valid projects for user: {valid}')
+        return bank
+
+    def _may_use(self, bank: Bank, queue: str) -> bool:
+        return bank.queues is None or queue in bank.queues or queue not in self.accounts.queues
+
+    def _check_size(self, bank: Bank, jobspec: dict[str, Any]) -> None:
+        try:
+            name, nodes, cores = _demand(jobspec)
+        except ProtocolError:
+            raise _reject("unable to count resources for job") from None
+        queue = self.accounts.queues.get(name)
+        if queue is not None and nodes > queue.max_nodes_per_assoc:
+            limit = f"max resources limit configured for queue ({queue.max_nodes_per_assoc} node(s))"
+            raise _reject(f"job size ({nodes} node(s)) is greater than {limit}")
+        if nodes > bank.max_nodes or cores > bank.max_cores:
+            limits = f"configured for association ({bank.max_nodes} node(s), {bank.max_cores} core(s))"
+            raise _reject(f"job size ({nodes} node(s), {cores} core(s)) is greater than max resources limits {limits}")
+
+    # -- the life of a job
+
+    def restore(self, jobs: list[Job]) -> None:
+        """Count jobs that were submitted before the banks were known, as after a restart."""
+        for job in jobs:
+            charge = self._recount(job)
+            held = [name for name in job.dependencies if name in DEPENDENCIES] if job.state == DEPEND else []
+            if charge is not None and held:
+                charge.usage.hold(job.id, charge.demand, held)
+        self.configure(self.accounts)
+
+    def _on_event(self, job: Job, event: Event, _: bool) -> None:
+        if event["name"] == "jobspec-update" and job.id in self._charges:
+            self._recount(job)
+
+    def _on_state(self, job: Job, before: int) -> None:
+        earlier = self._charges.get(job.id)
+        if before == DEPEND:
+            # The job may be held by the bank that it had before an update.
+            for usage in self._usages.values():
+                usage.forget(job.id)
+        charge = self._recount(job)
+        if charge is not None and before == NEW and (exceeded := charge.usage.exceeded(charge.demand)):
+            charge.usage.hold(job.id, charge.demand, exceeded)
+            for dependency in exceeded:
+                self._events.post(job, "dependency-add", {"description": dependency})
+        elif earlier is not None and job.state in (RUN, INACTIVE) and earlier.state != DEPEND:
+            earlier.usage.release(self._remove_dependency)
+
+    def _recount(self, job: Job) -> _Charge | None:
+        """Count a job under its present bank, queue and state. Return None if it does not count."""
+        earlier = self._charges.pop(job.id, None)
+        if earlier is not None:
+            earlier.usage.count(earlier.demand, earlier.state, -1)
+        if job.state == INACTIVE or job.userid != self._userid:
+            return None
+        usage = self._usages.get(str(system_attributes(job.jobspec).get("bank", self.accounts.default)))
+        if usage is None:
+            return None
+        state = RUN if job.was_allocated else SCHED if job.t_sched else DEPEND
+        charge = self._charges[job.id] = _Charge(usage, _demand(job.jobspec), state)
+        usage.count(charge.demand, state, 1)
+        return charge
+
+    def _remove_dependency(self, jobid: int, dependency: str) -> None:
+        self._events.post(self._table.active[jobid], "dependency-remove", {"description": dependency})
+
+    def _compute_priority(self, job: Job) -> int:
+        charge = self._charges.get(job.id)
+        bank = self.accounts.banks[self.accounts.default] if charge is None else charge.usage.bank
+        self._events.post(job, "memo", {"fairshare": bank.fairshare})
+        queue = self.accounts.queues.get(job.queue or "")
+        priority = _FAIRSHARE_WEIGHT * bank.fairshare + _URGENCY_WEIGHT * (job.urgency - URGENCY_DEFAULT)
+        priority += 0 if queue is None else _QUEUE_WEIGHT * queue.priority
+        return min(max(int(priority + 0.5), 0), PRIORITY_MAX)
+
+
+def _demand(jobspec: dict[str, Any]) -> Demand:
+    counts = jobspec_counts(jobspec)
+    # A job that asks only for cores counts as one node.
+    nodes, cores = counts.nnodes or 1, counts.nslots * counts.cores_per_slot
+    return Demand(system_attributes(jobspec).get("queue", ""), nodes, cores)
+
+
+def _reject(text: str) -> FluxError:
+    return FluxError(errno.EINVAL, text)

@@ -1,0 +1,161 @@
+"""``flux_instance.other_users``: submit, list and cancel the jobs of simulated users."""
+
+from __future__ import annotations
+
+import errno
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
+from typing import TYPE_CHECKING
+
+from pytest_flux.client.control_connection import connect
+from pytest_flux.client.hints import nearest
+from pytest_flux.client.jobspec import MOCK_COMMAND, set_mock
+from pytest_flux.client.resources import Resources
+from pytest_flux.instance import job_sync
+from pytest_flux.instance.other_users.load import LoadPlanner, PlannedJob, read_policy
+from pytest_flux.instance.submission import Submission
+from pytest_flux.protocol.errors import FluxError
+from pytest_flux.protocol.json_value import compact
+from pytest_flux.protocol.signed_jobspec import sign_none
+from pytest_flux.protocol.simulated_users import MAX_USERS, SIMULATED_USERIDS
+from pytest_flux.simtime.clock import seconds_of
+from pytest_flux.system import waiting
+
+if TYPE_CHECKING:
+    from datetime import timedelta
+
+    from typing_extensions import Unpack
+
+    from pytest_flux.client import Flux
+    from pytest_flux.client.connection import Rpc
+    from pytest_flux.instance.job import Job
+    from pytest_flux.instance.submission import SubmitKeywords
+
+    Duration = float | str | timedelta
+
+MAX_WAITING = 100_000
+_WINDOW = 256
+"""Submissions that may be unanswered at a time."""
+
+
+class OtherUsers:
+    """The other users of the site. Get this object from :attr:`FluxInstance.other_users`.
+
+    Their jobs run no programs, and take their time on the instance's clock.
+    """
+
+    __module__ = "pytest_flux"
+
+    def __init__(self, owner: Callable[[], Flux], make_job: Callable[[int], Job]) -> None:
+        self._owner = owner
+        self._make_job = make_job
+
+    def submit(self, runtime: Duration, *, user: int = 1, **how: Unpack[SubmitKeywords]) -> Job:
+        """Submit a job of another user that runs for ``runtime`` (seconds, ``"8h"`` or a timedelta).
+
+        ``user`` is a number from 1 to 1000. Other keywords are as for :meth:`FluxInstance.submit`. The returned job
+        has the rights of the instance owner, so the test can wait for it and cancel it.
+        """
+        _check_count("submit", "user", user, 1, MAX_USERS)
+        (jobid,) = self._submit_all([PlannedJob(user, seconds_of(runtime), dict(how))])
+        return self._make_job(jobid)
+
+    def fill(
+        self,
+        *,
+        waiting: int = 0,
+        queue: str | None = None,
+        runtime: Duration | tuple[Duration, Duration] = ("10m", "4h"),
+        users: int = 10,
+        seed: int = 0,
+    ) -> list[Job]:
+        """Occupy every free core with jobs of ``users`` other users, queue ``waiting`` more, and return the jobs.
+
+        Only the nodes of ``queue`` are filled, if it is given. Sizes and run times are drawn from ``seed``, within
+        the limits of each queue. ``runtime`` is one duration, or the shortest and the longest.
+        """
+        _check_count("fill", "waiting", waiting, 0, MAX_WAITING)
+        _check_count("fill", "users", users, 1, MAX_USERS)
+        if type(seed) is not int:
+            raise TypeError(f"other_users.fill(seed={seed!r}): expected an integer")
+        planner, flux = LoadPlanner(seed, users, _runtime_range(runtime)), self._owner()
+        config, resources = flux.rpc("config.get", {}, nodeid=0).get(), Resources(flux).list()
+        policies = [read_policy(config, name, resources.up) for name in _choose_queues(flux, config, queue)]
+        queues = [policy for policy in policies if policy.smallest <= len(policy.nodes)]
+        if not queues:
+            raise ValueError("other_users.fill(): no queue that accepts jobs has nodes that are up")
+        jobids = list(self._submit_all(planner.occupy(queues, resources)))
+        if jobids:
+            _wait_for_start(flux, jobids[-1])
+        jobids += self._submit_all(planner.wait(queues, waiting))
+        return [self._make_job(jobid) for jobid in jobids]
+
+    def cancel_all(self) -> None:
+        """Cancel the unfinished jobs of all other users, and wait until they have released their nodes."""
+        flux = self._owner()
+        listed = flux.rpc("job-manager.list", {"max_entries": 0}, nodeid=0).get()["jobs"]
+        # Waiting jobs are listed first, so none of them starts on the nodes of a canceled one.
+        jobids = [job["id"] for job in listed if job["userid"] in SIMULATED_USERIDS]
+        for start in range(0, len(jobids), _WINDOW):
+            for request in [flux.jobs.begin_raise(jobid) for jobid in jobids[start : start + _WINDOW]]:
+                try:
+                    request.get()
+                except FluxError as error:
+                    # The job has finished in the meantime.
+                    if error.errnum not in (errno.EINVAL, errno.ENOENT):
+                        raise
+        # An epilog may keep the nodes for longer, or until a manual clock is moved.
+        with waiting.real_time, suppress(TimeoutError):
+            for jobid in jobids[-1:]:
+                flux.jobs.result(jobid, job_sync.GRACE)
+
+    def _submit_all(self, jobs: Iterable[PlannedJob]) -> Iterator[int]:
+        """Submit jobs on a separate connection, whose user changes, and yield their ids."""
+        owner, requests = self._owner(), deque["Rpc"]()
+        with connect(owner.uri, owner.timeout) as flux, waiting.real_time:
+            for job in jobs:
+                submission = Submission(MOCK_COMMAND, {"cwd": "/", **job.keywords}, {})
+                set_mock(submission.jobspec, job.runtime)
+                userid = SIMULATED_USERIDS[job.user - 1]
+                signed = sign_none(compact(submission.jobspec).encode(), userid)
+                flux.act_as(userid)
+                request = {"J": signed, "urgency": submission.urgency, "flags": submission.flags}
+                requests.append(flux.rpc("job-ingest.submit", request))
+                while len(requests) >= _WINDOW:
+                    yield requests.popleft().get()["id"]
+            while requests:
+                yield requests.popleft().get()["id"]
+
+
+def _check_count(method: str, name: str, value: object, lowest: int, highest: int) -> None:
+    if type(value) is not int or not lowest <= value <= highest:
+        error = ValueError if type(value) is int else TypeError
+        raise error(f"other_users.{method}({name}={value!r}): expected an integer from {lowest} to {highest}")
+
+
+def _runtime_range(runtime: Duration | tuple[Duration, Duration]) -> tuple[float, float]:
+    bounds = [seconds_of(each) for each in (runtime if isinstance(runtime, (tuple, list)) else (runtime, runtime))]
+    if len(bounds) != 2 or not 0 < bounds[0] <= bounds[1] < float("inf"):
+        expected = "a duration > 0, or the shortest and the longest, such as ('10m', '4h')"
+        raise ValueError(f"other_users.fill(runtime={runtime!r}): expected {expected}")
+    return bounds[0], bounds[1]
+
+
+def _choose_queues(flux: Flux, config: dict[str, dict[str, dict[str, object]]], queue: str | None) -> list[str | None]:
+    """The queue that was asked for, or else all real queues that accept jobs. None is the anonymous queue."""
+    tables = config.get("queues", {})
+    if queue is not None:
+        if queue not in tables:
+            hint = nearest(str(queue), tables) if tables else "the instance has no named queues"
+            raise ValueError(f"other_users.fill(queue={queue!r}): no such queue: {hint}")
+        return [queue]
+    names = [name for name in sorted(tables) if "parent" not in tables[name]]
+    enabled = [name for name in names if flux.rpc("job-manager.queue-status", {"name": name}).get()["enable"]]
+    return [*enabled] if tables else [None]
+
+
+def _wait_for_start(flux: Flux, jobid: int) -> None:
+    """Give a job a moment to start. It does not if its queue is stopped, or if earlier jobs are waiting."""
+    with waiting.real_time, suppress(TimeoutError):
+        flux.jobs.wait_state(jobid, "RUN", job_sync.GRACE)

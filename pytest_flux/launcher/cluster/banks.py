@@ -1,0 +1,41 @@
+"""Check the banks of a site, and report a mistake with its file, line and key."""
+
+from __future__ import annotations
+
+from pytest_flux.launcher.cluster.mistakes import error_at
+from pytest_flux.protocol.banks import BANKS, QUEUES, BankError, decode_accounts
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from typing import Any
+
+    from pytest_flux.launcher.cluster.files import Site
+
+_MISSPELLED = {"bank": BANKS, "Banks": BANKS, "bank_queues": QUEUES, "bank-queue": QUEUES, "banks-queues": QUEUES}
+
+
+def has_only_users(site: Site) -> bool:
+    """Whether the files describe banks but no cluster. The instance then keeps its own nodes."""
+    return BANKS in site.config and site.config.keys() <= {BANKS, QUEUES, "access"} and site.resource_set is None
+
+
+def with_banks(site: Site, config: dict[str, Any]) -> dict[str, Any]:
+    """Check and complete the banks in ``config``, which was derived from ``site``. Raises LaunchError."""
+    for wrong in _MISSPELLED.keys() & config.keys():
+        raise error_at(site, (wrong,), f"unknown table: did you mean {_MISSPELLED[wrong]!r}?")
+    try:
+        # An empty table is a mistake too, but ``config`` lacks those.
+        if decode_accounts(site.config) is None:
+            return config
+    except BankError as error:
+        raise error_at(site, error.key, error.problem) from None
+    queues = config["queues"] if isinstance(config.get("queues"), dict) else {}
+    limits = config.get(QUEUES, {})
+    # flux-accounting's own list may name queues of other clusters, and is complete.
+    listed = {name for document in site.documents if document.is_rows for name in document.value.get(QUEUES, ())}
+    for name in limits:
+        if queues and name not in queues and name not in listed:
+            raise error_at(site, (QUEUES, name), f"the site has no such queue; its queues: {', '.join(queues)}")
+    if not listed:
+        return config
+    return {**config, QUEUES: limits | {name: {"known": False} for name in queues if name not in limits}}
