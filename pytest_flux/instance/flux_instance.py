@@ -40,6 +40,7 @@ if TYPE_CHECKING:
     from pytest_flux.client.kvs import Kvs
     from pytest_flux.client.timeouts import Timeout
     from pytest_flux.fault_injection.injector import Faults
+    from pytest_flux.instance.other_users.users import OtherUsers
     from pytest_flux.instance.programs.outcome import ProgramKeywords
     from pytest_flux.instance.programs.program import Call, Program
     from pytest_flux.instance.settings import SettingsKeywords
@@ -482,6 +483,15 @@ class FluxInstance(Hinting):
         from pytest_flux.instance.all_jobs import cancel_all
 
         cancel_all(self.lifecycle.client, lambda: self.jobs, note)
+
+    @property
+    def other_users(self) -> OtherUsers:
+        """Simulated users, whose jobs compete with the test's: ``other_users.fill(waiting=100)``."""
+        from pytest_flux.instance.other_users.users import OtherUsers
+
+        if self.lifecycle.history.is_foreign:
+            raise RuntimeError("other_users needs an instance that was started for tests, not one from --flux-uri")
+        return OtherUsers(lambda: self.lifecycle.client, self.settings.timeout)
 
     def drain(self, nodes: admin.Nodes, reason: str | None = None) -> None:
         """Stop new jobs from starting on nodes: a rank, a host name, ``"0-3"``, ``"gpu[1-4]"`` or a list."""

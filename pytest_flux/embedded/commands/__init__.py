@@ -69,6 +69,7 @@ TABLE = (
     Entry("R", "resource.resource_sets", "create, combine and print resource sets", INSTANCE),
     Entry("hostlist", "resource.hostlist", "combine hostlists", INSTANCE),
     Entry("queue", "resource.queue", "show queues; stop, start, enable and disable them", INSTANCE),
+    Entry("account", "jobs.account", "show your banks and their limits", INSTANCE),
     Entry("watch", "submit.watch", "print the output of jobs, and wait for them", INSTANCE),
     Entry("uri", "programs.proxy", "print the URI of an instance", INSTANCE),
     Entry("pstree", "jobs.pstree", "show jobs as a tree", INSTANCE),

@@ -130,7 +130,9 @@ def _render(rows: list[Row], columns: Sequence[str], template: str | None, *, as
     shown = [{name: "unlimited" if row[name] == UNLIMITED else row[name] for name in columns} for row in rows]
     if not as_table:
         return json.dumps(shown, indent=2)
-    cells = [[str(bool(row[name])).lower() if name == "active" else str(row[name]) for name in columns] for row in shown]
+    cells = [
+        [str(bool(row[name])).lower() if name == "active" else str(row[name]) for name in columns] for row in shown
+    ]
     widths = [max(map(len, column)) for column in zip(columns, *cells, strict=True)]
     header, *lines = (" | ".join(map(str.ljust, line, widths)) for line in (columns, *cells))
     return "\n".join([header, "-+-".join("-" * width for width in widths), *lines])
@@ -140,7 +142,9 @@ def _fill_template(template: str, rows: list[Row], columns: Sequence[str]) -> st
     size = len(template)
     for _, field, spec, _ in Formatter().parse(template):
         if field is not None and (field not in columns or "{" in (spec or "")):
-            raise ValueError(f"Invalid column name in format string: {field}.\nAvailable columns: {','.join(columns)}")
+            raise ValueError(
+                f"Invalid column name in format string: {field}.\nAvailable columns: {','.join(columns)}"
+            )
         for digits in re.findall(r"[0-9]+", spec or ""):
             check_limit(f"width of field {field}", int(digits), MAX_FIELD_WIDTH)
             size += int(digits)

@@ -129,7 +129,9 @@ class Banks:
             raise _reject(f"job size ({nodes} node(s)) is greater than {limit}")
         if nodes > bank.max_nodes or cores > bank.max_cores:
             limits = f"configured for association ({bank.max_nodes} node(s), {bank.max_cores} core(s))"
-            raise _reject(f"job size ({nodes} node(s), {cores} core(s)) is greater than max resources limits {limits}")
+            raise _reject(
+                f"job size ({nodes} node(s), {cores} core(s)) is greater than max resources limits {limits}"
+            )
 
     # -- the life of a job
 
