@@ -491,7 +491,7 @@ class FluxInstance(Hinting):
 
         if self.lifecycle.history.is_foreign:
             raise RuntimeError("other_users needs an instance that was started for tests, not one from --flux-uri")
-        return OtherUsers(lambda: self.lifecycle.client, self.settings.timeout)
+        return OtherUsers(lambda: self.lifecycle.client, self.job)
 
     def drain(self, nodes: admin.Nodes, reason: str | None = None) -> None:
         """Stop new jobs from starting on nodes: a rank, a host name, ``"0-3"``, ``"gpu[1-4]"`` or a list."""

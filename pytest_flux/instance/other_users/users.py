@@ -13,7 +13,6 @@ from pytest_flux.client.hints import nearest
 from pytest_flux.client.jobspec import MOCK_COMMAND, set_mock
 from pytest_flux.client.resources import Resources
 from pytest_flux.instance import job_sync
-from pytest_flux.instance.job import Job
 from pytest_flux.instance.other_users.load import LoadPlanner, PlannedJob, read_policy
 from pytest_flux.instance.submission import Submission
 from pytest_flux.protocol.errors import FluxError
@@ -30,6 +29,7 @@ if TYPE_CHECKING:
 
     from pytest_flux.client import Flux
     from pytest_flux.client.connection import Rpc
+    from pytest_flux.instance.job import Job
     from pytest_flux.instance.submission import SubmitKeywords
 
     Duration = float | str | timedelta
@@ -47,12 +47,9 @@ class OtherUsers:
 
     __module__ = "pytest_flux"
 
-    def __init__(self, owner: Callable[[], Flux], timeout: float) -> None:
+    def __init__(self, owner: Callable[[], Flux], make_job: Callable[[int], Job]) -> None:
         self._owner = owner
-        self._timeout = timeout
-
-    def _make_job(self, jobid: int) -> Job:
-        return Job(jobid, self._owner, self._timeout)
+        self._make_job = make_job
 
     def submit(self, runtime: Duration, *, user: int = 1, **how: Unpack[SubmitKeywords]) -> Job:
         """Submit a job of another user that runs for ``runtime`` (seconds, ``"8h"`` or a timedelta).

@@ -78,9 +78,9 @@ class Banks:
         """Raise FluxError EINVAL if ``updates``, which result in ``jobspec``, are rejected."""
         if job.userid != self._userid:
             return
-        if _QUEUE in updates and job.id in self._charges:
-            if not self._may_use(self._charges[job.id].usage.bank, updates[_QUEUE]):
-                raise _reject(f"mf_priority: queue not valid for user: {updates[_QUEUE]}")
+        charge = self._charges.get(job.id)
+        if _QUEUE in updates and charge is not None and not self._may_use(charge.usage.bank, updates[_QUEUE]):
+            raise _reject(f"mf_priority: queue not valid for user: {updates[_QUEUE]}")
         if _BANK in updates:
             self._check_new_bank(updates[_BANK])
         self._check_size(self._check_access(jobspec), jobspec)

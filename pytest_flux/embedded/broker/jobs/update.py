@@ -36,6 +36,7 @@ if TYPE_CHECKING:
 
 _DURATION = "attributes.system.duration"
 _QUEUE = "attributes.system.queue"
+_BANK = "attributes.system.bank"
 _CONSTRAINTS = "attributes.system.constraints"
 
 
@@ -51,7 +52,7 @@ def _difference(before: float, now: float) -> float:
 
 
 class Update:
-    """Changes the duration and the queue of jobs. Other parts of a jobspec cannot be changed."""
+    """Changes the duration, the queue and the bank of jobs. Other parts of a jobspec cannot be changed."""
 
     def __init__(
         self,
@@ -73,6 +74,8 @@ class Update:
         self._queues = queues
         self._jobtap = jobtap
         self.instance_end = 0.0
+        # Set if the site has banks. Gets the job, the updates and the new jobspec, and raises FluxError to refuse.
+        self.check_banks: Callable[[Job, dict[str, Any], dict[str, Any]], None] | None = None
 
     def follow(self, inventory: Inventory) -> None:
         """Keep ``instance_end`` equal to the end time of the instance's resources from now on; 0 means no end."""
@@ -111,7 +114,7 @@ class Update:
             elif path == _QUEUE and ".update-queue" in self._jobtap:
                 additional[_CONSTRAINTS] = self._check_queue(job, value)
                 feasibility = True
-            else:
+            elif path != _BANK or self.check_banks is None:
                 raise _refuse(f"update of {path} not supported")
         updates = {**updates, **additional}
         from copy import deepcopy
@@ -119,6 +122,8 @@ class Update:
         jobspec = deepcopy(job.jobspec)
         for path, value in updates.items():
             set_path(jobspec, path, value)
+        if self.check_banks is not None and (not is_validated or len(updates) > 1):
+            self.check_banks(job, updates, jobspec)
         if not is_validated or additional:
             check_limits(self._config, self._jobtap, jobspec)
             check_lifetime(self._jobtap, self.instance_end, self._clock.time(), jobspec)
