@@ -17,6 +17,9 @@ CANNOT_RUN = 126
 LINK_SUFFIX = ".stand-in"
 """Beside each stand-in executable, a link with this suffix points to the test's socket."""
 
+RANKS_SUFFIX = ".ranks"
+"""Beside each stand-in executable, a file with this suffix lists the ranks that have a behavior of their own."""
+
 _LONGEST_REAL_SLEEP = 86400.0
 
 _Environ = dict[bytes, bytes] | dict[str, str]

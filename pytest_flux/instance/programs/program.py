@@ -128,6 +128,7 @@ class Program(Hinting):
         with open(self.path, "w", encoding="utf-8", errors="surrogateescape") as file:
             file.write(f'#!/bin/sh\nexec {command} "$@"\n')
         os.symlink(address, self.path + stand_in.LINK_SUFFIX)
+        open(self.path + stand_in.RANKS_SUFFIX, "w").close()
         os.chmod(self.path, 0o700)
         if not os.access(self.path, os.X_OK):
             raise PermissionError(f"program({self.name!r}): {self._bin} does not allow executables; change TMPDIR")

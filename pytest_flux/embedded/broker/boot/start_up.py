@@ -89,6 +89,13 @@ def describe(attributes: Attributes, boot: Boot) -> None:
     if (hint := interface_hint(boot)) is not None:
         attributes.setdefault("tbon.interface-hint", hint)
     attributes.set("broker.mapping", mapping(boot))
+    if fake_node.CONDENSED_HOSTS in os.environ:
+        from pytest_flux.embedded.broker.boot.condensed import describe_condensed
+
+        try:
+            describe_condensed(attributes)
+        except ValueError as error:
+            raise StartError(str(error)) from None
 
 
 def _jobid(name: str) -> str:

@@ -39,6 +39,7 @@ from pytest_flux.embedded.broker.exec.ending import (
     kill_config,
     wait_config,
 )
+from pytest_flux.embedded.broker.exec.fake_nodes import ProcessLimit
 from pytest_flux.embedded.broker.exec.guest import Guest, Streams
 from pytest_flux.embedded.broker.exec.messages import (
     Command,
@@ -67,7 +68,7 @@ from pytest_flux.embedded.broker.exec.messages import (
     Write,
 )
 from pytest_flux.embedded.broker.exec.options import WARNING, ShellFailure, failure_of, nested, shell_options
-from pytest_flux.embedded.broker.exec.placement import Placement, place
+from pytest_flux.embedded.broker.exec.placement import LimitExceeded, Placement, place
 from pytest_flux.embedded.broker.exec.shells import Link, Shells, service_name
 from pytest_flux.embedded.broker.exec.terminal import SESSION, terminal_options
 from pytest_flux.embedded.broker.jobs.start import Work
@@ -159,13 +160,15 @@ class Execution:
         self._state = State.NEW
         self._guest = Guest(kvs, reactor, work)
         self._streams = Streams(self._guest, self._log)
-        self._links = {
-            rank: Link(router, shells, rank, work.job_id, self._report, self.lose) for rank in self._resources
-        }
-        self._leader = next(iter(self._resources))
-        self._critical = set(self._links)
-        self._not_ready = set(self._links)
-        self._not_running = set(self._links)
+        self._shells = shells
+        self._ranks = list(self._resources)
+        self._leader = self._ranks[0]
+        self._critical = set(self._ranks)
+        self._links: dict[int, Link] = {}
+        # The nodes of a condensed job that have no shell, and have not been lost.
+        self._without_shell: set[int] = set()
+        self._not_ready: set[int] = set()
+        self._not_running: set[int] = set()
         self._in_barrier: dict[int, dict[str, str]] = {}
         self._statuses: dict[int, int] = {}
         self._tasks_done: set[int] = set()
@@ -208,8 +211,34 @@ class Execution:
 
     # -- start
 
+    def admit(self, limit: ProcessLimit) -> bool:
+        """Count the job's processes on fake nodes. If they are too many, fail the job and return False."""
+        try:
+            self._placement = limit.admit(self._work, self._resources)
+        except LimitExceeded as excess:
+            self._report_limit(excess)
+            self._guest.log("init")
+            self._fail_to_start(excess.text)
+            return False
+        return True
+
+    def _report_limit(self, excess: LimitExceeded) -> None:
+        from pytest_flux.embedded.broker.exec.limit_report import report_limit
+
+        report_limit(self._attributes, f58_for(self._work.job_id, os.environ), excess.text)
+
+    def _link_shells(self) -> None:
+        ranks, placement = self._ranks, self._placement
+        if placement is not None and placement.condensed:
+            ranks = sorted({ranks[placement.taskmap.node_of(task)] for task in placement.condensed})
+            self._without_shell = set(self._ranks).difference(ranks)
+        for rank in ranks:
+            self._links[rank] = Link(self._router, self._shells, rank, self._work.job_id, self._report, self.lose)
+        self._not_ready, self._not_running = set(ranks), set(ranks)
+
     def begin(self) -> None:
         """Start the shells."""
+        self._link_shells()
         self._guest.log("init")
         if self._mock_exception == "init":
             self._fail_to_start("mock init exception generated")
@@ -220,11 +249,6 @@ class Execution:
         self._work.callbacks.started(
             lambda: races.delay(races.START, self._work.job_id, self._start_shells, time_limit)
         )
-
-    def reject(self, note: str) -> None:
-        """Fail the job instead of starting it."""
-        self._guest.log("init")
-        self._fail_to_start(note)
 
     def _test_option(self, name: str) -> object:
         """The value of an option for flux-core's tests: ``attributes.system.exec.METHOD.NAME`` in the jobspec."""
@@ -251,13 +275,15 @@ class Execution:
             return
         self._enter(State.PREPARING)
         try:
-            self._placement = place(self._work.jobspec, self._resources, self._options)
+            self._placement = self._placement or place(self._work.jobspec, self._resources, self._options)
             self._streams.configure(self._options)
             self._exit_policy = ExitPolicy(self._reactor, self._options, self._doomed)
         except Exception as error:  # noqa: BLE001 - see failure_of
             # Keep this failure until all shells are ready. If a shell reports a failure before that, only the shell's
             # report counts.
             self._failure = failure_of(error)
+            if isinstance(error, LimitExceeded):
+                self._report_limit(error)
         ntasks = self._placement.ntasks if self._placement is not None else 0
         self._streams.begin(self._options, ntasks)
         for rank, link in list(self._links.items()):
@@ -269,7 +295,7 @@ class Execution:
     def _initialized(self) -> None:
         """Called when all shells are ready."""
         service = service_name(self._work.userid, self._work.job_id)
-        context: dict[str, object] = {"service": service, "leader-rank": self._leader, "size": len(self._links)}
+        context: dict[str, object] = {"service": service, "leader-rank": self._leader, "size": len(self._ranks)}
         terminal = terminal_options(self._options)
         if terminal is not None and terminal.interactive:
             context["pty"] = SESSION
@@ -376,7 +402,7 @@ class Execution:
         reason = f"job {f58_for(self._work.job_id, os.environ)} start timeout: possible node hang"
         self._router.rpc("resource.drain", {"targets": ranks, "reason": reason, "mode": "update"}, lambda _: None)
         where = f"(rank{'s' if count > 1 else ''} {ranks})"
-        self._fail(f"start barrier timeout waiting for {count}/{len(self._links)} nodes {where}")
+        self._fail(f"start barrier timeout waiting for {count}/{len(self._ranks)} nodes {where}")
 
     def _hangs_at_end(self) -> None:
         """Called when shells have not exited in time after the end of all tasks."""
@@ -436,7 +462,8 @@ class Execution:
         processes = [
             Process(task, rank, pid)
             for shell, rank in enumerate(self._placement.ranks)
-            for task, pid in zip(self._placement.tasks(shell), self._pids.get(rank, ()), strict=False)
+            if rank in self._pids
+            for (task, _), pid in zip(self._placement.started_tasks(shell), self._pids[rank], strict=False)
         ]
         self._links[self._leader].command(Proctable(encode_proctable(processes, self._program)))
 
@@ -478,7 +505,7 @@ class Execution:
 
     def stats(self) -> dict[str, object]:
         """The information about a job that ``flux module stats job-exec`` shows."""
-        critical = [shell for shell, rank in enumerate(self._links) if rank in self._critical]
+        critical = [shell for shell, rank in enumerate(self._ranks) if rank in self._critical]
         return {
             "implementation": self._method,
             "ns": f"job-{self._work.job_id}",
@@ -493,7 +520,7 @@ class Execution:
             "kill_timeout": self._ladder.timeout,
             "kill_count": self._ladder.count,
             "kill_shell_count": self._ladder.shell_count,
-            "total_shells": len(self._links),
+            "total_shells": len(self._ranks),
             "active_shells": len(self._active),
             "active_ranks": encode_idset(self._active),
         }
@@ -532,15 +559,17 @@ class Execution:
 
     def set_critical(self, shells: set[int]) -> None:
         """From now on, the job ends if a shell in ``shells`` is lost, and continues if any other shell is lost."""
-        self._critical = {rank for shell, rank in enumerate(self._links) if shell in shells}
+        self._critical = {rank for shell, rank in enumerate(self._ranks) if shell in shells}
 
     def lose(self, rank: int) -> None:
         """Called when a node with a shell of this job was lost."""
         link = self._links.get(rank)
-        if link is None or rank in self._statuses or self._state is State.OVER:
+        if (link is None and rank not in self._without_shell) or rank in self._statuses or self._state is State.OVER:
             return
-        link.cut()
-        shell, host = list(self._links).index(rank), self._host_of(rank)
+        self._without_shell.discard(rank)
+        if link is not None:
+            link.cut()
+        shell, host = self._ranks.index(rank), self._host_of(rank)
         text = f"node failure on {host} (shell rank {shell})"
         if rank in self._critical:
             if rank != self._leader:
@@ -552,9 +581,10 @@ class Execution:
             self._work.callbacks.exception("node-failure", 2, text)
             if self._exit_policy is not None:
                 self._exit_policy.check(self._program, "shell", shell, host, None)
-        self._not_ready.discard(rank)
-        self._not_running.discard(rank)
-        self._shell_ended(rank, 0)
+        if link is not None:
+            self._not_ready.discard(rank)
+            self._not_running.discard(rank)
+            self._shell_ended(rank, 0)
 
     def _shell_killed(self, rank: int, status: int) -> None:
         """Called when the process of a shell was killed.
@@ -562,7 +592,7 @@ class Execution:
         Before the first barrier, this ends the job, because the other shells are waiting for this one (flux-core's
         job-exec/bulkexec.c). After the barrier, the other shells continue without it (shell/exception.c).
         """
-        shell, host = list(self._links).index(rank), self._host_of(rank)
+        shell, host = self._ranks.index(rank), self._host_of(rank)
         if rank in self._not_ready:
             text = f"{host} (ranks {rank}) terminated before first barrier"
             self._work.callbacks.exception("exec", 0, text)

@@ -2,22 +2,28 @@
 
 A fake node has no broker, so rank 0 runs its job shells: one for each job and node, as on a cluster. Placement, PMI,
 output and signals therefore work as on any other node. Two things differ: a task must be told its host
-(system/fake_node.py), and all tasks share one machine, so this module limits their number.
+(system/fake_node.py), and all tasks share one machine, so this module limits their number and condenses large jobs.
 """
 
 from __future__ import annotations
 
-import contextlib
-import os
-
+from pytest_flux.embedded.broker.exec.condensing import representatives, starts_instance
 from pytest_flux.embedded.broker.exec.options import ShellFailure, shell_options
-from pytest_flux.embedded.broker.exec.placement import place
-from pytest_flux.protocol.limits import MAX_FAKE_BROKERS, MAX_FAKE_TASKS
+from pytest_flux.embedded.broker.exec.placement import LimitExceeded, Placement, place
+from pytest_flux.protocol.limits import MAX_CONDENSED_TASKS, MAX_FAKE_BROKERS, MAX_FAKE_TASKS
 from pytest_flux.protocol.resource_set import ResourceSet
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from pytest_flux.embedded.broker.jobs.start import Work
+
+_SMALL_JOB = 16
+"""Jobs with at most this many tasks are condensed only if they would not fit otherwise."""
+
+_ADVICE = (
+    "use smaller or fewer jobs, make a stand-in (flux_instance.program) the job's command, with the same arguments "
+    "and output file for all tasks, or submit mock jobs (flux submit --mock=DURATION)"
+)
 
 
 class ProcessLimit:
@@ -27,26 +33,33 @@ class ProcessLimit:
         self._tasks: dict[int, int] = {}
         self._brokers: dict[int, int] = {}
 
-    def admit(self, work: Work) -> str | None:
-        """Count the tasks of a job that is about to start. If they would exceed a limit, return the reason."""
-        resources = ResourceSet.decode(work.resources)
-        needed = len(resources)
-        # A job whose tasks cannot be placed fails later, with the message of its shell.
-        with contextlib.suppress(ShellFailure):
-            needed = place(work.jobspec, resources, shell_options(work.jobspec)).ntasks
-        program, *arguments = work.jobspec["tasks"][0]["command"]
-        if os.path.basename(program) == "flux" and arguments[:1] in (["broker"], ["start"]):
+    def admit(self, work: Work, resources: ResourceSet) -> Placement | None:
+        """Place the tasks of a job that is about to start, and count its processes. Raises LimitExceeded.
+
+        None if the tasks cannot be placed: such a job fails later, with the message of its shell.
+        """
+        if starts_instance(work.jobspec):
             counts, limit, what = self._brokers, MAX_FAKE_BROKERS, "brokers of nested instances"
         else:
             counts, limit, what = self._tasks, MAX_FAKE_TASKS, "real tasks"
         running = sum(counts.values())
+        try:
+            placement = place(work.jobspec, resources, shell_options(work.jobspec), limit=MAX_CONDENSED_TASKS)
+        except LimitExceeded:
+            raise
+        except ShellFailure:
+            placement, needed = None, len(resources)
+        else:
+            if placement.ntasks > min(_SMALL_JOB, limit - running):
+                placement = placement._replace(condensed=representatives(work.jobspec, placement))
+            needed = len(placement.condensed) or placement.ntasks
         if running + needed > limit:
-            return (
+            raise LimitExceeded(
                 f"fake nodes share one machine and run at most {limit} {what} at a time, but this job needs {needed} "
-                f"and {running} are running: use smaller or fewer jobs, or mock jobs (flux submit --mock=DURATION)"
+                f"and {running} are running: {_ADVICE}"
             )
         counts[work.job_id] = needed
-        return None
+        return placement
 
     def release(self, job_id: int) -> None:
         """Stop counting a job that has finished."""

@@ -26,13 +26,15 @@ if TYPE_CHECKING:
 class Placement(NamedTuple):
     """The distribution of tasks: the broker ranks in the order of shells, and the tasks of each shell.
 
-    ``resources`` are those to which tasks are bound; ``allocated`` are all resources in R.
+    ``resources`` are those to which tasks are bound; ``allocated`` are all resources in R. If
+    ``condensed`` is not empty, only the tasks with these ranks get a process (see condensing.py).
     """
 
     resources: ResourceSet
     ranks: list[int]
     taskmap: Taskmap
     allocated: ResourceSet
+    condensed: tuple[int, ...] = ()
 
     @property
     def ntasks(self) -> int:
@@ -45,6 +47,11 @@ class Placement(NamedTuple):
             return self.taskmap.tasks_of(shell)
         except ProtocolError:
             return []
+
+    def started_tasks(self, shell: int) -> list[tuple[int, int]]:
+        """The rank and the local id of each task of a shell that gets a process."""
+        tasks = enumerate(self.tasks(shell))
+        return [(rank, index) for index, rank in tasks if not self.condensed or rank in self.condensed]
 
     def describe(self, shell: int, hostname: str) -> dict[str, Any]:
         """Describe a shell's node, as flux-core's flux_shell_get_rank_info(3) does."""
@@ -67,19 +74,28 @@ class Placement(NamedTuple):
         }
 
 
+class LimitExceeded(ShellFailure):
+    """The job could run on a cluster, but is too large for one machine."""
+
+
 _MAX_HOSTFILE = 1 << 20
 
 
-def place(jobspec: dict[str, Any], resources: ResourceSet, options: dict[str, Any]) -> Placement:
-    """Distribute a job's tasks. ShellFailure if that is impossible."""
+def place(
+    jobspec: dict[str, Any], resources: ResourceSet, options: dict[str, Any], *, limit: int = MAX_TASKS
+) -> Placement:
+    """Distribute a job's tasks. ShellFailure if that is impossible, LimitExceeded if there are more than ``limit``."""
     ranks = list(resources)
     if not ranks:
         raise ShellFailure("R has no ranks")
-    counts = _per_resource(options, resources) or _spread(jobspec, resources)
+    counts = _per_resource(options, resources) or _spread(jobspec, resources, limit)
     if not any(counts):
         raise ShellFailure(f"error distributing {sum(counts)} tasks over R")
-    _check_tasks(sum(counts))
-    taskmap = Taskmap.compact(Block(shell, 1, count) for shell, count in enumerate(counts) if count)
+    _check_tasks(sum(counts), limit)
+    if len(set(counts)) == 1:
+        taskmap = Taskmap([Block(0, len(counts), counts[0])])
+    else:
+        taskmap = Taskmap.compact(Block(shell, 1, count) for shell, count in enumerate(counts) if count)
     kept = _adjusted(jobspec, resources, options, counts)
     return Placement(kept, ranks, _remapped(taskmap, jobspec, options, resources.hosts), resources)
 
@@ -128,7 +144,7 @@ def slot_count(jobspec: dict[str, Any], resources: ResourceSet) -> int:
     return found
 
 
-def _spread(jobspec: dict[str, Any], resources: ResourceSet) -> list[int]:
+def _spread(jobspec: dict[str, Any], resources: ResourceSet, limit: int) -> list[int]:
     slots = slot_count(jobspec, resources)
     count = jobspec["tasks"][0]["count"]
     if "total" in count:
@@ -139,17 +155,17 @@ def _spread(jobspec: dict[str, Any], resources: ResourceSet) -> list[int]:
         raise ShellFailure(f"error parsing jobspec: per_slot count: expected 1 got {count.get('per_slot')}")
     cores = [node.cores.bit_count() for node in resources.nodes.values()]
     size = sum(cores) // slots or sum(cores) // tasks
-    _check_tasks(tasks)
+    _check_tasks(tasks, limit)
     if not size:
         raise ShellFailure(f"error distributing {tasks} tasks over R")
     return _deal(cores, min(size, *cores) if len(cores) > 1 else min(size, cores[0]), tasks)
 
 
-def _check_tasks(count: int) -> None:
+def _check_tasks(count: int, limit: int) -> None:
     try:
-        check_limit("tasks of a job", count, MAX_TASKS)
+        check_limit("tasks of a job", count, limit)
     except ProtocolError as error:
-        raise ShellFailure(str(error)) from None
+        raise LimitExceeded(str(error)) from None
 
 
 def _deal(cores: list[int], size: int, tasks: int) -> list[int]:
@@ -157,6 +173,9 @@ def _deal(cores: list[int], size: int, tasks: int) -> list[int]:
     counts = [0] * len(cores)
     if size <= 0 or tasks <= 0:
         raise ShellFailure(f"error distributing {tasks} tasks over R")
+    if len(set(cores)) == 1:
+        each, extra = divmod(tasks, len(cores))
+        return [each + 1] * extra + [each] * (len(cores) - extra)
     rounds = max(0, tasks // sum(free // size for free in cores) - 1)
     if rounds:
         # Compute all complete rounds in one step, because each complete round fills all nodes.
@@ -226,6 +245,9 @@ def _cyclic(taskmap: Taskmap, value: str) -> Taskmap:
     for block in taskmap.blocks:
         for node in range(block.nodeid, block.nodeid + block.nnodes):
             left[node] += block.ppn * block.repeat
+
+    if len(set(left)) == 1 and len(left) > 1 and left[0] % stride == 0:
+        return Taskmap([Block(0, len(left), stride, left[0] // stride)])
 
     def deal() -> Iterator[Block]:
         while any(left):

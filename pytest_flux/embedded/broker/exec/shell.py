@@ -9,7 +9,7 @@ from __future__ import annotations
 import errno
 import os
 import signal
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 
 from pytest_flux.embedded.broker.exec import options
 from pytest_flux.embedded.broker.exec.messages import (
@@ -44,6 +44,7 @@ from pytest_flux.embedded.broker.exec.task import Task
 from pytest_flux.embedded.broker.exec.task_setup import TaskSetup, find_tmpdir, job_text
 from pytest_flux.embedded.broker.exec.terminal import Terminal, TerminalOptions, adds_first_task, terminal_options
 from pytest_flux.embedded.broker.lifecycle.runat import program_environ
+from pytest_flux.protocol.limits import MAX_CONDENSED_TASKS
 from pytest_flux.protocol.resource_set import ResourceSet
 from pytest_flux.protocol.wait_status import exit_code
 
@@ -86,6 +87,7 @@ class Shell:
         resources: ResourceSet,
         report: Callable[[Report], None],
         placement: Placement | None = None,
+        condensed: Sequence[int] = (),
     ) -> None:
         self.reactor = reactor
         self.attributes = attributes
@@ -103,6 +105,7 @@ class Shell:
         self.credit: Credit | None = None
         self._resources = resources
         self._placed = placement
+        self._condensed = tuple(condensed)
         self._directories = directories
         self._processes = processes
         self._process: ShellProcess | None = None
@@ -128,7 +131,7 @@ class Shell:
         try:
             tmpdir = find_tmpdir(self.jobspec)
             self._tmpdir = self._directories.make(self._job, shell, tmpdir)
-            self.placement = self._placed or place(self.jobspec, self._resources, self.options)
+            self.placement = self._placed or self._place_tasks()
             self._setup = TaskSetup(
                 self.reactor.clock,
                 self.attributes,
@@ -162,6 +165,12 @@ class Shell:
             self._stage_in(shell)
         except Exception as error:  # noqa: BLE001 - see failure_of
             self.die(failure_of(error))
+
+    def _place_tasks(self) -> Placement:
+        if not self._condensed:
+            return place(self.jobspec, self._resources, self.options)
+        placement = place(self.jobspec, self._resources, self.options, limit=MAX_CONDENSED_TASKS)
+        return placement._replace(condensed=self._condensed)
 
     def _stage_in(self, shell: int) -> None:
         """Open the output files. If the option ``stage-in`` is set, copy archives first."""
@@ -229,11 +238,11 @@ class Shell:
         wanted = str(self.options.get("pmi", "simple")).split(",")
         if not {"simple", "pmi1", "pmi2"} & set(wanted) or not ntasks:
             return
-        alone = len(self.placement.ranks) == 1
+        alone = len(self.placement.ranks) == 1 or self._setup.pmi_size == 1
         self._debug("simple wire protocol is enabled", "pmi-simple")
         self._pmi = ShellPmi(
             self.reactor,
-            size=self.placement.ntasks,
+            size=self._setup.pmi_size,
             local_size=ntasks,
             name=pmi_name(
                 self._job,

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import errno
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 
 from pytest_flux.embedded.broker.core.service import Request
 from pytest_flux.embedded.broker.exec.job_tmpdir import Directories
@@ -110,8 +110,12 @@ class Shells:
         resources: ResourceSet,
         report: Callable[[Report], None],
         placement: Placement | None = None,
+        condensed: Sequence[int] = (),
     ) -> None:
-        """Start a shell, which calls ``report`` with its reports. Without ``placement``, the shell computes it."""
+        """Start a shell, which calls ``report`` with its reports.
+
+        Without ``placement``, the shell computes it, and ``condensed`` is its field of that name.
+        """
         is_leader = next(iter(resources), None) == rank
 
         def reported(told: Report) -> None:
@@ -130,6 +134,7 @@ class Shells:
             resources,
             reported,
             placement,
+            condensed,
         )
         shell.pause(self._is_paused)
         if is_leader:
@@ -228,6 +233,7 @@ class StdinService:
         self._userid = userid
         self._shell = shell
         self._closed: set[int] = set()
+        self._is_closed_for_all = False
         self._debuggers: list[Message] = []
         router.services[self._name] = self._receive
 
@@ -305,12 +311,12 @@ class StdinService:
         request = message.json()
         piece = decode_io(request)
         size = self._shell.placement.ntasks
-        everybody = piece.rank == "all"
-        ranks = set(range(size)) if everybody else set(decode_idset(piece.rank, limit=MAX_TASKS))
-        if not ranks - self._closed if everybody else ranks & self._closed or not ranks <= set(range(size)):
+        ranks = set() if piece.rank == "all" else set(decode_idset(piece.rank, limit=MAX_TASKS))
+        if self._is_closed_for_all or ranks & self._closed or max(ranks, default=0) >= size:
             raise FluxError(errno.EPIPE)
         if piece.eof:
             self._closed |= ranks
+            self._is_closed_for_all = piece.rank == "all" or len(self._closed) == size
         self._shell.report(StdinData(request, len(piece.data)))
 
 
@@ -348,6 +354,8 @@ class Link:
             self._shells.start(self._job_id, self.rank, userid, jobspec, resources, self._reported, placement)
             return
         request = {"id": self._job_id, "userid": userid, "jobspec": jobspec, "R": work.resources}
+        if placement is not None and placement.condensed:
+            request["condensed"] = list(placement.condensed)
         self._router.rpc("job-shell.start", request, self._answered, nodeid=self.rank, streaming=True)
 
     def command(self, command: Command) -> None:

@@ -8,9 +8,9 @@ import json
 import os
 import resource
 from collections.abc import Callable
-from functools import cached_property, lru_cache
+from functools import cached_property
 
-from pytest_flux.embedded.broker.core import defaults
+from pytest_flux import pedantic
 from pytest_flux.embedded.broker.exec import libpmi, options
 from pytest_flux.embedded.broker.exec.affinity import (
     Cpus,
@@ -21,6 +21,8 @@ from pytest_flux.embedded.broker.exec.affinity import (
     gpu_environ,
     processors,
 )
+from pytest_flux.embedded.broker.exec.condensing import starts_instance
+from pytest_flux.embedded.broker.exec.job_path import keep_in_login_shells, with_our_flux
 from pytest_flux.embedded.broker.exec.mustache import Tags, TagsOfTask, job_name
 from pytest_flux.embedded.broker.exec.options import (
     DEBUG,
@@ -36,11 +38,12 @@ from pytest_flux.embedded.broker.exec.placement import Placement
 from pytest_flux.embedded.broker.exec.shell_process import ShellProcess
 from pytest_flux.embedded.broker.resource import discovery
 from pytest_flux.protocol.fluid import f58_for, f58plain
+from pytest_flux.protocol.hostlist import encode_hostlist
 from pytest_flux.protocol.resource_set import ids_of, text_of
 from pytest_flux.reactor.clock import Clock
 from pytest_flux.reactor.program import Program
 from pytest_flux.system.clock_socket import with_clock
-from pytest_flux.system.fake_node import node_environ
+from pytest_flux.system.fake_node import CONDENSED_HOSTS, node_environ
 from pytest_flux.system.limits import KINDS
 
 TYPE_CHECKING = False
@@ -79,7 +82,10 @@ class TaskSetup:
         self._tmpdir = tmpdir
         self._shell = placement.ranks.index(rank)
         self._node = placement.resources.nodes[rank]
-        self.tasks = [TagsOfTask(task, index) for index, task in enumerate(placement.tasks(self._shell))]
+        self.tasks = [TagsOfTask(*task) for task in placement.started_tasks(self._shell)]
+        self._local_size = len(placement.tasks(self._shell))
+        self._is_condensed_instance = bool(placement.condensed) and starts_instance(jobspec)
+        self.pmi_size = 1 if self._is_condensed_instance else placement.ntasks
         self._tags = Tags(
             job_id,
             text,
@@ -114,7 +120,10 @@ class TaskSetup:
             self.output.log(WARNING, text, "tmpdir")
             self._environ["TMPDIR"] = "/tmp"
         if self._attributes.has_fake_nodes:
-            self._environ |= node_environ(self._host, self._rank, self._environ.get("PATH"))
+            self._environ |= node_environ(self._host, self._rank, self._environ, adds_hostname=not pedantic.is_enabled())
+        if self._is_condensed_instance:
+            self._environ[CONDENSED_HOSTS] = encode_hostlist(self._placement.allocated.hosts)
+        keep_in_login_shells(self._environ, self._attributes.get("rundir") or "")
         write_files(self._jobspec, self._tmpdir)
         self._bind()
         self._limits, complaints = limits(self._options)
@@ -149,7 +158,7 @@ class TaskSetup:
         self._cwd = self.output.directory = "/tmp"
 
     def _bind(self) -> None:
-        ntasks = len(self.tasks)
+        ntasks = self._local_size
         chosen = affinity_choice(self._options)
         for name, complaint in affinity_complaints(self._options):
             self._messages.append((WARNING, complaint, name))
@@ -208,7 +217,7 @@ class TaskSetup:
             **self._environ,
             "FLUX_TASK_LOCAL_ID": str(index),
             "FLUX_TASK_RANK": str(rank),
-            **gpu_environ(self._options, self._node, index, len(self.tasks)),
+            **gpu_environ(self._options, self._node, index, self._local_size),
         }
         if "CUDA_VISIBLE_DEVICES" in environ:
             environ.setdefault("CUDA_DEVICE_ORDER", "PCI_BUS_ID")
@@ -216,7 +225,7 @@ class TaskSetup:
         for name, value in expanded.items() if isinstance(expanded, dict) else ():
             environ[name] = self._tags.render(str(value), node=self._shell, task=task)
         if pmi >= 0:
-            environ |= {"PMI_FD": str(pmi), "PMI_RANK": str(rank), "PMI_SIZE": str(self._placement.ntasks)}
+            environ |= {"PMI_FD": str(pmi), "PMI_RANK": str(rank), "PMI_SIZE": str(self.pmi_size)}
             environ |= self._open_mpi_variables
         command = self._jobspec["tasks"][0]["command"]
         return Program(
@@ -250,32 +259,13 @@ def find_tmpdir(jobspec: dict[str, Any]) -> str:
     return "/tmp"
 
 
-@lru_cache(maxsize=16)
-def _first_flux(path: str) -> str | None:
-    commands = (os.path.join(place, "flux") for place in path.split(os.pathsep))
-    return next((command for command in commands if os.access(command, os.X_OK)), None)
-
-
-def _needs_our_flux(environ: dict[str, str], rundir: str) -> bool:
-    """Whether a job's PATH has no `flux`, or only the one that was installed before the instance started.
-
-    That is the case for jobs that pytest submits. A `flux` that the submitter has put first on purpose stays first.
-    """
-    found = _first_flux(environ["PATH"])
-    is_from_inside = environ.get("FLUX_URI", "").startswith(f"local://{rundir}/")
-    return found is None or (not is_from_inside and found == _first_flux(os.environ.get("PATH", os.defpath)))
-
-
 def job_environ(
     attributes: Attributes, job_id: int, text: str, jobspec: dict[str, Any], placement: Placement, tmpdir: str
 ) -> dict[str, str]:
     """The environment for all tasks of a shell: that of the jobspec, and the variables of flux-environment(7)."""
     given = jobspec["attributes"].get("system", {}).get("environment")
     environ = {str(name): str(value) for name, value in given.items()} if isinstance(given, dict) else {}
-    rundir = attributes.get("rundir") or ""
-    if "PATH" in environ and _needs_our_flux(environ, rundir):
-        environ |= defaults.environ(rundir, environ)
-    environ = with_clock(environ, os.environ)
+    environ = with_clock(with_our_flux(environ, attributes.get("rundir") or ""), os.environ)
     environ.pop("FLUX_PROXY_REMOTE", None)
     path = attributes.get("jobid-path") or "/"
     environ |= {

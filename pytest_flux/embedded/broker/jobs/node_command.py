@@ -67,7 +67,7 @@ class NodeCommand:
         rank = self._waiting.popleft()
         environ = dict(self._environ)
         if self._router.has_fake_nodes:
-            environ |= node_environ(self.hosts[rank], rank, environ.get("PATH"))
+            environ |= node_environ(self.hosts[rank], rank, environ)
         command = {"cmdline": self._command, "env": environ, "opts": {}, "channels": []}
         request = {"cmd": command, "flags": FLAGS_OUTPUT, "local_flags": 0}
         nodeid = self._router.broker_of(rank)

@@ -5,6 +5,8 @@ Through it, we publish our URI and get our resources. Only rank 0 connects, as a
 
 from __future__ import annotations
 
+import json
+import re
 from collections.abc import Callable
 from itertools import count
 
@@ -82,6 +84,18 @@ class Enclosing:
         self._rpc("job-manager.memo", {"id": self._jobid, "memo": memo}, _ignore)
         ranks = attributes.get("broker.critical-ranks") or ""
         self._rpc("job-exec.critical-ranks", {"id": self._jobid, "ranks": ranks}, _ignore)
+
+    def watch_failures(self, failed: Callable[[int], object]) -> None:
+        """Call ``failed`` with our rank of each node that the job loses. Only an instance without brokers needs that."""
+
+        def told_event(message: Message) -> None:
+            context = {} if message.errnum else json.loads(message.json()["event"]).get("context", {})
+            found = re.search(r"\(shell rank (\d+)\)", context.get("note", ""))
+            if found and context.get("type") == "node-failure":
+                failed(int(found[1]))
+
+        request = {"id": self._jobid, "path": "eventlog", "flags": 0}
+        self._rpc("job-info.eventlog-watch", request, told_event, streaming=True)
 
     def resources(self) -> ResourceSet | None:
         """The resources of the job in which this instance runs; None if unknown. Waits for a limited time."""

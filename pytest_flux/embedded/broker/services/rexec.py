@@ -80,13 +80,15 @@ class RexecService(Service):
         """The ids of the running processes."""
         return [process.pid for process in self._processes if not process.is_complete]
 
-    def environ(self, command: Command) -> dict[str, str]:
+    def environ(self, command: Command, rank: int) -> dict[str, str]:
         """The environment for a command: its own, or else the broker's. FLUX_URI always names this broker."""
         environ = with_clock(command.env, os.environ) if command.env else self._program_environ()
         environ["FLUX_URI"] = self._attributes.get("local-uri") or ""
         for name in _NEVER_PASSED_ON:
             environ.pop(name, None)
-        if fake_node.HOST in os.environ:
+        if rank < self._attributes.condensed_size:
+            environ |= fake_node.node_environ(self._attributes.host_of(rank), rank, environ)
+        elif fake_node.HOST in os.environ:
             # The command may come from another fake node, whose name and rank are in its environment.
             environ[fake_node.HOST] = environ["HOSTNAME"] = os.environ[fake_node.HOST]
             environ.pop(fake_node.RANK, None)
@@ -130,7 +132,7 @@ class RexecService(Service):
         if not background and flags & FLAG_WAITABLE:
             raise FluxError(errno.EINVAL, "waitable flag only supported in background mode")
         try:
-            environ = self.environ(command)
+            environ = self.environ(command, request.message.nodeid)
             self._processes.append(RemoteProcess(self, self._reactor, request, command, environ, flags, local_flags))
         except (OSError, ValueError) as error:
             errnum = getattr(error, "errno", None) or errno.EINVAL

@@ -1,0 +1,30 @@
+"""A nested instance of many fake nodes that has only one broker (``exec/condensing.py``).
+
+To its programs, the instance looks as if each node had a broker: it has their number as its size, and rank 0 answers
+the requests for all ranks.
+"""
+
+from __future__ import annotations
+
+import os
+
+from pytest_flux.embedded.broker.core.attributes import Attributes
+from pytest_flux.embedded.broker.overlay.topology import Topology
+from pytest_flux.protocol.hostlist import decode_hostlist
+from pytest_flux.protocol.idset import encode_idset
+from pytest_flux.system import fake_node
+
+_DEFAULT_TOPOLOGY = "kary:32"
+
+
+def describe_condensed(attributes: Attributes) -> None:
+    """Set the attributes that the instance would have with a broker on each node. Raises ValueError."""
+    hostlist = os.environ.pop(fake_node.CONDENSED_HOSTS)
+    size = attributes.condensed_size = len(decode_hostlist(hostlist))
+    attributes.set("size", str(size))
+    attributes.set("hostlist", hostlist)
+    attributes.set("broker.mapping", f"[[0,{size},1,1]]")
+    attributes.set("broker.quorum", "1")
+    # The enclosing instance ends this one if a critical node fails, and otherwise lets it continue.
+    topology = Topology(attributes.get("tbon.topo") or _DEFAULT_TOPOLOGY, size, None)
+    attributes.setdefault("broker.critical-ranks", encode_idset(topology.internal_ranks()))

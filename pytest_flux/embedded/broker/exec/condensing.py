@@ -1,0 +1,85 @@
+"""Run large jobs on fake nodes with few processes.
+
+A job of 1,000 nodes and 96,000 tasks cannot have a process for each task. For two kinds of commands it need not:
+
+* The tasks of a stand-in all do the same, except those whose ranks the test has singled out. So only these ranks get
+  a process, and one more that represents all others.
+* A nested instance needs only its rank 0, which treats the other nodes as fake nodes (``boot/condensed.py``).
+
+Such a job is *condensed*. Its R, task map, environment and exit status are those of the whole job, and losing any of
+its nodes has the usual effect. Nodes without a process have no job shell.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import shlex
+from collections.abc import Sequence
+from itertools import count, dropwhile
+
+from pytest_flux.embedded.broker.exec.options import nested, shell_options
+from pytest_flux.embedded.broker.exec.placement import Placement
+from pytest_flux.system.stand_in import RANKS_SUFFIX
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from typing import Any
+
+_SHELLS = ("sh", "bash", "dash")
+_MORE_THAN_ONE_COMMAND = r"[$`;|()\n]|(?<![<>])&"
+_TAG_OF_TASK_OR_NODE = r"\{\{(task|node\.|tmpdir)"
+
+
+def starts_instance(jobspec: dict[str, Any]) -> bool:
+    """Whether the tasks of a job are the brokers of a nested instance."""
+    program, *arguments = jobspec["tasks"][0]["command"]
+    return os.path.basename(program) == "flux" and arguments[:1] in (["broker"], ["start"])
+
+
+def representatives(jobspec: dict[str, Any], placement: Placement) -> tuple[int, ...]:
+    """Return the ranks of the tasks that suffice to run a job; empty if the job needs all its tasks."""
+    command = jobspec["tasks"][0]["command"]
+    first_of_leader = placement.tasks(0)[:1]
+    if starts_instance(jobspec):
+        # With a test size, each task is an instance of its own.
+        is_test_mode = command[1] == "start" and any(word.startswith(("-s", "--test")) for word in command[2:])
+        has_broker_per_node = placement.ntasks == len(placement.ranks) and first_of_leader == [0]
+        return (0,) if has_broker_per_node and not is_test_mode else ()
+    templates = [command, nested(shell_options(jobspec), "output")]
+    special = None if re.search(_TAG_OF_TASK_OR_NODE, repr(templates)) else _special_ranks(jobspec)
+    if special is None:
+        return ()
+    ordinary = next(rank for rank in count() if rank not in special)
+    return tuple(sorted(rank for rank in {0, ordinary, *first_of_leader, *special} if rank < placement.ntasks))
+
+
+def _special_ranks(jobspec: dict[str, Any]) -> set[int] | None:
+    """The ranks with a behavior of their own, if the job's command is a stand-in."""
+    system = jobspec["attributes"].get("system", {})
+    program = _program_of(jobspec["tasks"][0]["command"])
+    places = [""] if "/" in program else str(nested(system, "environment", "PATH") or os.defpath).split(os.pathsep)
+    for place in places:
+        path = os.path.join(str(system.get("cwd") or ""), place, program)
+        try:
+            if os.access(path, os.X_OK) and os.path.isfile(path):
+                with open(os.path.realpath(path) + RANKS_SUFFIX, "rb") as file:
+                    return set(map(int, file.read().split()))
+        except (OSError, ValueError):
+            return None
+    return None
+
+
+def _program_of(command: Sequence[str]) -> str:
+    """The program that a command runs, seen through ``sh -c``, ``exec`` and ``env``; empty if that is not certain."""
+    if len(command) == 3 and os.path.basename(command[0]) in _SHELLS and command[1] == "-c":
+        try:
+            command = [] if re.search(_MORE_THAN_ONE_COMMAND, command[2].strip()) else shlex.split(command[2])
+        except ValueError:
+            return ""
+    return next(dropwhile(_is_prefix, command), "")
+
+
+def _is_prefix(word: str) -> bool:
+    name, is_assignment, _ = word.partition("=")
+    return name.isidentifier() and name != "PATH" if is_assignment else os.path.basename(word) in ("env", "exec")

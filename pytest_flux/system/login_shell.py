@@ -1,0 +1,36 @@
+"""Keep our directories on PATH in login shells.
+
+Many batch scripts start with ``#!/bin/bash -l``, and many profiles set PATH from scratch, so the real program would
+run instead of its stand-in. After the profile, a non-interactive bash reads the file named by BASH_ENV. Ours
+(``embedded/libexec/login.bash``) puts the directories back, and then reads the user's file.
+"""
+
+from __future__ import annotations
+
+from pytest_flux.system.unpatched import os
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Mapping, MutableMapping, Sequence
+
+_DIRECTORIES = "PYTEST_FLUX_PATH"
+_USERS_SCRIPT = "PYTEST_FLUX_BASH_ENV"
+SCRIPT = os.path.join(os.path.dirname(os.path.dirname(os.path.abspath(__file__))), "embedded/libexec/login.bash")
+
+
+def kept_directories(environ: Mapping[str, str]) -> list[str]:
+    """Return the directories that login shells put back at the front of PATH."""
+    return [place for place in environ.get(_DIRECTORIES, "").split(os.pathsep) if place]
+
+
+def keep_directories(environ: MutableMapping[str, str], directories: Sequence[str]) -> None:
+    """Set the directories that login shells put back. If there are none, restore the user's BASH_ENV."""
+    if environ.get("BASH_ENV") == SCRIPT:
+        del environ["BASH_ENV"]
+        if _USERS_SCRIPT in environ:
+            environ["BASH_ENV"] = environ.pop(_USERS_SCRIPT)
+    environ.pop(_DIRECTORIES, None)
+    if directories:
+        if "BASH_ENV" in environ:
+            environ[_USERS_SCRIPT] = environ["BASH_ENV"]
+        environ.update({"BASH_ENV": SCRIPT, _DIRECTORIES: os.pathsep.join(directories)})
