@@ -171,6 +171,10 @@ class Subsystems:
             from pytest_flux.embedded.broker.lifecycle.enclosing import find_enclosing
 
             self._enclosing = find_enclosing(self._reactor, self._attributes, self._log)
+            if self._enclosing is not None and self._attributes.condensed_size:
+                self._enclosing.watch_failures(
+                    lambda rank: self._router.rpc("resource.fake-power", {"rank": rank, "on": False})
+                )
         return self._enclosing
 
     @property
@@ -185,7 +189,7 @@ class Subsystems:
             if "noverify" in options:
                 config = {**config, "resource": {**config.get("resource", {}), "noverify": True}}
             self._inventory = Inventory(
-                self._router.size,
+                self._attributes.condensed_size or self._router.size,
                 self._attributes,
                 config,
                 self._log,
@@ -195,7 +199,7 @@ class Subsystems:
                 self.enclosing,
                 since=self._started if is_implicit else self._reactor.clock.time(),
                 is_strict=not is_implicit,
-                force_up="monitor-force-up" in options,
+                force_up="monitor-force-up" in options or bool(self._attributes.condensed_size),
                 keeps_history="notruncate" in options,
             )
         return self._inventory

@@ -81,14 +81,6 @@ def configure(attributes: Attributes, options: Options) -> dict[str, Any]:
 def describe(attributes: Attributes, boot: Boot) -> None:
     """Set the attributes whose values the broker has learned in the bootstrap, such as rank and size."""
     attributes.set("rank", str(boot.rank))
-    attributes.set("size", str(boot.size))
-    attributes.setdefault("broker.boot-method", boot.method)
-    attributes.set("instance-level", boot.instance_level or "0")
-    if boot.under_flux:
-        attributes.set("jobid", _jobid(boot.name))
-    if (hint := interface_hint(boot)) is not None:
-        attributes.setdefault("tbon.interface-hint", hint)
-    attributes.set("broker.mapping", mapping(boot))
     if fake_node.CONDENSED_HOSTS in os.environ:
         from pytest_flux.embedded.broker.boot.condensed import describe_condensed
 
@@ -96,6 +88,15 @@ def describe(attributes: Attributes, boot: Boot) -> None:
             describe_condensed(attributes)
         except ValueError as error:
             raise StartError(str(error)) from None
+    attributes.setdefault("size", str(boot.size))
+    attributes.setdefault("broker.boot-method", boot.method)
+    attributes.set("instance-level", boot.instance_level or "0")
+    if boot.under_flux:
+        attributes.set("jobid", _jobid(boot.name))
+    if (hint := interface_hint(boot)) is not None:
+        attributes.setdefault("tbon.interface-hint", hint)
+    if not attributes.condensed_size:
+        attributes.set("broker.mapping", mapping(boot))
 
 
 def _jobid(name: str) -> str:

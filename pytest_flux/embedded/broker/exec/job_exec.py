@@ -309,8 +309,7 @@ class JobExec:
             execution = self._executions[job_id] = self._make(work)
             if isinstance(execution, Execution):
                 self._real[job_id] = execution
-                if self._limit is not None and (excess := self._limit.admit(work)):
-                    execution.reject(excess)
+                if self._limit is not None and not execution.admit(self._limit):
                     return
             execution.begin()
             if exception is not None:

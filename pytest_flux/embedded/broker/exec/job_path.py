@@ -35,11 +35,10 @@ def _first_flux(path: str) -> str | None:
 def _is_temporary(flux: str) -> bool:
     """Whether a `flux` command lies in the rundir of a broker, or has already been removed with it."""
     try:
-        return flux.endswith("/bin/flux") and any(
-            name.startswith("local-") and name[6:].isdecimal() for name in os.listdir(flux.removesuffix("bin/flux"))
-        ) or not os.path.exists(flux)
-    except OSError as error:
-        return isinstance(error, FileNotFoundError)
+        names = os.listdir(flux.removesuffix("bin/flux"))
+    except OSError:
+        names = []
+    return any(name.startswith("local-") and name[6:].isdecimal() for name in names) or not os.path.exists(flux)
 
 
 def keep_in_login_shells(environ: dict[str, str], rundir: str) -> None:

@@ -8,13 +8,12 @@ from __future__ import annotations
 
 import contextlib
 import os
-import time
 
 from pytest_flux.client.connection import Connection
 from pytest_flux.embedded.broker.core.attributes import Attributes
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.limits import JOB_ENDED_BY_LIMIT
-from pytest_flux.protocol.stdlog import LOG_CRIT, LogEntry, encode_entry, format_timestamp
+from pytest_flux.protocol.stdlog import LOG_CRIT, LogEntry, encode_entry
 
 _TIMEOUT = 10.0
 
@@ -35,5 +34,5 @@ def report_limit(attributes: Attributes, job: str, reason: str) -> None:
                 except FluxError:
                     uri = None
                 if not uri:
-                    entry = LogEntry(LOG_CRIT, format_timestamp(time.time()), "0", "job-exec", str(os.getpid()), text)
+                    entry = LogEntry(LOG_CRIT, 1, "-", "0", "job-exec", str(os.getpid()), text)
                     outer.rpc("log.append", encode_entry(entry)).get()

@@ -84,7 +84,7 @@ _MAX_HOSTFILE = 1 << 20
 def place(
     jobspec: dict[str, Any], resources: ResourceSet, options: dict[str, Any], *, limit: int = MAX_TASKS
 ) -> Placement:
-    """Distribute a job's tasks. ShellFailure if that is impossible, LimitExceeded if there are more than ``limit``."""
+    """Distribute a job's tasks. ShellFailure if that is impossible, LimitExceeded for more than ``limit``."""
     ranks = list(resources)
     if not ranks:
         raise ShellFailure("R has no ranks")

@@ -9,7 +9,7 @@ from __future__ import annotations
 import errno
 import os
 import signal
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator
 
 from pytest_flux.embedded.broker.exec import options
 from pytest_flux.embedded.broker.exec.messages import (
@@ -87,7 +87,6 @@ class Shell:
         resources: ResourceSet,
         report: Callable[[Report], None],
         placement: Placement | None = None,
-        condensed: Sequence[int] = (),
     ) -> None:
         self.reactor = reactor
         self.attributes = attributes
@@ -105,7 +104,6 @@ class Shell:
         self.credit: Credit | None = None
         self._resources = resources
         self._placed = placement
-        self._condensed = tuple(condensed)
         self._directories = directories
         self._processes = processes
         self._process: ShellProcess | None = None
@@ -167,10 +165,11 @@ class Shell:
             self.die(failure_of(error))
 
     def _place_tasks(self) -> Placement:
-        if not self._condensed:
+        # Rank 0 adds this key for the shells at other brokers: see Link.start.
+        if "condensed" not in self.jobspec:
             return place(self.jobspec, self._resources, self.options)
         placement = place(self.jobspec, self._resources, self.options, limit=MAX_CONDENSED_TASKS)
-        return placement._replace(condensed=self._condensed)
+        return placement._replace(condensed=tuple(self.jobspec["condensed"]))
 
     def _stage_in(self, shell: int) -> None:
         """Open the output files. If the option ``stage-in`` is set, copy archives first."""

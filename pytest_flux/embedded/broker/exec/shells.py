@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import errno
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 
 from pytest_flux.embedded.broker.core.service import Request
 from pytest_flux.embedded.broker.exec.job_tmpdir import Directories
@@ -110,12 +110,8 @@ class Shells:
         resources: ResourceSet,
         report: Callable[[Report], None],
         placement: Placement | None = None,
-        condensed: Sequence[int] = (),
     ) -> None:
-        """Start a shell, which calls ``report`` with its reports.
-
-        Without ``placement``, the shell computes it, and ``condensed`` is its field of that name.
-        """
+        """Start a shell, which calls ``report`` with its reports. Without ``placement``, the shell computes it."""
         is_leader = next(iter(resources), None) == rank
 
         def reported(told: Report) -> None:
@@ -134,7 +130,6 @@ class Shells:
             resources,
             reported,
             placement,
-            condensed,
         )
         shell.pause(self._is_paused)
         if is_leader:
@@ -355,7 +350,7 @@ class Link:
             return
         request = {"id": self._job_id, "userid": userid, "jobspec": jobspec, "R": work.resources}
         if placement is not None and placement.condensed:
-            request["condensed"] = list(placement.condensed)
+            request["jobspec"] = {**jobspec, "condensed": list(placement.condensed)}
         self._router.rpc("job-shell.start", request, self._answered, nodeid=self.rank, streaming=True)
 
     def command(self, command: Command) -> None:

@@ -120,7 +120,9 @@ class TaskSetup:
             self.output.log(WARNING, text, "tmpdir")
             self._environ["TMPDIR"] = "/tmp"
         if self._attributes.has_fake_nodes:
-            self._environ |= node_environ(self._host, self._rank, self._environ, adds_hostname=not pedantic.is_enabled())
+            self._environ |= node_environ(
+                self._host, self._rank, self._environ, adds_hostname=not pedantic.is_enabled()
+            )
         if self._is_condensed_instance:
             self._environ[CONDENSED_HOSTS] = encode_hostlist(self._placement.allocated.hosts)
         keep_in_login_shells(self._environ, self._attributes.get("rundir") or "")

@@ -86,7 +86,7 @@ class Enclosing:
         self._rpc("job-exec.critical-ranks", {"id": self._jobid, "ranks": ranks}, _ignore)
 
     def watch_failures(self, failed: Callable[[int], object]) -> None:
-        """Call ``failed`` with our rank of each node that the job loses. Only an instance without brokers needs that."""
+        """Call ``failed`` with our rank of each node that the job loses; for nodes that have no broker."""
 
         def told_event(message: Message) -> None:
             context = {} if message.errnum else json.loads(message.json()["event"]).get("context", {})

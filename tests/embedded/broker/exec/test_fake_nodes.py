@@ -81,7 +81,10 @@ def test_too_many_processes(site: FluxInstance) -> None:
 
 def test_too_many_brokers() -> None:
     with pytest_flux.start(broker="embedded", conf={"fake-resources": {"nnodes": 200}}) as instance:
-        assert "at most 128 brokers of nested instances" in instance.run("flux alloc -N129 true", text=True).stderr
+        assert (
+            "at most 128 brokers of nested instances"
+            in instance.run("flux run -N100 -n200 flux broker true", text=True).stderr
+        )
 
 
 @pytest.mark.parametrize(("rank", "host"), [(0, "debug1"), (1, "debug2")])
