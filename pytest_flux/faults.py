@@ -5,27 +5,18 @@ The repr of a :class:`BadDay` is Python code, and ``from pytest_flux.faults impo
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator
+from collections.abc import Callable, Collection, Iterator
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any
 
 from pytest_flux.fault_injection.base import Fault
-from pytest_flux.fault_injection.days import Day
+from pytest_flux.fault_injection.days import Day, check_settings
 from pytest_flux.fault_injection.injector import Broken, Faults
-from pytest_flux.fault_injection.kinds import (
-    disconnect,
-    drain,
-    expire,
-    fill_disk,
-    hold,
-    kill,
-    lose,
-    preempt,
-    refuse,
-    slow,
-    stop_queue,
-    time_out,
-)
+from pytest_flux.fault_injection.kinds import KINDS
+from pytest_flux.fault_injection.kinds.instance import disconnect, expire, fill_disk, slow
+from pytest_flux.fault_injection.kinds.jobs import hold, kill, preempt, time_out
+from pytest_flux.fault_injection.kinds.nodes import drain, lose
+from pytest_flux.fault_injection.kinds.queues import refuse, stop_queue
 from pytest_flux.instance.settings import Settings
 from pytest_flux.instance.standalone import start
 from pytest_flux.simtime.clock import Delay
@@ -36,9 +27,10 @@ if TYPE_CHECKING:
     from hypothesis.strategies import SearchStrategy
     from typing_extensions import Unpack
 
-    from pytest_flux.fault_injection.days import Condition
     from pytest_flux.instance.flux_instance import FluxInstance
     from pytest_flux.instance.settings import SettingsKeywords
+
+    Condition = Callable[[FluxInstance], object]
 
 __all__ = [
     "BadDay",
@@ -60,8 +52,7 @@ __all__ = [
     "time_out",
 ]
 
-_KINDS: tuple[type[Fault], ...] = (kill, preempt, time_out, drain, hold, lose, stop_queue, refuse, slow)
-"""The default kinds of faults. If several kinds make a test fail, Hypothesis shows the first of them."""
+_DEFAULT_KINDS = tuple(kind for kind in KINDS if kind.is_default)
 
 
 class BadDay(Day):
@@ -91,7 +82,7 @@ def bad_day(*faults: Fault, mock: Delay | None = None, **settings: Unpack[Settin
     """Create a BadDay from faults: ``bad_day(drain(rank=2, at="3m"), kill(job=5, at="7m"))``.
 
     With ``mock="10m"``, no job runs its command: each takes ten minutes and succeeds. The other keywords are those
-    of Settings; ``size`` defaults to 4.
+    of Settings; ``size`` defaults to 4. The brokers are always embedded, because only they have a virtual clock.
     """
     return BadDay(faults, mock, settings)
 
@@ -101,7 +92,7 @@ def bad_days(
     within: Delay = "12h",
     jobs: int = 20,
     most: int = 8,
-    faults: Collection[type[Fault]] = _KINDS,
+    faults: Collection[type[Fault]] = _DEFAULT_KINDS,
     mock: Delay | None = None,
     **settings: Unpack[SettingsKeywords],
 ) -> SearchStrategy[BadDay]:
@@ -114,6 +105,7 @@ def bad_days(
     """
     from pytest_flux.fault_injection.strategies import random_days
 
+    check_settings("bad_days", settings)
     resolved: dict[str, Any] = dict(settings)
     if resolved.get("cluster") is not None:
         resolved["cluster"] = Settings(cluster=resolved["cluster"]).cluster

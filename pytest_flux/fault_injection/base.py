@@ -4,24 +4,26 @@ from __future__ import annotations
 
 import errno
 import json
-from collections.abc import Callable
-from dataclasses import dataclass, fields
-from typing import TYPE_CHECKING, Any
+from collections.abc import Sequence
+from dataclasses import dataclass, fields, replace
+from typing import TYPE_CHECKING, Any, ClassVar
 
 from pytest_flux.client.control_connection import SPARE
+from pytest_flux.fault_injection.target import Condition, Instance
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.job_state import RUN
-from pytest_flux.simtime.clock import ClockError, Delay, seconds_of
-from pytest_flux.system.unpatched import time
+from pytest_flux.simtime.clock import Delay, seconds_of
 
 if TYPE_CHECKING:
+    from typing_extensions import Self
+
     from pytest_flux.client.jobs import HasId
     from pytest_flux.fault_injection.journal import KnownJob
 
     JobSelector = int | str | HasId
 
-Instance = Any
-"""A FluxInstance, which is in a higher layer."""
+REASON = "a bad day"
+"""The reason that Flux shows for drained nodes and stopped queues. It tells them from those of the test."""
 
 _WHEN = ("at", "after_job", "when", "lasts")
 """The fields that all faults have. They are shown last, and only if they are not the default."""
@@ -47,15 +49,7 @@ def as_text(delay: Delay) -> str:
     return f"{seconds:g}s" if seconds == float(f"{seconds:g}") else f"{seconds!r}s"
 
 
-def has_clock(flux: Instance) -> bool:
-    """Whether the instance has a virtual clock."""
-    try:
-        return bool(flux.clock)
-    except ClockError:
-        return False
-
-
-def _selector(kind: str, name: str, value: object) -> int | str:
+def job_selector(kind: str, name: str, value: object) -> int | str:
     """Normalize the argument that names a job. Raises TypeError or ValueError if it can never match."""
     found = getattr(value, "id", value)
     if isinstance(found, str) and found.isascii() and found.isdigit():
@@ -66,14 +60,6 @@ def _selector(kind: str, name: str, value: object) -> int | str:
     if not found or (isinstance(found, int) and not 0 < found < 1 << 64):
         raise ValueError(text)
     return int(found) if isinstance(found, int) else found
-
-
-def time_of(flux: Instance) -> float:
-    """The time of an instance, in seconds since the epoch. For a real Flux, this is the time of the system."""
-    try:
-        return float(flux.clock.now().timestamp())
-    except ClockError:
-        return time.time()
 
 
 @dataclass(frozen=True, kw_only=True, repr=False)
@@ -87,24 +73,26 @@ class Fault:
 
     at: Delay | None = None
     after_job: JobSelector | None = None
-    when: Callable[[Instance], object] | None = None
+    when: Condition | None = None
 
-    needs_embedded = False
+    needs_embedded: ClassVar[bool] = False
+    is_default: ClassVar[bool] = True
+    """Whether ``bad_days()`` generates this kind unless it is given a list of kinds."""
 
     def __post_init__(self) -> None:
         for name in ("at", "by", "lasts"):
             if (delay := getattr(self, name, None)) is not None:
                 object.__setattr__(self, name, as_text(delay))
         kind = type(self).__name__
-        if self.after_job is not None:
-            object.__setattr__(self, "after_job", _selector(kind, "after_job", self.after_job))
-        if isinstance(self, OfJob):
-            object.__setattr__(self, "job", _selector(kind, "job", self.job))
+        for name in ("after_job", "job"):
+            if (job := getattr(self, name, None)) is not None or (name == "job" and isinstance(self, OfJob)):
+                object.__setattr__(self, name, job_selector(kind, name, job))
         if self.when is not None and not callable(self.when):
             raise TypeError(f"{kind}(when={self.when!r}): expected a function that takes the instance")
 
     def __repr__(self) -> str:
         own = [(field.name, getattr(self, field.name)) for field in fields(self) if field.name not in _WHEN]
+        own = [(name, value) for name, value in own if value is not None]
         times = [
             (field.name, getattr(self, field.name))
             for field in fields(self)
@@ -127,15 +115,29 @@ class Fault:
         return False
 
     def validate(self, flux: Instance) -> None:
-        """Raise an error if the fault is impossible in this instance. This must have no effect."""
+        """Raise ValueError or FluxError if the fault is impossible in this instance. This must have no effect."""
         if self.needs_embedded:
             # The plugin's connections are spared already, so the request changes nothing.
             self.ask_embedded(flux, SPARE)
 
-    def is_ready(self, flux: Instance) -> bool:
-        """Whether the fault can happen now. Otherwise, it happens as soon as it can."""
+    def can_hit(self, job: KnownJob) -> bool:
+        """Whether a fault that names a ``job`` can happen to it now. Raises TooLate if it never will."""
+        if job.state > RUN:
+            raise TooLate(FINISHED)
+        return job.has_started
+
+    def aim(self, flux: Instance, job_id: int | None, others: Sequence[Self]) -> Self:
+        """Return the copy of this fault that begins and ends, with its job or nodes resolved.
+
+        ``others``, here and below, are such copies of the faults of this kind that still last.
+        """
+        del flux, job_id, others
+        return self
+
+    def describe_target(self, flux: Instance) -> str:
+        """Words for the history, if the call does not show what the fault hits."""
         del flux
-        return True
+        return ""
 
     @property
     def is_last(self) -> bool:
@@ -156,21 +158,13 @@ class Fault:
             text = f'{self!r} needs embedded brokers: start the instance with broker="embedded"'
             raise FluxError(errno.ENOSYS, text) from None
 
-    def end(self, flux: Instance) -> None:
-        """End the fault and repair its damage, for example start a killed broker again."""
+    def end(self, flux: Instance, others: Sequence[Self]) -> None:
+        """Repair the damage of this fault, but not that of ``others``, and keep what the test itself has changed."""
 
-    @property
-    def effect(self) -> object:
-        """A value that is equal for two faults with the same effect, whatever their times are."""
-        return type(self), [getattr(self, field.name) for field in fields(self) if field.name not in _WHEN]
-
-    def outlast(self, flux: Instance) -> None:
-        """Called if another fault with the same effect has ended, and this one still lasts."""
-
-    def is_undone(self, flux: Instance) -> bool:
-        """Whether the code under test may have repaired the damage of an equal fault that still lasts."""
-        del flux
-        return True
+    def is_redundant(self, flux: Instance, others: Sequence[Self]) -> bool:
+        """Whether :meth:`begin` must be skipped, because one of ``others`` has the same effect."""
+        del flux, others
+        return False
 
 
 @dataclass(frozen=True, kw_only=True, repr=False)
@@ -190,20 +184,23 @@ class OfJob(Fault):
 
     job: JobSelector
 
+    ends_job: ClassVar[bool] = True
+    """False for a kind that delays a job before it starts."""
+
     @property
     def is_fatal(self) -> bool:
         """Whether a job that this fault has hit cannot succeed."""
-        return True
+        return self.ends_job
 
-    def can_hit(self, job: KnownJob) -> bool:
-        """Whether the fault can happen to the job now. Raises TooLate if it never will."""
-        if job.state > RUN:
-            raise TooLate(FINISHED)
-        return job.has_started
+    def aim(self, flux: Instance, job_id: int | None, others: Sequence[Self]) -> Self:
+        """Replace ``job`` by the id."""
+        del flux, others
+        assert job_id is not None
+        return replace(self, job=job_id)
 
     @property
     def job_id(self) -> int:
-        """The id of the job. The plan replaces ``job`` by the id before it calls :meth:`begin`."""
+        """The id of the job, after :meth:`aim`."""
         assert isinstance(self.job, int)
         return self.job
 

@@ -13,9 +13,9 @@ from collections.abc import Mapping, Sequence
 from dataclasses import fields
 from typing import Any
 
-from pytest_flux.fault_injection.base import Fault
+from pytest_flux.fault_injection.base import Fault, OfJob
 from pytest_flux.fault_injection.days import SIZE
-from pytest_flux.fault_injection.kinds import hold, lose
+from pytest_flux.fault_injection.kinds.nodes import OfNodes
 from pytest_flux.system.unpatched import os
 
 Keywords = dict[str, Any]
@@ -49,13 +49,13 @@ class Catalog:
         """All variants of a kind; none if it cannot happen in this instance."""
         names = {field.name for field in fields(kind)}
         axes = [options for name, options in _OPTIONS.items() if name in names]
-        if "job" in names:
+        if issubclass(kind, OfJob):
             # A job can be held only before it starts.
-            axes += [[({}, 1.0)] if kind is hold else [({}, 4.0), *self._at_times(1)], self._at_jobs("job", 1)]
+            axes += [[({}, 4.0), *self._at_times(1)] if kind.ends_job else [({}, 1.0)], self._at_jobs("job", 1)]
         else:
             axes.append([({}, 1.0), *self._at_jobs("after_job", 2), *self._at_times(2)])
-        if "rank" in names:
-            axes.append([({"rank": rank}, 1.0) for rank in (self._losable if kind is lose else self._ranks)])
+        if issubclass(kind, OfNodes):
+            axes.append([({"rank": rank}, 1.0) for rank in (self._losable if kind.kills_broker else self._ranks)])
         return [
             (
                 {name: value for keywords, _ in parts for name, value in keywords.items()},

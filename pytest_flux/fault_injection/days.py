@@ -2,19 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Any
+from typing import Any, Protocol
 
 from pytest_flux.fault_injection.base import Fault, as_text
-from pytest_flux.fault_injection.injector import tell
-from pytest_flux.simtime.clock import Delay
-
-if TYPE_CHECKING:
-    from pytest_flux.instance.flux_instance import FluxInstance
-
-    Condition = Callable[[FluxInstance], object]
-
+from pytest_flux.fault_injection.injector import Faults, tell
+from pytest_flux.fault_injection.target import Condition
+from pytest_flux.simtime.clock import Delay, InstanceClock
 
 SIZE = 4
 """The number of nodes, if none is given."""
@@ -30,6 +25,27 @@ def settings_for_faults(attrs: Mapping[str, object]) -> dict[str, Any]:
     return {"broker": "embedded", "clock": "manual", "exit_timeout": _NEVER, "attrs": attrs}
 
 
+class _HasFaults(Protocol):
+    @property
+    def faults(self) -> Faults: ...
+    @property
+    def clock(self) -> InstanceClock: ...
+
+
+def check_settings(function: str, settings: Mapping[str, Any]) -> None:
+    """Raise ValueError for settings that a day cannot honor, because it needs a virtual clock."""
+    if settings.get("broker", "auto") not in ("auto", "embedded"):
+        raise ValueError(
+            f"{function}(broker={settings['broker']!r}): a day needs the virtual clock of embedded brokers; for "
+            "faults in a real Flux, use flux_instance.faults.add() or the flux_faults marker"
+        )
+    if settings.get("clock", "manual") is None:
+        raise ValueError(
+            f"{function}(clock=None): a day needs a virtual clock; for faults in real time, use "
+            "flux_instance.faults.add() or the flux_faults marker"
+        )
+
+
 class Day:
     """Faults, and the settings of their instance. ``pytest_flux.faults.BadDay`` adds the method that starts it."""
 
@@ -39,6 +55,7 @@ class Day:
         for fault in faults:
             if not isinstance(fault, Fault):
                 raise TypeError(f"bad_day(): expected a fault such as drain(rank=2, at='3m'), got {fault!r}")
+        check_settings("bad_day", settings)
         self.faults = tuple(faults)
         self.mock = None if mock is None else as_text(mock)
         self.settings = dict(settings)
@@ -59,12 +76,13 @@ class Day:
     def instance_settings(self) -> dict[str, Any]:
         """Return the keywords with which the instance of this day is started."""
         settings = {"size": SIZE, **self.settings, **settings_for_faults(self.settings.get("attrs", {}))}
+        settings.update({name: self.settings[name] for name in ("clock", "exit_timeout") if name in self.settings})
         if self.mock is not None:
             settings["conf"] = _with_mock(settings.get("conf"), self.mock)
         return settings
 
     @contextmanager
-    def happen(self, flux: FluxInstance, *always: Condition, stretch: bool = False) -> Iterator[None]:
+    def happen(self, flux: _HasFaults, *always: Condition, stretch: bool = False) -> Iterator[None]:
         """Cause the faults in ``flux``, which is already running. Other arguments: see ``BadDay.instance``."""
         faults = flux.faults
         try:

@@ -13,16 +13,20 @@ from contextlib import contextmanager, suppress
 from types import CodeType
 
 from pytest_flux.client.control_connection import connect
-from pytest_flux.fault_injection.base import Fault, Instance, has_clock, time_of
+from pytest_flux.fault_injection.base import Fault
 from pytest_flux.fault_injection.journal import Journal
 from pytest_flux.fault_injection.notices import notify
-from pytest_flux.fault_injection.plan import Broken, Condition, History, Plan
+from pytest_flux.fault_injection.plan import Broken, History, Plan
+from pytest_flux.fault_injection.target import Condition, Instance, has_clock, time_of
 from pytest_flux.fault_injection.watcher import Watcher
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.simtime.patches import interrupt
 from pytest_flux.system import waiting
 
 __all__ = ["Broken", "Faults", "History", "tell"]
+
+_SETTLE_TIMEOUT = 5.0
+"""Seconds that a check waits for the effects of earlier requests. A job may take much longer to die."""
 
 
 def tell(history: History) -> str:
@@ -96,16 +100,35 @@ class Faults:
 
         An error that has already reached the function whose code is ``caught_in`` is not raised again.
         """
+        self._raise_pending_error(caught_in)
+        if not self._plan.conditions or not self._is_reachable():
+            # The watcher removes a condition that it finds broken before it records the error.
+            self._raise_pending_error(caught_in)
+            return
+        waiting.before_request("")
+        with waiting.real_time:
+            self._settle()
+            with self._lock:
+                self._raise_pending_error(caught_in)
+                self._plan.check_conditions()
+
+    def _raise_pending_error(self, caught_in: CodeType | None) -> None:
         with waiting.real_time, self._lock:
             error, self._error = self._error, None
         if error is not None and all(
             frame.f_code is not caught_in for frame, _ in traceback.walk_tb(error.__traceback__)
         ):
             raise error
-        if self._plan.conditions and self._is_reachable():
-            waiting.before_request("")
-            with waiting.real_time, self._lock:
-                self._plan.check_conditions()
+
+    def _settle(self) -> None:
+        """Let the instance finish what the last statement of the test has started, without moving its clock."""
+        # The instance may exit meanwhile.
+        with suppress(OSError):
+            if has_clock(self._flux):
+                self._flux.rpc("clock.next", {}, rank=0, timeout=_SETTLE_TIMEOUT)
+            elif self._plan.journal is not None:
+                with self._lock:
+                    self._plan.journal.wait_for_job_list(_SETTLE_TIMEOUT)
 
     def close(self) -> None:
         """Cause no more faults, and report those that never happened."""
@@ -140,14 +163,14 @@ class Faults:
                 self._watcher.update()
 
     def _validate(self, fault: Fault) -> None:
-        fault.validate(self._flux)
+        try:
+            fault.validate(self._flux)
+            for job in fault.jobs:
+                self._follow_jobs().validate(job)
+        except ValueError as error:
+            raise ValueError(f"{fault!r}: {error}") from None
         if fault.when is not None:
             self._follow_jobs_if_any()
-        for job in fault.jobs:
-            try:
-                self._follow_jobs().validate(job)
-            except ValueError as error:
-                raise ValueError(f"{fault!r}: {error}") from None
 
     def _follow_jobs(self) -> Journal:
         if self._plan.journal is None:

@@ -45,6 +45,7 @@ class Journal:
     def __init__(self, client: Flux, *, count_purged: bool) -> None:
         self.has_events = self.has_real_events = False
         self._client = client
+        self._latest: KnownJob | None = None
         self._jobs: dict[int, KnownJob] = {}
         self._are_all_mock = "mock" in client.rpc("config.get", {}, nodeid=0).get().get("exec", {})
         self._stream = client.rpc("job-manager.events-journal", {"full": True}, nodeid=0, streaming=True)
@@ -78,6 +79,15 @@ class Journal:
             self._client.rpc("job-manager.getinfo", nodeid=0).get()
         self.read()
 
+    def wait_for_job_list(self, timeout: float) -> None:
+        """Wait until job-list, which reads the same journal in the same order, knows all events so far."""
+        self.catch_up()
+        if self._latest is not None and self._latest.state != NEW:
+            request = {"id": self._latest.id, "state": self._latest.state, "attrs": []}
+            # The job may have been purged.
+            with suppress(FluxError, TimeoutError):
+                self._client.rpc("job-list.list-id", request, nodeid=0).get(timeout)
+
     def _add(self, answer: dict[str, Any]) -> None:
         job = self._jobs.setdefault(answer["id"], KnownJob(answer["id"]))
         if "jobspec" in answer:
@@ -94,6 +104,7 @@ class Journal:
             elif name == "finish":
                 job.has_succeeded = context.get("status") == 0
             job.state = next_state(job.state, name, context)
+        self._latest = job
         self.has_events = True
         self.has_real_events = self.has_real_events or not job.is_mock
 
@@ -107,6 +118,13 @@ class Journal:
             )
         if FIRST_ID <= wanted < max(self._jobs, default=0) and wanted not in self._jobs:
             raise ValueError(f"the instance has no job with the id {wanted}")
+
+    def has_started(self, wanted: int | str) -> bool:
+        """Whether the job with this number or id, or any job of this name, has started. It may have finished."""
+        if any(job.name == wanted and job.has_started for job in self._jobs.values()):
+            return True
+        job = self.find(wanted)
+        return job is not None and job.has_started
 
     def find(self, wanted: int | str) -> KnownJob | None:
         """Return the job with this number, id or name, or None if it has not been submitted yet.

@@ -6,18 +6,17 @@ import heapq
 import itertools
 from collections.abc import Callable
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from datetime import datetime, timezone
 from functools import partial
 from typing import TYPE_CHECKING
 
-from pytest_flux.fault_injection.base import Fault, Instance, Lasting, OfJob, TooLate, time_of
+from pytest_flux.fault_injection.base import Fault, Lasting, OfJob, TooLate
+from pytest_flux.fault_injection.target import Condition, Instance, time_of
 from pytest_flux.simtime.clock import seconds_of
 
 if TYPE_CHECKING:
     from pytest_flux.fault_injection.journal import Journal, KnownJob
-
-Condition = Callable[[Instance], object]
 
 History = list[tuple[datetime, str]]
 """What has happened: times, each with a fault and "begins" or "ends"."""
@@ -32,9 +31,15 @@ class Broken(AssertionError):
     __module__ = "pytest_flux.faults"
 
 
+def _selector(job: object) -> int | str:
+    """A fault has replaced a Job by its id."""
+    assert isinstance(job, (int, str))
+    return job
+
+
 @dataclass(eq=False)
 class Entry:
-    """A planned fault. ``bound`` is the same fault with the id of the ``job`` that it has hit.
+    """A planned fault. ``bound`` is the same fault, aimed at the ``job`` or the nodes that it has hit.
 
     ``obstacle`` is the reason why it has not happened, and empty once it has. Only faults that are ``expected`` are
     reported if they never happen.
@@ -45,6 +50,7 @@ class Entry:
     is_expected: bool
     obstacle: str = "its time never came"
     job: KnownJob | None = None
+    place: str = ""
 
     def complaint(self) -> str:
         """Why the test has run without this fault; empty if it has not."""
@@ -155,29 +161,35 @@ class Plan:
     def _obstacle(self, entry: Entry) -> str:
         """Return what the fault still waits for, if anything. Raises TooLate."""
         fault = entry.fault
-        if fault.after_job is not None:
-            job = self._find(fault.after_job)
-            if job is None or not job.has_started:
-                return f"job {fault.after_job!r} never started"
+        if fault.after_job is not None and not self._jobs.has_started(_selector(fault.after_job)):
+            return f"job {fault.after_job!r} never started"
         if fault.when is not None and not fault.when(self._flux):
             return "its condition was never true"
-        if not fault.is_ready(self._flux):
-            return "it was never ready"
-        if isinstance(fault, OfJob):
-            job = self._find(fault.job)
+        if (wanted := getattr(fault, "job", None)) is not None:
+            job = self._jobs.find(_selector(wanted))
             if job is None:
-                return f"there was no job {fault.job!r} to hit"
+                return f"there was no job {wanted!r} to hit"
             if not fault.can_hit(job):
                 return "the job never started"
-            entry.job, entry.bound = job, replace(fault, job=job.id)
+            entry.job = job
         return ""
 
-    def _find(self, wanted: object) -> KnownJob | None:
+    @property
+    def _jobs(self) -> Journal:
         assert self.journal is not None
-        assert isinstance(wanted, (int, str))
-        return self.journal.find(wanted)
+        return self.journal
+
+    def _aim(self, entry: Entry) -> None:
+        try:
+            entry.bound = entry.fault.aim(self._flux, entry.job.id if entry.job else None, self._others(entry))
+        except ValueError as error:
+            entry.obstacle = str(error)
+            raise ValueError(f"{entry.fault!r}: {error}") from None
+        if entry.job is not None and not isinstance(entry.fault, OfJob):
+            entry.place = f" on {entry.bound.describe_target(self._flux)}"
 
     def _begin(self, entry: Entry) -> None:
+        self._aim(entry)
         fault, now = entry.bound, time_of(self._flux)
         # Record the fault first, so that a test that it wakes finds it in the history.
         self._note(entry, "begins")
@@ -188,7 +200,7 @@ class Plan:
             for planned in (self._timed, self._waiting, self._lasting, self.conditions):
                 planned.clear()
         try:
-            if not self._equals(entry) or fault.is_undone(self._flux):
+            if not fault.is_redundant(self._flux, self._others(entry)):
                 fault.begin(self._flux)
         except TooLate:
             self.history.pop()
@@ -204,18 +216,14 @@ class Plan:
         if entry in self._lasting:
             self._lasting.remove(entry)
             self._note(entry, "ends")
-            others = self._equals(entry)
-            if others:
-                others[-1].bound.outlast(self._flux)
-            else:
-                entry.bound.end(self._flux)
+            entry.bound.end(self._flux, self._others(entry))
 
-    def _equals(self, entry: Entry) -> list[Entry]:
-        """The faults that have the same effect now. The effect ends with the last of them."""
-        return [other for other in self._lasting if other.bound.effect == entry.bound.effect]
+    def _others(self, entry: Entry) -> list[Fault]:
+        """The faults of the same kind that last now."""
+        return [other.bound for other in self._lasting if type(other.fault) is type(entry.fault)]
 
     def _note(self, entry: Entry, what: str) -> None:
-        self.history.append((self._now(), f"{entry.fault!r} {what}"))
+        self.history.append((self._now(), f"{entry.fault!r} {what}{entry.place}"))
 
     def _now(self) -> datetime:
         return datetime.fromtimestamp(time_of(self._flux), timezone.utc)

@@ -12,10 +12,9 @@ from collections.abc import Callable, Collection, Mapping
 from functools import partial
 from typing import Any, TypeVar
 
-from pytest_flux.fault_injection.base import Fault
+from pytest_flux.fault_injection.base import Fault, OfJob
 from pytest_flux.fault_injection.catalog import Catalog, sample
 from pytest_flux.fault_injection.days import SIZE
-from pytest_flux.fault_injection.kinds import kill, preempt, time_out
 from pytest_flux.simtime.clock import Delay, seconds_of
 
 try:
@@ -24,8 +23,6 @@ except ImportError:
     raise ImportError("bad_days() needs Hypothesis: pip install 'pytest-flux[faults]'") from None
 
 _Day = TypeVar("_Day")
-
-_ENDING_JOBS = (kill, preempt, time_out)
 
 _FIRST_JOBS = (1, 1, 1, 1, 1, 2)
 """The jobs that the first fault of a day may end. Every test has a job 1, so that is the likeliest."""
@@ -60,8 +57,9 @@ def random_days(
     share = _LIKELY // len(variants)
     table = [partial(kind, **keywords) for kind, found in variants.items() for keywords in sample(found, share)]
     table += [partial(kind, **keywords) for kind, found in variants.items() for keywords, _ in found]
-    first_faults = [
-        partial(kind, job=job) for job in _FIRST_JOBS for kind in variants if kind in _ENDING_JOBS if job <= jobs
+    ending: list[type[Fault]] = [kind for kind in variants if issubclass(kind, OfJob) and kind.ends_job]
+    first_faults: list[Callable[[], Fault]] = [
+        partial(kind, job=job) for job in _FIRST_JOBS for kind in ending if job <= jobs
     ]
     alphabet = st.characters(min_codepoint=_ALPHABET, max_codepoint=_ALPHABET + min(len(table), _MOST_VARIANTS) - 1)
 

@@ -22,8 +22,8 @@ from pytest_flux.system.unpatched import os, select, time
 
 if TYPE_CHECKING:
     from pytest_flux.client import Flux, Rpc
-    from pytest_flux.fault_injection.base import Instance
     from pytest_flux.fault_injection.plan import Plan
+    from pytest_flux.fault_injection.target import Instance
 
 _POLL_INTERVAL = 0.1
 """Seconds between checks of conditions without a virtual clock. Services lag behind the events that wake us."""

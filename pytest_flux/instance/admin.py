@@ -2,37 +2,109 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-from typing import TYPE_CHECKING
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from typing import TYPE_CHECKING, NamedTuple, Protocol
 
 from pytest_flux.client.hints import nearest
+from pytest_flux.client.jobs import job_id
+from pytest_flux.client.nodes import Nodes, as_targets, rank_of_job, ranks_of_queue, ranks_of_targets, read_status
 from pytest_flux.client.resources import Resources
 from pytest_flux.instance.errors import named
+from pytest_flux.protocol.errors import ProtocolError
+from pytest_flux.protocol.idset import encode_idset
 
 if TYPE_CHECKING:
     from pytest_flux.client import Flux
-
-Nodes = int | str | Iterable[int] | Iterable[str]
-"""A rank, a host name, an idset such as ``"0-3"``, a hostlist such as ``"gpu[1-4]"``, or a list of ranks or hosts."""
+    from pytest_flux.client.jobs import JobId
 
 
-def drain(flux: Flux, nodes: Nodes, reason: str | None) -> None:
+class _Job(Protocol):
+    @property
+    def id(self) -> int: ...
+    @property
+    def name(self) -> str | None: ...
+    @property
+    def state(self) -> str: ...
+
+
+class Selection(NamedTuple):
+    """The arguments that select nodes. ``jobs`` returns the jobs of the test, in order."""
+
+    nodes: Nodes | None
+    queue: str | None
+    job: JobId | None
+    node: int | None
+    jobs: Callable[[], Sequence[_Job]]
+
+    def describe(self, method: str) -> str:
+        """The call, for error messages."""
+        words = [] if self.nodes is None else [repr(self.nodes)]
+        keywords = {"queue": self.queue, "job": self.job, "node": self.node}
+        words += [f"{name}={value!r}" for name, value in keywords.items() if value is not None]
+        return f"{method}({', '.join(words)})"
+
+    def targets(self, flux: Flux, method: str) -> str:
+        """The nodes as an idset or a hostlist. Raises TypeError and ValueError."""
+        call = self.describe(method)
+        if [self.nodes, self.queue, self.job].count(None) != 2 or (self.node is not None and self.job is None):
+            raise TypeError(f"{call}: expected either nodes, or queue=, or job= with an optional index node=")
+        try:
+            if self.job is not None:
+                return str(rank_of_job(flux, self._find_job(method), self.node))
+            if self.queue is not None:
+                return encode_idset(ranks_of_queue(flux, self.queue))
+            assert self.nodes is not None
+            return as_targets(self.nodes)
+        except (TypeError, ValueError) as error:
+            kind = TypeError if isinstance(error, TypeError) else ValueError
+            raise kind(f"{call}: {str(error).removeprefix(f'{call}: ')}") from None
+
+    def _find_job(self, method: str) -> int:
+        """The id of a job that is named as in a fault. A name selects the oldest running job, or else the last."""
+        from pytest_flux.fault_injection.base import job_selector
+        from pytest_flux.fault_injection.journal import FIRST_ID
+
+        wanted = job_selector(method, "job", self.job)
+        if isinstance(wanted, int) and wanted >= FIRST_ID:
+            return wanted
+        jobs = self.jobs()
+        if isinstance(wanted, int):
+            found = list(jobs[wanted - 1 : wanted])
+        else:
+            found = [job for job in jobs if job.name == wanted]
+            found = [job for job in found if job.state == "RUN"] or found[-1:]
+            with suppress(ProtocolError, ValueError):
+                found = found or [job for job in jobs if job.id == job_id(wanted)]
+        if not found:
+            raise ValueError(f"no such job among the {len(jobs)} submitted so far")
+        return found[0].id
+
+
+def drain(flux: Flux, selection: Selection, reason: str | None) -> None:
     """Stop new jobs from starting on nodes."""
-    named(f"drain({nodes!r})", lambda: Resources(flux).drain(_targets("drain", nodes), reason))
+    targets = selection.targets(flux, "drain")
+    named(selection.describe("drain"), lambda: Resources(flux).drain(targets, reason, mode=_mode(flux, targets)))
 
 
-def undrain(flux: Flux, nodes: Nodes) -> None:
+def _mode(flux: Flux, targets: str) -> str | None:
+    """Flux refuses to drain a node twice. But the test takes nodes over from a fault, so that they outlast it."""
+    from pytest_flux.fault_injection.base import REASON
+
+    status = read_status(flux)
+    if any(each.reason == REASON for each in status.drains.values()):
+        # Flux reports unknown nodes.
+        with suppress(ValueError):
+            ranks = ranks_of_targets(status.resources, targets)
+            if {status.drains[rank].reason for rank in ranks if rank in status.drains} - {""} == {REASON}:
+                return "overwrite"
+    return None
+
+
+def undrain(flux: Flux, selection: Selection) -> None:
     """Let new jobs start on drained nodes."""
-    named(f"undrain({nodes!r})", lambda: Resources(flux).undrain(_targets("undrain", nodes)))
-
-
-def _targets(method: str, nodes: Nodes) -> str:
-    items = list(nodes) if isinstance(nodes, Iterable) and not isinstance(nodes, str) else [nodes]
-    if items and all(type(item) is int for item in items):
-        return ",".join(map(str, sorted(set(items))))  # type: ignore[type-var]
-    if items and all(isinstance(item, str) and item for item in items):
-        return ",".join(map(str, items))
-    raise TypeError(f"{method}({nodes!r}): expected a rank, a host name, or a list of either")
+    targets = selection.targets(flux, "undrain")
+    named(selection.describe("undrain"), lambda: Resources(flux).undrain(targets))
 
 
 def set_queue(flux: Flux, name: str | None, *, start: bool, reason: str | None = None) -> None:

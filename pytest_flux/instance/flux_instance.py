@@ -31,13 +31,14 @@ from pytest_flux.system.unpatched import os, subprocess, time
 
 if TYPE_CHECKING:
     from datetime import timedelta
-    from types import TracebackType
+    from types import CodeType, TracebackType
 
     from typing_extensions import Unpack
 
     from pytest_flux.client import Flux
     from pytest_flux.client.jobs import HasJobspec, JobId
     from pytest_flux.client.kvs import Kvs
+    from pytest_flux.client.nodes import Nodes
     from pytest_flux.client.timeouts import Timeout
     from pytest_flux.fault_injection.injector import Faults
     from pytest_flux.instance.other_users.users import OtherUsers
@@ -128,11 +129,7 @@ class FluxInstance(Hinting):
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
-        try:
-            if error is None and self.lifecycle.faults is not None:
-                self.lifecycle.faults.check(caught_in=sys._getframe(1).f_code)
-        finally:
-            self.stop()
+        self._check_and_stop(sys._getframe(1).f_code if error is None else None)
 
     @property
     def size(self) -> int:
@@ -146,11 +143,22 @@ class FluxInstance(Hinting):
         self.lifecycle.start()
 
     def stop(self) -> None:
-        """Shut the instance down in an orderly way. Raises InstanceError if it exits with an error."""
-        programs = list(self.lifecycle.programs)
-        self.lifecycle.stop()
-        for program in programs:
-            program.check()
+        """Shut the instance down in an orderly way. Raises InstanceError if it exits with an error.
+
+        The errors of stand-ins, faults and conditions are also raised here.
+        """
+        self._check_and_stop(sys._getframe(1).f_code if sys.exc_info()[1] is None else None)
+
+    def _check_and_stop(self, caller: CodeType | None) -> None:
+        """``caller`` is None if an exception is being handled, which an error of a fault must not replace."""
+        try:
+            if caller is not None and self.lifecycle.faults is not None:
+                self.lifecycle.faults.check(caught_in=caller)
+        finally:
+            programs = list(self.lifecycle.programs)
+            self.lifecycle.stop()
+            for program in programs:
+                program.check()
 
     def kill(self, rank: int | None = None) -> None:
         """Kill the instance immediately; this is not reported as an error. With ``rank``, kill only that broker."""
@@ -493,13 +501,32 @@ class FluxInstance(Hinting):
             raise RuntimeError("other_users needs an instance that was started for tests, not one from --flux-uri")
         return OtherUsers(lambda: self.lifecycle.client, self.job)
 
-    def drain(self, nodes: admin.Nodes, reason: str | None = None) -> None:
-        """Stop new jobs from starting on nodes: a rank, a host name, ``"0-3"``, ``"gpu[1-4]"`` or a list."""
-        admin.drain(self.client, nodes, reason)
+    def drain(
+        self,
+        nodes: Nodes | None = None,
+        reason: str | None = None,
+        *,
+        queue: str | None = None,
+        job: JobId | None = None,
+        node: int | None = None,
+    ) -> None:
+        """Stop new jobs from starting on nodes: a rank, a host name, ``"0-3"``, ``"gpu[1-4]"`` or a list.
 
-    def undrain(self, nodes: admin.Nodes) -> None:
-        """Let new jobs start on drained nodes again."""
-        admin.undrain(self.client, nodes)
+        Instead of ``nodes``, ``queue`` selects all nodes of a queue, and ``job`` one node of a job: its last, or the
+        one with the index ``node``. ``job`` is a Job, an id, a name, or a number counting from 1.
+        """
+        admin.drain(self.client, admin.Selection(nodes, queue, job, node, lambda: self.jobs), reason)
+
+    def undrain(
+        self,
+        nodes: Nodes | None = None,
+        *,
+        queue: str | None = None,
+        job: JobId | None = None,
+        node: int | None = None,
+    ) -> None:
+        """Let new jobs start on drained nodes again. Select them as for :meth:`drain`."""
+        admin.undrain(self.client, admin.Selection(nodes, queue, job, node, lambda: self.jobs))
 
     def stop_queue(self, name: str | None = None, reason: str | None = None) -> None:
         """Stop starting the jobs of one queue, or of all queues. Submissions are still accepted."""

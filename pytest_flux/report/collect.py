@@ -19,9 +19,10 @@ from pytest_flux.client.handle import Flux, own_time
 from pytest_flux.client.story import tell
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.fluid import f58
-from pytest_flux.protocol.hostlist import decode_hostlist
+from pytest_flux.protocol.hostlist import decode_hostlist, encode_hostlist
 from pytest_flux.protocol.job_request import command_of, script_of
 from pytest_flux.protocol.job_state import ACTIVE, result_name, state_name
+from pytest_flux.protocol.resource_set import ResourceSet
 from pytest_flux.protocol.stdlog import LOG_INFO, decode_entry
 from pytest_flux.protocol.wait_status import exit_code
 from pytest_flux.system.unpatched import time
@@ -53,6 +54,7 @@ class Collector:
         """Collect the data of the instance for the page: JSON, as ``page.js`` reads it."""
         size = self._ask("size", lambda: self._flux.size, 1)
         overlay = self._ask("overlay", self._overlay, [])
+        nodes = self._nodes()
         jobs = self.jobs()
         # Ask for logs last: a stopped rank uses up the rest of the time limit.
         log = self._log(range(min(size, _MOST_RANKS)))
@@ -62,6 +64,7 @@ class Collector:
             "size": size,
             "attributes": {name: value for name in _ATTRIBUTES if (value := self._attribute(name)) is not None},
             "hosts": self._ask("hostlist", self._hosts, []),
+            "nodes": nodes,
             "overlay": overlay,
             **jobs,
             "log": log,
@@ -95,6 +98,16 @@ class Collector:
     def _hosts(self) -> list[str]:
         answer = self._flux.rpc("attr.get", {"name": "hostlist"}).get(self._left())
         return list(decode_hostlist(str(answer["value"])))
+
+    def _nodes(self) -> list[str]:
+        """The host of each node, by rank. With fake nodes, there are more of them than brokers."""
+        try:
+            resources = ResourceSet.decode(self._flux.rpc("resource.status", nodeid=0).get(self._left())["R"])
+        except _FAILURES:
+            # Some personalities have no resources.
+            return []
+        nodes = resources.nodes
+        return [nodes[rank].hostname if rank in nodes else "" for rank in range(max(nodes, default=-1) + 1)]
 
     # -- the overlay
 
@@ -228,8 +241,12 @@ def facts(collected: dict[str, Any]) -> dict[str, str]:
         word = job.get("result", job["state"]).lower()
         counts[word] = counts.get(word, 0) + 1
     summary = ", ".join(f"{count} {word}" for word, count in counts.items())
+    hosts = [host for host in collected.get("nodes", ()) if host]
+    shape = {"size": str(collected["size"])}
+    if hosts and hosts != collected["hosts"]:
+        shape = {"nodes": f"{len(hosts)} ({encode_hostlist(hosts)[:_LONGEST_COMMAND]})", "brokers": shape["size"]}
     return {
-        "size": str(collected["size"]),
+        **shape,
         "jobs": f"{len(jobs)}{f' ({summary})' if jobs else ''}",
         **collected["attributes"],
     }

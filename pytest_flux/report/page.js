@@ -2,7 +2,8 @@
 // many instances stay light. Texts enter the document by textContent only.
 //
 //   {title, about, others, tests: [{id, outcome, seconds, started, ended, instances: [index], text}],
-//    instances: [{name, what, started, ended, spans, facts, notes, size, hosts, overlay, jobs, stories, faults, log}]}
+//    instances: [{name, what, started, ended, spans, facts, notes, size, hosts, nodes, overlay, jobs, stories, faults,
+//                 log}]}
 //
 // Times of an instance are by its own clock if it has one. Then `spans` has those of its tests: {id: [started, ended]}.
 // collect.py describes overlay, jobs, stories and log. A line of the log is [time, rank, level, name, text, test].
@@ -13,7 +14,8 @@
 const data = JSON.parse(document.getElementById("data").textContent);
 const STATES = ["DEPEND", "PRIORITY", "SCHED", "RUN", "CLEANUP"];
 const LEVELS = ["emerg", "alert", "crit", "err", "warning", "notice", "info", "debug"];
-const GUTTER = 105, AXIS = 20, LINES = 1000, TABLE = 200, SINGLE_RANKS = 64;
+const GUTTER = 140, AXIS = 20, FAULT_ROW = 16, MOST_FAULT_ROWS = 12, WIDE = 5,
+  LINES = 1000, TABLE = 200, SINGLE_RANKS = 64;
 const TICKS = [1, 2, 5, 10, 15, 30, 60, 120, 300, 600, 900, 1800, 3600, 7200, 10800, 21600, 43200];
 let current = -1;       // the instance that is shown
 let view = null;        // its times: {start, end, from, to}
@@ -236,7 +238,7 @@ function bars(instance, rows) {  // [{job, class, from, to, row}] and the labels
     return {found, rows: jobs.length, labels: jobs.map((job, row) => ({text: job.id, row}))};
   }
   const ran = jobs.filter(job => job.times[4] && job.ranks !== undefined).sort((one, other) => one.times[4] - other.times[4]);
-  const groups = rankGroups(instance.size, ran.flatMap(job => parseRanges(job.ranks)));
+  const groups = rankGroups(Math.max(instance.size, instance.nodes?.length || 0), ran.flatMap(job => parseRanges(job.ranks)));
   const position = new Map(groups.map((group, index) => [group.low, index]));
   for (const job of ran) {
     const to = until(job, instance), running = job.times[5] || to;
@@ -257,11 +259,23 @@ function bars(instance, rows) {  // [{job, class, from, to, row}] and the labels
     row += Math.max(group.ends.length, 1);
   }
   for (const bar of found) bar.row = bar.group.row + bar.lane;
-  const labels = groups.map(({low, high, row}) => ({text: low === high ? `rank ${low}` : `ranks ${low}-${high}`, row}));
+  const hosts = hasOwnHosts(instance) ? instance.nodes : [];
+  const labels = groups.map(({low, high, row}) => ({text: nodeLabel(hosts, low, high), row}));
   return {found, rows: row, labels, lines: groups.map(group => group.row)};
 }
 
-// The rows of the chart: the brokers, and the ranks on which jobs ran, which may be fake nodes. If there are many,
+// Whether host names tell the nodes apart. The brokers of a test instance usually share one host.
+const hasOwnHosts = ({nodes = [], size}) => nodes.length > 0 && (nodes.length > size || new Set(nodes).size === nodes.length);
+
+function nodeLabel(hosts, low, high) {  // "gpu7", "gpu[1-4]", "cpu9 … gpu4", or ranks
+  if (!hosts[low] || !hosts[high]) return low === high ? `rank ${low}` : `ranks ${low}-${high}`;
+  if (low === high) return hosts[low];
+  const [first, last] = [hosts[low], hosts[high]].map(host => host.match(/^(.*?)(\d+)$/));
+  const isRange = first && last && first[1] === last[1] && last[2] - first[2] === high - low;
+  return isRange ? `${first[1]}[${first[2]}-${last[2]}]` : `${hosts[low]} … ${hosts[high]}`;
+}
+
+// The rows of the chart: the nodes, which may be fake. If there are many,
 // neighbours that ran the same jobs share a row. `ends` will hold the end of the last bar in each lane of the row.
 function rankGroups(size, ranges) {
   const changes = new Map();
@@ -341,42 +355,78 @@ function steer(svg, width) {
   svg.addEventListener("pointerup", () => { grip = null; });
 }
 
+function faultSpans(instance) {  // [{text, from, to}]; `to` is missing if the fault has not ended, or does not last
+  const spans = [];
+  for (const [time, line] of instance.faults || []) {
+    const [, call, what, place] = line.match(/^(.*\)) (begins|ends)(.*)$/s) || [null, line, "begins", ""];
+    const text = call + place, begun = spans.find(span => span.text === text && span.to === undefined);
+    if (what === "ends" && begun) begun.to = time; else spans.push({text, from: time});
+  }
+  return spans;
+}
+
+function drawFaults(spans, inner, height) {  // one labelled row for each fault, above the jobs
+  const width = Number(inner.getAttribute("width"));
+  // The labels lie in an SVG of their own, because the plot stretches its contents.
+  const labels = make("svg", {x: GUTTER, y: 0, width, height, "pointer-events": "none"});
+  inner.after(labels);
+  spans.forEach(({text, from, to}, index) => {
+    const y = index % MOST_FAULT_ROWS * FAULT_ROW, x = from - view.origin;
+    const words = `${text}\n${moment(from)}${to === undefined ? "" : ` to ${moment(to)}`}`;
+    if (to > from) inner.append(make("rect", {class: "fault-span", "data-fault": words, x, y: y + 1, width: to - from, height: FAULT_ROW - 2}));
+    inner.append(make("line", {class: "fault", "data-fault": words, x1: x, x2: x, y1: y, y2: height}));
+    const label = make("text", {class: "fault-label", y: y + FAULT_ROW - 4}, text);
+    labels.append(label);
+    redraw.push(() => {
+      const left = (x - view.from) / (view.to - view.from) * width, length = label.getComputedTextLength();
+      const isShown = x <= view.to && (to ?? from) - view.origin >= view.from;
+      label.setAttribute("visibility", isShown ? "visible" : "hidden");
+      label.setAttribute("x", Math.max(left + length + 4 > width ? left - length - 4 : left + 4, 2));
+    });
+  });
+}
+
 function showTimeline(instance) {
   redraw = [];
   const {found, rows, labels, lines = []} = bars(instance, byId("rows").value);
-  if (!instance.jobs.length) {
+  const faults = faultSpans(instance), top = Math.min(faults.length, MOST_FAULT_ROWS) * FAULT_ROW;
+  if (!instance.jobs.length && !faults.length) {
     fill("timeline", make("p", {class: "hint"}, "no jobs"));
     for (const id of ["depth", "legend", "depth-legend"]) fill(id);
     return;
   }
-  const row = Math.min(Math.max(460 / Math.max(rows, 1), 2), 18), height = Math.max(rows * row, 18);
-  const gutter = [];
+  const row = Math.min(Math.max(460 / Math.max(rows, 1), 2), 18), height = top + Math.max(rows * row, 18);
+  const gutter = faults.length ? [make("text", {class: "faults", x: 2, y: FAULT_ROW - 4}, "faults")] : [];
   let last = -100;
   for (const label of labels) {
-    const y = label.row * row + Math.min(row, 14) - 2;
+    const y = top + label.row * row + Math.min(row, 14) - 2;
     if (y - last < 11) continue;
     last = y;
     gutter.push(make("text", {class: "faint", x: 2, y}, label.text));
   }
   const inner = plot("timeline", height, gutter);
   for (const line of lines) {
-    inner.append(make("line", {class: "grid", x1: 0, x2: view.end, y1: line * row, y2: line * row,
+    inner.append(make("line", {class: "grid", x1: 0, x2: view.end, y1: top + line * row, y2: top + line * row,
       "vector-effect": "non-scaling-stroke"}));
   }
   const jobs = new Map();
-  const drawn = document.createDocumentFragment();
+  const drawn = document.createDocumentFragment(), rectangles = [];
   for (const bar of found) {
     jobs.set(bar.job.number, bar.job);
     // While a virtual clock stands still, jobs take no time. A rectangle without width would not even be outlined.
     const width = Math.max(bar.to - bar.from, view.end * 1e-6);
-    drawn.append(make("rect", {class: `job k-${bar.class}`, "data-job": bar.job.number, x: bar.from - view.origin,
-      y: (bar.row * row + row * 0.08).toFixed(2), width, height: (row * 0.84).toFixed(2)}));
-  }
-  for (const [time, text] of instance.faults || []) {
-    const x = time - view.origin;
-    drawn.append(make("line", {class: "fault", "data-fault": `${moment(time)} ${text}`, x1: x, x2: x, y1: 0, y2: height}));
+    const rectangle = make("rect", {class: `job k-${bar.class}`, "data-job": bar.job.number, x: bar.from - view.origin,
+      y: (top + bar.row * row + row * 0.08).toFixed(2), width, height: (row * 0.84).toFixed(2)});
+    drawn.append(rectangle);
+    rectangles.push([rectangle, width]);
   }
   inner.append(drawn);
+  // An outline in the colour of the background keeps adjacent jobs apart, but would hide small bars.
+  redraw.push(() => {
+    const least = row < WIDE ? Infinity : WIDE * (view.to - view.from) / inner.getAttribute("width");
+    for (const [rectangle, width] of rectangles) rectangle.classList.toggle("wide", width >= least);
+  });
+  drawFaults(faults, inner, height);
   inner.addEventListener("pointermove", event => {
     const job = jobs.get(event.target.getAttribute("data-job")), fault = event.target.getAttribute("data-fault");
     if (job || fault) tip(event, fault || describe(job, instance)); else hideTip();
@@ -444,19 +494,20 @@ function showDepth(instance) {
 function showJobs(instance) {
   const part = byId("job-search").value.toLowerCase();
   const found = instance.jobs.filter(job =>
-    [job.id, job.number, job.name, job.command, job.state, job.result, job.queue].join(" ").toLowerCase().includes(part));
+    [job.id, job.number, job.name, job.command, job.state, job.result, job.queue, job.nodelist]
+      .join(" ").toLowerCase().includes(part));
   byId("job-count").textContent = `${found.length} of ${instance.jobs.length} jobs` +
     (found.length > TABLE ? `, the first ${TABLE} are listed` : "");
   const bad = job => job.result && job.result !== "COMPLETED" ? 0 : job.result ? 2 : 1;
   const listed = found.map((job, index) => [bad(job), index, job]).sort((one, other) => one[0] - other[0] || one[1] - other[1]);
   const rows = listed.slice(0, TABLE).map(([, , job]) => make("tr",
     {"data-job": job.number, onclick: () => showDetails(instance, job)},
-    ...[job.id, job.name || "", job.result || job.state, job.code ?? "", job.ranks ?? "", job.queue || "",
+    ...[job.id, job.name || "", job.result || job.state, job.code ?? "", job.ranks ?? "", job.nodelist || "", job.queue || "",
       job.times[4] ? seconds(job.times[4] - job.times[0]) : "",
       job.times[4] ? seconds((job.times[5] || until(job, instance)) - job.times[4]) : ""]
       .map(text => make("td", {}, String(text))),
     make("td", {class: "command", title: job.command}, job.command || "")));
-  const head = ["id", "name", "state", "exit code", "ranks", "queue", "waited", "ran", "command"].map(text => make("th", {}, text));
+  const head = ["id", "name", "state", "exit code", "ranks", "hosts", "queue", "waited", "ran", "command"].map(text => make("th", {}, text));
   fill("job-table", make("table", {}, make("thead", {}, make("tr", {}, ...head)), make("tbody", {}, ...rows)));
 }
 
@@ -548,12 +599,14 @@ function showInstance(index, test) {
     byId("details").hidden = true;
     byId("chosen").value = index;
     byId("job-search").value = "";
-    const times = [instance.started, instance.ended, ...instance.jobs.flatMap(job => job.times),
+    const faults = (instance.faults || []).map(([time]) => time);
+    const times = [instance.started, instance.ended, ...instance.jobs.flatMap(job => job.times), ...faults,
       ...instance.log.map(line => line[0])].filter(Boolean);
     const origin = times.reduce((least, time) => Math.min(least, time), Infinity);
     const end = Math.max(times.reduce((most, time) => Math.max(most, time), origin) - origin, 0.001);
-    // Begin the axis at the first job, because the start of an instance may take longer than its jobs.
-    const first = instance.jobs.map(job => job.times[0]).filter(Boolean).reduce((least, time) => Math.min(least, time), Infinity);
+    // Begin the axis at the first job or fault, because the start of an instance may take longer than its jobs.
+    const first = [...instance.jobs.map(job => job.times[0]), ...faults].filter(Boolean)
+      .reduce((least, time) => Math.min(least, time), Infinity);
     const start = first === Infinity ? 0 : Math.max(first - origin - 0.02 * end, 0);
     view = {origin, start, end, from: start, to: end};
     fill("facts", ...Object.entries(instance.facts).flatMap(([name, value]) =>

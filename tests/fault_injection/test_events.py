@@ -85,6 +85,24 @@ def test_after_job():
             flux.submit_mock("10m")
 
 
+@pytest.mark.parametrize("name", [1, "prep"])
+def test_after_a_job_that_has_finished(name):
+    with pytest_flux.start(broker="embedded", clock="manual") as flux:
+        flux.faults.add(drain(rank=0, after_job=name, at="2h"), refuse(after_job="other"))
+        flux.submit_mock("1h", name="prep")
+        flux.submit_mock("1h", name="other", urgency=0)
+        flux.clock.advance("150m")
+        assert happened(flux) == [f"{drain(rank=0, after_job=name, at='2h')} begins"]
+
+
+def test_after_any_job_of_a_name():
+    with pytest_flux.start(broker="embedded", clock="manual") as flux:
+        flux.submit_mock("1h", name="fit", urgency=0)
+        flux.submit_mock("1h", name="fit").wait("RUN")
+        flux.faults.add(refuse(after_job="fit"))
+        assert flux.faults.missed == []
+
+
 def test_times_are_real_without_a_clock(engine):
     with pytest_flux.start(broker=engine) as flux:
         job = flux.submit(["true"], urgency=0)
@@ -107,6 +125,43 @@ def none_failed(flux):
 def test_conditions_are_checked_after_the_last_event():
     with pytest.raises(Broken, match="none_failed"), bad_day(size=1).instance(always=none_failed) as flux:
         flux.submit_mock("1h", status=1).wait()
+
+
+def test_a_condition_that_breaks_while_the_last_check_begins(monkeypatch):
+    """The watcher finds the condition broken, and removes it, after check() has looked for errors."""
+    with pytest_flux.start(broker="embedded", clock="manual") as flux:
+        faults = flux.faults
+        faults.always(lambda flux: not flux.client.jobs.list())
+
+        def let_the_watcher_win():
+            flux.submit_mock("1h")
+            eventually(lambda: not faults._plan.conditions, "the watcher has not seen the job")
+            return True
+
+        monkeypatch.setattr(faults, "_is_reachable", let_the_watcher_win)
+        with pytest.raises(Broken):
+            faults.check()
+
+
+def test_the_last_check_waits_for_the_effects_of_the_last_statement():
+    def run():
+        with pytest_flux.start(broker="embedded", clock="manual") as flux:
+            job = flux.submit(FOREVER)
+            job.wait_event("start")
+            flux.faults.always(none_failed)
+            flux.faults.add(preempt(job=job))
+
+    with pytest.raises(Broken, match="none_failed"):
+        run()
+
+
+def test_stop_checks_the_conditions(engine):
+    flux = pytest_flux.start(broker=engine)
+    flux.faults.always(lambda flux: not flux.client.jobs.list())
+    flux.submit(["true"], urgency=0)
+    with pytest.raises(Broken):
+        flux.stop()
+    assert not flux.is_running
 
 
 def test_conditions_are_checked_without_a_clock(engine):

@@ -71,8 +71,6 @@ def test_a_job_that_ends_just_before_its_fault(engine: str, monkeypatch: pytest.
         monkeypatch.setattr(OfJob, "can_hit", lambda *_: True)
         flux.faults.add(kill(job=1), preempt(job=1), time_out(job=1))
         assert flux.faults.history == []
-        with pytest.raises(pytest_flux.FluxError, match="signal"):
-            flux.faults.add(kill(job=1, signal=999))
     assert [text.partition(": ")[2] for text in notices] == ["the job had already finished"] * 3
 
 

@@ -27,6 +27,8 @@ REPORT = """
     console.log(JSON.stringify({
       rows: texts("#timeline text.faint"), axis: texts("#timeline .axis text"), cells: texts("#job-table td"),
       legend: texts("#legend span"), depth: texts("#depth-legend span"),
+      faults: texts(".fault-label"), outline: getComputedStyle(document.querySelector("#timeline .k-timeout")).stroke,
+      facts: Object.fromEntries(texts("#facts dt").map((name, index) => [name, texts("#facts dd")[index]])),
       colours: [fill("#timeline .k-timeout"), fill("#legend .k-timeout")],
     }));
 """
@@ -38,7 +40,12 @@ def test_a_large_fake_cluster(pytester, run_pytest, tmp_path):
     run_pytest("--flux-report=report.html").assert_outcomes(passed=1)
     [line] = open_page(with_script(pytester.path / "report.html", REPORT), tmp_path / "profile").console
     shown = json.loads(re.search(r"\{.*\}", line)[0])
-    assert shown["rows"] == ["rank 0", "ranks 1-1499", "ranks 1500-1501", "rank 1502"]
+    assert shown["rows"] == ["fake[0-1499]", "fake[1500-1501]", "fake1502", "fake[1503-1999]"]
+    assert shown["faults"] == ['drain(rank=0, at="1h")']
+    assert shown["facts"]["nodes"] == "2000 (fake[0-1999])"
+    assert "size" not in shown["facts"]
+    assert "fake[1500-1501]" in shown["cells"]
+    assert shown["outline"] != shown["colours"][0]
     assert {"1 h", "1 h 30 min"} <= set(shown["axis"])
     assert {"3 h 30 min", "4 h 10 min", "solver '<b>a b</b>'"} <= set(shown["cells"])
     assert {"completed", "timeout", "fault"} <= set(shown["legend"])

@@ -68,12 +68,10 @@ def register(config: pytest.Config) -> None:
 
 def _kinds(names: str) -> list[type[Fault]]:
     """The kinds of faults with these names. Raises UsageError."""
-    from pytest_flux import faults
     from pytest_flux.client.hints import nearest
-    from pytest_flux.fault_injection.base import Fault
+    from pytest_flux.fault_injection.kinds import KINDS
 
-    values = {name: getattr(faults, name) for name in faults.__all__}
-    known = {name: value for name, value in values.items() if isinstance(value, type) and issubclass(value, Fault)}
+    known = {kind.__name__: kind for kind in KINDS}
     kinds = []
     for name in filter(None, map(str.strip, names.split(","))):
         if name not in known:

@@ -457,17 +457,17 @@ class Inventory:
         """Mark these ranks as offline until their brokers join again."""
         self._compare(self.online, self.online - ranks, "online", "offline")
 
-    def power(self, rank: int, *, on: bool) -> None:
-        """Switch a fake node on or off. Raises FluxError: ENOENT without fake nodes, EINVAL for an unknown rank."""
+    def power(self, ranks: set[int], *, on: bool) -> None:
+        """Switch fake nodes on or off. Raises FluxError: ENOENT without fake nodes, EINVAL for an unknown rank."""
         if not self._config.fake:
             raise FluxError(errno.ENOENT, "the instance has no fake nodes")
-        if rank not in self.resources:
+        if (rank := min(ranks - self.resources.nodes.keys(), default=None)) is not None:
             raise FluxError(errno.EINVAL, f"invalid rank {rank}: the fake nodes have ranks {self.resources.ranks}")
         if on:
-            self._powered_off.discard(rank)
+            self._powered_off -= ranks
         else:
-            self._powered_off.add(rank)
-        self._compare(self.online, (self.online | {rank}) - self._powered_off, "online", "offline")
+            self._powered_off |= ranks
+        self._compare(self.online, (self.online | ranks) - self._powered_off, "online", "offline")
 
     def _changed(self) -> None:
         for callback in self.on_change if self._watching else ():

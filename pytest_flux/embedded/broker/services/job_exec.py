@@ -13,6 +13,7 @@ from pytest_flux.embedded.broker.exec.messages import Exited, OutputLines, Repor
 from pytest_flux.protocol.config_tables import EXEC_METHODS
 from pytest_flux.protocol.duration import finite, parse_duration
 from pytest_flux.protocol.errors import FluxError, ProtocolError
+from pytest_flux.protocol.idset import decode_idset
 from pytest_flux.protocol.limits import MAX_SHELLS
 from pytest_flux.protocol.message import encode_json
 from pytest_flux.protocol.resource_set import ResourceSet
@@ -97,8 +98,9 @@ class JobExecService(Service):
 
     @method("fake-power")
     def fake_power(self, request: Request) -> Answer:
-        """``{rank, on}``: the part of ``resource.fake-power`` that concerns running jobs."""
-        self._exec.power(request.field("rank", int), on=request.field("on", bool))
+        """``{ranks, on}``: the part of ``resource.fake-power`` that concerns running jobs."""
+        for rank in decode_idset(request.field("ranks", str)):
+            self._exec.power(rank, on=request.field("on", bool))
         return None
 
     @method("stats-get")

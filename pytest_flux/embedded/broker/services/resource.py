@@ -9,7 +9,7 @@ from pytest_flux.embedded.broker.core.service import ALL, Answer, Later, Request
 from pytest_flux.embedded.broker.resource.acquire import Acquisition
 from pytest_flux.embedded.broker.resource.config import check_config, load_resources, load_topologies
 from pytest_flux.protocol.errors import FluxError, ProtocolError
-from pytest_flux.protocol.idset import encode_idset
+from pytest_flux.protocol.idset import decode_idset, encode_idset
 from pytest_flux.protocol.limits import MAX_NODES
 from pytest_flux.protocol.resource_set import ResourceSet
 
@@ -151,19 +151,20 @@ class ResourceService(Service):
 
     @method("fake-power")
     def fake_power(self, request: Request) -> Later:
-        """``{rank, on}`` → empty: switch a fake node off, which ends its jobs, or on again. Not in flux-core.
+        """``{ranks, on}`` → empty: switch fake nodes off, which ends their jobs, or on again. Not in flux-core.
 
         ENOENT if the instance has no ``[fake-resources]``, EINVAL if it has no such rank.
         """
-        rank, on = request.field("rank", int), request.field("on", bool)
-        self._inventory.power(rank, on=on)
+        ranks = request.field("ranks", str, None) or str(request.field("rank", int))
+        on = request.field("on", bool)
+        self._inventory.power(set(decode_idset(ranks)), on=on)
 
         def done(_: Message) -> None:
             self.release(request)
             request.respond()
 
         later = self.hold(request)
-        self.router.rpc("job-exec.fake-power", {"rank": rank, "on": on}, done)
+        self.router.rpc("job-exec.fake-power", {"ranks": ranks, "on": on}, done)
         return later
 
     def _online_changed(self) -> None:

@@ -1,0 +1,72 @@
+"""Faults of all queues.
+
+A fault only closes queues that are open, and only opens those that still show its reason. So a queue that the test
+has stopped or disabled, before the fault or during it, stays that way.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any, ClassVar
+
+from pytest_flux.fault_injection.base import REASON, Lasting
+from pytest_flux.fault_injection.target import Instance
+
+if TYPE_CHECKING:
+    from typing_extensions import Self
+
+_NO_SCHEDULER = "Scheduler is offline"
+"""Without a scheduler, Flux shows every queue as stopped for this reason, which hides the queue's own state."""
+
+
+@dataclass(frozen=True, kw_only=True, repr=False)
+class OfQueues(Lasting):
+    """A fault that turns off one ``switch`` of each queue. ``reason_key`` is the key of the reason in its status."""
+
+    switch: ClassVar[str]
+    reason_key: ClassVar[str]
+
+    def validate(self, flux: Instance) -> None:
+        """Raise FluxError if the instance has no job manager."""
+        _read_queues(flux)
+
+    def begin(self, flux: Instance) -> None:
+        """Close the queues that are open."""
+        for which, status in _read_queues(flux):
+            # A virtual queue that is "blocked" is started, although its parent is not.
+            is_hidden = self.switch == "start" and ("blocked" in status or status.get("stop_reason") == _NO_SCHEDULER)
+            if status[self.switch] or is_hidden:
+                self._turn(flux, {**which, self.switch: False, "reason": REASON})
+
+    def end(self, flux: Instance, others: Sequence[Self]) -> None:
+        """Open the queues that a fault has closed."""
+        for which, status in () if others else _read_queues(flux):
+            if status.get(self.reason_key) in (REASON, _NO_SCHEDULER):
+                self._turn(flux, {**which, self.switch: True})
+
+    def _turn(self, flux: Instance, request: dict[str, Any]) -> None:
+        flux.rpc(f"job-manager.queue-{self.switch}", {**request, "all": False}, rank=0)
+
+
+def _read_queues(flux: Instance) -> list[tuple[dict[str, Any], dict[str, Any]]]:
+    """For each queue, the part of a request that names it, and its status."""
+    names = flux.rpc("job-manager.queue-list", {}, rank=0).get("queues")
+    selectors: list[dict[str, Any]] = [{"name": name} for name in names] if names else [{}]
+    return [(which, flux.rpc("job-manager.queue-status", which, rank=0)) for which in selectors]
+
+
+@dataclass(frozen=True, kw_only=True, repr=False)
+class refuse(OfQueues):  # noqa: N801
+    """The instance accepts no new jobs: submissions fail."""
+
+    switch = "enable"
+    reason_key = "disable_reason"
+
+
+@dataclass(frozen=True, kw_only=True, repr=False)
+class stop_queue(OfQueues):  # noqa: N801
+    """All queues are stopped: submitted jobs wait."""
+
+    switch = "start"
+    reason_key = "stop_reason"

@@ -1,0 +1,88 @@
+"""What fault injection needs of an instance. ``FluxInstance`` provides it, but lies in a higher layer."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Mapping, Sequence
+from typing import TYPE_CHECKING, Any, Protocol
+
+from pytest_flux.simtime.clock import ClockError
+from pytest_flux.system.unpatched import time
+
+if TYPE_CHECKING:
+    from pytest_flux.client import Flux
+    from pytest_flux.simtime.clock import InstanceClock
+
+Condition = Callable[[Any], object]
+"""A function of the user's. It receives the user's whole instance, which we only pass on."""
+
+
+class _Broker(Protocol):
+    @property
+    def is_running(self) -> bool: ...
+    def kill(self, signum: int = ..., /) -> None: ...
+    def wait(self) -> object: ...
+    def start(self) -> object: ...
+
+
+class _Job(Protocol):
+    def kill(self, signum: int, /) -> None: ...
+
+
+class _Settings(Protocol):
+    @property
+    def timeout(self) -> float: ...
+    @property
+    def cluster(self) -> object: ...
+    @property
+    def conf(self) -> Mapping[str, object]: ...
+
+
+class _Lifecycle(Protocol):
+    has_full_disk: bool
+
+    @property
+    def is_reused(self) -> bool: ...
+    @property
+    def killed(self) -> Collection[int]: ...
+    @property
+    def suspended(self) -> Collection[int]: ...
+    def close_connection(self) -> None: ...
+
+
+class Instance(Protocol):
+    """The instance in which faults happen. ``FluxInstance`` documents the members."""
+
+    @property
+    def uri(self) -> str: ...  # noqa: D102
+    @property
+    def is_running(self) -> bool: ...  # noqa: D102
+    @property
+    def client(self) -> Flux: ...  # noqa: D102
+    @property
+    def clock(self) -> InstanceClock: ...  # noqa: D102
+    @property
+    def brokers(self) -> Sequence[_Broker]: ...  # noqa: D102
+    @property
+    def settings(self) -> _Settings: ...  # noqa: D102
+    @property
+    def lifecycle(self) -> _Lifecycle: ...  # noqa: D102
+    def job(self, jobid: int, /) -> _Job: ...  # noqa: D102
+    def rpc(  # noqa: D102
+        self, topic: str, payload: dict[str, Any] | None = ..., *, rank: int = ..., timeout: float | None = ...
+    ) -> dict[str, Any]: ...
+
+
+def has_clock(flux: Instance) -> bool:
+    """Whether the instance has a virtual clock."""
+    try:
+        return bool(flux.clock)
+    except ClockError:
+        return False
+
+
+def time_of(flux: Instance) -> float:
+    """The time of an instance, in seconds since the epoch. For a real Flux, this is the time of the system."""
+    try:
+        return flux.clock.now().timestamp()
+    except ClockError:
+        return time.time()
