@@ -22,7 +22,7 @@ from pytest_flux.protocol.message import (
     encode_frame,
     encode_json,
 )
-from pytest_flux.system import waiting
+from pytest_flux.system import login_node, waiting
 from pytest_flux.system.sockets import AF_UNIX, SOCK_STREAM, socket, socketpair
 from pytest_flux.system.unpatched import os, select, time
 
@@ -35,7 +35,7 @@ if TYPE_CHECKING:
 SYSTEM_URI = "local:///run/flux/local"
 """The URI of the system instance, as in flux-core's packages."""
 
-RETRIES_VARIABLE = "FLUX_LOCAL_CONNECTOR_RETRY_COUNT"
+RETRIES_VARIABLE = login_node.RETRIES
 """The environment variable with the number of retries if no broker listens yet."""
 
 SSH_VARIABLE = "FLUX_SSH"
@@ -57,7 +57,7 @@ _LAUNCHER = 'exec 3<&0; "$@" <&3 3<&- &'
 
 def default_uri() -> str:
     """The value of ``FLUX_URI``. If that is not set or empty, the URI of the system instance."""
-    return os.environ.get("FLUX_URI") or SYSTEM_URI
+    return os.environ.get("FLUX_URI") or os.environ.get(login_node.SYSTEM_URI) or SYSTEM_URI
 
 
 def local_path(uri: str) -> str:
@@ -119,7 +119,7 @@ def _introduce(sock: socket) -> None:
 
 def _retry_count() -> int:
     text = os.environ.get(RETRIES_VARIABLE)
-    if text is None:
+    if text is None or text == login_node.BLOCKED:
         return _RETRIES
     try:
         count = int(text)

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from pytest_flux.system import waiting
+from pytest_flux.system import login_node, waiting
+from pytest_flux.system.sockets import is_served
+from pytest_flux.system.unpatched import os
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -12,11 +14,19 @@ SPARE = "connector-local.spare"
 """The request by which a client asks an embedded broker to exempt it from faults. Real brokers ignore the request."""
 
 
-def connect(uri: str, timeout: float | None = None) -> Flux:
-    """Connect to a broker. ``timeout`` is the limit of each wait for a response. Raises OSError."""
+def connect(uri: str, timeout: float | None = None, *, as_owner: bool = True) -> Flux:
+    """Connect to a broker. ``timeout`` is the limit of each wait for a response. Raises OSError.
+
+    With ``as_owner``, use the owner's socket if the broker has one. The connection's ``uri`` is still ``uri``.
+    """
     from pytest_flux.client import Flux
 
+    # Connect to `uri` first: that waits for a broker that is starting, which has opened both sockets by then.
     flux = Flux(uri, timeout=timeout)
+    if as_owner and (owner_uri := find_owner_uri(uri)) != uri:
+        flux.close()
+        flux = Flux(owner_uri, timeout=timeout)
+        flux.uri = uri
     try:
         with waiting.real_time:
             flux.post(SPARE)
@@ -24,3 +34,10 @@ def connect(uri: str, timeout: float | None = None) -> Flux:
         flux.close()
         raise
     return flux
+
+
+def find_owner_uri(uri: str) -> str:
+    """The URI of the owner's socket of the broker at ``uri``. That is ``uri`` itself unless the site has guests."""
+    owner_uri = login_node.owner_uri(uri)
+    path = owner_uri.removeprefix("local://")
+    return owner_uri if uri.startswith("local://") and os.path.exists(path) and is_served(path) else uri

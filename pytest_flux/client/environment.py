@@ -5,7 +5,7 @@ from __future__ import annotations
 import itertools
 
 from pytest_flux.protocol.rexec import FLAG_STDOUT
-from pytest_flux.system import python_path
+from pytest_flux.system import login_node, python_path
 from pytest_flux.system.clock_socket import with_clock
 from pytest_flux.system.unpatched import os, shutil
 
@@ -54,7 +54,11 @@ def enter(
     result.pop("PYTHONPATH", None)
     if modules is not None:
         result["PYTHONPATH"] = modules
-    return {**with_clock(result, inside), "FLUX_URI": uri}
+    result = with_clock(result, inside)
+    if inside.get(login_node.SYSTEM_URI) == uri:
+        return login_node.log_in(result, inside)
+    login_node.unblock(result)
+    return {**result, "FLUX_URI": uri}
 
 
 def _join(inside: str, ours: str | None, separator: str) -> str:

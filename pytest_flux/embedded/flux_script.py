@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 
 from pytest_flux.protocol.errors import FluxError
+from pytest_flux.system.login_node import SYSTEM_URI
 from pytest_flux.system.optional_features import forbids_programs
 from pytest_flux.system.unpatched import open, os
 
@@ -43,15 +44,18 @@ sys.exit(main())
 _MARKS = (b"from pytest_flux.embedded.commands.flux import main\n", b"from pytest_flux.cli.flux import main\n")
 
 
-def write_flux_script(rundir: str, python: str) -> None:
+def write_flux_script(rundir: str, python: str, system_uri: str | None = None) -> None:
     """Write ``RUNDIR/bin/flux``, which runs this package under the interpreter ``python``.
+
+    Like an installed `flux`, the command knows its ``system_uri`` even if the environment has been cleared.
 
     Several brokers with the same rundir may write the command at the same time, even while it is running. Raises
     FluxError.
     """
     directory = f"{rundir}/bin"
     path = f"{directory}/flux"
-    content = flux_script(python)
+    preamble = f"import os\nos.environ[{SYSTEM_URI!a}] = {system_uri!a}\n" if system_uri else ""
+    content = flux_script(python, preamble)
     if _holds(path, content):
         return
     try:

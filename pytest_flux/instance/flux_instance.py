@@ -27,6 +27,7 @@ from pytest_flux.instance.settings import NAMES, Settings, describe, wrap_words
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.message import NODEID_ANY
 from pytest_flux.system import python_path
+from pytest_flux.system.login_node import SYSTEM_URI
 from pytest_flux.system.unpatched import os, subprocess, time
 
 if TYPE_CHECKING:
@@ -88,6 +89,7 @@ class FluxInstance(Hinting):
     """
 
     _others = _OTHER_NAMES
+    _is_owner = False
 
     def __init__(
         self,
@@ -230,7 +232,19 @@ class FluxInstance(Hinting):
     @property
     def client(self) -> Flux:
         """A connection to rank 0, created on first use. Each thread and each forked process has its own."""
-        return self.lifecycle.client
+        return self.lifecycle.client if self._is_owner else self.lifecycle.user_client
+
+    @property
+    def owner(self) -> FluxInstance:
+        """The same instance with the owner's rights, for set-up: ``flux_instance.owner.run("flux queue stop")``."""
+        view = FluxInstance(lifecycle=self.lifecycle)
+        view._is_owner = True
+        return view
+
+    @property
+    def _endpoint(self) -> str:
+        """The URI for programs and connections that have the rights of this object."""
+        return self.lifecycle.owner_uri if self._is_owner else self.uri
 
     @property
     def log(self) -> LogText:
@@ -254,7 +268,7 @@ class FluxInstance(Hinting):
 
         # `wrap` may contain `env NAME=VALUE`. Then NAME has that value in the brokers, so programs get it as well.
         wrapped = [word.partition("=")[0] for word in wrap_words(self.settings) if "=" in word]
-        return self.lifecycle.job_environ(enter(environ, self.uri, self.lifecycle.variables(), wrapped))
+        return self.lifecycle.job_environ(enter(environ, self._endpoint, self.lifecycle.variables(), wrapped))
 
     @contextlib.contextmanager
     def environ(self) -> Iterator[None]:
@@ -334,7 +348,7 @@ class FluxInstance(Hinting):
         options = {**defaults, **options}
         if options["env"] is None:
             options["env"] = self.env
-        elif options["env"].get("FLUX_URI") != self.uri:
+        elif self._endpoint not in map(options["env"].get, ("FLUX_URI", SYSTEM_URI)):
             # Add the variables of the instance if they are missing. If FLUX_URI is already that of the instance, the
             # environment is a copy of `self.env`, in which the caller may have changed PATH on purpose.
             options["env"] = self._entered(options["env"])
@@ -350,7 +364,7 @@ class FluxInstance(Hinting):
 
     def dump(self, path: str | os.PathLike[str]) -> None:
         """Write the KVS to an archive, like `flux dump`. Raises CalledProcessError on failure."""
-        self.run(["flux", "dump", "--quiet", os.fspath(path)], check=True)
+        self.owner.run(["flux", "dump", "--quiet", os.fspath(path)], check=True)
 
     # -- services
 
@@ -388,7 +402,8 @@ class FluxInstance(Hinting):
 
     def events(self, topic: str = "", timeout: Timeout | None = None) -> Events:
         """Subscribe to events whose topic starts with ``topic``, using a separate connection."""
-        return Events(connect(self.uri, self.lifecycle.patience(timeout)), topic, self.lifecycle.patience(timeout))
+        patience = self.lifecycle.patience(timeout)
+        return Events(connect(self.uri, patience, as_owner=self._is_owner), topic, patience)
 
     @property
     def clock(self) -> InstanceClock:
@@ -398,7 +413,7 @@ class FluxInstance(Hinting):
         if self.settings.clock is None and "clock.mode" not in self.client.lsattr():
             text = 'pass clock="manual", as in @pytest.mark.flux(clock="manual")'
             raise ClockError(f"this instance uses the system clock, which cannot be moved; {text}")
-        return InstanceClock(lambda: self.client, self.settings.timeout)
+        return InstanceClock(lambda: self.lifecycle.client, self.settings.timeout)
 
     @property
     def faults(self) -> Faults:
@@ -406,7 +421,7 @@ class FluxInstance(Hinting):
         if self.lifecycle.faults is None:
             from pytest_flux.fault_injection.injector import Faults
 
-            self.lifecycle.faults = Faults(self)
+            self.lifecycle.faults = Faults(self.owner)
         return self.lifecycle.faults
 
     @property
@@ -515,7 +530,7 @@ class FluxInstance(Hinting):
         Instead of ``nodes``, ``queue`` selects all nodes of a queue, and ``job`` one node of a job: its last, or the
         one with the index ``node``. ``job`` is a Job, an id, a name, or a number counting from 1.
         """
-        admin.drain(self.client, admin.Selection(nodes, queue, job, node, lambda: self.jobs), reason)
+        admin.drain(self.lifecycle.client, admin.Selection(nodes, queue, job, node, lambda: self.jobs), reason)
 
     def undrain(
         self,
@@ -526,15 +541,15 @@ class FluxInstance(Hinting):
         node: int | None = None,
     ) -> None:
         """Let new jobs start on drained nodes again. Select them as for :meth:`drain`."""
-        admin.undrain(self.client, admin.Selection(nodes, queue, job, node, lambda: self.jobs))
+        admin.undrain(self.lifecycle.client, admin.Selection(nodes, queue, job, node, lambda: self.jobs))
 
     def stop_queue(self, name: str | None = None, reason: str | None = None) -> None:
         """Stop starting the jobs of one queue, or of all queues. Submissions are still accepted."""
-        admin.set_queue(self.client, name, start=False, reason=reason)
+        admin.set_queue(self.lifecycle.client, name, start=False, reason=reason)
 
     def start_queue(self, name: str | None = None) -> None:
         """Start one queue, or all queues."""
-        admin.set_queue(self.client, name, start=True)
+        admin.set_queue(self.lifecycle.client, name, start=True)
 
     def handle(self) -> Any:  # noqa: ANN401 - flux.Flux has no types
         """Return a ``flux.Flux`` handle. Skips the test if Flux's Python bindings cannot be imported."""
@@ -542,7 +557,7 @@ class FluxInstance(Hinting):
             flux = bindings.import_flux(self._python_path())
         except ImportError as error:
             raise BindingsError(f"cannot import Flux's Python bindings: {error}") from None
-        return flux.Flux(self.uri)
+        return flux.Flux(self._endpoint)
 
     def wait_status(self, status: str, *, rank: int = 0, timeout: Timeout | None = None) -> None:
         """Wait until the overlay network below ``rank`` is full, partial, degraded, lost or offline.

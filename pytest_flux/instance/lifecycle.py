@@ -11,7 +11,7 @@ import threading
 from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING
 
-from pytest_flux.client.control_connection import connect
+from pytest_flux.client.control_connection import connect, find_owner_uri
 from pytest_flux.client.timeouts import to_seconds
 from pytest_flux.instance.brokers import BrokerHandle, Brokers
 from pytest_flux.instance.errors import InstanceError
@@ -77,7 +77,8 @@ class Lifecycle:
         self._kind: str | None = None
         self._session: DetachedSession | None = None
         self._preparation: Preparation | None = None
-        self._clients: dict[tuple[int, int], Flux] = {}
+        self._clients: dict[tuple[int, int, bool], Flux] = {}
+        self._owner_uri: str | None = None
         self._variables: dict[str, str] | None = None
         self.faults: Faults | None = None
         # Whether earlier tests may have used the instance.
@@ -385,12 +386,27 @@ class Lifecycle:
 
     @property
     def client(self) -> Flux:
-        """A connection to rank 0, created on first use. Each thread and each forked process has its own."""
-        key = (os.getpid(), threading.get_ident())
+        """The owner's connection to rank 0, created on first use. Each thread and each forked process has its own."""
+        return self._connection(as_owner=True)
+
+    @property
+    def user_client(self) -> Flux:
+        """Like :attr:`client`, with the rights of the tested code."""
+        return self._connection(as_owner=self.owner_uri == self.uri)
+
+    @property
+    def owner_uri(self) -> str:
+        """The URI at which programs have the owner's rights."""
+        if self._owner_uri is None:
+            self._owner_uri = find_owner_uri(self.uri)
+        return self._owner_uri
+
+    def _connection(self, *, as_owner: bool) -> Flux:
+        key = (os.getpid(), threading.get_ident(), as_owner)
         if key in self._clients and self._clients[key].interrupted:
-            self.close_connection()
+            self._clients.pop(key).close()
         if key not in self._clients:
-            self._clients[key] = connect(self.uri, self.settings.timeout)
+            self._clients[key] = connect(self.uri, self.settings.timeout, as_owner=as_owner)
         client = self._clients[key]
         # Update the time limit: tests that share an instance may have different ones.
         client.timeout = self.settings.timeout
@@ -411,13 +427,14 @@ class Lifecycle:
                 faults.end()
 
     def close_connection(self) -> None:
-        """Close the connection of this thread, if there is one. The next use creates a new one."""
-        client = self._clients.pop((os.getpid(), threading.get_ident()), None)
-        if client is not None:
-            client.close()
+        """Close the connections of this thread. The next use creates a new one."""
+        for as_owner in (True, False):
+            client = self._clients.pop((os.getpid(), threading.get_ident(), as_owner), None)
+            if client is not None:
+                client.close()
 
     def _close_connections(self) -> None:
-        self._variables = self._kind = None
+        self._variables = self._kind = self._owner_uri = None
         self.forget_faults()
         self.history.close()
         while self.programs:

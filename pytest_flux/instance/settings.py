@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, TypedDict, TypeVar
 from pytest_flux.client.hints import nearest
 from pytest_flux.client.timeouts import to_seconds
 from pytest_flux.instance import PERSONALITIES
-from pytest_flux.launcher.spec import CLOCK_MODES, START_MODES, LaunchError, LaunchSpec, hostnames
+from pytest_flux.launcher.spec import CLOCK_MODES, ROLES, START_MODES, LaunchError, LaunchSpec, hostnames
 from pytest_flux.protocol.config_names import find_mistake
 from pytest_flux.protocol.schedulers import FLUXION_MODULES, SCHEDULERS
 from pytest_flux.system.unpatched import os
@@ -52,6 +52,7 @@ class SettingsKeywords(TypedDict, total=False):
     cluster: Cluster | None
     pedantic: bool
     scheduler: str | None
+    role: str
 
 
 class MarkerKeywords(TypedDict, total=False):
@@ -73,6 +74,7 @@ class MarkerKeywords(TypedDict, total=False):
     cluster: Cluster | Sequence[Cluster | None] | None
     pedantic: bool | list[bool]
     scheduler: str | list[str] | None
+    role: str | list[str]
     fresh: bool
 
 
@@ -99,6 +101,7 @@ class FixtureKeywords(TypedDict, total=False):
     cluster: Cluster | Sequence[Cluster | None] | Callable[[Any], Cluster | None] | None
     pedantic: bool | list[bool] | Callable[[Any], bool]
     scheduler: str | list[str] | Callable[[Any], str | None] | None
+    role: str | list[str] | Callable[[Any], str]
 
 
 class SettingsError(ValueError):
@@ -144,6 +147,8 @@ class Settings:
       directory, or a tuple of them. ``conf`` overrides single values.
     * ``scheduler``: ``simple`` or ``fluxion``. None selects Fluxion if it is configured or installed.
     * ``pedantic``: make embedded brokers reject what flux-core rejects, and expose its race conditions.
+    * ``role``: ``owner``, or ``guest`` to run the tested code as an ordinary user on a login node (embedded brokers
+      only).
     * ``timeout``: the timeout in seconds for startup and shutdown, and the default for other waits.
     """
 
@@ -163,6 +168,7 @@ class Settings:
     cluster: Cluster | None = None
     pedantic: bool = False
     scheduler: str | None = None
+    role: str = field(default="owner", metadata={"choices": ROLES})
 
     def __post_init__(self) -> None:
         if type(self.size) is not int or self.size < 1:
@@ -246,6 +252,7 @@ class Settings:
             exit_timeout=float(self.exit_timeout),
             scheduler=self.scheduler or implied,
             wrap=wrap_words(self),
+            admits_guests="access.allow-guest-user=true" in conf,
         )
         return self._with_cluster(spec)
 
@@ -297,6 +304,7 @@ _OTHER_NAMES = {
     "'conf'": "configuration config settings",
     "'attrs'": "attributes setattr attr",
     "'broker'": "engine backend kind",
+    "'role'": "user guest owner",
     "'hosts'": "hostnames nodelist",
     "'cluster'": "site machine cores gpus resources",
     "pytest.mark.flux_faults(...), or flux_instance.faults": "faults fault",

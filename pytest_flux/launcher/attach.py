@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from pytest_flux.client.control_connection import connect
 from pytest_flux.client.environment import ask_environment, enter
 from pytest_flux.client.handle import Flux
 from pytest_flux.client.uri import resolve
@@ -23,7 +24,7 @@ def attach(target: str, command: Sequence[str]) -> NoReturn:
     """Execute a command, or the user's shell, inside the instance that ``target`` names. Raises LaunchError."""
     try:
         uri = find_instance(target)
-        with Flux(uri) as flux:
+        with connect(uri) as flux:
             environ = enter(os.environ, uri, ask_environment(flux, _PATIENCE))
     except (OSError, ValueError) as error:
         raise LaunchError(f"--attach={target}: {getattr(error, 'strerror', None) or error}") from None

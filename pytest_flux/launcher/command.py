@@ -7,6 +7,7 @@ import stat
 from pytest_flux.launcher.engine import EMBEDDED_BROKER
 from pytest_flux.launcher.spec import LaunchError, hostnames
 from pytest_flux.system.directories import find_statedir
+from pytest_flux.system.login_node import unblock
 from pytest_flux.system.unpatched import open, os
 
 TYPE_CHECKING = False
@@ -37,7 +38,7 @@ def broker_argv(spec: LaunchSpec, engine: Engine, rank: int | None, rundir: str)
         raise LaunchError(
             f"--clock={spec.clock}: virtual time is not supported by {{engine.broker}}; use --broker=embedded"
         )
-    if spec.scheduler is not None or (spec.conf and engine.kind != "embedded"):
+    if spec.scheduler is not None or ((spec.conf or spec.role == "guest") and engine.kind != "embedded"):
         from pytest_flux.launcher.requirements import unmet_requirement
 
         if reason := unmet_requirement(spec, engine, os.environ):
@@ -46,6 +47,10 @@ def broker_argv(spec: LaunchSpec, engine: Engine, rank: int | None, rundir: str)
     argv += (f"-S{setting}" for setting in spec.setattrs)
     if spec.clock is not None:
         argv.append(f"-Sclock.mode={spec.clock}")
+    if engine.kind == "embedded" and (spec.role == "guest" or spec.admits_guests):
+        from pytest_flux.launcher.role import role_options
+
+        argv += role_options(spec, os.environ)
     argv += spec.broker_opts
     if spec.recovery:
         argv += _recovery_options(spec, engine)
@@ -101,6 +106,7 @@ def broker_environ(
 ) -> dict[str, str]:
     """The environment of one broker, based on ``base``. The caller adds PMI_FD when it opens the descriptor."""
     environ = engine.apply(base)
+    unblock(environ)
     if engine.kind == "embedded":
         import sys
 

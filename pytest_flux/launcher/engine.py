@@ -62,6 +62,7 @@ class Engine(NamedTuple):
 
 
 _releases: dict[str, Release] = {}
+_rundirs: dict[str, str] = {}
 """Cached answers of `flux` commands."""
 
 
@@ -96,6 +97,18 @@ def installed_flux(environ: Mapping[str, str]) -> str | None:
         if any(engine.kind == "system" for engine in _installed([command], environ, dry_run=True)):
             return command
     return None
+
+
+def system_sockets(environ: Mapping[str, str]) -> list[str]:
+    """The paths at which libflux looks for a system instance: that of packages, and those of each Flux on PATH."""
+    rundirs = ["/run/flux"]
+    for command in _on_path(environ):
+        if _guess_environment(command, environ):
+            if command not in _rundirs:
+                answer = _ask(command, [command, "config", "builtin", "rundir"], environ)
+                _rundirs[command] = os.fsdecode(answer).strip()
+            rundirs.append(_rundirs[command])
+    return [f"{rundir}/local" for rundir in dict.fromkeys(rundirs) if rundir]
 
 
 def _embedded() -> Engine:

@@ -126,6 +126,13 @@ OPTIONS = (
         usage="Make embedded brokers reject what flux-core rejects, and lose every race that flux-core has",
     ),
     Option(
+        "role",
+        argument="owner|guest",
+        exact=True,
+        group=3,
+        usage="Run the command as the owner (default), or as a guest on a login node (embedded brokers only)",
+    ),
+    Option(
         "attach",
         argument="URI|PID|last",
         exact=True,
@@ -256,6 +263,7 @@ def _make_spec(options: Options) -> LaunchSpec:
         clock=options.get("clock"),
         pedantic=options.has("pedantic"),
         scheduler=options.get("scheduler"),
+        role=options.get("role", "owner") or "",
         verbose=verbose,
         noexec=options.has("noexec"),
         test_options=tuple(

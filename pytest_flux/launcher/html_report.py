@@ -15,7 +15,8 @@ from __future__ import annotations
 import shlex
 
 from pytest_flux._version import __version__
-from pytest_flux.client import Flux
+from pytest_flux.client.connection import default_uri
+from pytest_flux.client.control_connection import connect
 from pytest_flux.launcher.stderr import report
 from pytest_flux.report import collect, page
 from pytest_flux.system.unpatched import os, signal, subprocess, time
@@ -23,6 +24,8 @@ from pytest_flux.system.unpatched import os, signal, subprocess, time
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Sequence
+
+    from pytest_flux.client import Flux
 
 _FROM_TERMINAL = (signal.SIGINT, signal.SIGQUIT)
 _FROM_BROKER = (signal.SIGHUP, signal.SIGTERM)
@@ -34,7 +37,7 @@ def main(argv: Sequence[str]) -> int:
     started = time.time()
     status = _run(command)
     try:
-        with Flux() as flux:
+        with connect(default_uri()) as flux:
             write(path, flux, command, status, started)
     except (OSError, ValueError) as error:
         report(f"--report={path}: {getattr(error, 'strerror', None) or error}")

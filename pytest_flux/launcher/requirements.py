@@ -36,6 +36,8 @@ def unmet_requirement(spec: LaunchSpec, engine: Engine, environ: Mapping[str, st
     if engine.kind == "embedded":
         return ""
     real = f"{engine.broker} is a real Flux"
+    if spec.role == "guest":
+        return f"the role 'guest' needs embedded brokers, and {real}, which belongs to the user who starts it"
     if values.get("sched-simple.queue-policy") in ("fcfs", '"fcfs"'):
         del values["sched-simple.queue-policy"]
     for key, alternative in _EMBEDDED_ONLY.items():

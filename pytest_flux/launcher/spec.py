@@ -8,6 +8,7 @@ from pytest_flux.protocol.schedulers import SCHEDULERS
 EXIT_MODES = ("any", "leader")
 START_MODES = ("all", "leader")
 CLOCK_MODES = ("manual", "auto")
+ROLES = ("owner", "guest")
 
 #: The end of error messages about a process that could not be forked.
 PROCESS_LIMITS = "(limits of processes: ulimit -u, pids.max of the cgroup)"
@@ -31,6 +32,7 @@ class LaunchSpec(NamedTuple):
     ``clock`` selects a clock that stops and jumps (see CLOCK_MODES); None means the system's time.
     ``scheduler`` is one of SCHEDULERS; None leaves the choice to the broker.
     ``pedantic`` makes embedded brokers as unforgiving as flux-core; real brokers need no such option.
+    ``role`` is one of ROLES. ``admits_guests`` says that the users of the modelled site are guests.
 
     ``test_options`` names the given options that need a ``size``, in Flux's order. Without a ``size``, these
     options are refused, even if they repeat a default. If the caller does not know which options were given,
@@ -63,6 +65,8 @@ class LaunchSpec(NamedTuple):
     test_options: tuple[str, ...] | None = None
     pedantic: bool = False
     scheduler: str | None = None
+    role: str = "owner"
+    admits_guests: bool = False
 
 
 def validate(spec: LaunchSpec) -> None:
@@ -81,6 +85,8 @@ def validate(spec: LaunchSpec) -> None:
         raise LaunchError(f"--clock={spec.clock}: expected {' or '.join(CLOCK_MODES)}")
     if spec.scheduler is not None and spec.scheduler not in SCHEDULERS:
         raise LaunchError(f"invalid --scheduler={spec.scheduler}: expected {' or '.join(SCHEDULERS)}")
+    if spec.role not in ROLES:
+        raise LaunchError(f"invalid --role={spec.role}: expected {' or '.join(ROLES)}")
     if spec.size is None:
         needless = next(iter(_test_options(spec)), None)
         if needless is not None:

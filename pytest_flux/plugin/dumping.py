@@ -143,7 +143,7 @@ def dump(instance: FluxInstance, path: str) -> list[str]:
     from pytest_flux.client.handle import own_time
     from pytest_flux.storage.dump_archive import write_archive
 
-    flux, deadline = instance.client, time.monotonic() + _PATIENCE
+    flux, deadline = instance.lifecycle.client, time.monotonic() + _PATIENCE
 
     def load(ref: str) -> bytes:
         left = max(deadline - time.monotonic(), 0.0)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import inspect
+import re
 import sys
 from typing import TYPE_CHECKING, Any
 from weakref import WeakKeyDictionary
@@ -14,6 +15,7 @@ from pytest_flux.plugin import options, summary
 from pytest_flux.plugin.cluster import skip_if_tasks_could_not_run
 from pytest_flux.plugin.current import is_subtest, is_teardown, set_item
 from pytest_flux.plugin.tracebacks import is_plain
+from pytest_flux.system.login_node import NEEDS_OWNER
 from pytest_flux.system.unpatched import os, time
 
 if TYPE_CHECKING:
@@ -137,7 +139,9 @@ def complete(pool: Pool, item: pytest.Item, report: pytest.TestReport) -> None:
         stories += jobs
         logs += _logs(held, _start_of(item, held))
     for held in dict.fromkeys((*pool.used_by(item), *item.stash.get(_ENDED, ()))):
-        summary.add(report, "lenient", _new_leniencies(held))
+        output = _new_output(held)
+        summary.add(report, "lenient", pedantic.find_reports(output))
+        summary.add(report, "owner", re.findall(f"{NEEDS_OWNER}(.*)", output))
     report.sections = [*stories, *report.sections, *logs]
     if report.when == "call" and not report.failed and options.value_of(item.config, "keep") == "all":
         # List the kept directories in the summary, because pytest does not show the sections of a passing test.
@@ -148,12 +152,12 @@ def complete(pool: Pool, item: pytest.Item, report: pytest.TestReport) -> None:
         dumping.complete(item, report, [(held.name, held.instance) for held in pool.used_by(item)])
 
 
-def _new_leniencies(held: Held) -> list[str]:
-    """The leniencies that an instance has reported since the test began, and that no earlier report contains."""
+def _new_output(held: Held) -> str:
+    """The output of an instance since the test began, except what has been searched for an earlier report."""
     output = held.instance.lifecycle.output
     start, end = max(held.mark, _SCANNED.get(output, 0)), output.position()
     _SCANNED[output] = end
-    return pedantic.find_reports(output.text(start, end)) if start < end else []
+    return output.text(start, end) if start < end else ""
 
 
 def _newly_kept(pool: Pool, item: pytest.Item) -> Iterator[str]:
@@ -184,8 +188,8 @@ def facts(instance: FluxInstance, *, failed: bool = True) -> str:
 
 
 def _ask_version(instance: FluxInstance) -> str | None:
-    asked = {"name": "version"}
-    version: str | None = _quietly(lambda: instance.client.rpc("attr.get", asked).get(_JOB_PATIENCE)["value"], None)
+    asked, lifecycle = {"name": "version"}, instance.lifecycle
+    version: str | None = _quietly(lambda: lifecycle.client.rpc("attr.get", asked).get(_JOB_PATIENCE)["value"], None)
     return version
 
 
@@ -261,12 +265,12 @@ def _jobs(instance: FluxInstance, name: str, since: float) -> Iterator[tuple[str
     from pytest_flux.protocol.fluid import f58
     from pytest_flux.protocol.job_state import ACTIVE
 
-    listed = instance.client.jobs.list(timeout=_JOB_PATIENCE)
+    listed = instance.lifecycle.client.jobs.list(timeout=_JOB_PATIENCE)
     failed = [job for job in listed if job.get("success") is False and job.get("t_submit", 0.0) >= since]
     active = [job for job in listed if job["state"] & ACTIVE]
     for word, jobs in (("job", failed), ("active job", active)):
         for job in jobs[:_MAX_JOBS]:
-            yield f"flux: {word} {f58(job['id'])} ({name})", tell(instance.client, job["id"], job)
+            yield f"flux: {word} {f58(job['id'])} ({name})", tell(instance.lifecycle.client, job["id"], job)
         if len(jobs) > _MAX_JOBS:
             yield f"flux: more ({name})", f"{len(jobs) - _MAX_JOBS} more {word}s"
 

@@ -216,13 +216,14 @@ def _attach(uri: str, settings: Settings) -> FluxInstance:
             mode = instance.getattr("clock.mode") if "clock.mode" in instance.client.lsattr() else None
             modules = {module["name"] for module in ask(instance.client, "module.list")["mods"]}
             scheduler = "fluxion" if QMANAGER in modules else "simple" if "sched-simple" in modules else None
-            found = {"size": int(instance.getattr("size")), "clock": mode, "scheduler": scheduler}
+            role = "owner" if instance.getattr("security.owner") == str(os.getuid()) else "guest"
+            found = {"size": instance.size, "clock": mode, "scheduler": scheduler, "role": role}
         except OSError as error:
             raise InstanceError(f"instance at {uri}: {error}") from None
         if any(name not in found or getattr(settings, name) != found[name] for name in wanted):
             instance.kill()
             values = ", ".join(f"{name}={getattr(settings, name)!r}" for name in wanted)
-            has = f"size {found['size']}, {found['clock'] or 'no'} clock"
+            has = f"size {found['size']}, {found['clock'] or 'no'} clock, role {role}"
             pytest.skip(f"{values} was requested, but the instance at {uri} differs ({has})")
     if settings.pedantic:
         from pytest_flux.pedantic.reporter import is_lenient
@@ -236,7 +237,7 @@ def _attach(uri: str, settings: Settings) -> FluxInstance:
 def require_engine(config: pytest.Config, settings: Settings) -> None:
     """Skip a test whose engine is missing, and name the searched places. Fail it if the run requires the engine."""
     required = options.value_of(config, "require")
-    if settings.cluster is not None or settings.conf or settings.scheduler is not None:
+    if settings.cluster is not None or settings.conf or settings.scheduler is not None or settings.role != "owner":
         _require_support(_spec_of(settings))
     if settings.clock is not None:
         _require_clock(settings)

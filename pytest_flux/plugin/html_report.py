@@ -85,7 +85,7 @@ class _Use:
         times = None
         if self.is_answering():
             with contextlib.suppress(OSError):
-                times = own_times(self.instance.client, _POOL_PATIENCE)
+                times = own_times(self.instance.lifecycle.client, _POOL_PATIENCE)
         if times is None:
             return
         if self.now is None:
@@ -143,7 +143,7 @@ class Recorder:
         if use is not None and use.is_answering():
             from pytest_flux.report.collect import collect_jobs
 
-            use.note_jobs(collect_jobs(use.instance.client, _POOL_PATIENCE))
+            use.note_jobs(collect_jobs(use.instance.lifecycle.client, _POOL_PATIENCE))
             use.note_time()
 
     def _find(self, held: Held) -> _Use | None:
@@ -336,7 +336,7 @@ def _collect(use: _Use) -> dict[str, Any]:
         asked["notes"] = ["rank 0 is not running, so jobs, overlay and times are unavailable"]
         about = {"size": str(instance.size)}
     else:
-        asked = collect.collect(instance.client, _POOL_PATIENCE)
+        asked = collect.collect(instance.lifecycle.client, _POOL_PATIENCE)
         use.note_jobs(asked)
         use.note_time()
         asked["jobs"] = list(use.jobs.values())

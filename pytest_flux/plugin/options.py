@@ -77,6 +77,7 @@ SHAPE = (
     _Setting("personality", "NAME", "full", "services: full, job, minimal, kvs or system", PERSONALITIES),
     _Setting("scheduler", "simple|fluxion", "", "the scheduler; embedded brokers imitate Fluxion", ("", *SCHEDULERS)),
     _Setting("pedantic", "", False, "make embedded brokers reject what flux-core rejects, and expose races"),
+    _Setting("role", "owner|guest", "owner", "run the tested code as the owner, or as a guest", ("owner", "guest")),
     _Setting("cluster", "PATH", "", "model a site, given its Flux configuration (a TOML file or a directory)"),
     _Setting("recovery", "PATH", "", "start instances from a dump archive or state directory"),
     _Setting("start_mode", "all|leader", "all", "brokers to start", ("all", "leader")),

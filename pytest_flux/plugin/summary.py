@@ -13,6 +13,7 @@ import pytest
 
 SECTIONS = {
     "lenient": ("flux: may not pass on a real Flux (try --flux-pedantic)", "{nodeid}: {text}"),
+    "owner": ("flux: needs owner rights, which users of this site lack (try --flux-role=guest)", "{nodeid}: {text}"),
     "leaks": ("flux: state leaked by tests (restored)", "{nodeid}: {text}"),
     "missed_faults": ("flux: planned faults that never happened", "{nodeid}: {text}"),
     "dumps": ("flux: dumps", "{nodeid}:\n  {text}"),
@@ -44,7 +45,7 @@ class Summary:
         """Print the sections that have entries."""
         for section, (title, form) in SECTIONS.items():
             entries = self._entries[section]
-            if section == "lenient":
+            if section in ("lenient", "owner"):
                 entries = _grouped(entries, None if terminalreporter.verbosity > 0 else _MOST_REPEATS)
             if entries:
                 terminalreporter.section(title)

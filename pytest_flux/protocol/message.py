@@ -46,6 +46,8 @@ ROLE_OWNER = 1
 ROLE_USER = 2
 ROLE_LOCAL = 4
 ROLE_ADMIN = 8
+# Not in flux-core: the sender is the owner, but would be a guest on the site that the instance models.
+ROLE_WATCHED = 1 << 30
 
 _PROTO = struct.Struct(">BBBBIIII")
 _MAGIC = 0x8E

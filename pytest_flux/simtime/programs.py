@@ -16,7 +16,8 @@ class Programs:
     """
 
     def __init__(self, uri: str) -> None:
-        children, mark = process_table.children() - process_table.own_servers, os.fsencode(f"FLUX_URI={uri}\0")
+        # The mark matches FLUX_URI, and the variable that a guest has instead.
+        children, mark = process_table.children() - process_table.own_servers, os.fsencode(f"_URI={uri}\0")
         self._ignored = {pid for pid in children if mark not in process_table.environment_of(pid)}
         self.may_exist = self._ignored != children
         """False if there are certainly no such children, so that nobody needs to list them."""

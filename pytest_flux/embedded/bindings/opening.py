@@ -5,7 +5,7 @@ from __future__ import annotations
 import errno
 from typing import Any
 
-from pytest_flux.client.connection import SYSTEM_URI, default_uri
+from pytest_flux.client.connection import default_uri
 from pytest_flux.embedded.bindings.constants import FLUX_O_MATCHDEBUG, FLUX_O_TRACE
 from pytest_flux.embedded.bindings.ffi import NULL, fail, set_error, text
 from pytest_flux.embedded.bindings.handle import OPEN_FLAGS, Handle
@@ -19,7 +19,7 @@ def open_handle(uri: str | None, flags: int = 0) -> Handle:
     """Open a handle for a URI, or for a path such as ``..`` (the parent instance). Raises OSError or ValueError."""
     if uri is None:
         # An empty FLUX_URI is an error here, as in flux_open(). (Our commands treat it as unset.)
-        uri = os.environ.get("FLUX_URI", SYSTEM_URI)
+        uri = os.environ.get("FLUX_URI", default_uri())
     elif uri.startswith((".", "/")):
         uri = ancestor_uri(uri)
     if "FLUX_HANDLE_TRACE" in os.environ:

@@ -18,7 +18,7 @@ from pytest_flux.embedded.broker.core.router import Router
 from pytest_flux.embedded.broker.core.service import Request, Service
 from pytest_flux.embedded.broker.core.topology import Topology
 from pytest_flux.embedded.broker.lazy_services import LazyServices
-from pytest_flux.embedded.broker.lifecycle.runat import Runat, program_environ
+from pytest_flux.embedded.broker.lifecycle.runat import Runat, owner_uri, program_environ
 from pytest_flux.embedded.broker.lifecycle.state_machine import StateMachine
 from pytest_flux.embedded.broker.modules.process import ModuleProcesses
 from pytest_flux.embedded.broker.modules.table import Modules
@@ -54,6 +54,7 @@ if TYPE_CHECKING:
     from typing import Any
 
     from pytest_flux.embedded.broker.clock.timekeeper import Timekeeper
+    from pytest_flux.embedded.broker.guests.role import Role
 
 
 _WATCH = "PYTEST_FLUX_WATCH"
@@ -88,7 +89,8 @@ class Broker:
         attributes.setdefault("hostname", gethostname())
         self.router = Router(random_uuid(), boot.rank, self._configured_topology(), reactor.call)
         self.router.has_fake_nodes = attributes.has_fake_nodes
-        self.runat = Runat(reactor, attributes, log, self._program_environ)
+        self._role = self._make_role()
+        self.runat = Runat(reactor, attributes, log, self._phase_environ)
         self.overlay = Overlay(
             reactor,
             self.router,
@@ -231,9 +233,21 @@ class Broker:
     def _program_environ(self) -> dict[str, str]:
         """The environment of the programs that this broker starts."""
         own = defaults.environ(self.attributes.get("rundir") or "", os.environ)
-        uri = self.attributes.get("local-uri") or ""
         environ = with_clock({**os.environ, **own}, os.environ)
-        return program_environ(environ, uri, self.attributes.get("jobid"))
+        environ = program_environ(environ, owner_uri(self.attributes), self.attributes.get("jobid"))
+        return environ if self._role is None else environ | self._role.site_environ()
+
+    def _phase_environ(self, phase: str) -> dict[str, str]:
+        """The environment of a phase's programs. The initial program is the user's, all others are the owner's."""
+        environ = self._program_environ()
+        return environ if self._role is None or phase != "rc2" else self._role.user_environ(environ)
+
+    def _make_role(self) -> Role | None:
+        if "guests.mode" not in self.attributes:
+            return None
+        from pytest_flux.embedded.broker.guests.role import Role
+
+        return Role(self.attributes, self.config, self.router)
 
     # -- start
 
@@ -273,6 +287,7 @@ class Broker:
             self.config,
             self._connector,
             lambda: self.state_machine.is_online,
+            self._role,
         )
         self._connector.configure(self.config)
         endpoints = []

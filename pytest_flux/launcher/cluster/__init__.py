@@ -11,8 +11,9 @@ from __future__ import annotations
 import json
 
 from pytest_flux.embedded.broker.resource.config import configured_resources
+from pytest_flux.launcher.cluster.access import with_access
 from pytest_flux.launcher.cluster.banks import has_only_users, with_banks
-from pytest_flux.launcher.cluster.files import read_site
+from pytest_flux.launcher.cluster.files import Site, read_site
 from pytest_flux.launcher.cluster.mistakes import check, check_queues
 from pytest_flux.launcher.cluster.nodes import with_fake_nodes
 from pytest_flux.launcher.cluster.site_only import without_site_only
@@ -30,7 +31,10 @@ _COMPACT = (",", ":")
 
 def cluster_config(paths: Sequence[str]) -> dict[str, Any]:
     """The configuration for an instance that models the site in these files or directories. Raises LaunchError."""
-    site = read_site(paths)
+    return _config_of(read_site(paths))
+
+
+def _config_of(site: Site) -> dict[str, Any]:
     config = with_banks(site, without_site_only(site.config))
     if not has_only_users(site):
         config = with_fake_nodes(site, config)
@@ -41,7 +45,8 @@ def cluster_config(paths: Sequence[str]) -> dict[str, Any]:
 
 def with_cluster(spec: LaunchSpec, paths: Sequence[str]) -> LaunchSpec:
     """Make a launch spec model the site in these files or directories. Raises LaunchError."""
-    config = cluster_config(paths)
+    site = read_site(paths)
+    config, spec = _config_of(site), with_access(spec, site)
     conf = (f"{name}={json.dumps(table, separators=_COMPACT)}" for name, table in config.items())
     setattrs, entries = spec.setattrs, config.get("resource", {}).get("config")
     if entries and not any(setting.startswith(("hostlist=", "resource.config=")) for setting in setattrs + spec.conf):

@@ -108,7 +108,7 @@ class Inquiry:
     @property
     def _client(self) -> Flux:
         # Do not store the client: the instance replaces it if the time limit of a test has interrupted it.
-        return self._instance.client
+        return self._instance.lifecycle.client
 
     def ask(self) -> Facts:
         """Request the facts. Raises FluxError or OSError if rank 0 is not responding."""
@@ -418,7 +418,7 @@ class Baseline:
             if name in before.roots and not (may_skip_keys and root == before.roots[name]):
                 before.roots[name] = self._restore_keys(name, root, verdict.leaks)
         for rank in range(self._instance.size):
-            self._instance.client.post("log.clear", {}, rank)
+            self._instance.lifecycle.client.post("log.clear", {}, rank)
 
     def _restore_keys(self, namespace: str, root: str, leaks: list[str]) -> str:
         """Restore the entries of a root directory, and so all keys below them. Return the new root reference."""
@@ -470,7 +470,7 @@ class _Restoration:
     def __init__(self, instance: FluxInstance, before: Facts, now: Facts, leaks: list[str]) -> None:
         self._has_purged = False
         self._instance = instance
-        self._client = instance.client
+        self._client = instance.lifecycle.client
         self._before = before
         self._now = now
         self._leaks = leaks

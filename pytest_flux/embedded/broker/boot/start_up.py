@@ -124,7 +124,7 @@ def create_directories(attributes: Attributes, rank: int, log: BrokerLog, cleanu
     """
     made = [create_directory(attributes, "rundir", temporary_parent(os.environ))]
     rundir = attributes.get("rundir") or ""
-    made.append(_provide_flux(rundir, rank))
+    made.append(_provide_flux(rundir, rank, _system_uri(attributes)))
     if rank == 0:
         made += recovery.provide_state(attributes, rundir, log)
     elif "statedir" in attributes:
@@ -154,9 +154,16 @@ def _check_local_uri(uri: str) -> None:
         raise StartError(f"local-uri directory {error.text}") from None
 
 
-def _provide_flux(rundir: str, rank: int) -> Cleanup | None:
+def _system_uri(attributes: Attributes) -> str | None:
+    """The URI that the ``flux`` command of a guest uses without FLUX_URI; None for other instances."""
+    if attributes.get("guests.mode") != "enforce":
+        return None
+    return attributes.get("local-uri") or f"local://{attributes.get('rundir')}/local-0"
+
+
+def _provide_flux(rundir: str, rank: int, system_uri: str | None) -> Cleanup | None:
     """Write the ``flux`` command into the rundir. Rank 0 removes it, because rank 0 is the last to run programs."""
-    write_flux_script(rundir, sys.executable)
+    write_flux_script(rundir, sys.executable, system_uri)
     if rank:
         return None
     directory = f"{rundir}/bin"

@@ -103,6 +103,8 @@ _REGISTERED = {
     # Attributes of this package, which flux-core does not have: see timekeeper.py.
     "clock.mode": 0,
     "clock.start": IMMUTABLE,
+    # See guests/role.py.
+    "guests.mode": IMMUTABLE,
 }
 
 # For each prefix, the flags of all attributes whose names begin with it.

@@ -37,13 +37,26 @@ from pytest_flux.reactor.usock import Connection, UsockServer, owner_only
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from typing import Any
+    from typing import Any, Protocol
 
     from pytest_flux.embedded.broker.core.ports import Admission, Congestion
     from pytest_flux.embedded.broker.core.router import Router
     from pytest_flux.reactor.clock import Clock, Timer
     from pytest_flux.reactor.reactor import Reactor
     from pytest_flux.system.sockets import socket
+
+    class Role(Protocol):
+        """The rights of the user of a site. See ``guests/role.py``."""
+
+        is_guest: bool
+        owner_uri: str
+
+        def admit(self, connection: Connection) -> None:
+            """Set the role of a new client."""
+
+        def intercept(self, request: Message) -> bool:
+            """Prepare a request for routing. Return True if it has been answered instead."""
+
 
 # The memory that a subscription needs in addition to its text, in bytes.
 _NAME = 128
@@ -121,7 +134,9 @@ class LocalConnector:
         config: dict[str, Any],
         connector: Admission,
         is_online: Callable[[], bool],
+        role: Role | None = None,
     ) -> None:
+        self._role = role
         self._reactor = reactor
         self._router = router
         self._config = config
@@ -142,22 +157,25 @@ class LocalConnector:
             "service.add": self._add_service,
             "service.remove": self._remove_service,
         }
-        self._server = UsockServer(
+        serve = partial(
+            UsockServer,
             reactor,
-            path,
-            self._receive,
-            self._forget,
-            self._authorize,
+            on_message=self._receive,
+            on_disconnect=self._forget,
             limit=UNREAD_OF_CLIENT,
             spool=rundir,
-            on_connect=self._connected,
         )
+        # Open the owner's socket first: the fixture looks for it as soon as it has reached the other one.
+        self._owner_server = None if role is None else serve(role.owner_uri.removeprefix("local://"))
+        self._server = serve(path, authorize=self._authorize, on_connect=self._connected)
         router.on_event.append(self._deliver_event)
         overlay.on_congestion.append(self._pause)
 
     def close(self) -> None:
         """Disconnect all clients and remove the socket."""
         self._server.close()
+        if self._owner_server is not None:
+            self._owner_server.close()
 
     def waiting_pids(self) -> list[int]:
         """The process ids of the clients that have unanswered requests."""
@@ -178,6 +196,9 @@ class LocalConnector:
     def _authorize(self, uid: int) -> int:
         if self._connector.refuses(uid):
             return ROLE_NONE
+        if self._role is not None and self._role.is_guest:
+            # The table ``access`` describes the site. It must not admit the other users of this machine.
+            return owner_only(uid)
         access = self._config.get("access") or {}
         if uid == 0 and access.get("allow-root-owner") is True:
             return ROLE_OWNER
@@ -186,6 +207,8 @@ class LocalConnector:
         return ROLE_USER if access.get("allow-guest-user") is True else ROLE_NONE
 
     def _connected(self, connection: Connection) -> None:
+        if self._role is not None:
+            self._role.admit(connection)
         if connection.rolemask & ROLE_OWNER and self._connector.demotes():
             connection.userid, connection.rolemask = USERID_UNKNOWN, ROLE_USER
 
@@ -224,6 +247,8 @@ class LocalConnector:
         topic = message.topic or ""
         if len(topic) > MAX_NAME or not is_short:
             self._router.refuse(message, errno.EPROTO, f"topic or routes over the limit of {MAX_NAME} bytes")
+            return
+        if self._role is not None and self._role.intercept(message):
             return
         intercepted = self._intercepted.get(topic)
         if intercepted is not None:
@@ -340,11 +365,12 @@ class LocalConnector:
 
     def _deliver_event(self, message: Message) -> None:
         topic = message.topic or ""
+        # Our own events carry the real user id, even if that belongs to a guest.
+        is_ours = message.rolemask & ROLE_OWNER and message.userid == os.getuid()
+        sender = self._router.owner if is_ours else message.userid
         for client in list(self._clients.values()):
             connection = client.connection
-            if message.flags & FLAG_PRIVATE and not (
-                connection.rolemask & ROLE_OWNER or connection.userid == message.userid
-            ):
+            if message.flags & FLAG_PRIVATE and not (connection.rolemask & ROLE_OWNER or connection.userid == sender):
                 continue
             if any(topic.startswith(prefix) for prefix in client.subscriptions):
                 connection.send(message)

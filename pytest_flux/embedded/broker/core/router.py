@@ -66,6 +66,8 @@ class Router:
         self.topology = topology
         self.size = topology.size
         self.has_fake_nodes = False
+        # The user id of the instance owner, which is fictitious if our own user is a guest.
+        self.owner = os.getuid()
         self.parent = topology.parent(rank)
         self.services: dict[str, Receiver] = {}
         self.routes: dict[str, Receiver] = {uuid: self._receive_own}

@@ -14,6 +14,7 @@ from pytest_flux.protocol.message import (
     ROLE_LOCAL,
     ROLE_OWNER,
     ROLE_USER,
+    ROLE_WATCHED,
     Message,
     encode_json,
     encode_text,
@@ -199,6 +200,10 @@ class Service:
         request = Request(message, respond)
         try:
             handler, roles, waits = self._find(request)
+            if message.rolemask & ROLE_WATCHED:
+                from pytest_flux.embedded.broker.guests.owner_rights import check_request
+
+                check_request(message, is_for_owner=not roles & ROLE_USER)
             if not request.message.rolemask & roles:
                 raise FluxError(errno.EPERM, "Request requires owner credentials")
             if waits and (size := len(message.payload or b"")) > MAX_WAITING:
@@ -303,7 +308,7 @@ class Service:
             **request.json(),
             "route": "!".join(hops),
             "userid": message.userid,
-            "rolemask": message.rolemask,
+            "rolemask": message.rolemask & ~ROLE_WATCHED,
             "rank": self.router.rank,
         }
 

@@ -6,6 +6,7 @@ from collections.abc import Callable
 
 from pytest_flux.embedded.broker import races
 from pytest_flux.embedded.broker.exec.options import (
+    GUEST_OUTPUT_LIMIT,
     OUTPUT_LIMIT,
     WARNING,
     ShellFailure,
@@ -63,6 +64,7 @@ class Guest:
         self._clock = reactor.clock
         self.job_id = work.job_id
         self._userid = work.userid
+        self.is_of_owner = work.userid == kvs.owner
         self._put = work.callbacks.put
         self._key = kvs_key(work.job_id, "guest")
         self._namespace = f"job-{work.job_id}"
@@ -159,7 +161,8 @@ class Streams:
     def __init__(self, guest: Guest, log: Callable[[int, str, str], None]) -> None:
         self._guest = guest
         self._log = log
-        self._limit = OUTPUT_LIMIT
+        self._limit = OUTPUT_LIMIT if guest.is_of_owner else GUEST_OUTPUT_LIMIT
+        self._limit_text = "1G" if guest.is_of_owner else "10M"
         self._input_limit = input_limit({})
         self._batch_timeout = batch_timeout({})
         self._sizes: dict[str, int] = {}
@@ -167,7 +170,9 @@ class Streams:
 
     def configure(self, shell_options: dict[str, Any]) -> None:
         """Read the limits from the shell options. Raises ShellFailure."""
-        self._limit = output_limit(shell_options)
+        self._limit = output_limit(shell_options, self._limit)
+        if (given := nested(shell_options, "output", "limit")) is not None:
+            self._limit_text = str(given)
         self._input_limit = input_limit(shell_options)
         self._batch_timeout = batch_timeout(shell_options)
         self._is_batched = nested(shell_options, "output", "batch-timeout") is None
@@ -188,7 +193,7 @@ class Streams:
         if size and before + size > self._limit:
             if before > self._limit:
                 return
-            self._log(WARNING, f"{stream} will be truncated, {self._limit} limit exceeded", "output.kvs")
+            self._log(WARNING, f"{stream} will be truncated, {self._limit_text} limit exceeded", "output.kvs")
             text = cut(text, self._limit - before)
         if races.active is not None and self._is_batched:
             races.active.delay(races.OUTPUT, self._guest.job_id, lambda: self._guest.append("output", text))

@@ -19,6 +19,9 @@ if TYPE_CHECKING:
 OUTPUT_LIMIT = 1 << 30
 """The most bytes of one stream of a job that the KVS stores (flux-core's SINGLEUSER_OUTPUT_LIMIT)."""
 
+GUEST_OUTPUT_LIMIT = 10 << 20
+"""The default of that limit for the job of a guest (MULTIUSER_OUTPUT_LIMIT)."""
+
 INPUT_LIMIT = 10 << 20
 _MAX_INPUT_LIMIT = 32 << 20
 _BATCH_TIMEOUT = 0.5
@@ -297,10 +300,10 @@ def _stream_options(stream: str, value: object, default: OutputOptions) -> Outpu
     return chosen._replace(path=None) if value.get("type") == "kvs" else chosen
 
 
-def output_limit(options: dict[str, Any]) -> int:
+def output_limit(options: dict[str, Any], default: int = OUTPUT_LIMIT) -> int:
     """The maximum size of each output stream in the KVS, in bytes. Raises ShellFailure."""
     value = nested(options, "output", "limit")
-    size = OUTPUT_LIMIT if value is None else _size(value)
+    size = default if value is None else _size(value)
     if size is None:
         raise plugin_failure("output", (NOTICE, f"Invalid KVS output.limit={value}", "output.kvs"))
     return size

@@ -16,7 +16,7 @@ from collections import deque
 from collections.abc import Callable
 
 from pytest_flux.embedded.broker.core.defaults import environ
-from pytest_flux.embedded.broker.lifecycle.runat import program_environ
+from pytest_flux.embedded.broker.lifecycle.runat import owner_uri, program_environ
 from pytest_flux.reactor.program import Process
 
 TYPE_CHECKING = False
@@ -73,7 +73,7 @@ class IngestWorker:
         return Process(
             self._reactor,
             [sys.executable, _PROGRAM, self._kind, *self._arguments],
-            environ=program_environ(base, attributes.get("local-uri") or "", attributes.get("jobid")),
+            environ=program_environ(base, owner_uri(attributes), attributes.get("jobid")),
             on_stdin=lambda _: None,
             on_stdout=self._read,
             ended=self._ended,

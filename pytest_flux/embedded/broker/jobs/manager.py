@@ -66,7 +66,7 @@ class JobManager:
         self.clock = reactor.clock
         self.config = config
         self.is_recovery = is_recovery
-        self.owner = os.getuid()
+        self.owner = router.owner
         self._log = log
         self._router = router
         self._store = store

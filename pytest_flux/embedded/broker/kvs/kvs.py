@@ -148,11 +148,16 @@ class Kvs:
     """
 
     def __init__(
-        self, reactor: Reactor, content: ContentStore, publish: Publish, complain: Callable[[str], None]
+        self,
+        reactor: Reactor,
+        content: ContentStore,
+        publish: Publish,
+        complain: Callable[[str], None],
+        owner: int | None = None,
     ) -> None:
         self.content = content
         self.tree = Tree(content)
-        self.owner = os.getuid()
+        self.owner = os.getuid() if owner is None else owner
         self.credentials = Credentials(self.owner, ROLE_OWNER)
         self.counts = Statistics()
         self.before_reading: Callable[[], None] = lambda: None
@@ -651,6 +656,6 @@ def open_kvs(reactor: Reactor, content: ContentStore, router: Router, log: Broke
     def publish(topic: str, payload: bytes) -> None:
         router.publish(topic, payload, private=True)
 
-    kvs = Kvs(reactor, content, publish, complain)
+    kvs = Kvs(reactor, content, publish, complain, router.owner)
     kvs.configure(config)
     return kvs

@@ -11,6 +11,7 @@ from pytest_flux.protocol.stdlog import LOG_ERR, LOG_INFO
 from pytest_flux.protocol.wait_status import exit_code, signal_text
 from pytest_flux.reactor.pipe import LineBuffer
 from pytest_flux.reactor.program import Process
+from pytest_flux.system import login_node
 from pytest_flux.system.initial_program import shell
 from pytest_flux.system.optional_features import restore_terminal
 
@@ -53,6 +54,12 @@ def program_environ(environ: Mapping[str, str], local_uri: str, jobid: str | Non
     if jobid is not None:
         result["FLUX_ENCLOSING_ID"] = jobid
     return result
+
+
+def owner_uri(attributes: Attributes) -> str:
+    """The URI at which the broker's programs have the rights of the instance owner."""
+    uri = attributes.get("local-uri") or ""
+    return login_node.owner_uri(uri) if "guests.mode" in attributes else uri
 
 
 def extra_scripts(phase: str, environ: Mapping[str, str]) -> list[str]:
@@ -110,7 +117,7 @@ class Runat:
     """
 
     def __init__(
-        self, reactor: Reactor, attributes: Attributes, log: BrokerLog, environ: Callable[[], dict[str, str]]
+        self, reactor: Reactor, attributes: Attributes, log: BrokerLog, environ: Callable[[str], dict[str, str]]
     ) -> None:
         self._reactor = reactor
         self._attributes = attributes
@@ -216,7 +223,7 @@ class Runat:
             argv,
             ended=ended,
             stopped=lambda _: self._note_stop(phase),
-            environ=self._environ(),
+            environ=self._environ(name),
             on_stdout=self._logger(name, index, LOG_INFO) if phase.logged else None,
             on_stderr=self._logger(name, index, LOG_ERR) if phase.logged else None,
             # If the broker leads its process group, keep the initial program in that group. When the broker exits, it

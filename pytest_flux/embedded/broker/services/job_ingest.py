@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+import os
 import sys
 from functools import partial
 
@@ -176,7 +177,8 @@ class JobIngestService(Service):
             raise FluxError(errno.EINVAL, f"could not unwrap jobspec: {error}") from None
         if signer != request.message.userid:
             raise FluxError(errno.EPERM, f"signer={signer} != requestor={request.message.userid}")
-        if not request.is_owner:
+        # Our own user needs no signature, even as a guest: jobs run with that user id anyway.
+        if not request.is_owner and signer != os.getuid():
             raise FluxError(errno.EPERM, "only instance owner can use sign-type=none")
         try:
             return decode_jobspec(data)

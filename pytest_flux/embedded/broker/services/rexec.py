@@ -7,6 +7,7 @@ import os
 import signal
 
 from pytest_flux.embedded.broker.core.service import LATER, Answer, Later, Request, Service, method
+from pytest_flux.embedded.broker.lifecycle.runat import owner_uri
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.message import ROLE_LOCAL
 from pytest_flux.protocol.stdlog import LOG_ERR
@@ -83,7 +84,7 @@ class RexecService(Service):
     def environ(self, command: Command, rank: int) -> dict[str, str]:
         """The environment for a command: its own, or else the broker's. FLUX_URI always names this broker."""
         environ = with_clock(command.env, os.environ) if command.env else self._program_environ()
-        environ["FLUX_URI"] = self._attributes.get("local-uri") or ""
+        environ["FLUX_URI"] = owner_uri(self._attributes)
         for name in _NEVER_PASSED_ON:
             environ.pop(name, None)
         if rank < self._attributes.condensed_size:

@@ -1,0 +1,83 @@
+"""Make rank 0 look like the broker of a site's login node.
+
+On a site, every node has a broker, and users connect to that of a login node. Here the nodes are fake and rank 0
+serves all of them, so it answers a guest's questions about rank, size and host name as the site's brokers would.
+"""
+
+from __future__ import annotations
+
+from functools import cached_property
+
+from pytest_flux.embedded.broker.core.service import Request
+from pytest_flux.protocol.errors import ProtocolError
+from pytest_flux.protocol.hostlist import decode_hostlist
+from pytest_flux.protocol.idset import decode_idset
+from pytest_flux.protocol.message import FLAG_UPSTREAM, NODEID_ANY
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from typing import Any
+
+    from pytest_flux.embedded.broker.core.attributes import Attributes
+    from pytest_flux.embedded.broker.core.router import Router
+    from pytest_flux.protocol.message import Message
+
+_UNLISTED = "login1"
+"""The host name of the login node if the site's files describe only compute nodes."""
+
+
+class LoginNode:
+    """The login node of a site with fake nodes."""
+
+    def __init__(self, attributes: Attributes, config: dict[str, Any], router: Router) -> None:
+        self._attributes = attributes
+        self._exclude = str(config.get("resource", {}).get("exclude", ""))
+        self._router = router
+
+    @cached_property
+    def _hosts(self) -> list[str]:
+        return list(decode_hostlist(self._attributes.get("hostlist") or ""))
+
+    @cached_property
+    def _rank(self) -> int | None:
+        return choose_login_rank(self._hosts, self._exclude)
+
+    @property
+    def host(self) -> str:
+        """The host name of the login node."""
+        return _UNLISTED if self._rank is None else self._hosts[self._rank]
+
+    def intercept(self, message: Message) -> bool:
+        """Answer for an attribute that differs on the site, and return True. Let rank 0 serve fake nodes."""
+        if message.topic == "attr.get" and self._answer(Request(message, self._router.respond)):
+            return True
+        if self._router.topology.size <= message.nodeid < len(self._hosts):
+            message.aux1, message.flags = 0, message.flags & ~FLAG_UPSTREAM
+        return False
+
+    def _answer(self, request: Request) -> bool:
+        try:
+            name = request.field("name", str)
+        except ProtocolError:
+            return False
+        rank = request.message.nodeid
+        if rank == NODEID_ANY and self._router.rank == 0:
+            rank, host = self._rank or 0, self.host
+        elif rank < len(self._hosts):
+            host = self._hosts[rank]
+        else:
+            return False
+        values = {"rank": rank, "hostname": host, "size": max(len(self._hosts), self._router.topology.size)}
+        if name in values:
+            request.respond({"value": str(values[name]), "flags": self._attributes.flags(name)})
+        return name in values
+
+
+def choose_login_rank(hosts: list[str], exclude: str) -> int | None:
+    """Choose among the nodes that run no jobs: one named like a login node, else any but the management node."""
+    try:
+        ranks = [rank for rank in decode_idset(exclude) if rank < len(hosts)]
+    except ProtocolError:
+        excluded = set(decode_hostlist(exclude))
+        ranks = [rank for rank, host in enumerate(hosts) if host in excluded]
+    return min(ranks, key=lambda rank: ("login" not in hosts[rank], rank == 0, rank), default=None)

@@ -1,0 +1,45 @@
+"""``role=``: tell brokers who their user is, and keep a guest's tests away from a real system instance."""
+
+from __future__ import annotations
+
+import stat
+
+from pytest_flux.launcher.engine import system_sockets
+from pytest_flux.launcher.spec import LaunchError
+from pytest_flux.system.unpatched import os
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+    from pytest_flux.launcher.spec import LaunchSpec
+
+BESIDE_SYSTEM = "PYTEST_FLUX_BESIDE_SYSTEM_INSTANCE"
+"""The variable with which a user accepts the remaining risk on a machine that has a system instance."""
+
+
+def role_options(spec: LaunchSpec, environ: Mapping[str, str]) -> list[str]:
+    """The options of an embedded broker for a guest, or for an owner on a site with guests. Raises LaunchError."""
+    if spec.role == "guest":
+        _check_no_system_instance(environ)
+        return ["-Sguests.mode=enforce"]
+    # Reports are for pytest's summary. They must not appear in the stderr of `flux-start COMMAND`.
+    return ["-Sguests.mode=report"] if "broker.rc2_none=1" in spec.setattrs else []
+
+
+def _check_no_system_instance(environ: Mapping[str, str]) -> None:
+    """Refuse to start if a program that clears its environment and runs an installed Flux would reach a cluster."""
+    if environ.get(BESIDE_SYSTEM, "0") not in ("", "0"):
+        return
+    for path in system_sockets(environ):
+        try:
+            # Do not connect: even that is contact with the cluster.
+            is_socket = stat.S_ISSOCK(os.stat(path).st_mode)
+        except OSError:
+            continue
+        if is_socket:
+            raise LaunchError(
+                f"role 'guest': this machine has a Flux system instance at {path}. A guest has no FLUX_URI, so code"
+                " that clears its environment and runs the installed Flux would submit real jobs. Run the tests"
+                f" elsewhere, or set {BESIDE_SYSTEM}=1 if the tested code passes its environment on"
+            )

@@ -1,0 +1,56 @@
+"""The environment of a guest on a login node, and the socket at which the same instance serves its owner.
+
+A login node has no FLUX_URI: Flux connects to the system instance, whose address is compiled in. Our client reads
+that address from ``SYSTEM_URI`` instead. An installed libflux cannot be redirected, and would reach the machine's
+real system instance. But it validates its retry count before it connects, so an invalid count stops it.
+"""
+
+from __future__ import annotations
+
+from pytest_flux.system import fake_node
+from pytest_flux.system.unpatched import os
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+SYSTEM_URI = "PYTEST_FLUX_SYSTEM_URI"
+"""The variable with the URI of the test instance that acts as the system instance."""
+
+HOST = "PYTEST_FLUX_LOGIN_NODE"
+"""The variable with the host name of the login node, if the instance has fake nodes."""
+
+RETRIES = "FLUX_LOCAL_CONNECTOR_RETRY_COUNT"
+BLOCKED = "disabled-by-pytest-flux-for-guests"
+"""The value of ``RETRIES`` with which an installed libflux refuses to connect."""
+
+NEEDS_OWNER = "flux-start: needs owner rights: "
+"""The start of a broker's report about a request that a guest could not make."""
+
+
+def log_in(environ: Mapping[str, str], inside: Mapping[str, str]) -> dict[str, str]:
+    """Return ``environ`` as on a login node. ``inside`` is the environment of the broker's own programs."""
+    result = {name: value for name, value in environ.items() if name != "FLUX_URI" and not _is_of_job(name)}
+    if HOST in inside:
+        result |= fake_node.node_environ(inside[HOST], 0, result)
+        # The broker answers with the rank of the login node. This variable would apply to nested instances, too.
+        del result[fake_node.RANK]
+    return {**result, SYSTEM_URI: inside[SYSTEM_URI], RETRIES: BLOCKED}
+
+
+def _is_of_job(name: str) -> bool:
+    """Whether the variable tells a tool that it runs in an allocation, as pytest itself may."""
+    return name.startswith(("FLUX_JOB_", "FLUX_TASK_")) or name in ("FLUX_ENCLOSING_ID", "FLUX_KVS_NAMESPACE")
+
+
+def unblock(environ: dict[str, str]) -> None:
+    """Let an installed libflux connect again. Call this for an environment that gets a FLUX_URI."""
+    if environ.get(RETRIES) == BLOCKED:
+        del environ[RETRIES]
+
+
+def owner_uri(uri: str) -> str:
+    """The URI of the owner's socket, if the broker at ``uri`` has one: ``owner-0`` beside ``local-0``."""
+    directory, name = os.path.split(uri)
+    # Keep the length if possible, because the path of a socket is limited.
+    return f"{directory}/owner{name.removeprefix('local')}"
