@@ -8,7 +8,7 @@ an enclosing instance.
 from __future__ import annotations
 
 from pytest_flux.protocol.errors import ProtocolError
-from pytest_flux.protocol.hostlist import decode_host_ranges, encode_hostlist, expand
+from pytest_flux.protocol.hostlist import HostRange, decode_host_ranges, encode_hostlist, expand
 from pytest_flux.protocol.idset import decode_idset, decode_ranges, encode_idset
 from pytest_flux.protocol.json_value import unpack
 from pytest_flux.protocol.limits import MAX_CORES, MAX_IDS, MAX_NODES, MAX_RESOURCE_BITS, Budget, check_limit
@@ -25,6 +25,8 @@ _UNFIT = frozenset("!&'\"^`|()")
 _MASK_TEXTS: dict[int, str] = {}
 _SINGLE_NODES: dict[str, dict[int, Node]] = {}
 _MAX_SINGLE_NODES, _MAX_KEY = 256, 200
+_FEW_PROPERTIES = 16
+"""With more properties, a set indexes them by rank: a site may have one for each rack, or even for each node."""
 
 
 class Node(NamedTuple):
@@ -98,7 +100,7 @@ class ResourceSet:
     """Resources by rank. ``starttime`` and ``expiration`` are seconds since the epoch, 0 if not set."""
 
     __slots__ = (
-        *("_groups", "_ncores", "_nodelist"),
+        *("_by_rank", "_groups", "_ncores", "_nodelist"),
         *("expiration", "nodes", "nslots", "properties", "scheduling", "starttime"),
     )
 
@@ -122,6 +124,7 @@ class ResourceSet:
         self.nslots = nslots
         self.scheduling = scheduling
         self._groups: list[Group] | None = None
+        self._by_rank: dict[int, list[str]] | None = None
         self._ncores = -1
         self._nodelist: str | None = None
 
@@ -185,7 +188,14 @@ class ResourceSet:
 
     def properties_of(self, rank: int) -> frozenset[str]:
         """The properties of a rank."""
-        return frozenset(name for name, ranks in self.properties.items() if rank in ranks)
+        if len(self.properties) <= _FEW_PROPERTIES:
+            return frozenset(name for name, ranks in self.properties.items() if rank in ranks)
+        if self._by_rank is None:
+            self._by_rank = {}
+            for name, ranks in self.properties.items():
+                for member in ranks:
+                    self._by_rank.setdefault(member, []).append(name)
+        return frozenset(self._by_rank.get(rank, ()))
 
     @property
     def groups(self) -> list[Group]:
@@ -335,44 +345,62 @@ def resources_from_config(entries: object) -> ResourceSet:
 
     Hosts get ranks in the order in which they first appear.
     """
-    if not isinstance(entries, list):
-        raise ProtocolError("resource config must be an array")
     ranks: dict[str, int] = {}
     nodes: dict[int, Node] = {}
     properties: dict[str, set[int]] = {}
-    bits = Budget("bits of resources", MAX_RESOURCE_BITS)
-    for index, entry in enumerate(entries):
-        place = f"config[{index}]"
-        try:
-            unpack(entry, _CONFIG_KINDS, required=("hosts",))
-        except ProtocolError as error:
-            raise ProtocolError(f"{place}: {error}") from None
-        try:
-            host_ranges = decode_host_ranges(entry["hosts"])
-        except ProtocolError:
-            raise ProtocolError(f"{place}: invalid hostlist '{entry['hosts'][:80]}'") from None
-        if not host_ranges:
-            raise ProtocolError(f"{place}: empty hostlist specified")
-        hosts = expand(host_ranges, limit=MAX_NODES)
-        cores, gpus = (_config_ids(entry, name, place) for name in ("cores", "gpus"))
-        bits.spend(len(hosts) * (cores.bit_length() + gpus.bit_length()))
-        names = entry.get("properties", [])
-        if not isinstance(names, list):
-            raise ProtocolError(f"{place}: properties must be an array")
+    for index, (host_ranges, cores, gpus, names) in enumerate(_read_entries(entries)):
+        hosts = expand(host_ranges)
         of_entry = [ranks.setdefault(host, len(ranks)) for host in hosts]
+        check_limit(f"config[{index}]: hosts in resource.config", len(ranks), MAX_NODES)
         for rank, host in zip(of_entry, hosts, strict=True):
             before = nodes.get(rank)
             nodes[rank] = Node(host, before.cores | cores, before.gpus | gpus) if before else Node(host, cores, gpus)
         for name in names:
-            if not is_property(name):
-                raise ProtocolError(f'{place}: invalid property "{name}"')
             properties.setdefault(name, set()).update(of_entry)
-        check_limit("hosts in resource.config", len(nodes), MAX_NODES)
     if not nodes:
         raise ProtocolError("no hosts configured")
     if empty := [node.hostname for node in nodes.values() if not node.cores and not node.gpus]:
         raise ProtocolError(f"resource.config: {','.join(empty)[:200]} assigned no resources")
     return ResourceSet(nodes, {name: frozenset(of_name) for name, of_name in properties.items()})
+
+
+def _read_entries(entries: object) -> list[tuple[list[HostRange], int, int, list[str]]]:
+    """Check all entries and their total size, without expanding any. Return hosts, cores, gpus and properties."""
+    if not isinstance(entries, list):
+        raise ProtocolError("resource config must be an array")
+    checked = []
+    # An R with the most properties, written as entries, also names each host a few more times.
+    named = Budget("hosts in all entries", 2 * MAX_IDS)
+    labelled, bits = Budget("hosts times properties", MAX_IDS), Budget("bits of resources", MAX_RESOURCE_BITS)
+    for index, entry in enumerate(entries):
+        try:
+            host_ranges, cores, gpus, names = _read_entry(entry)
+            count = sum(found.size for found in host_ranges)
+            check_limit("hosts", count, MAX_NODES)
+            named.spend(count)
+            labelled.spend(count * len(names))
+            bits.spend(count * (cores.bit_length() + gpus.bit_length()))
+        except ProtocolError as error:
+            raise ProtocolError(f"config[{index}]: {error}") from None
+        checked.append((host_ranges, cores, gpus, names))
+    return checked
+
+
+def _read_entry(entry: Any) -> tuple[list[HostRange], int, int, list[str]]:  # noqa: ANN401 - JSON
+    unpack(entry, _CONFIG_KINDS, required=("hosts",))
+    try:
+        host_ranges = decode_host_ranges(entry["hosts"])
+    except ProtocolError:
+        raise ProtocolError(f"invalid hostlist '{entry['hosts'][:80]}'") from None
+    if not host_ranges:
+        raise ProtocolError("empty hostlist specified")
+    cores, gpus, names = _config_ids(entry, "cores"), _config_ids(entry, "gpus"), entry.get("properties", [])
+    if not isinstance(names, list):
+        raise ProtocolError("properties must be an array")
+    for name in names:
+        if not is_property(name):
+            raise ProtocolError(f'invalid property "{name}"')
+    return host_ranges, cores, gpus, names
 
 
 def _among(ranks: frozenset[int], nodes: Mapping[int, Node]) -> frozenset[int]:
@@ -461,9 +489,9 @@ def _properties(value: object, nodes: dict[int, Node]) -> dict[str, frozenset[in
     return properties
 
 
-def _config_ids(entry: dict[str, Any], name: str, place: str) -> int:
-    text = _text(entry.get(name, ""), f"{place}: {name}")
+def _config_ids(entry: dict[str, Any], name: str) -> int:
+    text = _text(entry.get(name, ""), name)
     try:
         return mask_of(text)
     except ProtocolError:
-        raise ProtocolError(f"{place}: invalid idset {name}='{text[:80]}'") from None
+        raise ProtocolError(f"invalid idset {name}='{text[:80]}'") from None

@@ -114,6 +114,18 @@ def _from_resource_set(
     else:
         nodes = resources.nodes
         order = [nodes[rank].hostname if rank in nodes else f"excluded{rank}" for rank in range(max(nodes) + 1)]
+    entries = entries_of(resources, order)
+    absent = [rank for rank, host in enumerate(order) if host not in present]
+    if absent:
+        entries.append({"hosts": encode_hostlist(order[rank] for rank in absent), "cores": "0"})
+    table = {**table, "config": entries}
+    if absent or "exclude" in table:
+        table["exclude"] = encode_idset({*absent, *_excluded(site, table.get("exclude", ""), order)})
+    return table, len(order)
+
+
+def entries_of(resources: ResourceSet, order: list[str]) -> list[dict[str, Any]]:
+    """The ``[[resource.config]]`` for these resources. Hosts get their ranks in this order."""
 
     def names(ranks: list[int]) -> str:
         return encode_hostlist(resources.nodes[rank].hostname for rank in ranks)
@@ -124,24 +136,22 @@ def _from_resource_set(
         entries.append({"hosts": names(group.ranks), **{kind: text for kind, text in ids.items() if text}})
     for name, ranks in sorted(resources.properties.items()):
         entries.append({"hosts": names(sorted(ranks)), "properties": [name]})
-    absent = [rank for rank, host in enumerate(order) if host not in present]
-    if absent:
-        entries.append({"hosts": encode_hostlist(order[rank] for rank in absent), "cores": "0"})
-    table = {**table, "config": entries}
-    if absent or "exclude" in table:
-        table["exclude"] = encode_idset({*absent, *_excluded(site, table.get("exclude", ""), order)})
-    return table, len(order)
+    return entries
 
 
-def _excluded(site: Site, text: object, order: list[str]) -> list[int]:
-    """The ranks that ``resource.exclude`` names, except those that R has already omitted."""
-    if not isinstance(text, str):
-        raise error_at(site, ("resource", "exclude"), f"expected a string of ranks or hosts, got {text!r}")
+def excluded_ranks(text: str, order: list[str]) -> list[int]:
+    """The ranks that ``resource.exclude`` names, except those that R has already omitted. Raises ProtocolError."""
     try:
         return [rank for first, last in decode_ranges(text) for rank in range(first, min(last + 1, len(order)))]
     except ProtocolError:
-        try:
-            hosts = set(expand(decode_host_ranges(text), limit=MAX_NODES))
-        except ProtocolError as error:
-            raise error_at(site, ("resource", "exclude"), str(error)) from None
+        hosts = set(expand(decode_host_ranges(text), limit=MAX_NODES))
     return [rank for rank, host in enumerate(order) if host in hosts]
+
+
+def _excluded(site: Site, text: object, order: list[str]) -> list[int]:
+    if not isinstance(text, str):
+        raise error_at(site, ("resource", "exclude"), f"expected a string of ranks or hosts, got {text!r}")
+    try:
+        return excluded_ranks(text, order)
+    except ProtocolError as error:
+        raise error_at(site, ("resource", "exclude"), str(error)) from None

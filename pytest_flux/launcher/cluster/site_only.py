@@ -48,18 +48,16 @@ def _drop_scripts(manager: dict[str, Any]) -> None:
     for name in _SCRIPTS:
         if isinstance(manager.get(name), dict):
             command = manager[name].get("command")
-            program = command[0] if isinstance(command, list) and command else None
-            if command is None or (isinstance(program, str) and not _is_installed(program, command)):
+            is_valid = isinstance(command, list) and command and all(isinstance(word, str) for word in command)
+            if command is None or (is_valid and not _is_installed(command)):
                 del manager[name]
 
 
-def _is_installed(program: str, command: list[Any]) -> bool:
-    from pytest_flux.system.unpatched import shutil
+def _is_installed(command: list[str]) -> bool:
+    # Most sites have no such command, and this module imports shutil.
+    from pytest_flux.launcher.cluster.commands import is_installed
 
-    if os.path.basename(program) == "flux":
-        # Older sites run their scripts with `flux perilog-run`, which needs the IMP.
-        return command[1:2] != ["perilog-run"]
-    return os.path.basename(program) != "flux-imp" and shutil.which(program) is not None
+    return is_installed(command)
 
 
 def _drop_plugins(manager: dict[str, Any]) -> None:

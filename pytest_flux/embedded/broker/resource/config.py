@@ -15,7 +15,15 @@ from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.hostlist import decode_host_ranges, encode_hostlist, expand
 from pytest_flux.protocol.idset import decode_ranges
 from pytest_flux.protocol.json_value import decode_json, unpack
-from pytest_flux.protocol.limits import MAX_CONFIG_FILE, MAX_CORES, MAX_NODES, MAX_RESOURCE_BITS, Budget, check_limit
+from pytest_flux.protocol.limits import (
+    MAX_CONFIG_FILE,
+    MAX_CORES,
+    MAX_IDS,
+    MAX_NODES,
+    MAX_RESOURCE_BITS,
+    Budget,
+    check_limit,
+)
 from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.protocol.resource_set import Node, ResourceSet, is_property, resources_from_config
 from pytest_flux.protocol.verification import Verification
@@ -231,8 +239,10 @@ def _fake_resources(table: dict[str, Any] | None) -> ResourceSet | None:
     nodes: dict[int, Node] = {}
     properties: dict[str, list[range]] = {}
     bits = Budget("bits of fake resources", MAX_RESOURCE_BITS)
+    labelled = Budget("[fake-resources] nodes times properties", MAX_IDS)
     for kind in kinds:
         ranks, names = _add_fake_nodes(kind, nodes, bits)
+        labelled.spend(len(ranks) * len(names))
         for name in names:
             properties.setdefault(name, []).append(ranks)
     if len({node.hostname for node in nodes.values()}) < len(nodes):
