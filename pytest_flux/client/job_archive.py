@@ -12,6 +12,7 @@ from pytest_flux.client.kvs import Kvs
 from pytest_flux.protocol import job_archive
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.eventlog import decode_eventlog
+from pytest_flux.protocol.simulated_users import SIMULATED_USERIDS
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -29,7 +30,7 @@ _TIMEOUT = 10.0
 
 
 def submit_times(flux: Connection) -> dict[int, float]:
-    """Return the submission time of every job that the job manager knows, by id.
+    """Return the submission time of every job that the job manager knows, by id, except those of simulated users.
 
     This reads the job manager's journal, because job-list may not have heard of the latest jobs yet.
     """
@@ -37,7 +38,9 @@ def submit_times(flux: Connection) -> dict[int, float]:
     times = {}
     try:
         while (answer := rpc.get())["id"] != -1:
-            times[answer["id"]] = answer["events"][0]["timestamp"]
+            submit = answer["events"][0]
+            if submit["context"]["userid"] not in SIMULATED_USERIDS:
+                times[answer["id"]] = submit["timestamp"]
     finally:
         rpc.cancel("job-manager.events-journal-cancel")
         rpc.abandon()

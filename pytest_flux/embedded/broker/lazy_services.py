@@ -41,7 +41,7 @@ class LazyServices:
         makers = self._makers_of_rank_0() if router.rank == 0 else self._makers_of_others()
         if subsystems.fluxion is not None:
             makers |= {name: self._fluxion_maker(name) for name in FLUXION}
-        if router.rank == 0 and "banks" in subsystems.exec_config:
+        if router.rank == 0 and "banks" in subsystems.config:
             makers["accounting"] = self._make_accounting
         # A service such as `sched` has a placeholder for each module that can provide it.
         providers: dict[str, list[str | None]] = {}
@@ -160,7 +160,7 @@ class LazyServices:
     def _make_accounting(self) -> Service:
         from pytest_flux.embedded.broker.guests.accounting import AccountingService
 
-        return AccountingService(self._router, self._log, self._subsystems.exec_config)
+        return AccountingService(self._router, self._log, self._subsystems.config)
 
     def _make_content(self) -> Service:
         from pytest_flux.embedded.broker.services.content import ContentService

@@ -239,6 +239,11 @@ class Subsystems:
         return self._executor
 
     @property
+    def config(self) -> Mapping[str, Any]:
+        """The present configuration of the broker."""
+        return self._config
+
+    @property
     def exec_config(self) -> Mapping[str, Any]:
         """The configuration, with the arguments of the job-exec module merged into its ``[exec]`` table."""
         return ModuleConfig(self._config, "exec", self.modules.arguments("job-exec"))

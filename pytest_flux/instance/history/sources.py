@@ -24,6 +24,7 @@ from pytest_flux.protocol import job_archive
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.eventlog import decode_event, decode_eventlog
 from pytest_flux.protocol.fluid import f58
+from pytest_flux.protocol.simulated_users import SIMULATED_USERIDS
 from pytest_flux.system import waiting
 from pytest_flux.system.sockets import is_served
 from pytest_flux.system.unpatched import os, time
@@ -289,9 +290,11 @@ def _may_be_served(uri: str) -> bool:
 
 
 def _times_of(records: dict[int, job_archive.Record]) -> dict[int, float]:
+    submits = {jobid: decode_event(each["eventlog"].partition("\n")[0] + "\n") for jobid, each in records.items()}
     return {
-        jobid: decode_event(record["eventlog"].partition("\n")[0] + "\n")["timestamp"]
-        for jobid, record in records.items()
+        jobid: submit["timestamp"]
+        for jobid, submit in submits.items()
+        if submit["context"]["userid"] not in SIMULATED_USERIDS
     }
 
 
