@@ -1,0 +1,130 @@
+"""Jobs of other users, and background loads."""
+
+from __future__ import annotations
+
+import os
+import re
+
+import pytest
+
+from pytest_flux import FluxError
+
+LARGE = """
+[[resource.config]]
+hosts = "n[1-40]"
+cores = "0-3"
+[queues.all]
+policy.limits.duration = "1h"
+policy.limits.job-size = {min.nnodes = 2, max.nnodes = 5}
+"""
+
+GUEST_COMMANDS = """
+exec 2>&1
+flux jobs -A -no {state} | sort | xargs
+flux resource list -s free -no {nnodes}
+for j in $(flux jobs -A -no {id}); do flux job info $j jobspec >/dev/null || break; done
+flux jobs -A -c1 -no {id} | xargs -r flux cancel
+echo "exit $?"
+flux job wait-event -q -t 0.2 $(flux submit -N3 true) start
+"""
+RECORDED = """\
+RUN SCHED
+3
+flux-job: access is restricted to job/instance owner
+flux-cancel: ERROR: JOBID: guests can only raise exceptions on their own jobs
+exit 123
+flux-job: wait-event timeout on event 'start'
+"""
+
+
+def free_cores(site):
+    return int(site.run("flux resource list -s free -no {ncores}").stdout or 0)
+
+
+@pytest.mark.slow
+def test_a_guest_sees_the_jobs_but_cannot_touch_them(start):
+    site = start(role="guest", clock=None)
+    site.other_users.submit("10m", urgency="hold")
+    site.other_users.submit("10m", nodes=1, exclusive=True).wait("RUN")
+    assert re.sub(r"ERROR: \S+:", "ERROR: JOBID:", site.run(GUEST_COMMANDS).stdout) == RECORDED
+
+
+@pytest.mark.parametrize("role", ["owner", "guest"])
+def test_the_jobs_are_not_the_tests_own(start, role):
+    site = start(role=role)
+    blocking = site.other_users.submit("20m", nodes=3, exclusive=True)
+    endless = site.other_users.submit("50m", user=2, queue="pdebug", time_limit="1h")
+    mine = site.submit_mock("1m")
+    assert len({blocking.info["userid"], endless.info["userid"], os.getuid()}) == 3
+    assert site.wait_all() == [mine]
+    assert mine.info["t_run"] - mine.info["t_submit"] == pytest.approx(1200, abs=1)
+    site.cancel_all()
+    assert endless.state == "RUN"
+
+
+def test_purged_jobs_stay_out_too(start):
+    site = start()
+    job = site.other_users.submit("1m")
+    job.cancel()
+    site.rpc("job-manager.purge-id", {"id": job.id, "force": True})
+    assert site.jobs == []
+
+
+def test_fill_leaves_no_core_free(start):
+    site = start()
+    site.submit_mock("20m").wait("RUN")
+    jobs = site.other_users.fill(waiting=20)
+    assert free_cores(site) == 0
+    assert [job.state for job in jobs].count("SCHED") == 20
+    mine = site.submit_mock("1m")
+    assert mine.state != "RUN"
+    site.other_users.cancel_all()
+    mine.wait("RUN")
+    assert {job.status for job in jobs} == {"CANCELED"}
+
+
+def test_own_jobs_wait_their_turn_whatever_the_fairshare(start):
+    site = start("[banks.a]\nfairshare = 0.9")
+    jobs = site.other_users.fill(queue="pdebug", waiting=2, runtime="10m")
+    assert free_cores(site) == 6
+    mine = site.submit_mock("1m", queue="pdebug")
+    site.wait_all()
+    assert mine.info["t_run"] - mine.info["t_submit"] == pytest.approx(1800, abs=1)
+    assert [job.status for job in jobs] == ["COMPLETED"] * 3
+
+
+def test_a_load_obeys_the_limits_and_depends_only_on_the_seed(start, tmp_path):
+    (tmp_path / "large.toml").write_text(LARGE)
+
+    def load(seed):
+        site = start(cluster=tmp_path / "large.toml")
+        infos = [job.info for job in site.other_users.fill(waiting=10, seed=seed, users=3)]
+        assert sum(info["nnodes"] for info in infos[:-10]) == 40
+        return [(info["userid"], info["nnodes"], info["duration"]) for info in infos]
+
+    first = load(1)
+    assert first == load(1) != load(2)
+    assert len({userid for userid, _, _ in first}) == 3
+
+
+def test_fill_works_without_a_site(start):
+    site = start(cluster=None, size=2)
+    assert len(site.other_users.fill()) == 2
+    assert free_cores(site) == 0
+
+
+def test_mistakes(start):
+    others = start().other_users
+    for arguments, error, text in (
+        ({"waiting": 10**9}, ValueError, "waiting=1000000000.*from 0 to 100000"),
+        ({"users": 0}, ValueError, "users=0"),
+        ({"seed": None}, TypeError, "seed=None"),
+        ({"queue": "pdbug"}, ValueError, "did you mean 'pdebug'"),
+        ({"runtime": ("2h", "1h")}, ValueError, "the shortest and the longest"),
+    ):
+        with pytest.raises(error, match=text):
+            others.fill(**arguments)
+    with pytest.raises(TypeError, match="user='alice'"):
+        others.submit("1m", user="alice")
+    with pytest.raises(FluxError, match="exceeds policy limit"):
+        others.submit("1m", nodes=4)
