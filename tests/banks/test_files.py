@@ -39,7 +39,12 @@ def changed(**values):
 def test_the_output_of_view_user():
     accounts = read(BANKS.read_text())
     physics = accounts.banks["physics"]
-    assert (accounts.default, physics.queues, physics.max_nodes, physics.max_cores) == ("lab", ("pbatch",), 1, UNLIMITED)
+    assert (accounts.default, physics.queues, physics.max_nodes, physics.max_cores) == (
+        "lab",
+        ("pbatch",),
+        1,
+        UNLIMITED,
+    )
 
 
 def test_a_later_file_overrides_single_values():

@@ -187,7 +187,9 @@ def test_a_backlog_is_not_searched_for_each_job():
 def test_view_user_answers_with_the_file_for_whoever_runs_the_test(start):
     name, site = pwd.getpwuid(os.getuid()).pw_name, start()
     answer = site.rpc("accounting.view_user", {"username": name, "format": ""})["view_user"]
-    assert json.loads(answer) == [{**row, "username": name, "userid": os.getuid()} for row in json.loads(BANKS.read_text())]
+    assert json.loads(answer) == [
+        {**row, "username": name, "userid": os.getuid()} for row in json.loads(BANKS.read_text())
+    ]
     for request, text in (
         ({"username": "nobody-else", "format": ""}, "user nobody-else not found"),
         ({"format": ""}, "missing key in payload: 'username'"),

@@ -47,9 +47,13 @@ class Banks:
         self._usages: dict[str, Usage] = {}
         self._charges: dict[int, _Charge] = {}
         self.configure(accounts)
+        for job in table.active.values():
+            self._restore(job)
         events.listen(self._on_event)
         events.listen_states(self._on_state)
         events.compute_priority = self._compute_priority
+        # A restarted instance may have room for held jobs.
+        self.configure(accounts)
 
     def configure(self, accounts: Accounts) -> None:
         """Apply new banks and limits. The jobs of a bank that is gone keep its limits."""
@@ -135,14 +139,12 @@ class Banks:
 
     # -- the life of a job
 
-    def restore(self, jobs: list[Job]) -> None:
-        """Count jobs that were submitted before the banks were known, as after a restart."""
-        for job in jobs:
-            charge = self._recount(job)
-            held = [name for name in job.dependencies if name in DEPENDENCIES] if job.state == DEPEND else []
-            if charge is not None and held:
-                charge.usage.hold(job.id, charge.demand, held)
-        self.configure(self.accounts)
+    def _restore(self, job: Job) -> None:
+        """Count a job that was submitted before the banks were known, as after a restart."""
+        charge = self._recount(job)
+        held = [name for name in job.dependencies if name in DEPENDENCIES] if job.state == DEPEND else []
+        if charge is not None and held:
+            charge.usage.hold(job.id, charge.demand, held)
 
     def _on_event(self, job: Job, event: Event, _: bool) -> None:
         if event["name"] == "jobspec-update" and job.id in self._charges:

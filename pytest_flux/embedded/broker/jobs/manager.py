@@ -36,6 +36,7 @@ if TYPE_CHECKING:
 
     from pytest_flux.embedded.broker.core.log import BrokerLog
     from pytest_flux.embedded.broker.core.router import Router
+    from pytest_flux.embedded.broker.guests.banks import Banks
     from pytest_flux.embedded.broker.jobs.perilog import Perilog
     from pytest_flux.reactor.reactor import Reactor
 
@@ -91,6 +92,7 @@ class JobManager:
         self._configure_housekeeping(config)
         self.perilog: Perilog | None = None
         self.configure_perilog(config)
+        self.banks: Banks | None = None
         self._restart()
         if self.perilog is not None:
             self.perilog.recover(table.active.values())
@@ -104,6 +106,22 @@ class JobManager:
         self.queues.configure(config)
         self.purge.configure(config)
         self._configure_housekeeping(config)
+        self._configure_banks(config)
+
+    def _configure_banks(self, config: dict[str, Any]) -> None:
+        # On a site, banks are in a database. So a configuration without the table leaves them as they are.
+        if "banks" not in config or self.is_recovery:
+            return
+        from pytest_flux.embedded.broker.guests.banks import Banks
+        from pytest_flux.protocol.banks import decode_accounts
+
+        accounts = decode_accounts(config)
+        assert accounts is not None
+        if self.banks is None:
+            self.banks = Banks(accounts, self.table, self.events)
+            self.update.check_banks = self.banks.check_update
+        else:
+            self.banks.configure(accounts)
 
     def configure_perilog(self, config: dict[str, Any]) -> None:
         """Apply the prolog and epilog if their plugin is loaded. Raises FluxError EINVAL if they are invalid."""
@@ -146,6 +164,8 @@ class JobManager:
             job.userid, job.urgency, job.flags = userid, urgency, flags
             check_limits(self.config, self.jobtap, job.jobspec)
             check_lifetime(self.jobtap, self.update.instance_end, self.clock.time(), job.jobspec)
+            if self.banks is not None:
+                self.banks.check_submission(job)
             self.dependencies.check(job)
         except Exception:
             job.queued_events.clear()
@@ -201,6 +221,7 @@ class JobManager:
             self._log.write(LOG_INFO, f"restart: {len(jobs)} jobs, {table.running} running", "job-manager")
         for job in active:
             self.dependencies.restored(job)
+        self._configure_banks(self.config)
         # Resume jobs with dependencies first, so that they do not miss the end of other jobs.
         depending: list[Job] = []
         others: list[Job] = []
