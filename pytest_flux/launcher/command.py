@@ -36,13 +36,17 @@ def broker_argv(spec: LaunchSpec, engine: Engine, rank: int | None, rundir: str)
     """
     if spec.clock is not None and engine.kind != "embedded":
         raise LaunchError(
-            f"--clock={spec.clock}: virtual time is not supported by {{engine.broker}}; use --broker=embedded"
+            f"--clock={spec.clock}: virtual time is not supported by {engine.broker}; use --broker=embedded"
         )
     if spec.scheduler is not None or ((spec.conf or spec.role == "guest") and engine.kind != "embedded"):
         from pytest_flux.launcher.requirements import unmet_requirement
 
         if reason := unmet_requirement(spec, engine, os.environ):
             raise LaunchError(reason)
+    if engine.kind != "embedded" and any("start-queues" in setting for setting in spec.conf):
+        from pytest_flux.launcher.cluster.excluded import without_excluded_nodes
+
+        spec = without_excluded_nodes(spec)
     argv = [*spec.wrap, engine.broker]
     argv += (f"-S{setting}" for setting in spec.setattrs)
     if spec.clock is not None:

@@ -7,17 +7,17 @@ when embedded brokers start to honour the setting. Unknown tables are left alone
 from __future__ import annotations
 
 from pytest_flux import pedantic
+from pytest_flux.protocol import schedulers
 from pytest_flux.system.unpatched import os
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
+    from collections.abc import Callable, Collection, Mapping
     from typing import Any
 
 _SYSTEMD = "uses it to run jobs under systemd"
 _SHELL_RC = "runs the Lua scripts there in each job shell"
 _MODPROBE = "loads modules and runs rc tasks from it"
-_GRAPH = "passes it to Fluxion, which builds or searches its resource graph with it"
 _TUNING = "tunes performance or networking with it"
 """The effect of settings that cannot change a test's result on one host. Even pedantic mode only reports these."""
 
@@ -60,14 +60,6 @@ CONFIG = {
     "ingest.buffer-size": _TUNING,
     "job-manager.housekeeping.exit-on-first-error": "stops at the first failing housekeeping script",
     "modules": "chooses and configures its modules with it",
-    "sched-fluxion-resource.load-allowlist": _GRAPH,
-    "sched-fluxion-resource.load-format": _GRAPH,
-    "sched-fluxion-resource.match-format": _GRAPH,
-    "sched-fluxion-resource.prune-filters": _TUNING,
-    "sched-fluxion-resource.reserve-vtx-vec": _TUNING,
-    "sched-fluxion-resource.subsystems": _GRAPH,
-    "sched-fluxion-resource.traverser": _GRAPH,
-    "sched-fluxion-resource.update-interval": _TUNING,
     "sdexec": _SYSTEMD,
     "systemd.enable": _SYSTEMD,
     "tbon.child_rcvhwm": _TUNING,
@@ -80,7 +72,6 @@ _HONOURED = {
     "broker.sd-notify": "0",
     "exec.service": "rexec",
     "modules": {"alternatives": {"sched": "sched-simple"}},
-    "sched-fluxion-resource.match-format": "rv1_nosched",
     "tbon.tcp_user_timeout": "20s",
 }
 """Values that are defaults, or that describe what embedded brokers do anyway."""
@@ -98,6 +89,9 @@ def check_start(get_attribute: Callable[[str], str | None], config: Mapping[str,
     for name in ATTRIBUTES:
         check_attribute(name, get_attribute(name))
     check_config({name: table for name, table in config.items() if not (has_rc1 and name == "modules")}, {})
+    if not os.environ.get(schedulers.VARIABLE):
+        for name in dict.fromkeys(schedulers.OPTIONS_VARIABLES.values()):
+            _check(name, os.environ.get(name), "passes it to an installed Fluxion, so set scheduler=fluxion")
     shell = os.environ.get("SHELL", "")
     if shell.startswith("/") and not os.path.exists(shell):
         pedantic.check("a start without a shell", shell=shell)
@@ -135,7 +129,13 @@ def _check(name: str, value: object, effect: str) -> None:
     setting = f"{name}={value}" if type(value) in (str, int) else name
     if effect != _TUNING:
         pedantic.check("ignored settings", setting=setting, effect=effect)
-    elif pedantic.report is not None:
+    else:
+        report_setting(setting, effect)
+
+
+def report_setting(setting: str, effect: str) -> None:
+    """Report an ignored setting that cannot make a wrong test pass. Even pedantic mode continues."""
+    if pedantic.report is not None:
         from pytest_flux.pedantic.leniencies import LENIENCIES
 
         pedantic.report(LENIENCIES["ignored settings"][1].format(setting=setting, effect=effect))
@@ -153,6 +153,19 @@ def check_job(system: Mapping[str, Any], encoded: bytes, environment: object) ->
         _check_utf8(encoded.decode("utf-8", "surrogatepass"))
     if isinstance(environment, dict):
         _check_environment(environment)
+
+
+def check_hosts(constraint: object, hosts: Collection[str]) -> None:
+    """Check a constraint in an instance whose nodes are named after ``--test-hosts``. Raises FluxError."""
+    terms = [constraint]
+    while terms:
+        term = terms.pop()
+        for operator, values in term.items() if isinstance(term, dict) else ():
+            for value in values if isinstance(values, list) else ():
+                if not isinstance(value, str):
+                    terms.append(value)
+                elif operator == "hostlist" or (operator == "properties" and value.removeprefix("^") in hosts):
+                    pedantic.check("hosts of --test-hosts can be required", hosts=value[:80])
 
 
 def check_overwrite(key: str) -> None:

@@ -28,6 +28,10 @@ LENIENCIES = {
         EINVAL,
         "the resource configuration names fake hosts; flux-core drains them unless resource.noverify is true",
     ),
+    "hosts of --test-hosts can be required": (
+        EINVAL,
+        "a job requires the fake host {hosts}; without resource.config, flux-core names all nodes after this machine",
+    ),
     "ignored settings": (ENOTSUP, "{setting} has no effect on embedded brokers; flux-core {effect}"),
     "input for a job that has ended": (
         EINVAL,

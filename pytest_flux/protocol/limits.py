@@ -93,6 +93,12 @@ MAX_JSON = 1 << 27
 MAX_CONFIG_FILE = 64 << 20
 """Bytes of a file with a configuration or with resources."""
 
+MAX_CONFIG_DEPTH = 64
+"""Levels of tables and arrays in the files of a site."""
+
+MAX_SITE_DOCUMENTS = 1 << 10
+"""TOML files and JSON values that describe one site."""
+
 MAX_TEMPLATE = 1 << 20
 """Characters of a template (``{{id}}``) once its tags are filled in."""
 

@@ -11,3 +11,10 @@ RESOURCE, FEASIBILITY, QMANAGER = FLUXION_MODULES = (
     "sched-fluxion-qmanager",
 )
 """Fluxion's modules, in the order in which they are loaded. Each reads the configuration table of its name."""
+
+OPTIONS_VARIABLES = {
+    RESOURCE: "FLUXION_RESOURCE_OPTIONS",
+    FEASIBILITY: "FLUXION_RESOURCE_OPTIONS",
+    QMANAGER: "FLUXION_QMANAGER_OPTIONS",
+}
+"""The environment variable with the arguments that each module gets when the instance starts."""

@@ -256,6 +256,11 @@ DIFFERENCES = {
     "hosts of --test-hosts are believed": Difference(
         LENIENT, "Fake hostnames are not verified.", "The rank is drained, unless `resource.noverify` is set."
     ),
+    "hosts of --test-hosts can be required": Difference(
+        LENIENT,
+        "Discovered nodes have the names of `--test-hosts`, so `--requires=host:NAME` selects one.",
+        "They have the machine's name, and the job is unsatisfiable.",
+    ),
     "recovery shows all jobs": Difference(
         LENIENT, "In recovery, `flux jobs` lists all users' jobs.", "This requires `-A`."
     ),

@@ -132,6 +132,11 @@ CASES = {
     ),
     "SHELL": Case("a start without a shell", "SHELL=/no/such/shell flux start env true", "/no/such/shell"),
     "hosts": Case("hosts of --test-hosts are believed", _HOSTS, "resource.noverify"),
+    "required host": Case(
+        "hosts of --test-hosts can be required",
+        "flux start -s2 --test-hosts='a[0-1]' flux run --requires='host:a1 or host:a0' true",
+        "the fake host a1",
+    ),
     "J": Case(
         "J is read after a restart only",
         "id=$(flux submit --urgency=0 true); flux kvs put $(flux job id --to=kvs $id).J=x\n"

@@ -34,11 +34,12 @@ if TYPE_CHECKING:
     from pytest_flux.embedded.broker.exec.shells import Shells
     from pytest_flux.embedded.broker.fluxion.modules import Fluxion
     from pytest_flux.embedded.broker.jobs.manager import JobManager
+    from pytest_flux.embedded.broker.jobs.supply import Supply
     from pytest_flux.embedded.broker.kvs import Kvs
     from pytest_flux.embedded.broker.kvs.content_store import ContentStore
     from pytest_flux.embedded.broker.lifecycle.enclosing import Enclosing
     from pytest_flux.embedded.broker.lifecycle.startlog import StartLog
-    from pytest_flux.embedded.broker.resource.inventory import Inventory, Supply
+    from pytest_flux.embedded.broker.resource.inventory import Inventory
     from pytest_flux.embedded.broker.services.cron import CronService
     from pytest_flux.embedded.broker.services.groups import GroupsService
     from pytest_flux.embedded.broker.services.heartbeat import Heart
@@ -267,7 +268,7 @@ class Subsystems:
         if not self.modules.has_scheduler:
             self.inventory.allocated = manager.alloc.allocated
         elif self._supply is None:
-            from pytest_flux.embedded.broker.resource.inventory import Supply
+            from pytest_flux.embedded.broker.jobs.supply import Supply
 
             if self.fluxion is not None and QMANAGER in self.modules:
                 self.fluxion.attach(manager.alloc)

@@ -14,6 +14,7 @@ from pytest_flux.embedded.broker.exec.output import Output
 from pytest_flux.embedded.broker.exec.shell_process import ShellProcess
 from pytest_flux.embedded.broker.exec.terminal import Terminal
 from pytest_flux.pedantic.stdio import make_stream
+from pytest_flux.protocol import schedulers
 from pytest_flux.protocol.wait_status import exit_code
 from pytest_flux.reactor.pipe import CHUNK, LineBuffer, PipeReader, PipeWriter
 from pytest_flux.reactor.program import STDERR, STDIN, STDOUT, Program, close_all
@@ -134,6 +135,9 @@ class Task:
         if pedantic.is_enabled():
             # Nested instances inherit the mode, whatever environment the job was submitted with.
             program = program._replace(environ={**program.environ, pedantic.VARIABLE: "1"})
+        if os.environ.get(schedulers.VARIABLE) == "fluxion" and schedulers.VARIABLE not in program.environ:
+            # Likewise, where Fluxion is installed, every instance loads it.
+            program = program._replace(environ={**program.environ, schedulers.VARIABLE: "fluxion"})
         streams: dict[int, int] = {}
         try:
             if self.terminal is None:

@@ -4,7 +4,7 @@ It reproduces what a tool can observe: the order in which jobs start, their node
 and annotations, and the reasons for rejections. It has no resource graph; a cluster is a flat list of nodes.
 ``tests/embedded/broker/fluxion/workloads.py`` compares it with an installed Fluxion on random workloads.
 
-* ``options``: Fluxion's configuration tables and module arguments;
+* ``options`` and ``graph_options``: Fluxion's configuration tables and module arguments;
 * ``scheduler``: the queues and their policies, Fluxion's module qmanager;
 * ``planner``: where and when a job can run, Fluxion's module resource;
 * ``matcher`` and ``ranking``: the choice among the free resources;

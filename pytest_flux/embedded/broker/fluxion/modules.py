@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import errno
+import os
 from collections.abc import Mapping
 from functools import partial
 
+from pytest_flux.embedded.broker.fluxion.graph_options import check_graph_options, report_ignored
 from pytest_flux.embedded.broker.fluxion.options import QueuePolicy, match_policy, queue_policies, read_options
 from pytest_flux.embedded.broker.fluxion.scheduler import FluxionScheduler
 from pytest_flux.protocol.errors import FluxError, ProtocolError
-from pytest_flux.protocol.schedulers import FLUXION_MODULES, QMANAGER, RESOURCE
+from pytest_flux.protocol.schedulers import FLUXION_MODULES, OPTIONS_VARIABLES, QMANAGER, RESOURCE
 from pytest_flux.protocol.stdlog import LOG_ERR
 
 TYPE_CHECKING = False
@@ -42,15 +44,23 @@ class Fluxion:
         """Read the options of a module that is being loaded. Raises FluxError."""
         if RESOURCE not in self._modules:
             raise FluxError(errno.ENOSYS, f"{name} requires the module {RESOURCE}: load that first")
+        # Like Fluxion's rc1 task, the start of the instance reads the variable; a later `flux module load` does not.
+        variable = OPTIONS_VARIABLES[name]
+        words = os.environ.get(variable, "").split() if self._modules.is_implicit(name) else []
+        source = f"{name} with {variable}" if words else name
+        warn = partial(self._complain, name)
         try:
-            options = read_options(name, config, self._modules.arguments(name))
+            options = read_options(name, config, {**_decode_words(words), **self._modules.arguments(name)})
             if name == QMANAGER:
-                self.queue_policies = queue_policies(options, config, partial(self._complain, name))
+                self.queue_policies = queue_policies(options, config, warn)
             else:
+                check_graph_options(options, warn)
                 policy = match_policy(options)
-                self.match_policy = policy if name == RESOURCE else self.match_policy
+                if name == RESOURCE:
+                    report_ignored(name, options)
+                    self.match_policy = policy
         except ProtocolError as error:
-            raise FluxError(errno.EINVAL, f"{name}: {error}") from None
+            raise FluxError(errno.EINVAL, f"{source}: {error}") from None
         self.options[name] = options
 
     def _complain(self, name: str, text: str) -> None:
@@ -59,3 +69,10 @@ class Fluxion:
     def attach(self, alloc: Alloc) -> None:
         """Make a new scheduler with the current options the job manager's built-in one."""
         alloc.builtin = self.scheduler = FluxionScheduler(self.match_policy, self.queue_policies, *alloc.wiring)
+
+
+def _decode_words(words: list[str]) -> dict[str, str]:
+    for word in words:
+        if "=" not in word:
+            raise ProtocolError(f"expected NAME=VALUE, got {word!r}")
+    return dict(word.partition("=")[::2] for word in words)

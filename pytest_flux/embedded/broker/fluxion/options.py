@@ -1,7 +1,7 @@
 """Fluxion's configuration tables and module arguments (flux-config-sched-fluxion-qmanager(5), -resource(5)).
 
 We reject what Fluxion rejects. Fluxion falls back to fcfs for an unknown queue policy, and so do we, with an error in
-the log. Settings that need a resource graph are rejected.
+the log. Settings that need a resource graph are rejected, or reported if they leave the decisions unchanged.
 """
 
 from __future__ import annotations
@@ -9,6 +9,7 @@ from __future__ import annotations
 import json
 from collections.abc import Callable, Mapping
 
+from pytest_flux.embedded.broker.fluxion.graph_options import GRAPH_KEYS, NEEDS_FLUXION
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.protocol.schedulers import FEASIBILITY, QMANAGER, RESOURCE
@@ -31,17 +32,15 @@ _NAMED_POLICIES = {
     "lonodex": "policy=low node_centric=true node_exclusive=true",
 }
 _POLICY_FLAGS = ("node_centric", "node_exclusive", "stop_on_1_matches")
-_NEEDS_FLUXION = "embedded brokers have no resource graph; use an installed Fluxion"
 
-# These tune the graph and its traversal. They do not change decisions on a flat list of nodes.
-_GRAPH_KEYS = (
-    *("load-format", "load-allowlist", "match-format", "subsystems", "prune-filters", "reserve-vtx-vec"),
-    *("update-interval", "traverser"),
-)
+_PARAMETERS = {
+    "queue-params": ("queue-depth", "max-queue-depth"),
+    "policy-params": ("reservation-depth", "max-reservation-depth"),
+}
 _QUEUE_KEYS = ("queue-policy", "queue-params", "policy-params")
 _KEYS = {
-    RESOURCE: ("match-policy", "policy", "load-file", *_GRAPH_KEYS),
-    FEASIBILITY: ("match-policy", "policy", "load-file", *_GRAPH_KEYS),
+    RESOURCE: ("match-policy", "policy", *GRAPH_KEYS),
+    FEASIBILITY: ("match-policy", "policy", *GRAPH_KEYS),
     QMANAGER: (*_QUEUE_KEYS, *(f"{key}-per-queue" for key in _QUEUE_KEYS)),
 }
 
@@ -93,19 +92,17 @@ def _as_text(value: object) -> str:
 
 
 def match_policy(options: Mapping[str, str]) -> MatchPolicy:
-    """Read the options of the resource module. Raises ProtocolError."""
-    if "load-file" in options:
-        raise ProtocolError(f"load-file={options['load-file']}: {_NEEDS_FLUXION}")
-    if options.get("traverser", "simple") not in ("simple", "flexible"):
-        raise ProtocolError(f"Unknown traverser policy ({options['traverser']})! Valid values: simple, flexible")
+    """Read the match policy from the options of the resource module. Raises ProtocolError."""
     # The last spelling wins, so that a module argument overrides the table.
     name = ["first", *(value for key, value in options.items() if key in ("match-policy", "policy"))][-1]
     if name in ("locality", "variation"):
-        raise ProtocolError(f"match-policy={name}: {_NEEDS_FLUXION}")
+        raise ProtocolError(f"match-policy={name}: {NEEDS_FLUXION}")
     terms = dict(term.partition("=")[::2] for term in _NAMED_POLICIES.get(name, name).split(" "))
     order = terms.pop("policy", None)
     if order not in ("high", "low") or terms.keys() - _POLICY_FLAGS or {*terms.values()} - {"true", "false"}:
-        raise ProtocolError(f"Unknown match policy ({name})! Valid values: {', '.join(_NAMED_POLICIES)}")
+        # Fluxion's manual page spells the last flag set_stop_on_1_matches, which Fluxion rejects.
+        custom = f"'policy=low' or 'policy=high', followed by true or false for any of {', '.join(_POLICY_FLAGS)}"
+        raise ProtocolError(f"Unknown match policy ({name})! Valid values: {', '.join(_NAMED_POLICIES)}; or {custom}")
     return MatchPolicy(name, order == "high", *(terms.get(flag) == "true" for flag in _POLICY_FLAGS))
 
 
@@ -129,6 +126,9 @@ def queue_policies(
 def _queue_policy(values: Mapping[str, str], warn: Callable[[str], None]) -> QueuePolicy:
     name = values["queue-policy"] or "fcfs"
     queue_params, policy_params = _params(values, "queue-params"), _params(values, "policy-params")
+    for key, params in (("queue-params", queue_params), ("policy-params", policy_params)):
+        for unknown in params.keys() - _PARAMETERS[key]:
+            warn(f"{key}: {unknown} is ignored, as in Fluxion. Valid names: {', '.join(_PARAMETERS[key])}")
     max_depth = _depth(queue_params, "max-queue-depth", _MAX_QUEUE_DEPTH)
     depth = min(_depth(queue_params, "queue-depth", _QUEUE_DEPTH), max_depth)
     reservations = 0

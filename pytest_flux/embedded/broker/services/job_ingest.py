@@ -13,7 +13,7 @@ from pytest_flux.embedded.broker.jobs.ingest_worker import IngestWorker
 from pytest_flux.embedded.broker.jobs.job import Job
 from pytest_flux.embedded.broker.jobs.pipeline import Pipeline
 from pytest_flux.embedded.broker.jobs.store import encode_value
-from pytest_flux.pedantic.ignored import check_job
+from pytest_flux.pedantic.ignored import check_hosts, check_job
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.fluid import FluidGenerator, fluid_timestamp
 from pytest_flux.protocol.hostlist import decode_hostlist
@@ -27,6 +27,7 @@ from pytest_flux.protocol.job_state import (
 )
 from pytest_flux.protocol.jobspec import decode_jobspec, system_attributes
 from pytest_flux.protocol.signed_jobspec import unwrap_none
+from pytest_flux.system.sockets import gethostname
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -191,11 +192,21 @@ class JobIngestService(Service):
             self._hosts = frozenset(decode_hostlist(hostlist))
         return self._hosts
 
+    def _has_test_hosts(self) -> bool:
+        """Whether only ``--test-hosts`` names the nodes, and neither a configuration nor an enclosing instance."""
+        config = self._manager.config
+        is_configured = "fake-resources" in config or config.get("resource", {}).keys() & {"config", "path"}
+        if is_configured or self._attributes.get("jobid"):
+            return False
+        return self._known_hosts() != {gethostname()}
+
     def _admit(self, request: Request, signed: str, jobspec: dict[str, Any], urgency: int, flags: int) -> None:
         environment = system_attributes(jobspec).pop("environment", None)
         # Do not sort the members, because flux-core does not either.
         encoded = encode_value(jobspec)
         check_job(system_attributes(jobspec), encoded, environment)
+        if "constraints" in system_attributes(jobspec) and self._has_test_hosts():
+            check_hosts(system_attributes(jobspec)["constraints"], self._known_hosts())
         if encoded != self._latest[1]:
             self._latest = jobspec, encoded
         job = Job(self._fluids.generate(self._now()), *self._latest)
