@@ -166,6 +166,7 @@ def check_hosts(constraint: object, hosts: Collection[str]) -> None:
                     terms.append(value)
                 elif operator == "hostlist" or (operator == "properties" and value.removeprefix("^") in hosts):
                     pedantic.check("hosts of --test-hosts can be required", hosts=value[:80])
+                    return
 
 
 def check_overwrite(key: str) -> None:

@@ -135,7 +135,7 @@ CASES = {
     "required host": Case(
         "hosts of --test-hosts can be required",
         "flux start -s2 --test-hosts='a[0-1]' flux run --requires='host:a1 or host:a0' true",
-        "the fake host a1",
+        "requires the fake host a",
     ),
     "J": Case(
         "J is read after a restart only",
