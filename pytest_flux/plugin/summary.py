@@ -1,21 +1,25 @@
 """Our sections of pytest's terminal summary.
 
-To add a section, add a line to SECTIONS, and call :func:`add` while the report of a test is being made. The entries
-travel as an attribute of the report, so pytest-xdist passes them from its workers to the controller.
+To add a section, add a line to SECTIONS, and call :func:`add` while the report of a test is being made; code outside
+the plugin calls ``system/notices.py:notify`` at any time during the test. The entries travel as an attribute of the
+report, so pytest-xdist passes them from its workers to the controller.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Generator, Iterable
 from typing import Any
 
 import pytest
+
+from pytest_flux.system import notices
 
 SECTIONS = {
     "lenient": ("flux: may not pass on a real Flux (try --flux-pedantic)", "{nodeid}: {text}"),
     "owner": ("flux: needs owner rights, which users of this site lack (try --flux-role=guest)", "{nodeid}: {text}"),
     "leaks": ("flux: state leaked by tests (restored)", "{nodeid}: {text}"),
     "missed_faults": ("flux: planned faults that never happened", "{nodeid}: {text}"),
+    "output_files": ("flux: output() left out output that went to a file", "{nodeid}: {text}"),
     "dumps": ("flux: dumps", "{nodeid}:\n  {text}"),
     "kept": ("flux: kept", "{nodeid}: {text}"),
 }
@@ -35,6 +39,26 @@ class Summary:
 
     def __init__(self) -> None:
         self._entries: dict[str, list[tuple[str, str]]] = {section: [] for section in SECTIONS}
+        self._notices: dict[tuple[str, str], None] = {}
+
+    def pytest_configure(self, config: pytest.Config) -> None:
+        """Receive notices until the run ends."""
+
+        def listener(section: str, text: str) -> None:
+            self._notices[section, text] = None
+
+        notices.listeners.append(listener)
+        config.add_cleanup(lambda: notices.listeners.remove(listener))
+
+    @pytest.hookimpl(wrapper=True)
+    def pytest_runtest_makereport(self) -> Generator[None, pytest.TestReport, pytest.TestReport]:
+        """Attach the notices to the teardown report, which is the only one that every test has."""
+        report = yield
+        if report.when == "teardown":
+            received, self._notices = self._notices, {}
+            for section, text in received:
+                add(report, section, [text])
+        return report
 
     def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
         """Collect the entries of a report."""

@@ -1,0 +1,14 @@
+"""Notices for pytest's terminal summary, from code that does not import pytest."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+listeners: list[Callable[[str, str], None]] = []
+"""The last listener receives the notices. The plugin adds one for each pytest run."""
+
+
+def notify(section: str, text: str) -> None:
+    """List ``text`` with the current test, in a section of ``plugin/summary.py``. Ignored outside pytest."""
+    if listeners:
+        listeners[-1](section, text)
