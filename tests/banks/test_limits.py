@@ -25,7 +25,7 @@ def run(site, runtime="10m", **how):
 
 
 def held_by(job):
-    return job.info.get("dependencies", [])
+    return job.info().get("dependencies", [])
 
 
 def update(site, job, **values):
@@ -36,8 +36,8 @@ def update(site, job, **values):
 def test_the_default_bank_and_project_are_filled_in(start):
     site = start()
     job = run(site)
-    assert (job.info["bank"], job.info["project"], job.info["priority"]) == ("lab", "*", 50000)
-    assert run(site, bank="physics", urgency=3).info["priority"] == 37000
+    assert (job.info()["bank"], job.info()["project"], job.info()["priority"]) == ("lab", "*", 50000)
+    assert run(site, bank="physics", urgency=3).info()["priority"] == 37000
 
 
 @pytest.mark.parametrize("role", ["owner", "guest"])
@@ -69,10 +69,10 @@ def test_active_jobs_are_limited_for_each_bank(start):
     with pytest.raises(FluxError, match="already at max-active-jobs"):
         update(site, other, bank="lab")
     update(site, jobs[0], bank="physics")
-    assert jobs[0].info["bank"] == "physics"
+    assert jobs[0].info()["bank"] == "physics"
     site.submit_mock("1m", urgency="hold")
     jobs[1].cancel()
-    assert run(site).info["bank"] == "lab"
+    assert run(site).info()["bank"] == "lab"
 
 
 def test_held_jobs_run_one_after_the_other(start):
@@ -83,7 +83,7 @@ def test_held_jobs_run_one_after_the_other(start):
     canceled.cancel()
     assert held_by(second) == [RUNNING, RESOURCES]
     site.wait_all()
-    starts = [job.info["t_run"] - first.info["t_run"] for job in (second, third)]
+    starts = [job.info()["t_run"] - first.info()["t_run"] for job in (second, third)]
     assert starts == pytest.approx([600, 1200], abs=1)
 
 
@@ -138,7 +138,7 @@ def test_updates_are_checked(start):
     ):
         with pytest.raises(FluxError, match=text):
             update(site, job, **values)
-    assert (large.info["bank"], small.info["queue"]) == ("lab", "pbatch")
+    assert (large.info()["bank"], small.info()["queue"]) == ("lab", "pbatch")
 
 
 def test_without_banks_the_bank_cannot_be_updated(start):
@@ -149,7 +149,7 @@ def test_without_banks_the_bank_cannot_be_updated(start):
 
 def test_fairshare_and_queue_set_the_priority(start):
     site = start("[banks.a]\nfairshare = 0.25\n[bank-queues.pdebug]\npriority = 2")
-    assert [run(site, queue=queue).info["priority"] for queue in ("pbatch", "pdebug")] == [25000, 45000]
+    assert [run(site, queue=queue).info()["priority"] for queue in ("pbatch", "pdebug")] == [25000, 45000]
 
 
 def test_limits_survive_a_restart_of_the_job_manager(start):

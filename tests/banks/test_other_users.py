@@ -55,9 +55,9 @@ def test_the_jobs_are_not_the_tests_own(start, role):
     blocking = site.other_users.submit("20m", nodes=3, exclusive=True)
     endless = site.other_users.submit("50m", user=2, queue="pdebug", time_limit="1h")
     mine = site.submit_mock("1m")
-    assert len({blocking.info["userid"], endless.info["userid"], os.getuid()}) == 3
+    assert len({blocking.info()["userid"], endless.info()["userid"], os.getuid()}) == 3
     assert site.wait_all() == [mine]
-    assert mine.info["t_run"] - mine.info["t_submit"] == pytest.approx(1200, abs=1)
+    assert mine.info()["t_run"] - mine.info()["t_submit"] == pytest.approx(1200, abs=1)
     site.cancel_all()
     assert endless.state == "RUN"
 
@@ -66,7 +66,7 @@ def test_purged_jobs_stay_out_too(start):
     site = start()
     job = site.other_users.submit("1m")
     job.cancel()
-    site.rpc("job-manager.purge-id", {"id": job.id, "force": True})
+    site.rpc("job-manager.purge-id", {"id": job.id, "force": 1})
     assert site.jobs == []
 
 
@@ -89,7 +89,7 @@ def test_own_jobs_wait_their_turn_whatever_the_fairshare(start):
     assert free_cores(site) == 6
     mine = site.submit_mock("1m", queue="pdebug")
     site.wait_all()
-    assert mine.info["t_run"] - mine.info["t_submit"] == pytest.approx(1800, abs=1)
+    assert mine.info()["t_run"] - mine.info()["t_submit"] == pytest.approx(1800, abs=1)
     assert [job.status for job in jobs] == ["COMPLETED"] * 3
 
 
@@ -98,7 +98,7 @@ def test_a_load_obeys_the_limits_and_depends_only_on_the_seed(start, tmp_path):
 
     def load(seed):
         site = start(cluster=tmp_path / "large.toml")
-        infos = [job.info for job in site.other_users.fill(waiting=10, seed=seed, users=3)]
+        infos = [job.info() for job in site.other_users.fill(waiting=10, seed=seed, users=3)]
         assert sum(info["nnodes"] for info in infos[:-10]) == 40
         return [(info["userid"], info["nnodes"], info["duration"]) for info in infos]
 
@@ -127,4 +127,4 @@ def test_mistakes(start):
     with pytest.raises(TypeError, match="user='alice'"):
         others.submit("1m", user="alice")
     with pytest.raises(FluxError, match="exceeds policy limit"):
-        others.submit("1m", nodes=4)
+        others.submit("1m", time_limit="2d")
