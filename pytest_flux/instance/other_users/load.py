@@ -86,7 +86,7 @@ class LoadPlanner:
             while idle >= queue.smallest:
                 nodes = min(self._draw_size(queue), idle)
                 if idle - nodes < queue.smallest:
-                    nodes = min(idle, queue.largest)
+                    nodes = idle if idle <= queue.largest else max(idle - queue.smallest, queue.smallest)
                 idle -= nodes
                 yield self._draw_job(queue, nodes=nodes, exclusive=True)
             for rank in ranks:
