@@ -1,6 +1,6 @@
 """The cost of 10,000 background jobs, against that of 1,000.
 
-Run as ``python -m benchmarks.other_users [--jobs N]``. A round fills a site of 1,000 nodes, submits a guest's job behind
+Run as ``python -m benchmarks.other_users [--jobs N]``. A round fills a site of 1,000 nodes, submits a job behind
 the load, and lists the test's jobs. With ``--drain``, it then moves the clock until that job has
 finished. The cost is the CPU time of the test and the broker, without their start.
 """
@@ -61,7 +61,9 @@ def main() -> int:
             measure(site.name, jobs, drain=arguments.drain) for jobs in (10, arguments.jobs, 10 * arguments.jobs)
         )
     for name, ours, theirs in zip(("CPU time", "wall time"), large, small, strict=True):
-        print(f"{name}, {10 * arguments.jobs} / {arguments.jobs} jobs: {ours:.2f} s / {theirs:.2f} s = {ours / theirs:.1f}")
+        print(
+            f"{name}, {10 * arguments.jobs} / {arguments.jobs}: {ours:.2f} s / {theirs:.2f} s = {ours / theirs:.1f}"
+        )
     return int(large[0] > BUDGET * small[0])
 
 

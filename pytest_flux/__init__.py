@@ -25,6 +25,7 @@ if TYPE_CHECKING:
     from pytest_flux.instance.history.job_list import JobList
     from pytest_flux.instance.history.summary import Summary
     from pytest_flux.instance.job import Job, JobLookupError, JobTimeout
+    from pytest_flux.instance.other_users.users import OtherUsers
     from pytest_flux.instance.programs.program import Call, Program
     from pytest_flux.instance.settings import Settings, SettingsError
     from pytest_flux.instance.standalone import start
@@ -68,6 +69,7 @@ __all__ = [
     "JobTimeout",
     "Jobs",
     "Kvs",
+    "OtherUsers",
     "Program",
     "ProgramFailed",
     "ProgramTimeout",
@@ -120,6 +122,7 @@ _PLACES = {
     "JobTimeout": ("pytest_flux.instance.job", "JobTimeout"),
     "Jobs": ("pytest_flux.client.jobs", "Jobs"),
     "Kvs": ("pytest_flux.client.kvs", "Kvs"),
+    "OtherUsers": ("pytest_flux.instance.other_users.users", "OtherUsers"),
     "Program": ("pytest_flux.instance.programs.program", "Program"),
     "ProgramFailed": ("pytest_flux.instance.errors", "ProgramFailed"),
     "ProgramTimeout": ("pytest_flux.instance.errors", "ProgramTimeout"),

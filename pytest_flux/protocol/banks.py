@@ -9,6 +9,7 @@ from __future__ import annotations
 from difflib import get_close_matches
 
 from pytest_flux.protocol.errors import ProtocolError
+from pytest_flux.protocol.limits import MAX_BANKS
 from pytest_flux.protocol.record import NamedTuple
 
 TYPE_CHECKING = False
@@ -19,9 +20,6 @@ if TYPE_CHECKING:
 BANKS, QUEUES = "banks", "bank-queues"
 UNLIMITED = 2**31 - 1
 """The value that flux-accounting stores for "unlimited"."""
-
-MAX_BANKS = 1 << 10
-"""The limit on banks, on queues, and on the names in one list."""
 
 
 class Bank(NamedTuple):

@@ -99,6 +99,9 @@ MAX_CONFIG_DEPTH = 64
 MAX_SITE_DOCUMENTS = 1 << 10
 """TOML files and JSON values that describe one site."""
 
+MAX_BANKS = 1 << 10
+"""Banks of the user, queues with limits for banks, and names in one list of a bank."""
+
 MAX_TEMPLATE = 1 << 20
 """Characters of a template (``{{id}}``) once its tags are filled in."""
 

@@ -13,7 +13,8 @@ import pytest_flux
 from pytest_flux.launcher.cluster import cluster_config, with_cluster
 from pytest_flux.launcher.requirements import unmet_requirement
 from pytest_flux.launcher.spec import LaunchError, LaunchSpec
-from pytest_flux.protocol.banks import MAX_BANKS, UNLIMITED, decode_accounts
+from pytest_flux.protocol.banks import UNLIMITED, decode_accounts
+from pytest_flux.protocol.limits import MAX_BANKS
 from tests.banks.conftest import BANKS, SITE
 
 ROWS = json.loads(BANKS.read_text())

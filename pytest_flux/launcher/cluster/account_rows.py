@@ -5,7 +5,8 @@ from __future__ import annotations
 import re
 
 from pytest_flux.launcher.spec import LaunchError
-from pytest_flux.protocol.banks import BANKS, MAX_BANKS, QUEUES, Bank, BankQueue
+from pytest_flux.protocol.banks import BANKS, QUEUES, Bank, BankQueue
+from pytest_flux.protocol.limits import MAX_BANKS
 from pytest_flux.system.unpatched import open
 
 TYPE_CHECKING = False
