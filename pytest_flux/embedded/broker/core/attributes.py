@@ -1,6 +1,6 @@
 """Broker attributes: names, values, and the rules for changing them.
 
-The names and rules are those of flux-core 0.88 (flux-broker-attributes(7), and the table in its source). Names that
+The names and rules are those of flux-core (flux-broker-attributes(7), and the table in its source). Names that
 are not in the table cannot be set. If an attribute has no value yet, anybody who may set attributes can set it, even
 if it cannot be changed afterwards.
 """
