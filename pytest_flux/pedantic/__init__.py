@@ -6,7 +6,7 @@ it does in flux-core. The races that pedantic mode exposes are in ``embedded/bro
 
 * ``leniencies``: the catalogue of messages. ``ignored``: the settings and jobspecs that are checked.
 * ``reporter``: how a report reaches a broker, and so the stderr in which the pytest plugin finds it.
-* ``stdio``: sockets instead of pipes.
+* ``stdio``: sockets instead of pipes. ``stream_paths``: the commands that depend on pipes.
 
 As with the ``warnings`` module, the state is per process, because the call sites are spread over all subsystems and
 each process is one broker or one command. Every broker imports this file, so it imports the others on demand.

@@ -1,7 +1,8 @@
 """Find the settings and jobspec contents that flux-core treats differently.
 
-The tables cover flux-environment(7), flux-broker-attributes(7) and flux-config(5) of flux-core. Remove a line
-when embedded brokers start to honour the setting. Unknown tables are left alone, because they may belong to a module.
+The tables cover flux-environment(7), flux-broker-attributes(7), flux-config(5) and flux-shell-options(7). Remove a
+line when embedded brokers start to honour the setting. Unknown tables and shell options are left alone, because they
+may belong to a module or a plugin.
 """
 
 from __future__ import annotations
@@ -12,7 +13,7 @@ from pytest_flux.system.unpatched import os
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Callable, Collection, Mapping
+    from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
     from typing import Any
 
 _SYSTEMD = "uses it to run jobs under systemd"
@@ -49,7 +50,6 @@ ATTRIBUTES = {
 CONFIG = {
     "access.roles": "grants users those roles",
     "bootstrap.enable_ipv6": _TUNING,
-    "exec.max-start-delay-percent": _TUNING,
     "exec.sdexec-constrain-resources": _SYSTEMD,
     "exec.sdexec-properties": _SYSTEMD,
     "exec.sdexec-stop-timer-sec": _SYSTEMD,
@@ -68,6 +68,15 @@ CONFIG = {
     "tbon.zmqdebug": _TUNING,
 }
 
+_REXEC = "applies it to `flux exec --jobid`"
+SHELL_OPTIONS = {
+    "coprocess": "starts those processes beside the tasks",
+    "rexec-shutdown-timeout": _REXEC,
+    "rexec.sign-required": _REXEC,
+}
+
+_PMI_PLUGINS = ("pmix", "cray-pals")
+
 _HONOURED = {
     "broker.sd-notify": "0",
     "exec.service": "rexec",
@@ -76,7 +85,7 @@ _HONOURED = {
 }
 """Values that are defaults, or that describe what embedded brokers do anyway."""
 
-_STREAMS = (b"/dev/stdin", b"/dev/stdout", b"/dev/stderr")
+_STREAM_PREFIXES = ("/dev/std", "/dev/fd/", "/proc/self/fd/")
 
 
 def check_start(get_attribute: Callable[[str], str | None], config: Mapping[str, Any]) -> None:
@@ -148,7 +157,12 @@ def check_job(system: Mapping[str, Any], encoded: bytes, environment: object) ->
     """
     if "batch" in system:
         pedantic.check("system.batch is not read")
-    check_command(encoded)
+    if options := _lookup(system, "shell.options"):
+        _check_shell_options(options)
+    if any(prefix.encode() in encoded for prefix in _STREAM_PREFIXES):
+        from pytest_flux.pedantic.stream_paths import opened_by_job
+
+        _report_streams(opened_by_job(encoded))
     if not encoded.isascii():
         _check_utf8(encoded.decode("utf-8", "surrogatepass"))
     if isinstance(environment, dict):
@@ -179,12 +193,32 @@ def check_overwrite(key: str) -> None:
         pedantic.check("event logs come in few pieces", key=key)
 
 
-def check_command(command: bytes) -> None:
-    """Report a command or script that mentions a path such as /dev/stderr. In pedantic mode, opening it will fail."""
-    if b"/dev/std" in command:
-        for path in _STREAMS:
-            if path in command:
-                pedantic.tolerate("standard streams are pipes", path=path.decode())
+def check_command(command: Sequence[str]) -> None:
+    """Report a command that opens a path such as /dev/stderr. In pedantic mode, opening it will fail."""
+    if any(prefix in word for word in command for prefix in _STREAM_PREFIXES):
+        from pytest_flux.pedantic.stream_paths import opened_by_command
+
+        _report_streams(opened_by_command(command))
+
+
+def _report_streams(paths: Iterable[str]) -> None:
+    for path in dict.fromkeys(paths):
+        pedantic.tolerate("standard streams are pipes", path=path)
+
+
+def _check_shell_options(options: object) -> None:
+    for name, effect in SHELL_OPTIONS.items():
+        if not _lookup(options, name):
+            continue
+        if effect == _REXEC:
+            # That command is rejected here, so these options cannot make a wrong test pass.
+            report_setting(f"the shell option {name}", effect)
+        else:
+            pedantic.check("ignored settings", setting=f"the shell option {name}", effect=effect)
+    for name in str(_lookup(options, "pmi")).split(","):
+        if name in _PMI_PLUGINS:
+            # Not an error in pedantic mode: flux-core ignores the name too, unless the site has installed the plugin.
+            report_setting(f"the shell option pmi={name}", "uses that plugin where it is installed")
 
 
 def _check_environment(environment: dict[str, Any]) -> None:

@@ -76,7 +76,7 @@ LENIENCIES = {
     ),
     "standard streams are pipes": (
         EINVAL,
-        "a command mentions {path}; flux-core gives tasks sockets, so opening it fails; use the descriptor (>&2)",
+        "a command opens {path}, which fails on the sockets that flux-core gives tasks; use the descriptor (>&2)",
     ),
     "system.batch is not read": (
         ENOTSUP,

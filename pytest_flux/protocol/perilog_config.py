@@ -8,6 +8,7 @@ import re
 from pytest_flux.protocol.config_tables import unpack_table
 from pytest_flux.protocol.duration import parse_duration
 from pytest_flux.protocol.errors import ProtocolError
+from pytest_flux.protocol.posix_regex import compile_extended
 from pytest_flux.protocol.record import NamedTuple
 
 TYPE_CHECKING = False
@@ -24,7 +25,6 @@ _KINDS: dict[str, type] = {
 }
 _DEFAULT_TIMEOUTS = {"prolog": "30m", "epilog": "0"}
 _DEFAULT_KILL_TIMEOUT = 60.0
-_POSIX_CLASSES = {"space": r"\s", "blank": r" \t", "digit": "0-9", "alpha": "A-Za-z", "alnum": "A-Za-z0-9"}
 
 
 class Script(NamedTuple):
@@ -88,8 +88,7 @@ def _patterns(texts: object) -> list[re.Pattern[str]]:
         if not isinstance(text, str):
             raise ProtocolError(f"{prefix}all entries must be a string value")
         try:
-            # The patterns are POSIX regular expressions, whose character classes Python lacks.
-            patterns.append(re.compile(re.sub(r"\[:(\w+):\]", lambda found: _POSIX_CLASSES[found[1]], text)))
-        except (re.error, KeyError):
+            patterns.append(compile_extended(text))
+        except ValueError:
             raise ProtocolError(f"{prefix}Failed to compile regex: {text}") from None
     return patterns

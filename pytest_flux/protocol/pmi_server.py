@@ -78,6 +78,8 @@ class PmiServer:
     Callers may put keys into ``kvs`` before a client asks for them. ``trace`` is called with each line of the
     conversation, in the form of ``flux start -vv``. The default ``kvsname`` is that of ``flux start``. MPICH names
     its shared memory after the kvsname, so two MPI programs with the same kvsname on one host break each other.
+
+    With ``is_reusable``, a connection stays usable after ``finalize``, for a task that runs several programs in turn.
     """
 
     def __init__(
@@ -89,7 +91,9 @@ class PmiServer:
         appnum: int = 0,
         kvs: Mapping[str, str] | None = None,
         trace: Callable[[str], None] | None = None,
+        is_reusable: bool = False,
     ) -> None:
+        self._is_reusable = is_reusable
         self.size = size
         self._stored = 0
         self._room = max(LEAST_PMI, MAX_PMI * (size if local_size is None else local_size) // max(size, 1))
@@ -202,8 +206,9 @@ class PmiServer:
         self._events.append(Abort(client.rank, 1 if code is None else code, message))
 
     def _finalize(self, client: _Client, line: str) -> str:
-        client.finalized = True
-        self._barriers.leave(client.rank)
+        if not self._is_reusable:
+            client.finalized = True
+            self._barriers.leave(client.rank)
         return "cmd=finalize_ack rc=0"
 
     def _put(self, client: _Client, line: str) -> str:

@@ -156,6 +156,12 @@ CASES = {
         "--mmap",
         fails_on_flux_core=False,
     ),
+    "coprocess": Case(
+        "ignored settings",
+        """flux run -o 'coprocess={"a": {"command": ["true"]}}' true""",
+        "the shell option coprocess",
+        fails_on_flux_core=False,
+    ),
     "alternatives": Case("ignored settings", "flux alloc -n1 --conf=modules.alternatives.sched=no true", "modules"),
     "attribute": Case(
         "ignored settings",
@@ -288,3 +294,12 @@ def test_malformed_tables_are_left_to_their_modules(monkeypatch, config):
     monkeypatch.setattr("pytest_flux.pedantic.report", reports.append)
     ignored.check_config(config, {})
     assert reports == []
+
+
+@pytest.mark.parametrize("options", [{"pmi": "simple,pmix"}, {"rexec": {"sign-required": 1}}])
+def test_harmless_shell_options_are_only_reported(monkeypatch, options):
+    reports = []
+    monkeypatch.setattr("pytest_flux.pedantic.report", reports.append)
+    monkeypatch.setenv("PYTEST_FLUX_PEDANTIC", "1")
+    ignored.check_job({"shell": {"options": {"verbose": 1, "of-a-plugin": 1, **options}}}, b"{}", None)
+    assert [report.split()[3] for report in reports] == ["pmi=pmix" if "pmi" in options else "rexec.sign-required"]

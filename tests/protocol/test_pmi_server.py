@@ -429,3 +429,15 @@ def test_the_number_of_barriers_is_bounded() -> None:
     assert enter(server, 0, "WORLD:5") == []
     with pytest.raises(ClientError):
         enter(server, 0, "WORLD:5")
+
+
+def test_a_reusable_connection_serves_one_program_after_another() -> None:
+    server = PmiServer(2, is_reusable=True)
+    for turn in "12":
+        assert said(server.receive(0, f"cmd=put kvsname=- key=a value={turn}\n".encode() + BARRIER)) == [
+            "0 cmd=put_result rc=0"
+        ]
+        assert said(server.receive(1, BARRIER)) == [f"0 {OUT}", f"1 {OUT}"]
+        assert said(server.receive(1, b"cmd=get kvsname=- key=a\n")) == [f"1 cmd=get_result rc=0 value={turn}"]
+        for rank in range(2):
+            assert server.receive(rank, b"cmd=finalize\n") == [Reply(rank, "cmd=finalize_ack rc=0")]

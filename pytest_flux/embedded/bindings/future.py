@@ -13,6 +13,7 @@ no init callback from the user.
 from __future__ import annotations
 
 import errno
+from _thread import get_ident
 from collections import deque
 from collections.abc import Callable
 from typing import Any
@@ -21,6 +22,7 @@ from pytest_flux.embedded.bindings.ffi import NULL, Argument, chars, ctype, fail
 from pytest_flux.embedded.bindings.handle import Handle
 from pytest_flux.embedded.bindings.library import function
 from pytest_flux.embedded.bindings.reactor import Reactor, ReadyWatcher, TimerWatcher
+from pytest_flux.embedded.bindings.turns import PATIENCE, shared_handle_error
 from pytest_flux.protocol.message import Message
 from pytest_flux.system.unpatched import os
 
@@ -234,15 +236,31 @@ class Future:
             return 0
         if timeout == 0:
             return int(fail(errno.ETIMEDOUT))
+        if self.handle is None:
+            return self._block(timeout)
+        wire = self.handle.wire
+        if not wire.turns.take(timeout):
+            return int(fail(errno.ETIMEDOUT))
+        try:
+            if timeout > 0 or wire.reactor_thread in (0, get_ident()):
+                return self._block(timeout)
+            # The reactor of another thread may take the response and drop it.
+            result = self._block(PATIENCE)
+            if result < 0 and ffi.errno == errno.ETIMEDOUT:
+                raise shared_handle_error()
+            return result
+        finally:
+            wire.turns.end()
+            wire.remind()
+
+    def _block(self, timeout: float) -> int:
+        if self.is_ready():
+            return 0
         if self.rpc is not None:
-            result = self.rpc.wait(timeout)
-        else:
-            if self.now is None:
-                self.now = Now()
-            result = self._run(self.now, timeout)
-        if self.handle is not None:
-            self.handle.wire.remind()
-        return result
+            return self.rpc.wait(timeout)
+        if self.now is None:
+            self.now = Now()
+        return self._run(self.now, timeout)
 
     def _run(self, now: Now, timeout: float) -> int:
         """Initialize the future with a reactor and a handle of its own, and run that reactor."""

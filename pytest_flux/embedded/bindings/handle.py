@@ -252,7 +252,11 @@ def flux_recv(h: Handle, match: Any, flags: int) -> Any:
     """Receive a message that fits a ``struct flux_match``: flux_recv(3)."""
     if flags & ~FLUX_O_NONBLOCK:
         return fail(errno.EINVAL, NULL)
-    message = h.receive(match, blocking=not (flags | h.flags) & FLUX_O_NONBLOCK)
+    h.wire.turns.take()
+    try:
+        message = h.receive(match, blocking=not (flags | h.flags) & FLUX_O_NONBLOCK)
+    finally:
+        h.wire.turns.end()
     h.wire.remind()
     return fail(h.wire.error or errno.EWOULDBLOCK, NULL) if message is None else message
 

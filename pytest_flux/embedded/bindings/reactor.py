@@ -19,6 +19,7 @@ from __future__ import annotations
 import errno
 import heapq
 import itertools
+from _thread import get_ident
 from typing import Any
 
 from pytest_flux.embedded.bindings.constants import FLUX_POLLERR, FLUX_POLLIN, FLUX_POLLOUT
@@ -481,7 +482,14 @@ def flux_reactor_run(r: Reactor, flags: int) -> int:
     """Run a reactor: flux_reactor_run(3)."""
     if flags & ~(FLUX_REACTOR_NOWAIT | FLUX_REACTOR_ONCE):
         return int(fail(errno.EINVAL))
-    result = r.run(flags)
+    before = {watcher.wire: watcher.wire.reactor_thread for watcher in r.handles}
+    for wire in before:
+        wire.reactor_thread = get_ident()
+    try:
+        result = r.run(flags)
+    finally:
+        for wire, thread in before.items():
+            wire.reactor_thread = thread
     # As in flux-core, clear errno even if an error has ended the run, such as a lost connection. If errno were set,
     # flux-python would raise an exception instead of returning -1.
     ffi.errno = 0

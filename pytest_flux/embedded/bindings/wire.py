@@ -7,6 +7,7 @@ from collections import deque
 from contextlib import suppress
 
 from pytest_flux.client.connection import connect
+from pytest_flux.embedded.bindings.turns import Turns
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.message import (
     RESPONSE,
@@ -44,7 +45,8 @@ class Wire:
     """The connection to a broker, shared by a handle and its clones, and the messages that came over it.
 
     ``error`` is the errno that ended the connection. Messages that arrived before the error can still be received.
-    ``matchtags`` contains the matchtags that are in use.
+    ``matchtags`` contains the matchtags that are in use. ``reactor_thread`` is the thread of the reactor that
+    dispatches the messages, or 0.
     """
 
     def __init__(self, uri: str) -> None:
@@ -58,6 +60,8 @@ class Wire:
         self._rolemask = int(os.environ.get("FLUX_HANDLE_ROLEMASK", str(ROLE_NONE)), 0)
         self.last_matchtag = 0
         self.matchtags: set[int] = set()
+        self.turns = Turns()
+        self.reactor_thread = 0
         scheme, _, place = uri.partition("://")
         # fd://N is one end of a socket pair, which a broker hands to its module processes.
         self._socket = _Connection(fileno=int(place) if scheme == "fd" else connect(uri).detach())
@@ -121,9 +125,9 @@ class Wire:
 
     def matchtag(self) -> int:
         """A matchtag that no other request of this connection has: a counter of 32 bits."""
-        self.last_matchtag = self.last_matchtag % 0xFFFFFFFF + 1
-        self.matchtags.add(self.last_matchtag)
-        return self.last_matchtag
+        matchtag = self.last_matchtag = self.last_matchtag % 0xFFFFFFFF + 1
+        self.matchtags.add(matchtag)
+        return matchtag
 
     def forget(self, matchtag: int, *, streaming: bool) -> None:
         """Mark the responses to a request as unwanted, because nobody waits for them any more."""
@@ -220,6 +224,8 @@ class LoopWire(Wire):
         self._bell = None
         self.last_matchtag = 0
         self.matchtags = set()
+        self.turns = Turns()
+        self.reactor_thread = 0
 
     def fileno(self) -> int:
         """Return -1, because there is no socket."""

@@ -62,12 +62,10 @@ def test_admin_commands_run_at_the_end_in_their_order(tmp_path: Path) -> None:
         flux admin cleanup-push 'echo the last >&2'
         printf 'echo 1 >&2\n  echo 2 >&2; echo 3 >&2\n' | flux admin cleanup-push
         flux admin cleanup-push </dev/null
-        flux admin system-scripts
     """
     done = _start("sh", "-c", script + "true", cwd=tmp_path)
     assert [line.split(": ")[-1] for line in done.stderr.splitlines()] == [
         "commands array is empty",
-        "system scripts require flux-core, where flux-imp runs them for multi-user jobs",
         *("1", "2", "3", "the last"),
     ]
 

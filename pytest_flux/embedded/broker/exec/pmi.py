@@ -7,7 +7,7 @@ from functools import partial
 
 from pytest_flux.embedded.broker.exec.options import ShellFailure, nested
 from pytest_flux.protocol.pmi import VALLEN_MAX, encode_line
-from pytest_flux.protocol.pmi_server import Abort, ClientError, Event, Finalized, PmiServer, Reply
+from pytest_flux.protocol.pmi_server import Abort, ClientError, Event, PmiServer, Reply
 from pytest_flux.reactor.reactor import Reactor
 from pytest_flux.reactor.stream import Stream
 from pytest_flux.system.sockets import socket, socketpair
@@ -72,7 +72,7 @@ class ShellPmi:
     ) -> None:
         self._trace = trace
         self._reactor = reactor
-        self._server = PmiServer(size, local_size=local_size, kvsname=name, kvs=values)
+        self._server = PmiServer(size, local_size=local_size, kvsname=name, kvs=values, is_reusable=True)
         self._exchange = exchange
         self._abort = abort
         self._failed = failed
@@ -146,10 +146,6 @@ class ShellPmi:
                     if self._trace is not None:
                         self._trace(f"{event.rank}: S: {event.line}")
                     stream.write(encode_line(event.line))
-            elif isinstance(event, Abort):
-                if not self._is_over:
-                    self._is_over = True
-                    self._abort(f"PMI_Abort: {event.message}" if event.message else "PMI_Abort")
-            elif isinstance(event, Finalized):
-                # Keep the connection open until the task closes its end.
-                continue
+            elif isinstance(event, Abort) and not self._is_over:
+                self._is_over = True
+                self._abort(f"PMI_Abort: {event.message}" if event.message else "PMI_Abort")

@@ -82,7 +82,7 @@ class JobManager:
         self.jobtap = Jobtap()
         self.jobtap.configure(config)
         self.dependencies = Dependencies(reactor, table, events, self.jobtap)
-        self.start = Start(reactor, log, table, events, batch, self.alloc, is_recovery=is_recovery)
+        self.start = Start(config, reactor, log, table, events, batch, self.alloc, is_recovery=is_recovery)
         self.waits = Waits(table, batch, self.alloc)
         self.purge = Purge(reactor, router, table, batch, self.save)
         self.update = Update(config, self.clock, router, log, table, events, self.queues, self.jobtap)

@@ -31,6 +31,8 @@ else:
 
 TIMEOUT_NOTE = "resource allocation expired"
 
+_MAX_START_DELAY_PERCENT = 25.0
+
 
 class Callbacks(Protocol):
     """The functions that an executor calls for one job, in this order."""
@@ -78,6 +80,8 @@ class _Running:
         self._start = start
         self.job = job
         self.timer: Timer | None = None
+        self.delay = 0.0
+        """The seconds between the start time in R and the request to start the job."""
 
     def started(self, then: Callable[[], None]) -> None:
         if not self.job.was_started:
@@ -113,6 +117,7 @@ class Start:
 
     def __init__(
         self,
+        config: dict[str, Any],
         reactor: Reactor,
         log: BrokerLog,
         table: JobTable,
@@ -122,6 +127,7 @@ class Start:
         *,
         is_recovery: bool,
     ) -> None:
+        self._config = config
         self._reactor = reactor
         self._log = log
         self._table = table
@@ -175,6 +181,8 @@ class Start:
         if job.flags & FLAG_DEBUG:
             self.post(job, "debug.start-request")
         running = self._running[job.id] = _Running(self, job)
+        if (starttime := resources["execution"].get("starttime")) and not job.was_started:
+            running.delay = self._reactor.clock.time() - starttime
         self._arm(running, resources["execution"].get("expiration", 0.0))
         try:
             self._executor.start(job, resources, running)
@@ -190,8 +198,19 @@ class Start:
     def _arm(self, running: _Running, expiration: float) -> None:
         running.cancel_timer()
         if expiration:
-            delay = max(0.0, expiration - self._reactor.clock.time())
-            running.timer = self._reactor.clock.call_later(delay, lambda: self._expired(running.job))
+            left = expiration + self._extension(running, expiration) - self._reactor.clock.time()
+            running.timer = self._reactor.clock.call_later(max(0.0, left), lambda: self._expired(running.job))
+
+    def _extension(self, running: _Running, expiration: float) -> float:
+        """The start delay, if it is a large part of the time limit, and otherwise 0 (flux-config-exec(5)).
+
+        A prolog causes such a delay, and so does Fluxion, which rounds start times down to whole seconds.
+        """
+        if running.delay <= 0 or running.job.R is None:
+            return 0.0
+        percent = self._config.get("exec", {}).get("max-start-delay-percent", _MAX_START_DELAY_PERCENT)
+        duration = expiration - running.job.R["execution"]["starttime"]
+        return running.delay if running.delay * 100 > duration * percent else 0.0
 
     def _expired(self, job: Job) -> None:
         self.exception(job, "timeout", 0, TIMEOUT_NOTE)

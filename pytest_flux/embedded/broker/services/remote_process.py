@@ -104,7 +104,7 @@ class RemoteProcess:
     def _start(self, reactor: Reactor, environ: dict[str, str], cwd: str | None, local_flags: int) -> Process:
         own = not local_flags & LOCAL_PASS_THROUGH
         if own:
-            check_command(" ".join(self.command.cmdline).encode(errors="replace"))
+            check_command(self.command.cmdline)
         return Process(
             reactor,
             self.command.cmdline,

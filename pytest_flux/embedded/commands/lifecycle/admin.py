@@ -1,10 +1,12 @@
-"""`flux admin`: commands that run when the instance ends."""
+"""`flux admin`: commands that run when the instance ends, and around each job."""
 
 from __future__ import annotations
 
 from pytest_flux.embedded.commands.arguments import ArgumentCommand
-from pytest_flux.embedded.commands.command import CommandError, Context
+from pytest_flux.embedded.commands.command import COLOR, Context
+from pytest_flux.embedded.commands.lifecycle.system_scripts import system_scripts
 from pytest_flux.embedded.text_file import read_stdin
+from pytest_flux.protocol.options import Option
 from pytest_flux.protocol.text import numbered_lines
 
 TYPE_CHECKING = False
@@ -24,12 +26,6 @@ def cleanup_push(options: Options, context: Context) -> int:
     return 0
 
 
-def system_scripts(options: Options, context: Context) -> int:
-    """Fail, because only an installed flux-core has system scripts."""
-    del options, context
-    raise CommandError("system scripts require flux-core, where flux-imp runs them for multi-user jobs")
-
-
 COMMANDS = (
     ArgumentCommand(
         "flux-admin",
@@ -45,9 +41,8 @@ COMMANDS = (
             ArgumentCommand(
                 "flux-admin system-scripts",
                 system_scripts,
-                usage="[ARGUMENT...]",
-                summary="Show prologs, epilogs and housekeeping of the system (only in flux-core)",
-                permute=False,
+                summary="Show the prolog, the epilog and housekeeping",
+                options=(Option("verbose", "v", usage="Also list scripts that are not configured to run"), COLOR),
             ),
         ),
     ),

@@ -1,0 +1,70 @@
+"""Less common things that ordinary scripts do."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+
+import pytest
+
+pytestmark = pytest.mark.slow
+
+SYSTEM_SCRIPTS = """
+export FLUX_SYSTEM_SCRIPTS_LIBEXECDIR=lib FLUX_SYSTEM_SCRIPTS_CONFDIR=etc
+mkdir -p lib/prolog.d etc/system
+touch lib/prolog.d/a lib/prolog.d/b etc/system/housekeeping; chmod +x lib/prolog.d/a
+flux admin system-scripts -v
+flux config load <<END
+[job-manager]
+prolog = {command = ["flux-imp", "run", "prolog"], per-rank = true}
+epilog = {command = ["echo", "done"]}
+housekeeping = {command = ["true"], release-after = "1m"}
+perilog = {log-ignore = ["^[[:upper:][:punct:]]+"]}
+END
+flux admin system-scripts | sed -n 1,2p
+flux jobtap load perilog.so
+flux admin system-scripts
+"""
+LISTING = """\
+▸ prolog: not configured
+  system: lib/prolog.d
+    ✓ a
+    ✗ not executable b
+
+▸ epilog: not configured
+
+▸ housekeeping: not configured
+  site:
+    ✗ etc/system/housekeeping (legacy, skips site scripts)
+
+▸ prolog: configured but inactive
+  (perilog plugin not loaded)
+▸ prolog: enabled (per-rank=true)
+  system: lib/prolog.d
+    ✓ a
+    ✗ not executable b
+  site: etc/system/prolog.d
+    (no scripts)
+
+▸ epilog: enabled (per-rank=false)
+  command: echo done
+
+▸ housekeeping: enabled (release after 1m)
+  command: true
+
+"""
+
+
+def _output(engine, directory, script):
+    start = [sys.executable, "-m", "pytest_flux.launcher.flux_start", f"--broker={engine.name}", "-s2"]
+    output = subprocess.check_output([*start, "sh", "-ec", script], env=engine.environ(), cwd=directory, timeout=120)
+    return output.decode()
+
+
+def test_system_scripts(engine, tmp_path):
+    assert _output(engine, tmp_path, SYSTEM_SCRIPTS) == LISTING
+
+
+def test_a_task_runs_two_pmi_programs_in_a_row(engine, tmp_path):
+    script = "flux run -N2 sh -ec 'flux start flux getattr size; flux start flux getattr size'"
+    assert _output(engine, tmp_path, script) == "2\n2\n"
