@@ -20,20 +20,24 @@ LINK_SUFFIX = ".stand-in"
 RANKS_SUFFIX = ".ranks"
 """Beside each stand-in executable, a file with this suffix lists the ranks that have a behavior of their own."""
 
+ANSWER, WAIT, RESUME = b"a", b"w", b"r"
+"""The first byte of a message from the test. For the last two, see ``instance/programs/waits.py``."""
+
+_MAX_DESCRIPTORS = 16
 _LONGEST_REAL_SLEEP = 86400.0
 
 _Environ = dict[bytes, bytes] | dict[str, str]
 _Answer = tuple[str, bytes, float, int, bytes, bytes, dict[str, bytes]]
 
 
-def main(address: str, argv: list[str], environ: _Environ = posix.environ) -> int:
+def main(address: str, argv: list[str], environ: _Environ | None = None) -> int:
     """Report the call to the test at the socket ``address``, and return the exit code."""
     # Undo Python's handling, so that every signal has the effect that it has on a program written in C.
     if _signal.getsignal(_signal.SIGINT) is _signal.default_int_handler:
         _signal.signal(_signal.SIGINT, _signal.SIG_DFL)
     _signal.signal(_signal.SIGPIPE, _signal.SIG_DFL)
     try:
-        clock, alarm, seconds, status, stdout, stderr, files = _ask(address, argv, environ)
+        clock, alarm, seconds, status, stdout, stderr, files = _ask(address, argv, _initial_environ() if environ is None else environ)
         if seconds:
             _sleep(clock, alarm, seconds)
         for path, data in files.items():
@@ -50,15 +54,46 @@ def main(address: str, argv: list[str], environ: _Environ = posix.environ) -> in
     return status
 
 
+def _initial_environ() -> _Environ:
+    """The environment before Python started: in the C locale, Python adds LC_CTYPE."""
+    try:
+        with open("/proc/self/environ", "rb") as file:
+            return dict(item.partition(b"=")[::2] for item in file.read().split(b"\0") if item)
+    except OSError:
+        return posix.environ
+
+
 def _ask(address: str, argv: list[str], environ: _Environ) -> _Answer:
+    stdin = [] if sys.stdin is None else [(_socket.SOL_SOCKET, _socket.SCM_RIGHTS, bytes(4))]
     connection = _socket.socket(_socket.AF_UNIX)
     try:
         connection.connect(address)
+        connection.sendmsg([b"\0"], stdin)
         connection.sendall(marshal.dumps((argv, posix.getcwd(), environ, posix.getpid())))
         connection.shutdown(_socket.SHUT_WR)
+        while (message := connection.recvmsg(1, _socket.CMSG_LEN(4 * _MAX_DESCRIPTORS)))[0] in (WAIT, RESUME):
+            if message[0] == WAIT:
+                _wait_with_function(connection, [each for *_, data in message[1] for each in memoryview(data).cast("i")])
         return marshal.loads(b"".join(iter(lambda: connection.recv(1 << 16), b"")))  # type: ignore[no-any-return]
     finally:
         connection.close()
+
+
+def _wait_with_function(test: _socket.socket, descriptors: list[int]) -> None:
+    """Count as waiting on the clock until one of ``descriptors`` is readable, or the test sends more."""
+    import select  # noqa: TID251
+
+    size = int.from_bytes(test.recv(2, _socket.MSG_WAITALL), "big")
+    clock, alarm = marshal.loads(test.recv(size, _socket.MSG_WAITALL))
+    connection = _socket.socket(_socket.AF_UNIX)
+    try:
+        if not connection.connect_ex(clock):
+            connection.sendall(alarm)
+        select.select([test, *descriptors], [], [])
+    finally:
+        connection.close()
+        for descriptor in descriptors:
+            posix.close(descriptor)
 
 
 def _sleep(clock: str, alarm: bytes, seconds: float) -> None:

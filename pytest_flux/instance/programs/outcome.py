@@ -2,23 +2,21 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from datetime import timedelta
-from typing import TYPE_CHECKING, Any, NamedTuple, TypeAlias, TypedDict, TypeVar
+from typing import Any, NamedTuple, TypeAlias, TypedDict, TypeVar
 
 from pytest_flux.client.hints import nearest
+from pytest_flux.instance.programs.call import Call
 from pytest_flux.simtime.clock import seconds_of
 from pytest_flux.system.unpatched import os, signal
-
-if TYPE_CHECKING:
-    from pytest_flux.instance.programs.program import Call
 
 _T = TypeVar("_T")
 Varying: TypeAlias = "_T | Sequence[_T] | Callable[[Call], _T]"
 
 
-class ProgramKeywords(TypedDict, total=False):
-    """The keywords of :meth:`FluxInstance.program`, for type checkers."""
+class RankKeywords(TypedDict, total=False):
+    """The keywords that can differ from rank to rank, for type checkers."""
 
     takes: Varying[float | str | timedelta]
     status: Varying[int]
@@ -27,8 +25,15 @@ class ProgramKeywords(TypedDict, total=False):
     writes: Varying[Mapping[Any, str | bytes]]
 
 
+class ProgramKeywords(RankKeywords, total=False):
+    """The keywords of :meth:`FluxInstance.program`, for type checkers."""
+
+    ranks: Mapping[int, RankKeywords]
+    reads_stdin: bool
+
+
 class Outcome(NamedTuple):
-    """The behaviour of one launch. ``takes`` is in seconds."""
+    """The behaviour of one process. ``takes`` is in seconds."""
 
     takes: float = 0.0
     status: int = 0
@@ -37,50 +42,104 @@ class Outcome(NamedTuple):
     writes: Mapping[str, bytes] = {}
 
 
+class Plan(NamedTuple):
+    """The behaviour of one launch: ``common`` to all tasks, except for the fields in ``by_rank``."""
+
+    common: Outcome
+    by_rank: Mapping[int, Mapping[str, Any]]
+
+    def of(self, rank: int, *, is_leader: bool) -> Outcome:
+        """Return the outcome of a task. Only the leader prints the common output and writes the common files."""
+        outcome = self.common if is_leader else Outcome(self.common.takes, self.common.status)
+        return outcome._replace(**self.by_rank.get(rank, {}))
+
+
 class Behaviour:
     """Decides the outcome of each launch of the program ``name``. Raises TypeError and ValueError."""
 
     def __init__(self, name: str, function: Callable[[Call], object] | None, keywords: Mapping[str, Any]) -> None:
-        self._prefix = f"program({name!r})"
+        self._prefix = prefix = f"program({name!r})"
         if function is not None and not callable(function):
-            raise TypeError(f"{self._prefix}: expected a function as the second argument, got {function!r}")
+            raise TypeError(f"{prefix}: expected a function as the second argument, got {function!r}")
         self._function = function
-        self._check_names(keywords)
-        self._values = {key: self._series(key, value) for key, value in keywords.items()}
+        common = dict(keywords)
+        self.reads_stdin, ranks = common.pop("reads_stdin", False), common.pop("ranks", {})
+        if not isinstance(self.reads_stdin, bool):
+            raise TypeError(f"{prefix}: reads_stdin={self.reads_stdin!r}: expected True or False")
+        if not isinstance(ranks, Mapping) or not all(map(_is_rank_with_keywords, ranks.items())):
+            expected = "a mapping from task ranks to keywords, such as {3: {'status': 1}}"
+            raise TypeError(f"{prefix}: ranks={ranks!r}: expected {expected}")
+        self._common = _Keywords(prefix, common, known=ProgramKeywords.__annotations__)
+        self._by_rank = {rank: _Keywords(f"{prefix}, rank {rank}", each) for rank, each in ranks.items()}
+        self.special_ranks = frozenset(ranks)
 
-    def _check_names(self, keywords: Mapping[str, Any]) -> None:
-        for key in keywords:
-            if key not in Outcome._fields:
-                hint = nearest(str(key), Outcome._fields, _OTHER_NAMES)
-                raise TypeError(f"{self._prefix}: unknown keyword {key!r}: {hint}")
+    def decide(self, call: Call, number: int) -> Plan:
+        """Return the plan of a launch. ``number`` counts launches from 0."""
+        by_rank = {rank: keywords.pick(call, number) for rank, keywords in self._by_rank.items()}
+        return Plan(Outcome(**{**self._common.pick(call, number), **self._call_function(call)}), by_rank)
 
-    def _series(self, key: str, value: Any) -> list[Any]:  # noqa: ANN401
-        values = list(value) if isinstance(value, (list, tuple)) else [value]
-        if not values:
-            raise ValueError(f"{self._prefix}: {key}={value!r}: expected at least one value")
-        return [each if callable(each) else self._checked(key, each) for each in values]
-
-    def _checked(self, key: str, value: object) -> Any:  # noqa: ANN401
+    def _call_function(self, call: Call) -> dict[str, Any]:
         try:
-            return _CONVERTERS[key](value)
-        except (TypeError, ValueError) as error:
-            reason = str(error).removeprefix(f"{value!r}: ")
-            raise type(error)(f"{self._prefix}: {key}={value!r}: {reason}") from None
-
-    def decide(self, call: Call, number: int) -> Outcome:
-        """Return the outcome of a launch. ``number`` counts launches from 0; the last value of a list repeats."""
-        values = {key: series[min(number, len(series) - 1)] for key, series in self._values.items()}
-        values = {key: self._checked(key, each(call)) if callable(each) else each for key, each in values.items()}
-        returned = None if self._function is None else self._function(call)
-        if isinstance(returned, Mapping):
-            self._check_names(returned)
-            values.update({key: self._checked(key, value) for key, value in returned.items()})
-        elif isinstance(returned, int):
-            values["status"] = self._checked("status", returned)
-        elif returned is not None:
+            returned = None if self._function is None else self._function(call)
+        except SystemExit as stop:
+            returned = _keywords_of_exit(stop.code)
+        if returned is None:
+            return {}
+        if not isinstance(returned, (int, Mapping)):
             expected = "None, an exit code, or a dict such as {'stdout': 'text'}"
             raise TypeError(f"{self._prefix}: the function returned {returned!r}; expected {expected}")
-        return Outcome(**values)
+        keywords = {"status": returned} if isinstance(returned, int) else returned
+        _check_names(self._prefix, keywords, Outcome._fields)
+        return {key: _convert(self._prefix, key, value) for key, value in keywords.items()}
+
+
+class _Keywords:
+    """Keywords whose values may vary from launch to launch. ``known`` has the names to suggest for a wrong one."""
+
+    def __init__(self, prefix: str, keywords: Mapping[str, Any], known: Collection[str] = Outcome._fields) -> None:
+        self._prefix = prefix
+        _check_names(prefix, keywords, known)
+        self._series: dict[str, list[Any]] = {}
+        for key, value in keywords.items():
+            values = list(value) if isinstance(value, (list, tuple)) else [value]
+            if not values:
+                raise ValueError(f"{prefix}: {key}={value!r}: expected at least one value")
+            self._series[key] = [each if callable(each) else _convert(prefix, key, each) for each in values]
+
+    def pick(self, call: Call, number: int) -> dict[str, Any]:
+        """Return the values for a launch. The last value of a list repeats."""
+        values = {key: series[min(number, len(series) - 1)] for key, series in self._series.items()}
+        return {
+            key: _convert(self._prefix, key, each(call)) if callable(each) else each for key, each in values.items()
+        }
+
+
+def _is_rank_with_keywords(item: tuple[object, object]) -> bool:
+    rank, keywords = item
+    return type(rank) is int and rank >= 0 and isinstance(keywords, Mapping)
+
+
+def _keywords_of_exit(code: object) -> dict[str, object]:
+    """What Python does for ``sys.exit(code)``."""
+    if code is None or isinstance(code, int):
+        return {"status": (code or 0) & 0xFF}
+    return {"status": 1, "stderr": f"{code}\n"}
+
+
+def _check_names(prefix: str, keywords: Mapping[str, Any], known: Collection[str]) -> None:
+    for key in keywords:
+        if key not in known:
+            is_misplaced = key in ProgramKeywords.__annotations__
+            hint = "pass it to program() itself" if is_misplaced else nearest(str(key), list(known), _OTHER_NAMES)
+            raise TypeError(f"{prefix}: unknown keyword {key!r}: {hint}")
+
+
+def _convert(prefix: str, key: str, value: object) -> object:
+    try:
+        return _CONVERTERS[key](value)
+    except (TypeError, ValueError) as error:
+        reason = str(error).removeprefix(f"{value!r}: ")
+        raise type(error)(f"{prefix}: {key}={value!r}: {reason}") from None
 
 
 _OTHER_NAMES = {

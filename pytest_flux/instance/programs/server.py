@@ -5,12 +5,24 @@ from __future__ import annotations
 import marshal
 from collections.abc import Callable
 from contextlib import closing, suppress
-from typing import Any
+from typing import Any, NamedTuple
 
-from pytest_flux.system.sockets import AF_UNIX, SOCK_STREAM, accept, socket, socketpair
+from pytest_flux.system import stand_in
+from pytest_flux.system.sockets import AF_UNIX, SOCK_STREAM, accept, receive_descriptors, socket, socketpair
 from pytest_flux.system.unpatched import _thread, os, select
 
 _BACKLOG = 4096
+
+
+class Request(NamedTuple):
+    """The question of a stand-in process. The receiver must close ``stdin``, a copy of the process's descriptor."""
+
+    argv: list[str]
+    cwd: str
+    env: dict[str, str]
+    pid: int
+    stdin: int | None
+    connection: socket
 
 
 class Server:
@@ -20,7 +32,7 @@ class Server:
     code, and keep the clock from moving while they wait.
     """
 
-    def __init__(self, path: str, answer: Callable[..., Any]) -> None:
+    def __init__(self, path: str, answer: Callable[[Request], tuple[Any, ...]]) -> None:
         self._path = path
         self._answer = answer
         self._listener = socket(AF_UNIX, SOCK_STREAM)
@@ -52,8 +64,7 @@ class Server:
     def _serve(self, connection: socket) -> None:
         # A stand-in can be killed at any moment, even halfway through its request.
         with closing(connection), suppress(OSError, EOFError):
-            request = marshal.loads(b"".join(iter(lambda: connection.recv(1 << 16), b"")))
-            connection.sendall(marshal.dumps(self._answer(*request)))
+            connection.sendall(stand_in.ANSWER + marshal.dumps(self._answer(_receive_request(connection))))
 
     def close(self) -> None:
         """Stop accepting requests, and remove the socket."""
@@ -63,3 +74,17 @@ class Server:
             self._accepting.acquire()
         with suppress(FileNotFoundError):
             os.unlink(self._path)
+
+
+def _receive_request(connection: socket) -> Request:
+    _, descriptors = receive_descriptors(connection, 1, 1)
+    try:
+        argv, cwd, environ, pid = marshal.loads(b"".join(iter(lambda: connection.recv(1 << 16), b"")))
+    except BaseException:
+        for descriptor in descriptors:
+            os.close(descriptor)
+        raise
+    for descriptor in descriptors:
+        os.set_inheritable(descriptor, False)
+    env = {os.fsdecode(name): os.fsdecode(value) for name, value in environ.items()}
+    return Request(argv, cwd, env, pid, next(iter(descriptors), None), connection)

@@ -1,0 +1,70 @@
+"""The files of a stand-in program, and their place on PATH."""
+
+from __future__ import annotations
+
+import shlex
+import sys
+from collections.abc import Iterable, MutableMapping
+
+from pytest_flux.system import stand_in
+from pytest_flux.system.login_shell import keep_directories, kept_directories
+from pytest_flux.system.unpatched import open, os
+
+# Linux before 5.1 cuts a longer first line of a script.
+_MAX_FIRST_LINE = 127
+
+_MAIN = """\
+import posix, sys
+sys.path.append({directory!a})
+from stand_in import main
+posix._exit(main({address!a}, [{name!a}, *sys.argv[1:]]))
+"""
+
+
+def check_name(name: object) -> str:
+    """Return ``name`` if a stand-in can have it. Raises TypeError and ValueError."""
+    if not isinstance(name, str):
+        raise TypeError(f"program({name!r}): expected the name of an executable, such as 'solver'")
+    if "/" in name:
+        way = f"use program({os.path.basename(name)!r}), and pass its .path to the code that needs a path"
+        raise ValueError(f"program({name!r}): a stand-in is found through PATH, so its name has no slash; {way}")
+    if name in ("", ".", "..") or "\0" in name:
+        raise ValueError(f"program({name!r}): not a valid file name")
+    if name == "flux":
+        raise ValueError("program('flux'): the instance needs its own flux command")
+    return name
+
+
+def write_executable(path: str, address: str, special_ranks: Iterable[int]) -> None:
+    """Write the script that reports to the socket ``address``, and the files that job shells look for."""
+    directory, name = os.path.split(path)
+    os.mkdir(directory)
+    main = _MAIN.format(directory=os.path.dirname(stand_in.__file__), address=address, name=name)
+    # Avoid sh if possible: it drops variables such as BASH_FUNC_module%%, and adds others.
+    script = f"#!{sys.executable} -IS\n"
+    if len(os.fsencode(script)) <= _MAX_FIRST_LINE and len(script.split()) == 2:
+        script += main
+    else:
+        script = f'#!/bin/sh\nexec {shlex.join([sys.executable, "-IS", "-c", main])} "$@"\n'
+    with open(path, "wb") as file:
+        file.write(os.fsencode(script))
+    with open(path + stand_in.RANKS_SUFFIX, "wb") as file:
+        file.write(b" ".join(b"%d" % rank for rank in special_ranks))
+    os.symlink(address, path + stand_in.LINK_SUFFIX)
+    os.chmod(path, 0o700)
+    if not os.access(path, os.X_OK):
+        raise PermissionError(f"program({name!r}): {directory} does not allow executables; change TMPDIR")
+
+
+def add_to_path(environ: MutableMapping[str, str], directory: str) -> None:
+    """Put ``directory`` at the front of PATH, also for login shells."""
+    remove_from_path(environ, directory)
+    environ["PATH"] = os.pathsep.join([directory, environ.get("PATH", os.defpath)])
+    keep_directories(environ, [directory, *kept_directories(environ)])
+
+
+def remove_from_path(environ: MutableMapping[str, str], directory: str) -> None:
+    """Undo :func:`add_to_path`."""
+    if "PATH" in environ:
+        environ["PATH"] = os.pathsep.join(place for place in environ["PATH"].split(os.pathsep) if place != directory)
+    keep_directories(environ, [place for place in kept_directories(environ) if place != directory])

@@ -1,0 +1,53 @@
+"""Let a virtual clock move while a stand-in's function waits for the instance.
+
+The clock moves only when every process of a job waits for it. It sees the stand-in process, but not the thread of the
+test that runs the function. So whenever that thread blocks on a connection to a broker, the process tells the clock
+that it waits, until the connection is readable. The process watches the connection itself: if it relied on the
+thread, the clock could jump again between the broker's response and the moment at which the thread wakes up.
+"""
+
+from __future__ import annotations
+
+import marshal
+from collections.abc import Collection, Iterator
+from contextlib import closing, contextmanager, suppress
+from functools import partial
+
+from pytest_flux.instance.programs.server import Request
+from pytest_flux.system import clock_socket, stand_in, waiting
+from pytest_flux.system.sockets import AF_UNIX, SOCK_STREAM, send_descriptors, socket
+from pytest_flux.system.unpatched import select
+
+
+@contextmanager
+def sharing_waits(request: Request, clock: str) -> Iterator[None]:
+    """In this block, the waits of this thread count as those of the process. ``clock`` is a socket path, or empty."""
+    if clock:
+        waiting.acting_for.wait = partial(_wait, request, clock)
+        waiting.acting_for.sleep = partial(_sleep, request.pid, clock)
+    try:
+        yield
+    finally:
+        waiting.acting_for.wait = waiting.acting_for.sleep = None
+
+
+def _wait(
+    request: Request, clock: str, poll: select.poll, timeout: float | None, descriptors: Collection[int]
+) -> list[tuple[int, int]]:
+    details = marshal.dumps((clock, clock_socket.alarm_request(float("inf"), request.pid, or_real=False)))
+    # The process may have been killed.
+    with suppress(OSError):
+        send_descriptors(request.connection, stand_in.WAIT, list(descriptors))
+        request.connection.sendall(len(details).to_bytes(2, "big") + details)
+    try:
+        return poll.poll(timeout)
+    finally:
+        with suppress(OSError):
+            request.connection.sendall(stand_in.RESUME)
+
+
+def _sleep(pid: int, clock: str, seconds: float) -> None:
+    with closing(socket(AF_UNIX, SOCK_STREAM)) as connection, suppress(OSError):
+        connection.connect(clock)
+        connection.sendall(clock_socket.alarm_request(seconds, pid, or_real=False))
+        connection.recv(4096)
