@@ -23,6 +23,7 @@ from pytest_flux.protocol.message import (
     encode_json,
 )
 from pytest_flux.system import login_node, waiting
+from pytest_flux.system.acting_for import acting_for
 from pytest_flux.system.sockets import AF_UNIX, SOCK_STREAM, socket, socketpair
 from pytest_flux.system.unpatched import os, select, time
 
@@ -356,7 +357,8 @@ class Connection:
         flags = select.POLLIN | (select.POLLOUT if self._core.output and self._core.ready else 0)
         self._poll.modify(self._socket, flags)
         wait = None if timeout is None else min(max(timeout, 0), _LONGEST_POLL) * 1000
-        for _, ready in waiting.wait_for_input(self._poll, wait, (self._socket.fileno(),), is_real=True):
+        wait_for_input = acting_for.wait or waiting.wait_for_input
+        for _, ready in wait_for_input(self._poll, wait, (self._socket.fileno(),), is_real=True):
             if ready & select.POLLOUT:
                 self._write()
             if ready & ~select.POLLOUT:

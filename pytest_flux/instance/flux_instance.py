@@ -17,11 +17,12 @@ from pytest_flux.client.kvs import PRIMARY
 from pytest_flux.client.timeouts import optional_seconds
 from pytest_flux.instance import admin
 from pytest_flux.instance.brokers import BrokerHandle
-from pytest_flux.instance.errors import BindingsError, NamingKvs, ProgramFailed, ProgramTimeout, named, refuse_words
+from pytest_flux.instance.errors import InstanceError, BindingsError, NamingKvs, ProgramFailed, ProgramTimeout, named, refuse_words
 from pytest_flux.instance.events import Events
 from pytest_flux.instance.history.job_list import JobList
 from pytest_flux.instance.job import Job
 from pytest_flux.instance.lifecycle import Lifecycle
+from pytest_flux.instance.limit_reports import describe_limits
 from pytest_flux.instance.log import InstanceLog, LogText
 from pytest_flux.instance.settings import NAMES, Settings, describe, wrap_words
 from pytest_flux.protocol.errors import FluxError
@@ -153,6 +154,7 @@ class FluxInstance(Hinting):
 
     def _check_and_stop(self, caller: CodeType | None) -> None:
         """``caller`` is None if an exception is being handled, which an error of a fault must not replace."""
+        was_running = self.lifecycle.is_running
         try:
             if caller is not None and self.lifecycle.faults is not None:
                 self.lifecycle.faults.check(caught_in=caller)
@@ -161,6 +163,8 @@ class FluxInstance(Hinting):
             self.lifecycle.stop()
             for program in programs:
                 program.check()
+        if caller is not None and was_running and (limits := describe_limits(self.lifecycle.output.text())):
+            raise InstanceError(limits)
 
     def kill(self, rank: int | None = None) -> None:
         """Kill the instance immediately; this is not reported as an error. With ``rank``, kill only that broker."""
@@ -309,7 +313,11 @@ class FluxInstance(Hinting):
         Each keyword also accepts a list with a value for each launch, of which the last repeats, or a function that
         computes the value from the Call. ``function`` gets the Call at the start of each launch, in a thread of the
         test, and may return an exit code or a dict of these keywords. If a function raises an exception, the launch
-        exits with code 126 and the exception is raised again at the end of the test.
+        exits with code 126 and the exception is raised again at the end of the test; ``sys.exit()`` only sets the
+        exit code.
+
+        ``ranks`` maps task ranks to keywords that apply to these tasks alone, as in ``ranks={3: {"status": 1}}``.
+        With ``reads_stdin=True``, the program waits for the end of its input before it starts.
         """
         from pytest_flux.instance.programs.program import Program
 

@@ -11,6 +11,7 @@ from weakref import WeakKeyDictionary
 import pytest
 
 from pytest_flux import pedantic
+from pytest_flux.instance.limit_reports import describe_limits
 from pytest_flux.plugin import options, summary
 from pytest_flux.plugin.cluster import skip_if_tasks_could_not_run
 from pytest_flux.plugin.current import is_subtest, is_teardown, set_item
@@ -120,6 +121,12 @@ def complete(pool: Pool, item: pytest.Item, report: pytest.TestReport) -> None:
         leaks = item.stash[_LEAKS]
         report.sections.append(("flux: left behind", "\n".join(leaks)))
         summary.add(report, "leaks", leaks)
+    for held in dict.fromkeys((*pool.used_by(item), *item.stash.get(_ENDED, ()))):
+        output = _new_output(held)
+        summary.add(report, "lenient", pedantic.find_reports(output))
+        summary.add(report, "owner", re.findall(f"{NEEDS_OWNER}(.*)", output))
+        if limits := describe_limits(output):
+            stories += _fail_for_limits(report, held.name, limits)
     ended = item.stash.get(_ENDED, {}) if report.when == "teardown" and report.failed else {}
     for held in pool.used_by(item):
         if report.when == "call" and held.instance.settings.cluster is not None:
@@ -131,17 +138,13 @@ def complete(pool: Pool, item: pytest.Item, report: pytest.TestReport) -> None:
             item.user_properties.append((f"flux: {held.name}", facts(held.instance, failed=report.failed)))
         if report.failed:
             held.failed = True
-            stories += _faults(held)
+            stories += [*_faults(held), *_uncalled_programs(held)]
             if held not in ended:
                 stories += _jobs_if_any(held, _start_of(item, held), failed=True)
                 logs += _logs(held, _start_of(item, held))
     for held, jobs in ended.items():
         stories += jobs
         logs += _logs(held, _start_of(item, held))
-    for held in dict.fromkeys((*pool.used_by(item), *item.stash.get(_ENDED, ()))):
-        output = _new_output(held)
-        summary.add(report, "lenient", pedantic.find_reports(output))
-        summary.add(report, "owner", re.findall(f"{NEEDS_OWNER}(.*)", output))
     report.sections = [*stories, *report.sections, *logs]
     if report.when == "call" and not report.failed and options.value_of(item.config, "keep") == "all":
         # List the kept directories in the summary, because pytest does not show the sections of a passing test.
@@ -150,6 +153,22 @@ def complete(pool: Pool, item: pytest.Item, report: pytest.TestReport) -> None:
         from pytest_flux.plugin import dumping
 
         dumping.complete(item, report, [(held.name, held.instance) for held in pool.used_by(item)])
+
+
+def _fail_for_limits(report: pytest.TestReport, name: str, limits: str) -> list[tuple[str, str]]:
+    """Fail a test that may have mistaken our limit for a failure of its job. Return a section if it has failed."""
+    if report.failed:
+        return [(f"flux: limit exceeded ({name})", limits)]
+    report.outcome, report.longrepr = "failed", f"flux: {limits}"
+    vars(report).pop("wasxfail", None)
+    return []
+
+
+def _uncalled_programs(held: Held) -> Iterator[tuple[str, str]]:
+    """Yield a section with the stand-ins that never ran, perhaps because the real programs ran instead."""
+    if names := [program.name for program in held.instance.lifecycle.programs if not program.calls]:
+        hint = "A command misses its stand-in if it has an absolute path, or if a script or job replaces PATH."
+        yield f"flux: stand-ins that were never called ({held.name})", f"{', '.join(names)}\n{hint}"
 
 
 def _new_output(held: Held) -> str:

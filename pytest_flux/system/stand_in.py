@@ -37,7 +37,9 @@ def main(address: str, argv: list[str], environ: _Environ | None = None) -> int:
         _signal.signal(_signal.SIGINT, _signal.SIG_DFL)
     _signal.signal(_signal.SIGPIPE, _signal.SIG_DFL)
     try:
-        clock, alarm, seconds, status, stdout, stderr, files = _ask(address, argv, _initial_environ() if environ is None else environ)
+        clock, alarm, seconds, status, stdout, stderr, files = _ask(
+            address, argv, _initial_environ() if environ is None else environ
+        )
         if seconds:
             _sleep(clock, alarm, seconds)
         for path, data in files.items():
@@ -73,7 +75,9 @@ def _ask(address: str, argv: list[str], environ: _Environ) -> _Answer:
         connection.shutdown(_socket.SHUT_WR)
         while (message := connection.recvmsg(1, _socket.CMSG_LEN(4 * _MAX_DESCRIPTORS)))[0] in (WAIT, RESUME):
             if message[0] == WAIT:
-                _wait_with_function(connection, [each for *_, data in message[1] for each in memoryview(data).cast("i")])
+                _wait_with_function(
+                    connection, [each for *_, data in message[1] for each in memoryview(data).cast("i")]
+                )
         return marshal.loads(b"".join(iter(lambda: connection.recv(1 << 16), b"")))  # type: ignore[no-any-return]
     finally:
         connection.close()

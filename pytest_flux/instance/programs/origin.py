@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from pytest_flux.client.control_connection import connect
 from pytest_flux.protocol.errors import ProtocolError
+from pytest_flux.protocol.eventlog import decode_eventlog
 from pytest_flux.protocol.fluid import parse_fluid
 from pytest_flux.protocol.proctable import decode_hostpids
 from pytest_flux.system.process_table import name_of, parent_of
@@ -18,6 +19,7 @@ if TYPE_CHECKING:
     from pytest_flux.client import Flux
 
 _SHELL, _BROKER = "flux-shell", "flux-broker"
+_EXEC_LOG = "guest.exec.eventlog"
 
 
 class Origin(NamedTuple):
@@ -89,7 +91,7 @@ class Origins:
         if key not in self._ranks:
             # Mock jobs have no shell, and other jobs may be starting or exiting.
             with suppress(OSError, ProtocolError):
-                for event in flux.jobs.eventlog(jobid, "guest.exec.eventlog"):
+                for event in decode_eventlog(flux.jobs.lookup(jobid, _EXEC_LOG)[_EXEC_LOG]):
                     if event["name"] == "shell.init":
                         shell = event["context"]
                         table = flux.rpc(f"{shell['service']}.proctable", nodeid=shell["leader-rank"]).get()

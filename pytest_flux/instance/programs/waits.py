@@ -15,6 +15,7 @@ from functools import partial
 
 from pytest_flux.instance.programs.server import Request
 from pytest_flux.system import clock_socket, stand_in, waiting
+from pytest_flux.system.acting_for import acting_for
 from pytest_flux.system.sockets import AF_UNIX, SOCK_STREAM, send_descriptors, socket
 from pytest_flux.system.unpatched import select
 
@@ -23,17 +24,19 @@ from pytest_flux.system.unpatched import select
 def sharing_waits(request: Request, clock: str) -> Iterator[None]:
     """In this block, the waits of this thread count as those of the process. ``clock`` is a socket path, or empty."""
     if clock:
-        waiting.acting_for.wait = partial(_wait, request, clock)
-        waiting.acting_for.sleep = partial(_sleep, request.pid, clock)
+        acting_for.wait = partial(_wait, request, clock)
+        acting_for.sleep = partial(_sleep, request.pid, clock)
     try:
         yield
     finally:
-        waiting.acting_for.wait = waiting.acting_for.sleep = None
+        acting_for.wait = acting_for.sleep = None
 
 
 def _wait(
-    request: Request, clock: str, poll: select.poll, timeout: float | None, descriptors: Collection[int]
+    request: Request, clock: str, poll: select.poll, timeout: float | None, descriptors: Collection[int], **_: bool
 ) -> list[tuple[int, int]]:
+    if waiting.real_time.depth:
+        return poll.poll(timeout)
     details = marshal.dumps((clock, clock_socket.alarm_request(float("inf"), request.pid, or_real=False)))
     # The process may have been killed.
     with suppress(OSError):

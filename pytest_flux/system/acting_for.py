@@ -1,0 +1,19 @@
+"""The waits of a thread that acts for another process: see ``instance/programs/waits.py``."""
+
+from __future__ import annotations
+
+from _thread import _local
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+
+class _ActingFor(_local):
+    wait: Callable[..., list[tuple[int, int]]] | None = None
+    """Replaces ``waiting.wait_for_input`` in this thread."""
+    sleep: Callable[[float], None] | None = None
+    """Replaces the ``time.sleep`` of ``follow()`` in this thread."""
+
+
+acting_for = _ActingFor()
