@@ -17,7 +17,15 @@ from pytest_flux.client.kvs import PRIMARY
 from pytest_flux.client.timeouts import optional_seconds
 from pytest_flux.instance import admin
 from pytest_flux.instance.brokers import BrokerHandle
-from pytest_flux.instance.errors import InstanceError, BindingsError, NamingKvs, ProgramFailed, ProgramTimeout, named, refuse_words
+from pytest_flux.instance.errors import (
+    BindingsError,
+    InstanceError,
+    NamingKvs,
+    ProgramFailed,
+    ProgramTimeout,
+    named,
+    refuse_words,
+)
 from pytest_flux.instance.events import Events
 from pytest_flux.instance.history.job_list import JobList
 from pytest_flux.instance.job import Job

@@ -36,10 +36,10 @@ def main(address: str, argv: list[str], environ: _Environ | None = None) -> int:
     if _signal.getsignal(_signal.SIGINT) is _signal.default_int_handler:
         _signal.signal(_signal.SIGINT, _signal.SIG_DFL)
     _signal.signal(_signal.SIGPIPE, _signal.SIG_DFL)
+    if environ is None:
+        environ = _initial_environ()
     try:
-        clock, alarm, seconds, status, stdout, stderr, files = _ask(
-            address, argv, _initial_environ() if environ is None else environ
-        )
+        clock, alarm, seconds, status, stdout, stderr, files = _ask(address, argv, environ)
         if seconds:
             _sleep(clock, alarm, seconds)
         for path, data in files.items():

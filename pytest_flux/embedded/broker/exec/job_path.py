@@ -15,7 +15,7 @@ def with_our_flux(environ: dict[str, str], rundir: str) -> dict[str, str]:
     if "PATH" not in environ:
         return environ
     found = _first_flux(environ["PATH"])
-    if found is not None and not found.startswith(f"{rundir}/") and _is_temporary(found):
+    if found is not None and found != f"{rundir}/bin/flux" and _is_temporary(found, rundir):
         # The job comes from another instance, as with `flux --parent`, and may outlive that instance's `flux`.
         places = [place for place in environ["PATH"].split(os.pathsep) if place != os.path.dirname(found)]
         return environ | defaults.environ(rundir, {**environ, "PATH": os.pathsep.join(places)})
@@ -32,8 +32,10 @@ def _first_flux(path: str) -> str | None:
     return next((command for command in commands if os.access(command, os.X_OK)), None)
 
 
-def _is_temporary(flux: str) -> bool:
+def _is_temporary(flux: str, rundir: str) -> bool:
     """Whether a `flux` command lies in the rundir of a broker, or has already been removed with it."""
+    if flux.startswith(f"{rundir}/jobtmp-"):
+        return True
     try:
         names = os.listdir(flux.removesuffix("bin/flux"))
     except OSError:

@@ -457,7 +457,7 @@ class Inventory:
 
     def power(self, ranks: set[int], *, on: bool) -> None:
         """Switch fake nodes on or off. Raises FluxError: ENOENT without fake nodes, EINVAL for an unknown rank."""
-        if not self._config.fake:
+        if not self._config.fake and not self._attributes.condensed_size:
             raise FluxError(errno.ENOENT, "the instance has no fake nodes")
         if (rank := min(ranks - self.resources.nodes.keys(), default=None)) is not None:
             raise FluxError(errno.EINVAL, f"invalid rank {rank}: the fake nodes have ranks {self.resources.ranks}")

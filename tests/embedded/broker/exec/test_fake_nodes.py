@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -11,8 +12,9 @@ import psutil
 import pytest
 
 import pytest_flux
-from pytest_flux import FluxError, FluxInstance
+from pytest_flux import FluxError, FluxInstance, InstanceError
 from pytest_flux.faults import lose
+from pytest_flux.system import fake_node
 from tests.launcher.test_cluster import SITE
 from tests.leaks import wait_for_end
 
@@ -72,19 +74,55 @@ def test_batch_job_has_the_nodes_of_its_allocation(site: FluxInstance, tmp_path:
     assert job.wait_event("memo")["context"]["uri"].startswith(f"ssh://{os.uname().nodename}/")
 
 
-def test_too_many_processes(site: FluxInstance) -> None:
-    job = site.submit(["true"], queue="gpu", num_tasks=1025)
-    assert (
-        "at most 1024 real tasks at a time, but this job needs 1025" in job.wait_event("exception")["context"]["note"]
-    )
+@pytest.mark.parametrize(
+    ("command", "reason"),
+    [
+        ("flux run -N11 -n1025 true", "at most 1024 real tasks at a time, but this job needs 1025"),
+        ("flux run -N100 -n200 flux broker true", "at most 128 brokers of nested instances"),
+        ("flux run -N200 --tasks-per-node=20000 true", "4000000 exceeds the limit of 2097152"),
+        ("flux alloc -N20 flux alloc -N20 flux run -n1025 true", "at most 1024 real tasks"),
+    ],
+)
+def test_a_limit_fails_the_job_and_is_reported(command: str, reason: str) -> None:
+    instance = pytest_flux.start(broker="embedded", conf={"fake-resources": {"nnodes": 200, "cores-per-node": 96}})
+    done = instance.run(command)
+    with pytest.raises(InstanceError, match=f"a limit of pytest-flux, not of Flux, ended job .*{reason}"):
+        instance.stop()
+    assert done.returncode == 1
+    assert reason in done.stderr
 
 
-def test_too_many_brokers() -> None:
-    with pytest_flux.start(broker="embedded", conf={"fake-resources": {"nnodes": 200}}) as instance:
-        assert (
-            "at most 128 brokers of nested instances"
-            in instance.run("flux run -N100 -n200 flux broker true", text=True).stderr
-        )
+@pytest.mark.parametrize("arguments", ["other", "-F file", "-b", "-s other", "-i other", "--file=name", "''"])
+def test_hostname_cannot_rename_the_machine(tmp_path: Path, arguments: str) -> None:
+    # Run a copy whose "real" command is a fake, so that even a broken script is harmless.
+    real = tmp_path / "hostname"
+    real.write_text(f'#!/bin/sh\necho "$@" >> {tmp_path}/calls\n')
+    real.chmod(0o700)
+    text = Path(fake_node.COMMANDS, "hostname").read_text()
+    assert text.count("PATH=/usr/bin:/bin exec hostname") == text.count("exec ") == 1
+    (tmp_path / "copy").write_text(text.replace("/usr/bin:/bin", str(tmp_path)))
+    script = f"for each in -s -f -i; do /bin/sh copy $each; done; /bin/sh copy {arguments}"
+    environ = {"PATH": str(tmp_path), fake_node.HOST: "n1.site"}
+    done = subprocess.run(["/bin/sh", "-c", script], cwd=tmp_path, env=environ, capture_output=True, text=True)
+    assert (done.returncode, done.stdout, (tmp_path / "calls").read_text()) == (1, "n1\nn1.site\n", "-i\n")
+    assert "not allowed on the fake node n1.site" in done.stderr
+
+
+@pytest.mark.parametrize("pedantic", [False, True])
+def test_hostname_variable_and_login_shells(tmp_path: Path, pedantic: bool) -> None:
+    (tmp_path / ".bash_profile").write_text("PATH=/usr/bin:/bin\n")
+    script = "echo $HOSTNAME $(printenv HOSTNAME) $(hostname) $(flux getattr rank)"
+    with start(tmp_path, pedantic=pedantic) as instance:
+        job = instance.submit(["bash", "-lc", script], environment={"PATH": os.defpath, "HOME": str(tmp_path)})
+        assert job.output(text=True).stdout.split() == ["debug1"] * (2 if pedantic else 3) + ["0"]
+
+
+@pytest.mark.slow
+def test_a_batch_script_submits_its_successor(tmp_path: Path) -> None:
+    (tmp_path / "job.sh").write_text("#!/bin/sh\n[ $1 = 3 ] || flux --parent batch -N1 job.sh $(($1 + 1))\n")
+    with start(tmp_path, clock="manual") as instance:
+        instance.run("flux batch -N1 job.sh 1", cwd=tmp_path, check=True)
+        assert [job.status for job in instance.wait_all()] == ["COMPLETED"] * 3
 
 
 @pytest.mark.parametrize(("rank", "host"), [(0, "debug1"), (1, "debug2")])
