@@ -24,6 +24,7 @@ def describe_condensed(attributes: Attributes) -> None:
     attributes.set("size", str(size))
     attributes.setdefault("hostlist", hostlist)
     attributes.set("broker.mapping", f"[[0,{size},1,1]]")
+    attributes.correct("broker.quorum", "1")
     # The enclosing instance ends this one if a critical node fails, and otherwise lets it continue.
     topology = Topology(attributes.get("tbon.topo") or _DEFAULT_TOPOLOGY, size, None)
     attributes.setdefault("broker.critical-ranks", encode_idset(topology.internal_ranks()))
