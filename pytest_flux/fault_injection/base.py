@@ -173,6 +173,9 @@ class Lasting(Fault):
 
     lasts: Delay | None = "1h"
 
+    needs_jobs: ClassVar[bool] = True
+    """False for a kind that also affects clients while the instance has no jobs."""
+
 
 @dataclass(frozen=True, kw_only=True, repr=False)
 class OfJob(Fault):

@@ -12,8 +12,10 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from pytest_flux.fault_injection.base import Fault, Lasting, OfJob, TooLate
-from pytest_flux.fault_injection.target import Condition, Instance, time_of
+from pytest_flux.fault_injection.target import Condition, Instance, has_clock, time_of
+from pytest_flux.protocol.errors import FluxError
 from pytest_flux.simtime.clock import seconds_of
+from pytest_flux.simtime.patches import is_followed
 
 if TYPE_CHECKING:
     from pytest_flux.fault_injection.journal import Journal, KnownJob
@@ -42,7 +44,7 @@ class Entry:
     """A planned fault. ``bound`` is the same fault, aimed at the ``job`` or the nodes that it has hit.
 
     ``obstacle`` is the reason why it has not happened, and empty once it has. Only faults that are ``expected`` are
-    reported if they never happen.
+    reported if they never happen. ``idle_mark`` is the value of ``Plan._idle_mark`` when the fault began.
     """
 
     fault: Fault
@@ -51,6 +53,8 @@ class Entry:
     obstacle: str = "its time never came"
     job: KnownJob | None = None
     place: str = ""
+    idle_mark: int | None = None
+    was_spent: bool = False
 
     def complaint(self) -> str:
         """Why the test has run without this fault; empty if it has not."""
@@ -58,6 +62,8 @@ class Entry:
             return f"{self.fault!r} never happened: {self.obstacle}"
         if self.job is not None and self.job.has_succeeded and self.fault.is_fatal:
             return f"{self.fault!r} had no effect: the job succeeded first"
+        if self.was_spent:
+            return f'{self.fault!r} had no effect: clock="auto" jumped over it while the instance had no jobs'
         return ""
 
 
@@ -87,6 +93,11 @@ class Plan:
     def wants_events(self) -> bool:
         """Whether an event in the instance may trigger a fault or break a condition."""
         return bool(self._waiting or self.conditions)
+
+    @property
+    def affects_clients(self) -> bool:
+        """Whether a fault lasts that clients notice without having a job."""
+        return any(isinstance(entry.fault, Lasting) and not entry.fault.needs_jobs for entry in self._lasting)
 
     def add(self, fault: Fault, now: float, *, is_expected: bool) -> None:
         """Plan a fault, and cause it immediately if it is due."""
@@ -210,7 +221,26 @@ class Plan:
         if isinstance(fault, Lasting):
             self._lasting.append(entry)
             if fault.lasts is not None:
-                self._at(now + seconds_of(fault.lasts), partial(self._end, entry))
+                entry.idle_mark = self._idle_mark() if fault.needs_jobs and entry.is_expected else None
+                self._at(now + seconds_of(fault.lasts), partial(self._end_on_time, entry))
+
+    def _end_on_time(self, entry: Entry) -> None:
+        if entry in self._lasting and entry.idle_mark is not None:
+            entry.was_spent = entry.idle_mark == self._idle_mark()
+        self._end(entry)
+
+    def _idle_mark(self) -> int | None:
+        """The id of the latest job, if the clock jumps by itself and no job is active.
+
+        A periodic timer, such as a cron entry, can then carry the clock past a fault before the test submits a job.
+        """
+        flux = self._flux
+        # Some personalities have no job manager.
+        with suppress(FluxError):
+            is_auto = not is_followed(flux.uri) and has_clock(flux) and flux.clock.mode == "auto"
+            if is_auto and not flux.rpc("job-manager.stats-get", rank=0)["active_jobs"]:
+                return int(flux.rpc("job-manager.getinfo", rank=0)["max_jobid"])
+        return None
 
     def _end(self, entry: Entry) -> None:
         if entry in self._lasting:

@@ -111,10 +111,12 @@ class Watcher:
             updates = self._updates
             with self._lock:
                 due, wants_events = self._plan.due, self._plan.wants_events
+                affects_clients = self._plan.affects_clients
             is_urgent = is_urgent and wants_events
             request = dict(handled) if wants_events else {}
             if is_urgent or due is not None:
                 request["time"] = 0.0 if is_urgent else due
+                request.update(passive=not is_urgent, until_submission=affects_clients)
             hold = client.rpc("clock.hold", request, nodeid=0, streaming=True)
             if last is not None:
                 # Time would move if the previous request were canceled first.

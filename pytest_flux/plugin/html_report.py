@@ -340,7 +340,8 @@ def _collect(use: _Use) -> dict[str, Any]:
         use.note_jobs(asked)
         use.note_time()
         asked["jobs"] = list(use.jobs.values())
-        about = {"engine": facts(instance), **collect.facts(asked)}
+        # The size is the number of brokers, which is 1 for a whole site. The other facts tell the two apart.
+        about = {"engine": facts(instance).replace(f", size {instance.size},", ","), **collect.facts(asked)}
     if dead:
         asked["notes"].append("ended: " + ", ".join(f"rank {rank} (exit code {code})" for rank, code in dead.items()))
     have = {line[1] for line in asked["log"]}

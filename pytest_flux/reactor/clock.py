@@ -53,6 +53,10 @@ class Timers:
         """Whether there is any timer, cancelled or not."""
         return bool(self._heap)
 
+    def count(self) -> int:
+        """The number of timers that are not cancelled."""
+        return sum(timer.callback is not None for _, _, timer in self._heap)
+
     def add(self, timer: Timer) -> Timer:
         """Add a new timer, or put back one that :meth:`take` has removed."""
         heapq.heappush(self._heap, (timer.when, next(self._order), timer))

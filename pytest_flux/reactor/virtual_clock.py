@@ -112,6 +112,10 @@ class VirtualClock(Clock):
         due = self._timers.due()
         return None if due is None else max(int(due), self._goal)
 
+    def count_timers(self) -> int:
+        """The number of pending timers without a period."""
+        return self._timers.count()
+
     def call_later(self, delay: float, callback: Callable[[], None]) -> Timer:
         """See Clock."""
         return self._timers.add(Timer(self._moment() + _length(delay), callback))

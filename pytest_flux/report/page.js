@@ -237,7 +237,8 @@ function bars(instance, rows) {  // [{job, class, from, to, row}] and the labels
     });
     return {found, rows: jobs.length, labels: jobs.map((job, row) => ({text: job.id, row}))};
   }
-  const ran = jobs.filter(job => job.times[4] && job.ranks !== undefined).sort((one, other) => one.times[4] - other.times[4]);
+  const ran = jobs.filter(job => job.times[4] && job.ranks !== undefined)
+    .sort((one, other) => one.times[4] - other.times[4] || until(one, instance) - until(other, instance));
   const groups = rankGroups(Math.max(instance.size, instance.nodes?.length || 0), ran.flatMap(job => parseRanges(job.ranks)));
   const position = new Map(groups.map((group, index) => [group.low, index]));
   for (const job of ran) {
@@ -275,8 +276,8 @@ function nodeLabel(hosts, low, high) {  // "gpu7", "gpu[1-4]", "cpu9 … gpu4", 
   return isRange ? `${first[1]}[${first[2]}-${last[2]}]` : `${hosts[low]} … ${hosts[high]}`;
 }
 
-// The rows of the chart: the nodes, which may be fake. If there are many,
-// neighbours that ran the same jobs share a row. `ends` will hold the end of the last bar in each lane of the row.
+// The rows of the chart: the nodes, which may be fake. If there are many, neighbours that ran the same jobs share a
+// row. `ends` will hold the end of the last bar in each lane of the row.
 function rankGroups(size, ranges) {
   const changes = new Map();
   for (const [low, high] of [[0, size - 1], ...ranges]) {

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 VARIABLE = "PYTEST_FLUX_CLOCK"
 
 SLEEP_DIRECTORY = os.path.join(os.path.dirname(os.path.dirname(os.path.abspath(__file__))), "embedded/libexec/clock")
-"""The directory with our ``sleep`` command."""
+"""The directory with our ``sleep``, ``timeout`` and ``date`` commands."""
 
 _FOREVER = 1e12
 _LONGEST_REAL_SLEEP = 86400.0
@@ -37,15 +37,19 @@ def sleep_on_clock(seconds: float, *, or_real: bool = False) -> None:
             time.sleep(min(left, _LONGEST_REAL_SLEEP))
 
 
-def start_alarm(seconds: float, *, or_real: bool) -> socket | None:
-    """Return a socket that receives data when :func:`sleep_on_clock` would return; None if there is no clock."""
-    return _send(alarm_request(seconds, os.getpid(), or_real=or_real))
+def start_alarm(seconds: float, *, or_real: bool, watch: bool = False) -> socket | None:
+    """Return a socket that receives data when :func:`sleep_on_clock` would return; None if there is no clock.
+
+    With ``watch``, the clock waits for the descendants of this process as if they were those of a job.
+    """
+    return _send(alarm_request(seconds, os.getpid(), or_real=or_real, watch=watch))
 
 
-def alarm_request(seconds: float, pid: int, *, or_real: bool) -> bytes:
+def alarm_request(seconds: float, pid: int, *, or_real: bool, watch: bool = False) -> bytes:
     """Return the message with which the process ``pid`` begins to sleep."""
     length = "null" if seconds >= _FOREVER else repr(float(seconds))
-    return f'{{"sleep": {length}, "pid": {pid}, "or_real": {"true" if or_real else "false"}}}\n'.encode()
+    flags = f'"or_real": {or_real}, "watch": {watch}'.lower()
+    return f'{{"sleep": {length}, "pid": {pid}, {flags}}}\n'.encode()
 
 
 def read_clock(timeout: float) -> int | None:
@@ -89,14 +93,17 @@ def with_clock(environ: Mapping[str, str], broker: Mapping[str, str]) -> dict[st
 
 
 def _with_sleep(path: str) -> str:
-    """Put our ``sleep`` before the system's. A script of that name is ours or the user's own fake, and stays."""
+    """Put our commands before the system's ``sleep``. A script of that name is the user's fake, and stays first."""
     directories = path.split(os.pathsep)
+    if SLEEP_DIRECTORY in directories:
+        return path
     for index, directory in enumerate(directories):
         try:
             with open(os.path.join(directory, "sleep"), "rb") as file:
-                if file.read(2) == b"#!":
-                    break
+                line = file.readline(256)
         except (OSError, ValueError):
             continue
-        return os.pathsep.join([*directories[:index], SLEEP_DIRECTORY, *directories[index:]])
+        # Where coreutils or BusyBox is a single binary, each command may be a script with that interpreter.
+        if not line.startswith(b"#!") or b"--coreutils-prog" in line or line.rstrip().endswith(b"/busybox"):
+            return os.pathsep.join([*directories[:index], SLEEP_DIRECTORY, *directories[index:]])
     return path

@@ -129,9 +129,9 @@ def test_drain_explains_a_job_without_that_node(site):
         site.drain(1, queue="gpu")
 
 
-def test_brokers_by_host(engine):
+def test_brokers_by_host():
     settings = {"hosts": "n[0-2]", "attrs": {"tbon.topo": "kary:0"}, "exit_timeout": 600}
-    with pytest_flux.start(3, broker=engine, **settings) as flux:
+    with pytest_flux.start(3, broker="embedded", **settings) as flux:
         with pytest.raises(ValueError, match="no rank 3"):
             flux.faults.add(lose(rank=3, at="1h"))
         with pytest.raises(ValueError, match="whole instance would exit"):

@@ -37,6 +37,7 @@ class slow(Lasting):  # noqa: N801
     by: Delay = "30s"
 
     needs_embedded = True
+    needs_jobs = False
 
     def begin(self, flux: Instance) -> None:
         """Make rank 0 delay its answers."""
@@ -61,6 +62,7 @@ class fill_disk(Lasting):  # noqa: N801
     """
 
     needs_embedded = True
+    needs_jobs = False
     is_default = False
 
     def begin(self, flux: Instance) -> None:

@@ -60,6 +60,7 @@ def _read_queues(flux: Instance) -> list[tuple[dict[str, Any], dict[str, Any]]]:
 class refuse(OfQueues):  # noqa: N801
     """The instance accepts no new jobs: submissions fail."""
 
+    needs_jobs = False
     switch = "enable"
     reason_key = "disable_reason"
 

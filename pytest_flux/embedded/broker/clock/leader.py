@@ -28,6 +28,7 @@ from collections.abc import Callable, Sequence
 
 from pytest_flux.embedded.broker.clock.listener import Channel, ClockListener
 from pytest_flux.embedded.broker.clock.nested import NestedInstance
+from pytest_flux.embedded.broker.clock.passive import PassiveHolds
 from pytest_flux.embedded.broker.clock.sleepers import Sleepers
 from pytest_flux.embedded.broker.clock.start import MODES
 from pytest_flux.embedded.broker.clock.timekeeper import Report, Timekeeper, Workload, earliest, merge
@@ -36,6 +37,7 @@ from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.reactor.virtual_clock import MICROSECONDS, VirtualClock
 from pytest_flux.system import clock_socket
 from pytest_flux.system.activity import RESTING, WORKING, Activity, ProcessWatch
+from pytest_flux.system.process_table import has_exited
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -113,7 +115,9 @@ class LeadingTimekeeper(Timekeeper):
         attributes: Attributes,
         workload: Workload,
     ) -> None:
-        super().__init__(clock, reactor, router, overlay, attributes, workload)
+        # The command of a `timeout` counts as work, wherever it runs.
+        with_watched = workload._replace(busy=lambda: workload.busy() or self._sleepers.are_watched)
+        super().__init__(clock, reactor, router, overlay, attributes, with_watched)
         self._advances: deque[Advance] = deque()
         self._calls: list[Callable[[], None]] = []
         self._requests: deque[Message] = deque()
@@ -129,6 +133,7 @@ class LeadingTimekeeper(Timekeeper):
         self._guard_moment: int | None = None
         # Requests of clients that move time themselves: see :meth:`drive`.
         self._drivers: set[Request] = set()
+        self.passive_holds = PassiveHolds(clock, workload.has_jobs)
         self._has_news = True
         self._is_settled = False
         self._settled_moves = 0
@@ -142,6 +147,8 @@ class LeadingTimekeeper(Timekeeper):
         self._was_resting = False
         self._next_look: Timer | None = None
         self._active_since: float | None = None
+        # The real times at which processes that a broker still lists were first found dead.
+        self._exits: dict[int, float] = {}
 
     # -- sleeping processes and nested instances
 
@@ -159,7 +166,10 @@ class LeadingTimekeeper(Timekeeper):
 
     def _serve(self, channel: Channel, request: dict[str, Any]) -> None:
         if "sleep" in request:
-            self._sleepers.add(channel, int(request["pid"]), request["sleep"], or_real=request["or_real"])
+            watch = bool(request.get("watch"))
+            self._sleepers.add(
+                channel, int(request["pid"]), request["sleep"], or_real=request["or_real"], watch=watch
+            )
         elif "join" in request:
             number = next(self._numbers)
 
@@ -224,6 +234,8 @@ class LeadingTimekeeper(Timekeeper):
         is_own = message.routes == [self._router.uuid]
         service = (message.topic or "").partition(".")[0]
         self._has_news = self._has_news or service in _CHANGING
+        if message.topic == "job-ingest.submit":
+            self.passive_holds.note_submission()
         if is_own or self._is_passing or not self._is_on or service not in _ORDERED:
             return False
         if self._is_auto or self._is_busy:
@@ -448,8 +460,12 @@ class LeadingTimekeeper(Timekeeper):
         self._active_since = None
         self._halt()
         due = self._next()
-        if due is not None and not self._workload.unsettled():
+        if due is not None and not self._workload.unsettled() and not self._is_only_passive:
             self._step(due)
+
+    @property
+    def _is_only_passive(self) -> bool:
+        return self.passive_holds.are_alone and all(each.due is None for each in self._reports)
 
     def _let_run(self) -> None:
         if not self.clock.is_running:
@@ -524,10 +540,26 @@ class LeadingTimekeeper(Timekeeper):
         if not programs and not self._is_busy:
             return Activity()
         report = merge([self._own_report(), *self._reports])
+        roots = [*programs, *report.roots]
         activity = self._watch.look(
-            [*programs, *report.roots], {*report.clients, *self._sleepers.pids, *passive}, set(report.ignored)
+            [*roots, *self._sleepers.watched_outside(roots)],
+            {*report.clients, *self._sleepers.pids, *passive},
+            set(report.ignored),
         )
-        return activity._replace(state=WORKING, is_starting=True) if report.unsettled else activity
+        if report.unsettled or (activity.state == RESTING and self._has_unnoticed_exit(report.roots)):
+            return activity._replace(state=WORKING, is_starting=True)
+        return activity
+
+    def _has_unnoticed_exit(self, roots: Sequence[int]) -> bool:
+        """Whether a helper has exited, and its broker has yet to notice.
+
+        A dead process looks like one that rests, but housekeeping still holds its node. The wait is limited, because
+        a broker also lists a dead process for as long as one of its children keeps the output open.
+        """
+        now = self._reactor.monotonic()
+        dead = [pid for pid in roots if has_exited(pid)] if self._workload.helpers() else []
+        self._exits = {pid: self._exits.get(pid, now) for pid in dead}
+        return any(now - since < _PATIENCE for since in self._exits.values())
 
     def _look_later(self) -> None:
         now = self._reactor.monotonic()

@@ -4,8 +4,8 @@ The client side is ``system/clock_socket.py``. Each message is a line of JSON, a
 
 ``{"now": true}``
     The answer is the time, in microseconds since the epoch.
-``{"sleep": SECONDS, "pid": PID, "or_real": BOOLEAN}``
-    The answer is sent when the time has passed. SECONDS is null for a sleep without end.
+``{"sleep": SECONDS, "pid": PID, "or_real": BOOLEAN, "watch": BOOLEAN}``
+    The answer is sent when the time has passed. SECONDS is null for a sleep without end. See ``sleepers.py``.
 ``{"join": true}``
     A nested instance follows the clock from now on: see ``nested.py``.
 """

@@ -150,7 +150,9 @@ class ClockService(Service):
 
     @method("hold", waits=True)
     def hold_time(self, request: Request) -> Later:
-        """``{time?, after?, job_events?}`` → ``{now, job_events, ...}``: stop time until the client cancels this.
+        """``{time?, after?, job_events?, passive?, until_submission?}`` → ``{now, job_events, ...}``: stop time.
+
+        Time stands still until the client cancels this request. ``passive.py`` explains the last two arguments.
 
         With ``time``, the clock stops at that time, when everything that is due then has happened. With ``after``, it
         stops after the first event that is later than ``after``. An event is a timer that is due, or a request that
@@ -167,9 +169,13 @@ class ClockService(Service):
 
             def due() -> None:
                 self._timers.pop(request, None)
+                self._keeper.passive_holds.discard(request)
                 self._keeper.call_at_rest(lambda: self._stop_time(request))
 
             self._timers[request] = clock.call_later(max(time - clock.time(), 0.0), due)
+            if request.field("passive", bool, False):
+                until_submission = request.field("until_submission", bool, False)
+                self._keeper.passive_holds.add(request, until_submission=until_submission)
         if after is not None:
             self._keeper.guard(request, self._moment(max(after, 0.0)), request.field("job_events", int, 0))
         return self.hold(request)
@@ -214,6 +220,7 @@ class ClockService(Service):
         timer = self._timers.pop(request, None)
         if timer is not None:
             timer.cancel()
+            self._keeper.passive_holds.discard(request)
         if request.topic in ("clock.hold", "clock.drive"):
             self._keeper.let_go(request)
         elif request.topic == "clock.borrow":

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 
 from pytest_flux.protocol.record import NamedTuple
+from pytest_flux.system.process_table import parent_of
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -28,12 +29,25 @@ class Sleepers:
         self._reactor = reactor
         self._is_stuck = is_stuck
         self._sleeps: dict[Channel, _Sleep] = {}
+        # For each process that is watched: its id, and those of its ancestors.
+        self._watched: dict[Channel, tuple[int, set[int]]] = {}
         self._due: list[Callable[[], None]] = []
 
     @property
     def pids(self) -> list[int]:
         """The ids of the sleeping processes."""
         return [sleep.pid for sleep in self._sleeps.values()]
+
+    @property
+    def are_watched(self) -> bool:
+        """Whether the clock must wait for the descendants of a sleeping process."""
+        return bool(self._watched)
+
+    def watched_outside(self, roots: Collection[int]) -> list[int]:
+        """The ids of the watched processes that do not descend from ``roots`` or from each other."""
+        watched = {pid for pid, _ in self._watched.values()}
+        covered = {*roots, *watched}
+        return [pid for pid, ancestors in self._watched.values() if pid not in roots and not ancestors & covered]
 
     @property
     def has_deadline(self) -> bool:
@@ -51,12 +65,15 @@ class Sleepers:
         for wake in due:
             wake()
 
-    def add(self, channel: Channel, pid: int, seconds: float | None, *, or_real: bool) -> None:
+    def add(self, channel: Channel, pid: int, seconds: float | None, *, or_real: bool, watch: bool) -> None:
         """Answer on ``channel`` after ``seconds``; never if that is None.
 
         With ``or_real``, the sleep also ends after that much real time if the clock is stuck. So a job that runs
         ``sleep 0.1`` finishes on a clock that the test never moves, and so does the signal handler of a job that is
         being killed.
+
+        ``watch`` is for ``timeout``, whose command may work although it belongs to no job. The process stays watched
+        after the answer, until it closes the channel.
         """
         timers: dict[str, Timer] = {}
 
@@ -80,4 +97,18 @@ class Sleepers:
             if or_real:
                 timers["real"] = self._reactor.call_later(seconds, overdue)
         self._sleeps[channel] = _Sleep(pid, timers)
-        channel.on_close = forget
+        if watch:
+            self._watched[channel] = pid, _ancestors(pid)
+
+        def close() -> None:
+            forget()
+            self._watched.pop(channel, None)
+
+        channel.on_close = close
+
+
+def _ancestors(pid: int) -> set[int]:
+    found: set[int] = set()
+    while (pid := parent_of(pid)) > 0 and pid not in found:
+        found.add(pid)
+    return found

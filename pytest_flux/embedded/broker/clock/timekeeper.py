@@ -82,6 +82,8 @@ class Workload(NamedTuple):
     """The process ids of clients with unanswered requests."""
     job_events: Callable[[], int]
     """The number of job events so far."""
+    has_jobs: Callable[[], bool] = lambda: True
+    """Whether any job is pending or running."""
 
 
 class Timekeeper:

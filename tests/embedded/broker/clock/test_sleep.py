@@ -87,7 +87,15 @@ def test_a_fake_sleep_of_the_user_comes_first(tmp_path):
     clock = {VARIABLE: "/somewhere"}
     assert with_clock({"PATH": f"{tmp_path}:/bin"}, clock)["PATH"] == f"{tmp_path}:{SLEEP_DIRECTORY}:/bin"
     (tmp_path / "sleep").write_text("#!/bin/sh\n")
-    assert with_clock({"PATH": f"{tmp_path}:/bin"}, clock)["PATH"] == f"{tmp_path}:/bin"
+    assert with_clock({"PATH": f"{tmp_path}:/bin"}, clock)["PATH"] == f"{tmp_path}:{SLEEP_DIRECTORY}:/bin"
+
+
+@pytest.mark.parametrize("line", ["#!/usr/bin/coreutils --coreutils-prog-shebang=sleep", "#!/bin/busybox"])
+def test_the_sleep_of_a_single_binary_is_not_a_fake(tmp_path, line):
+    (tmp_path / "sleep").write_text(f"{line}\n")
+    environ = with_clock({"PATH": f"{tmp_path}:/bin"}, {VARIABLE: "/somewhere"})
+    assert environ["PATH"] == f"{SLEEP_DIRECTORY}:{tmp_path}:/bin"
+    assert with_clock(environ, environ) == environ
 
 
 def test_another_instance_does_not_inherit_the_clock(instance):
@@ -110,3 +118,13 @@ def test_housekeeping_sleeps_on_the_clock():
         jobs = [instance.submit_mock("1h", nodes=1, exclusive=True) for _ in range(3)]
         instance.clock.advance("1d")
         assert [job.info()["t_run"] - begin for job in jobs] == [0, 3900, 7800]
+
+
+def test_advance_waits_for_housekeeping_that_has_exited_unnoticed():
+    """The broker only notices the exit when the output is closed, which a child of the command delays."""
+    conf = {"job-manager": {"housekeeping": {"command": ["sh", "-c", "/bin/sleep 0.2 &"]}}}
+    with pytest_flux.start(broker="embedded", clock="manual", conf=conf) as instance:
+        begin = instance.clock.now().timestamp()
+        jobs = [instance.submit_mock("1h", nodes=1, exclusive=True) for _ in range(2)]
+        instance.clock.advance("1d")
+        assert [job.info().get("t_run") for job in jobs] == [begin, begin + 3600]

@@ -1,0 +1,50 @@
+"""What our versions of ``sleep``, ``timeout`` and ``date`` share. This imports little, so that they start fast."""
+
+from __future__ import annotations
+
+import sys
+
+from pytest_flux.system.clock_socket import SLEEP_DIRECTORY
+from pytest_flux.system.unpatched import open, os
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+    from typing import NoReturn
+
+_UNITS = {"s": 1, "m": 60, "h": 3600, "d": 86400}
+
+
+def parse_duration(word: str) -> float:
+    """Convert an operand such as 90, 1.5h or inf to seconds. Raises ValueError."""
+    seconds = float(word[:-1]) * _UNITS[word[-1]] if word[-1:] in _UNITS else float(word)
+    if not seconds >= 0 or "_" in word or word.startswith("-"):
+        raise ValueError(word)
+    return seconds
+
+
+def find_real_command(name: str) -> str | None:
+    """The path of the command that ours hides: the next on PATH, because an earlier one may have called ours."""
+    directories = os.get_exec_path()
+    ours = os.path.realpath(SLEEP_DIRECTORY)
+    start = max((index + 1 for index, each in enumerate(directories) if os.path.realpath(each) == ours), default=0)
+    paths = (os.path.join(directory, name) for directory in directories[start:])
+    return next((path for path in paths if os.access(path, os.X_OK) and os.path.isfile(path)), None)
+
+
+def run_real_command(name: str, arguments: Sequence[str]) -> NoReturn:
+    """Replace this process with the system's command."""
+    path = find_real_command(name)
+    if path is None:
+        sys.stderr.write(f"{name}: invalid arguments: {' '.join(arguments)!r}\n")
+        sys.exit(125 if name == "timeout" else 1)
+    os.execv(path, [name, *arguments])
+
+
+def set_process_name(name: str) -> None:
+    """Show ``name`` instead of "python", because scripts look for it with pgrep."""
+    try:
+        with open("/proc/self/comm", "w") as file:
+            file.write(name)
+    except OSError:
+        pass

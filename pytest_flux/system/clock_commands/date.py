@@ -1,0 +1,64 @@
+"""date(1) on the virtual clock: the system's command formats the time, and we tell it which."""
+
+from __future__ import annotations
+
+import getopt
+import sys
+
+from pytest_flux.system.clock_commands.common import find_real_command, run_real_command
+from pytest_flux.system.clock_socket import read_clock
+from pytest_flux.system.unpatched import subprocess, time
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from typing import NoReturn
+
+_TIMEOUT = 30.0
+_SHOWING = ("date=", "debug", "rfc-email", "rfc-2822", "rfc-3339=", "utc", "universal")
+"""The long options with which ``date`` may show the present time."""
+
+_WEEKDAYS = ("mon", "tue", "wed", "thu", "fri", "sat", "sun")
+
+
+def at_time(arguments: list[str], now: int) -> list[str]:
+    """Change the arguments of ``date`` so that it takes ``now``, in microseconds, for the present time."""
+    # getopt knows no optional values, so it must not see the option for ISO 8601.
+    words = [part for word in arguments for part in (("-u", f"-{word[2:]}") if word.startswith("-uI") else (word,))]
+    iso = [word for word in words if word.startswith(("-I", "--iso"))]
+    try:
+        pairs, operands = getopt.gnu_getopt([word for word in words if word not in iso], "d:Ru", _SHOWING)
+    except getopt.GetoptError:
+        return arguments
+    if not all(operand.startswith("+") for operand in operands):
+        return arguments
+    seconds, microseconds = divmod(now, 1_000_000)
+    if sys.platform == "darwin":
+        return ["-r", str(seconds), *arguments]
+    wanted = [value for name, value in pairs if name in ("-d", "--date")]
+    if not wanted:
+        # BusyBox rejects a fraction, so we pass one only if it may be shown.
+        is_precise = any("N" in word or word.endswith("ns") for word in arguments)
+        return ["-d", f"@{seconds}.{microseconds:06}" if is_precise else f"@{seconds}", *arguments]
+    options = [f"{name}={value}" if value else name for name, value in pairs if name not in ("-d", "--date")]
+    is_utc = bool({"-u", "--utc", "--universal"} & set(options))
+    return ["-d", _complete(wanted[-1], seconds, is_utc=is_utc), *options, *iso, *operands]
+
+
+def _complete(text: str, now: int, *, is_utc: bool) -> str:
+    """Add the present date and time to a string such as "+1 hour" or "10:00", unless it has its own."""
+    moment = time.gmtime(now) if is_utc else time.localtime(now)
+    if any(word.startswith(_WEEKDAYS) and not word.startswith("month") for word in text.lower().split()):
+        # `date` ignores a weekday next to a date. "next friday" thus counts from the real date.
+        return text
+    # `date` rejects a string with two dates or two times.
+    for candidate in (f"{text} {time.strftime(form, moment)}" for form in ("%F %T", "%F")):
+        probe = [find_real_command("date") or "false", "-d", candidate]
+        if subprocess.run(probe, capture_output=True, check=False).returncode == 0:
+            return candidate
+    return text
+
+
+def main(arguments: list[str]) -> NoReturn:
+    """Run the system's ``date`` at the time of the clock."""
+    now = read_clock(_TIMEOUT)
+    run_real_command("date", arguments if now is None else at_time(arguments, now))

@@ -1,0 +1,211 @@
+"""timeout(1) on the virtual clock, with the options, signals and exit codes of GNU coreutils.
+
+The system's command measures real time, so the clock would jump past its limit, and a command that is too slow would
+succeed. Ours asks the clock for an alarm. The clock must not jump to that alarm while the command is still working,
+so the request also makes the clock watch this process and its descendants, as it watches those of jobs.
+"""
+
+from __future__ import annotations
+
+import binascii
+import errno
+import math
+import sys
+
+from pytest_flux.system.clock_commands.common import parse_duration, run_real_command, set_process_name
+from pytest_flux.system.clock_socket import start_alarm
+from pytest_flux.system.unpatched import os, select, signal, time
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from pytest_flux.system.sockets import socket
+
+_TIMED_OUT, _CANNOT_RUN, _NOT_FOUND = 124, 126, 127
+_LONGEST_POLL = 86400.0
+
+_LONG_OPTIONS = {"foreground": "f", "kill-after": "k", "preserve-status": "p", "signal": "s", "verbose": "v"}
+_FORWARDED = (signal.SIGINT, signal.SIGQUIT, signal.SIGHUP, signal.SIGTERM)
+
+
+def parse_options(arguments: list[str]) -> tuple[dict[str, str], list[str]]:
+    """Return the options, by their letters, and the operands. Raises ValueError."""
+    options, words = {}, list(arguments)
+    while words and words[0].startswith("-") and words[0] != "-":
+        word = words.pop(0)
+        if word == "--":
+            break
+        if word.startswith("--"):
+            name, has_value, value = word[2:].partition("=")
+            (letter,) = (letter for full, letter in _LONG_OPTIONS.items() if full.startswith(name))
+            if (has_value and letter not in "ks") or "version".startswith(name):
+                raise ValueError(word)
+        else:
+            letter, value = word[1], word[2:]
+            has_value = value
+            if letter in "fpv" and value:
+                words.insert(0, f"-{value}")
+        if letter not in _LONG_OPTIONS.values() or (letter in "ks" and not (has_value or words)):
+            raise ValueError(word)
+        options[letter] = words.pop(0) if letter in "ks" and not has_value else value
+    return options, words
+
+
+def parse_signal(word: str) -> int:
+    """The number of a signal that is given by name, by number, or as an exit code. Raises ValueError and KeyError."""
+    number = int(word) & 0x7F if word.isdigit() else signal.Signals[f"SIG{word.upper().removeprefix('SIG')}"]
+    if number >= signal.NSIG:
+        raise ValueError(word)
+    return int(number)
+
+
+class Alarm:
+    """Rings after ``seconds`` on the clock. If the instance has exited, real time counts instead."""
+
+    def __init__(self, seconds: float) -> None:
+        self.connection: socket | None = start_alarm(seconds, or_real=True, watch=True)
+        self._deadline = time.monotonic() + seconds
+
+    def wait(self, wakeup: int) -> bool:
+        """Wait until the alarm rings or ``wakeup`` is readable. Return whether the alarm has rung."""
+        poll = select.poll()
+        poll.register(wakeup, select.POLLIN)
+        if self.connection is None:
+            poll.poll(min(max(self._deadline - time.monotonic(), 0), _LONGEST_POLL) * 1000)
+            return time.monotonic() >= self._deadline
+        poll.register(self.connection.fileno(), select.POLLIN)
+        if self.connection.fileno() not in dict(poll.poll()):
+            return False
+        try:
+            if self.connection.recv(4096):
+                return True
+        except OSError:
+            pass
+        self.close()
+        return False
+
+    def close(self) -> None:
+        """Cancel the alarm."""
+        if self.connection is not None:
+            self.connection.close()
+            self.connection = None
+
+
+class Timeout:
+    """One run of the command. Raises ValueError and KeyError for invalid arguments."""
+
+    def __init__(self, arguments: list[str]) -> None:
+        self._options, (duration, program, *rest) = parse_options(arguments)
+        self._command = [program, *rest]
+        self._limit = parse_duration(duration) or math.inf
+        self._kill_after = parse_duration(self._options.get("k", "0")) or math.inf
+        self._signal = parse_signal(self._options.get("s", "TERM"))
+        self._has_timed_out = False
+        self._child = 0
+
+    def run(self, environ: dict[bytes, bytes]) -> int:
+        """Run the command, and return our exit code."""
+        if "f" not in self._options and os.getpgrp() != os.getpid():
+            # Signals go to the whole group, so that they also reach the children of the command.
+            os.setpgid(0, 0)
+        wakeup, write_end = os.pipe()
+        os.set_blocking(wakeup, False)
+        os.set_blocking(write_end, False)
+        signal.set_wakeup_fd(write_end)
+        for number in {*_FORWARDED, signal.SIGALRM, signal.SIGCHLD, self._signal} - {
+            0,
+            signal.SIGKILL,
+            signal.SIGSTOP,
+        }:
+            signal.signal(number, lambda *_: None)
+        self._alarm = Alarm(self._limit)
+        try:
+            self._child = self._spawn(environ)
+        except OSError as error:
+            sys.stderr.write(f"timeout: failed to run command '{self._command[0]}': {error.strerror}\n")
+            return _NOT_FOUND if error.errno == errno.ENOENT else _CANNOT_RUN
+        for number in (signal.SIGTTIN, signal.SIGTTOU):
+            signal.signal(number, signal.SIG_IGN)
+        return self._exit_code(self._wait_for_child(wakeup))
+
+    def _spawn(self, environ: dict[bytes, bytes]) -> int:
+        # Python ignores these signals, which the command would inherit.
+        defaults = (signal.SIGPIPE, signal.SIGXFSZ)
+        try:
+            return os.posix_spawnp(self._command[0], self._command, environ, setsigdef=defaults)
+        except ValueError:
+            raise OSError(errno.ENOENT, os.strerror(errno.ENOENT)) from None
+        except OSError as error:
+            if error.errno != errno.ENOEXEC:
+                raise
+        # As execvp() does, let the shell run a script that has no "#!" line.
+        return os.posix_spawn("/bin/sh", ["sh", "-c", 'exec "$0" "$@"', *self._command], environ, setsigdef=defaults)
+
+    def _wait_for_child(self, wakeup: int) -> int:
+        has_rung = False
+        while True:
+            pid, status = os.waitpid(self._child, os.WNOHANG)
+            if pid:
+                return status
+            try:
+                received = set(os.read(wakeup, 4096))
+            except BlockingIOError:
+                received = set()
+            if has_rung or signal.SIGALRM in received:
+                self._has_timed_out = True
+                self._send_signal(self._signal)
+            for number in received - {signal.SIGALRM, signal.SIGCHLD}:
+                self._send_signal(number)
+            has_rung = not received and self._alarm.wait(wakeup)
+
+    def _send_signal(self, number: int) -> None:
+        if self._has_timed_out or self._kill_after < math.inf:
+            # Start the next alarm first, so that the clock never stops watching.
+            previous, self._alarm = self._alarm, Alarm(self._kill_after)
+            previous.close()
+            self._signal, self._kill_after = signal.SIGKILL, math.inf
+        if "v" in self._options:
+            name = next((each.name[3:] for each in signal.Signals if each == number), number)
+            sys.stderr.write(f"timeout: sending signal {name} to command '{self._command[0]}'\n")
+            sys.stderr.flush()
+        os.kill(self._child, number)
+        if "f" not in self._options:
+            for each in (number,) if number in (signal.SIGKILL, signal.SIGCONT) else (number, signal.SIGCONT):
+                if each not in (0, signal.SIGKILL, signal.SIGSTOP):
+                    signal.signal(each, signal.SIG_IGN)
+                os.kill(0, each)
+
+    def _exit_code(self, status: int) -> int:
+        code = os.waitstatus_to_exitcode(status)
+        if code < 0 and not self._has_timed_out:
+            _die_by_signal(-code)
+        if self._has_timed_out and "p" not in self._options and code != -signal.SIGKILL:
+            return _TIMED_OUT
+        return code if code >= 0 else 128 - code
+
+
+def _die_by_signal(number: int) -> None:
+    """Let our parent see the wait status of the command, without leaving a second core file."""
+    import resource
+
+    resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
+    if number != signal.SIGKILL:
+        signal.signal(number, signal.SIG_DFL)
+    os.kill(os.getpid(), number)
+
+
+def _original_environ() -> dict[bytes, bytes]:
+    """The environment of the script. Its shell drops exported bash functions, and Python may set LC_CTYPE."""
+    saved = binascii.a2b_base64(os.environ.pop("PYTEST_FLUX_ENVIRON", ""))
+    pairs = (entry.partition(b"=") for entry in saved.split(b"\0"))
+    return {name: value for name, _, value in pairs if name} or dict(os.environb)
+
+
+def main(arguments: list[str]) -> int:
+    """Run ``timeout`` with these arguments, and return its exit code."""
+    environ = _original_environ()
+    try:
+        timeout = Timeout(arguments)
+    except (ValueError, KeyError):
+        run_real_command("timeout", arguments)
+    set_process_name("timeout")
+    return timeout.run(environ)
