@@ -65,6 +65,21 @@ This page groups the known differences by their effect on a test (the classifica
 is *lenient* if the embedded broker is more forgiving than flux-core, and *strict* if it is less so. Differences
 in wording and statistics are listed only in ``tests/parity/differences.py``.
 
+What an owner's test cannot show
+--------------------------------
+
+By default a test owns its instance, on either broker. On a cluster, the same code runs as a guest of the system
+instance. An owner's test therefore passes, even in pedantic mode, if the code:
+
+* submits waitable jobs or jobs with an urgency above 16, or uses ``flux job wait`` or ``flux queue drain``;
+* uses the primary KVS namespace, ``flux exec``, ``flux dmesg``, the job manager's journal or a service of its own;
+* extends a running job, or updates a job beyond the limits of its queue;
+* expects more than 10 MiB of a job's output in the KVS;
+* needs ``FLUX_URI``, or takes it as a sign of an allocation, or assumes that it runs on rank 0.
+
+Run the test `as a guest <guests.rst>`_ to find these faults. If the site admits guests, the terminal summary names
+the owner's tests that did any of this, except for the last item.
+
 Lenient and undetected
 ----------------------
 

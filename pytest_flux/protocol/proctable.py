@@ -27,22 +27,23 @@ if TYPE_CHECKING:
 
 
 class Process(NamedTuple):
-    """One task: its rank in the job, the rank of its broker, and its process id."""
+    """One task: its rank in the job, the rank of its broker, its process id, and its fake node if any."""
 
     task: int
     rank: int
     pid: int
+    host: str = ""
 
 
 def encode_proctable(processes: Iterable[Process], executable: str) -> dict[str, Any]:
     """Return ``{hosts, executables, ids, pids, ranks}``.
 
-    All processes run on this host, even if their brokers have other host names.
+    Unless they are on fake nodes, all processes run on this host, even if their brokers have other host names.
     """
     ordered = sorted(processes)
     host = os.uname().nodename
     return {
-        "hosts": [host for _ in ordered],
+        "hosts": [process.host or host for process in ordered],
         "executables": [executable for _ in ordered],
         "ids": _differences([process.task for process in ordered]),
         "pids": _differences([process.pid for process in ordered]),

@@ -277,8 +277,18 @@ DIFFERENCES = {
     "services are there without rc1": Difference(
         LENIENT, "A running built-in module can be loaded a second time.", "Loading it again fails.", lost="t2100 32"
     ),
-    "no rexec in job shells": Difference(
-        STRICT, "`flux exec --jobid` is not supported.", lost="t0005-exec-jobid 4,6-7,9-10"
+    "guests share a user id with the broker": Difference(
+        UNDETECTED,
+        "A guest's programs and jobs run under the broker's user id, and sign nothing. Brokers run on the same host.",
+        "Files of the owner and of other users are protected, and jobs are signed with MUNGE.",
+    ),
+    "the login node is this host": Difference(
+        UNDETECTED,
+        "On a guest's login node, `socket.gethostname()` and `uname -n` return this machine's name.",
+        "They agree with `hostname`.",
+    ),
+    "guests cannot use an installed Flux": Difference(
+        STRICT, "On a guest's login node, an installed `flux` or libflux refuses to connect; jobs can use it."
     ),
     "no metrics by statsd": Difference(STRICT, "No statsd metrics are sent."),
     "flux in the rundir is a script": Difference(

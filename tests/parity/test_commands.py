@@ -55,7 +55,6 @@ DIFFERENCES = {
     "a list of hosts can be cut to a width": ["flux resource list -no '{ranks} {nodelist:.2}'"],
     "options may stand after arguments": ["flux job wait-event -v -c 2 $held submit -t 0.1 | cut -d' ' -f2"],
     "who speaks is always named": ["flux submit --input=0-1 true", "flux job list-inactive --since=nope"],
-    "programs in the place of a job's shell need flux-core": ["flux exec --jobid=1 true"],
     "a mask of flags is a number": ["flux module debug --setbit x kvs"],
     "one line says which URI cannot be resolved, and why": [
         "flux proxy 1 true",

@@ -31,7 +31,7 @@ if TYPE_CHECKING:
     from pytest_flux.embedded.broker.core.log import BrokerLog
     from pytest_flux.embedded.broker.core.router import Router
     from pytest_flux.embedded.broker.exec.job_exec import JobExec
-    from pytest_flux.embedded.broker.exec.shells import Shells
+    from pytest_flux.embedded.broker.exec.shells import ShellRexec, Shells
     from pytest_flux.embedded.broker.fluxion.modules import Fluxion
     from pytest_flux.embedded.broker.jobs.manager import JobManager
     from pytest_flux.embedded.broker.jobs.supply import Supply
@@ -312,8 +312,16 @@ class Subsystems:
         if self._shells is None:
             from pytest_flux.embedded.broker.exec.shells import Shells
 
-            self._shells = Shells(self._reactor, self._router, self._attributes)
+            self._shells = Shells(self._reactor, self._router, self._attributes, self._make_shell_rexec)
         return self._shells
+
+    def _make_shell_rexec(self, userid: int) -> ShellRexec:
+        from pytest_flux.embedded.broker.services.shell_rexec import ShellRexecService
+
+        def environ() -> dict[str, str]:
+            return {**os.environ, **defaults.environ(self._attributes.get("rundir") or "", os.environ)}
+
+        return ShellRexecService(self._router, self._log, self._reactor, self._attributes, environ, userid)
 
     # -- start and end
 

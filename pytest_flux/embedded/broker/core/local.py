@@ -30,6 +30,7 @@ from pytest_flux.protocol.message import (
     ROLE_NONE,
     ROLE_OWNER,
     ROLE_USER,
+    ROLE_WATCHED,
     USERID_UNKNOWN,
     Message,
 )
@@ -237,6 +238,10 @@ class LocalConnector:
         elif message.type == RESPONSE:
             self._router.respond(message)
         elif message.type == EVENT and message.rolemask & ROLE_OWNER:
+            if message.rolemask & ROLE_WATCHED:
+                from pytest_flux.embedded.broker.core.owner_rights import report
+
+                report("events that are published without waiting for a response (Flux drops those of guests)")
             self._router.send_event(message)
 
     def _request(self, client: Client, message: Message) -> None:

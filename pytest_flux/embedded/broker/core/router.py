@@ -105,8 +105,10 @@ class Router:
                 self._refuse_unknown(message)
         elif self.broker_of(nodeid) != nodeid and "-shell-" in (message.topic or "").partition(".")[0]:
             # Rank 0 runs the job shells of fake nodes, and so has their services.
-            message.aux1 = 0
-            self.request(message)
+            if service is not None and self.rank == 0:
+                self._serve(service, message)
+            else:
+                self._to_parent(message)
         else:
             hop = self.topology.next_hop(self.rank, nodeid)
             peer = self.peers.get(hop) if hop is not None else None

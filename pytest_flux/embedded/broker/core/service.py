@@ -201,7 +201,7 @@ class Service:
         try:
             handler, roles, waits = self._find(request)
             if message.rolemask & ROLE_WATCHED:
-                from pytest_flux.embedded.broker.guests.owner_rights import check_request
+                from pytest_flux.embedded.broker.core.owner_rights import check_request
 
                 check_request(message, is_for_owner=not roles & ROLE_USER)
             if not request.message.rolemask & roles:

@@ -460,7 +460,7 @@ class Execution:
             return
         self._is_debugged = False
         processes = [
-            Process(task, rank, pid)
+            Process(task, rank, pid, self._host_of(rank) if self._attributes.has_fake_nodes else "")
             for shell, rank in enumerate(self._placement.ranks)
             if rank in self._pids
             for (task, _), pid in zip(self._placement.started_tasks(shell), self._pids[rank], strict=False)
@@ -666,6 +666,10 @@ class Execution:
             elif self._given_up is not None and self._given_up.wait_status is not None:
                 status = exit_code(self._given_up.wait_status) << 8
         self._streams.end()
+        if self._streams.needs_owner and self._attributes.get("guests.mode") == "report":
+            from pytest_flux.embedded.broker.core.owner_rights import report
+
+            report("more than 10 MiB of a job's output in the KVS")
         self._guest.log("complete", {"status": status})
         self._work.callbacks.finished(status)
         self._guest.log("done")

@@ -47,6 +47,8 @@ _TOO_MUCH_INPUT = (
     " to avoid the KVS for large amounts of input"
 )
 
+_OWNER_DEFAULT = "1G"
+
 
 class Guest:
     """The logs ``exec.eventlog``, ``output`` and ``input`` of one job, in the job's own namespace.
@@ -162,7 +164,7 @@ class Streams:
         self._guest = guest
         self._log = log
         self._limit = OUTPUT_LIMIT if guest.is_of_owner else GUEST_OUTPUT_LIMIT
-        self._limit_text = "1G" if guest.is_of_owner else "10M"
+        self._limit_text = _OWNER_DEFAULT if guest.is_of_owner else "10M"
         self._input_limit = input_limit({})
         self._batch_timeout = batch_timeout({})
         self._sizes: dict[str, int] = {}
@@ -199,6 +201,11 @@ class Streams:
             races.active.delay(races.OUTPUT, self._guest.job_id, lambda: self._guest.append("output", text))
         else:
             self._guest.append("output", text)
+
+    @property
+    def needs_owner(self) -> bool:
+        """Whether the output would have been truncated if the job were a guest's."""
+        return self._limit_text == _OWNER_DEFAULT and max(self._sizes.values(), default=0) > GUEST_OUTPUT_LIMIT
 
     def end(self) -> None:
         """After the end of all output, log how much was truncated."""

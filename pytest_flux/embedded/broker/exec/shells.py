@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 from collections.abc import Callable
+from functools import partial
 
 from pytest_flux.embedded.broker.core.service import Request
 from pytest_flux.embedded.broker.exec.job_tmpdir import Directories
@@ -41,7 +42,7 @@ from pytest_flux.protocol.message import ROLE_OWNER, Message
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from typing import Any
+    from typing import Any, Protocol
 
     from pytest_flux.embedded.broker.core.attributes import Attributes
     from pytest_flux.embedded.broker.core.router import Router
@@ -49,6 +50,23 @@ if TYPE_CHECKING:
     from pytest_flux.embedded.broker.jobs.start import Work
     from pytest_flux.protocol.resource_set import ResourceSet
     from pytest_flux.reactor.reactor import Reactor
+
+    class ShellRexec(Protocol):
+        """Runs processes beside the tasks of a job. See ``services/shell_rexec.py``."""
+
+        @property
+        def pids(self) -> list[int]:
+            """The ids of the running processes."""
+
+        def receive(self, message: Message) -> None:
+            """Handle a request."""
+
+        def shut_down(self, done: Callable[[], None]) -> None:
+            """Ask the processes to exit, and call ``done`` when they have, or after a timeout."""
+
+        def destroy(self) -> None:
+            """Kill the remaining processes."""
+
 
 _WINDOW = 1 << 18
 """If more characters of output than this wait to be stored by rank 0, all shells stop reading from their tasks."""
@@ -86,7 +104,11 @@ class Shells:
     commits are unfinished.)
     """
 
-    def __init__(self, reactor: Reactor, router: Router, attributes: Attributes) -> None:
+    def __init__(
+        self, reactor: Reactor, router: Router, attributes: Attributes, make_rexec: Callable[[int], ShellRexec]
+    ) -> None:
+        self._make_rexec = make_rexec
+        self._rexecs: dict[int, ShellRexec] = {}
         self._reactor = reactor
         self._router = router
         self._attributes = attributes
@@ -116,7 +138,7 @@ class Shells:
 
         def reported(told: Report) -> None:
             if isinstance(told, Exited):
-                self._forget(job_id, rank, is_leader=is_leader)
+                self._forget(job_id, rank, userid, is_leader=is_leader)
             report(told)
 
         shell = self._shells.setdefault(job_id, {})[rank] = Shell(
@@ -134,11 +156,25 @@ class Shells:
         shell.pause(self._is_paused)
         if is_leader:
             self._stdins[job_id] = StdinService(self._router, job_id, userid, shell)
+        self._router.services[service_name(userid, job_id)] = partial(self._receive, job_id, userid)
         shell.prepare()
+
+    def _receive(self, job_id: int, userid: int, message: Message) -> None:
+        """Handle a request to the service of a job's shell."""
+        method = (message.topic or "").partition(".")[2]
+        if method.startswith("rexec.") or method == "credit":
+            if job_id not in self._rexecs:
+                self._rexecs[job_id] = self._make_rexec(userid)
+            self._rexecs[job_id].receive(message)
+        elif job_id in self._stdins:
+            self._stdins[job_id].receive(message)
+        else:
+            self._router.refuse(message, errno.ENOSYS, f"No service matching {message.topic} is registered")
 
     def pids(self, *, spare: bool) -> list[int]:
         """The process ids of the shells of running jobs, or of those that are kept for future jobs."""
-        return self._processes.pids(spare=spare)
+        beside = [] if spare else [pid for rexec in self._rexecs.values() for pid in rexec.pids]
+        return [*self._processes.pids(spare=spare), *beside]
 
     def count(self, job_id: int, size: int) -> None:
         """Count output that rank 0 has not stored yet: ``size`` more characters, or fewer if ``size`` is negative."""
@@ -158,10 +194,13 @@ class Shells:
             for shell in self._all():
                 shell.pause(paused)
 
-    def _forget(self, job_id: int, rank: int, *, is_leader: bool) -> None:
+    def _forget(self, job_id: int, rank: int, userid: int, *, is_leader: bool) -> None:
         del self._shells[job_id][rank]
         if not self._shells[job_id]:
             del self._shells[job_id]
+            self._router.services.pop(service_name(userid, job_id), None)
+            if job_id in self._rexecs:
+                self._rexecs[job_id].shut_down(lambda: self._rexecs.pop(job_id).destroy())
         if self._unstored.pop(job_id, None) is not None:
             self._check_pause()
         if is_leader:
@@ -211,6 +250,8 @@ class Shells:
         """End all shells and all their processes, because the broker is ending."""
         for shell in self._all():
             shell.destroy()
+        for rexec in self._rexecs.values():
+            rexec.destroy()
         self._processes.destroy()
         self._directories.destroy()
 
@@ -230,11 +271,9 @@ class StdinService:
         self._closed: set[int] = set()
         self._is_closed_for_all = False
         self._debuggers: list[Message] = []
-        router.services[self._name] = self._receive
 
     def close(self) -> None:
-        """Remove the service, because the shell has ended."""
-        self._router.services.pop(self._name, None)
+        """Answer the waiting requests, because the shell has ended."""
         for message in self._debuggers:
             self._router.refuse(message, errno.ECANCELED)
 
@@ -244,7 +283,8 @@ class StdinService:
         for message in waiting:
             Request(message, self._router.respond).respond(table)
 
-    def _receive(self, message: Message) -> None:
+    def receive(self, message: Message) -> None:
+        """Handle a request."""
         method = (message.topic or "").partition(".")[2]
         try:
             if method == "disconnect":

@@ -51,7 +51,8 @@ class LoginNode:
         """Answer for an attribute that differs on the site, and return True. Let rank 0 serve fake nodes."""
         if message.topic == "attr.get" and self._answer(Request(message, self._router.respond)):
             return True
-        if self._router.topology.size <= message.nodeid < len(self._hosts):
+        # The router finds the shells of fake nodes itself, and they need to know the rank.
+        if self._router.size <= message.nodeid < len(self._hosts) and "-shell-" not in (message.topic or ""):
             message.aux1, message.flags = 0, message.flags & ~FLAG_UPSTREAM
         return False
 
@@ -67,7 +68,7 @@ class LoginNode:
             host = self._hosts[rank]
         else:
             return False
-        values = {"rank": rank, "hostname": host, "size": max(len(self._hosts), self._router.topology.size)}
+        values = {"rank": rank, "hostname": host, "size": max(len(self._hosts), self._router.size)}
         if name in values:
             request.respond({"value": str(values[name]), "flags": self._attributes.flags(name)})
         return name in values

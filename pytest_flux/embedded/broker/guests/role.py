@@ -5,7 +5,7 @@ jobs and nested instances also find, serves the user. A second socket serves the
 the programs that the broker runs. Both keep the real user id, and the instance gets a fictitious owner instead.
 
 The attribute ``guests.mode`` selects what happens to the user's requests. With ``enforce`` they have a guest's role.
-With ``report`` they keep the owner's, and those that a guest could not make are reported (``owner_rights.py``).
+With ``report`` they keep the owner's, and those that a guest could not make are reported (``core/owner_rights.py``).
 """
 
 from __future__ import annotations
@@ -13,6 +13,7 @@ from __future__ import annotations
 import errno
 import os
 
+from pytest_flux.embedded.broker.core.owner_rights import check_request
 from pytest_flux.embedded.broker.guests.login import LoginNode
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.message import ROLE_LOCAL, ROLE_OWNER, ROLE_USER, ROLE_WATCHED
@@ -64,6 +65,9 @@ class Role:
         """Prepare a client's request for routing. Return True if it has been answered instead."""
         if request.userid == os.getuid() and (request.topic or "").startswith(_CONTROLS):
             request.rolemask = ROLE_OWNER | ROLE_LOCAL
+        elif request.rolemask & ROLE_WATCHED and request.topic == "service.add":
+            # The connector answers this request itself. Services check all others.
+            check_request(request, is_for_owner=False)
         return self._login is not None and not request.rolemask & ROLE_OWNER and self._login.intercept(request)
 
     def site_environ(self) -> dict[str, str]:

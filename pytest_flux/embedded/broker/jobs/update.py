@@ -16,6 +16,7 @@ from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.fluid import f58_for
 from pytest_flux.protocol.job_state import CLEANUP, RUN, RUNNING
 from pytest_flux.protocol.jobspec import set_path, system_attributes
+from pytest_flux.protocol.message import ROLE_WATCHED
 from pytest_flux.protocol.stdlog import LOG_INFO
 
 TYPE_CHECKING = False
@@ -127,6 +128,8 @@ class Update:
         if not is_validated or additional:
             check_limits(self._config, self._jobtap, jobspec)
             check_lifetime(self._jobtap, self.instance_end, self._clock.time(), jobspec)
+        elif request.message.rolemask & ROLE_WATCHED:
+            self._report_owner_rights(job, jobspec)
         expiration = self._expiration(job, updates)
 
         def post() -> None:
@@ -144,6 +147,17 @@ class Update:
             self._ask(request, "sched.expiration", {"id": job.id, "expiration": expiration}, post)
         else:
             post()
+
+    def _report_owner_rights(self, job: Job, jobspec: dict[str, Any]) -> None:
+        """Report an update of the duration that would be refused if a guest had requested it."""
+        from pytest_flux.embedded.broker.core.owner_rights import report
+
+        if job.state in (RUN, CLEANUP):
+            report("changing the duration of a running job")
+        try:
+            check_limits(self._config, self._jobtap, jobspec)
+        except FluxError:
+            report("updating a job beyond the limits of its queue")
 
     def _ask(self, request: Request, topic: str, question: dict[str, Any], post: Callable[[], None]) -> None:
         """Ask the scheduler. If it agrees, post the update."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 import os
+from contextlib import suppress
 
 from pytest_flux.client.job_follow import EXEC
 from pytest_flux.embedded.commands.command import Command, CommandError, Context, reason
@@ -12,7 +13,7 @@ from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.fluid import parse_fluid
 from pytest_flux.protocol.hostlist import decode_hostlist
 from pytest_flux.protocol.idset import decode_idset, encode_idset
-from pytest_flux.protocol.job_state import ACTIVE
+from pytest_flux.protocol.job_state import ACTIVE, RUN
 from pytest_flux.protocol.limits import MAX_TASKS
 from pytest_flux.protocol.options import Option
 from pytest_flux.protocol.proctable import decode_hostpids
@@ -160,6 +161,24 @@ def _ask_shell(flux: Flux, jobid: int, timeout: float | None) -> dict[str, Any]:
     except FluxError as error:
         raise CommandError(f"hostpids: {reason(error)}") from None
     raise CommandError("failed to get MPIR_proctable from job shell")
+
+
+def find_shells(flux: Flux, name: str) -> tuple[str, list[int]]:
+    """The service that runs processes beside a running job, and the job's ranks. Raises CommandError."""
+    jobid = parse_id(name)
+    try:
+        job = flux.jobs.get(jobid, ["ranks", "state"])
+    except FluxError as error:
+        if error.errnum == errno.ENOENT:
+            raise CommandError(f"job {name} not found") from None
+        raise CommandError(f"unable to get info for job {name}: {reason(error)}") from None
+    if job["state"] != RUN:
+        raise CommandError(f"job {name} is not currently running")
+    with suppress(FluxError):
+        for event in flux.jobs.watch(jobid, EXEC, wait=True):
+            if event["name"] == "shell.init":
+                return f"{event['context']['service']}.rexec", decode_idset(job["ranks"])
+    raise CommandError(f"failed to get shell.init event for {name}")
 
 
 COMMANDS = (

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import os
 import time
 
@@ -82,7 +83,8 @@ def _call(context: Context, topic: str, request: dict[str, Any]) -> dict[str, An
         try:
             return flux.rpc(topic, request, nodeid=0).get()
         except FluxError as error:
-            raise CommandError(reason(error)) from None
+            # flux-core's command does not show the text of this error.
+            raise CommandError(os.strerror(errno.EPERM) if error.errnum == errno.EPERM else reason(error)) from None
 
 
 def _create(options: Options, context: Context, kind: str, arguments: dict[str, Any], words: list[str]) -> Entry:

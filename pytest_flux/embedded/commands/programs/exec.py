@@ -33,7 +33,7 @@ from pytest_flux.reactor.reactor import Reactor
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Iterable, Sequence
     from typing import Any
 
     from pytest_flux.client import Flux, Rpc
@@ -239,7 +239,7 @@ OPTIONS = (
     Option("setopt", argument="NAME=VALUE", hidden=True, usage="Set an option of the process"),
     Option("stdin-flow", argument="on|off", hidden=True, usage="Enable or disable flow control for stdin"),
     Option("with-imp", usage="Run it under 'flux-imp run'"),
-    Option("jobid", "j", "JOBID", usage="Run it next to the shells of a job (not in embedded instances)"),
+    Option("jobid", "j", "JOBID", usage="Run it next to the tasks of a job; ranks are then relative to the job"),
     Option("sign", hidden=True, usage="Sign requests (not supported)"),
 )
 
@@ -252,10 +252,17 @@ def execute(options: Options, context: Context) -> int:
     with context.open() as flux:
         if command is not None:
             _complete(flux, command, with_imp=options.has("with-imp"))
-        ranks = select_ranks(flux.size, options.get("rank", "all") or "", options.get("exclude"))
+        service = "rexec"
+        available: Sequence[int] = range(flux.size)
+        if options.has("jobid"):
+            from pytest_flux.embedded.commands.jobs.tasks import find_shells
+
+            service, available = find_shells(flux, options.get("jobid") or "")
+        chosen = select_ranks(len(available), options.get("rank", "all") or "", options.get("exclude"))
+        ranks = [available[index] for index in chosen]
         if isinstance(target, int) and len(ranks) > 1:
             raise CommandError("--attach by pid requires a single target rank (use --rank)")
-        service = options.get("service", "rexec") or "rexec"
+        service = options.get("service") or service
         if options.has("bg"):
             assert command is not None
             return _run_in_background(flux, context, ranks, command, service, waitable=options.has("waitable"))
@@ -282,9 +289,8 @@ def _check(options: Options, context: Context) -> int | str | None:
         raise CommandError("--waitable can only be used with --bg")
     if options.get("stdin-flow", "on") not in ("on", "off"):
         raise CommandError("Set --stdin-flow to on or off")
-    for name in ("jobid", "sign"):
-        if options.has(name):
-            raise CommandError(f"--{name} needs flux-core: this command runs programs next to brokers only")
+    if options.has("sign"):
+        raise CommandError("--sign needs flux-core: this command cannot sign requests")
     if not options.has("attach"):
         return None
     pid = parse_integer(words[0])

@@ -48,6 +48,9 @@ def check_request(message: Message, *, is_for_owner: bool) -> None:
     """Report a request if its method ``is_for_owner``, or if its payload needs the owner's rights."""
     topic = message.topic or ""
     if is_for_owner:
+        if not message.wants_response:
+            # Such requests belong to an earlier one, or tell a service that its client has gone.
+            return
         report(next((name for start, name in _NAMES.items() if topic.startswith(start)), f"the request {topic}"))
         return
     try:
@@ -70,6 +73,8 @@ def _reasons(topic: str, payload: dict[str, Any]) -> list[str]:
         rules[f"urgency above {URGENCY_DEFAULT}"] = payload.get("urgency", 0) > URGENCY_DEFAULT
     elif topic in ("job-manager.raiseall", "job-manager.killall"):
         rules["cancelling or signalling the jobs of all users"] = payload.get("userid") != os.getuid()
+    elif topic == "service.add":
+        rules["registering a service"] = not str(payload.get("service")).startswith(f"{os.getuid()}-")
     elif topic.startswith(("kvs.", "kvs-watch.")):
         rules["the primary KVS namespace"] = payload.get("namespace") == "primary"
     return [reason for reason, applies in rules.items() if applies]

@@ -1,0 +1,92 @@
+"""A guest has no FLUX_URI, finds the test's instance anyway, and never reaches another one."""
+
+import os
+import select
+import socket
+import subprocess
+import sys
+
+import pytest
+
+import pytest_flux
+from pytest_flux.embedded.broker.guests.login import choose_login_rank
+from pytest_flux.launcher.role import BESIDE_SYSTEM
+from tests.guests.sites import write_site
+
+WHERE = "echo ${FLUX_URI-unset} $(hostname) $(for a in hostname rank size; do flux getattr $a; done)"
+
+
+@pytest.fixture(scope="module")
+def guest(tmp_path_factory):
+    with pytest_flux.start(broker="embedded", role="guest", cluster=write_site(tmp_path_factory.mktemp("s"))) as flux:
+        yield flux
+
+
+@pytest.fixture
+def decoy(tmp_path_factory):
+    """A socket in the place of a system instance. The test fails if anything connects to it."""
+    path = tmp_path_factory.mktemp("run") / "local"
+    with socket.socket(socket.AF_UNIX) as listener:
+        listener.bind(str(path))
+        listener.listen()
+        yield path
+        assert not select.select([listener], [], [], 0)[0], "something has connected to the decoy"
+
+
+def test_login_node_and_compute_node(guest):
+    assert guest.run(WHERE, check=True).stdout == "unset login1 login1 1 6\n"
+    assert guest.submit(WHERE, queue="debug").output(text=True).stdout == f"{guest.uri} node1 node1 2 6\n"
+
+
+def test_flux_start_logs_in(tmp_path):
+    start = [sys.executable, "-m", "pytest_flux.launcher.flux_start", "--broker=embedded", "--role=guest"]
+    done = subprocess.run([*start, f"--cluster={write_site(tmp_path)}", "sh", "-c", WHERE], capture_output=True)
+    assert (done.stdout, done.stderr) == (b"unset login1 login1 1 6\n", b"")
+
+
+def test_the_allocation_around_pytest_is_hidden(guest, monkeypatch):
+    for name in ("FLUX_URI", "FLUX_JOB_ID", "FLUX_ENCLOSING_ID"):
+        monkeypatch.setenv(name, "outer")
+    with guest.environ(), pytest_flux.Flux() as flux:
+        assert "outer" not in os.environ.values()
+        assert (flux.uri, flux.getattr("rank")) == (guest.uri, "1")
+    assert os.environ["FLUX_URI"] == "outer"
+
+
+def test_flux_finds_the_instance_without_any_environment(guest):
+    assert guest.run("env -i $(command -v flux) getattr size", check=True).stdout == "6\n"
+
+
+@pytest.mark.parametrize(
+    ("exclude", "rank"), [("", None), ("0", 0), ("0-1", 1), ("0-2", 2), ("head,gate", 1), ("9", None)]
+)
+def test_choice_of_the_login_node(exclude, rank):
+    assert choose_login_rank(["head", "gate", "login2", "node1"], exclude) == rank
+
+
+def install_flux(prefix, rundir):
+    """Put an installation on disk whose `flux` only knows where its system instance is."""
+    for name in ("bin/flux", "libexec/flux/cmd/flux-broker"):
+        (prefix / name).parent.mkdir(parents=True)
+        (prefix / name).write_text(f'#!/bin/sh\ntest "$*" = "config builtin rundir" && echo {rundir}\n')
+        (prefix / name).chmod(0o755)
+    return prefix / "bin"
+
+
+def test_start_is_refused_beside_a_system_instance(decoy, tmp_path, monkeypatch):
+    monkeypatch.setenv("PATH", f"{install_flux(tmp_path, decoy.parent)}:{os.environ['PATH']}")
+    monkeypatch.delenv(BESIDE_SYSTEM, raising=False)
+    instance = pytest_flux.FluxInstance(pytest_flux.Settings(broker="embedded", role="guest"))
+    with pytest.raises(pytest_flux.InstanceError, match=f"system instance at {decoy}.*{BESIDE_SYSTEM}=1"), instance:
+        pass
+    monkeypatch.setenv(BESIDE_SYSTEM, "1")
+    with pytest_flux.start(broker="embedded", role="guest") as flux:
+        flux.run("flux run true", check=True)
+
+
+@pytest.mark.system_flux
+def test_an_installed_flux_connects_only_inside_jobs(guest, decoy, system_flux):
+    # The place of the system instance is compiled in, so FLUX_URI points to the decoy instead.
+    done = guest.run(f"FLUX_URI=local://{decoy} {system_flux} getattr size", timeout=60)
+    assert "Invalid argument" in done.stderr
+    assert guest.run(f"flux run {system_flux} getattr size", check=True).stdout == "6\n"

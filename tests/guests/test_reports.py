@@ -1,0 +1,132 @@
+"""A command fails for a guest exactly if an owner's use of it is reported."""
+
+import re
+import sys
+
+import pytest
+
+import pytest_flux
+from pytest_flux.system.login_node import NEEDS_OWNER
+from tests.guests.sites import SITE, write_site
+
+HELD = "$(flux submit -q debug -t 10m --urgency=hold true)"
+RUNNING = "$(flux submit -t 10m --wait-event=start sleep 600)"
+REGISTER = "from pytest_flux import Flux; Flux().rpc('service.add', {{'service': '{}'}}).get()"
+
+FOR_OWNERS = {
+    "flux submit --flags=waitable true": "waitable jobs",
+    "flux submit --flags=novalidate true": "the flag novalidate",
+    "flux submit --urgency=17 true": "urgency above 16",
+    f"flux job urgency {HELD} 17": "urgency above 16",
+    "flux kvs put a=1": "the primary KVS namespace",
+    "flux kvs ls": "the primary KVS namespace",
+    "flux exec -r 0 true": "flux exec",
+    "flux dmesg": "flux dmesg",
+    "flux cancel --all --user=all --dry-run": "cancelling or signalling the jobs of all users",
+    "flux cancel --all; flux queue drain": "flux queue drain",
+    "flux queue start debug": "starting, stopping, enabling or disabling queues",
+    f"flux update {HELD} duration=5h": "updating a job beyond the limits of its queue",
+    f"flux update {RUNNING} duration=5m": "changing the duration of a running job",
+    f'{sys.executable} -c "{REGISTER.format("tool")}"': "registering a service",
+    "flux run flux kvs put -N primary a=1": "the primary KVS namespace",
+    "flux alloc -N1 flux --parent submit --flags=waitable true": "waitable jobs",
+    "test $(flux run sh -c 'head -c 11000000 /dev/zero | tr \\\\0 x | fold -w 4000' | wc -c) -gt 11000000": (
+        "more than 10 MiB of a job's output in the KVS"
+    ),
+}
+FOR_EVERYBODY = [
+    "flux run --urgency=16 true && flux jobs -a && flux job last && flux job info $(flux job last) jobspec",
+    "flux resource list && flux resource status && flux queue list && flux queue status && flux uptime",
+    f"flux update {HELD} duration=1h && flux job urgency {HELD} 16 && flux cancel --all",
+    "flux run sh -c 'flux kvs put a=1 && flux kvs get a'",
+    f"flux exec --jobid={RUNNING} true && flux cancel --all",
+    f'{sys.executable} -c "{REGISTER.format("$(id -u)-tool")}"',
+    "flux alloc -N1 sh -c 'flux submit --flags=waitable --urgency=20 true && flux job wait --all && flux dmesg'",
+]
+
+
+def start(directory, role):
+    return pytest_flux.start(broker="embedded", cluster=write_site(directory.mktemp("site")), role=role)
+
+
+@pytest.fixture(scope="module")
+def guest(tmp_path_factory):
+    with start(tmp_path_factory, "guest") as flux:
+        yield flux
+
+
+@pytest.fixture(scope="module")
+def owner(tmp_path_factory):
+    with start(tmp_path_factory, "owner") as flux:
+        yield flux
+
+
+def reports_of(flux, command):
+    before = len(flux.log)
+    flux.run(command, check=True, timeout=60)
+    flux.cancel_all()
+    return set(re.findall(f"{NEEDS_OWNER}(.*)", flux.log[before:]))
+
+
+def marked(commands):
+    return [
+        pytest.param(each, marks=[pytest.mark.slow] * bool(re.search("alloc|&&|fold", each))) for each in commands
+    ]
+
+
+@pytest.mark.parametrize("command", marked(FOR_OWNERS))
+def test_owner_rights(guest, owner, command):
+    assert guest.run(command, timeout=60).returncode
+    guest.cancel_all()
+    assert reports_of(owner, command) == {FOR_OWNERS[command]}
+
+
+@pytest.mark.parametrize("command", marked(FOR_EVERYBODY))
+def test_guest_rights(guest, owner, command):
+    assert reports_of(guest, command) == reports_of(owner, command) == set()
+
+
+def test_events_of_guests_are_dropped(guest, owner):
+    with guest.events("tool.") as events:
+        guest.run("flux event pub tool.lost && flux event pub --synchronous tool.kept", check=True)
+        assert next(iter(events)).topic == "tool.kept"
+    assert any("events" in text for text in reports_of(owner, "flux event pub --loopback tool.lost"))
+
+
+def test_private_events_of_the_owner_are_hidden(guest):
+    with guest.events("tool.") as events:
+        guest.owner.run("flux event pub -s --private tool.secret && flux event pub -s tool.public", check=True)
+        assert next(iter(events)).topic == "tool.public"
+
+
+TESTS = """
+import pytest
+from pytest_flux.faults import drain
+
+def test_waits(flux_instance):
+    flux_instance.submit("true", flags="waitable").wait()
+
+def test_controls(flux_instance):
+    flux_instance.owner.run("flux queue stop --all && flux kvs put a=1", check=True)
+    flux_instance.start_queue()
+    flux_instance.drain("node1")
+    flux_instance.faults.add(drain(rank=3))
+    flux_instance.program("solver")
+    flux_instance.run("flux submit solver", check=True)
+    assert [job.status for job in flux_instance.wait_all()] == ["COMPLETED"]
+
+def test_fails(flux_instance):
+    assert flux_instance.submit("false").wait() == 0
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("admits_guests", [True, False])
+def test_summary_names_only_the_tests_that_need_the_owner(pytester, run_pytest, admits_guests):
+    write_site(pytester.path, SITE if admits_guests else SITE.replace("allow-guest-user = true", ""))
+    pytester.makepyfile(test_it=TESTS)
+    options = ("--flux-cluster=site.toml", "--flux-scope=session", "--flux-dump=failed", "--flux-report=run.html")
+    result = run_pytest("--flux-broker=embedded", *options)
+    result.assert_outcomes(passed=2, failed=1)
+    section = re.search(r"\(try --flux-role=guest\) =+\n([^=]*)", result.stdout.str())
+    assert (section and section[1]) == ("test_it.py::test_waits: waitable jobs\n" if admits_guests else None)
