@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import importlib.util
+import os
 import shutil
+import sysconfig
 import textwrap
 
 import pytest
@@ -32,3 +34,15 @@ def test_public_tools(pytester, tool, module):
         pytest.skip(f"{module} is not installed")
     shutil.copytree(ROOT / "examples" / "tools", pytester.path, dirs_exist_ok=True)
     pytester.runpytest_subprocess(f"test_{tool}.py").assert_outcomes(passed=1)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("tool", "module", "count"), [("maestro_guest", "maestrowf", 3), ("hpc_launcher", "hpc_launcher", 1)]
+)
+def test_public_tools_as_a_guest(pytester, monkeypatch, tool, module, count):
+    if importlib.util.find_spec(module) is None:
+        pytest.skip(f"{module} is not installed")
+    monkeypatch.setenv("PATH", sysconfig.get_path("scripts"), prepend=os.pathsep)
+    shutil.copytree(ROOT / "examples" / "tools", pytester.path, dirs_exist_ok=True)
+    pytester.runpytest_subprocess(f"test_{tool}.py").assert_outcomes(passed=count)
