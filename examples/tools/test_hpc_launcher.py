@@ -1,6 +1,6 @@
 """HPC-launcher, unmodified, on a login node: ``pip install hpc-launcher``.
 
-If FLUX_URI is set, it assumes that it runs in an allocation and drops ``--queue``. For a guest, the variable is unset.
+If FLUX_URI is set, it assumes that it runs in an allocation and drops ``--queue``. A guest has no FLUX_URI.
 """
 
 import pytest
