@@ -305,6 +305,19 @@ def test_a_delay_does_not_help_code_that_assumes_a_job_is_pending(tmp_path, assu
         assert subprocess.run(["sh", "-c", script], cwd=tmp_path).returncode == 0
 
 
+@pytest.mark.slow
+def test_commands_lose_only_the_races_that_they_lose_on_flux_core():
+    # The racy command has 0.3 s to start, which a loaded machine may need, so it gets several attempts.
+    script = """
+        id=$(flux submit --urgency=0 -t 100s true)
+        flux update $id duration=+1s; flux update $id duration=+1s
+        flux jobs -no {duration} $id; flux cancel $id
+        for _ in $(seq 20); do flux job info $(flux submit true) R >/dev/null || { echo lost; break; }; done
+    """
+    with pytest_flux.start(broker="embedded", pedantic=True) as instance, instance.environ():
+        assert subprocess.check_output(["sh", "-ec", script], text=True).split() == ["102.0", "lost"]
+
+
 def test_urgency_cannot_be_changed_just_after_submission(pedantic):
     with Flux(pedantic.uri, timeout=DEADLINE) as flux:
         job = _submit(flux, "sleep", "1000")

@@ -3,6 +3,7 @@
 Components call :func:`delay` wherever flux-core takes a step later than we do.
 
 * ``steps``: the names of those steps. ``tracker``: the races, and the requests that open and close them.
+* ``requests``: what each request can learn about a race.
 * ``windows``: how long a race stays open. ``clients``: whether a client has paused.
 * ``catch_up``: why a delay gives no request an advantage. ``stale``: the outdated KVS views.
 

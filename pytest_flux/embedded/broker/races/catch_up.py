@@ -32,21 +32,16 @@ _HELPED_BY_DELAY: dict[str, tuple[str, ...]] = {
 }
 """Requests that are more likely to succeed while these steps are held back."""
 
-_OF_FAST_COMMANDS = frozenset(("job-info.lookup", "job-manager.kill"))
-"""The requests of flux-core's C commands. Its Python commands take longer to start than any of these races lasts."""
-
 _NEGLIGIBLE = 0.005
 """flux-core takes longer than this to accept a submission, so a shorter delay gives one no advantage."""
 
 
-def overdue_steps(topic: str, *, is_new_process: bool) -> tuple[str, ...]:
+def overdue_steps(topic: str, *, is_late: bool) -> tuple[str, ...]:
     """The steps that must not be held back during a request.
 
-    ``is_new_process`` means that the sender was not yet a client when the step was due.
+    ``is_late`` means that on flux-core, the sender would still have been starting up when the step was taken.
     """
-    if is_new_process and topic not in _OF_FAST_COMMANDS:
-        return (*_JOB_STEPS, EVENTLOG)
-    return _HELPED_BY_DELAY.get(topic, ())
+    return (*_JOB_STEPS, EVENTLOG) if is_late else _HELPED_BY_DELAY.get(topic, ())
 
 
 class CatchUp:

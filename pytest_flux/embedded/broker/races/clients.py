@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import os
 
-from pytest_flux.system.process_table import children_finder, has_exited, has_proc, is_runnable, parent_of
+from pytest_flux.system.process_table import children_finder, has_exited, has_proc, is_runnable, parent_of, read_file
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -47,6 +47,11 @@ class LatestClient:
         if alive is None or not has_proc() or _is_tree_runnable(alive):
             self._last_active = self._now()
         return self._now() - self._last_active >= PAUSE
+
+
+def starts_quickly(pid: int) -> bool:
+    """Whether a process runs `flux job`. flux-core's other job commands, and Python, start too slowly for a race."""
+    return b"\0job\0" in read_file(pid, "cmdline")
 
 
 def _is_tree_runnable(root: int) -> bool:

@@ -34,16 +34,27 @@ from __future__ import annotations
 import errno
 
 from pytest_flux.embedded.broker.races.catch_up import CatchUp, overdue_steps
-from pytest_flux.embedded.broker.races.clients import LatestClient
+from pytest_flux.embedded.broker.races.clients import LatestClient, starts_quickly
+from pytest_flux.embedded.broker.races.requests import (
+    ABOUT_BROKERS,
+    ABOUT_JOBS,
+    AFTER_COMMIT,
+    JOB_SERVICES,
+    LOADED_BY_RC1,
+    WAITS,
+    WATCHES,
+    is_wait,
+    job_of,
+    payload_of,
+    sees_commit,
+)
 from pytest_flux.embedded.broker.races.stale import StaleKvs
 from pytest_flux.embedded.broker.races.steps import EVENTLOG, GROUPS, LOSS, OUTPUT, RELEASE, SCHEDULE, SERVICES, START
 from pytest_flux.embedded.broker.races.windows import LIMIT, Windows
-from pytest_flux.protocol.errors import ProtocolError
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator
-    from typing import Any
 
     from pytest_flux.embedded.broker.core.router import Router
     from pytest_flux.embedded.broker.core.service import Request
@@ -56,20 +67,6 @@ _SHARE_OF_TIME_LIMIT = 0.1
 """A longer delay would make short jobs time out that finish in time on flux-core."""
 
 _OF_JOBS = (SCHEDULE, START, OUTPUT, RELEASE, EVENTLOG)
-_JOB_SERVICES = frozenset(("job-info", "job-list", "job-manager", "resource", "sched"))
-_ABOUT_JOBS = frozenset((*_JOB_SERVICES, "job-ingest"))
-_ABOUT_BROKERS = frozenset(("groups", "overlay", "resource", "sched"))
-_LOADED_BY_RC1 = frozenset((*_JOB_SERVICES, "content", "cron", "job-exec", "job-ingest", "kvs", "kvs-watch"))
-
-_WATCHES = frozenset(
-    ("job-info.eventlog-watch", "job-list.list-id", "job-manager.events-journal", "kvs-watch.lookup")
-)
-"""Requests that can tell a client about each step of a job."""
-_AFTER_COMMIT = frozenset(
-    (*_WATCHES, "job-info.update-watch", "job-list.job-stats", "job-manager.drain", "job-manager.idle")
-)
-_WAITS = frozenset((*_AFTER_COMMIT, "job-manager.wait", "groups.get"))
-"""Requests that wait for jobs."""
 
 
 class Races:
@@ -151,13 +148,13 @@ class Races:
         """
         if job_id == self._latest and self._reactor.monotonic() < self._polled_until:
             return True
-        return any(_job_of(_payload(request.message)) in (0, job_id) for request in self._waiting(_WATCHES))
+        return any(job_of(payload_of(request.message)) in (0, job_id) for request in self._waiting(WATCHES))
 
     def _waiting(self, topics: frozenset[str]) -> Iterator[Request]:
         return (request for request in self._held() if request.topic in topics)
 
     def _waiters(self) -> set[int]:
-        waiting = (each for each in self._held() if each.topic in _WAITS or each.topic.startswith("clock."))
+        waiting = (each for each in self._held() if each.topic in WAITS or each.topic.startswith("clock."))
         return {self._pid_of(request.message) for request in waiting}
 
     # -- the eventlog
@@ -170,7 +167,7 @@ class Races:
     def hide_event(self, job_id: int, name: str) -> None:
         """Hide an event that was just posted, unless a client is about to learn that it has been committed."""
         self._windows.close(EVENTLOG)
-        if self._is_running and not any(_sees_commit(each, job_id) for each in self._waiting(_AFTER_COMMIT)):
+        if self._is_running and not any(sees_commit(each.message, job_id) for each in self._waiting(AFTER_COMMIT)):
             self._lag = self._windows.open(EVENTLOG), job_id, name
 
     def holds_watcher(self, job_id: int, resume: Callable[[], None]) -> bool:
@@ -202,12 +199,12 @@ class Races:
         self._client.note_request(self._pid_of(message))
         topic, windows = message.topic or "", self._windows
         service = topic.partition(".")[0]
-        if service in _LOADED_BY_RC1:
+        if service in LOADED_BY_RC1:
             windows.look((SERVICES,))
             if windows.get(SERVICES) is not None:
                 self._router.refuse(message, errno.ENOSYS, f"No service matching {topic} is registered")
                 return True
-        if service in _ABOUT_BROKERS:
+        if service in ABOUT_BROKERS:
             windows.look((LOSS,))
         if topic == "state-machine.wait":
             windows.close(SERVICES)
@@ -221,23 +218,24 @@ class Races:
         elif topic == "job-ingest.submit" and self._is_running:
             windows.open(SCHEDULE)
         elif service == "kvs":
-            payload = _payload(message)
+            payload = payload_of(message)
             self.kvs.observe(message, payload)
             if str(payload.get("key")).startswith("job."):
                 self._look(topic, 0)
-        elif service in _JOB_SERVICES or topic in _WAITS:
-            self._look(topic, _job_of(_payload(message)), waits=_waits(message))
+        elif service in JOB_SERVICES or topic in WAITS:
+            self._look(topic, job_of(payload_of(message)), waits=is_wait(message))
         return False
 
     def _release_overdue_steps(self, message: Message) -> float:
         """Close the windows that would help a request. Return the longest time for which one has held a step."""
         topic = message.topic or ""
-        if not message.wants_response or topic.partition(".")[0] not in _ABOUT_JOBS or _waits(message):
+        if not message.wants_response or topic.partition(".")[0] not in ABOUT_JOBS or is_wait(message):
             return 0.0
         pid, longest = self._pid_of(message), 0.0
-        job_id = 0 if topic == "job-ingest.submit" else _job_of(_payload(message))
+        job_id = 0 if topic == "job-ingest.submit" else job_of(payload_of(message))
         for key, window in self._windows.about(job_id):
-            if key[0] in overdue_steps(topic, is_new_process=pid not in window.witnesses):
+            is_late = pid not in window.witnesses and not starts_quickly(pid)
+            if key[0] in overdue_steps(topic, is_late=is_late):
                 if key[0] != EVENTLOG:
                     longest = max(longest, self._reactor.monotonic() - window.opened)
                 self._windows.close(*key)
@@ -252,31 +250,5 @@ class Races:
             self._windows.look(_OF_JOBS, job_id)
             return
         self._windows.close(SCHEDULE)
-        if topic in _AFTER_COMMIT:
+        if topic in AFTER_COMMIT:
             self._windows.close(EVENTLOG)
-
-
-def _sees_commit(request: Request, job_id: int) -> bool:
-    """Whether a waiting request would reveal a job's hidden event. Watchers of the main eventlog are held instead."""
-    payload = _payload(request.message)
-    is_held = request.topic == "job-info.eventlog-watch" and payload.get("path") == "eventlog"
-    return not is_held and _job_of(payload) in (0, job_id)
-
-
-def _waits(message: Message) -> bool:
-    if message.topic == "job-list.list-id":
-        return bool(_payload(message).get("state"))
-    return message.topic in _WAITS
-
-
-def _payload(message: Message) -> dict[str, Any]:
-    """The payload of a request; empty if it is malformed, which its service will report."""
-    try:
-        return message.json(bounded=True)
-    except ProtocolError:
-        return {}
-
-
-def _job_of(payload: dict[str, Any]) -> int:
-    job_id = payload.get("id")
-    return job_id if isinstance(job_id, int) and job_id > 0 else 0

@@ -7,7 +7,7 @@ and too long for correct code. So the clients decide. A window closes:
 * at the second request that looks at it. The first is the racy one. A second means that the client is polling.
 * when a request is waiting, and the waiting processes have been asleep for a moment. A client that watches an
   eventlog does not say which event it wants, but if it goes back to sleep, it has not had that event yet.
-* when the latest client has paused (see ``clients``), if flux-core's own window lasts only milliseconds.
+* when the latest client has paused (see ``clients``), if flux-core's own window is brief.
 * before a request that it would help (see ``catch_up``).
 * at its time limit, because a client may be waiting for something that we cannot see, such as a file.
 
@@ -16,7 +16,7 @@ The times are real, whatever the instance's clock: they are about the clients' p
 
 from __future__ import annotations
 
-from pytest_flux.embedded.broker.races.steps import EVENTLOG, KVS, RELEASE, SCHEDULE, START
+from pytest_flux.embedded.broker.races.steps import EVENTLOG, GROUPS, KVS, RELEASE, SCHEDULE, START
 from pytest_flux.system.process_table import is_runnable
 
 TYPE_CHECKING = False
@@ -29,8 +29,8 @@ if TYPE_CHECKING:
 LIMIT = 1.0
 """Seconds after which a window closes by itself. This is enough to start a `flux` command."""
 
-_BRIEF = frozenset((SCHEDULE, START, RELEASE, EVENTLOG, KVS))
-"""The windows that last only milliseconds in flux-core."""
+_BRIEF = frozenset((SCHEDULE, START, RELEASE, EVENTLOG, KVS, GROUPS))
+"""The windows that last at most a tenth of a second in flux-core."""
 BRIEF_LIMIT = 0.3
 
 _TICK = 0.005

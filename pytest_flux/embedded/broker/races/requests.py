@@ -1,0 +1,52 @@
+"""Classify the requests of clients by what they can learn about a race."""
+
+from __future__ import annotations
+
+from pytest_flux.protocol.errors import ProtocolError
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from typing import Any
+
+    from pytest_flux.protocol.message import Message
+
+JOB_SERVICES = frozenset(("job-info", "job-list", "job-manager", "resource", "sched"))
+ABOUT_JOBS = frozenset((*JOB_SERVICES, "job-ingest"))
+ABOUT_BROKERS = frozenset(("groups", "overlay", "resource", "sched"))
+LOADED_BY_RC1 = frozenset((*JOB_SERVICES, "content", "cron", "job-exec", "job-ingest", "kvs", "kvs-watch"))
+
+WATCHES = frozenset(("job-info.eventlog-watch", "job-list.list-id", "job-manager.events-journal", "kvs-watch.lookup"))
+"""Requests that can tell a client about each step of a job."""
+AFTER_COMMIT = frozenset(
+    (*WATCHES, "job-info.update-watch", "job-list.job-stats", "job-manager.drain", "job-manager.idle")
+)
+WAITS = frozenset((*AFTER_COMMIT, "job-manager.wait", "groups.get"))
+"""Requests that wait for jobs."""
+
+
+def sees_commit(message: Message, job_id: int) -> bool:
+    """Whether a waiting request would reveal a job's hidden event. Watchers of the main eventlog are held instead."""
+    payload = payload_of(message)
+    is_held = message.topic == "job-info.eventlog-watch" and payload.get("path") == "eventlog"
+    return not is_held and job_of(payload) in (0, job_id)
+
+
+def is_wait(message: Message) -> bool:
+    """Whether a request waits for a change, rather than looks at the current state."""
+    if message.topic == "job-list.list-id":
+        return bool(payload_of(message).get("state"))
+    return message.topic in WAITS
+
+
+def payload_of(message: Message) -> dict[str, Any]:
+    """The payload of a request; empty if it is malformed, which its service will report."""
+    try:
+        return message.json(bounded=True)
+    except ProtocolError:
+        return {}
+
+
+def job_of(payload: dict[str, Any]) -> int:
+    """The id of the job that a request is about; 0 if it is about all jobs or none."""
+    job_id = payload.get("id")
+    return job_id if isinstance(job_id, int) and job_id > 0 else 0
