@@ -57,8 +57,8 @@ def random_days(
     share = _LIKELY // len(variants)
     table = [partial(kind, **keywords) for kind, found in variants.items() for keywords in sample(found, share)]
     table += [partial(kind, **keywords) for kind, found in variants.items() for keywords, _ in found]
-    ending: list[type[Fault]] = [kind for kind in variants if issubclass(kind, OfJob) and kind.ends_job]
-    first_faults: list[Callable[[], Fault]] = [
+    ending = [kind for kind in variants if issubclass(kind, OfJob) and kind.ends_job]
+    first_faults: list[partial[Fault]] = [
         partial(kind, job=job) for job in _FIRST_JOBS for kind in ending if job <= jobs
     ]
     alphabet = st.characters(min_codepoint=_ALPHABET, max_codepoint=_ALPHABET + min(len(table), _MOST_VARIANTS) - 1)

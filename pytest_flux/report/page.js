@@ -412,7 +412,8 @@ function showTimeline(instance) {
   }
   const jobs = new Map();
   const drawn = document.createDocumentFragment(), rectangles = [];
-  for (const bar of found) {
+  // A job that took no time is drawn last, or its successor would hide it.
+  for (const bar of [...found.filter(bar => bar.to > bar.from), ...found.filter(bar => bar.to <= bar.from)]) {
     jobs.set(bar.job.number, bar.job);
     // While a virtual clock stands still, jobs take no time. A rectangle without width would not even be outlined.
     const width = Math.max(bar.to - bar.from, view.end * 1e-6);
