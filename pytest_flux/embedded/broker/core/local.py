@@ -339,7 +339,7 @@ class LocalConnector:
         _check_owner(request)
         client.connection.pid = request.field("pid", int)
 
-    # -- faults that tests cause on purpose (pytest_flux/fault_injection/kinds.py); flux-core has no such requests
+    # -- faults that tests cause on purpose (pytest_flux/fault_injection/kinds/); flux-core has no such requests
 
     def _spare(self, client: Client, request: Request) -> None:
         """``connector-local.spare``: exempt this client from faults. The plugin sends this on its own connections."""
