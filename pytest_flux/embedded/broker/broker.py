@@ -215,6 +215,7 @@ class Broker:
             spares=lambda: subsystems.shell_pids(spare=True),
             clients=lambda: [] if self._local is None else self._local.waiting_pids(),
             job_events=subsystems.count_job_events,
+            has_jobs=subsystems.has_active_jobs,
         )
         self._timekeeper, services = make_timekeeper(
             self.reactor, self.router, self.overlay, self.attributes, self.log, workload

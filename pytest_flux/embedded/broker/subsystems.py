@@ -415,6 +415,10 @@ class Subsystems:
             return False
         return self._executor is None or self._executor.is_settled
 
+    def has_active_jobs(self) -> bool:
+        """Whether any job is pending or running."""
+        return self._manager is not None and bool(self._manager.table.active)
+
     def count_job_events(self) -> int:
         """The number of events that all jobs have had so far."""
         return 0 if self._manager is None else self._manager.journal.count

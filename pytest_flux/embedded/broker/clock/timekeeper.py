@@ -82,7 +82,7 @@ class Workload(NamedTuple):
     """The process ids of clients with unanswered requests."""
     job_events: Callable[[], int]
     """The number of job events so far."""
-    has_jobs: Callable[[], bool] = lambda: True
+    has_jobs: Callable[[], bool]
     """Whether any job is pending or running."""
 
 
