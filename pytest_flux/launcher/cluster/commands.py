@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 import shlex
 from collections.abc import Sequence
+from itertools import dropwhile
 
 from pytest_flux.system.unpatched import os, shutil
 
@@ -48,7 +49,9 @@ def _has_operand(command: Sequence[str], levels: int) -> bool:
             return arguments[0] != "perilog-run"
         name, arguments = "python", arguments[1:]
     if name in _WRAPPERS:
-        operands = _split_options(arguments, _WRAPPERS[name])[1][name == "timeout" :]
+        operands = _without_assignments(_split_options(arguments, _WRAPPERS[name])[1])
+        # The first operand of timeout is the duration.
+        operands = operands[1:] if name == "timeout" else operands
         return not operands or not levels or _is_runnable(operands, levels - 1)
     if name not in _INTERPRETERS:
         return True
@@ -72,9 +75,9 @@ def _is_runnable(command: Sequence[str], levels: int) -> bool:
 
 
 def _split_options(arguments: Sequence[str], with_value: Sequence[str]) -> tuple[str, Sequence[str]]:
-    """Return the letters of the leading short options, and the operands. Assignments count as options."""
+    """Return the letters of the leading short options, and the operands."""
     flags, place = "", 0
-    while place < len(arguments) and re.match(r"[-+]|\w+=", word := arguments[place]):
+    while place < len(arguments) and (word := arguments[place]).startswith(("-", "+")):
         if re.fullmatch(r"-[A-Za-z]+", word) and word[:2] not in with_value:
             flags += word[1:]
         # In `bash -euo pipefail`, the last letter takes the value.
@@ -90,4 +93,8 @@ def _first_command(line: str) -> Sequence[str]:
     except ValueError:
         return []
     plain = next((place for place, word in enumerate(words) if re.search(r"[$`*?~]", word)), len(words))
-    return _split_options(words[:plain], ())[1]
+    return _without_assignments(words[:plain])
+
+
+def _without_assignments(words: Sequence[str]) -> Sequence[str]:
+    return list(dropwhile(re.compile(r"\w+=").match, words))

@@ -4,20 +4,21 @@ from __future__ import annotations
 
 import json
 import re
+from itertools import islice
 
 from pytest_flux.embedded.broker.core.config import ConfigError, parse_toml
 from pytest_flux.launcher.cluster.account_rows import has_account_rows, tables_of_rows
 from pytest_flux.launcher.spec import LaunchError
 from pytest_flux.protocol.config_tables import overlaid
 from pytest_flux.protocol.errors import ProtocolError
-from pytest_flux.protocol.limits import MAX_CONFIG_FILE
+from pytest_flux.protocol.limits import MAX_CONFIG_DEPTH, MAX_CONFIG_FILE, MAX_SITE_DOCUMENTS
 from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.protocol.text import decode_text, find_look_alike
 from pytest_flux.system.unpatched import open, os
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Sequence
+    from collections.abc import Iterable, Iterator, Sequence
     from typing import Any
 
 Key = tuple[str | int, ...]
@@ -76,7 +77,33 @@ def has_key(value: Any, key: Key) -> bool:  # noqa: ANN401 - JSON
 def read_site(paths: Sequence[str]) -> Site:
     """Read files and directories. Later files override earlier ones, as in a ``conf.d``. Raises LaunchError."""
     files = [file for path in paths for file in (_files_in(path) if os.path.isdir(path) else [path])]
-    return Site(", ".join(paths), [document for file in files for document in read_documents(file)])
+    return Site(", ".join(paths), _bounded(document for file in files for document in read_documents(file)))
+
+
+def _bounded(documents: Iterable[Document]) -> list[Document]:
+    """Collect documents. Raises LaunchError if there are too many to merge, or one is too deep to copy."""
+    collected: list[Document] = []
+    for document in documents:
+        where = f"{document.path}:{document.line}"
+        if len(collected) == MAX_SITE_DOCUMENTS:
+            raise LaunchError(f"{where}: a site may have at most {MAX_SITE_DOCUMENTS} files and JSON values")
+        for name, value in document.value.items():
+            if _is_too_deep(value):
+                raise LaunchError(f"{where}: {name[:80]} has more than {MAX_CONFIG_DEPTH} levels of nesting")
+        collected.append(document)
+    return collected
+
+
+def _is_too_deep(value: object) -> bool:
+    level = [value]
+    for _ in range(MAX_CONFIG_DEPTH):
+        containers = [
+            item.values() if isinstance(item, dict) else item for item in level if isinstance(item, dict | list)
+        ]
+        level = [item for container in containers for item in container]
+        if not level:
+            break
+    return any(isinstance(item, dict | list) for item in level)
 
 
 def _files_in(directory: str) -> list[str]:
@@ -109,7 +136,7 @@ def read_documents(path: str) -> list[Document]:
     except ProtocolError as error:
         raise LaunchError(str(error)) from None
     if re.match(r"\s*(\[\s*)?\{", text) or path.endswith(".json"):
-        return list(_json_documents(path, text))
+        return list(islice(_json_documents(path, text), MAX_SITE_DOCUMENTS + 1))
     try:
         return [Document(path, 1, text, False, parse_toml(text, path))]
     except ConfigError as error:

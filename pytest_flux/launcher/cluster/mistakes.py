@@ -2,7 +2,8 @@
 
 The checks are those of the broker, whose messages mirror flux-core and name no line; TOML parsers do not report
 positions either. So we search: the wrong key is the one whose removal removes the error, and its line is the first
-that a parser must read to see the key. Both searches only run after a check has failed.
+that a parser must read to see the key. Both searches only run after a check has failed, and settle for a less
+exact place if a huge file makes them slow.
 """
 
 from __future__ import annotations
@@ -11,19 +12,31 @@ import json
 import re
 from bisect import bisect_left
 from difflib import get_close_matches
+from itertools import takewhile
 
 from pytest_flux.embedded.broker.core.config import ConfigError, parse_toml
 from pytest_flux.embedded.broker.modules.config_check import check_start
 from pytest_flux.launcher.cluster.files import Document, Key, Site, has_key
 from pytest_flux.launcher.spec import LaunchError
 from pytest_flux.protocol.config_names import find_mistake
+from pytest_flux.system.unpatched import time
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
+    from collections.abc import Callable
     from typing import Any
 
 _MAX_SIBLINGS = 200
 """The search tries at most this many keys of one table, because each try checks the whole configuration."""
+
+_SEARCH_SECONDS = 3.0
+"""The CPU time after which a search gives up."""
+
+_MAX_COMPARISONS = 100_000
+"""The most pairs of properties that are compared to find a misspelled one."""
+
+_STATEMENT = re.compile(r"""\s*(\[|[\w"'][^=]*=)""")
+"""A line that may start a table or a key, unlike most lines inside an array."""
 
 
 def check(site: Site, config: dict[str, Any]) -> None:
@@ -46,6 +59,8 @@ def check_queues(site: Site, config: dict[str, Any]) -> None:
     present = {name for entry in _entries(config) for name in entry.get("properties", ())}
     required = {queue: table.get("requires", ()) for queue, table in config.get("queues", {}).items()}
     unused = {name.casefold(): name for name in present.difference(*required.values())}
+    if len(unused) * sum(name not in present for names in required.values() for name in names) > _MAX_COMPARISONS:
+        return
     for queue, names in required.items():
         for name in names:
             if (
@@ -76,12 +91,14 @@ def _culprit(config: dict[str, Any], text: str) -> Key:
     """The innermost key without which the error ``text`` does not occur."""
     key: Key = ()
     value: Any = config
+    has_time = _time_limit()
     while isinstance(value, dict) or (isinstance(value, list) and all(isinstance(item, dict) for item in value)):
         parts: list[Any] = list(value if isinstance(value, dict) else range(len(value)))
         if isinstance(value, list) and (found := re.search(r"\[(\d+)\]", text)) and int(found[1]) in parts:
             # Removing an earlier entry would also change a message that contains an index.
             parts = [int(found[1])]
-        results = {part: _mistake(_without(config, (*key, part))) for part in parts[:_MAX_SIBLINGS]}
+        tried = takewhile(lambda _: has_time(), parts[:_MAX_SIBLINGS])
+        results = {part: _mistake(_without(config, (*key, part))) for part in tried}
         suspects = [part for part, result in results.items() if result != text]
         if not suspects:
             break
@@ -92,6 +109,12 @@ def _culprit(config: dict[str, Any], text: str) -> Key:
             break
         key, value = (*key, part), value[part]
     return key
+
+
+def _time_limit() -> Callable[[], bool]:
+    """Return a function that tells whether a search that starts now may continue."""
+    deadline = time.thread_time() + _SEARCH_SECONDS
+    return lambda: time.thread_time() < deadline
 
 
 def _is_named(part: object, value: object, text: str) -> bool:
@@ -119,22 +142,25 @@ def error_at(site: Site, key: Key, text: str) -> LaunchError:
     if document.is_rows:
         key = (list(document.value[str(key[0])]).index(key[1]), *key[2:]) if len(key) > 1 else ()
     line = _json_line(document, key) if document.is_json else _toml_line(document, key)
-    return LaunchError(f"{document.path}:{line}: {name}: {text}")
+    where = document.path if line is None else f"{document.path}:{line}"
+    return LaunchError(f"{where}: {name}: {text}")
 
 
-def _toml_line(document: Document, key: Key) -> int:
-    lines = document.text.split("\n")
+def _toml_line(document: Document, key: Key) -> int | None:
+    lines, has_time = document.text.split("\n"), _time_limit()
+    cuts = [*(number for number, line in enumerate(lines) if _STATEMENT.match(line)), len(lines)]
 
-    def is_defined(count: int) -> bool:
+    def is_defined(place: int) -> bool:
         # A cut in the middle of a value cannot be parsed. Read on to its end, which finds the value's first line.
-        for end in range(count, len(lines) + 1):
+        for cut in takewhile(lambda _: has_time(), cuts[place + 1 :]):
             try:
-                return has_key(parse_toml("\n".join(lines[:end]), document.path), key)
+                return has_key(parse_toml("\n".join(lines[:cut]), document.path), key)
             except ConfigError:
                 continue
         return True
 
-    return bisect_left(range(len(lines) + 1), True, key=is_defined)
+    place = bisect_left(range(len(cuts) - 1), True, key=is_defined)
+    return cuts[place] + 1 if has_time() else None
 
 
 def _json_line(document: Document, key: Key) -> int:

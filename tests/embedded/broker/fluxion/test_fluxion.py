@@ -130,3 +130,33 @@ def test_estimates_beside_many_running_jobs():
         flux.run("flux submit --quiet --cc=1-100 -t1h --mock=1h true", check=True)
         waiting = flux.submit_mock("1h", time_limit="1h")
         assert annotations(waiting, "t_estimate")["t_estimate"] == flux.clock.now().timestamp() + 3600
+
+
+@pytest.mark.slow
+def test_options_from_the_environment_reach_a_nested_instance(broker, monkeypatch):
+    monkeypatch.setenv("FLUXION_QMANAGER_OPTIONS", "queue-policy=easy queue-params=queue-depth=5")
+    with pytest_flux.start(broker=broker, scheduler="fluxion") as flux:
+        for prefix, expected in (("", ("easy", 5)), ("flux alloc -N1 --env=-* --env=PATH --env=SHLVL", ("fcfs", 32))):
+            done = flux.run([*prefix.split(), "flux", "module", "stats", QMANAGER], check=True)
+            queue = json.loads(done.stdout)["queues"]["default"]
+            assert (queue["policy"], queue["queue_depth"]) == expected
+
+
+def test_order_of_r_lite(flux):
+    found = execution(flux, flux.submit_mock("1h", num_tasks=5))
+    assert ([entry["rank"] for entry in found["R_lite"]], found["nodelist"]) == (["2", "1"], ["fake[1-2]"])
+
+
+@pytest.mark.parametrize(
+    ("constraints", "note"),
+    [
+        ({"ranks": ["0"], "not": [{"properties": ["slow"]}]}, "constraint map may not contain > 1 operation"),
+        ({"properties": ["a!"]}, "a! is invalid"),
+        ({"properties": ["fake0"]}, UNSATISFIABLE),
+        ({"or": []}, UNSATISFIABLE),
+    ],
+)
+def test_constraints_that_sched_simple_reads_differently(flux, constraints, note):
+    jobspec = from_command(["true"])
+    jobspec["attributes"]["system"]["constraints"] = constraints
+    assert note in flux.submit(jobspec, flags="novalidate").wait().exception[2]
