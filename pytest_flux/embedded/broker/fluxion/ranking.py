@@ -9,11 +9,14 @@ stable sort. We do the same, but skip the partitions that cannot reach the first
 from __future__ import annotations
 
 _RUN = 16
+_INDEX_BITS = 28
+_INDEX = (1 << _INDEX_BITS) - 1
 
 
 def best(scores: list[int], count: int) -> list[int]:
     """Return the indexes of the ``count`` lowest scores."""
-    items = [(score, index) for index, score in enumerate(scores)]
+    # An item is a score with its index in the low bits. A million integers are much cheaper than a million pairs.
+    items = [score << _INDEX_BITS | index for index, score in enumerate(scores)]
     end, ranges = len(items), [(0, len(items))]
     while ranges:
         first, last = ranges.pop()
@@ -22,23 +25,24 @@ def best(scores: list[int], count: int) -> list[int]:
         elif last - first > _RUN and last > count:
             cut = _partition(items, first, last)
             ranges += [(first, cut), (cut, last)]
-    return [index for _, index in sorted(items[:end], key=lambda item: item[0])[:count]]
+    return [item & _INDEX for item in sorted(items[:end], key=lambda item: item >> _INDEX_BITS)[:count]]
 
 
-def _partition(items: list[tuple[int, int]], first: int, last: int) -> int:
+def _partition(items: list[int], first: int, last: int) -> int:
     """Move low scores before the returned index, and high scores from it on."""
     left, middle, right = first + 1, (first + last) // 2, last - 1
-    a, b, c = items[left][0], items[middle][0], items[right][0]
+    a, b, c = (items[place] >> _INDEX_BITS for place in (left, middle, right))
     if a < b:
         median = middle if b < c else right if a < c else left
     else:
         median = left if a < c else right if b < c else middle
     items[first], items[median] = items[median], items[first]
-    pivot = items[first][0]
+    # The least and the greatest item that has the pivot's score.
+    least, greatest = items[first] & ~_INDEX, items[first] | _INDEX
     while True:
-        while items[left][0] < pivot:
+        while items[left] < least:
             left += 1
-        while pivot < items[right][0]:
+        while greatest < items[right]:
             right -= 1
         if left >= right:
             return left

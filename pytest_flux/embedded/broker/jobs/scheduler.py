@@ -69,6 +69,9 @@ DENY, EXPLAIN, KEEP_ENDS = 1, 2, 4
 _CONSTRAINTS = 256
 """The number of constraints whose matching ranks are cached. Each takes a byte for each rank."""
 
+_REQUESTS = 1 << 14
+"""The number of requests whose feasibility is cached."""
+
 _OF_WAITING = {"t_estimate": None, "reason_pending": None, "jobs_ahead": None}
 """Annotations of waiting jobs, which are removed when a job starts."""
 
@@ -119,6 +122,7 @@ class Scheduler:
         self._queue = WaitingJobs() if queue is None else queue
         # With backfill: the jobs whose feasibility has not been checked yet.
         self._unchecked: list[int] = []
+        self._checked_against: ResourceSet | None = None
         # The resources and expiration of each running job; 0 means no limit.
         self._running: dict[int, tuple[ResourceSet, float]] = {}
         # (expiration, job id), sorted; infinity means no limit.
@@ -258,8 +262,8 @@ class Scheduler:
     def check(self, jobspec: dict[str, Any]) -> None:
         """Raise Infeasible or ProtocolError if a job with this jobspec can never run here."""
         request = make_request(jobspec)
-        if self.pool is not None:
-            self.pool.check(request.need, request.wanted(self.pool.resources))
+        if self.pool is not None and (reason := self._why_infeasible(request, self.pool)):
+            raise Infeasible(reason)
 
     def schedule(self) -> None:
         """Start all jobs that can start now."""
@@ -306,7 +310,8 @@ class Scheduler:
 
         Backfill would not refuse these jobs, because it skips all jobs that do not fit now.
         """
-        if self._feasible[0] is not pool.resources:
+        if self._checked_against is not pool.resources:
+            self._checked_against = pool.resources
             self._unchecked = list(self._queue.entries)
         unchecked, self._unchecked = self._unchecked, []
         for job_id in unchecked:
@@ -382,20 +387,23 @@ class Scheduler:
             known[request.constraint_key] = flags.__getitem__, bits_of(ranks)
         return known[request.constraint_key]
 
-    def _refuse(self, job: Job, request: Request, pool: ResourcePool) -> bool:
-        """Refuse the job if it can never run here. Return whether it was refused."""
+    def _why_infeasible(self, request: Request, pool: ResourcePool) -> str:
+        """The reason why a request can never be satisfied here; '' if it can."""
         resources, reasons = self._feasible
-        if resources is not pool.resources:
+        if resources is not pool.resources or len(reasons) == _REQUESTS:
             resources, reasons = self._feasible = pool.resources, {}
-        wanted, _ = self._fulfils(request, pool)
         if request.key not in reasons:
             try:
-                pool.check(request.need, wanted)
+                pool.check(request.need, self._fulfils(request, pool)[0])
                 reasons[request.key] = ""
             except Infeasible as error:
                 reasons[request.key] = str(error)
-        reason = reasons[request.key]
-        if not reason or (request.need.exclusive and pool.fits(request.need, wanted)):
+        return reasons[request.key]
+
+    def _refuse(self, job: Job, request: Request, pool: ResourcePool) -> bool:
+        """Refuse the job if it can never run here. Return whether it was refused."""
+        reason = self._why_infeasible(request, pool)
+        if not reason or (request.need.exclusive and pool.fits(request.need, self._fulfils(request, pool)[0])):
             return False
         self.remove(job)
         self._denied(job, reason)
