@@ -93,7 +93,7 @@ def _wait_with_function(test: _socket.socket, descriptors: list[int]) -> None:
     try:
         if not connection.connect_ex(clock):
             connection.sendall(alarm)
-        select.select([test, *descriptors], [], [])
+        select.select([test.fileno(), *descriptors], [], [])
     finally:
         connection.close()
         for descriptor in descriptors:

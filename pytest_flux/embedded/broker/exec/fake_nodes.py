@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from pytest_flux.embedded.broker.jobs.start import Work
 
 _SMALL_JOB = 16
-"""Jobs with at most this many tasks are condensed only if they would not fit otherwise."""
+"""Jobs with at most this many tasks are condensed only once half of the limit is in use."""
 
 _ADVICE = (
     "use smaller or fewer jobs, make a stand-in (flux_instance.program) the job's command, with the same arguments "
@@ -43,16 +43,10 @@ class ProcessLimit:
         else:
             counts, limit, what = self._tasks, MAX_FAKE_TASKS, "real tasks"
         running = sum(counts.values())
-        try:
-            placement = place(work.jobspec, resources, shell_options(work.jobspec), limit=MAX_CONDENSED_TASKS)
-        except LimitExceeded:
-            raise
-        except ShellFailure:
-            placement, needed = None, len(resources)
-        else:
-            if placement.ntasks > min(_SMALL_JOB, limit - running):
-                placement = placement._replace(condensed=representatives(work.jobspec, placement))
-            needed = len(placement.condensed) or placement.ntasks
+        placement = _place_if_possible(work, resources)
+        if placement is not None and placement.ntasks > (_SMALL_JOB if running < limit // 2 else 1):
+            placement = placement._replace(condensed=representatives(work.jobspec, placement))
+        needed = len(resources) if placement is None else len(placement.condensed) or placement.ntasks
         if running + needed > limit:
             raise LimitExceeded(
                 f"fake nodes share one machine and run at most {limit} {what} at a time, but this job needs {needed} "
@@ -65,3 +59,12 @@ class ProcessLimit:
         """Stop counting a job that has finished."""
         self._tasks.pop(job_id, None)
         self._brokers.pop(job_id, None)
+
+
+def _place_if_possible(work: Work, resources: ResourceSet) -> Placement | None:
+    try:
+        return place(work.jobspec, resources, shell_options(work.jobspec), limit=MAX_CONDENSED_TASKS)
+    except LimitExceeded:
+        raise
+    except ShellFailure:
+        return None

@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 import signal
+from types import SimpleNamespace
 
 import pytest
 
 import pytest_flux
 from pytest_flux.embedded.broker.exec.condensing import representatives
-from pytest_flux.embedded.broker.exec.placement import Placement
+from pytest_flux.embedded.broker.exec.fake_nodes import ProcessLimit
+from pytest_flux.embedded.broker.exec.placement import LimitExceeded, Placement
 from pytest_flux.faults import lose
+from pytest_flux.protocol.resource_set import Node, ResourceSet
 from pytest_flux.protocol.taskmap import Block, Taskmap
 
 SITE = {"fake-resources": {"nnodes": 1000, "cores-per-node": 96}}
@@ -48,6 +51,25 @@ def test_which_tasks_get_a_process(tmp_path, command, special, expected):
     system = {"cwd": str(tmp_path), "environment": {"PATH": f"/bin:{tmp_path}"}}
     jobspec = {"tasks": [{"command": command}], "attributes": {"system": system}}
     assert representatives(jobspec, Placement(None, [0, 1], Taskmap([Block(0, 2, 32)]), None)) == expected
+
+
+def test_small_instances_are_condensed_once_half_of_the_limit_is_in_use():
+    resources = ResourceSet({rank: Node(f"n{rank}", 1, 0) for rank in range(16)}, nslots=16)
+    jobspec = {
+        "resources": [],
+        "tasks": [{"command": ["flux", "broker"], "count": {"per_slot": 1}}],
+        "attributes": {},
+    }
+    limit = ProcessLimit()
+
+    def admit(job_id):
+        return limit.admit(SimpleNamespace(job_id=job_id, jobspec=jobspec), resources).condensed
+
+    assert [admit(job_id) for job_id in range(68)] == [()] * 4 + [(0,)] * 64
+    with pytest.raises(LimitExceeded, match="this job needs 1 and 128 are running"):
+        admit(68)
+    limit.release(5)
+    assert admit(68) == (0,)
 
 
 @pytest.mark.parametrize("clock", [None, "manual"])

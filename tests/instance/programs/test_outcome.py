@@ -1,0 +1,114 @@
+"""How keywords and functions decide what the tasks of a launch do."""
+
+from __future__ import annotations
+
+import re
+import signal
+import sys
+from datetime import timedelta
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+
+from pytest_flux import Call
+from pytest_flux.instance.programs.launches import Launches
+from pytest_flux.instance.programs.origin import Origin
+from pytest_flux.instance.programs.outcome import Behaviour, Outcome
+
+CALL = Call(["solver", "7"], "/", {}, None)
+
+
+def outcome(function=None, number=0, **keywords):
+    return Behaviour("solver", function, keywords).decide(CALL, number).of(0, is_leader=True)
+
+
+def test_values_are_converted():
+    found = outcome(takes=timedelta(hours=1), status=255, stdout="\udcff", stderr=b"e", writes={Path("a"): "b"})
+    assert found == Outcome(3600, 255, b"\xff", b"e", {"a": b"b"})
+    assert outcome(status=-signal.SIGKILL).status == -signal.SIGKILL
+
+
+def test_lists_advance_and_their_last_item_repeats():
+    status = [0, lambda call: int(call.argv[1]), 2]
+    assert [outcome(number=number, status=status).status for number in range(4)] == [0, 7, 2, 2]
+
+
+@pytest.mark.parametrize(
+    ("function", "expected"),
+    [
+        (lambda _: None, (9, b"")),
+        (lambda _: 0, (0, b"")),
+        (lambda _: {"stderr": "e"}, (9, b"e")),
+        (lambda _: sys.exit(), (0, b"")),
+        (lambda _: sys.exit(-1), (255, b"")),
+        (lambda _: sys.exit("no input"), (1, b"no input\n")),
+    ],
+)
+def test_a_function_overrides_keywords(function, expected):
+    found = outcome(function, status=9)
+    assert (found.status, found.stderr) == expected
+
+
+def test_only_the_leader_prints_and_ranks_override():
+    keywords = {"takes": 5, "status": 1, "stdout": "all", "ranks": {0: {"takes": 1}, 2: {"stdout": "two"}}}
+    plan = Behaviour("solver", None, keywords).decide(CALL, 0)
+    found = [plan.of(rank, is_leader=rank == 0)[:3] for rank in range(3)]
+    assert found == [(1, 1, b"all"), (5, 1, b""), (5, 1, b"two")]
+
+
+@pytest.mark.parametrize(
+    ("function", "keywords", "message"),
+    [
+        ("text", {}, "expected a function as the second argument"),
+        (lambda _: "text", {}, "the function returned 'text'"),
+        (lambda _: {"ranks": {}}, {}, "pass it to program() itself"),
+        (None, {"status": True}, "expected an integer"),
+        (None, {"status": "1"}, "expected an integer"),
+        (None, {"status": lambda _: 256}, "status=256: expected an exit code"),
+        (None, {"writes": {"": "x"}}, "mapping from paths"),
+        (None, {"writes": {1: "x"}}, "mapping from paths"),
+        (None, {"reads_stdin": "yes"}, "expected True or False"),
+        (None, {"rank": {}}, "did you mean 'ranks'?"),
+        (None, {"ranks": [1]}, "mapping from task ranks"),
+        (None, {"ranks": {-1: {}}}, "mapping from task ranks"),
+        (None, {"ranks": {"1": {}}}, "mapping from task ranks"),
+        (None, {"ranks": {1: 3}}, "mapping from task ranks"),
+        (None, {"ranks": {1: {"status": 300}}}, "program('solver'), rank 1: status=300"),
+    ],
+)
+def test_mistakes(function, keywords, message):
+    with pytest.raises((TypeError, ValueError), match=re.escape(message)):
+        outcome(function, **keywords)
+
+
+def make_launches(*command):
+    calls = []
+    return calls, Launches(calls, lambda _: SimpleNamespace(command=list(command)))
+
+
+def test_the_nth_runs_of_all_tasks_are_one_launch():
+    calls, launches = make_launches("sh")
+    ranks = [2, 2, 1, 3, 1, None, None]
+    numbers = [launches.join(["x"], "/", {"R": str(rank)}, Origin((7,), rank)).number for rank in ranks]
+    assert numbers == [0, 1, 0, 0, 1, 2, 3]
+    assert [call.env["R"] for call in calls] == ["1", "1", "None", "None"]
+
+
+@pytest.mark.parametrize(
+    ("command", "arrivals", "leader"),
+    [(["/bin/x"], [2, 0], 0), (["x", "y"], [2, 0], 2), (["sh"], [3, 2, 0], 2), (["sh"], [0, 2], 0)],
+)
+def test_the_leader_is_rank_0_if_that_is_sure_to_come(command, arrivals, leader):
+    _, launches = make_launches(*command)
+    joined = [(rank, launches.join(["x"], "/", {}, Origin((7,), rank))) for rank in arrivals]
+    assert [rank for rank, launch in joined if launch.is_led_by(rank, {0, 3})] == [leader]
+
+
+@pytest.mark.parametrize(("was_read", "expected"), [(False, 1), (True, 2)])
+def test_the_input_is_that_of_the_lowest_rank_unless_a_function_has_read_another(was_read, expected):
+    calls, launches = make_launches("sh")
+    for rank in (2, 1, 3):
+        stdin = SimpleNamespace(was_read=was_read, read=lambda rank=rank: rank)
+        launches.join(["x"], "/", {}, Origin((7,), rank)).offer_input(rank, stdin)
+    assert calls[0].stdin == expected
