@@ -134,6 +134,7 @@ def _embedded() -> str:
                 ("Environment variables", ignored.VARIABLES),
                 ("Broker attributes", ignored.ATTRIBUTES),
                 ("Configuration", ignored.CONFIG),
+                ("Shell options", ignored.SHELL_OPTIONS),
             )
         ),
         strict="".join(_item("* ", each.here) for each in differences if each.kind == "strict"),

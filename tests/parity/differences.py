@@ -360,7 +360,7 @@ DIFFERENCES = {
     ),
     "jobs are scheduled at once": Difference(RACE, "A job has R as soon as it is submitted."),
     "eventlogs are committed at once": Difference(
-        RACE, "The eventlog is up to date after `submit`, `cancel` and `wait`."
+        RACE, "The eventlog is up to date after `submit`, `cancel`, `wait`, `urgency`, `memo` and `update`."
     ),
     "tasks start at once": Difference(RACE, "Tasks get signals as soon as `start` is logged."),
     "output is committed at once": Difference(RACE, "Output is readable as soon as it is written."),

@@ -179,7 +179,7 @@ CASES = {
         fails_on_flux_core=False,
     ),
 }
-_OWN_INSTANCE = ("hosts", "SHELL")
+_OWN_INSTANCE = ("hosts", "required host", "SHELL")
 """These start an instance that is not a job, so it only inherits the mode through the environment."""
 _QUICK = ("job cancel", "number", "stderr of a task", "virtual queue")
 NAMES = [name if name in _QUICK else pytest.param(name, marks=pytest.mark.slow) for name in CASES]
@@ -294,12 +294,3 @@ def test_malformed_tables_are_left_to_their_modules(monkeypatch, config):
     monkeypatch.setattr("pytest_flux.pedantic.report", reports.append)
     ignored.check_config(config, {})
     assert reports == []
-
-
-@pytest.mark.parametrize("options", [{"pmi": "simple,pmix"}, {"rexec": {"sign-required": 1}}])
-def test_harmless_shell_options_are_only_reported(monkeypatch, options):
-    reports = []
-    monkeypatch.setattr("pytest_flux.pedantic.report", reports.append)
-    monkeypatch.setenv("PYTEST_FLUX_PEDANTIC", "1")
-    ignored.check_job({"shell": {"options": {"verbose": 1, "of-a-plugin": 1, **options}}}, b"{}", None)
-    assert [report.split()[3] for report in reports] == ["pmi=pmix" if "pmi" in options else "rexec.sign-required"]

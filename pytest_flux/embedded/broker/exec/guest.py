@@ -177,7 +177,8 @@ class Streams:
             self._limit_text = str(given)
         self._input_limit = input_limit(shell_options)
         self._batch_timeout = batch_timeout(shell_options)
-        self._is_batched = nested(shell_options, "output", "batch-timeout") is None
+        seconds = nested(shell_options, "output", "batch-timeout")
+        self._is_batched = not isinstance(seconds, (int, float)) or seconds >= races.OUTPUT_BATCH
 
     def begin(self, shell_options: dict[str, Any], ntasks: int) -> None:
         """Write the headers of the logs. Call this after ``configure``, even if that has failed."""

@@ -46,6 +46,7 @@ class LatestClient:
         alive = next((pid for pid in self._lineage if not has_exited(pid)), None)
         if alive is None or not has_proc() or _is_tree_runnable(alive):
             self._last_active = self._now()
+            return False
         return self._now() - self._last_active >= PAUSE
 
 

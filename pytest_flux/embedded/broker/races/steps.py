@@ -5,3 +5,6 @@ SERVICES, GROUPS, LOSS = "services", "groups", "loss"
 
 # These windows hold back an answer, not a step.
 EVENTLOG, KVS = "eventlog", "kvs"
+
+OUTPUT_BATCH = 0.5
+"""The seconds for which flux-core's shell collects output by default."""

@@ -49,7 +49,17 @@ from pytest_flux.embedded.broker.races.requests import (
     sees_commit,
 )
 from pytest_flux.embedded.broker.races.stale import StaleKvs
-from pytest_flux.embedded.broker.races.steps import EVENTLOG, GROUPS, LOSS, OUTPUT, RELEASE, SCHEDULE, SERVICES, START
+from pytest_flux.embedded.broker.races.steps import (
+    EVENTLOG,
+    GROUPS,
+    LOSS,
+    OUTPUT,
+    OUTPUT_BATCH,
+    RELEASE,
+    SCHEDULE,
+    SERVICES,
+    START,
+)
 from pytest_flux.embedded.broker.races.windows import LIMIT, Windows
 
 TYPE_CHECKING = False
@@ -62,7 +72,6 @@ if TYPE_CHECKING:
     from pytest_flux.protocol.message import Message
     from pytest_flux.reactor.reactor import Reactor
 
-_OUTPUT_BATCH = 0.5
 _SHARE_OF_TIME_LIMIT = 0.1
 """A longer delay would make short jobs time out that finish in time on flux-core."""
 
@@ -133,7 +142,7 @@ class Races:
         if step == LOSS:
             return windows.open(step)
         if step == OUTPUT:
-            return windows.open(step, job_id, _OUTPUT_BATCH)
+            return windows.open(step, job_id, OUTPUT_BATCH)
         is_exposed = not self._catch_up.is_active and self._is_followed(job_id)
         return windows.open(step, job_id) if is_exposed else None
 
