@@ -1,1 +1,4 @@
-"""Virtual time as a test sees it: the instance's clock, and ``follow()`` with its patches."""
+"""Virtual time as programs see it: the instance's clock, and ``follow()`` with its patches.
+
+Processes that join the clock import this package when they start, so the modules that they need import little.
+"""

@@ -3,34 +3,30 @@
 from __future__ import annotations
 
 import math
+import sys
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from datetime import datetime, timedelta, timezone
 from typing import TYPE_CHECKING, Any
 
 from pytest_flux.client.timeouts import to_seconds
 from pytest_flux.protocol.errors import FluxError
-from pytest_flux.simtime.pace import Pace, describe
-from pytest_flux.system import waiting
-from pytest_flux.system.activity import RESTING, Activity
-from pytest_flux.system.unpatched import time
+from pytest_flux.simtime.errors import ClockError
+from pytest_flux.simtime.stepping import TOO_LATE, FollowingStepper, InstanceStepper
+from pytest_flux.system import following, waiting
+from pytest_flux.system.unpatched import os
 
 if TYPE_CHECKING:
     from pytest_flux.client import Flux, Rpc
+    from pytest_flux.simtime.driver import Driver
+
+__all__ = ["ClockError", "Delay", "InstanceClock", "follow_waits", "holdup_of", "seconds_of"]
 
 _SHORT = 1.0
 """Seconds within which a healthy instance answers a request about its clock."""
 
 Delay = float | str | timedelta
 """A delay: seconds, a Flux Standard Duration such as "8h" (RFC 23), or a timedelta."""
-
-
-on_time: list[Callable[[float], None]] = []
-"""Callbacks that receive the time whenever an instance reports it to this process."""
-
-
-class ClockError(Exception):
-    """The clock cannot be moved as far as requested."""
 
 
 class InstanceClock:
@@ -44,6 +40,7 @@ class InstanceClock:
         self._connect = connect
         self._timeout = timeout
         self._seen: datetime | None = None
+        self._stepper: InstanceStepper | FollowingStepper | None = None
 
     def __repr__(self) -> str:
         # Do not ask the instance for its time: debuggers and pytest call this method, even if the instance is dead.
@@ -68,11 +65,14 @@ class InstanceClock:
 
     def advance(self, delay: Delay) -> datetime:
         """Move the clock forward by seconds, a duration such as ``"8h"`` or a timedelta, and return the new time."""
-        return self._see(self._ask("advance", {"seconds": seconds_of(delay)}))
+        return self._see(self._ask("advance", {"seconds": self._let_members_act(seconds_of(delay))}))
 
     def advance_to(self, moment: datetime) -> datetime:
         """Move the clock to ``moment``, which must have a time zone. Raises ClockError if it is in the past."""
-        return self._see(self._ask("advance", {"to": _timestamp(moment)}))
+        goal, driver = _timestamp(moment), self._driver()
+        if driver is not None and driver.members is not None and goal * 1e6 > driver.now:
+            return self.advance(round(goal - driver.now / 1e6, 6))
+        return self._see(self._ask("advance", {"to": goal}))
 
     def next_event(self) -> datetime | None:
         """Return the time of the instance's next timer, ignoring heartbeats, or None if there is none.
@@ -91,32 +91,18 @@ class InstanceClock:
         when such processes have kept time from jumping for the instance's timeout.
         """
         seconds = math.inf if limit is None else seconds_of(limit)
-        pace, state = Pace(), self._ask("look")
-        last = state["now"] + seconds
+        self._stepper = stepper = self._following_stepper(seconds) or InstanceStepper(
+            lambda payload: self._ask("look", payload), seconds, self._timeout
+        )
         while not predicate():
-            activity, due = Activity(**state["activity"]), math.inf if state["next"] is None else state["next"]
-            goal, reason = state["now"], ""
-            if activity.state != RESTING:
-                pace.note(activity)
-                goal += pace.take(min(due, last) - goal)
-                if goal >= last and pace.is_flowing:
-                    reason = f"that takes longer than {limit}"
-                elif pace.duration > self._timeout:
-                    reason = f"{describe(activity)} after {self._timeout:g} s; clock.advance() moves time regardless"
-                with waiting.real_time:
-                    time.sleep(pace.pause)
-            elif due < math.inf and due <= last:
-                pace.reset()
-                goal = due
-            else:
-                reason = "nothing more is due" if due == math.inf else f"that takes longer than {limit}"
+            reason = stepper.step()
             if reason and not predicate():  # In the mode "auto", time may have jumped since the last check.
-                raise ClockError(f"run_until: the condition is not met at {self._see(state)}: {reason}")
-            state = self._ask("look", {"to": goal})
+                reason = f"that takes longer than {limit}" if reason == TOO_LATE else reason
+                raise ClockError(f"run_until: the condition is not met at {self.now()}: {reason}")
         return self.now()
 
     @contextmanager
-    def follow(self, *, stretch: bool = False) -> Iterator[None]:
+    def follow(self, *, stretch: bool = False, processes: bool = False) -> Iterator[None]:
         """Let the code in a ``with`` block use the time of the instance.
 
         ``time``, ``datetime``, ``sleep`` and the waits of `threading`, `queue`, `asyncio`, `subprocess` and `zmq` use
@@ -124,30 +110,54 @@ class InstanceClock:
         that the test or the instance has started, are all waiting on the clock. So a tool that polls its jobs once a
         minute needs no real time.
 
+        With ``processes``, every Python process that starts during the block follows the clock in the same way:
+        subprocesses, daemons, and the tasks of jobs.
+
         With ``stretch``, waits shorter than a second grow while nothing happens. That speeds up tools that poll many
         times a second, but makes their sleeps inexact.
         """
-        from pytest_flux.client.control_connection import connect
-        from pytest_flux.simtime.patches import follow, follows
+        from pytest_flux.simtime.current import current
+        from pytest_flux.simtime.patches import follow_dates
 
-        uri = self._connect().uri
-        if follows(uri):
+        driver = self._driver()
+        if driver is not None and current() is not None:
+            if processes and driver.members is None:
+                raise ClockError("clock.follow(processes=True) is inside a follow() block without processes=True")
             yield
             return
-        with connect(uri) as flux:
-            with waiting.real_time:
-                now = flux.rpc("clock.drive", nodeid=0, streaming=True).get(self._timeout)["now"]
-            with follow(flux, round(now * 1e6), stretch=stretch) as follower:
-                on_time.append(follower.see)
-                try:
-                    yield
-                finally:
-                    on_time.remove(follower.see)
+        with follow_dates(), follow_waits(self._connect().uri, self._timeout, stretch=stretch, processes=processes):
+            yield
+
+    def _driver(self) -> Driver | None:
+        """The driver of this clock, if this process follows it."""
+        patches = sys.modules.get("pytest_flux.simtime.patches")
+        return None if patches is None or patches.driver_of() is None else patches.driver_of(self._connect().uri)
+
+    def _following_stepper(self, seconds: float) -> FollowingStepper | None:
+        driver = self._driver()
+        if driver is None or driver.members is None:
+            return None
+        from pytest_flux.simtime.current import current
+
+        followed = current()
+        return None if followed is None else FollowingStepper(driver, followed[1], seconds, self._timeout)
+
+    def _let_members_act(self, seconds: float) -> float:
+        """Let ``seconds`` pass, stopping at each deadline of a process that follows the clock. Return what is left.
+
+        Something is left if a process holds the clock to real time.
+        """
+        stepper = self._following_stepper(seconds)
+        if stepper is None:
+            return seconds
+        while not stepper.step() and not stepper.is_held:
+            pass
+        return stepper.seconds_left
 
     def _see(self, answer: dict[str, Any]) -> datetime:
         self._seen = _moment(answer["now"])
-        for see in on_time:
-            see(answer["now"])
+        if (driver := self._driver()) is not None:
+            driver.see(answer["now"])
         return self._seen
 
     def _ask(self, method: str, payload: dict[str, Any] | None = None) -> dict[str, Any]:
@@ -181,6 +191,32 @@ class InstanceClock:
         else:
             text += ": too many events were due"
         return f"{text}; the clock has reached {self._see(state)}"
+
+
+@contextmanager
+def follow_waits(uri: str, timeout: float, *, stretch: bool, processes: bool) -> Iterator[None]:
+    """Move the clock of the instance at ``uri`` as the waits of this process need it: see ``follow()``."""
+    from pytest_flux.client.control_connection import connect
+    from pytest_flux.simtime.patches import follow
+
+    with ExitStack() as stack:
+        with waiting.real_time:
+            flux = stack.enter_context(connect(uri))
+            now = flux.rpc("clock.drive", nodeid=0, streaming=True).get(timeout)["now"]
+            directory = _find_directory(flux, timeout) if processes else None
+        yield stack.enter_context(follow(flux, round(now * 1e6), timeout, directory, stretch=stretch))
+
+
+def _find_directory(flux: Flux, timeout: float) -> str:
+    rundir = flux.rpc("attr.get", {"name": "rundir"}, nodeid=0).get(timeout)["value"]
+    if not os.path.exists(path := f"{rundir}/clock"):
+        raise ClockError(f"processes cannot follow the clock because its socket {path} is missing; see `flux dmesg`")
+    return following.directory_of(path)
+
+
+def holdup_of(clock: InstanceClock) -> str:
+    """Why the last ``run_until()`` of a clock ran in real time when it ended; empty if it did not."""
+    return "" if clock._stepper is None else clock._stepper.holdup
 
 
 def seconds_of(delay: Delay) -> float:

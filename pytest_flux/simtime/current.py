@@ -4,15 +4,16 @@ from __future__ import annotations
 
 import sys
 import threading
-from collections.abc import Callable
-from pkgutil import resolve_name
-from typing import TYPE_CHECKING, Any
 
 from pytest_flux.system import waiting
 
+TYPE_CHECKING = False
 if TYPE_CHECKING:
+    from collections.abc import Callable
+    from typing import Any
+
     from pytest_flux.simtime.follower import Follower
-    from pytest_flux.simtime.threads import FollowedThread
+    from pytest_flux.simtime.wait import FollowedThread
 
 DEBUGGERS = ("debugpy", "pydevd", "_pydevd_bundle", "_pydev_bundle")
 
@@ -34,12 +35,9 @@ _REAL = frozenset((*TOOLS, "pytest_flux"))
 _BINDINGS = "pytest_flux.embedded.bindings"
 """The one part of this package that uses virtual time: to the tested code, it is Flux's own Python bindings."""
 
-Place = tuple[Any, str, object]
-"""An attribute to replace: its owner, its name and its new value."""
-
 
 class _Here(threading.local):
-    thread: FollowedThread | None = None
+    followed: tuple[Follower, FollowedThread] | None = None
 
 
 here = _Here()
@@ -47,10 +45,18 @@ followers: list[Follower] = []
 """The active follower, if there is one."""
 
 
-def current() -> FollowedThread | None:
-    """The current thread if it uses the time of an instance, otherwise None."""
-    thread = here.thread
-    return None if thread is None or thread.follower.is_over or waiting.real_time.depth else thread
+def current() -> tuple[Follower, FollowedThread] | None:
+    """The follower and its record of the current thread, if the thread uses the time of an instance."""
+    followed = here.followed
+    return None if followed is None or followed[0].is_over or waiting.real_time.depth else followed
+
+
+def active_follower() -> Follower | None:
+    """The follower of this process, unless it has returned to real time."""
+    for follower in followers:
+        if not follower.is_over:
+            return follower
+    return None
 
 
 def is_real(module: str) -> bool:
@@ -68,10 +74,19 @@ def caller(depth: int) -> str:
 
 
 def before_request(topic: str) -> None:
-    """Let the instance catch up before this process sends it a request, or does anything else that it may notice."""
-    if not waiting.real_time.depth:
-        for follower in followers:
-            follower.before_request(current(), topic)
+    """Let the instance catch up before this process sends it a request."""
+    if not waiting.real_time.depth and (follower := active_follower()) is not None:
+        followed = current()
+        follower.before_request(None if followed is None else followed[1], topic)
+
+
+def before_effect() -> None:
+    """Let the instance catch up before this process does something that others may notice, but need not answer."""
+    followed = current()
+    asked = 0 if followed is None else followed[1].asked
+    before_request("")
+    if followed is not None:
+        followed[1].asked = asked
 
 
 class Builtin:
@@ -83,7 +98,7 @@ class Builtin:
         for name in ("__name__", "__qualname__", "__module__", "__doc__"):
             setattr(self, name, getattr(original, name, None))
 
-    def __call__(self, *arguments: Any, **keywords: Any) -> Any:  # noqa: ANN401
+    def __call__(self, /, *arguments: Any, **keywords: Any) -> Any:  # noqa: ANN401
         """Call the replacement."""
         return self._function(*arguments, **keywords)
 
@@ -91,4 +106,6 @@ class Builtin:
         return repr(self.__wrapped__)
 
     def __reduce__(self) -> tuple[Any, ...]:
+        from pkgutil import resolve_name
+
         return resolve_name, (f"{self.__module__}:{self.__wrapped__.__name__}",)

@@ -8,9 +8,11 @@ test. So after a limit it *flows* at the speed of real time, until everything is
 
 from __future__ import annotations
 
-from pytest_flux.system import process_table
-from pytest_flux.system.activity import WAITING, Activity
-from pytest_flux.system.unpatched import time
+import math
+
+from pytest_flux.system import process_table, real_sleep
+from pytest_flux.system.activity import WAITING, Activity, describe_wait
+from pytest_flux.system.unpatched import os, time
 
 _WAITING_LIMIT = 0.1
 """Real seconds for which time stands still during a wait that we cannot see."""
@@ -40,7 +42,7 @@ class Pace:
         """Real seconds since the first look."""
         self._last_look: float | None = None
         self._was_waiting = False
-        self._waited = 0.0
+        self._waited = self.idle = 0.0
         self._credit = 0.0
 
     def note(self, activity: Activity) -> None:
@@ -52,12 +54,21 @@ class Pace:
         is_waiting = activity.state == WAITING
         if self.is_flowing:
             self._credit += elapsed
+            self.idle += elapsed if is_waiting else 0.0
         else:
             # A look can take long because brokers are at work, for example starting tasks. That is not waiting.
             self._waited += min(elapsed, 2 * LONGEST_PAUSE) if is_waiting and self._was_waiting else 0.0
             if self._waited > _WAITING_LIMIT or activity.cpu > _CPU_LIMIT or self.duration > _WORKING_LIMIT:
                 self.is_flowing, self._credit = True, self._waited
         self._was_waiting = is_waiting
+
+    def is_hopeless(self, activity: Activity, timeout: float, ahead: float) -> bool:
+        """Whether to give up: something idle has held time for ``timeout`` seconds, and more than that is ``ahead``."""
+        if activity.state != WAITING or self.idle < timeout or not self.duration < ahead < math.inf:
+            return False
+        left = real_sleep.seconds_left(activity.pid) if activity.pid else None
+        # A process that has slept all this time, and will wake soon, may well be about to finish.
+        return left is None or not 1.0 < left < timeout or self.idle > 2 * timeout
 
     def skip(self) -> None:
         """Do not count the real time until the next look."""
@@ -82,7 +93,27 @@ class Pace:
 
 def describe(activity: Activity) -> str:
     """Say what keeps time from jumping."""
-    name = process_table.name_of(activity.pid) if activity.pid else ""
+    name = _command_of(activity.pid) if activity.pid else ""
     subject = f"process {activity.pid} ({name})" if name else "a thread or process"
-    predicate = "is waiting for something other than the instance" if activity.state == WAITING else "is computing"
-    return f"{subject} {predicate}"
+    if activity.state != WAITING:
+        return f"{subject} is computing"
+    return f"{subject} is waiting for {describe_wait(activity.pid, activity.thread or activity.pid)}"
+
+
+def suggest_remedy(activity: Activity, *, has_members: bool) -> str:
+    """Say what to do about the idle process or thread that keeps time from jumping."""
+    if not activity.pid:
+        return "start the thread before the block, or give it a wait that follows the clock (see docs/clock.rst)"
+    if not has_members and "python" in os.path.basename(_arguments_of(activity.pid)[0]):
+        return "start it inside `with clock.follow(processes=True)`, so that it follows the clock"
+    return "start it outside the instance before following the clock, or move time regardless with clock.advance()"
+
+
+def _arguments_of(pid: int) -> list[str]:
+    arguments = os.fsdecode(process_table.read_file(pid, "cmdline")).rstrip("\0").split("\0")
+    return arguments if arguments[0] else [process_table.name_of(pid)]
+
+
+def _command_of(pid: int) -> str:
+    command = " ".join(" ".join(map(os.path.basename, _arguments_of(pid))).split())
+    return command if len(command) <= 60 else f"{command[:57]}..."

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import math
 
-from pytest_flux.simtime.threads import MICROSECONDS, FollowedThread
+from pytest_flux.simtime.wait import MICROSECONDS, FollowedThread, Wait
 
 EXECUTOR = "flux.job.executor"
 """The module of FluxExecutor's threads."""
@@ -32,25 +32,24 @@ class Stretcher:
     def __init__(self, now: int, *, stretches_all: bool) -> None:
         self._stretches_all = stretches_all
         self._last_event = now
-        self._deadlines: dict[FollowedThread, float] = {}
+        self._events = 0
 
     def note_event(self, now: int) -> None:
         """Record that something has happened for which a thread may be polling."""
         self._last_event = now
-        self._deadlines.clear()
+        self._events += 1
 
-    def note_wait(self, thread: FollowedThread, now: int, *, is_idle_poll: bool) -> None:
+    def note_wait(self, thread: FollowedThread, wait: Wait, now: int, *, is_idle_poll: bool) -> None:
         """Record that a thread starts to wait."""
-        self._deadlines.pop(thread, None)
-        length, quiet = thread.deadline - now, now - self._last_event
+        length, quiet = wait.deadline - now, now - self._last_event
         was_idle_poll, thread.was_idle_poll = thread.was_idle_poll, is_idle_poll
         if is_idle_poll and was_idle_poll:
-            self._deadlines[thread] = max(thread.deadline, now + min(quiet, 60 * _LONGEST))
+            wait.stretched, wait.events = max(wait.deadline, now + min(quiet, 60 * _LONGEST)), self._events
         elif is_idle_poll or not self._stretches_all:
             self.note_event(now)
         elif length < _SHORT:
             if quiet > _EXACT_POLLS * length:
-                self._deadlines[thread] = max(thread.deadline, now + min(quiet // 10, _LONGEST))
+                wait.stretched, wait.events = max(wait.deadline, now + min(quiet // 10, _LONGEST)), self._events
         elif length != math.inf or not thread.asked:
             # Before this wait, the thread may have done something for which another thread polls. But if it waits as
             # long as last time, it is only polling too.
@@ -58,6 +57,6 @@ class Stretcher:
                 self.note_event(now)
             thread.last_long_wait = length
 
-    def deadline_of(self, thread: FollowedThread) -> float:
-        """When to wake a thread."""
-        return self._deadlines.get(thread, thread.deadline)
+    def deadline_of(self, wait: Wait) -> float:
+        """When to end a wait."""
+        return wait.stretched if wait.events == self._events else wait.deadline

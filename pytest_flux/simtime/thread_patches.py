@@ -2,84 +2,83 @@
 
 from __future__ import annotations
 
-import queue
-import sys
 import threading
-from collections.abc import Callable, Iterator
-from typing import Any
+from _thread import allocate_lock
 
-from pytest_flux.simtime.current import DEBUGGERS, TOOLS, Place, caller, current, here
+from pytest_flux.simtime.current import DEBUGGERS, TOOLS, caller, current, here
 from pytest_flux.simtime.stretch import EXECUTOR
-from pytest_flux.simtime.threads import FollowedThread
-from pytest_flux.simtime.time_patches import clock_patches
+from pytest_flux.simtime.wait import FollowedThread, Wait
 from pytest_flux.system import waiting
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator
+    from typing import Any
+
+    from pytest_flux.simtime.follower import Follower
+    from pytest_flux.simtime.replacements import Place, Places
 
 _start, _join = threading.Thread.start, threading.Thread.join
 
 
-def thread_places() -> Iterator[Place]:
-    """Yield the attributes to replace."""
-    yield threading, "_allocate_lock", _allocate_lock
-    yield threading.Thread, "start", _start_thread
-    yield threading.Thread, "join", _join_thread
-    yield queue, "SimpleQueue", queue._PySimpleQueue  # type: ignore[attr-defined]
-    pools = sys.modules.get("concurrent.futures.thread")
-    if pools is not None:
-        pool = pools.ThreadPoolExecutor
-        yield pool, "_adjust_thread_count", _see_idle_threads(pool._adjust_thread_count)
+def _threading_places(module: Any) -> Iterator[Place]:  # noqa: ANN401
+    yield module, "_allocate_lock", _allocate_lock
+    yield module.Thread, "start", _start_thread
+    yield module.Thread, "join", _join_thread
+
+
+def _pool_places(module: Any) -> Iterator[Place]:  # noqa: ANN401
+    pool = module.ThreadPoolExecutor
+    yield pool, "_adjust_thread_count", _see_idle_threads(pool._adjust_thread_count)
+
+
+THREAD_PLACES: Places = {
+    "threading": _threading_places,
+    "queue": lambda module: [(module, "SimpleQueue", module._PySimpleQueue)],
+    "concurrent.futures.thread": _pool_places,
+}
 
 
 class _Waiter:
     """A lock for one call of `Condition.wait`, on which all waits of `threading` and `queue` are based."""
 
-    def __init__(self, thread: FollowedThread) -> None:
+    def __init__(self, follower: Follower, thread: FollowedThread) -> None:
+        self._follower = follower
         self._thread = thread
-        self._follower = thread.follower
         self._is_locked = False
-        self._is_awaited = False
+        self._wait: Wait | None = None
 
     def acquire(self, blocking: bool = True, timeout: float = -1) -> bool:
         """See threading.Lock."""
-        follower, thread = self._follower, self._thread
-        with follower.lock:
-            if not self._is_locked:
-                self._is_locked = True
-                return True
-            if not blocking:
-                return False
-            self._is_awaited = True
-            must_wait = follower.begin_wait(thread, follower.after(None if timeout < 0 else timeout))
-        try:
-            if must_wait:
-                follower.block(thread)
-        finally:
-            with follower.lock:
-                was_released, self._is_awaited = not self._is_awaited, False
-        return was_released
+        if self._is_locked and blocking:
+            self._wait = Wait(self._follower.after(None if timeout < 0 else timeout))
+            # Another thread may have released the lock before it could see the wait.
+            if self._is_locked:
+                self._follower.wait(self._thread, self._wait)
+        was_free, self._is_locked = not self._is_locked, True
+        return was_free
 
     def release(self) -> None:
         """See threading.Lock."""
-        with self._follower.lock:
-            if not self._is_locked:
-                raise RuntimeError("release unlocked lock")
-            if self._is_awaited:
-                # The lock stays locked: the waiting thread has it now.
-                self._is_awaited = False
-                self._follower.note_event()
-                if here.thread is not None and here.thread.is_executor and not self._follower.is_over:
-                    # Wake the thread once the executor has handled all events of this moment. Otherwise it would
-                    # depend on the OS which futures the thread sees as done.
-                    self._thread.deadline = self._follower.now
-                else:
-                    self._follower.wake(self._thread)
-            else:
-                self._is_locked = False
+        if not self._is_locked:
+            raise RuntimeError("release unlocked lock")
+        self._is_locked = False
+        follower, wait, followed = self._follower, self._wait, current()
+        if wait is None:
+            return
+        if followed is not None and followed[1].is_executor:
+            # Wake the thread once the executor has handled all events of this moment. Otherwise it would depend on
+            # the OS which futures the thread sees as done.
+            follower.wake_next(wait)
+        else:
+            follower.wake(wait)
+        follower.note_event()
 
 
 def _allocate_lock() -> Any:  # noqa: ANN401 - a lock of one kind or the other
-    thread = current()
+    followed = current()
     # The callers are Condition.wait(), Event.wait(), and then the code that waits.
-    return threading.Lock() if thread is None or caller(3).startswith(DEBUGGERS) else _Waiter(thread)
+    return allocate_lock() if followed is None or caller(3).startswith(DEBUGGERS) else _Waiter(*followed)
 
 
 def _has_begun(thread: threading.Thread) -> bool:
@@ -94,24 +93,24 @@ def _start_thread(self: threading.Thread) -> None:
         with waiting.real_time:
             _start(self)
         return
-    follower, run = parent.follower, self.run
+    follower, run = parent[0], self.run
     # The thread counts as running from now on, so that time cannot move before it has started.
     thread = follower.add()
     thread.is_executor = type(self).__module__ == EXECUTOR
-    clock_patches.enter()
 
     def run_followed() -> None:
-        here.thread = thread
+        here.followed = follower, thread
         thread.attach()
+        follower.note_change()
         try:
-            if thread.is_executor:
+            if thread.is_executor and not follower.is_over:
                 # Let the other threads go first, so that its first poll does not race with their submissions.
                 follower.sleep(thread, 0)
             run()
         finally:
             thread.done.set()
+            here.followed = None
             follower.remove(thread)
-            clock_patches.leave()
 
     self.run = run_followed  # type: ignore[method-assign]
     self._flux_thread = thread  # type: ignore[attr-defined]
@@ -121,7 +120,6 @@ def _start_thread(self: threading.Thread) -> None:
         # If only the wait for the start of the thread was interrupted, the thread runs and cleans up itself.
         if self not in threading._limbo and not _has_begun(self):  # type: ignore[attr-defined]
             follower.remove(thread)
-            clock_patches.leave()
         raise
 
 
@@ -153,6 +151,8 @@ def _see_idle_threads(add_thread: Callable[..., None]) -> Callable[..., None]:
     """
 
     def add_followed_thread(pool: Any) -> None:  # noqa: ANN401
+        import queue
+
         before = pool._work_queue
         if current() is not None and not pool._threads and not isinstance(before, queue.SimpleQueue):
             pool._work_queue = queue.SimpleQueue()

@@ -1,116 +1,25 @@
-"""The threads that follow an instance's clock, and what they do when they are not in one of our waits."""
+"""What the threads of the test do when they are not in one of our waits."""
 
 from __future__ import annotations
 
-import gc
-import math
 import sys
 import threading
-from collections.abc import Callable, Collection
+from collections.abc import Collection
 from typing import TYPE_CHECKING
 
-from pytest_flux.system import activity, process_table, waiting
+from pytest_flux.simtime.collector import paused_collector
+from pytest_flux.simtime.current import is_real
+from pytest_flux.system import activity, process_table
 from pytest_flux.system.activity import WAITING, WORKING, Activity
-from pytest_flux.system.unpatched import os, select, time
+from pytest_flux.system.unpatched import os, time
 
 if TYPE_CHECKING:
     from types import FrameType
 
-    from pytest_flux.simtime.follower import Follower
-
-MICROSECONDS = 1_000_000
+    from pytest_flux.simtime.wait import FollowedThread
 
 _PROMPTS = {"interaction": ("pdb", "pudb", "IPython"), "do_wait_suspend": ("pydevd",)}
 """The functions in which debuggers wait for their user, with the prefixes of their modules."""
-
-
-class FollowedThread:
-    """A thread whose clock is that of an instance.
-
-    It waits on ``gate``, a locked lock, or on ``descriptors`` and a pipe of its own. ``deadline`` is in microseconds
-    since the epoch, and infinite if there is none.
-    """
-
-    def __init__(self, follower: Follower) -> None:
-        self.follower = follower
-        self.gate = threading.Lock()
-        self.gate.acquire()
-        self.is_waiting = self.is_beginning = False
-        self.deadline = math.inf
-        self.has_real_timeout = False
-        # These are for stretch.py.
-        self.is_executor = self.was_idle_poll = False
-        self.last_long_wait = 0.0
-        # The descriptors that the thread waits to read, or a dictionary with the poll() flags of each.
-        self.descriptors: Collection[int] = ()
-        # Tells whether the wait is over, for waits that have no descriptor.
-        self.is_done: Callable[[], bool] | None = None
-        # The number of unanswered requests, and the real milliseconds to wait for an answer before the thread counts
-        # as waiting. ``is_asking`` is true during that time.
-        self.asked = 0
-        self.patience = 0
-        self.is_asking = False
-        # The number of times that the thread has read a monotonic clock since its last wait.
-        self.clock_reads = 0
-        self.error: BaseException | None = None
-        self.done = threading.Event()
-        self.ident = self.native_id = 0
-        self._real_time: dict[str, int] = {}
-        self._bell: tuple[int, int] | None = None
-
-    def attach(self) -> None:
-        """Record that the current thread is this one."""
-        self.ident, self.native_id = threading.get_ident(), threading.get_native_id()
-        # The dictionary of a thread-local object belongs to the current thread, but other threads can read it.
-        self._real_time = vars(waiting.real_time)
-
-    @property
-    def is_in_our_code(self) -> bool:
-        """Whether the thread is starting, or is doing work of ours during which time must not move."""
-        return not self.ident or self.is_asking or bool(self._real_time.get("depth"))
-
-    def fileno(self) -> int:
-        """A descriptor that :meth:`ring` makes readable."""
-        if self._bell is None:
-            self._bell = os.pipe()
-        return self._bell[0]
-
-    def ring(self) -> None:
-        """Interrupt a wait for descriptors."""
-        self.fileno()
-        assert self._bell is not None
-        os.write(self._bell[1], b"x")
-
-    def silence(self) -> None:
-        """Undo :meth:`ring`."""
-        if self._bell is not None and _is_ready((self._bell[0],)):
-            os.read(self._bell[0], 16)
-
-    def has_input(self) -> bool:
-        """Whether the thread is in a wait that is about to end. The caller must hold the follower's lock."""
-        if not self.is_waiting:
-            return False
-        return self.is_done() if self.is_done is not None else bool(self.descriptors) and _is_ready(self.descriptors)
-
-    def check(self) -> None:
-        """Raise the error with which the thread was woken."""
-        error, self.error = self.error, None
-        if error is not None:
-            raise error
-
-    def close(self) -> None:
-        """Close the pipe."""
-        if self._bell is not None:
-            for descriptor in self._bell:
-                os.close(descriptor)
-            self._bell = None
-
-
-def _is_ready(descriptors: Collection[int]) -> bool:
-    poll = select.poll()
-    for descriptor in descriptors:
-        poll.register(descriptor, descriptors[descriptor] if isinstance(descriptors, dict) else select.POLLIN)
-    return bool(poll.poll(0))
 
 
 class ThreadWatch:
@@ -168,14 +77,8 @@ def is_in_debugger(threads: Collection[FollowedThread]) -> bool:
     """Whether one of the threads is stopped in a debugger."""
     # Before Python 3.12, creating a frame object can start a garbage collection. If a finalizer then lets the other
     # thread return from that frame, the object points to freed memory and the interpreter crashes.
-    pauses_collector = sys.version_info < (3, 12) and gc.isenabled()
-    if pauses_collector:
-        gc.disable()
-    try:
+    with paused_collector:
         return _has_prompt(threads)
-    finally:
-        if pauses_collector:
-            gc.enable()
 
 
 def _has_prompt(threads: Collection[FollowedThread]) -> bool:
@@ -194,8 +97,25 @@ def has_active_stranger(followed: Collection[FollowedThread]) -> bool:
     """Whether a thread of the user that does not follow the clock may still act by itself."""
     known = {thread.ident for thread in followed}
     for thread in threading.enumerate():
-        if thread.ident not in known and not thread.name.startswith(("flux-", "pytest_timeout")):
+        if thread.ident not in known and not _belongs_to_tool(thread):
             found = activity.read_thread(os.getpid(), thread.native_id or 0)
             if found is None or found[0] != activity.PASSIVE:
                 return True
     return False
+
+
+def _belongs_to_tool(thread: threading.Thread) -> bool:
+    """Whether a thread runs a function of this package or of the test runner."""
+    function = getattr(thread, "_target", None) or getattr(thread, "function", None)
+    return is_real(getattr(function, "__module__", None) or "")
+
+
+def describe_threads(threads: Collection[FollowedThread]) -> str:
+    """Name a thread that waits for something other than the instance, and the line at which it waits."""
+    names = {thread.ident: thread.name for thread in threading.enumerate()}
+    thread = min(threads, key=lambda each: _read(each)[0] == activity.PASSIVE)
+    with paused_collector:
+        frame = sys._current_frames().get(thread.ident)
+        place = f" at {frame.f_code.co_filename}:{frame.f_lineno}" if frame else ""
+    awaited = activity.describe_wait(os.getpid(), thread.native_id)
+    return f"thread {names.get(thread.ident, '')!r} is waiting for {awaited}{place}"

@@ -9,27 +9,29 @@ from __future__ import annotations
 
 import math
 import sys
-from collections.abc import Callable, Iterator
-from typing import Any
 
-from pytest_flux.simtime.current import Place, before_request, current
+from pytest_flux.simtime.current import before_request, current
 from pytest_flux.system.unpatched import select
 
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator
+    from typing import Any
 
-def zmq_places() -> Iterator[Place]:
-    """Yield the attributes to replace; none if pyzmq is not loaded."""
-    zmq, polling = sys.modules.get("zmq"), sys.modules.get("zmq.sugar.poll")
-    if zmq is None or polling is None:
-        return
+    from pytest_flux.simtime.replacements import Place, Places
+
+
+def _zmq_places(zmq: Any) -> Iterator[Place]:  # noqa: ANN401
+    polling: Any = sys.modules.get("zmq.sugar.poll")
     yield polling, "zmq_poll", _make_poll(zmq, polling.zmq_poll)
     receive, send = zmq.Socket.recv, zmq.Socket.send
 
     def attempt(socket: Any, call: Callable[[int], Any], flags: int, option: int, event: int) -> Any:  # noqa: ANN401
         """Do a blocking call. Trying before we wait lets immediate errors, such as EFSM, come through."""
-        thread = current()
-        if thread is None or flags & zmq.NOBLOCK:
+        followed = current()
+        if followed is None or flags & zmq.NOBLOCK:
             return call(flags)
-        timeout, follower = socket.getsockopt(option), thread.follower
+        timeout, (follower, thread) = socket.getsockopt(option), followed
         deadline = follower.after(None if timeout < 0 else timeout / 1000)
         while not follower.is_over:
             try:
@@ -59,12 +61,15 @@ def zmq_places() -> Iterator[Place]:
     yield zmq.Socket, "send", send_followed
 
 
+ZMQ_PLACES: Places = {"zmq": _zmq_places}
+
+
 def _make_poll(zmq: Any, original: Callable[..., Any]) -> Callable[..., Any]:  # noqa: ANN401
     def poll_followed(sockets: list[tuple[Any, int]], timeout: int = -1) -> Any:  # noqa: ANN401
-        thread = current()
-        if thread is None or timeout == 0:
+        followed = current()
+        if followed is None or timeout == 0:
             return original(sockets, timeout)
-        follower = thread.follower
+        follower, thread = followed
         deadline = follower.after(None if timeout < 0 else timeout / 1000)
         poll, descriptors = select.poll(), []
         for each, events in sockets:

@@ -14,6 +14,9 @@ No system call answers this question, so we combine what the instance knows with
 A look at several processes is not atomic: one may wake another after we have looked at it. So a tree is resting only
 if two successive looks find the same processes with the same CPU times.
 
+A Python process that has joined the clock declares its waits (``simtime/member.py``), so we only check that it is
+blocked.
+
 Linux shows the state of each thread, the kernel function in which it is blocked, and its CPU time in nanoseconds.
 Elsewhere we only use CPU times, because psutil reports every process on macOS as running. They must then stay
 unchanged for ``QUIET`` seconds, and a process that is blocked on a pipe counts as waiting.
@@ -47,6 +50,19 @@ _STARTUP_CPU = 0.5
 _PASSIVE_FUNCTIONS = (b"do_wait", b"pipe_read", b"pipe_write", b"pipe_wait", b"_accept")
 """Parts of the names of kernel functions that have no timeout."""
 
+_NETWORK_FUNCTIONS = (b"sk_wait_data", b"wait_woken", b"skb_wait_for_more_packets")
+_IDLE_FUNCTIONS = (*_NETWORK_FUNCTIONS, b"unix_stream", b"futex", b"lock_inode_wait")
+"""The same for Python programs. The timeout of a futex is hidden from us only if the process is no descendant."""
+
+_AWAITED = {
+    b"nanosleep": "a sleep in real time",
+    b"futex": "a lock, with a timeout in real time",
+    b"poll": "input or a timeout in real time",
+    b"select": "input or a timeout in real time",
+    b"sig": "a signal",
+    **dict.fromkeys((*_NETWORK_FUNCTIONS, b"unix_stream"), "input from a socket or terminal"),
+}
+
 
 class Activity(NamedTuple):
     """The result of one look at a tree of processes."""
@@ -58,6 +74,8 @@ class Activity(NamedTuple):
     """Whether a process is active but has used little CPU time, so that it will probably block soon."""
     cpu: float = 0.0
     """The most CPU seconds that any process has used since it was last seen blocked."""
+    thread: int = 0
+    """The thread of ``pid`` that is waiting, if we know it."""
 
 
 class _Process(NamedTuple):
@@ -77,10 +95,13 @@ class ProcessWatch:
         # The last tree, if nothing in it had changed. A change can give other processes new children.
         self._still: dict[int, _Process] = {}
 
-    def look(self, roots: Iterable[int], clients: Collection[int], ignored: Collection[int]) -> Activity:
+    def look(
+        self, roots: Iterable[int], clients: Collection[int], ignored: Collection[int], passive: Collection[int] = ()
+    ) -> Activity:
         """Classify ``roots`` and their descendants.
 
         ``clients`` have unanswered requests to the instance. Of the ``ignored`` processes, only the children count.
+        The ``passive`` ones are resting whenever they are blocked.
         """
         if (starting := self._find_starting()) is not None:
             return starting
@@ -106,7 +127,7 @@ class ProcessWatch:
         running += [pid for pid in unknown if pid in changed]
         if running:
             return Activity(WORKING, running[0], is_starting, max(spent))
-        waiting = _find_waiting(tree, relevant, clients)
+        waiting = _find_waiting(tree, relevant.keys() - set(passive), {*clients, *passive})
         if waiting:
             return Activity(WAITING, waiting, is_starting)
         if changed or has_lost or is_unsure:
@@ -134,12 +155,37 @@ def is_passive(pid: int) -> bool:
     return found is not None and found[0] == {PASSIVE}
 
 
-def _find_waiting(tree: dict[int, _Process], relevant: dict[int, _Process], clients: Collection[int]) -> int:
+def is_idle_thread(pid: int, thread_id: int) -> bool:
+    """Whether a thread of a Python program is blocked without a timeout, until another thread or process acts.
+
+    Python implements the timeouts of sockets with poll(), so a thread that is blocked in recv() has none.
+    """
+    state, _ = read_thread(pid, thread_id) or (RUNNING, 0.0)
+    function = process_table.read_file(f"{pid}/task/{thread_id}", "wchan") if state == BLOCKED else b""
+    return state == PASSIVE or any(name in function for name in _IDLE_FUNCTIONS)
+
+
+def reads_from_network(pid: int, thread_id: int) -> bool:
+    """Whether a thread is blocked reading from a network socket."""
+    function = process_table.read_file(f"{pid}/task/{thread_id}", "wchan")
+    return any(name in function for name in _NETWORK_FUNCTIONS)
+
+
+def describe_wait(pid: int, thread_id: int) -> str:
+    """Say what a blocked thread is waiting for."""
+    function = process_table.read_file(f"{pid}/task/{thread_id}", "wchan")
+    return next((text for name, text in _AWAITED.items() if name in function), "something other than the instance")
+
+
+def _find_waiting(tree: dict[int, _Process], relevant: Collection[int], clients: Collection[int]) -> int:
     """Return a process that waits for something we cannot see, or 0."""
+    parents = {child: pid for pid, process in tree.items() for child in process.children}
     served: set[int] = set()
-    for pid, process in reversed(tree.items()):
-        if pid in clients or not served.isdisjoint(process.children):
+    for pid in clients:
+        while pid in tree and pid not in served:
             served.add(pid)
+            pid = parents.get(pid, 0)
+    for pid, process in reversed(tree.items()):
         if pid in relevant and (TIMED in process.states or not (pid in served or process.states <= {PASSIVE})):
             return pid
     return 0

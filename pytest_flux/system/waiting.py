@@ -6,7 +6,6 @@ this module, so that time can move while its threads wait for a broker.
 
 from __future__ import annotations
 
-import time as _patched_time  # noqa: TID251 - the module that follow() patches
 from _thread import _local
 
 from pytest_flux.system.unpatched import select, time
@@ -37,6 +36,15 @@ class _RealTime(_local):
 
 
 real_time = _RealTime()
+
+
+class _ActingFor(_local):
+    """A thread that acts for a process of a job sets ``sleep``, which then replaces ``time.sleep`` in follow()."""
+
+    sleep: Callable[[float], None] | None = None
+
+
+acting_for = _ActingFor()
 
 
 def _poll(
@@ -70,6 +78,12 @@ wait_for_input: Callable[..., list[tuple[int, int]]] = _poll
 """
 
 
+clocks: _Time = time
+
+instance_state: Callable[[str], object] = _ignore
+"""For the URI of an instance, a value that stays the same while nothing happens there; None if that is unknown."""
+
+
 def followed_time() -> _Time:
     """Return a ``time`` module with the instance's time if this process follows it, and real time otherwise."""
-    return time if wait_for_input is _poll else _patched_time
+    return clocks

@@ -1,0 +1,115 @@
+"""The memory that the processes of one ``follow(processes=True)`` block share.
+
+It is a directory beside the clock socket (``system/following.py``). The file ``board`` has the time, so every process
+reads the same time without sending a message. Each member has a file, named after its process id, in which it
+declares its waits. Values are aligned 64-bit integers, and each has one writer at a time.
+"""
+
+from __future__ import annotations
+
+import math
+import mmap
+import struct
+
+from pytest_flux.system.unpatched import os
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+NEVER = 2**63 - 1
+
+# The fields of the board. Times are in microseconds since the epoch.
+NOW = 0  # The time, as the driver has set it.
+AHEAD = 1  # The time of the last local jump of any process.
+REACHED = 2  # The time of the instance.
+HOLDER = 3  # The member that may jump locally,
+LIMIT = 4  # up to but excluding this time.
+ENDED = 5  # The system's monotonic nanoseconds at the end of the block; 0 before that.
+START = 6  # The time at the start of the block,
+MONOTONIC = 7  # and the monotonic nanoseconds that the test saw then.
+STRETCHES = 8  # Whether the block has ``stretch=True``.
+ANSWERS_LATE = 9  # Whether a fault delays the instance's answers.
+_FIELDS = 10
+
+_HEADER = struct.Struct("5q")
+_MOST_THREADS = 500
+_TABLE_SIZE = _HEADER.size + 8 * _MOST_THREADS
+
+
+def _map_file(path: str, size: int, flags: int) -> mmap.mmap:
+    descriptor = os.open(path, os.O_RDWR | flags, 0o600)
+    try:
+        if flags & os.O_CREAT:
+            os.ftruncate(descriptor, size)
+        return mmap.mmap(descriptor, size)
+    finally:
+        os.close(descriptor)
+
+
+class Board:
+    """The shared values, in ``fields``. Raises OSError or ValueError if there is no board in ``directory``."""
+
+    def __init__(self, directory: str, *, create: bool = False) -> None:
+        self.directory = directory
+        self._memory = _map_file(f"{directory}/board", 8 * _FIELDS, os.O_CREAT if create else 0)
+        self.fields = memoryview(self._memory).cast("q")
+
+    def close(self) -> None:
+        """Keep only a private copy of the values, for threads that still read them."""
+        # The mapping and its descriptor are closed with their last reference.
+        self.fields = memoryview(bytearray(self.fields.tobytes())).cast("q")
+        del self._memory
+
+
+class Declaration:
+    """What a member has declared about its threads."""
+
+    def __init__(self, data: bytes) -> None:
+        deadline, waits, is_polled, is_busy, count = _HEADER.unpack_from(data)
+        self.deadline: float = math.inf if deadline in (0, NEVER) else deadline
+        """The earliest deadline of its threads."""
+        self.waits: int = waits
+        """A number that grows with each wait."""
+        self.is_polled = bool(is_polled)
+        """Whether a thread only notices the end of its wait if the member is asked to check."""
+        self.is_busy = bool(is_busy)
+        """Whether a thread is starting, or expects a prompt answer from a broker."""
+        self.running: Sequence[int] = struct.unpack_from(f"{count}q", data, _HEADER.size)
+        """The ids of the followed threads that are not in one of our waits."""
+
+
+class Table:
+    """The file in which this process declares its waits. Raises OSError."""
+
+    def __init__(self, directory: str) -> None:
+        self._path = f"{directory}/{os.getpid()}"
+        self._memory = _map_file(self._path, _TABLE_SIZE, os.O_CREAT)
+
+    def declare(self, deadline: float, waits: int, running: list[int], *, is_polled: bool, is_busy: bool) -> None:
+        """See :class:`Declaration`."""
+        del running[_MOST_THREADS:]
+        values = (int(min(deadline, NEVER)), waits, is_polled, is_busy, len(running), *running)
+        data = struct.pack(f"{len(values)}q", *values)
+        self._memory[: len(data)] = data
+
+    def remove(self) -> None:
+        """Remove the file, so that this process no longer counts as a member."""
+        try:
+            os.unlink(self._path)
+        except OSError:
+            # The block has ended.
+            return
+
+
+def read_declaration(directory: str, pid: int) -> Declaration | None:
+    """Read the table of a member; None if it has none, or is still creating it."""
+    try:
+        descriptor = os.open(f"{directory}/{pid}", os.O_RDONLY)
+    except FileNotFoundError:
+        return None
+    try:
+        data = os.read(descriptor, _TABLE_SIZE)
+    finally:
+        os.close(descriptor)
+    return Declaration(data) if len(data) == _TABLE_SIZE else None

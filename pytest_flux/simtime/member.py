@@ -1,0 +1,181 @@
+"""The follower of a process that has joined the clock of a test.
+
+A member reads the time from the board and declares its waits in its table (``board.py``), which takes no system call.
+The test's driver wakes it through a socket. The thread that listens there, the *agent*, only starts with the first
+timeout, so a short script or an idle worker has no extra thread. When the socket closes, the block has ended or the
+test has died, and the agent lets the rest of each timeout pass in real time.
+"""
+
+from __future__ import annotations
+
+import _signal  # type: ignore[import-not-found]
+import math
+from _thread import start_new_thread
+
+from pytest_flux.simtime import board as shared
+from pytest_flux.simtime.collector import paused_collector
+from pytest_flux.simtime.follower import Follower
+from pytest_flux.simtime.wait import MICROSECONDS, FollowedThread, Wait
+from pytest_flux.system import activity, following
+from pytest_flux.system.sockets import AF_UNIX, SOCK_STREAM, socket
+from pytest_flux.system.unpatched import os, time
+
+# The messages of the driver. Each also makes the member check the waits that have no descriptor.
+WAKE_FIRST, WAKE_ALL, CHECK = b"1", b"a", b"c"
+
+_POLL_INTERVAL = 0.02
+
+
+class Member(Follower):
+    """Joins the block whose board is in ``directory``. Raises OSError or ValueError if the block has ended."""
+
+    board: shared.Board
+
+    def __init__(self, directory: str) -> None:
+        board = shared.Board(directory)
+        fields = board.fields
+        super().__init__(fields[shared.START], fields[shared.MONOTONIC], board, stretch=bool(fields[shared.STRETCHES]))
+        self._stretcher.note_event(self.now)
+        self._pid = os.getpid()
+        self._table = shared.Table(directory)
+        self._waits = 0
+        self._has_agent = False
+        self._connection: socket | None = None
+        # The time and the system's monotonic nanoseconds at which the process returned to real time.
+        self._end = (0, 0)
+        # The threads that the driver has found blocked outside our waits, when it last woke this process.
+        self._passive: list[FollowedThread] = []
+        self._announce_change()
+
+    @property
+    def is_over(self) -> bool:
+        """See Follower."""
+        if not self._is_over and self.board.fields[shared.ENDED]:
+            self._release()
+        return self._is_over
+
+    @property
+    def is_answered_late(self) -> bool:
+        """See Follower."""
+        return bool(self.board.fields[shared.ANSWERS_LATE])
+
+    def leave(self) -> None:
+        """Return to real time before the end of the block."""
+        if not self.is_over:
+            self._catch_up()
+            self._release()
+
+    def forget(self) -> None:
+        """See Follower."""
+        if self._connection is not None:
+            self._connection.close()
+
+    def _release(self) -> None:
+        self._end = (self.now, self.board.fields[shared.ENDED] or time.monotonic_ns())
+        self.monotonic.release(*self._end)
+        self._is_over = True
+        if not self.board.fields[shared.ENDED]:
+            self._table.remove()
+
+    # -- see Follower
+
+    def _local_limit(self) -> float:
+        fields = self.board.fields
+        return fields[shared.LIMIT] if fields[shared.HOLDER] == self._pid else 0
+
+    def _end_local_jumps(self) -> None:
+        if self.board.fields[shared.HOLDER] == self._pid:
+            self.board.fields[shared.HOLDER] = 0
+
+    def _catch_up(self) -> None:
+        fields = self.board.fields
+        if (ahead := fields[shared.AHEAD]) > fields[shared.REACHED]:
+            following.move_instance(self.board.directory, ahead)
+            fields[shared.REACHED] = max(fields[shared.REACHED], ahead)
+
+    def _is_passive(self, thread: FollowedThread) -> bool:
+        return thread in self._passive and activity.is_idle_thread(self._pid, thread.native_id)
+
+    def _announce_change(self) -> None:
+        changes = None
+        # Another thread may overtake this one, and its newer declaration must not be replaced by an older one.
+        while changes != self.changes:
+            changes, deadline, running, is_polled, is_busy = self.changes, math.inf, [], False, False
+            for thread in self.threads[:]:
+                wait = thread.wait
+                if wait is None or wait.is_over:
+                    running.append(thread.native_id)
+                    is_busy = is_busy or thread.is_asking or not thread.ident
+                else:
+                    deadline = min(deadline, self._stretcher.deadline_of(wait))
+                    is_polled = is_polled or wait.is_done is not None
+            self._table.declare(deadline, self._waits, running, is_polled=is_polled, is_busy=is_busy)
+
+    def wake_next(self, wait: Wait) -> None:
+        """See Follower."""
+        if not self._has_agent:
+            self._start_agent()
+        super().wake_next(wait)
+
+    def _begin_wait(self, thread: FollowedThread, wait: Wait, *, is_idle_poll: bool) -> None:
+        self._waits += 1
+        if not self._has_agent and (wait.deadline != math.inf or wait.is_done is not None):
+            self._start_agent()
+        super()._begin_wait(thread, wait, is_idle_poll=is_idle_poll)
+
+    # -- the agent
+
+    def _start_agent(self) -> None:
+        self._has_agent = True
+        # The agent inherits the mask. Signals must reach the threads of the program, to interrupt their waits.
+        mask = _signal.pthread_sigmask(_signal.SIG_BLOCK, _signal.valid_signals())
+        try:
+            start_new_thread(self._serve, ())
+        except RuntimeError:
+            # The interpreter is shutting down, or the process may have no more threads.
+            self.leave()
+        finally:
+            _signal.pthread_sigmask(_signal.SIG_SETMASK, mask)
+
+    def _serve(self) -> None:
+        self._connection = connection = socket(AF_UNIX, SOCK_STREAM)
+        try:
+            connection.connect(following.driver_socket(self.board.directory))
+            connection.sendall(b"%d" % self._pid)
+            while messages := connection.recv(256):
+                with paused_collector:
+                    self._obey(messages)
+        except OSError:
+            pass
+        connection.close()
+        if not self._is_over:
+            self._release()
+        self._finish_waits_in_real_time()
+
+    def _obey(self, messages: bytes) -> None:
+        if WAKE_FIRST in messages:
+            self._passive = [thread for thread in self.threads[:] if thread.open_wait is None]
+            for thread in self.threads[:]:
+                thread.asked = 0
+        has_woken = self._wake_done()
+        if WAKE_ALL in messages:
+            self.wake_due(most=None)
+        elif WAKE_FIRST in messages and not has_woken:
+            self.wake_due(most=1)
+
+    def _wake_done(self) -> bool:
+        done = [wait for wait in self.open_waits() if wait.is_done is not None and wait.is_done()]
+        for wait in done:
+            self._end_local_jumps()
+            self.wake(wait)
+        return bool(done)
+
+    def _finish_waits_in_real_time(self) -> None:
+        now, real = self._end
+        while waits := [wait for wait in self.open_waits() if wait.deadline != math.inf or wait.is_done]:
+            moment = now + (time.monotonic_ns() - real) // 1000
+            for wait in waits:
+                if wait.deadline <= moment or (wait.is_done is not None and wait.is_done()):
+                    wait.end()
+            left = min(wait.deadline - moment for wait in waits) / MICROSECONDS
+            time.sleep(max(min(left, _POLL_INTERVAL if any(wait.is_done for wait in waits) else 3600), 0))

@@ -1,0 +1,205 @@
+"""The processes that have joined the clock, as the test sees them (see ``member.py``)."""
+
+from __future__ import annotations
+
+import math
+from contextlib import suppress
+
+from pytest_flux.simtime import board as shared
+from pytest_flux.simtime.errors import ClockError
+from pytest_flux.simtime.member import CHECK, WAKE_ALL, WAKE_FIRST
+from pytest_flux.system import activity, following, process_table
+from pytest_flux.system.activity import WAITING, WORKING, Activity
+from pytest_flux.system.sockets import AF_UNIX, SOCK_STREAM, accept, is_served, socket
+from pytest_flux.system.unpatched import os, shutil, time
+
+_NETWORK_PATIENCE = 0.1
+"""Real seconds after which a thread that reads from the network counts as idle. A server that we do not watch, such as
+the database of a fixture, gets this long to answer."""
+
+
+class Members:
+    """Creates the directory at which processes join. Raises ClockError if another process has done so."""
+
+    def __init__(self, directory: str) -> None:
+        self._directory = directory
+        self._path = following.driver_socket(directory)
+        if is_served(self._path):
+            raise ClockError("clock.follow(processes=True): another process already moves this instance's clock")
+        self._remove_files()
+        os.mkdir(directory, 0o700)
+        self.board = shared.Board(directory, create=True)
+        self._listener = socket(AF_UNIX, SOCK_STREAM)
+        self._listener.bind(self._path)
+        os.chmod(self._path, 0o700)
+        self._listener.listen(4096)
+        self._listener.setblocking(False)
+        self._connections: dict[int, socket] = {}
+        self._declared: dict[int, shared.Declaration] = {}
+        self._detached = _Detached(os.fsencode(f"{following.VARIABLE}={directory}\0"))
+        self._checked: object = None
+        # For threads that read from the network: their CPU time, and since when it has been the same.
+        self._reading: dict[int, tuple[float, float]] = {}
+
+    def close(self) -> None:
+        """Let all members return to real time."""
+        self.board.fields[shared.ENDED] = time.monotonic_ns()
+        self._remove_files()
+        self.forget()
+        self.board.close()
+
+    def forget(self) -> None:
+        """Close the sockets. A forked process does that, so that members notice if the test dies."""
+        for connection in (self._listener, *self._connections.values()):
+            connection.close()
+
+    def _remove_files(self) -> None:
+        with suppress(FileNotFoundError):
+            os.unlink(self._path)
+        # A process that is just joining may add a file at any moment, but not after the directory has a new name.
+        with suppress(FileNotFoundError):
+            os.rename(self._directory, removed := f"{self._directory}-{os.urandom(4).hex()}")
+            shutil.rmtree(removed, ignore_errors=True)
+
+    def pids(self) -> list[int]:
+        """The process ids of the members."""
+        try:
+            names = os.listdir(self._directory)
+        except FileNotFoundError:
+            # The instance has ended, and removed its directory.
+            return []
+        pids = []
+        for pid in sorted(int(name) for name in names if name.isdigit()):
+            if not process_table.has_exited(pid):
+                pids.append(pid)
+                continue
+            with suppress(FileNotFoundError):
+                os.unlink(f"{self._directory}/{pid}")
+        for pid in self._connections.keys() - pids:
+            self._connections.pop(pid).close()
+        return pids
+
+    def detached(self) -> list[int]:
+        """Programs that were started in the block, but are no descendants of the test: daemons, for example."""
+        return self._detached.pids()
+
+    def read(self, pids: list[int]) -> None:
+        """Read the declarations, which the other methods use."""
+        found = {pid: shared.read_declaration(self._directory, pid) for pid in pids}
+        self._declared = {pid: each for pid, each in found.items() if each is not None}
+
+    def classify(self) -> Activity:
+        """Look at the threads that are not in one of our waits. The members must be blocked."""
+        reading, self._reading, found = self._reading, {}, Activity()
+        for pid, declared in self._declared.items():
+            if declared.is_busy:
+                return Activity(WORKING, pid)
+            for thread in declared.running:
+                state, cpu = activity.read_thread(pid, thread) or (activity.UNKNOWN, 0.0)
+                if state == activity.RUNNING:
+                    return Activity(WORKING, pid)
+                if state in (activity.UNKNOWN, activity.PASSIVE):
+                    continue
+                if not activity.is_idle_thread(pid, thread):
+                    found = Activity(WAITING, pid, thread=thread)
+                elif activity.reads_from_network(pid, thread):
+                    before, since = reading.get(thread, (-1.0, 0.0))
+                    self._reading[thread] = (cpu, since if cpu == before else time.monotonic())
+        if any(time.monotonic() - since < _NETWORK_PATIENCE for _, since in self._reading.values()):
+            return Activity(WORKING)
+        return found
+
+    def _deadlines(self) -> list[tuple[float, int]]:
+        timed = [(each.deadline, pid) for pid, each in self._declared.items() if each.deadline != math.inf]
+        return sorted(each for each in timed if not process_table.is_suspended(each[1]))
+
+    def next_deadline(self) -> float:
+        """When the first member is due."""
+        return min(self._deadlines(), default=(math.inf, 0))[0]
+
+    def check_polled_waits(self, progress: object) -> bool:
+        """Let members check the waits that have no descriptor. Return False if nothing has changed since they did."""
+        state = (progress, {pid: each.waits for pid, each in self._declared.items()})
+        polled = [pid for pid, each in self._declared.items() if each.is_polled]
+        if not polled or state == self._checked:
+            return False
+        self._checked = state
+        for pid in polled:
+            self._send(pid, CHECK)
+        return True
+
+    def wake_first(self, now: int, limit: float) -> bool:
+        """Wake the first member that is due, and let it jump locally up to ``limit``. Return whether there is one."""
+        deadlines = self._deadlines()
+        if not deadlines or deadlines[0][0] > now:
+            return False
+        (_, pid), fields = deadlines[0], self.board.fields
+        fields[shared.LIMIT] = int(min(limit, shared.NEVER, *(deadline for deadline, _ in deadlines[1:2])))
+        fields[shared.HOLDER] = pid
+        self._send(pid, WAKE_FIRST)
+        return True
+
+    def wake_all(self, now: int) -> None:
+        """Wake all members that are due."""
+        for pid, declared in self._declared.items():
+            if declared.deadline <= now or declared.is_polled:
+                self._send(pid, WAKE_ALL)
+
+    def _send(self, pid: int, message: bytes) -> None:
+        self._accept_agents()
+        # An agent that has not connected yet is running, so this is repeated after the next look.
+        with suppress(KeyError, OSError):
+            self._connections[pid].send(message)
+
+    def _accept_agents(self) -> None:
+        while True:
+            try:
+                connection = accept(self._listener)
+            except BlockingIOError:
+                return
+            try:
+                connection.settimeout(10)
+                pid = int(connection.recv(32))
+            except (OSError, ValueError):
+                connection.close()
+                continue
+            connection.setblocking(False)
+            if pid in self._connections:
+                # The process has executed another Python program.
+                self._connections[pid].close()
+            self._connections[pid] = connection
+
+
+class _Detached:
+    """Finds processes by ``mark``, a variable in their environment.
+
+    A daemon has left the tree of the test's processes long before its interpreter joins the clock, and time must not
+    jump in between. Only new processes are examined.
+    """
+
+    _ATTEMPTS = 5
+    """The environment of a process cannot be read while it executes a program, so we try again at later looks."""
+
+    def __init__(self, mark: bytes) -> None:
+        self._mark = mark
+        self._attempts = dict.fromkeys(process_table.process_ids(), self._ATTEMPTS)
+        self._marked: set[int] = set()
+
+    def pids(self) -> list[int]:
+        self._attempts = {pid: self._attempts.get(pid, 0) for pid in process_table.process_ids()}
+        self._marked &= self._attempts.keys()
+        for pid in [pid for pid, attempts in self._attempts.items() if attempts < self._ATTEMPTS]:
+            environment = process_table.environment_of(pid)
+            self._attempts[pid] += 1
+            if self._mark in environment:
+                self._marked.add(pid)
+                self._attempts[pid] = self._ATTEMPTS
+        return [pid for pid in sorted(self._marked) if self._is_detached(pid)]
+
+    def _is_detached(self, pid: int) -> bool:
+        parent = process_table.parent_of(pid)
+        if parent in self._marked or not parent:
+            return False
+        while parent > 1 and parent != os.getpid():
+            parent = process_table.parent_of(parent)
+        return parent <= 1

@@ -1,0 +1,77 @@
+"""The monotonic clocks of a process that follows, or has followed, the clock of an instance.
+
+They never go back. Code may keep a deadline that it has computed in virtual time, hours ahead of the system's clock.
+So afterwards the clocks run at real speed but keep their *lead*, for the rest of the process.
+"""
+
+from __future__ import annotations
+
+from pytest_flux.simtime.wait import MICROSECONDS
+from pytest_flux.system.unpatched import time
+
+_TICKS = 1 << 24
+"""Ticks per second. Floats represent whole ticks exactly for 17 years."""
+
+
+class ContinuedClocks:
+    """The clocks outside virtual time. This has the methods of the module ``time`` that Flux's bindings use."""
+
+    lead = 0
+    """Nanoseconds by which the monotonic clocks are ahead of the system's."""
+
+    def monotonic_ns(self) -> int:
+        """As ``time.monotonic_ns()``."""
+        return time.monotonic_ns() + self.lead
+
+    def monotonic(self) -> float:
+        """As ``time.monotonic()``."""
+        return self.monotonic_ns() / 1e9
+
+    def time(self) -> float:
+        """As ``time.time()``."""
+        return time.time()
+
+    def sleep(self, seconds: float, /) -> None:
+        """As ``time.sleep()``."""
+        time.sleep(seconds)
+
+
+continued = ContinuedClocks()
+
+
+class MonotonicClocks:
+    """The clocks in virtual time. They show ``start`` nanoseconds at the time ``now``, in microseconds.
+
+    If we added virtual seconds to the real uptime as floats, the rounding would differ from run to run, and a sleep
+    could measure less than its length. So the clocks count whole ticks, and each move is rounded up to a tick.
+    """
+
+    def __init__(self, start: int, now: int) -> None:
+        self._nanoseconds, self._ticks, self._seen = start, -(-start * _TICKS // 1_000_000_000), now
+
+    def tick(self) -> None:
+        """Move the clocks by the smallest amount.
+
+        multiprocessing and others poll until the clock is *later* than their deadline, even with a timeout of 0.
+        """
+        self._ticks += 1
+        self._nanoseconds += 1
+
+    def seconds(self, now: int) -> float:
+        """The value of ``time.monotonic()`` at the time ``now``."""
+        if now > self._seen:
+            passed, self._seen = now - self._seen, now
+            self._ticks += -(-passed * _TICKS // MICROSECONDS)
+            self._nanoseconds += passed * 1000
+        return self._ticks / _TICKS
+
+    def nanoseconds(self, now: int) -> int:
+        """The value of ``time.monotonic_ns()`` at the time ``now``."""
+        self.seconds(now)
+        return self._nanoseconds
+
+    def release(self, now: int, real: int) -> None:
+        """Let the clocks continue from the time ``now``, at which the system's clock showed ``real`` nanoseconds."""
+        # The margin covers the rounding of floats.
+        last = max(int(self.seconds(now) * 1e9) + 1000, self._nanoseconds)
+        continued.lead = max(continued.lead, last - real)

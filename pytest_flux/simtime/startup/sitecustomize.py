@@ -1,0 +1,64 @@
+"""Join the virtual clock of a test (pytest-flux), and then run the ``sitecustomize`` that this file hides, if any.
+
+``follow(processes=True)`` puts this directory on PYTHONPATH. Any Python may run this file, so it uses old syntax.
+"""
+
+import os
+import sys
+
+_HERE = os.path.dirname(os.path.abspath(__file__))
+_PACKAGE = os.path.dirname(os.path.dirname(_HERE))
+
+
+def _is_own_program():
+    """Whether this is `flux`, a broker or one of their helpers. They stay in real time, and must start fast."""
+    arguments = sys.orig_argv[1:]
+    while arguments and arguments[0].startswith("-"):
+        if arguments.pop(0) in ("-c", "-m"):
+            return bool(arguments) and "pytest_flux." in arguments[0]
+    name = os.path.basename(arguments[0]) if arguments else ""
+    is_helper = bool(arguments) and arguments[0].startswith(_PACKAGE + os.sep) and name != "py-runner"
+    return is_helper or name in ("flux", "flux-start", "flux-broker")
+
+
+def _join(directory):
+    # Import the test's copy of the package, which this interpreter may not have installed. The package's neighbours
+    # must not become visible, because they may be built for another Python.
+    if "pytest_flux" not in sys.modules:
+        from importlib.machinery import PathFinder
+
+        spec = PathFinder.find_spec("pytest_flux", [os.path.dirname(_PACKAGE)])
+        package = sys.modules["pytest_flux"] = type(sys)("pytest_flux")
+        vars(package).update(__spec__=spec, __loader__=spec.loader, __file__=spec.origin, __path__=[_PACKAGE])
+        spec.loader.exec_module(package)
+    from pytest_flux.system.python_path import prefer_installed
+
+    # PYTHONPATH may contain modules with the names of standard modules.
+    path = list(sys.path)
+    prefer_installed()
+    try:
+        from pytest_flux.simtime.joining import join
+    finally:
+        sys.path[:] = path
+    join(directory)
+
+
+def _run_hidden_module():
+    this = sys.modules.pop(__name__)
+    try:
+        __import__("sitecustomize")
+    except ImportError as error:
+        if getattr(error, "name", "sitecustomize") != "sitecustomize":
+            raise
+    finally:
+        sys.modules.setdefault(__name__, this)
+
+
+sys.path[:] = [place for place in sys.path if os.path.abspath(place) != _HERE]
+try:
+    _directory = os.environ.get("PYTEST_FLUX_FOLLOW", "")
+    _can_join = sys.version_info >= (3, 10) and sys.implementation.name == "cpython"  # noqa: UP036
+    if _can_join and not _is_own_program() and os.path.isdir(_directory):
+        _join(_directory)
+finally:
+    _run_hidden_module()

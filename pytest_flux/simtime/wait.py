@@ -1,0 +1,138 @@
+"""A thread that follows the clock of an instance, and one wait of such a thread."""
+
+from __future__ import annotations
+
+import math
+import threading
+from _thread import allocate_lock
+
+from pytest_flux.system import waiting
+from pytest_flux.system.sockets import MSG_DONTWAIT, socket, socketpair
+from pytest_flux.system.unpatched import select
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Callable, Collection
+
+MICROSECONDS = 1_000_000
+
+
+class Bell:
+    """Interrupts a wait for descriptors. It is not a pipe, because ``effects.py`` counts calls of write()."""
+
+    def __init__(self) -> None:
+        self._ends: tuple[socket, socket] = socketpair()
+        self.descriptor = self._ends[0].fileno()
+
+    def ring(self) -> None:
+        """Make the descriptor readable."""
+        try:
+            self._ends[1].send(b"x")
+        except OSError:
+            # The thread has exited in the meantime.
+            return
+
+    def silence(self) -> None:
+        """Undo :meth:`ring`."""
+        try:
+            self._ends[0].recv(64, MSG_DONTWAIT)
+        except BlockingIOError:
+            return
+
+    def close(self) -> None:
+        """Close the sockets."""
+        for end in self._ends:
+            end.close()
+
+
+class Wait:
+    """One wait. ``deadline`` is in microseconds since the epoch, and infinite if there is none.
+
+    The thread blocks on ``gate``, a locked lock, or on ``descriptors`` and a ``bell``.
+    """
+
+    is_over = has_real_timeout = False
+    descriptors: Collection[int] = ()
+    """The descriptors that the thread waits to read, or a dictionary with the poll() flags of each."""
+    bell: Bell | None = None
+    is_done: Callable[[], bool] | None = None
+    """Tells whether the wait is over, for waits that have no descriptor. It may be called in any thread."""
+    # For stretch.py: a later deadline, which holds as long as the count of events is ``events``.
+    stretched = math.inf
+    events = -1
+
+    def __init__(self, deadline: float) -> None:
+        self.deadline = deadline
+        self.gate = allocate_lock()
+        self.gate.acquire()
+
+    def end(self) -> None:
+        """Let the thread continue. Only the first call has an effect."""
+        if not self.is_over:
+            self.is_over = True
+            if self.bell is None:
+                self.gate.release()
+            else:
+                self.bell.ring()
+
+    def has_input(self) -> bool:
+        """Whether the wait is about to end before its deadline."""
+        if self.is_done is not None:
+            return self.is_done()
+        if not self.descriptors:
+            return False
+        poll, flags = select.poll(), self.descriptors if isinstance(self.descriptors, dict) else {}
+        for descriptor in self.descriptors:
+            poll.register(descriptor, flags.get(descriptor, select.POLLIN))
+        return bool(poll.poll(0))
+
+
+class FollowedThread:
+    """A thread whose clock is that of an instance."""
+
+    def __init__(self) -> None:
+        self.wait: Wait | None = None
+        """The innermost wait: a finalizer or a signal handler may wait in the middle of another wait."""
+        # These are for stretch.py.
+        self.is_executor = self.was_idle_poll = False
+        self.last_long_wait = 0.0
+        # The number of unanswered requests, and the real milliseconds to wait for an answer before the thread counts
+        # as waiting. ``is_asking`` is true during that time.
+        self.asked = 0
+        self.patience = 0
+        self.is_asking = False
+        # The number of times that the thread has read a monotonic clock since its last wait.
+        self.clock_reads = 0
+        self.error: BaseException | None = None
+        self.done = threading.Event()
+        self.ident = self.native_id = 0
+        self.spare_bells: list[Bell] = []
+        self._real_time: dict[str, int] = {}
+
+    def attach(self) -> None:
+        """Record that the current thread is this one."""
+        self.ident, self.native_id = threading.get_ident(), threading.get_native_id()
+        # The dictionary of a thread-local object belongs to the current thread, but other threads can read it.
+        self._real_time = vars(waiting.real_time)
+
+    @property
+    def open_wait(self) -> Wait | None:
+        """The wait that blocks the thread; None if the thread counts as running."""
+        wait = self.wait
+        return None if wait is None or wait.is_over else wait
+
+    @property
+    def is_in_our_code(self) -> bool:
+        """Whether the thread is starting, or is doing work of ours during which time must not move."""
+        return not self.ident or self.is_asking or bool(self._real_time.get("depth"))
+
+    def check(self) -> None:
+        """Raise the error with which the thread was woken."""
+        error, self.error = self.error, None
+        if error is not None:
+            raise error
+
+    def close(self) -> None:
+        """Close the bells."""
+        while self.spare_bells:
+            self.spare_bells.pop().close()

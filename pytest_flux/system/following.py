@@ -1,0 +1,79 @@
+"""The environment in which Python processes join the virtual clock (``clock.follow(processes=True)``).
+
+During the block there is a directory beside the clock socket (``simtime/board.py``). ``PYTEST_FLUX_FOLLOW`` names it,
+and PYTHONPATH has a ``sitecustomize`` that joins there. Brokers add both to a job's environment if the directory
+exists, so it does not matter when or how the job was submitted.
+"""
+
+from __future__ import annotations
+
+from pytest_flux.system.sockets import AF_UNIX, SOCK_STREAM, socket
+from pytest_flux.system.unpatched import os
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Mapping, MutableMapping
+
+VARIABLE = "PYTEST_FLUX_FOLLOW"
+
+_STARTUP = os.path.join(os.path.dirname(os.path.dirname(os.path.abspath(__file__))), "simtime", "startup")
+_SUFFIX = ".d"
+
+
+def directory_of(clock_socket: str) -> str:
+    """The directory at which processes join the clock whose socket is at ``clock_socket``."""
+    return clock_socket + _SUFFIX
+
+
+def driver_socket(directory: str) -> str:
+    """The socket through which the test wakes processes. Its path is no longer than that of a broker's socket."""
+    return f"{directory.removesuffix(_SUFFIX)}.s"
+
+
+def invite(environ: MutableMapping[str, str], directory: str) -> None:
+    """Change an environment so that Python programs join at ``directory``."""
+    environ[VARIABLE] = directory
+    environ["PYTHONPATH"] = os.pathsep.join([_STARTUP, *_other_places(environ)])
+
+
+def uninvite(environ: MutableMapping[str, str]) -> None:
+    """Undo :func:`invite`."""
+    if environ.pop(VARIABLE, None) is not None:
+        if places := _other_places(environ):
+            environ["PYTHONPATH"] = os.pathsep.join(places)
+        else:
+            environ.pop("PYTHONPATH", None)
+
+
+def update(environ: MutableMapping[str, str], clock_socket: str | None) -> None:
+    """Let the programs of an instance join its clock if processes follow it now, and no other clock."""
+    if clock_socket is not None and os.path.isdir(directory_of(clock_socket)):
+        invite(environ, directory_of(clock_socket))
+    else:
+        uninvite(environ)
+
+
+def lacks(environ: Mapping[str, str], directory: str) -> bool:
+    """Whether an environment needs :func:`invite`. One that belongs to another clock does not."""
+    clock = directory.removesuffix(_SUFFIX)
+    if environ.get("PYTEST_FLUX_CLOCK", clock) != clock or not all(isinstance(name, str) for name in environ):
+        return False
+    return environ.get(VARIABLE) != directory or not str(environ.get("PYTHONPATH")).startswith(_STARTUP)
+
+
+def _other_places(environ: Mapping[str, str]) -> list[str]:
+    value = os.fsdecode(environ.get("PYTHONPATH") or "")
+    return [place for place in value.split(os.pathsep) if place != _STARTUP] if value else []
+
+
+def move_instance(directory: str, moment: int) -> None:
+    """Move the instance to ``moment``, in microseconds since the epoch. Do nothing if the instance has ended."""
+    connection = socket(AF_UNIX, SOCK_STREAM)
+    try:
+        connection.connect(directory.removesuffix(_SUFFIX))
+        connection.sendall(b'{"reach": %d}\n' % moment)
+        connection.recv(64)
+    except OSError:
+        return
+    finally:
+        connection.close()
