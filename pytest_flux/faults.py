@@ -20,7 +20,7 @@ from pytest_flux.fault_injection.kinds.queues import refuse, stop_queue
 from pytest_flux.instance.settings import Settings
 from pytest_flux.instance.standalone import start
 from pytest_flux.simtime.clock import Delay
-from pytest_flux.simtime.follower import NothingDue
+from pytest_flux.simtime.errors import NothingDue
 from pytest_flux.simtime.patches import find_time_machine
 
 if TYPE_CHECKING:

@@ -10,6 +10,7 @@ from pytest_flux.simtime.current import Builtin, caller, current, is_real
 from pytest_flux.simtime.monotonic import continued
 from pytest_flux.simtime.stretch import EXECUTOR
 from pytest_flux.system import waiting
+from pytest_flux.system.acting_for import acting_for
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -32,7 +33,7 @@ def _replace_sleep(original: Callable[[float], None]) -> Builtin:
         if is_real(module) or not _is_duration(seconds):
             original(seconds)
         elif followed is None:
-            (waiting.acting_for.sleep or original)(seconds)
+            (acting_for.sleep or original)(seconds)
         else:
             follower, thread = followed
             follower.sleep(thread, seconds, is_idle_poll=thread.is_executor and module == EXECUTOR)

@@ -38,15 +38,6 @@ class _RealTime(_local):
 real_time = _RealTime()
 
 
-class _ActingFor(_local):
-    """A thread that acts for a process of a job sets ``sleep``, which then replaces ``time.sleep`` in follow()."""
-
-    sleep: Callable[[float], None] | None = None
-
-
-acting_for = _ActingFor()
-
-
 def _poll(
     poll: select.poll,
     timeout: float | None,
