@@ -1,23 +1,28 @@
-"""Maestro, unmodified: ``pip install maestrowf 'pytest-flux[bindings,faults]'``."""
+"""Maestro with its detached conductor, unmodified: ``pip install maestrowf 'pytest-flux[bindings,faults]'``."""
+
+import time
+from datetime import timedelta
 
 import pytest
 
-maestro = pytest.importorskip("maestrowf.maestro")
+pytest.importorskip("maestrowf")
 STUDY = """
-description: {name: sweep, description: Two temperatures}
+description: {name: sweep, description: One temperature}
 batch: {type: flux, host: site, bank: lab, queue: batch}
-study: [{name: melt, description: Melt, run: {cmd: $(LAUNCHER) lmp -var T $(T), nodes: 2, procs: 4, walltime: 180}}]
-global.parameters: {T: {values: [300, 600], label: T.%%}}
+study:
+- name: melt
+  description: Melt, and restart after the time limit
+  run: {cmd: $(LAUNCHER) lmp -in melt, restart: $(LAUNCHER) lmp -in restart, nodes: 2, procs: 4, walltime: 180}
 """
 
 
 @pytest.mark.flux(cluster="site.toml", clock="manual")
-def test_maestro(flux_instance, tmp_path, monkeypatch):
-    lammps = flux_instance.program("lmp", takes="2h", writes={"log.lammps": "done"})
+def test_maestro(flux_instance, tmp_path, takes):
+    lammps = flux_instance.program("lmp", takes=[timedelta(hours=4), takes], writes={"log.lammps": "done"})
     (tmp_path / "study.yaml").write_text(STUDY)
-    monkeypatch.setattr("sys.argv", f"maestro run -y -fg -s 600 -o {tmp_path}/out {tmp_path}/study.yaml".split())
-    with flux_instance.environ(), flux_instance.clock.follow(), pytest.raises(SystemExit, match=r"^0$"):
-        maestro.main()
-    assert [(job.status, job.nodes, job.jobs[0].tasks) for job in flux_instance.jobs] == [("COMPLETED", 2, 4)] * 2
-    assert sorted(call.argv[-1] for call in lammps.calls) == ["300", "600"]
-    assert (tmp_path / "out/melt/T.300/log.lammps").exists()
+    with flux_instance.clock.follow(processes=True):
+        flux_instance.run("maestro run -y -o out study.yaml", cwd=tmp_path, check=True)
+        while "FINISHED" not in "".join(path.read_text() for path in tmp_path.glob("out/status.csv")):
+            time.sleep(600)
+    assert [job.status for job in flux_instance.jobs] == ["TIMEOUT", "COMPLETED"]
+    assert [call.argv[-1] for call in lammps.calls] == ["melt", "restart"]

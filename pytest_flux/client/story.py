@@ -35,6 +35,8 @@ from pytest_flux.system.unpatched import open, os
 if TYPE_CHECKING:
     from pytest_flux.client.handle import Flux
 
+STANDS_STILL = "time stands still until the test moves it (clock='manual')"
+
 _TIMEOUT = 2.0
 _MAX_OUTPUT = 4000
 _MAX_COMMAND = 500
@@ -169,7 +171,7 @@ def _state(flux: Flux, job: dict[str, Any], jobspec: Jobspec) -> str:
         )
     why = _quietly(lambda: _reason(flux, job, jobspec), "")
     if _quietly(lambda: flux.rpc("attr.get", {"name": "clock.mode"}).get(_TIMEOUT)["value"], "") == "manual":
-        why = f"{why}; " * bool(why) + "time stands still until the test moves it (clock='manual')"
+        why = f"{why}; " * bool(why) + STANDS_STILL
     name = state_name(job["state"])
     return f"{name}, {why}" if why else name
 

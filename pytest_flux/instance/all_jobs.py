@@ -7,11 +7,12 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
+from pytest_flux.client.story import STANDS_STILL
 from pytest_flux.instance.job import Job, JobTimeout
 from pytest_flux.instance.job_sync import GRACE, time_left
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.job_state import INACTIVE
-from pytest_flux.simtime.clock import ClockError, InstanceClock
+from pytest_flux.simtime.clock import ClockError, InstanceClock, holdup_of
 from pytest_flux.system import waiting
 from pytest_flux.system.unpatched import time
 
@@ -40,7 +41,8 @@ def wait_all(source: JobSource, list_jobs: ListJobs, timeout: float) -> None:
             _wait_until_idle(source.connect(), list_jobs, deadline)
             _wait_for_event_logs(source.connect())
     except (TimeoutError, ClockError) as error:
-        why = f"within {timeout:g} s" if isinstance(error, TimeoutError) else f"({str(error).rpartition(': ')[2]})"
+        reason = str(error).split(": ", 2)[-1] if str(error).startswith("run_until") else error
+        why = f"within {timeout:g} s" if isinstance(error, TimeoutError) else f"({reason})"
         try:
             with source.answering_within(0):
                 left = _unfinished(source.connect(), list_jobs())
@@ -85,6 +87,8 @@ def _run_clock(clock: InstanceClock, job: Job, deadline: float) -> None:
 
     if not is_over():
         clock.run_until(is_over)
+        if not time_left(deadline) and (holdup := holdup_of(clock)) and job.state != "INACTIVE":
+            raise ClockError(f"the clock runs in real time because {holdup}")
 
 
 def _describe(jobs: list[Job], why: str) -> str:
@@ -92,6 +96,8 @@ def _describe(jobs: list[Job], why: str) -> str:
         return f"wait_all(): the jobs have not finished {why}, but none is active at this moment"
     count = "1 job has" if len(jobs) == 1 else f"{len(jobs)} jobs have"
     stories = [f"job {job}: {job.story()}" for job in jobs[:_MAX_STORIES]]
+    # wait_all() has been moving the clock.
+    stories = [story.replace(f"; {STANDS_STILL}", "").replace(f", {STANDS_STILL}", "") for story in stories]
     more = [f"and {len(jobs) - _MAX_STORIES} more"] if len(jobs) > _MAX_STORIES else []
     return "\n".join([f"wait_all(): {count} not finished {why}", *stories, *more])
 

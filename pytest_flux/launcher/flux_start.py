@@ -98,11 +98,12 @@ OPTIONS = (
     ),
     Option(
         "clock",
-        argument="manual|auto",
+        argument="manual|auto|follow",
         exact=True,
         group=3,
         usage="Use a virtual clock (embedded brokers only): manual advances only with "
-        "`flux clock advance', and auto skips to the next event when idle",
+        "`flux clock advance', auto skips to the next event when idle, and follow also runs the command and all "
+        "its Python processes on the clock",
     ),
     Option(
         "cluster",
@@ -260,7 +261,7 @@ def _make_spec(options: Options) -> LaunchSpec:
         caliper_profile=options.get("caliper-profile"),
         # flux-core has no `flux replay`.
         broker=options.get("broker", "embedded" if is_replay else "auto") or "",
-        clock=options.get("clock"),
+        clock="manual" if options.get("clock") == "follow" else options.get("clock"),
         pedantic=options.has("pedantic"),
         scheduler=options.get("scheduler"),
         role=options.get("role", "owner") or "",
@@ -275,16 +276,18 @@ def _make_spec(options: Options) -> LaunchSpec:
 
 
 def _command(options: Options) -> tuple[str, ...]:
-    """The initial program: the command, or with --report a program that runs the command and writes the report."""
-    path = options.get("report")
+    """The initial program: the command, inside the programs that implement --clock=follow and --report."""
+    command, path = tuple(options.arguments), options.get("report")
+    if options.get("clock") == "follow":
+        command = ("flux", "clock", "follow", "--", *command)
     if path is None:
-        return tuple(options.arguments)
+        return command
     path = os.path.abspath(path)
     if os.path.isdir(path) or not os.access(os.path.dirname(path), os.W_OK):
         what = "is a directory" if os.path.isdir(path) else f"cannot write into {os.path.dirname(path)}"
         raise LaunchError(f"--report={options.get('report')}: {what}: expected a file in an existing directory")
     program = os.path.join(os.path.dirname(EMBEDDED_BROKER), "flux-report")
-    return (sys.executable, program, path, *options.arguments)
+    return (sys.executable, program, path, *command)
 
 
 def _rundir(options: Options) -> str | None:

@@ -4,10 +4,6 @@ The page must be collected after the command has ended, but while the instance i
 do this: as soon as the initial program exits, rank 0 shuts the instance down. A cleanup script would be too late as
 well (other ranks may be gone), and only real brokers have such scripts. So this program *is* the initial program. It
 runs the command as its child, waits, collects the page, and exits with the command's exit code.
-
-The command gets signals as if it ran alone. It is in the process group of this program. A terminal sends signals to
-the whole group. A broker does the same if it has created the group for this program. Otherwise, the broker sends
-signals only to this program, which passes them on to the command.
 """
 
 from __future__ import annotations
@@ -17,9 +13,10 @@ import shlex
 from pytest_flux._version import __version__
 from pytest_flux.client.connection import default_uri
 from pytest_flux.client.control_connection import connect
+from pytest_flux.launcher.foreground import run_in_foreground
 from pytest_flux.launcher.stderr import report
 from pytest_flux.report import collect, page
-from pytest_flux.system.unpatched import os, signal, subprocess, time
+from pytest_flux.system.unpatched import time
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -27,42 +24,18 @@ if TYPE_CHECKING:
 
     from pytest_flux.client import Flux
 
-_FROM_TERMINAL = (signal.SIGINT, signal.SIGQUIT)
-_FROM_BROKER = (signal.SIGHUP, signal.SIGTERM)
-
 
 def main(argv: Sequence[str]) -> int:
     """Run ``argv[1:]``, write the page to ``argv[0]``, and return the exit code of the command."""
     path, *command = argv
     started = time.time()
-    status = _run(command)
+    status = run_in_foreground(command)
     try:
         with connect(default_uri()) as flux:
             write(path, flux, command, status, started)
     except (OSError, ValueError) as error:
         report(f"--report={path}: {getattr(error, 'strerror', None) or error}")
     return status
-
-
-def _run(command: Sequence[str]) -> int:
-    """Run the command as a broker runs an initial program. Return the exit code that a shell would show."""
-    from pytest_flux.system.initial_program import initial_program
-
-    argv = initial_program(command)
-    leads_group = os.getpgrp() == os.getpid()
-    # Use handlers instead of SIG_IGN, which the command would inherit.
-    for signum in (*_FROM_TERMINAL, *_FROM_BROKER):
-        signal.signal(signum, lambda *_: None)
-    try:
-        child = subprocess.Popen(argv)
-    except OSError as error:
-        report(f"{argv[0]}: {error.strerror}")
-        return 127 if isinstance(error, FileNotFoundError) else 126
-    if not leads_group:
-        for signum in _FROM_BROKER:
-            signal.signal(signum, lambda signum, _: child.send_signal(signum))
-    code = child.wait()
-    return code if code >= 0 else 128 - code
 
 
 def write(path: str, flux: Flux, command: Sequence[str], status: int, started: float) -> None:

@@ -32,7 +32,7 @@ def now() -> datetime:
 
 def test_clocks(instance: FluxInstance) -> None:
     """Also those that were imported by name, as here."""
-    real, clocks = time.time(), (time.sleep, time.monotonic, threading.Thread.start)
+    real, clocks = time.time(), (time.sleep, threading.Thread.start)
     with instance.clock.follow():
         begin, started = now(), monotonic()
         assert begin == instance.clock.now()
@@ -43,7 +43,7 @@ def test_clocks(instance: FluxInstance) -> None:
         instance.clock.advance("1h")
         assert (now() - begin).total_seconds() == 7200.25
     assert real <= time.time() < real + 3600
-    assert clocks == (time.sleep, time.monotonic, threading.Thread.start)
+    assert clocks == (time.sleep, threading.Thread.start)
 
 
 def test_a_tool_that_polls_sees_each_minute(instance: FluxInstance) -> None:
@@ -108,7 +108,7 @@ def test_threads(instance: FluxInstance) -> None:
 
 def test_a_thread_outlives_the_statement(instance: FluxInstance) -> None:
     """Its deadlines are hours away on the real clock."""
-    clock, stop, nothing = time.monotonic, threading.Event(), queue.Queue[None]()
+    stop, nothing = threading.Event(), queue.Queue[None]()
 
     def work() -> None:
         while not stop.is_set():
@@ -122,12 +122,11 @@ def test_a_thread_outlives_the_statement(instance: FluxInstance) -> None:
     stop.set()
     thread.join(timeout=30)
     assert not thread.is_alive()
-    assert time.monotonic is clock
 
 
 def test_an_error_while_a_thread_begins(instance: FluxInstance) -> None:
     """The thread runs all the same, and its end does not end the replacement of the clocks."""
-    clock = time.monotonic
+    original = time.sleep
     with instance.clock.follow():
         thread = threading.Thread(target=sleep, args=(3600,))
         begin = now()
@@ -138,8 +137,8 @@ def test_an_error_while_a_thread_begins(instance: FluxInstance) -> None:
             thread.join()
         thread.join()
         assert now() - begin == timedelta(hours=1)
-        assert time.monotonic is not clock
-    assert time.monotonic is clock
+        assert time.sleep is not original
+    assert time.sleep is original
 
 
 def test_asyncio(instance: FluxInstance) -> None:

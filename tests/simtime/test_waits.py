@@ -21,8 +21,7 @@ import pytest
 
 from pytest_flux import flux_instance, start
 from pytest_flux.simtime import pace
-from pytest_flux.simtime.time_patches import MonotonicClocks
-from pytest_flux.system import unpatched
+from pytest_flux.simtime.monotonic import MonotonicClocks
 
 pytest.importorskip("time_machine")
 
@@ -54,12 +53,11 @@ def test_the_instance_catches_up_at_the_end(instance):
     assert (instance.clock.now() - begin).total_seconds() == 180
 
 
-def test_durations_do_not_depend_on_the_uptime(monkeypatch):
+def test_durations_do_not_depend_on_the_uptime():
     def durations(uptime):
-        monkeypatch.setattr(unpatched.time, "monotonic", lambda: uptime)
-        clocks = MonotonicClocks()
-        begin = clocks.read("monotonic")
-        return [clocks.shift(step) or clocks.read("monotonic") - begin for step in (1, 100_000, 3_333_333, 10**12)]
+        clocks = MonotonicClocks(int(uptime * 1e9), 0)
+        begin = clocks.seconds(0)
+        return [clocks.seconds(now) - begin for now in (1, 100_000, 3_333_333, 10**12)]
 
     assert durations(0.123456789) == durations(4095.987654321) == durations(31_000_000.1)
 

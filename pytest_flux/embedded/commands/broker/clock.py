@@ -84,12 +84,31 @@ def mode(options: Options, context: Context) -> int:
     return 0
 
 
+def follow(options: Options, context: Context) -> int:
+    """Run a command, and let all its Python processes follow the clock."""
+    from pytest_flux.launcher.foreground import run_in_foreground
+    from pytest_flux.simtime.clock import follow_waits
+    from pytest_flux.simtime.errors import ClockError, NothingDue
+
+    with context.open() as flux:
+        if _ask(flux, "now")["mode"] == "shared":
+            raise CommandError("only the outermost instance can move the clock")
+        uri = flux.uri
+    try:
+        with follow_waits(uri, options.duration("timeout", 60.0), stretch=options.has("stretch"), processes=True):
+            return run_in_foreground(options.arguments)
+    except NothingDue:
+        raise CommandError("the command is waiting, but nothing more is due in the instance") from None
+    except ClockError as error:
+        raise CommandError(str(error)) from None
+
+
 _RAW = Option("raw", "r", usage="Print seconds since the epoch, as in event logs")
 
 COMMANDS = (
     Command(
         "flux clock",
-        usage="now|advance|mode",
+        usage="now|advance|mode|follow",
         summary="Show or advance the instance's clock. This command is not part of flux-core.",
         subcommands=(
             Command("flux clock now", now, nargs=0, options=(_RAW,), summary="Print the time"),
@@ -106,6 +125,20 @@ COMMANDS = (
                 nargs=(0, 1),
                 usage="[manual|auto]",
                 summary="Print or set the mode: manual (time stands still) or auto (time jumps to the next timer)",
+            ),
+            Command(
+                "flux clock follow",
+                follow,
+                usage="[OPTIONS] [COMMAND...]",
+                options=(
+                    Option("stretch", usage="Lengthen waits of less than a second while nothing happens"),
+                    Option(
+                        "timeout",
+                        argument="DURATION",
+                        usage="Fail if an idle process holds the clock to real time for this long (default: 60s)",
+                    ),
+                ),
+                summary="Run a command, and let all its Python processes follow the clock",
             ),
         ),
     ),

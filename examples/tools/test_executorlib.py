@@ -1,0 +1,26 @@
+"""executorlib, unmodified: ``pip install executorlib 'pytest-flux[bindings,faults]'``."""
+
+import sys
+
+import pytest
+
+pytest.importorskip("executorlib")
+SCRIPT = """
+import subprocess
+from executorlib import FluxJobExecutor
+
+with FluxJobExecutor() as executor:
+    while executor.submit(subprocess.call, ["lmp", "-in", "melt.in"]).result():
+        print("retrying")
+"""
+
+
+@pytest.mark.flux(cluster="site.toml", clock="manual")
+def test_executorlib(flux_instance, tmp_path, takes):
+    flux_instance.program("lmp", takes=takes, status=[1, 0])
+    (tmp_path / "melt.py").write_text(SCRIPT)
+    # executorlib polls a hundred times a second.
+    with flux_instance.clock.follow(processes=True, stretch=True):
+        done = flux_instance.run([sys.executable, "melt.py"], cwd=tmp_path, check=True)
+    assert done.stdout == "retrying\n"
+    assert [job.runtime >= takes for job in flux_instance.wait_all()] == [True, True]
