@@ -6,8 +6,8 @@ real time, yet everything that the instance does during it must have happened.
 Time jumps when all followed threads are waiting (``follower.py``), all brokers are idle, and all processes that the
 test or the instance has started are resting. A member says so itself (``members.py``); for other processes we infer
 it (``system/activity.py``). Time jumps to the earliest deadline of a thread or timer of the instance. The instance's
-events come first. Then the test's threads that are due wake one at a time, in the order in which they were started, so
-that their order does not depend on the OS. Processes in ``sleep`` follow, and members come last. While anything is
+events come first. Then the test's threads that are due wake one at a time, in the order in which they were started,
+so that their order does not depend on the OS. Processes in ``sleep`` follow, and members come last. While anything is
 working, or waiting for something that we cannot see, ``pace.py`` decides how time moves.
 """
 
@@ -57,6 +57,8 @@ class Driver(Follower):
     ``flux`` is a connection that nobody else uses. ``timeout`` limits the real seconds for which an idle process or
     thread may keep time from jumping.
     """
+
+    is_test = True
 
     def __init__(self, flux: Flux, now: int, members: Members | None, timeout: float, *, stretch: bool) -> None:
         monotonic = continued.monotonic_ns()

@@ -1,8 +1,8 @@
 """Decide whether a process may move time by itself while other processes follow the clock.
 
-It may only as long as it does nothing that could wake another process. The patches report requests, sends, signals and
-new programs. Files and pipes are written in C, so we ask the kernel for its count of writes. What remains, such as
-closing a pipe, is covered by a second rule: the process must repeat a wait that it has already made since its last
+It may only as long as it does nothing that could wake another process. The patches report requests, sends, signals
+and new programs. Files and pipes are written in C, so we ask the kernel for its count of writes. What remains, such
+as closing a pipe, is covered by a second rule: the process must repeat a wait that it has already made since its last
 effect. In other words, it must be polling.
 """
 

@@ -7,9 +7,9 @@ it is woken, not from when the OS schedules it, because time could otherwise mov
 The test and its children share this class. They differ only in who moves time: the test does so itself
 (``driver.py``), and a child declares its waits to the test (``member.py``).
 
-**Local jumps.** A process that is woken while everything else rests is told when anything else is next due. Up to that
-moment it moves time by itself, until it does something that others may notice. The instance catches up before that.
-So a wait in a polling loop costs microseconds.
+**Local jumps.** A process that is woken while everything else rests is told when anything else is next due. Up to
+that moment it moves time by itself, until it does something that others may notice. The instance catches up before
+that. So a wait in a polling loop costs microseconds.
 
 **No locks.** The garbage collector can run a finalizer, and Python a signal handler, at any call in this module, and
 these may wait for other threads. A lock that we held at that moment would stop those threads for ever. Instead, each
@@ -53,6 +53,8 @@ class Follower:
 
     ``board`` is None unless other processes follow the clock, too.
     """
+
+    is_test = False
 
     def __init__(self, now: int, monotonic: int, board: shared.Board | None, *, stretch: bool) -> None:
         self.board = board

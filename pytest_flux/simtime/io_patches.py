@@ -146,9 +146,18 @@ def _replace_execute(original: Callable[..., Any]) -> Callable[..., Any]:
                 environ = dict(environ)
                 following.invite(environ, follower.board.directory)
                 arguments = (*arguments[:_ENV], environ, *arguments[_ENV + 1 :])
+            if not arguments[1] and follower.is_test and _is_guard(arguments[0]):
+                arguments = (arguments[0], unpatched.shutil.which("timeout", path=os.defpath), *arguments[2:])
         return original(self, *arguments, **keywords)
 
     return execute_followed
+
+
+def _is_guard(argv: object) -> bool:
+    """Whether a command is ``["timeout", "20", sys.executable, ...]``, with which a test guards against a hang."""
+    if not isinstance(argv, (list, tuple)) or list(argv[:1]) != ["timeout"]:
+        return False
+    return any(os.path.basename(str(word)).startswith("python") for word in argv[2:6])
 
 
 def _replace_communicate(original: Callable[..., Any]) -> Callable[..., Any]:

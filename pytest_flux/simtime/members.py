@@ -14,8 +14,8 @@ from pytest_flux.system.sockets import AF_UNIX, SOCK_STREAM, accept, is_served, 
 from pytest_flux.system.unpatched import os, shutil, time
 
 _NETWORK_PATIENCE = 0.1
-"""Real seconds after which a thread that reads from the network counts as idle. A server that we do not watch, such as
-the database of a fixture, gets this long to answer."""
+"""Real seconds after which a thread that reads from the network counts as idle. A server that we do not watch, such
+as the database of a fixture, gets this long to answer."""
 
 
 class Members:

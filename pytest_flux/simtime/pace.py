@@ -63,7 +63,7 @@ class Pace:
         self._was_waiting = is_waiting
 
     def is_hopeless(self, activity: Activity, timeout: float, ahead: float) -> bool:
-        """Whether to give up: something idle has held time for ``timeout`` seconds, and more than that is ``ahead``."""
+        """Whether something idle has held time for ``timeout`` seconds, and more than that is still ``ahead``."""
         if activity.state != WAITING or self.idle < timeout or not self.duration < ahead < math.inf:
             return False
         left = real_sleep.seconds_left(activity.pid) if activity.pid else None

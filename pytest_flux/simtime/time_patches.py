@@ -79,7 +79,9 @@ def replace_clocks() -> None:
 def restore_clocks() -> None:
     """Restore ``sleep``, and also the monotonic clocks unless they are ahead of the system's (``monotonic.py``)."""
     waiting.clocks = continued
-    rebind({id(each): each.__wrapped__ for name, each in _replacements.items() if name == "sleep" or not continued.lead})
+    rebind(
+        {id(each): each.__wrapped__ for name, each in _replacements.items() if name == "sleep" or not continued.lead}
+    )
 
 
 def rebind(new: dict[int, Any]) -> None:

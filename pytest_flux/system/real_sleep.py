@@ -17,7 +17,7 @@ _ABSOLUTE, _MONOTONIC = 1, 1  # TIMER_ABSTIME and CLOCK_MONOTONIC
 
 
 def seconds_left(pid: int) -> float | None:
-    """The real seconds until a process wakes, at most; None unless it has one thread, which does nothing but sleep."""
+    """The real seconds until a process wakes, at most; None unless it has one thread, which only sleeps."""
     call = process_table.read_file(pid, "syscall").split()
     if len(call) < 7 or process_table.read_status(pid)[17:18] != [b"1"]:
         return None

@@ -102,7 +102,7 @@ def test_the_clocks_of_other_processes(flux):
 def test_the_timeout_command(flux):
     if shutil.which("timeout") is None:
         pytest.skip("needs timeout(1)")
-    assert subprocess.run(["timeout", "600", "sleep", "1h"], check=False).returncode == 0
+    assert subprocess.run(["timeout", "600", "sleep", "1h"], check=False).returncode == 124
 
 
 def test_alarms(flux):

@@ -3,6 +3,9 @@
 ``follow(processes=True)`` puts this directory on PYTHONPATH. Any Python may run this file, so it uses old syntax.
 """
 
+# ruff: noqa: ANN001, ANN202, TID251
+# mypy: ignore-errors
+
 import os
 import sys
 
@@ -57,7 +60,7 @@ def _run_hidden_module():
 sys.path[:] = [place for place in sys.path if os.path.abspath(place) != _HERE]
 try:
     _directory = os.environ.get("PYTEST_FLUX_FOLLOW", "")
-    _can_join = sys.version_info >= (3, 10) and sys.implementation.name == "cpython"  # noqa: UP036
+    _can_join = sys.version_info >= (3, 10) and sys.implementation.name == "cpython"
     if _can_join and not _is_own_program() and os.path.isdir(_directory):
         _join(_directory)
 finally:

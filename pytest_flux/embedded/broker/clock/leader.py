@@ -170,6 +170,8 @@ class LeadingTimekeeper(Timekeeper):
             self._sleepers.add(
                 channel, int(request["pid"]), request["sleep"], or_real=request["or_real"], watch=watch
             )
+        elif "reach" in request:
+            self._router.rpc("clock.look", {"to": request["reach"] / MICROSECONDS}, lambda _: channel.send(True))
         elif "join" in request:
             number = next(self._numbers)
 
@@ -543,8 +545,9 @@ class LeadingTimekeeper(Timekeeper):
         roots = [*programs, *report.roots]
         activity = self._watch.look(
             [*roots, *self._sleepers.watched_outside(roots)],
-            {*report.clients, *self._sleepers.pids, *passive},
+            {*report.clients, *self._sleepers.pids},
             set(report.ignored),
+            passive,
         )
         if report.unsettled or (activity.state == RESTING and self._has_unnoticed_exit(report.roots)):
             return activity._replace(state=WORKING, is_starting=True)
