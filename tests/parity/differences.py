@@ -334,7 +334,8 @@ DIFFERENCES = {
     ),
     "fake nodes run tasks": Difference(
         COSMETIC,
-        "Fake nodes run real tasks, without CPU affinity.",
+        "Fake nodes run real tasks, without CPU affinity. Large stand-in jobs and nested instances have only one "
+        "process. `HOSTNAME` is always exported, except in pedantic mode.",
         "They run only mock jobs.",
         since="0.86",
     ),

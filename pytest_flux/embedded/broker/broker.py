@@ -89,6 +89,7 @@ class Broker:
         attributes.setdefault("hostname", gethostname())
         self.router = Router(random_uuid(), boot.rank, self._configured_topology(), reactor.call)
         self.router.has_fake_nodes = attributes.has_fake_nodes
+        self.router.condensed_size = attributes.condensed_size
         self._role = self._make_role()
         self.runat = Runat(reactor, attributes, log, self._phase_environ)
         self.overlay = Overlay(

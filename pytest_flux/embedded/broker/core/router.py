@@ -66,6 +66,8 @@ class Router:
         self.topology = topology
         self.size = topology.size
         self.has_fake_nodes = False
+        self.condensed_size = 0
+        """This broker serves the requests for all ranks below this number (boot/condensed.py)."""
         # The user id of the instance owner, which is fictitious if our own user is a guest.
         self.owner = os.getuid()
         self.parent = topology.parent(rank)
@@ -98,7 +100,7 @@ class Router:
                 self._serve(service, message)
             else:
                 self._to_parent(message)
-        elif nodeid == self.rank:
+        elif nodeid == self.rank or nodeid < self.condensed_size:
             if service is not None:
                 self._serve(service, message)
             else:

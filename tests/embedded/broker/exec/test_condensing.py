@@ -109,13 +109,14 @@ def test_a_lost_node_ends_the_job(flux, rank):
 def test_inside_a_batch_job(tmp_path, nodes, clock):
     (tmp_path / "job.sh").write_text(
         "#!/bin/sh\nflux getattr size\nflux getattr hostlist\nflux resource list -s free -no '{ncores}'\n"
+        "flux exec -r 2 sh -c 'hostname; flux getattr rank'\n"
         f"flux run -N{nodes} --tasks-per-node=96 -l solver\n"
     )
     with pytest_flux.start(broker="embedded", conf=SITE, clock=clock) as flux:
         solver = flux.program("solver", ranks={200: {"stdout": "here\n"}})
         flux.run(f"flux batch -N{nodes} --broker-opts=-Sbroker.quorum={nodes} --output=out job.sh", cwd=tmp_path)
         [batch] = flux.wait_all()
-        expected = [str(nodes), f"fake[0-{nodes - 1}]", str(96 * nodes), "200: here"]
+        expected = [str(nodes), f"fake[0-{nodes - 1}]", str(96 * nodes), "fake2", "2", "200: here"]
         assert (tmp_path / "out").read_text().splitlines() == expected
         assert [call.job for call in solver.calls] == list(batch.jobs)
 
