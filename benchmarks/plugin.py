@@ -102,15 +102,16 @@ def each_test(directory: Path, tests: int, *arguments: str, path: str | None = N
     return list(took.values())[1:]
 
 
-def cost_unused(directory: Path, rounds: int) -> Row:
-    """One test that has nothing to do with Flux, with the plugin and without."""
+def time_unused(directory: Path, rounds: int) -> tuple[float, float]:
+    """Seconds for one test that has nothing to do with Flux, with the plugin and without.
+
+    The two differ by the median difference of the pairs, which varies less than the difference of the medians.
+    """
     (directory / "conftest.py").write_text("")
     (directory / "test_it.py").write_text(_UNUSED)
-    differences = []
-    for _ in range(rounds):
-        without = run_pytest(directory, "-p", "no:flux")
-        differences.append(run_pytest(directory) - without)
-    return Row("pytest with the plugin unused, more than without", statistics.median(differences), 0.005, "s")
+    pairs = [(run_pytest(directory), run_pytest(directory, "-p", "no:flux")) for _ in range(rounds)]
+    without = statistics.median(theirs for _, theirs in pairs)
+    return without + statistics.median(ours - theirs for ours, theirs in pairs), without
 
 
 def gain_of_wide_scope(directory: Path, rounds: int, *arguments: str, path: str | None = None) -> float:
@@ -126,7 +127,8 @@ def gain_of_wide_scope(directory: Path, rounds: int, *arguments: str, path: str 
 
 def rows(directory: Path, flux: str | None, tests: int, rounds: int) -> Iterator[Row]:
     """All measurements."""
-    yield cost_unused(directory, rounds)
+    loaded, without = time_unused(directory, rounds)
+    yield Row("pytest with the plugin unused, more than without", loaded - without, 0.005, "s")
     embedded = "--flux-broker=embedded"
     fresh = statistics.median(each_test(directory, tests, embedded))
     yield Row("a test with a fresh embedded instance", fresh, 0.060, "s")

@@ -195,10 +195,15 @@ def _show(policy: str, who: str, run: Callable[[], Replay]) -> None:
     )
 
 
+def jobs_of_many_users(count: int) -> list[TraceJob]:
+    """Jobs of the model, spread over 50 users and three queues."""
+    source = random.Random(_SEED)
+    return [job._replace(user=f"u{source.randrange(50)}", queue=source.choice("abc")) for job in lublin(count)]
+
+
 def overload(policies: list[str]) -> None:
     """Print the CPU time for 10,000 and 40,000 jobs of 50 users, submitted 2.5 times as fast as in the model."""
-    source = random.Random(_SEED)
-    jobs = [job._replace(user=f"u{source.randrange(50)}", queue=source.choice("abc")) for job in lublin(40_000)]
+    jobs = jobs_of_many_users(40_000)
     limits = {"a": {"jobs": 3}, "b": {"processors": 64}}
     print("policy | rules | 10,000 jobs | 40,000 jobs | ratio")
     # Unlimited conservative backfill plans the whole queue in each pass, and would take hours here.

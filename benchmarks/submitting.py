@@ -41,8 +41,8 @@ def run_example() -> None:
         test(flux, Path(directory))
 
 
-def example(flux: str | None, rounds: int) -> None:
-    """Print the medians of the example and of flux-core, which take turns."""
+def example(flux: str | None, rounds: int) -> tuple[float, float]:
+    """Print and return the medians of the example and of flux-core, which take turns."""
     sys.path.insert(0, str(EXAMPLE))
     command = [flux or "", "start", "sh", "-c", TWO_BATCH_JOBS]
     # The first round warms up caches.
@@ -51,6 +51,7 @@ def example(flux: str | None, rounds: int) -> None:
     print(
         f"example: {ours:.2f} s" + (f"; flux-core: {theirs:.2f} s; {theirs / ours:.2f} times as fast" if flux else "")
     )
+    return ours, theirs
 
 
 def record(count: int) -> dict[str, float]:
