@@ -17,6 +17,7 @@ import asyncio
 import errno
 import sys
 from contextlib import aclosing
+from functools import partial
 
 from pytest_flux.client.connection import connect, default_uri, encode_payload
 from pytest_flux.client.core import NODEID_UPSTREAM, Call, ClientCore
@@ -32,7 +33,7 @@ from pytest_flux.client.job_follow import (
     reaching,
     watch_request,
 )
-from pytest_flux.client.jobs import job_id, signal_number, signed_request
+from pytest_flux.client.jobs import job_id, signal_number, signed_request, submit_again
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.eventlog import decode_eventlog
 from pytest_flux.protocol.job_state import URGENCY_DEFAULT
@@ -237,7 +238,10 @@ class AsyncFlux:
 
     async def submit(self, jobspec: Jobspec, *, urgency: int = URGENCY_DEFAULT, flags: int = 0) -> int:
         """Submit a job, and return its id."""
-        return int((await self.rpc("job-ingest.submit", signed_request(jobspec, urgency, flags)))["id"])
+        try:
+            return int((await self.rpc("job-ingest.submit", signed_request(jobspec, urgency, flags)))["id"])
+        except FluxError as error:
+            return await running_loop().in_thread(partial(submit_again, error, self.uri, jobspec, urgency, flags))
 
     async def watch(self, jobid: JobId, path: str = MAIN, *, wait: bool = False) -> AsyncGenerator[Event, None]:
         """The events of one log of a job, until the log is complete. With ``wait``, the log need not exist yet."""

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import errno
 import itertools
 
+from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.rexec import FLAG_STDOUT
 from pytest_flux.system import login_node, python_path
 from pytest_flux.system.clock_socket import with_clock
@@ -21,10 +23,17 @@ _LISTS = {"MANPATH": ":", "LUA_PATH": ";", "LUA_CPATH": ";"}
 
 
 def ask_environment(flux: Connection, timeout: float) -> dict[str, str]:
-    """Ask rank 0 to run a program that prints its environment."""
+    """Ask rank 0 to run a program that prints its environment. A guest may not, and only learns the PATH."""
     command = {"cmdline": ["/usr/bin/env", "-0"], "cwd": "/", "env": {}, "opts": {}, "channels": []}
     rpc = flux.rpc("rexec.exec", {"cmd": command, "flags": FLAG_STDOUT}, nodeid=0, streaming=True, timeout=timeout)
-    output = "".join(answer.get("io", {}).get("data", "") for answer in rpc)
+    try:
+        output = "".join(answer.get("io", {}).get("data", "") for answer in rpc)
+    except FluxError as error:
+        if error.errnum != errno.EPERM:
+            raise
+        from pytest_flux.client.system_instance import guest_path
+
+        return {"PATH": guest_path(flux)}
     pairs = (item.partition("=") for item in output.split("\0") if item)
     return {name: value for name, _, value in pairs}
 

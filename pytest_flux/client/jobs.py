@@ -73,6 +73,15 @@ def signed_request(jobspec: Jobspec, urgency: int, flags: int) -> dict[str, Any]
     return {"J": sign_none(_encoded(jobspec), os.getuid()), "urgency": urgency, "flags": flags}
 
 
+def submit_again(error: FluxError, uri: str, jobspec: Jobspec, urgency: int, flags: int) -> int:
+    """Submit a job with a signature if ``error`` says that it needs one, and return its id. Raises FluxError."""
+    from pytest_flux.client.system_instance import submit_signed, wants_signature
+
+    if not wants_signature(error):
+        raise error
+    return submit_signed(uri, _encoded(jobspec), urgency, flags)
+
+
 def _encoded(jobspec: Any) -> bytes:  # noqa: ANN401 - of any type, as programs are wrong
     if isinstance(jobspec, bytes):
         return jobspec
@@ -135,7 +144,10 @@ class Jobs(Hinting):
 
     def submit(self, jobspec: Jobspec, *, urgency: int = URGENCY_DEFAULT, flags: int = 0) -> int:
         """Submit a job. Returns its id."""
-        return int(self.begin_submit(jobspec, urgency=urgency, flags=flags).get()["id"])
+        try:
+            return int(self.begin_submit(jobspec, urgency=urgency, flags=flags).get()["id"])
+        except FluxError as error:
+            return submit_again(error, self.flux.uri, jobspec, urgency, flags)
 
     def run(self, command: list[str], *, timeout: Timeout | None = None, **how: Any) -> JobOutput:  # noqa: ANN401
         """Run a command as a job, and return its output. Raises JobFailed, and TimeoutError.

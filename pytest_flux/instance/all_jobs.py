@@ -27,7 +27,13 @@ _MAX_STORIES = 3
 
 
 def _unfinished(flux: Flux, jobs: Sequence[Job]) -> list[Job]:
-    listed = flux.rpc("job-manager.list", {"max_entries": 0}, nodeid=0).get()["jobs"]
+    try:
+        listed = flux.rpc("job-manager.list", {"max_entries": 0}, nodeid=0).get()["jobs"]
+    except FluxError as error:
+        if error.errnum != errno.EPERM:
+            raise
+        # We are a guest of a real cluster.
+        return [job for job in jobs if job.state != "INACTIVE"]
     # The job manager also lists finished jobs with the waitable flag, until somebody has waited for them.
     active = {job["id"] for job in listed if job["state"] != INACTIVE}
     return [job for job in jobs if job.id in active]

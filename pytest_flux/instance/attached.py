@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING
 
+from pytest_flux.client.system_instance import is_default
 from pytest_flux.instance.errors import InstanceError
 from pytest_flux.instance.flux_instance import FluxInstance
 from pytest_flux.instance.lifecycle import Lifecycle
@@ -12,6 +13,7 @@ from pytest_flux.instance.log import InstanceLog, LogText
 from pytest_flux.instance.settings import Settings
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.stdlog import decode_entry, format_stderr, format_timestamp
+from pytest_flux.system import login_node
 from pytest_flux.system.unpatched import os, time
 
 if TYPE_CHECKING:
@@ -57,6 +59,14 @@ class AttachedLifecycle(Lifecycle):
             time.sleep(_INTERVAL)
         self.size = self.client.size
         self.record_jobs(skip_existing=True)
+
+    def variables(self) -> dict[str, str]:
+        """See Lifecycle. A test that asks for the guest role gets no FLUX_URI on a real login node either."""
+        is_new = self._variables is None
+        variables = super().variables()
+        if is_new and self.settings.role == "guest" and is_default(self.client):
+            variables.update({login_node.SYSTEM_URI: self.uri, login_node.IS_REAL: "1"})
+        return variables
 
     def _engine(self) -> str | None:
         return super()._engine() if self.is_ours else None

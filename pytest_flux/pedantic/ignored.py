@@ -183,13 +183,16 @@ def check_hosts(constraint: object, hosts: Collection[str]) -> None:
                     return
 
 
-def check_overwrite(key: str) -> None:
-    """Check a KVS key below ``job.`` that a client is overwriting. Raises FluxError in pedantic mode."""
+def check_overwrite(key: str, exists: Callable[[str], bool]) -> None:
+    """Check a KVS key below ``job.`` that a client is writing. Raises FluxError in pedantic mode.
+
+    New keys are fine: flux-core's job modules write them after `flux jobtap load` has replaced ours.
+    """
     # The keys of a job are job.XXXX.XXXX.XXXX.XXXX.NAME (RFC 16).
     name = key.split(".", 5)[5:]
-    if name == ["J"]:
+    if name == ["J"] and exists(key):
         pedantic.check("J is read after a restart only", key=key)
-    elif name == ["eventlog"]:
+    elif name == ["eventlog"] and exists(key):
         pedantic.check("event logs come in few pieces", key=key)
 
 

@@ -41,11 +41,15 @@ _PATIENCE = 10.0
 _STORY_PATIENCE = 5.0
 _FAILURES = (OSError, ProtocolError, LookupError, TypeError, ValueError)
 
+ListJobs = Callable[[float], list[dict[str, Any]]]
+"""Returns the attributes of the jobs to show, within a timeout. The default lists all jobs."""
+
 
 class Collector:
     """Collects data from one instance. ``patience``, in seconds, is the time limit for all requests together."""
 
-    def __init__(self, flux: Flux, patience: float = _PATIENCE) -> None:
+    def __init__(self, flux: Flux, patience: float = _PATIENCE, list_jobs: ListJobs | None = None) -> None:
+        self._list_jobs = list_jobs or (lambda timeout: flux.jobs.list(timeout=timeout))
         self._flux = flux
         self._deadline = time.monotonic() + patience
         self.notes: list[str] = []
@@ -137,7 +141,7 @@ class Collector:
 
     def jobs(self) -> dict[str, Any]:
         """The jobs that the instance lists now, with a longer description of some of them."""
-        listed = self._ask("job-list", lambda: self._flux.jobs.list(timeout=self._left()), [])
+        listed = self._ask("job-list", lambda: self._list_jobs(self._left()), [])
         seen = self._now()
         rows = [row for job in listed if (row := _row(job, seen)) is not None]
         stories = self._stories(listed)
@@ -208,14 +212,14 @@ class Collector:
                 lines.append([_seconds(entry.timestamp), rank, entry.severity, entry.appname, entry.text])
 
 
-def collect_jobs(flux: Flux, patience: float = _PATIENCE) -> dict[str, Any]:
+def collect_jobs(flux: Flux, patience: float = _PATIENCE, list_jobs: ListJobs | None = None) -> dict[str, Any]:
     """Collect only the jobs of an instance. Does not raise OSError."""
-    return Collector(flux, patience).jobs()
+    return Collector(flux, patience, list_jobs).jobs()
 
 
-def collect(flux: Flux, patience: float = _PATIENCE) -> dict[str, Any]:
+def collect(flux: Flux, patience: float = _PATIENCE, list_jobs: ListJobs | None = None) -> dict[str, Any]:
     """Collect what a page shows of the instance that ``flux`` is connected to. Does not raise OSError."""
-    return Collector(flux, patience).collect()
+    return Collector(flux, patience, list_jobs).collect()
 
 
 def own_times(flux: Flux, patience: float) -> tuple[float, float] | None:

@@ -20,6 +20,9 @@ SYSTEM_URI = "PYTEST_FLUX_SYSTEM_URI"
 HOST = "PYTEST_FLUX_LOGIN_NODE"
 """The variable with the host name of the login node, if the instance has fake nodes."""
 
+IS_REAL = "PYTEST_FLUX_REAL_LOGIN_NODE"
+"""The key that tells :func:`log_in` that the instance is this machine's system instance."""
+
 RETRIES = "FLUX_LOCAL_CONNECTOR_RETRY_COUNT"
 BLOCKED = "disabled-by-pytest-flux-for-guests"
 """The value of ``RETRIES`` with which an installed libflux refuses to connect."""
@@ -31,6 +34,8 @@ NEEDS_OWNER = "flux-start: needs owner rights: "
 def log_in(environ: Mapping[str, str], inside: Mapping[str, str]) -> dict[str, str]:
     """Return ``environ`` as on a login node. ``inside`` is the environment of the broker's own programs."""
     result = {name: value for name, value in environ.items() if name != "FLUX_URI" and not _is_of_job(name)}
+    if IS_REAL in inside:
+        return {**result, SYSTEM_URI: inside[SYSTEM_URI]}
     if HOST in inside:
         result |= fake_node.node_environ(inside[HOST], 0, result)
         # The broker answers with the rank of the login node. This variable would apply to nested instances, too.

@@ -19,6 +19,8 @@ WHERE = "echo ${FLUX_URI-unset} $(hostname) $(for a in hostname rank size; do fl
 @pytest.fixture(scope="module")
 def guest(tmp_path_factory):
     with pytest_flux.start(broker="embedded", role="guest", cluster=write_site(tmp_path_factory.mktemp("s"))) as flux:
+        # Connect now, or the connection would count as a leak of the first test.
+        flux.client.flush()
         yield flux
 
 

@@ -12,6 +12,8 @@ from tests.guests.sites import SITE, write_site
 @pytest.fixture(scope="module")
 def guest():
     with pytest_flux.start(2, broker="embedded", role="guest") as flux:
+        # Connect now, or the connection would count as a leak of the first test.
+        flux.client.flush()
         yield flux
 
 
@@ -94,7 +96,7 @@ def test_restored(flux_instance, tmp_path):
 @pytest.mark.flux(clock="manual")
 def test_clock(flux_instance):
     solver = flux_instance.program("solver", takes="10m")
-    flux_instance.faults.add(stop_queue(until="1h"))
+    flux_instance.faults.add(stop_queue(lasts="1h"))
     with flux_instance.environ(), flux_instance.clock.follow():
         began = time.time()
         script = "flux batch -N1 --output=none --wrap flux run solver && flux run sleep 60"

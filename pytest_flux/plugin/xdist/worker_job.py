@@ -27,6 +27,7 @@ from pytest_flux.client import Flux
 from pytest_flux.client.job_follow import JobFollower
 from pytest_flux.client.resources import ResourceList
 from pytest_flux.client.story import tell
+from pytest_flux.client.system_instance import is_guest
 from pytest_flux.instance.attached import attached_instance
 from pytest_flux.instance.errors import InstanceError
 from pytest_flux.instance.settings import Settings
@@ -169,6 +170,9 @@ class FluxWorkers:
     def count_cores(self) -> int:
         """The number of cores of the instance, which is the number of workers for ``-n auto``. Raises UsageError."""
         self._connect()
+        if is_guest(self._instance.client):
+            text = "-n auto would take every core of a cluster that has other users: pass a number, such as -n 4"
+            raise pytest.UsageError(f"--flux-workers: {text}")
         return max(self._resources().up.count("core"), 1)
 
     def _resources(self) -> ResourceList:

@@ -67,6 +67,12 @@ _BACKLOG = 2 * WINDOW
 _MESSAGE = 128
 
 
+def _is_counted(message: Message) -> bool:
+    topic = message.topic or ""
+    # Job shells have `rexec` below their own service name.
+    return topic in STREAMS or topic.partition(".")[2] in STREAMS
+
+
 def weight(payload: bytes | None) -> int:
     """The approximate size of a message, in bytes."""
     return len(payload or b"") + _MESSAGE
@@ -183,7 +189,7 @@ class Ledger:
             return False
         self._open[key] = self._open.get(key, 0) + 1
         self._add(len(key[0]))
-        if request.is_streaming and request.topic in STREAMS:
+        if request.is_streaming and _is_counted(request):
             header = request.copy()
             header.payload = None
             self._streams[key] = _Stream(header)
@@ -255,7 +261,7 @@ class Ledger:
             self._asked = max(self._asked - 1, 0)
             self._size = max(weight(message.payload), self._size // 2)
             self._go_on()
-        if not self._streams or message.topic not in STREAMS:
+        if not self._streams or not _is_counted(message):
             return
         stream = self._streams.get(key)
         if stream is None:

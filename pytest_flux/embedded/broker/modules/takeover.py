@@ -38,6 +38,9 @@ def take_over(router: Router, modules: Modules, plugin: str, request: Message) -
     if QMANAGER in modules:
         text = 'C plugins do not work with the embedded scheduler="fluxion": use an installed Flux with Fluxion'
         raise FluxError(errno.ENOSYS, f"{plugin}: {text}")
+    if router.owner != os.getuid():
+        text = "C plugins need flux-core's job manager, which would reject the unsigned jobs of role='guest'"
+        raise FluxError(errno.ENOSYS, f"{plugin}: {text}")
     files = find_files(os.environ)
     if len(files) < len(JOB_MODULES):
         text = "C plugins need the job manager of an installed flux-core, whose `flux` must be on PATH"

@@ -10,7 +10,7 @@ import itertools
 
 from pytest_flux.embedded.broker.core.flow import WIDE, Flow
 from pytest_flux.embedded.broker.core.service import ALL, LATER, Answer, Later, Request, Service, method
-from pytest_flux.embedded.broker.kvs.namespace import Waiter
+from pytest_flux.embedded.broker.kvs.namespace import PRIMARY, Waiter
 from pytest_flux.embedded.broker.kvs.transaction import SYNC, Op, Transaction, decode_op, steps_of
 from pytest_flux.embedded.broker.kvs.tree import TREEOBJ, Credentials, Lookup
 from pytest_flux.embedded.broker.kvs.watch import Watch, check_flags
@@ -92,6 +92,11 @@ class KvsService(Service):
             ref, sequence = namespace.ref, namespace.sequence
         return self._where(ref, credentials).find(key, flags), sequence, ref
 
+    def _exists(self, key: str) -> bool:
+        self._kvs.settle()
+        primary = self._kvs.namespace(PRIMARY, self._kvs.credentials)
+        return self._where(primary.ref, self._kvs.credentials).find(key, TREEOBJ) is not None
+
     def _where(self, ref: str, credentials: Credentials) -> Lookup:
         return self._kvs.lookup_in(ref, credentials)
 
@@ -158,7 +163,7 @@ class KvsService(Service):
             ops.append(decode_op(value))
             steps.spend(steps_of(ops[-1]))
             if ops[-1].key.startswith("job.") and ops[-1].entry is not None and not ops[-1].flags:
-                check_overwrite(ops[-1].key)
+                check_overwrite(ops[-1].key, self._exists)
         if not request.is_owner:
             for op in ops:
                 _check_guest(op)
