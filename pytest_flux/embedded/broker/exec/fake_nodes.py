@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from pytest_flux.embedded.broker.jobs.start import Work
 
 _SMALL_JOB = 16
-"""Jobs with at most this many tasks are condensed only once half of the limit is in use."""
+"""Stand-in jobs with at most this many tasks are condensed only once half of the limit is in use."""
 
 _ADVICE = (
     "use smaller or fewer jobs, make a stand-in (flux_instance.program) the job's command, with the same arguments "
@@ -32,20 +32,27 @@ class ProcessLimit:
     def __init__(self) -> None:
         self._tasks: dict[int, int] = {}
         self._brokers: dict[int, int] = {}
+        self._condensed_instances: dict[int, int] = {}
 
     def admit(self, work: Work, resources: ResourceSet) -> Placement | None:
         """Place the tasks of a job that is about to start, and count its processes. Raises LimitExceeded.
 
         None if the tasks cannot be placed: such a job fails later, with the message of its shell.
         """
-        if starts_instance(work.jobspec):
+        is_instance = starts_instance(work.jobspec)
+        if is_instance:
             counts, limit, what = self._brokers, MAX_FAKE_BROKERS, "brokers of nested instances"
+            # Programs can see that an instance is condensed, so that is only a last resort.
+            most_in_full = limit - sum(counts.values())
         else:
             counts, limit, what = self._tasks, MAX_FAKE_TASKS, "real tasks"
-        running = sum(counts.values())
+            most_in_full = _SMALL_JOB if sum(counts.values()) < limit // 2 else 1
         placement = _place_if_possible(work, resources)
-        if placement is not None and placement.ntasks > (_SMALL_JOB if running < limit // 2 else 1):
+        if placement is not None and placement.ntasks > most_in_full:
             placement = placement._replace(condensed=representatives(work.jobspec, placement))
+            if is_instance and placement.condensed:
+                counts, what = self._condensed_instances, "nested instances with a single broker"
+        running = sum(counts.values())
         needed = len(resources) if placement is None else len(placement.condensed) or placement.ntasks
         if running + needed > limit:
             raise LimitExceeded(
@@ -57,8 +64,8 @@ class ProcessLimit:
 
     def release(self, job_id: int) -> None:
         """Stop counting a job that has finished."""
-        self._tasks.pop(job_id, None)
-        self._brokers.pop(job_id, None)
+        for counts in (self._tasks, self._brokers, self._condensed_instances):
+            counts.pop(job_id, None)
 
 
 def _place_if_possible(work: Work, resources: ResourceSet) -> Placement | None:

@@ -53,7 +53,7 @@ def test_which_tasks_get_a_process(tmp_path, command, special, expected):
     assert representatives(jobspec, Placement(None, [0, 1], Taskmap([Block(0, 2, 32)]), None)) == expected
 
 
-def test_small_instances_are_condensed_once_half_of_the_limit_is_in_use():
+def test_instances_are_condensed_only_if_their_brokers_do_not_fit():
     resources = ResourceSet({rank: Node(f"n{rank}", 1, 0) for rank in range(16)}, nslots=16)
     jobspec = {
         "resources": [],
@@ -65,11 +65,13 @@ def test_small_instances_are_condensed_once_half_of_the_limit_is_in_use():
     def admit(job_id):
         return limit.admit(SimpleNamespace(job_id=job_id, jobspec=jobspec), resources).condensed
 
-    assert [admit(job_id) for job_id in range(68)] == [()] * 4 + [(0,)] * 64
+    assert [admit(job_id) for job_id in range(136)] == [()] * 8 + [(0,)] * 128
     with pytest.raises(LimitExceeded, match="this job needs 1 and 128 are running"):
-        admit(68)
-    limit.release(5)
-    assert admit(68) == (0,)
+        admit(136)
+    limit.release(8)
+    assert admit(136) == (0,)
+    limit.release(0)
+    assert admit(137) == ()
 
 
 @pytest.mark.parametrize("clock", [None, "manual"])

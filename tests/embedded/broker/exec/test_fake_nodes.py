@@ -80,7 +80,7 @@ def test_batch_job_has_the_nodes_of_its_allocation(site: FluxInstance, tmp_path:
         ("flux run -N11 -n1025 true", "at most 1024 real tasks at a time, but this job needs 1025"),
         ("flux run -N100 -n200 flux broker true", "at most 128 brokers of nested instances"),
         ("flux run -N200 --tasks-per-node=20000 true", "4000000 exceeds the limit of 2097152"),
-        ("flux alloc -N20 flux alloc -N20 flux run -n1025 true", "at most 1024 real tasks"),
+        ("flux alloc -N200 flux alloc -N200 flux run -n1025 true", "at most 1024 real tasks"),
     ],
 )
 def test_a_limit_fails_the_job_and_is_reported(command: str, reason: str) -> None:
