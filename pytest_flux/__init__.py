@@ -22,9 +22,8 @@ if TYPE_CHECKING:
     from pytest_flux.instance.events import Events
     from pytest_flux.instance.flux_instance import FluxInstance
     from pytest_flux.instance.history.details import Dependency
-    from pytest_flux.instance.history.job_list import JobList
     from pytest_flux.instance.history.summary import Summary
-    from pytest_flux.instance.job import Job, JobLookupError, JobTimeout
+    from pytest_flux.instance.job import Job, JobList, JobLookupError, JobTimeout
     from pytest_flux.instance.other_users.users import OtherUsers
     from pytest_flux.instance.programs.program import Call, Program
     from pytest_flux.instance.settings import Settings, SettingsError
@@ -115,7 +114,7 @@ _PLACES = {
     "InstanceError": ("pytest_flux.instance.errors", "InstanceError"),
     "Job": ("pytest_flux.instance.job", "Job"),
     "JobFailed": ("pytest_flux.client.job_follow", "JobFailed"),
-    "JobList": ("pytest_flux.instance.history.job_list", "JobList"),
+    "JobList": ("pytest_flux.instance.job", "JobList"),
     "JobLookupError": ("pytest_flux.instance.job", "JobLookupError"),
     "JobOutput": ("pytest_flux.client.job_follow", "JobOutput"),
     "JobResult": ("pytest_flux.client.job_follow", "JobResult"),

@@ -64,6 +64,14 @@ def nested_uri(events: list[Event]) -> str | None:
     return next((uri for uri in reversed(uris) if isinstance(uri, str)), None)
 
 
+def end_of_run(events: list[Event]) -> float | None:
+    """Return the time at which a job's tasks finished or a fatal exception was raised, given its event log."""
+    for event in events:
+        if event["name"] == "finish" or (event["name"] == "exception" and event["context"]["severity"] == 0):
+            return float(event["timestamp"])
+    return None
+
+
 def store(parent_uri: str, namespace: str, compressed: bytes) -> None:
     """Store the archive of a nested instance with the job that the instance runs in. Raises OSError."""
     with connect(parent_uri, _TIMEOUT) as parent:
@@ -127,6 +135,8 @@ class _ArchivedJobs(Jobs):
         if job_archive.TRUNCATED in self._record:
             limit = job_archive.MAX_OUTPUT >> 20
             raise FluxError(errno.EFBIG, f"its output exceeded {limit} MiB and was not kept; story() shows the end")
+        if job_archive.LOST_OUTPUT in self._record:
+            raise FluxError(errno.ENODATA, "its output was lost, because its instance was killed while it ran")
         log = OutputLog()
         for event in self.watch(jobid, job_archive.OUTPUT):
             log.add(event)

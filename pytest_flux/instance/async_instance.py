@@ -109,14 +109,16 @@ class AsyncJob(Hinting):
         return await (await self._instance.client()).result(self.id)
 
     @overload
-    async def output(self, *, text: Literal[False] = False) -> JobOutput: ...
+    async def output(self, *, text: Literal[False] = False, files: bool | None = None) -> JobOutput: ...
 
     @overload
-    async def output(self, *, text: Literal[True]) -> JobText: ...
+    async def output(self, *, text: Literal[True], files: bool | None = None) -> JobText: ...
 
-    async def output(self, *, text: bool = False) -> JobOutput | JobText:
-        """Wait for the job to finish and return its output, as str if ``text`` is true and as bytes otherwise."""
+    async def output(self, *, text: bool = False, files: bool | None = None) -> JobOutput | JobText:
+        """Wait for the job to finish and return its output. The keywords are those of :meth:`Job.output`."""
         output = await (await self._instance.client()).output(self.id)
+        if output.redirects:
+            await self._instance.call(lambda flux: flux.job(self.id)._handle_output_files(output, files))
         return JobText(output) if text else output
 
     async def wait_event(self, name: str) -> Any:  # noqa: ANN401 - an RFC 18 event

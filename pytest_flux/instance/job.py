@@ -1,25 +1,28 @@
-"""A job of an instance."""
+"""A job of an instance, and a list of jobs. The two are in one module because a job has a list of inner jobs."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Literal, TypeVar, overload
+from typing import TYPE_CHECKING, Any, ClassVar, Literal, SupportsIndex, TypeVar, overload
 
+from pytest_flux.client.handle import own_time
 from pytest_flux.client.job_follow import JobText
 from pytest_flux.client.timeouts import to_seconds
 from pytest_flux.instance import job_sync
 from pytest_flux.instance.errors import named
 from pytest_flux.instance.history.details import JobDetails
-from pytest_flux.instance.history.job_list import JobList
 from pytest_flux.instance.history.sources import JobSource
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.fluid import f58
 from pytest_flux.system.unpatched import time
 
 if TYPE_CHECKING:
+    from typing_extensions import Self
+
     from pytest_flux.client import Flux
     from pytest_flux.client.job_follow import JobOutput, JobResult
     from pytest_flux.client.timeouts import Timeout
+    from pytest_flux.instance.history.summary import Summary
 
 
 _T = TypeVar("_T")
@@ -45,7 +48,8 @@ OTHER_NAMES = {
     "kill()": "terminate send_signal signal",
     "wait()": "join wait_for wait_status wait_until wait_state until",
     "cancel()": "stop abort delete remove",
-    "info()": "ranks t_submit t_run t_cleanup",
+    "info()": "t_submit t_run t_cleanup",
+    "'runtime'": "elapsed run_time",
     "'hosts'": "nodelist",
     "'time_limit'": "duration walltime",
     "'id'": "jobid job_id uid",
@@ -118,10 +122,17 @@ class Job(JobDetails):
 
     def _inner(self, jobid: int) -> Job:
         source = self._source.nested(self.id)
-        return Job(jobid, source.connect, self._timeout, source)
+        job = Job(jobid, source.connect, self._timeout, source)
+        job._enclosing = self
+        return job
 
-    def _sibling(self, jobid: int) -> Job:
-        return Job(jobid, self._connect, self._timeout, self._source)
+    def _sibling(self, jobid: int) -> Self:
+        job = type(self)(jobid, self._connect, self._timeout, self._source)
+        job._enclosing = self._enclosing
+        return job
+
+    def _now(self) -> float:
+        return own_time(self._connect()) or time.time()
 
     def _lookup(self, *keys: str) -> dict[str, Any]:
         return self._name(lambda flux: flux.jobs.lookup(self.id, *keys))
@@ -154,18 +165,35 @@ class Job(JobDetails):
         return self._wait("finished", timeout, lambda flux, patience: flux.jobs.result(self.id, patience))
 
     @overload
-    def output(self, timeout: Timeout | None = None, *, text: Literal[False] = False) -> JobOutput: ...
+    def output(
+        self, timeout: Timeout | None = None, *, text: Literal[False] = False, files: bool | None = None
+    ) -> JobOutput: ...
 
     @overload
-    def output(self, timeout: Timeout | None = None, *, text: Literal[True]) -> JobText: ...
+    def output(
+        self, timeout: Timeout | None = None, *, text: Literal[True], files: bool | None = None
+    ) -> JobText: ...
 
-    def output(self, timeout: Timeout | None = None, *, text: bool = False) -> JobOutput | JobText:
+    def output(
+        self, timeout: Timeout | None = None, *, text: bool = False, files: bool | None = None
+    ) -> JobOutput | JobText:
         """Wait for the job to finish, and return its output: ``stdout`` and ``stderr``.
 
-        With ``text``, both are str, otherwise bytes.
+        With ``text``, both are str, otherwise bytes. Output that went to files, as that of batch jobs does, is only
+        included with ``files=True``; if both streams went to one file, both have its content. If such output is
+        left out without ``files=False``, pytest's terminal summary names the test.
         """
         output = self._wait("finished", timeout, lambda flux, patience: flux.jobs.output(self.id, patience))
+        self._handle_output_files(output, files)
         return JobText(output) if text else output
+
+    def _handle_output_files(self, output: JobOutput, files: bool | None) -> None:
+        from pytest_flux.instance.history.output_files import add_files, report_omission
+
+        if files:
+            add_files(output, self)
+        elif files is None:
+            report_omission(output)
 
     def wait_event(self, name: str, timeout: Timeout | None = None) -> Any:  # noqa: ANN401 - an RFC 18 event
         """Wait for an event in the job's main log: ``start``, ``finish``, ``clean``, ``exception``, ... (RFC 21)."""
@@ -222,3 +250,44 @@ class Job(JobDetails):
             raise JobTimeout(f"{text}\n{self.story()}") from None
         except LookupError as error:
             raise JobLookupError(f"job {self.f58}: {error}\n{self.story()}") from None
+
+
+class JobList(list[Job]):
+    """A list of jobs in order of submission. Jobs that are submitted later are not added to it.
+
+    Its slices and copies are JobLists too.
+    """
+
+    __module__ = "pytest_flux"
+
+    # Internal: the plugin sets this to pytest's --basetemp.
+    base_directory: ClassVar[str | None] = None
+
+    @overload
+    def __getitem__(self, index: SupportsIndex) -> Job: ...
+
+    @overload
+    def __getitem__(self, index: slice) -> JobList: ...
+
+    def __getitem__(self, index: SupportsIndex | slice) -> Job | JobList:
+        return JobList(super().__getitem__(index)) if isinstance(index, slice) else super().__getitem__(index)
+
+    def __add__(self, other: list[Job]) -> JobList:  # type: ignore[override]
+        return JobList(super().__add__(other))
+
+    def copy(self) -> JobList:
+        """Return a shallow copy."""
+        return JobList(self)
+
+    def summary(self, *, full: bool = False) -> Summary:
+        """Return a description of the jobs and their inner jobs that is the same in every run, for snapshot tests.
+
+        With ``full``, it changes whenever a request does: it also shows constraints, urgency, shell options, files,
+        other attributes, and changes to the environment.
+
+        Jobs are numbered, temporary directories become ``<tmp>``, and the current directory becomes ``<cwd>``. The
+        result is a string. Comparing it ignores common indentation and surrounding blank lines.
+        """
+        from pytest_flux.instance.history.summary import summarize
+
+        return summarize(self, self.base_directory, full=full)

@@ -15,7 +15,7 @@ from pytest_flux.client.control_connection import connect, find_owner_uri
 from pytest_flux.client.timeouts import to_seconds
 from pytest_flux.instance.brokers import BrokerHandle, Brokers
 from pytest_flux.instance.errors import InstanceError
-from pytest_flux.instance.history.sources import History as JobHistory
+from pytest_flux.instance.job_history import History as JobHistory
 from pytest_flux.instance.log import InstanceLog, LogText, last_words, progress, tail, without_shutdown
 from pytest_flux.instance.ownership import mark
 from pytest_flux.instance.preparation import Preparation, prepare

@@ -12,6 +12,7 @@ import json
 import zlib
 
 from pytest_flux.protocol.errors import ProtocolError
+from pytest_flux.protocol.eventlog import decode_eventlog, encode_event, make_event
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -28,6 +29,9 @@ KEYS = ("eventlog", "jobspec", "J", "R", OUTPUT, NESTED)
 
 TRUNCATED = "truncated"
 """This key is present in a record if only the end of the job's output was kept."""
+
+LOST_OUTPUT = "lost-output"
+"""This key is present in a record if the job's instance was killed before it could save the job's output."""
 
 MAX_OUTPUT = 1 << 20
 """The number of characters of a job's output log that are kept."""
@@ -54,6 +58,16 @@ def decode_jobs(archive: bytes) -> dict[int, Record]:
         return {int(jobid): dict(record) for jobid, record in map(json.loads, archive.split(b"\n")[:-1])}
     except (ValueError, TypeError, RecursionError) as error:
         raise ProtocolError("invalid job archive", str(error)) from None
+
+
+def close_log(record: Record, timestamp: float) -> None:
+    """End the event log of a job that its instance did not finish, with a fatal exception at ``timestamp``."""
+    last = decode_eventlog(record["eventlog"])[-1]
+    if last["name"] != "clean":
+        context = {"type": "instance-lost", "severity": 0, "note": "its instance exited or was killed"}
+        events = [("exception", context), ("clean", None)]
+        timestamp = max(timestamp, last["timestamp"])
+        record["eventlog"] += "".join(encode_event(make_event(*event, timestamp=timestamp)) for event in events)
 
 
 def compress(lines: Iterable[bytes]) -> bytes:

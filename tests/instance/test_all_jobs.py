@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import os
+import signal
+import time
 from datetime import timedelta
 
 import pytest
@@ -48,3 +51,44 @@ def test_results_are_known_although_event_logs_lag(system_flux):
         flux.rpc("job-manager.set-batch-timeout", {"timeout": 1.0})
         flux.client.jobs.cancel(job)
         assert [job.status for job in flux.wait_all()] == ["CANCELED"]
+
+
+def test_finished_waitable_jobs_are_not_waited_for(engine):
+    with pytest_flux.start(broker=engine) as flux:
+        job = flux.submit(["true"], flags="waitable")
+        assert [job.status for job in flux.wait_all(timeout=30)] == ["COMPLETED"]
+        assert flux.wait_all(timeout=0) == [job]
+        flux.cancel_all()
+        assert flux.client.jobs.wait(job)["success"]
+
+
+def test_an_endless_chain_of_jobs_times_out(tmp_path):
+    (tmp_path / "again").write_text("flux submit sh again")
+    with pytest_flux.start(broker="embedded") as flux:
+        flux.submit(["sh", "again"], cwd=tmp_path)
+        with pytest.raises(pytest_flux.JobTimeout, match=r"within 0\.3 s"):
+            flux.wait_all(0.3)
+        flux.stop_queue()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "wait",
+    [
+        lambda flux, _: flux.wait_all(0.1),
+        lambda _, job: job.wait("RUN", 0.1),
+        lambda _, job: job.output(0.1),
+    ],
+    ids=["wait_all", "state", "output"],
+)
+def test_waits_end_although_rank_0_does_not_respond(wait):
+    with pytest_flux.start(broker="embedded", clock="manual", timeout=100) as flux:
+        job = flux.submit_mock("1h", urgency=0)
+        pid, started = flux.brokers[0].pid, time.monotonic()
+        os.kill(pid, signal.SIGSTOP)
+        try:
+            with pytest.raises(pytest_flux.JobTimeout, match=r"(?s)within 0\.1 s.*does not respond"):
+                wait(flux, job)
+        finally:
+            os.kill(pid, signal.SIGCONT)
+        assert (time.monotonic() - started < 60, flux.client.timeout) == (True, 100)

@@ -225,6 +225,10 @@ class Subsystems:
             )
             self.kvs.before_reading = self._manager.batch.flush
             self._manager.purge.before_removal = self._archive_purged
+            if "parent-kvs-namespace" in self._attributes:
+                from pytest_flux.embedded.broker.jobs.archive import spool_jobs
+
+                spool_jobs(self._manager, self.kvs, self._attributes)
         return self._manager
 
     @property

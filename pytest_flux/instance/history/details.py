@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import binascii
 import json
+from collections.abc import Sequence
 from contextlib import suppress
 from datetime import timedelta
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypeVar
 
 from pytest_flux.client.hints import Hinting
-from pytest_flux.client.job_archive import nested_uri
+from pytest_flux.client.job_archive import end_of_run, nested_uri
 from pytest_flux.client.job_follow import JobResult
 from pytest_flux.protocol import job_request
 from pytest_flux.protocol.errors import ProtocolError
@@ -18,11 +19,15 @@ from pytest_flux.protocol.fluid import f58, parse_fluid
 from pytest_flux.protocol.jobspec import Jobspec, jobspec_counts, set_path, system_attributes
 
 if TYPE_CHECKING:
-    from pytest_flux.instance.job import Job
+    from typing_extensions import Self
+
+    from pytest_flux.instance.history.sources import JobSource
     from pytest_flux.protocol.resource_set import ResourceSet
 
+_J = TypeVar("_J")
 
-class Dependency(str):
+
+class Dependency(str, Generic[_J]):
     """A dependency of a job, such as ``"afterok:ƒ2oLkTLb"``. It also compares equal to the Job that it names.
 
     ``scheme`` is the part before the colon. ``job`` is the other job, or None for ``begin-time`` and the like.
@@ -30,7 +35,7 @@ class Dependency(str):
 
     __slots__ = ("job", "scheme")
     scheme: str
-    job: Job | None
+    job: _J | None
 
     def __eq__(self, other: object) -> bool:
         return str.__eq__(self, other) if isinstance(other, str) else self.job is not None and self.job == other
@@ -43,7 +48,11 @@ class Dependency(str):
 
 class _Current(NamedTuple):
     jobspec: Jobspec
-    is_allocated: bool
+    # The context of the submit event, with the urgency and flags.
+    submission: dict[str, Any]
+    t_submit: float
+    t_run: float | None
+    t_cleanup: float | None
     is_instance: bool
     # None until the job has finished.
     result: JobResult | None
@@ -53,6 +62,9 @@ class JobDetails(Hinting):
     """The base class of Job. Its attributes reflect the defaults of the job's queue, and `flux update`."""
 
     id: int
+    _source: JobSource
+    # The batch job or allocation in which this job was submitted.
+    _enclosing: JobDetails | None = None
     # The facts about a finished job, which cannot change any more.
     _final: _Current | None = None
 
@@ -60,8 +72,17 @@ class JobDetails(Hinting):
         """Return values from the job's KVS directory."""
         raise NotImplementedError
 
-    def _sibling(self, jobid: int) -> Job:
+    def _sibling(self, jobid: int) -> Self:
         """Return another job of the same instance."""
+        raise NotImplementedError
+
+    def _now(self) -> float:
+        """Return the time of the job's instance."""
+        raise NotImplementedError
+
+    @property
+    def jobs(self) -> Sequence[JobDetails]:
+        """The jobs inside this job."""
         raise NotImplementedError
 
     def _current(self) -> _Current:
@@ -69,13 +90,21 @@ class JobDetails(Hinting):
             return self._final
         values = self._lookup("eventlog", "jobspec")
         events = decode_eventlog(values["eventlog"])
-        names = {event["name"] for event in events}
+        times = {event["name"]: event["timestamp"] for event in events}
         jobspec, result = job_request.with_updates(json.loads(values["jobspec"]), events), None
-        if "clean" in names:
+        if "clean" in times:
             result = JobResult(self.id)
             for event in events:
                 result.add(event)
-        current = _Current(jobspec, "alloc" in names, nested_uri(events) is not None, result)
+        current = _Current(
+            jobspec=jobspec,
+            submission=events[0]["context"],
+            t_submit=times["submit"],
+            t_run=times.get("alloc"),
+            t_cleanup=end_of_run(events),
+            is_instance=nested_uri(events) is not None,
+            result=result,
+        )
         if result is not None:
             self._final = current
         return current
@@ -86,7 +115,7 @@ class JobDetails(Hinting):
     def _allocation(self) -> ResourceSet | None:
         from pytest_flux.protocol.resource_set import ResourceSet
 
-        return ResourceSet.decode(json.loads(self._lookup("R")["R"])) if self._current().is_allocated else None
+        return None if self._current().t_run is None else ResourceSet.decode(json.loads(self._lookup("R")["R"]))
 
     @property
     def jobspec(self) -> dict[str, Any]:
@@ -147,6 +176,20 @@ class JobDetails(Hinting):
         return [] if allocation is None else list(allocation.hosts)
 
     @property
+    def ranks(self) -> list[int]:
+        """The rank of each allocated node, in the order of ``hosts``; empty until resources are allocated."""
+        return sorted(self._allocation() or ())
+
+    @property
+    def runtime(self) -> timedelta | None:
+        """The time for which the job has run, as `flux jobs` shows it; None until resources are allocated."""
+        current = self._current()
+        if current.t_run is None:
+            return None
+        ended = self._now() if current.t_cleanup is None else current.t_cleanup
+        return timedelta(seconds=max(ended - current.t_run, 0))
+
+    @property
     def queue(self) -> str | None:
         """The queue, or None if the instance has no named queues."""
         return self._system().get("queue")
@@ -158,7 +201,7 @@ class JobDetails(Hinting):
 
     @property
     def time_limit(self) -> timedelta | None:
-        """The time limit, or None if the job has none."""
+        """The requested time limit, or None if the job has none. See ``runtime`` for the time that it took."""
         seconds = self._system().get("duration")
         return timedelta(seconds=seconds) if seconds else None
 
@@ -175,16 +218,16 @@ class JobDetails(Hinting):
         return dict(system_attributes(original).get("environment", {}))
 
     @property
-    def dependencies(self) -> list[Dependency]:
+    def dependencies(self) -> list[Dependency[Self]]:
         """The dependencies with which the job was submitted: ``assert second.dependencies == [first]``."""
         return [self._dependency(each["scheme"], each["value"]) for each in self._system().get("dependencies", ())]
 
-    def _dependency(self, scheme: str, value: str) -> Dependency:
+    def _dependency(self, scheme: str, value: str) -> Dependency[Self]:
         job = None
         if scheme.startswith("after"):
             with suppress(ProtocolError):
                 job = self._sibling(parse_fluid(value))
                 value = f58(job.id)
-        dependency = Dependency(f"{scheme}:{value}" if value else scheme)
+        dependency: Dependency[Self] = Dependency(f"{scheme}:{value}" if value else scheme)
         dependency.scheme, dependency.job = scheme, job
         return dependency

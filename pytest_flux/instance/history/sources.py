@@ -8,41 +8,40 @@ from __future__ import annotations
 
 import errno
 import math
-import sys
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import AbstractContextManager, contextmanager, suppress
 from typing import TYPE_CHECKING, TypeVar
 
 from pytest_flux.client.control_connection import connect
-from pytest_flux.client.handle import own_time
-from pytest_flux.client.job_archive import archived_flux, nested_uri, read_key, submit_times
+from pytest_flux.client.job_archive import archived_flux, end_of_run, nested_uri, read_key, submit_times
 from pytest_flux.client.uri import local_uri
-from pytest_flux.instance.history.purged import PurgedFile, PurgedJobs, PurgedRoots
-from pytest_flux.launcher.engine import EMBEDDED_BROKER
+from pytest_flux.instance.history.purged import PurgedFile, PurgedJobs
 from pytest_flux.protocol import job_archive
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.eventlog import decode_event, decode_eventlog
 from pytest_flux.protocol.fluid import f58
+from pytest_flux.protocol.job_spool import decode_spool, spool_path
 from pytest_flux.protocol.simulated_users import SIMULATED_USERIDS
 from pytest_flux.system import waiting
 from pytest_flux.system.sockets import is_served
-from pytest_flux.system.unpatched import os, time
+from pytest_flux.system.unpatched import open, os
 
 if TYPE_CHECKING:
     from pytest_flux.client import Flux
-    from pytest_flux.instance.job import Job
+    from pytest_flux.protocol.eventlog import Event
 
 _T = TypeVar("_T")
 _PROBE_TIMEOUT = 2.0
-_RC_EXTRA = os.path.join(os.path.dirname(EMBEDDED_BROKER), "archive")
 
 
 class JobSource:
     """The jobs of one instance. ``connect`` returns the calling thread's connection to it."""
 
     def __init__(self, connect: Callable[[], Flux]) -> None:
-        self.connect = connect
+        self._connect_to_instance = connect
+        # The shortened timeout of each thread that is in ``answering_within``.
+        self._timeouts: dict[int, float | None] = {}
         # Whether the instance was not started for tests. It may then have other users, and span several hosts.
         self.is_foreign = False
         self._purged = PurgedJobs()
@@ -50,8 +49,16 @@ class JobSource:
         self._gone: dict[int, job_archive.Record] = {}
         self._nested: dict[int, NestedJobs] = {}
         self._times: tuple[object, dict[int, float]] = (None, {})
-        self._listed: dict[int, Job] = {}
+        # The directory in which nested instances record their jobs, in case they are killed.
+        self.spools: str | None = None
         self._listed_by: Flux | None = None
+
+    def connect(self) -> Flux:
+        """Return the calling thread's connection to the instance."""
+        flux = self._connect_to_instance()
+        if (shortened := self._timeouts.get(threading.get_ident())) is not None:
+            flux.timeout = shortened
+        return flux
 
     @property
     def timeout(self) -> float | None:
@@ -90,32 +97,34 @@ class JobSource:
     @contextmanager
     def answering_within(self, seconds: float) -> Iterator[None]:
         """Shorten the timeout of each request, so that the requests around a wait cannot outlast it by far."""
-        flux = self.connect()
-        usual = flux.timeout
-        flux.timeout = min(max(seconds, _PROBE_TIMEOUT), math.inf if usual is None else usual)
+        flux, thread = self.connect(), threading.get_ident()
+        usual, outer = flux.timeout, self._timeouts.get(thread)
+        self._timeouts[thread] = min(max(seconds, _PROBE_TIMEOUT), math.inf if usual is None else usual)
         try:
             yield
         finally:
-            flux.timeout = usual
+            flux.timeout, self._timeouts[thread] = usual, outer
 
     def _archived(self, jobid: int, error: OSError) -> job_archive.Record | None:
         return self._purged.find(jobid) if isinstance(error, FluxError) and error.errnum == errno.ENOENT else None
 
     def ids(self) -> list[int]:
         """Return the ids of all jobs, in order of submission."""
-        return _in_order(self._submit_times())
+        return in_order(self._submit_times())
 
-    def jobs(self, make: Callable[[int], Job]) -> list[Job]:
-        """Return a Job for each of :meth:`ids`. Earlier ones are reused, because they remember finished jobs."""
-        ids = self.ids()
-        listed = self._listed = {jobid: self._listed.get(jobid) or make(jobid) for jobid in ids}
-        return list(listed.values())
+    def inherited_environ(self) -> Mapping[str, str]:
+        """Return the environment that jobs have if their submitter changes nothing."""
+        return os.environ
+
+    def rundirs(self) -> list[str]:
+        """Return the run directories of the instance and of those that enclose it, up to that of the test."""
+        return [_rundir(self.connect().uri)]
 
     def _submit_times(self) -> dict[int, float]:
         flux = self.connect()
         if flux is not self._listed_by:
             # The instance may have been restarted, and give the same ids to other jobs.
-            self._listed, self._listed_by, self._times = {}, flux, (None, {})
+            self._listed_by, self._times = flux, (None, {})
         stats = flux.rpc("job-manager.stats-get", nodeid=0).get()
         # Tests index ``jobs`` in loops, so list the jobs again only if one was added or purged.
         version = (stats["max_jobid"], stats["active_jobs"] + stats["inactive_jobs"])
@@ -133,55 +142,9 @@ class JobSource:
         """Stop recording, and close the connections to nested instances."""
         self._purged.close()
         self._purged, self._gone = PurgedJobs(), {}
-        self._listed, self._listed_by, self._times = {}, None, (None, {})
+        self._listed_by, self._times = None, (None, {})
         while self._nested:
             self._nested.popitem()[1].close()
-
-
-class History(JobSource):
-    """The jobs that were submitted to a test's instance since the test started."""
-
-    def __init__(self, connect: Callable[[], Flux]) -> None:
-        super().__init__(connect)
-        self._engine: str | None = None
-        # A job is new if it was submitted later than the first value, or has a higher id than the second.
-        self._start: tuple[float, float] | None = None
-
-    def begin(self, uri: str, engine: str | None, *, exclusive: bool) -> None:
-        """Start keeping purged jobs. ``engine`` is None if the instance was not started for tests."""
-        self.close()
-        self._start, self._engine, self.is_foreign = None, engine, engine is None
-        # Tests that break the instance or fill its disk must still be able to run.
-        with suppress(OSError):
-            if engine == "embedded":
-                self._purged = PurgedFile(os.path.dirname(uri.removeprefix("local://"))).create(exclusive=exclusive)
-            elif engine is not None:
-                self._purged = PurgedRoots(uri, self.timeout)
-
-    def add_to(self, environ: dict[str, str]) -> None:
-        """Add the variables that make nested instances of an installed Flux archive their jobs when they exit."""
-        if self._engine != "embedded":
-            others = [place for place in environ.get("FLUX_RC_EXTRA", "").split(":") if place not in ("", _RC_EXTRA)]
-            environ.update(FLUX_RC_EXTRA=":".join([*others, _RC_EXTRA]), PYTEST_FLUX_ARCHIVER=sys.executable)
-
-    def skip_existing(self, *, has_own_time: bool) -> None:
-        """Leave out the jobs that exist now. ``has_own_time`` is true if the instance's time may differ from ours."""
-        self._start = (time.time(), math.inf)
-        if has_own_time or self.is_foreign:
-            with suppress(OSError):
-                flux = self.connect()
-                highest = flux.rpc("job-manager.getinfo", nodeid=0).get()["max_jobid"]
-                # Time alone does not tell old jobs from new ones while a virtual clock stands still.
-                self._start = (own_time(flux) or math.inf, highest)
-
-    def ids(self) -> list[int]:
-        """See JobSource. In an instance that was not started for tests, only our own user's jobs count."""
-        # An instance that was restarted from a state directory also holds the jobs of its earlier runs.
-        since, highest = self._start or (float(self.connect().getattr("broker.starttime")) - 0.01, math.inf)
-        if self.is_foreign:
-            return [jobid for jobid in reversed(self.connect().jobs.last("[:]")) if jobid > highest]
-        times = self._submit_times()
-        return [jobid for jobid in _in_order(times) if times[jobid] > since or jobid > highest]
 
 
 class NestedJobs(JobSource):
@@ -190,6 +153,7 @@ class NestedJobs(JobSource):
     def __init__(self, parent: JobSource, jobid: int) -> None:
         super().__init__(self._connect)
         self.is_foreign = parent.is_foreign
+        self.spools = parent.spools
         self._parent = parent
         self._jobid = jobid
         self._uri: str | None = None
@@ -205,21 +169,28 @@ class NestedJobs(JobSource):
         except OSError as error:
             if not _has_exited(error):
                 raise
-        return _in_order(_times_of(self._read_archive()))
+        return in_order(_times_of(self._read_archive()))
 
     def _archived(self, jobid: int, error: OSError) -> job_archive.Record | None:
         return self._read_archive().get(jobid) if _has_exited(error) else super()._archived(jobid, error)
 
     def _find_uri(self) -> str | None:
         if self._uri is None:
-            log = self._parent.ask(self._jobid, lambda flux: flux.jobs.lookup(self._jobid, "eventlog")["eventlog"])
-            uri = nested_uri(decode_eventlog(log))
+            uri = nested_uri(self._events_of_job())
             if uri is not None:
                 # Fake nodes have names that ssh cannot reach, but their sockets are on this host.
                 is_remote = self.is_foreign and not os.path.exists(local_uri(uri).removeprefix("local://"))
                 self._uri = uri if is_remote else local_uri(uri)
-                self._purged = PurgedFile(os.path.dirname(local_uri(uri).removeprefix("local://")))
+                self._purged = PurgedFile(_rundir(local_uri(uri)))
         return self._uri
+
+    def _events_of_job(self) -> list[Event]:
+        log = self._parent.ask(self._jobid, lambda flux: flux.jobs.lookup(self._jobid, "eventlog")["eventlog"])
+        return decode_eventlog(log)
+
+    def rundirs(self) -> list[str]:
+        """See JobSource."""
+        return [*self._parent.rundirs(), *([] if self._uri is None else [_rundir(self._uri)])]
 
     def _connect(self) -> Flux:
         uri, thread = self._find_uri(), threading.get_ident()
@@ -245,21 +216,33 @@ class NestedJobs(JobSource):
 
     def _read_archive(self) -> dict[int, job_archive.Record]:
         if self._archive is None:
-            text = self._parent.ask(self._jobid, self._stored)
-            if text is None:
+            records = self._parent.ask(self._jobid, self._saved_jobs)
+            if records is None:
                 raise FluxError(errno.ENODATA, _NOT_ARCHIVED.format(f58(self._jobid)))
-            self._archive = job_archive.decode_jobs(job_archive.decompress(text))
+            ended = end_of_run(self._events_of_job()) or 0.0
+            for record in records.values():
+                job_archive.close_log(record, ended)
+            self._archive = records
             self._disconnect()
         return self._archive
 
-    def _stored(self, flux: Flux) -> str | None:
+    def _saved_jobs(self, flux: Flux) -> dict[int, job_archive.Record] | None:
         text = read_key(flux, self._jobid, job_archive.NESTED)
         if text is None:
+            # After a kill, the job itself may stay active until a test moves the clock.
+            if not _may_be_served(self._uri or "") and (spooled := self._read_spool()) is not None:
+                return spooled
             # The job is finishing, and its keys are being moved. If it was purged, this raises ENOENT.
             with waiting.real_time:
                 flux.jobs.result(self._jobid, self.timeout)
             text = read_key(flux, self._jobid, job_archive.NESTED)
-        return text
+        return self._read_spool() if text is None else job_archive.decode_jobs(job_archive.decompress(text))
+
+    def _read_spool(self) -> dict[int, job_archive.Record] | None:
+        if self.spools is not None and self._uri is not None:
+            with suppress(FileNotFoundError), open(spool_path(self.spools, self._uri), "rb") as file:
+                return decode_spool(file.read())
+        return None
 
     def _disconnect(self) -> None:
         while self._clients:
@@ -272,9 +255,13 @@ class NestedJobs(JobSource):
 
 
 _NOT_ARCHIVED = (
-    "the jobs inside job {} were not archived: its instance was killed, or it is an installed Flux and the job was"
-    " submitted without FLUX_RC_EXTRA from flux_instance.env"
+    "the jobs inside job {} were not archived: its instance was killed while pytest was only attached, or it is an"
+    " installed Flux and the job was submitted without FLUX_RC_EXTRA from flux_instance.env"
 )
+
+
+def _rundir(uri: str) -> str:
+    return os.path.dirname(uri.removeprefix("local://"))
 
 
 def _has_exited(error: OSError) -> bool:
@@ -298,5 +285,6 @@ def _times_of(records: dict[int, job_archive.Record]) -> dict[int, float]:
     }
 
 
-def _in_order(times: dict[int, float]) -> list[int]:
+def in_order(times: dict[int, float]) -> list[int]:
+    """Return the ids of jobs in the order of their submission times."""
     return sorted(times, key=lambda jobid: (times[jobid], jobid))

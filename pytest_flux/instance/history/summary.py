@@ -1,7 +1,8 @@
 """Summarize jobs for snapshot tests.
 
 The summary shows what the jobs asked for and how they finished. It leaves out everything that varies between runs
-or machines: ids, times, hosts, the environment, and the names of temporary directories.
+or machines: ids, times, hosts, the inherited environment, and the names of temporary directories. Users keep
+snapshots of the short form, so its format must not change; the full form has the rest of the request.
 """
 
 from __future__ import annotations
@@ -16,8 +17,10 @@ from collections import ChainMap
 from collections.abc import Iterator, Mapping, MutableMapping, Sequence
 from contextlib import suppress
 from functools import partial
+from itertools import chain
 from typing import TYPE_CHECKING
 
+from pytest_flux.instance.history import environment, options
 from pytest_flux.protocol import job_request
 from pytest_flux.protocol.duration import format_duration
 from pytest_flux.protocol.errors import FluxError
@@ -27,7 +30,7 @@ from pytest_flux.protocol.jobspec import Jobspec, jobspec_counts
 from pytest_flux.system.unpatched import os, tempfile
 
 if TYPE_CHECKING:
-    from pytest_flux.instance.job import Job
+    from pytest_flux.instance.history.details import JobDetails
 
 _NAME = r"[\w.+@-]+"
 _HEADING = re.compile(r" *#[0-9.]+ ")
@@ -69,22 +72,26 @@ def _lines(text: str) -> list[str]:
     return [line.rstrip() for line in textwrap.dedent(str(text)).strip("\n").rstrip().split("\n")]
 
 
-def summarize(jobs: Sequence[Job], base_directory: str | None) -> Summary:
+def summarize(jobs: Sequence[JobDetails], base_directory: str | None, *, full: bool) -> Summary:
     """Return the summary of jobs. ``base_directory`` is the parent of ``tmp_path``, if pytest has ``--basetemp``."""
-    text = "".join(f"{line.rstrip()}\n" for line in _describe_all(jobs, "#", _current_directory(), {}))
+    lines = _describe_all(jobs, "#", _current_directory(), {}, full=full)
+    text = "".join(f"{line.rstrip()}\n" for line in lines)
+    if full:
+        # The remaining ids are those of jobs outside a slice.
+        text = re.sub(r"(?<![^\W_])ƒ[1-9A-HJ-NP-Za-km-z]+", "<job>", text)
     return Summary(_mask_paths(text, base_directory))
 
 
 def _describe_all(
-    jobs: Sequence[Job], prefix: str, cwd: str | None, outer: MutableMapping[str, str]
+    jobs: Sequence[JobDetails], prefix: str, cwd: str | None, outer: MutableMapping[str, str], *, full: bool
 ) -> Iterator[str]:
     labels = [f"{prefix}{number}" for number in range(1, len(jobs) + 1)]
     own = {text: label for job, label in zip(jobs, labels, strict=True) for text in _spellings(job.id)}
     # Copying the outer ids for each job would take quadratic time.
     ids = ChainMap(own, outer)
     for job, label in zip(jobs, labels, strict=True):
-        yield f"{label} {_mask_ids(job.name, ids)}: {_outcome(job)}"
-        for line in _describe(job, cwd, ids):
+        yield f"{label} {_one_line(_mask_ids(job.name, ids))}: {_outcome(job, full=full)}"
+        for line in chain(_describe(job, cwd, ids, full=full), _describe_options(job) if full else ()):
             yield f"    {_mask_ids(line, ids)}"
         try:
             inner = job.jobs
@@ -93,20 +100,25 @@ def _describe_all(
                 raise
             yield "    inner jobs: not archived"
             continue
-        for line in _describe_all(inner, f"{label}.", job.cwd, ids):
+        for line in _describe_all(inner, f"{label}.", job.cwd, ids, full=full):
             yield f"    {line}"
 
 
-def _outcome(job: Job) -> str:
+def _outcome(job: JobDetails, *, full: bool) -> str:
     # The state of an unfinished job depends on timing, and so does the exit code of a canceled one.
     result = job._current().result
     if result is None:
         return "active"
-    has_code = result.status == "FAILED" and result.waitstatus is not None
-    return f"FAILED, exit code {result.exit_code}" if has_code else result.status
+    parts = [result.status]
+    if result.status == "FAILED":
+        if result.fatal_exception is not None and (full or result.waitstatus == 0):
+            parts.append(f"exception {_one_line(result.fatal_exception)}")
+        elif result.waitstatus is not None:
+            parts.append(f"exit code {result.exit_code}")
+    return ", ".join(parts)
 
 
-def _describe(job: Job, cwd: str | None, ids: Mapping[str, str]) -> Iterator[str]:
+def _describe(job: JobDetails, cwd: str | None, ids: Mapping[str, str], *, full: bool) -> Iterator[str]:
     command, script = job.command, job.script
     if script is None:
         yield from _block("command", shlex.join(command))
@@ -114,20 +126,50 @@ def _describe(job: Job, cwd: str | None, ids: Mapping[str, str]) -> Iterator[str
         yield from _block("script", script)
         if arguments := command[command.index(_SCRIPT) + 1 :]:
             yield from _block("arguments", shlex.join(arguments))
+        if full and (arguments := command[2 : command.index(_SCRIPT)]):
+            yield from _block("broker options", shlex.join(arguments))
     limit = job.time_limit
     request = [
-        *_resources(job._current().jobspec, is_instance=command[:2] == ["flux", "broker"]),
+        *_resources(job._current().jobspec, is_instance=_starts_instance(job)),
         job.queue and f"queue {job.queue}",
         job.bank and f"bank {job.bank}",
         limit and f"time limit {format_duration(limit.total_seconds())}",
     ]
-    yield f"request: {', '.join(part for part in request if part)}"
+    yield _one_line(f"request: {', '.join(part for part in request if part)}")
     if job.cwd is not None and job.cwd != cwd:
-        yield f"cwd: {job.cwd}"
-    if dependencies := job.dependencies:
-        # A begin time, or the id of a job that is not in the summary, would differ in each run.
-        shown = [each if each.job is not None and str(each.job) in ids else each.scheme for each in dependencies]
-        yield f"dependencies: {', '.join(shown)}"
+        yield _one_line(f"cwd: {job.cwd}")
+    shown = []
+    for each in job.dependencies:
+        if full and each.scheme == "begin-time":
+            shown.append(options.begin_time(each.partition(":")[2], job._current().t_submit))
+        else:
+            # A begin time, or the id of a job that is not in the summary, would differ in each run.
+            shown.append(each if full or (each.job is not None and str(each.job) in ids) else each.scheme)
+    if shown:
+        yield _one_line(f"dependencies: {', '.join(shown)}")
+
+
+def _describe_options(job: JobDetails) -> Iterator[str]:
+    current, outer = job._current(), job._enclosing
+    inherited = job._source.inherited_environ() if outer is None else outer.env
+    for title, text in options.describe(
+        current.jobspec,
+        current.submission,
+        None if outer is None else outer._current().jobspec,
+        is_instance=_starts_instance(job),
+    ):
+        yield from _block(_one_line(title), text)
+    for change in environment.changes(job.env, inherited, job._source.rundirs(), is_inner=outer is not None):
+        yield _one_line(f"env: {change}")
+
+
+def _starts_instance(job: JobDetails) -> bool:
+    return job.command[:2] == ["flux", "broker"]
+
+
+def _one_line(text: str) -> str:
+    """Escape line breaks, so that a user's text cannot pass for another line of the summary."""
+    return re.sub(r"[\n-\r\x1c-\x1e\x85\u2028\u2029]", lambda match: repr(match[0])[1:-1], text)
 
 
 def _block(title: str, text: str) -> list[str]:

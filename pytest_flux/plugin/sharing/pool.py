@@ -35,7 +35,7 @@ import pytest
 from pytest_flux.client.hints import nearest
 from pytest_flux.instance.errors import InstanceError
 from pytest_flux.instance.flux_instance import FluxInstance
-from pytest_flux.instance.history.job_list import JobList
+from pytest_flux.instance.job import JobList
 from pytest_flux.instance.settings import Settings
 from pytest_flux.launcher.engine import find_engine
 from pytest_flux.launcher.spec import LaunchError

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shutil
 from datetime import timedelta
 from unittest import mock
 
@@ -105,6 +106,11 @@ def test_inner_jobs_that_were_purged_or_lost(tmp_path):
         with pytest.raises(pytest_flux.FluxError, match="exceeded 1 MiB"):
             verbose.output()
         assert "0123456789" in verbose.story()
+        assert [job.status for job in killed.jobs] == ["COMPLETED"]
+
+        shutil.rmtree(flux.lifecycle.history.spools)
+        flux.run("flux alloc -n1 sh -c 'flux run true; kill -9 $(flux getattr broker.pid)'")
+        killed = flux.jobs[-1]
         with pytest.raises(pytest_flux.FluxError, match="were not archived: its instance was killed"):
             _ = killed.jobs
         assert flux.jobs.summary().endswith("    inner jobs: not archived\n")

@@ -7,6 +7,7 @@ from contextlib import suppress
 from functools import partial
 from itertools import chain
 
+from pytest_flux.embedded.broker.jobs.spool import Spool, is_wanted, own_spool
 from pytest_flux.protocol import job_archive
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.fluid import kvs_key
@@ -19,7 +20,14 @@ if TYPE_CHECKING:
 
     from pytest_flux.embedded.broker.core.attributes import Attributes
     from pytest_flux.embedded.broker.core.log import BrokerLog
+    from pytest_flux.embedded.broker.jobs.manager import JobManager
     from pytest_flux.embedded.broker.kvs import Kvs
+
+
+def spool_jobs(manager: JobManager, kvs: Kvs, attributes: Attributes) -> None:
+    """Record the jobs of this nested instance from now on, if a test may ask for them."""
+    if is_wanted(path := own_spool(attributes)):
+        manager.events.listen(Spool(path, manager.reactor.call_soon, partial(_read, kvs)).record)
 
 
 def archive_purged(kvs: Kvs, attributes: Attributes, log: BrokerLog, jobids: Iterable[int]) -> None:
@@ -47,6 +55,8 @@ def archive_in_parent(kvs: Kvs | None, attributes: Attributes, log: BrokerLog, j
             purged = file.readlines()
             os.unlink(file.name)
         store(uri, namespace, job_archive.compress(chain(purged, () if kvs is None else _lines(kvs, jobids))))
+        with suppress(FileNotFoundError):
+            os.unlink(own_spool(attributes))
     except (OSError, ProtocolError) as error:
         # Job.jobs reports a missing archive. An error here would end up in the output of the user's job.
         log.write(LOG_DEBUG, f"cannot archive jobs in {uri}: {error}")

@@ -1,0 +1,56 @@
+"""Write the spool of a nested instance of an installed Flux (``protocol/job_spool.py``), by following its journal."""
+
+from __future__ import annotations
+
+import binascii
+import json
+from contextlib import suppress
+
+from pytest_flux.client.control_connection import connect
+from pytest_flux.client.job_archive import read_key
+from pytest_flux.protocol import job_archive
+from pytest_flux.protocol.errors import ProtocolError
+from pytest_flux.protocol.eventlog import encode_event
+from pytest_flux.protocol.job_spool import SpoolEncoder, spool_path
+from pytest_flux.protocol.jobspec import system_attributes
+from pytest_flux.system.unpatched import open, os
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+    from typing import Any
+
+    from pytest_flux.client.connection import Connection
+
+
+def spool_in_background(uri: str, directory: str) -> None:
+    """Fork a process that writes the spool until the instance at ``uri`` exits. flux-core's rc1 calls this."""
+    with suppress(OSError, ProtocolError), connect(uri, None) as flux:
+        # This raises an error if the instance is not a job.
+        flux.getattr("parent-kvs-namespace")
+        with open(spool_path(directory, flux.getattr("local-uri")), "x", encoding="ascii") as file:
+            journal = flux.rpc("job-manager.events-journal", {"full": True}, nodeid=0, streaming=True)
+            if os.fork():
+                return
+            encoder = SpoolEncoder()
+            for response in journal:
+                for line in _lines(flux, encoder, response):
+                    file.write(line)
+                    file.flush()
+
+
+def _lines(flux: Connection, encoder: SpoolEncoder, response: dict[str, Any]) -> Iterator[str]:
+    jobid = response["id"]
+    if "jobspec" in response:
+        # The signed jobspec is HEADER.JOBSPEC.SIGNATURE.
+        signed = read_key(flux, jobid, "J")
+        original = {} if signed is None else system_attributes(json.loads(binascii.a2b_base64(signed.split(".")[1])))
+        yield encoder.submitted(jobid, response["jobspec"], original.get("environment"))
+    if "R" in response:
+        yield encoder.appended(jobid, "R", json.dumps(response["R"]))
+    for event in response["events"]:
+        if event["name"] != "annotations":
+            yield encoder.appended(jobid, "eventlog", encode_event(event))
+        for key in (job_archive.OUTPUT, job_archive.NESTED) if event["name"] == "clean" else ():
+            if (text := read_key(flux, jobid, key)) is not None:
+                yield encoder.appended(jobid, key, text)

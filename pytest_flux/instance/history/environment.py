@@ -1,0 +1,62 @@
+"""The changes that a tool made to the environment of a job, for snapshots.
+
+A job inherits its submitter's whole environment, which differs between machines and runs. So a snapshot shows only
+the differences from the environment that the submitter started with, and none of those that Flux, pytest, shells
+and this package make.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Mapping, Sequence
+from itertools import groupby
+
+from pytest_flux.launcher.scheduler import SCHEDULER_VARIABLES
+from pytest_flux.system.unpatched import os
+
+_AUTOMATIC = re.compile(
+    r"_|SHLVL|PWD|OLDPWD|LC_CTYPE|COLUMNS|LINES|MANPATH|LUA_C?PATH|(PYTEST|COV_CORE|PMIX?)_.*"
+    r"|FLUX_(URI|START_URI|ENCLOSING_ID|TERMINUS_SESSION|KVS_NAMESPACE|RC_EXTRA|FAKE_HOSTNAME|PROXY_REMOTE"
+    r"|(CONNECTOR|EXEC|MODULE|PMI_LIBRARY)_PATH|(TASK|HANDLE)_.*|JOB_(ID|ID_PATH|SIZE|NNODES|RANKS|TMPDIR))"
+)
+_SET_BY_JOB_SHELL = re.compile(r"HOSTNAME|TMPDIR|CUDA_DEVICE_ORDER|(CUDA|ROCR)_VISIBLE_DEVICES|(SLURM|I_MPI_PMI)_.*")
+_LIBRARIES_OF_FLUX = re.compile(r"/lib(64)?/flux(/|$)")
+_PACKAGE = os.path.dirname(os.path.dirname(os.path.dirname(__file__)))
+
+
+def changes(
+    environ: Mapping[str, str], inherited: Mapping[str, str], rundirs: Sequence[str], *, is_inner: bool
+) -> Iterator[str]:
+    """Describe how ``environ`` differs from ``inherited``: ``NAME=VALUE``, ``-NAME``, or ``-*`` as for ``--env``.
+
+    ``rundirs`` are those of the job's instances. With ``is_inner``, ``inherited`` belongs to the enclosing job.
+    """
+
+    def is_chosen(name: str) -> bool:
+        # Some shells drop variables whose names are not identifiers, such as exported bash functions.
+        is_automatic = _AUTOMATIC.fullmatch(name) or (is_inner and _SET_BY_JOB_SHELL.fullmatch(name))
+        return name.isidentifier() and not is_automatic and name not in SCHEDULER_VARIABLES
+
+    ours = tuple(f"{directory}/" for directory in (_PACKAGE, *rundirs))
+    old, new = (
+        {name: kept for name, value in each.items() if is_chosen(name) and (kept := _without(name, value, ours))}
+        for each in (inherited, environ)
+    )
+    removed = sorted(old.keys() - new.keys())
+    # A list of all removed variables would describe the machine.
+    is_cleared = len(removed) > len(old) / 2
+    yield from ["-*"] if is_cleared else (f"-{name}" for name in removed)
+    for name, entries in sorted(new.items()):
+        before = old.get(name, [])
+        if name.endswith("PATH"):
+            # `flux` puts its own directory first.
+            entries = [entry for entry in entries if entry in before or not os.path.isfile(f"{entry}/flux")]
+        if entries and (is_cleared or set(entries) != set(before)):
+            runs = groupby(entries, before.__contains__)
+            yield f"{name}=" + ":".join(f"${name}" if is_old else ":".join(run) for is_old, run in runs)
+
+
+def _without(name: str, value: str, ours: tuple[str, ...]) -> list[str]:
+    """Return the entries of a search path, or else the value as the only entry, except for our own directories."""
+    entries = value.split(":") if name.endswith("PATH") else [value]
+    return [each for each in entries if not f"{each}/".startswith(ours) and not _LIBRARIES_OF_FLUX.search(each)]

@@ -1,0 +1,85 @@
+"""The output of jobs that wrote to files, as every batch job does.
+
+Flux's output log then only names the files, so a search for errors in it finds nothing.
+"""
+
+from __future__ import annotations
+
+import errno
+import glob
+import re
+import stat
+from collections.abc import Mapping, Sequence
+from typing import TYPE_CHECKING
+
+from pytest_flux.system import notices
+from pytest_flux.system.unpatched import open, os
+
+if TYPE_CHECKING:
+    from pytest_flux.client.job_follow import JobOutput
+    from pytest_flux.instance.history.details import JobDetails
+
+_TAG = re.compile(r"\{\{((?:task|node)[\w.]*)\}\}")
+"""The tags that remain in a logged path, because each task or node has its own file."""
+
+
+def report_omission(output: JobOutput) -> None:
+    """Name the files in the terminal summary, because the test has asked for output and not received it."""
+    if output.redirects:
+        streams = " and ".join(dict.fromkeys(each["stream"] for each in output.redirects))
+        paths = " and ".join(dict.fromkeys(each["path"] for each in output.redirects))
+        how = "pass files=True to read it, or files=False to leave it out"
+        notices.notify("output_files", f"{streams} went to {paths}: {how}")
+
+
+def add_files(output: JobOutput, job: JobDetails) -> None:
+    """Add the content of the job's output files to their streams. Raises OSError if a file cannot be read."""
+    for stream, template in dict.fromkeys((each["stream"], each["path"]) for each in output.redirects):
+        path = os.path.join(job.cwd or "", template)
+        try:
+            paths = expand(path, _tag_values(job)) if _TAG.search(path) else [path]
+            setattr(output, stream, getattr(output, stream) + b"".join(map(_read_regular_file, paths)))
+        except OSError as error:
+            text = f"cannot read the {stream} of job {job}: {error.strerror}"
+            raise OSError(error.errno, text, error.filename) from None
+
+
+def _tag_values(job: JobDetails) -> dict[str, Sequence[str]]:
+    tasks, hosts = [str(rank) for rank in range(job.tasks or 0)], job.hosts
+    of_tasks = dict.fromkeys(("taskid", "task.id", "task.rank", "task.index", "task.localid"), tasks)
+    return {**of_tasks, "node.id": [str(index) for index in range(len(hosts))], "node.name": hosts}
+
+
+def expand(template: str, values: Mapping[str, Sequence[str]]) -> list[str]:
+    """Return the existing files that a path with tags stands for, in the order of the tags' ``values``.
+
+    Files with other values, such as those of an earlier job with more tasks, are left out. A tag without ``values``
+    matches any text. Raises FileNotFoundError if there is no file.
+    """
+    parts = _TAG.split(template)
+    texts, tags = parts[::2], parts[1::2]
+    positions = [{value: index for index, value in enumerate(values.get(tag, ()))} for tag in tags]
+    # A host name may contain the text that separates it from the next tag, so the pattern lists the hosts.
+    groups = [f"({'|'.join(map(re.escape, values[tag]))})" if tag == "node.name" else "([^/]+?)" for tag in tags]
+    pattern = re.compile("".join(re.escape(text) + group for text, group in zip(texts, [*groups, ""], strict=True)))
+    found = []
+    for path in glob.glob("*".join(map(glob.escape, texts))):
+        if match := pattern.fullmatch(path):
+            pairs = zip(positions, match.groups(), strict=True)
+            order = [known.get(text, -1) if known else 0 for known, text in pairs]
+            if min(order) >= 0:
+                found.append((order, path))
+    if not found:
+        raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), template)
+    return [path for _, path in sorted(found)]
+
+
+def _read_regular_file(path: str) -> bytes:
+    if path == os.devnull:
+        notices.notify("output_files", f"output was discarded in {path}")
+        return b""
+    # Reading a FIFO or a device could block, or take data from the intended reader.
+    if not stat.S_ISREG(os.stat(path).st_mode):
+        raise OSError(errno.EINVAL, "not a regular file", path)
+    with open(path, "rb") as file:
+        return file.read()

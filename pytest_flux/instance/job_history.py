@@ -1,0 +1,99 @@
+"""The jobs that belong to a test, and the preparations that keep them within reach after Flux has forgotten them."""
+
+from __future__ import annotations
+
+import math
+import sys
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from typing import TYPE_CHECKING
+
+from pytest_flux.client.handle import own_time
+from pytest_flux.instance.history.purged import PurgedFile, PurgedRoots
+from pytest_flux.instance.history.sources import JobSource, in_order
+from pytest_flux.launcher.engine import EMBEDDED_BROKER
+from pytest_flux.protocol import job_spool
+from pytest_flux.system.unpatched import os, shutil, time
+
+if TYPE_CHECKING:
+    from pytest_flux.client import Flux
+    from pytest_flux.instance.job import Job
+
+_RC_EXTRA = os.path.join(os.path.dirname(EMBEDDED_BROKER), "archive")
+
+
+class History(JobSource):
+    """The jobs that were submitted to a test's instance since the test started."""
+
+    def __init__(self, connect: Callable[[], Flux]) -> None:
+        super().__init__(connect)
+        self._engine: str | None = None
+        # A job is new if it was submitted later than the first value, or has a higher id than the second.
+        self._start: tuple[float, float] | None = None
+        self._environ: Mapping[str, str] = os.environ
+        self._owns_spools = False
+        self._listed: tuple[Flux | None, dict[int, Job]] = (None, {})
+
+    def begin(self, uri: str, engine: str | None, *, exclusive: bool) -> None:
+        """Start keeping purged jobs. ``engine`` is None if the instance was not started for tests."""
+        self.close()
+        self._start, self._engine, self.is_foreign = None, engine, engine is None
+        self._environ = dict(os.environ)
+        if engine is None:
+            return
+        rundir = os.path.dirname(uri.removeprefix("local://"))
+        # Tests that break the instance or fill its disk must still be able to run.
+        with suppress(OSError):
+            if engine == "embedded":
+                self._purged = PurgedFile(rundir).create(exclusive=exclusive)
+            else:
+                self._purged = PurgedRoots(uri, self.timeout)
+            os.makedirs(f"{rundir}/{job_spool.DIRECTORY}", mode=0o700, exist_ok=True)
+            self.spools, self._owns_spools = f"{rundir}/{job_spool.DIRECTORY}", exclusive
+
+    def close(self) -> None:
+        """See JobSource."""
+        super().close()
+        if self._owns_spools and self.spools is not None:
+            shutil.rmtree(self.spools, ignore_errors=True)
+        self.spools, self._listed = None, (None, {})
+
+    def inherited_environ(self) -> Mapping[str, str]:
+        """See JobSource. This is the environment at the start of the test."""
+        return self._environ
+
+    def jobs(self, make: Callable[[int], Job]) -> list[Job]:
+        """Return a Job for each of :meth:`ids`. Earlier ones are reused, because they remember finished jobs."""
+        ids, (flux, earlier) = self.ids(), self._listed
+        # The instance may have been restarted, and give the same ids to other jobs.
+        known = earlier if flux is self._listed_by else {}
+        listed = {jobid: known.get(jobid) or make(jobid) for jobid in ids}
+        self._listed = self._listed_by, listed
+        return list(listed.values())
+
+    def add_to(self, environ: dict[str, str]) -> None:
+        """Add the variables that make nested instances save their jobs."""
+        if self.spools is not None:
+            environ[job_spool.VARIABLE] = self.spools
+        if self._engine != "embedded":
+            others = [place for place in environ.get("FLUX_RC_EXTRA", "").split(":") if place not in ("", _RC_EXTRA)]
+            environ.update(FLUX_RC_EXTRA=":".join([*others, _RC_EXTRA]), PYTEST_FLUX_ARCHIVER=sys.executable)
+
+    def skip_existing(self, *, has_own_time: bool) -> None:
+        """Leave out the jobs that exist now. ``has_own_time`` is true if the instance's time may differ from ours."""
+        self._start = (time.time(), math.inf)
+        if has_own_time or self.is_foreign:
+            with suppress(OSError):
+                flux = self.connect()
+                highest = flux.rpc("job-manager.getinfo", nodeid=0).get()["max_jobid"]
+                # Time alone does not tell old jobs from new ones while a virtual clock stands still.
+                self._start = (own_time(flux) or math.inf, highest)
+
+    def ids(self) -> list[int]:
+        """See JobSource. In an instance that was not started for tests, only our own user's jobs count."""
+        # An instance that was restarted from a state directory also holds the jobs of its earlier runs.
+        since, highest = self._start or (float(self.connect().getattr("broker.starttime")) - 0.01, math.inf)
+        if self.is_foreign:
+            return [jobid for jobid in reversed(self.connect().jobs.last("[:]")) if jobid > highest]
+        times = self._submit_times()
+        return [jobid for jobid in in_order(times) if times[jobid] > since or jobid > highest]
