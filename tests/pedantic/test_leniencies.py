@@ -244,7 +244,7 @@ def test_sync_after_a_full_disk(command, is_pedantic):
             assert "No space left" in flux.run("flux kvs put --sync a=1").stderr
         assert PREFIX not in flux.log
         flux.faults.end()
-        assert (flux.run(command).returncode, "flux-core 0.88 hangs" in flux.log) == (is_pedantic, not is_pedantic)
+        assert (flux.run(command).returncode, "flux-core hangs" in flux.log) == (is_pedantic, not is_pedantic)
 
 
 @pytest.mark.parametrize(("clock", "is_reported"), [(None, True), ("manual", False)])

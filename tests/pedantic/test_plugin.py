@@ -12,7 +12,7 @@ import pytest
 @pytest.fixture
 def late(flux_instance):
     yield
-    flux_instance.submit(["true", "/dev/stdin"]).wait()
+    flux_instance.submit(["sh", "-c", "true >/dev/stderr"]).wait()
 
 @pytest.mark.parametrize("number", [1, 2])
 def test_reload(flux_instance, number):

@@ -322,6 +322,12 @@ def test_a_rank_that_has_synchronized_is_up_to_date(committed, synchronize):
     assert not _is_stale(committed)
 
 
+def test_a_single_broker_keeps_no_old_root(broker):
+    broker.rpc = lambda *_: pytest.fail("asked for the root")
+    broker.send("kvs.commit", namespace="primary")
+    assert broker.served == ["kvs.commit"]
+
+
 # -- real processes
 
 

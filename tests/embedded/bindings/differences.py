@@ -31,4 +31,8 @@ DIFFERENCES = {
         "watcher never fires."
     ),
     "signals in other threads": ("Signals can only be watched in the main thread."),
+    "shared handles": (
+        "Threads that share a handle, which is unsafe with the C module, take turns at blocking calls. A thread that "
+        "another one blocks for 5 seconds gets a ``RuntimeError``."
+    ),
 }
