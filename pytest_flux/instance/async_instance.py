@@ -227,7 +227,7 @@ class AsyncFluxInstance(Hinting):
         submission = Submission(command, how, self.instance.lifecycle.job_environ(os.environ))
         client = await self.client()
         jobid = await client.submit(submission.jobspec, urgency=submission.urgency, flags=submission.flags)
-        return AsyncJob(jobid, self)
+        return AsyncJob(self.instance.lifecycle.history.note_submitted(jobid), self)
 
     def job(self, jobid: JobId) -> AsyncJob:
         """Return the job with the given id, in any encoding (RFC 19)."""

@@ -468,8 +468,8 @@ class FluxInstance(Hinting):
 
         refuse_words("submit", command, more)
         submission = Submission(command, how, self.lifecycle.job_environ(os.environ))
-        jobs = self.client.jobs
-        return self.job(jobs.submit(submission.jobspec, urgency=submission.urgency, flags=submission.flags))
+        jobid = self.client.jobs.submit(submission.jobspec, urgency=submission.urgency, flags=submission.flags)
+        return self.job(self.lifecycle.history.note_submitted(jobid))
 
     def submit_mock(
         self,

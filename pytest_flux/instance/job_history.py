@@ -6,9 +6,12 @@ import math
 import sys
 from collections.abc import Callable, Mapping
 from contextlib import suppress
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from pytest_flux.client.handle import own_time
+from pytest_flux.client.system_instance import is_guest
+from pytest_flux.instance.history import own_jobs
+from pytest_flux.instance.history.own_jobs import OwnJobs
 from pytest_flux.instance.history.purged import PurgedFile, PurgedRoots
 from pytest_flux.instance.history.sources import JobSource, in_order
 from pytest_flux.launcher.engine import EMBEDDED_BROKER
@@ -28,6 +31,8 @@ class History(JobSource):
     def __init__(self, connect: Callable[[], Flux]) -> None:
         super().__init__(connect)
         self._engine: str | None = None
+        # Set for a guest of an instance that was not started for tests, where the user may have other jobs.
+        self._own: OwnJobs | None = None
         # A job is new if it was submitted later than the first value, or has a higher id than the second.
         self._start: tuple[float, float] | None = None
         self._environ: Mapping[str, str] = os.environ
@@ -39,6 +44,8 @@ class History(JobSource):
         self.close()
         self._start, self._engine, self.is_foreign = None, engine, engine is None
         self._environ = dict(os.environ)
+        if self.is_foreign and self._own is None and is_guest(self.connect()):
+            self._own = OwnJobs()
         if engine is None:
             return
         rundir = os.path.dirname(uri.removeprefix("local://"))
@@ -73,11 +80,28 @@ class History(JobSource):
 
     def add_to(self, environ: dict[str, str]) -> None:
         """Add the variables that make nested instances save their jobs."""
+        if self._own is not None:
+            environ[own_jobs.VARIABLE] = self._own.mark
         if self.spools is not None:
             environ[job_spool.VARIABLE] = self.spools
         if self._engine != "embedded":
             others = [place for place in environ.get("FLUX_RC_EXTRA", "").split(":") if place not in ("", _RC_EXTRA)]
             environ.update(FLUX_RC_EXTRA=":".join([*others, _RC_EXTRA]), PYTEST_FLUX_ARCHIVER=sys.executable)
+
+    def note_submitted(self, jobid: int) -> int:
+        """Record a job that the test has submitted itself, and return its id."""
+        if self._own is not None:
+            self._own.add(jobid)
+        return jobid
+
+    def listed(self, timeout: float) -> list[dict[str, Any]]:
+        """The job-list attributes of the jobs for a report: all, or only the test's if the instance is not ours."""
+        jobs = self.connect().jobs
+        if not self.is_foreign:
+            return jobs.list(timeout=timeout)
+        with self.answering_within(timeout):
+            ids = set(self.ids())
+        return [job for job in jobs.list(constraint={"userid": [os.getuid()]}, timeout=timeout) if job["id"] in ids]
 
     def skip_existing(self, *, has_own_time: bool) -> None:
         """Leave out the jobs that exist now. ``has_own_time`` is true if the instance's time may differ from ours."""
@@ -94,6 +118,7 @@ class History(JobSource):
         # An instance that was restarted from a state directory also holds the jobs of its earlier runs.
         since, highest = self._start or (float(self.connect().getattr("broker.starttime")) - 0.01, math.inf)
         if self.is_foreign:
-            return [jobid for jobid in reversed(self.connect().jobs.last("[:]")) if jobid > highest]
+            ids = [jobid for jobid in reversed(self.connect().jobs.last("[:]")) if jobid > highest]
+            return ids if self._own is None else self._own.select(self.connect(), ids)
         times = self._submit_times()
         return [jobid for jobid in in_order(times) if times[jobid] > since or jobid > highest]

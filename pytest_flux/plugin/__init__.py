@@ -183,7 +183,7 @@ def pytest_runtest_makereport(
     return report
 
 
-@pytest.hookimpl(optionalhook=True)
+@pytest.hookimpl(optionalhook=True, tryfirst=True)
 def pytest_xdist_auto_num_workers(config: pytest.Config) -> int | None:
     """With ``--flux-workers``, ``-n auto`` means the number of cores in the instance."""
     return flux_workers.count(config)

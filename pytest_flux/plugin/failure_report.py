@@ -284,7 +284,7 @@ def _jobs(instance: FluxInstance, name: str, since: float) -> Iterator[tuple[str
     from pytest_flux.protocol.fluid import f58
     from pytest_flux.protocol.job_state import ACTIVE
 
-    listed = instance.lifecycle.client.jobs.list(timeout=_JOB_PATIENCE)
+    listed = instance.lifecycle.history.listed(_JOB_PATIENCE)
     failed = [job for job in listed if job.get("success") is False and job.get("t_submit", 0.0) >= since]
     active = [job for job in listed if job["state"] & ACTIVE]
     for word, jobs in (("job", failed), ("active job", active)):

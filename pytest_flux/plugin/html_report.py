@@ -143,7 +143,8 @@ class Recorder:
         if use is not None and use.is_answering():
             from pytest_flux.report.collect import collect_jobs
 
-            use.note_jobs(collect_jobs(use.instance.lifecycle.client, _POOL_PATIENCE))
+            lifecycle = use.instance.lifecycle
+            use.note_jobs(collect_jobs(lifecycle.client, _POOL_PATIENCE, lifecycle.history.listed))
             use.note_time()
 
     def _find(self, held: Held) -> _Use | None:
@@ -336,7 +337,7 @@ def _collect(use: _Use) -> dict[str, Any]:
         asked["notes"] = ["rank 0 is not running, so jobs, overlay and times are unavailable"]
         about = {"size": str(instance.size)}
     else:
-        asked = collect.collect(instance.lifecycle.client, _POOL_PATIENCE)
+        asked = collect.collect(instance.lifecycle.client, _POOL_PATIENCE, instance.lifecycle.history.listed)
         use.note_jobs(asked)
         use.note_time()
         asked["jobs"] = list(use.jobs.values())
