@@ -8,9 +8,11 @@ from contextlib import suppress
 
 from pytest_flux.client.control_connection import connect
 from pytest_flux.client.job_archive import read_key
+from pytest_flux.client.kvs import PRIMARY, Kvs
 from pytest_flux.protocol import job_archive
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.eventlog import encode_event
+from pytest_flux.protocol.fluid import kvs_key
 from pytest_flux.protocol.job_spool import SpoolEncoder, spool_path
 from pytest_flux.protocol.jobspec import system_attributes
 from pytest_flux.system.unpatched import open, os
@@ -42,9 +44,9 @@ def spool_in_background(uri: str, directory: str) -> None:
 def _lines(flux: Connection, encoder: SpoolEncoder, response: dict[str, Any]) -> Iterator[str]:
     jobid = response["id"]
     if "jobspec" in response:
-        # The signed jobspec is HEADER.JOBSPEC.SIGNATURE.
-        signed = read_key(flux, jobid, "J")
-        original = {} if signed is None else system_attributes(json.loads(binascii.a2b_base64(signed.split(".")[1])))
+        # job-info does not know the job until its event log is committed. J is HEADER.JOBSPEC.SIGNATURE.
+        signed = Kvs(flux, PRIMARY).get_text(kvs_key(jobid, "J"))
+        original = system_attributes(json.loads(binascii.a2b_base64(signed.split(".")[1])))
         yield encoder.submitted(jobid, response["jobspec"], original.get("environment"))
     if "R" in response:
         yield encoder.appended(jobid, "R", json.dumps(response["R"]))

@@ -49,7 +49,8 @@ def test_after_sigkill(engine, tmp_path):
     with pytest_flux.start(broker=engine) as flux:
         flux.run(["mkfifo", tmp_path / "ready"], check=True)
         script = "flux run echo first; flux submit --urgency=0 --env=A=1 true; flux run true; echo >ready; sleep inf"
-        flux.run(["flux", "batch", "-n1", "--wrap", script], cwd=tmp_path, check=True)
+        # A killed broker of flux-core leaves its directories behind.
+        flux.run(["flux", "batch", "-n1", f"--env=TMPDIR={flux.rundir}", "--wrap", script], cwd=tmp_path, check=True)
         flux.run(["cat", tmp_path / "ready"], check=True, timeout=60)
         [batch] = flux.jobs
         batch.kill("KILL")

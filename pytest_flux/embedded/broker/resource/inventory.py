@@ -209,7 +209,8 @@ class Inventory:
             self._config = decode_config(config)
         except ProtocolError as error:
             self._complain(str(error))
-        self._force_up = force_up or self._config.fake
+        # In recovery mode, all ranks stay offline, even fake ones.
+        self._force_up = (force_up or self._config.fake) and not is_recovery(attributes)
         self.journal.set_limit(self._config.journal_max)
         self._is_recovery = is_recovery(attributes)
         past: list[Event] = []
@@ -273,7 +274,7 @@ class Inventory:
 
     def _find(self) -> tuple[ResourceSet, str]:
         if self._config.resources is not None:
-            if self._config.fake:
+            if self._config.fake and not self._is_recovery:
                 self.online = set(self._config.resources)
             return self._config.resources, self._config.method
         inherited = self._inherited()
