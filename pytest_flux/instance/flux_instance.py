@@ -27,8 +27,7 @@ from pytest_flux.instance.errors import (
     refuse_words,
 )
 from pytest_flux.instance.events import Events
-from pytest_flux.instance.history.job_list import JobList
-from pytest_flux.instance.job import Job
+from pytest_flux.instance.job import Job, JobList
 from pytest_flux.instance.lifecycle import Lifecycle
 from pytest_flux.instance.limit_reports import describe_limits
 from pytest_flux.instance.log import InstanceLog, LogText
