@@ -58,7 +58,7 @@ _LAUNCHER = 'exec 3<&0; "$@" <&3 3<&- &'
 
 def default_uri() -> str:
     """The value of ``FLUX_URI``. If that is not set or empty, the URI of the system instance."""
-    return os.environ.get("FLUX_URI") or os.environ.get(login_node.SYSTEM_URI) or SYSTEM_URI
+    return login_node.instance_uri(os.environ) or SYSTEM_URI
 
 
 def local_path(uri: str) -> str:

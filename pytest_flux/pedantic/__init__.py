@@ -15,6 +15,7 @@ each process is one broker or one command. Every broker imports this file, so it
 from __future__ import annotations
 
 from pytest_flux.protocol.errors import FluxError
+from pytest_flux.system import login_node
 from pytest_flux.system.unpatched import os
 
 TYPE_CHECKING = False
@@ -64,7 +65,7 @@ def allows(text: str) -> bool:
         return True
     from pytest_flux.pedantic.reporter import ask
 
-    return ask(os.environ.get("FLUX_URI"), text) is not False
+    return ask(login_node.instance_uri(os.environ), text) is not False
 
 
 def find_reports(stderr: str) -> list[str]:

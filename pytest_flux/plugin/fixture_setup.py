@@ -34,6 +34,7 @@ from pytest_flux.plugin.tracebacks import is_plain
 from pytest_flux.plugin.xdist.flux_workers import is_task
 from pytest_flux.plugin.xdist.shared_instances import shared_maker
 from pytest_flux.protocol.schedulers import QMANAGER
+from pytest_flux.system import login_node
 from pytest_flux.system.unpatched import os, shutil
 
 if TYPE_CHECKING:
@@ -155,7 +156,7 @@ def attached_uri(config: pytest.Config) -> str | None:
         return os.environ.get("FLUX_URI", uri) if is_task(config) else uri
     if not options.value_of(config, "attach"):
         return None
-    uri = os.environ.get("FLUX_URI", "")
+    uri = login_node.instance_uri(os.environ)
     if not uri:
         raise pytest.UsageError("--flux-attach: FLUX_URI is not set: run pytest inside an instance")
     return uri

@@ -12,7 +12,7 @@ from pytest_flux.system.unpatched import os
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Mapping, MutableMapping
 
 SYSTEM_URI = "PYTEST_FLUX_SYSTEM_URI"
 """The variable with the URI of the test instance that acts as the system instance."""
@@ -48,7 +48,12 @@ def _is_of_job(name: str) -> bool:
     return name.startswith(("FLUX_JOB_", "FLUX_TASK_")) or name in ("FLUX_ENCLOSING_ID", "FLUX_KVS_NAMESPACE")
 
 
-def unblock(environ: dict[str, str]) -> None:
+def instance_uri(environ: Mapping[str, str]) -> str:
+    """The URI of the instance that a process runs in, or on whose login node; '' if there is none."""
+    return environ.get("FLUX_URI") or environ.get(SYSTEM_URI, "")
+
+
+def unblock(environ: MutableMapping[str, str]) -> None:
     """Let an installed libflux connect again. Call this for an environment that gets a FLUX_URI."""
     if environ.get(RETRIES) == BLOCKED:
         del environ[RETRIES]

@@ -40,6 +40,22 @@ def test_login_node_and_compute_node(guest):
     assert guest.submit(WHERE, queue="debug").output(text=True).stdout == f"{guest.uri} node1 node1 2 6\n"
 
 
+def test_the_site_is_up(guest):
+    assert guest.run("flux uptime", check=True).stdout.endswith("size 6\n")
+
+
+def test_commands_are_pedantic_without_flux_uri():
+    with pytest_flux.start(broker="embedded", role="guest", pedantic=True) as flux:
+        assert "pedantic mode" in flux.run("flux job cancel $(flux submit --urgency=hold true)").stderr
+
+
+@pytest.mark.slow
+def test_pytest_attaches_on_a_login_node(guest, tmp_path):
+    (tmp_path / "test_it.py").write_text("def test(flux_instance): assert 'FLUX_URI' not in flux_instance.env")
+    argv = [sys.executable, "-m", "pytest", "--flux-attach", "--flux-role=guest"]
+    assert "1 passed" in guest.run(argv, cwd=tmp_path, check=True).stdout
+
+
 def test_flux_start_logs_in(tmp_path):
     start = [sys.executable, "-m", "pytest_flux.launcher.flux_start", "--broker=embedded", "--role=guest"]
     done = subprocess.run([*start, f"--cluster={write_site(tmp_path)}", "sh", "-c", WHERE], capture_output=True)

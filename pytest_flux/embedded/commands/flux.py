@@ -208,6 +208,12 @@ def _try_next_flux(name: str, arguments: Sequence[str], verbose: bool) -> None:
         except OSError:
             continue
         if not is_ours and os.access(path, os.X_OK):
+            from pytest_flux.system import login_node
+
+            if uri := login_node.instance_uri(os.environ):
+                # An installed Flux finds a guest's instance only through FLUX_URI.
+                os.environ["FLUX_URI"] = uri
+                login_node.unblock(os.environ)
             _execute(path, ["flux", name, *arguments], verbose)
 
 

@@ -39,6 +39,7 @@ from pytest_flux.protocol.fluid import f58
 from pytest_flux.protocol.hostlist import decode_hostlist
 from pytest_flux.protocol.idset import decode_idset
 from pytest_flux.protocol.ioencode import decode_io
+from pytest_flux.system import login_node
 from pytest_flux.system.unpatched import os, shutil, subprocess, time
 
 if TYPE_CHECKING:
@@ -340,7 +341,7 @@ def _report(config: pytest.Config, line: str) -> None:
 
 def uri_of(config: pytest.Config) -> str:
     """The URI of the instance that runs the workers. Raises UsageError."""
-    uri: str = options.value_of(config, "uri") or os.environ.get("FLUX_URI", "")
+    uri: str = options.value_of(config, "uri") or login_node.instance_uri(os.environ)
     if not uri:
         raise pytest.UsageError(
             "--flux-workers: FLUX_URI is not set: run pytest inside an instance, or pass --flux-uri"

@@ -7,6 +7,7 @@ import errno
 from pytest_flux import pedantic
 from pytest_flux.pedantic.reporter import ask
 from pytest_flux.protocol.errors import FluxError
+from pytest_flux.system import login_node
 from pytest_flux.system.unpatched import os
 
 TYPE_CHECKING = False
@@ -29,7 +30,7 @@ class Reporter:
 
     def __init__(self, attributes: Attributes) -> None:
         self._attributes = attributes
-        self._outer_uri = os.environ.get("FLUX_URI")
+        self._outer_uri = login_node.instance_uri(os.environ)
         self._early: list[str] | None = []
         self._seen: set[str] = set()
 

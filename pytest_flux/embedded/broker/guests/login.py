@@ -6,12 +6,13 @@ serves all of them, so it answers a guest's questions about rank, size and host 
 
 from __future__ import annotations
 
+from contextlib import suppress
 from functools import cached_property
 
 from pytest_flux.embedded.broker.core.service import Request
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.hostlist import decode_hostlist
-from pytest_flux.protocol.idset import decode_idset
+from pytest_flux.protocol.idset import decode_idset, encode_idset
 from pytest_flux.protocol.message import FLAG_UPSTREAM, NODEID_ANY
 
 TYPE_CHECKING = False
@@ -48,20 +49,26 @@ class LoginNode:
         return _UNLISTED if self._rank is None else self._hosts[self._rank]
 
     def intercept(self, message: Message) -> bool:
-        """Answer for an attribute that differs on the site, and return True. Let rank 0 serve fake nodes."""
-        if message.topic == "attr.get" and self._answer(Request(message, self._router.respond)):
-            return True
+        """Answer a request whose answer differs on the site, and return True. Let rank 0 serve fake nodes."""
+        answer = {"attr.get": self._answer_attribute, "groups.get": self._answer_online}.get(message.topic or "")
+        # The service reports a malformed request.
+        with suppress(ProtocolError):
+            if answer is not None and answer(Request(message, self._router.respond)):
+                return True
         # The router finds the shells of fake nodes itself, and they need to know the rank.
         if self._router.size <= message.nodeid < len(self._hosts) and "-shell-" not in (message.topic or ""):
             message.aux1, message.flags = 0, message.flags & ~FLAG_UPSTREAM
         return False
 
-    def _answer(self, request: Request) -> bool:
-        try:
-            name = request.field("name", str)
-        except ProtocolError:
+    def _answer_online(self, request: Request) -> bool:
+        """Count the fake nodes as online brokers, to agree with ``size``."""
+        if request.field("name", str) != "broker.online" or request.message.is_streaming or self._router.size > 1:
             return False
-        rank = request.message.nodeid
+        request.respond({"members": encode_idset(range(max(len(self._hosts), 1)))})
+        return True
+
+    def _answer_attribute(self, request: Request) -> bool:
+        name, rank = request.field("name", str), request.message.nodeid
         if rank == NODEID_ANY and self._router.rank == 0:
             rank, host = self._rank or 0, self.host
         elif rank < len(self._hosts):
