@@ -103,6 +103,7 @@ def test_snapshot(flux, tmp_path):
             command: mesher --out mesh.dat
             request: 1 task, 1 core, queue batch, time limit 30m
             cwd: <tmp>
+            requires: {"properties": ["batch"]}
         #2 relax: COMPLETED
             script:
                 #!/bin/sh
@@ -111,6 +112,7 @@ def test_snapshot(flux, tmp_path):
             request: 4 whole nodes, queue gpu, time limit 3h
             cwd: <tmp>
             dependencies: afterok:#1
+            requires: {"properties": ["gpu"]}
             #2.1 solver: COMPLETED
                 command: solver --input mesh.dat
                 request: 4 nodes, 16 tasks, 16 cores, 16 GPUs
@@ -119,13 +121,15 @@ def test_snapshot(flux, tmp_path):
             request: 2 tasks, 8 cores, queue batch, time limit 1h
             cwd: <tmp>
             dependencies: afterok:#1
+            requires: {"properties": ["batch"]}
         #4 report: COMPLETED
             command: plot energy.txt
             request: 1 task, 1 core, queue batch, time limit 1h
             cwd: <tmp>
             dependencies: afterok:#2, afterok:#3
+            requires: {"properties": ["batch"]}
     """
-    assert flux.jobs.summary() == expected
+    assert flux.jobs.summary(full=True) == expected
 
 
 def test_bad_day(flux, tmp_path):

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import errno
-from typing import TYPE_CHECKING, Any, SupportsIndex, overload
+from typing import TYPE_CHECKING, Any, Protocol, SupportsIndex, overload
 
 from pytest_flux.client.hints import Hinting
 from pytest_flux.client.jobs import signal_number
@@ -15,8 +15,11 @@ from pytest_flux.system.unpatched import os, signal
 
 if TYPE_CHECKING:
     from pytest_flux.client.timeouts import Timeout
-    from pytest_flux.instance.lifecycle import Lifecycle
+    from pytest_flux.instance.settings import Settings
 
+
+_GREETING_TIMEOUT = 2.0
+"""The least time that the launcher gets to accept a connection, even for a wait with a timeout of 0."""
 
 _OTHER_NAMES = {
     "wait()": "returncode exit_code exitcode poll join",
@@ -30,12 +33,39 @@ _OTHER_NAMES = {
 }
 
 
+class Supervised(Protocol):
+    """The part of an instance's Lifecycle that a BrokerHandle uses."""
+
+    settings: Settings
+    expected_ends: set[int]
+    killed: set[int]
+    suspended: set[int]
+
+    @property
+    def rundir(self) -> str:
+        """The directory with the socket of the launcher's control service."""
+
+    @property
+    def log(self) -> LogText:
+        """The output of the brokers and the launcher."""
+
+    @property
+    def can_be_restored(self) -> bool:
+        """Whether this process started the instance."""
+
+    def patience(self, timeout: Timeout | None) -> float:
+        """Return ``timeout`` in seconds, or the instance's default."""
+
+    def dead_brokers(self) -> dict[int, int]:
+        """Return the exit codes of the brokers that have exited, by rank."""
+
+
 class BrokerHandle(Hinting):
     """A handle for controlling one broker process."""
 
     _others = _OTHER_NAMES
 
-    def __init__(self, lifecycle: Lifecycle, rank: int) -> None:
+    def __init__(self, lifecycle: Supervised, rank: int) -> None:
         self.rank = rank
         self._lifecycle = lifecycle
 
@@ -48,8 +78,9 @@ class BrokerHandle(Hinting):
 
         uri = f"local://{self._lifecycle.rundir}/start"
         waiting.before_request("")
-        with waiting.real_time, Connection(uri) as connection:
-            return connection.rpc(topic, payload).get(self._lifecycle.patience(timeout))
+        patience = self._lifecycle.patience(timeout)
+        with waiting.real_time, Connection(uri, timeout=max(patience, _GREETING_TIMEOUT)) as connection:
+            return connection.rpc(topic, payload).get(patience)
 
     def _ended_with(self, error: OSError) -> int:
         """Return the exit code if the end of the session has caused ``error``. Otherwise raise ``error``."""
