@@ -102,6 +102,13 @@ class Builtin:
         """Call the replacement."""
         return self._function(*arguments, **keywords)
 
+    def __eq__(self, other: object) -> bool:
+        # For checks such as ``os.stat in os.supports_fd``.
+        return other is self or self.__wrapped__ == other
+
+    def __hash__(self) -> int:
+        return hash(self.__wrapped__)
+
     def __repr__(self) -> str:
         return repr(self.__wrapped__)
 

@@ -67,6 +67,8 @@ class Driver(Follower):
             fields = self.board.fields
             fields[shared.NOW] = fields[shared.START] = fields[shared.REACHED] = now
             fields[shared.MONOTONIC], fields[shared.STRETCHES] = monotonic, stretch
+        self._looked_at = time.time_ns()
+        self._end_moment(math.inf)
         self.uri = flux.uri
         self.members = members
         self.programs = Programs(flux.uri)
@@ -237,6 +239,11 @@ class Driver(Follower):
         if self.board is not None:
             self.board.fields[shared.NOW] = self._now
 
+    def _end_moment(self, goal: float) -> None:
+        """Called before time moves to ``goal``."""
+        if self.file_times is not None:
+            self.file_times.end_moment(self._looked_at, self.now, is_exact=goal - self.now >= MICROSECONDS)
+
     def _list_programs(self) -> list[int]:
         requests, has_running = self.requests, self._has_running
         pids = self.programs.pids()
@@ -315,6 +322,7 @@ class Driver(Follower):
 
     def _move(self) -> float:
         """Look at everything, and move time as far as is allowed. Return the real seconds until the next look."""
+        self._looked_at = time.time_ns()
         progress, running = self._progress(), [thread for thread in self.threads[:] if thread.open_wait is None]
         has_jumped = self.now != self._last_look[0]
         threads = self._look_at_threads(running, progress)
@@ -326,7 +334,7 @@ class Driver(Follower):
             return self.pace.pause if self._is_busy else pace.LONGEST_PAUSE
         if self.board is not None and self.board.fields[shared.HOLDER] and has_jumped:
             # A member may be moving time by itself.
-            return 2 * pace.SHORTEST_PAUSE
+            return 4 * pace.SHORTEST_PAUSE
         if self.pace.is_early and self._has_active_program(progress):
             # Querying the broker would only confirm this, and take CPU time from the program.
             self.pace.note(Activity(WORKING))
@@ -348,6 +356,8 @@ class Driver(Follower):
         """Whether a program of the test is running, or a thread is about to handle its output or its exit."""
         programs = self._list_programs()
         has_news = bool(programs) and self._has_news(progress)
+        if self.members is not None and self.members.is_last_woken_running():
+            return True
         was_runnable, self._was_runnable = self._was_runnable, any(map(is_runnable, programs))
         # A program that has only just blocked is probably waiting for a response, which a look would delay.
         return has_news or self._was_runnable or (was_runnable and bool(programs))
@@ -395,6 +405,7 @@ class Driver(Follower):
         self._stuck_since, self._has_moved = None, True
         with self._moving:
             if goal > self.now:
+                self._end_moment(goal)
                 if self._is_busy and goal > self.now + 1:
                     # A process may wake a thread that does not wait for ``_moving``, so move our own clocks first.
                     # A step of one microsecond only runs into a fault's guard, where the instance may not move.
@@ -408,6 +419,8 @@ class Driver(Follower):
         has_news = self._has_news(progress)
         if self.members is None or (not has_news and self.next_deadline() <= self.now):
             self._allow_local_jumps(min(due, self._next_of_members(), self._horizon), requests)
+            if self._effects is not None:
+                self._effects.ignore_writes()
             if not has_news and not self.wake_due(most=1):
                 return 0.0
             return pace.SHORTEST_PAUSE if has_running else pace.LONGEST_PAUSE
@@ -438,6 +451,7 @@ class Driver(Follower):
         goal = now + round(self.pace.take((limit - now) / MICROSECONDS) * MICROSECONDS)
         with self._moving:
             if goal > now:
+                self._end_moment(goal)
                 self._look(goal, is_event=True)
             self.wake_due(most=None)
             if self.members is not None:

@@ -2,8 +2,8 @@
 
 It may only as long as it does nothing that could wake another process. The patches report requests, sends, signals
 and new programs. Files and pipes are written in C, so we ask the kernel for its count of writes. What remains, such
-as closing a pipe, is covered by a second rule: the process must repeat a wait that it has already made since its last
-effect. In other words, it must be polling.
+as closing a pipe, is covered by a second rule: the process must have made a wait of the same length before. In other
+words, it must be polling.
 """
 
 from __future__ import annotations
@@ -24,20 +24,20 @@ class Effects:
 
     def __init__(self) -> None:
         self._writes = b""
-        self._waits: set[tuple[int, float]] = set()
+        self._waits: set[float] = set()
 
-    def note_effect(self) -> None:
-        """Record that the process has done something that another process may notice."""
-        self._waits.clear()
+    def ignore_writes(self) -> None:
+        """Forget the writes so far, because everything has come to rest after them."""
+        self._writes = _count_writes()
 
-    def is_only_polling(self, thread_id: int, length: float) -> bool:
+    def is_only_polling(self, length: float) -> bool:
         """Record the start of a wait of ``length`` microseconds. Return whether nothing has happened before it."""
         writes, before = _count_writes(), self._writes
         self._writes = writes
-        if not writes or writes != before or len(self._waits) > _MOST_WAITS:
+        if len(self._waits) > _MOST_WAITS:
             self._waits.clear()
         # A timeout that is computed from a deadline varies in its last digits.
-        wait = (thread_id, length if length == math.inf else (length + 50) // 100)
+        wait = length if length == math.inf else (length + 50) // 100
         is_repeated = wait in self._waits
         self._waits.add(wait)
-        return is_repeated
+        return is_repeated and bool(writes) and writes == before

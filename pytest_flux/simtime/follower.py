@@ -23,6 +23,7 @@ import math
 
 from pytest_flux.simtime import board as shared
 from pytest_flux.simtime.effects import Effects
+from pytest_flux.simtime.file_times import FileTimes
 from pytest_flux.simtime.monotonic import MonotonicClocks
 from pytest_flux.simtime.stretch import Stretcher
 from pytest_flux.simtime.wait import MICROSECONDS, Bell, FollowedThread, Wait
@@ -58,6 +59,7 @@ class Follower:
 
     def __init__(self, now: int, monotonic: int, board: shared.Board | None, *, stretch: bool) -> None:
         self.board = board
+        self.file_times = None if board is None else FileTimes(board)
         self.monotonic = MonotonicClocks(monotonic, now)
         self.threads: list[FollowedThread] = []
         self.changes = self.requests = self.readings = 0
@@ -145,8 +147,6 @@ class Follower:
     def remove(self, thread: FollowedThread) -> None:
         """Forget a thread that is about to exit."""
         self.threads.remove(thread)
-        if self._effects is not None:
-            self.note_effect()
         self.note_event()
         thread.close()
 
@@ -268,7 +268,7 @@ class Follower:
         thread.clock_reads, now = 0, self.now
         if not wait.descriptors:
             thread.asked = 0
-        if self._effects is not None and not self._effects.is_only_polling(thread.ident, wait.deadline - now):
+        if self._effects is not None and not self._effects.is_only_polling(wait.deadline - now):
             self._end_local_jumps()
         self._stretcher.note_wait(thread, wait, now, is_idle_poll=is_idle_poll)
         thread.wait = wait
@@ -319,8 +319,6 @@ class Follower:
         """Record that this process does something that the instance or another process may notice."""
         self.requests += 1
         self._end_local_jumps()
-        if self._effects is not None:
-            self._effects.note_effect()
 
     def before_request(self, thread: FollowedThread | None, topic: str) -> None:
         """Prepare the instance for a request; ``thread`` is None if the current thread is not followed."""

@@ -11,6 +11,7 @@ import atexit
 
 from pytest_flux.simtime.collector import paused_collector
 from pytest_flux.simtime.current import Builtin, active_follower, followers, here
+from pytest_flux.simtime.file_patches import FILE_PLACES
 from pytest_flux.simtime.io_patches import IO_PLACES, note_program
 from pytest_flux.simtime.member import Member
 from pytest_flux.simtime.process_patches import PROCESS_PLACES
@@ -121,6 +122,7 @@ WAIT_PLACES: tuple[Places, ...] = (THREAD_PLACES, IO_PLACES, ZMQ_PLACES)
 
 SHARING_PLACES: tuple[Places, ...] = (
     PROCESS_PLACES,
+    FILE_PLACES,
     {"multiprocessing.spawn": _spawn_places, "os": _exec_places, "gevent.monkey": _gevent_places},
 )
 """The further replacements if several processes follow the clock."""

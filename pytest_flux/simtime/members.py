@@ -38,6 +38,7 @@ class Members:
         self._declared: dict[int, shared.Declaration] = {}
         self._detached = _Detached(os.fsencode(f"{following.VARIABLE}={directory}\0"))
         self._checked: object = None
+        self._last_woken = 0
         # For threads that read from the network: their CPU time, and since when it has been the same.
         self._reading: dict[int, tuple[float, float]] = {}
 
@@ -82,6 +83,10 @@ class Members:
     def detached(self) -> list[int]:
         """Programs that were started in the block, but are no descendants of the test: daemons, for example."""
         return self._detached.pids()
+
+    def is_last_woken_running(self) -> bool:
+        """Whether the member that was woken last is still at work. Finding that out is much cheaper than a look."""
+        return process_table.is_runnable(self._last_woken)
 
     def read(self, pids: list[int]) -> None:
         """Read the declarations, which the other methods use."""
@@ -135,7 +140,7 @@ class Members:
             return False
         (_, pid), fields = deadlines[0], self.board.fields
         fields[shared.LIMIT] = int(min(limit, shared.NEVER, *(deadline for deadline, _ in deadlines[1:2])))
-        fields[shared.HOLDER] = pid
+        fields[shared.HOLDER] = self._last_woken = pid
         self._send(pid, WAKE_FIRST)
         return True
 
@@ -184,10 +189,15 @@ class _Detached:
         self._mark = mark
         self._attempts = dict.fromkeys(process_table.process_ids(), self._ATTEMPTS)
         self._marked: set[int] = set()
+        self._latest: list[bytes] = []
 
     def pids(self) -> list[int]:
-        self._attempts = {pid: self._attempts.get(pid, 0) for pid in process_table.process_ids()}
-        self._marked &= self._attempts.keys()
+        # The last field is the id of the latest process.
+        latest = process_table.read_file(".", "loadavg").split()[-1:]
+        if not latest or latest != self._latest:
+            self._attempts = {pid: self._attempts.get(pid, 0) for pid in process_table.process_ids()}
+            self._marked &= self._attempts.keys()
+        self._latest = latest
         for pid in [pid for pid, attempts in self._attempts.items() if attempts < self._ATTEMPTS]:
             environment = process_table.environment_of(pid)
             self._attempts[pid] += 1

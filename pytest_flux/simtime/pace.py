@@ -44,6 +44,8 @@ class Pace:
         self._was_waiting = False
         self._waited = self.idle = 0.0
         self._credit = 0.0
+        # A process that moves time by itself is never seen blocked, so count its CPU time from the last jump.
+        self._cpu_before = math.inf
 
     def note(self, activity: Activity) -> None:
         """Record the result of a look."""
@@ -58,7 +60,9 @@ class Pace:
         else:
             # A look can take long because brokers are at work, for example starting tasks. That is not waiting.
             self._waited += min(elapsed, 2 * LONGEST_PAUSE) if is_waiting and self._was_waiting else 0.0
-            if self._waited > _WAITING_LIMIT or activity.cpu > _CPU_LIMIT or self.duration > _WORKING_LIMIT:
+            self._cpu_before = min(self._cpu_before, activity.cpu) if activity.cpu > 0 else self._cpu_before
+            cpu = activity.cpu - self._cpu_before
+            if self._waited > _WAITING_LIMIT or cpu > _CPU_LIMIT or self.duration > _WORKING_LIMIT:
                 self.is_flowing, self._credit = True, self._waited
         self._was_waiting = is_waiting
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import sys
+
 from pytest_flux.simtime.current import Builtin, before_effect, caller, current, is_real
 from pytest_flux.simtime.io_patches import wait_for_descriptors
 from pytest_flux.system.unpatched import select
@@ -16,7 +18,8 @@ if TYPE_CHECKING:
 
 def _with_effect(original: Callable[..., Any]) -> Callable[..., Any]:
     def call_followed(*arguments: Any, **keywords: Any) -> Any:  # noqa: ANN401
-        if current() is not None:
+        # An event loop of asyncio wakes itself through a socket, which no other process notices.
+        if current() is not None and sys._getframe(1).f_code.co_name != "_write_to_self":
             before_effect()
         return original(*arguments, **keywords)
 

@@ -1,0 +1,270 @@
+"""Under follow(processes=True), Python processes join the clock and declare their waits."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+import textwrap
+import time
+
+import pytest
+
+from pytest_flux import ClockError, flux_instance, start
+from pytest_flux.system import following, process_table, unpatched
+
+pytest.importorskip("time_machine")
+
+instance = flux_instance(broker="embedded", clock="manual", scope="module")
+
+HOUR = pytest.approx(3600, abs=30)
+"""Time flows while a process starts, if the machine is very busy."""
+
+
+@pytest.fixture
+def flux(instance):
+    with instance.environ(), instance.clock.follow(processes=True):
+        yield instance
+
+
+def python(script, *arguments):
+    return [sys.executable, "-c", textwrap.dedent(script), *map(str, arguments)]
+
+
+def output_of(script, *arguments, **options):
+    return subprocess.check_output(python(script, *arguments), text=True, **options).split()
+
+
+def test_a_child_sees_the_clocks_of_the_test(flux):
+    script = """
+        import datetime, time
+        time.sleep(3600)
+        print(time.time(), datetime.datetime.now().timestamp(), time.mktime(time.localtime()), time.monotonic())
+        print(datetime.date.today(), time.strftime("%F"), type(datetime.datetime.now()).__module__)
+    """
+    begin = time.time()
+    *dates, monotonic, today, formatted, module = output_of(script)
+    assert time.time() - begin == HOUR
+    assert [float(date) for date in dates] == [pytest.approx(time.time(), abs=2)] * 3
+    assert float(monotonic) == pytest.approx(time.monotonic(), abs=2)
+    assert (today, formatted, module) == (time.strftime("%F"), time.strftime("%F"), "datetime")
+
+
+@pytest.mark.slow
+def test_the_waits_of_a_child_are_virtual(flux):
+    script = """
+        import asyncio, multiprocessing, select, subprocess, threading, time
+        waits = [
+            threading.Event().wait,
+            multiprocessing.get_context("fork").Event().wait,
+            lambda seconds: asyncio.run(asyncio.sleep(seconds)),
+            lambda seconds: select.select([], [], [], seconds),
+            lambda seconds: select.poll().poll(seconds * 1000),
+            lambda seconds: subprocess.run(["sleep", str(seconds)]),
+        ]
+        for wait in waits:
+            begin = time.time()
+            wait(3600)
+            print(time.time() - begin)
+    """
+    assert [float(word) for word in output_of(script)] == [HOUR] * 6
+
+
+def test_polling_does_not_involve_the_instance(flux, monkeypatch):
+    """A child moves time by itself, and the instance has caught up when the child acts."""
+    from pytest_flux.simtime.members import Members
+
+    if not os.path.exists("/proc/self/io"):
+        pytest.skip("needs /proc/self/io")
+    wakes, send = [], Members._send
+    monkeypatch.setattr(Members, "_send", lambda *arguments: wakes.append(send(*arguments)))
+    script = """
+        import subprocess, time
+        for _ in range(3600):
+            time.sleep(1)
+        print(time.time(), subprocess.check_output(["flux", "clock", "now", "--raw"], text=True))
+    """
+    own, instances = map(float, output_of(script))
+    assert instances == pytest.approx(own, abs=2)
+    assert 0 < len(wakes) < 100
+
+
+def test_a_child_that_polls_does_not_outrun_the_process_that_it_wakes(flux):
+    script = """
+        import os, time
+        (question, ask), (answer, reply) = os.pipe(), os.pipe()
+        if not os.fork():
+            os.read(question, 1)
+            sum(range(1_000_000))
+            os.write(reply, b"%f" % time.time())
+            os._exit(0)
+        for count in range(2000):
+            time.sleep(1)
+            if count == 100:
+                os.write(ask, b"?")
+                asked = time.time()
+        print(float(os.read(answer, 100)) - asked)
+        os.wait()
+    """
+    assert float(output_of(script)[0]) < 1
+
+
+def test_idle_workers_do_not_slow_the_clock(flux):
+    script = """
+        import socket, sys, threading
+        pair = socket.socketpair()
+        threading.Thread(target=pair[0].recv, args=[1], daemon=True).start()
+        sys.stdin.read()
+    """
+    with subprocess.Popen(python(script), stdin=subprocess.PIPE) as worker:
+        time.sleep(86400)
+        assert worker.poll() is None
+
+
+def test_a_detached_daemon_misses_no_poll(flux, tmp_path):
+    script = """
+        import sys, time
+        for _ in range(5):
+            time.sleep(600)
+            with open(sys.argv[1], "a") as file:
+                print(time.time(), file=file)
+    """
+    begin = time.time()
+    subprocess.run(["sh", "-c", '"$@" >/dev/null 2>&1 &', "sh", *python(script, tmp_path / "log")], check=True)
+    flux.clock.advance("1h")
+    polls = [float(word) - begin for word in (tmp_path / "log").read_text().split()]
+    assert polls == pytest.approx([600, 1200, 1800, 2400, 3000], abs=30)
+    assert time.time() - begin == pytest.approx(3600, abs=0.001)
+
+
+def test_a_task_joins_whatever_its_environment(flux):
+    job = flux.submit(python("import time; time.sleep(3600)"), env={}, time_limit="2h")
+    assert flux.wait_all()[-1].status == "COMPLETED"
+    assert job.info()["t_cleanup"] - job.info()["t_run"] == HOUR
+
+
+def test_run_until_sees_what_a_child_does(flux, tmp_path):
+    begin, path = time.time(), tmp_path / "done"
+    script = "import sys, time; time.sleep(3600); open(sys.argv[1], 'w').write('x'); time.sleep(3600)"
+    with subprocess.Popen(python(script, path), env={}):
+        with pytest.raises(ClockError, match="takes longer than 30m"):
+            flux.clock.run_until(path.exists, limit="30m")
+        flux.clock.run_until(path.exists)
+        assert time.time() - begin == HOUR
+
+
+def test_the_users_sitecustomize_runs(flux, tmp_path):
+    (tmp_path / "sitecustomize.py").write_text("mark = 'own'")
+    script = "import sitecustomize, time; print(sitecustomize.mark, time.gmtime().tm_year)"
+    assert output_of(script, env={"PYTHONPATH": str(tmp_path)}) == ["own", "2000"]
+
+
+def test_our_commands_do_not_join(flux):
+    imports = flux.run("flux getattr size", env={**flux.env, "PYTHONPROFILEIMPORTTIME": "1"}).stderr
+    assert "sitecustomize" in imports
+    assert "simtime" not in imports
+
+
+def test_a_survivor_returns_to_real_time(instance):
+    script = """
+        import time
+        begin = time.monotonic()
+        time.sleep(3600.3)
+        print(time.monotonic() - begin, time.gmtime().tm_year)
+    """
+    with instance.clock.follow(processes=True):
+        child = subprocess.Popen(python(script), stdout=subprocess.PIPE, text=True)
+        time.sleep(3600)
+    assert following.VARIABLE not in os.environ
+    slept, year = child.communicate(timeout=60)[0].split()
+    assert 3600.3 <= float(slept) < 3660
+    assert int(year) > 2020
+
+
+def test_file_times(instance, tmp_path):
+    old, first, second = (tmp_path / name for name in ("old", "first", "second"))
+    old.touch()
+    with instance.clock.follow(processes=True):
+        first.write_text("x")
+        time.sleep(3600)
+        second.write_text("x")
+        time.sleep(3600)
+        script = "import os, sys, time; print(*(time.time() - os.path.getmtime(path) for path in sys.argv[1:]))"
+        assert [float(age) for age in output_of(script, first, second)] == pytest.approx([7200, 3600], abs=30)
+        assert old.stat().st_mtime < first.stat().st_mtime
+        assert {entry.name: entry.stat() for entry in os.scandir(tmp_path)}["first"].st_mtime == first.stat().st_mtime
+        os.utime(old, (time.time() - 60, time.time() - 60))
+        assert old.stat().st_mtime == pytest.approx(time.time() - 60, abs=0.001)
+    assert first.stat().st_mtime == pytest.approx(time.time(), abs=600)
+
+
+def test_a_child_can_use_time_machine(flux):
+    script = """
+        import sys, time
+        sys.modules["pytest"] = None
+        import time_machine
+        with time_machine.travel(86400 * 400):
+            print(time.gmtime().tm_year)
+        print(time.gmtime().tm_year)
+    """
+    assert output_of(script) == ["1971", "2000"]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("method", ["fork", "spawn", "forkserver"])
+def test_multiprocessing(pytester, method):
+    """In a process of its own, because multiprocessing keeps its servers, here from before the block."""
+    script = f"""
+        import multiprocessing, time, pytest_flux
+        def work(results):
+            time.sleep(3600)
+            results.put(time.time())
+        if __name__ == "__main__":
+            context = multiprocessing.get_context({method!r})
+            (earlier := context.Process(target=int)).start()
+            earlier.join()
+            with pytest_flux.start(broker="embedded", clock="manual") as flux, flux.clock.follow(processes=True):
+                begin, results = time.time(), context.Queue()
+                (process := context.Process(target=work, args=[results])).start()
+                assert 3600 <= results.get(timeout=7200) - begin < 3660
+                process.join()
+    """
+    assert pytester.runpython(pytester.makepyfile(script)).ret == 0
+
+
+@pytest.mark.slow
+def test_flux_start():
+    script = "import sys, time; time.sleep(86400); print(time.gmtime().tm_yday); sys.exit(3)"
+    launcher = [sys.executable, "-m", "pytest_flux.launcher.flux_start", "--broker=embedded", "--clock=follow"]
+    done = subprocess.run([*launcher, *python(script)], capture_output=True, text=True)
+    assert (done.returncode, done.stdout) == (3, "2\n")
+
+
+@pytest.mark.slow
+def test_children_of_a_killed_test_return_to_real_time(tmp_path):
+    script = """
+        import os, subprocess, sys, time, pytest_flux
+        with pytest_flux.start(broker="embedded", clock="manual") as flux, flux.clock.follow(processes=True):
+            subprocess.Popen([sys.executable, "-c", "import time; time.sleep(3600.2); print('woken')"])
+            time.sleep(3600)
+            os.kill(os.getpid(), 9)
+    """
+    assert subprocess.run(python(script), stdout=subprocess.PIPE, text=True).stdout == "woken\n"
+
+
+def test_the_option_cannot_be_added_inside_a_block(instance):
+    with instance.clock.follow(), pytest.raises(ClockError, match="without processes=True"):
+        instance.clock.follow(processes=True).__enter__()
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(not process_table.has_proc(), reason="needs /proc")
+def test_a_process_that_holds_the_clock_is_named():
+    with start(broker="embedded", clock="manual") as flux:
+        flux.submit(python("import socket; pair = socket.socketpair(); pair[0].recv(1)"))
+        flux.submit_mock("1h")
+        clock = type(flux.clock)(lambda: flux.client, 1.0)
+        begin = unpatched.time.monotonic()
+        with clock.follow(), pytest.raises(ClockError, match=r"process \d+ \(python.* waiting for.*processes=True"):
+            time.sleep(3600)
+        assert unpatched.time.monotonic() - begin >= 1
