@@ -23,4 +23,4 @@ def test_executorlib(flux_instance, tmp_path, takes):
     with flux_instance.clock.follow(processes=True, stretch=True):
         done = flux_instance.run([sys.executable, "melt.py"], cwd=tmp_path, check=True)
     assert done.stdout == "retrying\n"
-    assert [job.wait().runtime >= takes.total_seconds() for job in flux_instance.wait_all()] == [True, True]
+    assert [job.runtime >= takes for job in flux_instance.wait_all()] == [True, True]

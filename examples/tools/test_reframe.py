@@ -24,4 +24,4 @@ def test_reframe(flux_instance, tmp_path, takes):
         flux_instance.run(["flux", "batch", "-N4", "-t8h", "--wrap", command], cwd=tmp_path, check=True)
         [batch] = flux_instance.wait_all()
     assert batch.status == "COMPLETED"
-    assert [job.wait().runtime >= takes.total_seconds() for job in batch.jobs] == [True, True]
+    assert [job.runtime >= takes for job in batch.jobs] == [True, True]

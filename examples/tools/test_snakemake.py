@@ -17,5 +17,5 @@ def test_snakemake(flux_instance, tmp_path, takes):
     with flux_instance.clock.follow(processes=True):
         flux_instance.run("snakemake --executor flux --jobs 10 --retries 1", cwd=tmp_path, check=True)
     assert [job.status for job in flux_instance.jobs] == ["FAILED", "COMPLETED"]
-    assert all(job.wait().runtime >= takes.total_seconds() for job in flux_instance.jobs)
+    assert all(job.runtime >= takes for job in flux_instance.jobs)
     assert (tmp_path / "log.lammps").read_text() == "done"

@@ -14,6 +14,7 @@ from pytest_flux.instance.history.details import JobDetails
 from pytest_flux.instance.history.sources import JobSource
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.fluid import f58
+from pytest_flux.system import waiting
 from pytest_flux.system.unpatched import time
 
 if TYPE_CHECKING:
@@ -65,6 +66,8 @@ class Job(JobDetails):
     """
 
     _others = OTHER_NAMES
+    _polled_uri = ""
+    _polled: tuple[object, JobResult | None] = None, None
 
     def __init__(
         self, jobid: int, connect: Callable[[], Flux], timeout: float, source: JobSource | None = None
@@ -140,7 +143,16 @@ class Job(JobDetails):
     def _so_far(self) -> JobResult:
         if self._final is not None and self._final.result is not None:
             return self._final.result
-        return self._name(lambda flux: job_sync.progress(flux, self.id, self._timeout))
+        # Under follow(), a poll is free while nothing can have happened in the instance.
+        state, (seen, result) = waiting.instance_state(self._polled_uri), self._polled
+        if state is None or state != seen or result is None:
+            result = self._name(self._ask_progress)
+            self._polled = state, result
+        return result
+
+    def _ask_progress(self, flux: Flux) -> JobResult:
+        self._polled_uri = flux.uri
+        return job_sync.progress(flux, self.id, self._timeout)
 
     @overload
     def wait(self, state: None = None, timeout: Timeout | None = None) -> JobResult: ...

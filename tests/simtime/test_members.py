@@ -140,7 +140,7 @@ def test_a_detached_daemon_misses_no_poll(flux, tmp_path):
 def test_a_task_joins_whatever_its_environment(flux):
     job = flux.submit(python("import time; time.sleep(3600)"), env={}, time_limit="2h")
     assert flux.wait_all()[-1].status == "COMPLETED"
-    assert job.info()["t_cleanup"] - job.info()["t_run"] == HOUR
+    assert job.runtime.total_seconds() == HOUR
 
 
 def test_run_until_sees_what_a_child_does(flux, tmp_path):
