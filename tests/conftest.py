@@ -6,6 +6,7 @@ import functools
 import os
 import shutil
 import subprocess
+import sys
 import tempfile
 from collections.abc import Callable, Iterator
 from typing import NamedTuple
@@ -156,3 +157,13 @@ def engine(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> s
         place = os.path.dirname(request.getfixturevalue("system_flux"))
         monkeypatch.setenv("PATH", place + os.pathsep + os.environ.get("PATH", os.defpath))
     return name
+
+
+@pytest.fixture(autouse=True)
+def _system_monotonic_clock() -> Iterator[None]:
+    """Take back the lead that follow() gives time.monotonic(): our tests pass its values to our own code."""
+    yield
+    patches = sys.modules.get("pytest_flux.simtime.time_patches")
+    if patches is not None and patches.continued.lead:
+        patches.continued.lead = 0
+        patches.restore_clocks()

@@ -1,7 +1,6 @@
 """Maestro with its detached conductor, unmodified: ``pip install maestrowf 'pytest-flux[bindings,faults]'``."""
 
 import time
-from datetime import timedelta
 
 import pytest
 
@@ -12,14 +11,14 @@ batch: {type: flux, host: site, bank: lab, queue: batch}
 study:
 - name: melt
   description: Melt, and restart after the time limit
-  run: {cmd: $(LAUNCHER) lmp -in melt, restart: $(LAUNCHER) lmp -in restart, nodes: 2, procs: 4, walltime: 180}
+  run: {cmd: $(LAUNCHER) lmp -in melt, restart: $(LAUNCHER) lmp -in restart, nodes: 2, procs: 4, walltime: LIMIT}
 """
 
 
 @pytest.mark.flux(cluster="site.toml", clock="manual")
 def test_maestro(flux_instance, tmp_path, takes):
-    lammps = flux_instance.program("lmp", takes=[timedelta(hours=4), takes], writes={"log.lammps": "done"})
-    (tmp_path / "study.yaml").write_text(STUDY)
+    lammps = flux_instance.program("lmp", takes=["1d", takes])
+    (tmp_path / "study.yaml").write_text(STUDY.replace("LIMIT", str(takes.seconds // 60 + 5)))
     with flux_instance.clock.follow(processes=True):
         flux_instance.run("maestro run -y -o out study.yaml", cwd=tmp_path, check=True)
         while "FINISHED" not in "".join(path.read_text() for path in tmp_path.glob("out/status.csv")):

@@ -97,9 +97,19 @@ def _datetime_places(module: Any) -> Iterator[Place]:  # noqa: ANN401
     yield from ()
 
 
+class TimeMachineGuard:
+    """An import hook. time-machine changes the C structures behind these functions, so it must find the originals."""
+
+    def find_spec(self, name: str, *_: object) -> None:
+        """Restore the originals while time-machine is imported."""
+        if name == "_time_machine":
+            __import__("datetime")
+            _restore_dates()
+
+
 def _time_machine_places(module: Any) -> Iterator[Place]:  # noqa: ANN401
-    """time-machine changes the C structures behind these functions, so it must find the originals."""
     patch, unpatch = module.patch, module.unpatch
+    replace_dates()
 
     def patch_originals() -> None:
         _restore_dates()

@@ -8,6 +8,7 @@ patches for life; after the block they call the original functions.
 from __future__ import annotations
 
 import atexit
+import sys
 
 from pytest_flux.simtime.collector import paused_collector
 from pytest_flux.simtime.current import Builtin, active_follower, followers, here
@@ -42,10 +43,11 @@ def join(directory: str) -> None:
         return
     following.invite(os.environ, directory)
     if not applied:
-        from pytest_flux.simtime.date_patches import DATE_PLACES, replace_dates
+        from pytest_flux.simtime.date_patches import DATE_PLACES, TimeMachineGuard, replace_dates
 
         replace_clocks()
         replace_dates()
+        sys.meta_path.insert(0, TimeMachineGuard())
         applied.append(Replacements(*WAIT_PLACES, *SHARING_PLACES, DATE_PLACES))
         applied[0].apply()
 

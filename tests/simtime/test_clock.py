@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import sys
 from datetime import date, datetime, timedelta, timezone
 from pathlib import Path
 
@@ -12,6 +13,7 @@ import pytest_flux
 from pytest_flux import flux_instance
 from pytest_flux.instance.flux_instance import FluxInstance
 from pytest_flux.simtime.clock import ClockError, InstanceClock
+from pytest_flux.system import process_table
 
 # Nobody kills the job before the test does.
 instance = flux_instance(broker="embedded", clock="manual", conf={"exec": {"kill-timeout": "1h"}})
@@ -31,6 +33,46 @@ def test_time_does_not_move_on_after_a_timeout(instance: FluxInstance, tmp_path:
     job.result()
     assert instance.clock.next_event() is None
     assert instance.clock.now() <= begin + timedelta(hours=1)
+
+
+@pytest.mark.parametrize("seconds", [0.1, 0.7, 3600])
+def test_the_limit_of_run_until_is_inclusive(instance: FluxInstance, seconds: float) -> None:
+    clock = instance.clock
+    clock.advance(0.2)
+    job, begin = instance.submit_mock(seconds), clock.now()
+    with pytest.raises(ClockError, match="that takes longer than"):
+        clock.run_until(lambda: job.state == "INACTIVE", limit=seconds - 1e-6)
+    assert clock.now() == begin
+    assert clock.run_until(lambda: job.state == "INACTIVE", limit=seconds) == begin + timedelta(seconds=seconds)
+
+
+def test_the_sleep_command_ends_on_the_clock(instance: FluxInstance) -> None:
+    """A sleep that only ended in real time would take a day."""
+    job = instance.submit(["sleep", "1d"])
+    job.wait("RUN")
+    instance.clock.advance("23h")
+    assert job.state == "RUN"
+    instance.clock.advance("1h")
+    assert job.wait(timeout=30) == 0
+
+
+def test_run_until_jumps_over_a_real_sleep_only_if_it_lasts_longer(instance: FluxInstance) -> None:
+    if not process_table.read_file("self", "syscall"):
+        pytest.skip("cannot see how long other processes sleep")
+    for seconds, status in ((9999, "TIMEOUT"), (0.3, "COMPLETED")):
+        job = instance.submit([sys.executable, "-c", f"import time; time.sleep({seconds})"], time_limit="1h")
+        instance.clock.run_until(lambda job=job: job.state == "INACTIVE")
+        assert job.status == status
+
+
+@pytest.mark.slow
+def test_wait_all_names_the_process_that_holds_the_clock(instance: FluxInstance) -> None:
+    job = instance.submit(["/bin/sleep", "600"], time_limit="1h")
+    job.wait("RUN")
+    with pytest.raises(pytest_flux.JobTimeout, match=r"real time .*because process \d+ \(sleep 600\)") as raised:
+        instance.wait_all(timeout=2)
+    assert "until the test moves it" not in str(raised.value)
+    job.cancel()
 
 
 def test_after_the_last_date(instance: FluxInstance) -> None:

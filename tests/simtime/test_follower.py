@@ -13,13 +13,16 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from datetime import datetime, timedelta, timezone
 from time import monotonic, sleep
+from unittest import mock
 
 import pytest
 
 from pytest_flux import flux_instance, start
 from pytest_flux.faults import NothingDue
+from pytest_flux.instance import job_sync
 from pytest_flux.instance.flux_instance import FluxInstance
 from pytest_flux.simtime.patches import interrupt
+from pytest_flux.simtime.threads import has_active_stranger
 
 pytest.importorskip("time_machine")
 
@@ -44,6 +47,86 @@ def test_clocks(instance: FluxInstance) -> None:
         assert (now() - begin).total_seconds() == 7200.25
     assert real <= time.time() < real + 3600
     assert clocks == (time.sleep, threading.Thread.start)
+
+
+def test_monotonic_clocks_never_go_back(instance: FluxInstance) -> None:
+    with instance.clock.follow():
+        sleep(7200)
+        inside = monotonic(), time.perf_counter(), time.monotonic_ns()
+    with ThreadPoolExecutor(1) as pool:
+        assert 0 <= pool.submit(monotonic).result() - inside[0] < 60
+    assert 0 <= time.perf_counter() - inside[1] < 60
+    assert 0 <= time.monotonic_ns() - inside[2] < 60e9
+    with instance.clock.follow():
+        assert 0 <= monotonic() - inside[0] < 60
+
+
+def test_another_instance_keeps_its_time_to_itself(instance: FluxInstance) -> None:
+    with (
+        start(broker="embedded", clock="manual", attrs={"clock.start": "2030-01-01"}) as other,
+        instance.clock.follow(),
+    ):
+        begin = now()
+        other.clock.advance("8h")
+        assert now() == begin
+
+
+def test_a_poll_that_cannot_have_a_new_answer_sends_no_request(instance: FluxInstance, monkeypatch) -> None:
+    asked, progress = [], job_sync.progress
+    monkeypatch.setattr(job_sync, "progress", lambda *arguments: asked.append(1) or progress(*arguments))
+    with instance.clock.follow():
+        job, polls = instance.submit_mock("1h"), 0
+        while job.state != "INACTIVE":
+            sleep(1)
+            polls += 1
+        assert polls == 3600
+        assert len(asked) < 1000
+        job = instance.submit_mock("1h")
+        for _ in range(5):
+            sleep(1)
+            assert job.state == "RUN"
+        job.cancel()
+        assert job.state == "INACTIVE"
+
+
+def test_a_finalizer_may_wait_at_any_point_of_a_wait(instance: FluxInstance) -> None:
+    """A profile function stands in for the garbage collector."""
+    requests, served = queue.Queue(), []
+
+    def serve() -> None:
+        while done := requests.get():
+            sleep(1)
+            served.append(done.set())
+
+    def finalize(_frame, event, _argument) -> None:
+        nonlocal countdown
+        countdown -= event == "call"
+        if event == "call" and countdown == 0:
+            requests.put(done := threading.Event())
+            done.wait()
+
+    with instance.clock.follow():
+        (server := threading.Thread(target=serve, daemon=True)).start()
+        for point in range(1, 40):
+            countdown, begin = point, monotonic()
+            sys.setprofile(finalize)
+            sleep(60)
+            sys.setprofile(None)
+            assert 60 <= monotonic() - begin < 62
+        requests.put(None)
+        server.join()
+    assert len(served) > 10
+
+
+def test_a_thread_is_not_ours_because_of_its_name() -> None:
+    stop = threading.Event()
+    thread = threading.Thread(target=stop.wait, args=[60], name="flux-poller")
+    thread.start()
+    try:
+        assert has_active_stranger([mock.Mock(ident=each.ident) for each in threading.enumerate() if each != thread])
+    finally:
+        stop.set()
+        thread.join()
 
 
 def test_a_tool_that_polls_sees_each_minute(instance: FluxInstance) -> None:

@@ -182,6 +182,34 @@ def test_immediate_errors_of_zmq(instance):
         assert (unreachable.value.errno, wrong_state.value.errno) == (zmq.EHOSTUNREACH, zmq.EFSM)
 
 
+@pytest.mark.slow
+def test_zmq_may_be_imported_inside_the_block(pytester):
+    pytest.importorskip("zmq")
+    script = """
+        import pytest_flux
+        with pytest_flux.start(broker="embedded", clock="manual") as flux, flux.clock.follow():
+            import zmq
+            with zmq.Context() as context, context.socket(zmq.PULL) as socket:
+                assert socket.poll(3_600_000) == 0
+    """
+    assert pytester.runpython(pytester.makepyfile(script)).ret == 0
+
+
+@pytest.mark.slow
+def test_time_does_not_jump_over_the_child_of_an_older_fork_server(pytester):
+    script = """
+        import multiprocessing.forkserver, pytest_flux
+        if __name__ == "__main__":
+            multiprocessing.forkserver.ensure_running()
+            process = multiprocessing.get_context("forkserver").Process(target=sum, args=[range(10_000_000)])
+            with pytest_flux.start(broker="embedded", clock="manual") as flux, flux.clock.follow():
+                process.start()
+                process.join(3600)
+                assert process.exitcode == 0
+    """
+    assert pytester.runpython(pytester.makepyfile(script)).ret == 0
+
+
 def test_time_stands_still_in_the_debugger(instance, clock):
     class Prompt(pdb.Pdb):
         def cmdloop(self):
