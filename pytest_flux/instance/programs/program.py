@@ -24,8 +24,8 @@ from pytest_flux.system.directories import make_socket_directory
 from pytest_flux.system.unpatched import _thread, os, shutil, tempfile
 
 if TYPE_CHECKING:
-    from pytest_flux.instance.history.sources import History
     from pytest_flux.instance.job import Job
+    from pytest_flux.instance.job_history import History
     from pytest_flux.instance.settings import Settings
 
 __all__ = ["Call", "Program"]
