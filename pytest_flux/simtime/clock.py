@@ -225,7 +225,7 @@ def seconds_of(delay: Delay) -> float:
     if not isinstance(delay, (int, float, str, timedelta)):
         raise TypeError(problem)
     try:
-        seconds = float(to_seconds(delay))
+        seconds = delay if isinstance(delay, float) else float(to_seconds(delay))
     except ValueError:
         raise ValueError(problem) from None
     if not 0 <= seconds < math.inf:
