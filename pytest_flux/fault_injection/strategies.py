@@ -58,7 +58,7 @@ def random_days(
     table = [partial(kind, **keywords) for kind, found in variants.items() for keywords in sample(found, share)]
     table += [partial(kind, **keywords) for kind, found in variants.items() for keywords, _ in found]
     ending = [kind for kind in variants if issubclass(kind, OfJob) and kind.ends_job]
-    first_faults: list[partial[Fault]] = [
+    first_faults: list[Callable[[], Fault]] = [
         partial(kind, job=job) for job in _FIRST_JOBS for kind in ending if job <= jobs
     ]
     alphabet = st.characters(min_codepoint=_ALPHABET, max_codepoint=_ALPHABET + min(len(table), _MOST_VARIANTS) - 1)
@@ -67,7 +67,8 @@ def random_days(
     def days(draw: st.DrawFn) -> _Day:
         first = draw(st.sampled_from([None, *first_faults]))
         others = draw(st.text(alphabet, min_size=0 if first else 1, max_size=most - bool(first)))
-        makers = [*filter(None, [first]), *(table[ord(character) - _ALPHABET] for character in others)]
+        makers = [first] if first else []
+        makers += [table[ord(character) - _ALPHABET] for character in others]
         return make_day([make() for make in makers])
 
     return days()

@@ -19,6 +19,7 @@ from pytest_flux.simtime.process_patches import PROCESS_PLACES
 from pytest_flux.simtime.replacements import Replacements
 from pytest_flux.simtime.thread_patches import THREAD_PLACES
 from pytest_flux.simtime.time_patches import replace_clocks
+from pytest_flux.simtime.trio_patches import TRIO_PLACES
 from pytest_flux.simtime.zmq_patches import ZMQ_PLACES
 from pytest_flux.system import following, waiting
 from pytest_flux.system.unpatched import os, time
@@ -119,7 +120,7 @@ def _gevent_places(_: object) -> list[Place]:
     return []
 
 
-WAIT_PLACES: tuple[Places, ...] = (THREAD_PLACES, IO_PLACES, ZMQ_PLACES)
+WAIT_PLACES: tuple[Places, ...] = (THREAD_PLACES, IO_PLACES, TRIO_PLACES, ZMQ_PLACES)
 """The replacements of every process that follows the clock."""
 
 SHARING_PLACES: tuple[Places, ...] = (
