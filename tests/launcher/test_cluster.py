@@ -10,8 +10,8 @@ import pytest
 
 from pytest_flux.embedded.broker.core.config import parse_toml
 from pytest_flux.embedded.broker.resource.config import decode_config
-from pytest_flux.launcher.cluster import cluster_config
-from pytest_flux.launcher.spec import LaunchError
+from pytest_flux.launcher.cluster import cluster_config, with_cluster
+from pytest_flux.launcher.spec import LaunchError, LaunchSpec
 
 NODES = """\
 [[resource.config]]
@@ -105,6 +105,15 @@ def test_nodes_keep_their_ranks_if_flux_resource_r_has_omitted_excluded_ones() -
     assert decoded.exclude == "0-1,3"
 
 
+@pytest.mark.parametrize(
+    ("table", "chosen", "expected"),
+    [("", None, None), ("fluxion-resource", None, "fluxion"), ("fluxion-resource", "simple", "simple")],
+)
+def test_tables_imply_the_scheduler(table: str, chosen: str | None, expected: str | None) -> None:
+    Path("site.toml").write_text(NODES + (f'[sched-{table}]\nmatch-policy = "low"' if table else ""))
+    assert with_cluster(LaunchSpec(scheduler=chosen), ["site.toml"]).scheduler == expected
+
+
 def test_site_only_settings_are_left_out() -> None:
     site = """
     access.allow-guest-user = true
@@ -161,6 +170,16 @@ def test_mistake_in_the_file_that_counts() -> None:
         read({"d/a.toml": SITE, "d/z.toml": '[queues.debug]\npolicy.limits.duration = "soon"'}, "d")
 
 
+def test_mistake_in_the_last_of_many_entries() -> None:
+    with pytest.raises(LaunchError, match=r"^site\.toml:1503: resource\.config\[300\]\.cores: "):
+        read({"site.toml": NODES * 150 + '[[resource.config]]\nhosts = "last"\ncores = "x"'})
+
+
+def test_plugin_entries_other_than_load_are_kept() -> None:
+    config = read({"site.toml": 'job-manager.plugins = [{remove = "all"}]\n' + NODES})
+    assert config["job-manager"] == {"plugins": [{"remove": "all"}]}
+
+
 def test_mistake_in_json() -> None:
     text = json.dumps(parse_toml(SITE.replace('"0-63"', '"x"'), ""), indent=1)
     line = text[: text.index('"x"')].count("\n") + 1
@@ -173,6 +192,9 @@ def test_mistake_in_json() -> None:
     [
         ({"config": CONFIG_GET}, "config:1: resource.path: '/etc/flux/system/R' does not exist here: run 'flux reso"),
         ({"site.toml": QUEUES}, "site.toml: the configuration has no nodes"),
+        ({"site.toml": f"bootstrap.hosts = [1]\n{NODES}"}, "site.toml:1: bootstrap.hosts[0]: expected a table"),
+        ({"site.toml": f"bootstrap.hosts = [{{}}]\n{NODES}"}, "site.toml:1: bootstrap.hosts[0]: expected a table"),
+        ({"site.toml": "resource = 1"}, "site.toml:1: resource: "),
         ({"site.toml": ""}, "site.toml: the configuration has no nodes"),
         ({"R": json.dumps({**R, "version": 2})}, "R:1: invalid version=2"),
         ({"a": json.dumps(R), "b": json.dumps(R)}, "b:1: expected one resource set"),

@@ -145,6 +145,9 @@ def test_quick_check_discounts_nodes_that_are_taken_for_good():
     site = Site(queue_policy="fcfs")
     endless = site.whole(1, 0)
     assert site.whole(2, constraints=A).note == UNSATISFIABLE
+    unconstrained = site.whole(2)
+    assert unconstrained.note is None
+    site.scheduler.remove(unconstrained)
     site.finish(endless)
     site.submit(0)
     assert site.whole(2, constraints=A).note is None
@@ -168,6 +171,13 @@ def test_lost_node_of_a_running_job():
     assert (waiting.on, site.whole(1).on, site.whole(1).on) == (None, "rank2/core[0-3]", None)
     site.finish(running)
     assert site.pool.allocated().ranks == "1-2"
+
+
+def test_drained_node_stays_unused_when_another_is_lost():
+    site = Site(3)
+    site.change("mark_down", 0)
+    site.change("shrink", 2)
+    assert site.submit().on == "rank1/core0"
 
 
 def test_partial_release():
