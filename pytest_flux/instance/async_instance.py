@@ -157,7 +157,7 @@ class AsyncJob(Hinting):
 _BLOCKING = {
     "call(lambda flux: ...), with a method of the instance": (
         "run kvs brokers kill dump log environ env events resources clock wait_status stop handle submit_mock"
-        " jobs wait_all cancel_all program drain undrain stop_queue start_queue"
+        " jobs wait_all cancel_all program drain undrain stop_queue start_queue other_users"
     ),
 }
 

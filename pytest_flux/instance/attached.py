@@ -68,8 +68,9 @@ class AttachedLifecycle(Lifecycle):
             variables.update({login_node.SYSTEM_URI: self.uri, login_node.IS_REAL: "1"})
         return variables
 
-    def _engine(self) -> str | None:
-        return super()._engine() if self.is_ours else None
+    def engine(self) -> str | None:
+        """See Lifecycle."""
+        return super().engine() if self.is_ours else None
 
     @property
     def _may_be_starting(self) -> bool:

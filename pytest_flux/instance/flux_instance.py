@@ -529,7 +529,7 @@ class FluxInstance(Hinting):
 
         if self.lifecycle.history.is_foreign:
             raise RuntimeError("other_users needs an instance that was started for tests, not one from --flux-uri")
-        return OtherUsers(lambda: self.lifecycle.client, self.job)
+        return OtherUsers(lambda: self.lifecycle.client, self.job, is_embedded=self.lifecycle.engine() == "embedded")
 
     def drain(
         self,

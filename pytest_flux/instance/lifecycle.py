@@ -160,11 +160,11 @@ class Lifecycle:
 
     def record_jobs(self, *, skip_existing: bool = False) -> None:
         """Start a new history of jobs."""
-        self.history.begin(self.uri, self._engine(), exclusive=self.can_be_restored)
+        self.history.begin(self.uri, self.engine(), exclusive=self.can_be_restored)
         if skip_existing:
             self.history.skip_existing(has_own_time=self.settings.clock is not None)
 
-    def _engine(self) -> str | None:
+    def engine(self) -> str | None:
         """The kind of broker, or None if that is unknown."""
         if self._kind is None:
             self._kind = find_engine(self.settings.broker, os.environ, dry_run=True).kind

@@ -282,9 +282,11 @@ def _jobs(instance: FluxInstance, name: str, since: float) -> Iterator[tuple[str
     """Descriptions of the jobs that have failed since the test began, and of those that have not ended."""
     from pytest_flux.client.story import tell
     from pytest_flux.protocol.fluid import f58
-    from pytest_flux.protocol.job_state import ACTIVE
+    from pytest_flux.protocol.job_state import ACTIVE, RUNNING
+    from pytest_flux.protocol.simulated_users import SIMULATED_USERIDS
 
-    listed = instance.lifecycle.history.listed(_JOB_PATIENCE)
+    everybody = instance.lifecycle.history.listed(_JOB_PATIENCE)
+    listed = [job for job in everybody if job.get("userid") not in SIMULATED_USERIDS]
     failed = [job for job in listed if job.get("success") is False and job.get("t_submit", 0.0) >= since]
     active = [job for job in listed if job["state"] & ACTIVE]
     for word, jobs in (("job", failed), ("active job", active)):
@@ -292,6 +294,10 @@ def _jobs(instance: FluxInstance, name: str, since: float) -> Iterator[tuple[str
             yield f"flux: {word} {f58(job['id'])} ({name})", tell(instance.lifecycle.client, job["id"], job)
         if len(jobs) > _MAX_JOBS:
             yield f"flux: more ({name})", f"{len(jobs) - _MAX_JOBS} more {word}s"
+    others = [job["state"] for job in everybody if job.get("userid") in SIMULATED_USERIDS and job["state"] & ACTIVE]
+    if others:
+        running = sum(bool(state & RUNNING) for state in others)
+        yield f"flux: jobs of other users ({name})", f"{running} running, {len(others) - running} waiting"
 
 
 def _quietly(ask: Any, otherwise: Any) -> Any:  # noqa: ANN401

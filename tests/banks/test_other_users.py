@@ -7,6 +7,7 @@ import re
 
 import pytest
 
+import pytest_flux
 from pytest_flux import FluxError
 
 LARGE = """
@@ -128,3 +129,35 @@ def test_mistakes(start):
         others.submit("1m", user="alice")
     with pytest.raises(FluxError, match="exceeds policy limit"):
         others.submit("1m", time_limit="2d")
+
+
+@pytest.mark.slow
+def test_reports_do_not_blame_the_test_for_the_load(pytester):
+    pytester.makepyfile(
+        """
+        import pytest_flux
+
+        shared = pytest_flux.flux_instance(broker="embedded", scope="module")
+
+        def test_fails(shared):
+            shared.other_users.fill(waiting=20)
+            assert shared.submit(["true"]).state == "RUN"
+
+        def test_next(shared):
+            shared.submit(["true"]).result().check()
+        """
+    )
+    result = pytester.runpytest_subprocess()
+    result.assert_outcomes(failed=1, passed=1)
+    result.stdout.fnmatch_lines(["*flux: jobs of other users*", "1 running, 20 waiting"])
+    assert [result.stdout.str().count(text) for text in ("flux: active job", "still active")] == [1, 1]
+
+
+@pytest.mark.slow
+def test_both_engines(engine):
+    with pytest_flux.start(broker=engine, conf={"exec": {"testexec": {"allow-guests": True}}}) as instance:
+        instance.other_users.fill(waiting=2)
+        mine = instance.submit(["true"])
+        assert (free_cores(instance), instance.jobs) == (0, [mine])
+        instance.other_users.cancel_all()
+        mine.result().check()

@@ -47,9 +47,10 @@ class OtherUsers:
 
     __module__ = "pytest_flux"
 
-    def __init__(self, owner: Callable[[], Flux], make_job: Callable[[int], Job]) -> None:
+    def __init__(self, owner: Callable[[], Flux], make_job: Callable[[int], Job], *, is_embedded: bool) -> None:
         self._owner = owner
         self._make_job = make_job
+        self._is_embedded = is_embedded
 
     def submit(self, runtime: Duration, *, user: int = 1, **how: Unpack[SubmitKeywords]) -> Job:
         """Submit a job of another user that runs for ``runtime`` (seconds, ``"8h"`` or a timedelta).
@@ -113,6 +114,8 @@ class OtherUsers:
     def _submit_all(self, jobs: Iterable[PlannedJob]) -> Iterator[int]:
         """Submit jobs on a separate connection, whose user changes, and yield their ids."""
         owner, requests = self._owner(), deque["Rpc"]()
+        if not self._is_embedded:
+            _check_mocks_allowed(owner)
         with connect(owner.uri, owner.timeout) as flux, waiting.real_time:
             for job in jobs:
                 submission = Submission(MOCK_COMMAND, {"cwd": "/", **job.keywords}, {})
@@ -126,6 +129,13 @@ class OtherUsers:
                     yield requests.popleft().get()["id"]
             while requests:
                 yield requests.popleft().get()["id"]
+
+
+def _check_mocks_allowed(flux: Flux) -> None:
+    """Without this setting, flux-core would accept the jobs and then fail each of them."""
+    if not flux.rpc("config.get", {}, nodeid=0).get().get("exec", {}).get("testexec", {}).get("allow-guests"):
+        setting = 'conf={"exec": {"testexec": {"allow-guests": True}}}'
+        raise RuntimeError(f"other_users: real brokers run the mock jobs of other users only with {setting}")
 
 
 def _check_count(method: str, name: str, value: object, lowest: int, highest: int) -> None:

@@ -39,6 +39,7 @@ from pytest_flux.plugin.sharing.reloads import Loads, read_loads, reloaded, requ
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.fluid import f58
 from pytest_flux.protocol.job_state import CANCELED, INACTIVE
+from pytest_flux.protocol.simulated_users import SIMULATED_USERIDS
 from pytest_flux.protocol.treeobj import decode_treeobj
 from pytest_flux.system.unpatched import open, os, signal, time
 
@@ -497,7 +498,9 @@ class _Restoration:
             # Restart queues first: jobs cannot end in a stopped queue.
             self._restore_queues()
         for jobid in jobs:
-            self._leaks.append(f"job {f58(jobid)}, which is still active")
+            # Other users' jobs are meant to outlast the test.
+            if self._now.jobs[jobid].get("userid") not in SIMULATED_USERIDS:
+                self._leaks.append(f"job {f58(jobid)}, which is still active")
             self._rpc("job-manager.raise", {"id": jobid, "type": "cancel", "severity": 0})
         deadline = time.monotonic() + _PATIENCE
         for jobid in jobs:
