@@ -176,7 +176,7 @@ def test_lost_node_of_a_running_job():
 def test_drained_node_stays_unused_when_another_is_lost():
     site = Site(3)
     site.change("mark_down", 0)
-    site.change("shrink", 2)
+    site.pool.shrink([2])
     assert site.submit().on == "rank1/core0"
 
 
