@@ -143,11 +143,11 @@ def test_a_condition_that_breaks_while_the_last_check_begins(monkeypatch):
             faults.check()
 
 
-def test_the_last_check_waits_for_the_effects_of_the_last_statement():
+def test_the_last_check_waits_for_the_effects_of_the_last_statement(tmp_path):
     def run():
         with pytest_flux.start(broker="embedded", clock="manual") as flux:
-            job = flux.submit(FOREVER)
-            job.wait_event("start")
+            job = flux.submit(f"trap '/bin/sleep 0.3; exit 1' TERM; touch {tmp_path}/ready; sleep inf & wait")
+            eventually((tmp_path / "ready").exists, "the job has not started")
             flux.faults.always(none_failed)
             flux.faults.add(preempt(job=job))
 
