@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import subprocess
 import sys
+import time
 
 import pytest
 
@@ -99,6 +100,7 @@ def test_a_login_shell_finds_the_stand_in_and_reads_the_users_file(flux, tmp_pat
     uname = flux.program("uname", lambda call: int(call.argv[1]))
     assert flux.submit(["bash", "-lc", "uname $STATUS"], env={"HOME": str(tmp_path)}).wait() == 4
     uname._finish()
+    assert not os.path.exists(uname.path)
     assert os.environ["BASH_ENV"] == str(tmp_path / "users")
 
 
@@ -133,3 +135,11 @@ def test_a_function_waits_for_a_job_in_virtual_time():
         driver = flux.submit(["driver"], time_limit="2h")
         assert [job.status for job in flux.wait_all()] == ["COMPLETED"] * 4
         assert driver.result().t_cleanup - driver.result().t_run == pytest.approx(3600, abs=5)
+
+
+def test_a_function_sleeps_in_virtual_time():
+    with pytest_flux.start(broker="embedded", clock="manual") as flux, flux.clock.follow():
+        flux.program("solver", lambda _: time.sleep(3600))
+        job = flux.submit(["solver"], time_limit="2h")
+        flux.wait_all()
+        assert job.result().t_cleanup - job.result().t_run == pytest.approx(3600, abs=5)
