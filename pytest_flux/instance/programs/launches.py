@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Collection
+from collections.abc import Callable
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from pytest_flux.instance.programs.call import Call
 from pytest_flux.instance.programs.origin import Origin
-from pytest_flux.instance.programs.outcome import Plan
+from pytest_flux.instance.programs.outcome import Outcome, Plan
 from pytest_flux.instance.programs.stdin import Input
 from pytest_flux.system.unpatched import _thread, os
 
@@ -18,9 +18,13 @@ if TYPE_CHECKING:
 
 
 class Launch:
-    """A call, and what its tasks need to agree on. ``number`` counts launches from 0."""
+    """A call, and what its tasks need to agree on.
 
-    def __init__(self, call: Call, number: int, rank: int) -> None:
+    ``number`` counts launches from 0. ``size`` is the number of tasks in the job.
+    """
+
+    def __init__(self, call: Call, number: int, rank: int, size: int) -> None:
+        self.size = size
         self.call = call
         self.number = number
         self.lowest_rank = rank
@@ -36,15 +40,18 @@ class Launch:
         self._input, self.call._read_stdin = stdin, stdin.read
         return True
 
-    def is_led_by(self, rank: int, special_ranks: Collection[int]) -> bool:
-        """Whether ``rank`` prints the launch's output and writes its files. Hold ``lock``."""
+    def outcome_of(self, rank: int) -> Outcome:
+        """Return what a task does. Hold ``lock``."""
+        assert self.plan is not None
         if self._leader is None:
-            if rank == 0 or _is_command_of_job(self.call):
-                # Rank 0 is sure to come. Choosing it makes --label-io and per-task files predictable.
-                self._leader = 0
-            elif rank not in special_ranks:
+            # A task that exits early must not deliver the results of a job that is then killed.
+            lowest = next(filter(self.plan.takes_common_time, range(self.size)), 0)
+            if rank == lowest or _is_command_of_job(self.call):
+                # That rank is sure to come. Choosing it makes --label-io and per-task files predictable.
+                self._leader = lowest
+            elif self.plan.takes_common_time(rank):
                 self._leader = rank
-        return rank == self._leader
+        return self.plan.of(rank, is_leader=rank == self._leader)
 
 
 class Launches:
@@ -67,7 +74,8 @@ class Launches:
         launch = self._launches.get(key)
         if launch is None:
             call = Call(argv, cwd, env, self._innermost_job(origin.jobs))
-            launch = self._launches[key] = Launch(call, len(self._launches), rank)
+            size = 1 if origin.rank is None else _count_tasks(call, rank)
+            launch = self._launches[key] = Launch(call, len(self._launches), rank, size)
             self._calls.append(call)
         elif rank < launch.lowest_rank:
             launch.lowest_rank, launch.call.env = rank, env
@@ -80,6 +88,16 @@ class Launches:
         for jobid in ids[1:]:
             job = job._inner(jobid)
         return job
+
+
+def _count_tasks(call: Call, rank: int) -> int:
+    size = call.env.get("FLUX_JOB_SIZE", "")
+    if size.isdecimal():
+        return int(size)
+    with suppress(OSError):
+        if call.job is not None:
+            return call.job.tasks or rank + 1
+    return rank + 1
 
 
 def _is_command_of_job(call: Call) -> bool:

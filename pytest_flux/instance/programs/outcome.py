@@ -49,9 +49,18 @@ class Plan(NamedTuple):
     by_rank: Mapping[int, Mapping[str, Any]]
 
     def of(self, rank: int, *, is_leader: bool) -> Outcome:
-        """Return the outcome of a task. Only the leader prints the common output and writes the common files."""
-        outcome = self.common if is_leader else Outcome(self.common.takes, self.common.status)
+        """Return the outcome of a task.
+
+        The common output and files are the result of the whole launch. Only the leader produces them, and only if no
+        task fails with a status of its own: a parallel application does not survive that.
+        """
+        has_failure = any(own.get("status", 0) not in (0, self.common.status) for own in self.by_rank.values())
+        outcome = self.common if is_leader and not has_failure else Outcome(self.common.takes, self.common.status)
         return outcome._replace(**self.by_rank.get(rank, {}))
+
+    def takes_common_time(self, rank: int) -> bool:
+        """Whether a task finishes together with the ordinary ones."""
+        return bool(self.by_rank.get(rank, {}).get("takes", self.common.takes) == self.common.takes)
 
 
 class Behaviour:
@@ -73,9 +82,9 @@ class Behaviour:
         self._by_rank = {rank: _Keywords(f"{prefix}, rank {rank}", each) for rank, each in ranks.items()}
         self.special_ranks = frozenset(ranks)
 
-    def decide(self, call: Call, number: int) -> Plan:
-        """Return the plan of a launch. ``number`` counts launches from 0."""
-        by_rank = {rank: keywords.pick(call, number) for rank, keywords in self._by_rank.items()}
+    def decide(self, call: Call, number: int, size: int) -> Plan:
+        """Return the plan of a launch in a job of ``size`` tasks. ``number`` counts launches from 0."""
+        by_rank = {rank: keywords.pick(call, number) for rank, keywords in self._by_rank.items() if rank < size}
         return Plan(Outcome(**{**self._common.pick(call, number), **self._call_function(call)}), by_rank)
 
     def _call_function(self, call: Call) -> dict[str, Any]:

@@ -157,7 +157,7 @@ class Program(Hinting):
                 if launch.plan is None:
                     with sharing_waits(request, self._clock):
                         launch.plan = self._make_plan(launch)
-                outcome = launch.plan.of(rank, is_leader=launch.is_led_by(rank, self._behaviour.special_ranks))
+                outcome = launch.outcome_of(rank)
         finally:
             stdin.release(is_recorded=is_recorded)
             self._lifecycle.close_connection()
@@ -167,13 +167,13 @@ class Program(Hinting):
     def _join_launch(self, request: Request) -> tuple[Launch, int]:
         with self._lock:
             origin = self._origins.find(request.env, request.pid)
-            rank, size = origin.rank or 0, request.env.get("FLUX_JOB_SIZE", "")
-            self._most_tasks = max(self._most_tasks, rank + 1, int(size) if size.isdecimal() else 0)
-            return self._launches.join(request.argv, request.cwd, request.env, origin), rank
+            launch = self._launches.join(request.argv, request.cwd, request.env, origin)
+            self._most_tasks = max(self._most_tasks, launch.size)
+            return launch, origin.rank or 0
 
     def _make_plan(self, launch: Launch) -> Plan:
         try:
-            return self._behaviour.decide(launch.call, launch.number)
+            return self._behaviour.decide(launch.call, launch.number, launch.size)
         except BaseException as error:  # noqa: BLE001 - also pytest.fail(); check() raises it again
             import traceback
 

@@ -111,9 +111,9 @@ def test_a_stand_in_for_hostname_runs_on_fake_nodes(flux):
 
 def test_ranks_differ(flux):
     flux.program("solver", stdout="all\n", ranks={2: {"stdout": "two\n", "status": [4, 0]}})
-    for status in (4, 0):
+    for expected in ((4, ["2: two"]), (0, ["0: all", "2: two"])):
         done = flux.run("flux run -n3 -l solver")
-        assert (done.returncode, sorted(done.stdout.splitlines())) == (status, ["0: all", "2: two"])
+        assert (done.returncode, sorted(done.stdout.splitlines())) == expected
 
 
 def test_a_rank_that_no_launch_has_is_an_error(flux):

@@ -20,7 +20,7 @@ CALL = Call(["solver", "7"], "/", {}, None)
 
 
 def outcome(function=None, number=0, **keywords):
-    return Behaviour("solver", function, keywords).decide(CALL, number).of(0, is_leader=True)
+    return Behaviour("solver", function, keywords).decide(CALL, number, 1).of(0, is_leader=True)
 
 
 def test_values_are_converted():
@@ -52,7 +52,7 @@ def test_a_function_overrides_keywords(function, expected):
 
 def test_only_the_leader_prints_and_ranks_override():
     keywords = {"takes": 5, "status": 1, "stdout": "all", "ranks": {0: {"takes": 1}, 2: {"stdout": "two"}}}
-    plan = Behaviour("solver", None, keywords).decide(CALL, 0)
+    plan = Behaviour("solver", None, keywords).decide(CALL, 0, 3)
     found = [plan.of(rank, is_leader=rank == 0)[:3] for rank in range(3)]
     assert found == [(1, 1, b"all"), (5, 1, b""), (5, 1, b"two")]
 
@@ -84,7 +84,7 @@ def test_mistakes(function, keywords, message):
 
 def make_launches(*command):
     calls = []
-    return calls, Launches(calls, lambda _: SimpleNamespace(command=list(command)))
+    return calls, Launches(calls, lambda _: SimpleNamespace(command=list(command), tasks=4))
 
 
 def test_the_nth_runs_of_all_tasks_are_one_launch():
@@ -96,13 +96,28 @@ def test_the_nth_runs_of_all_tasks_are_one_launch():
 
 
 @pytest.mark.parametrize(
-    ("command", "arrivals", "leader"),
-    [(["/bin/x"], [2, 0], 0), (["x", "y"], [2, 0], 2), (["sh"], [3, 2, 0], 2), (["sh"], [0, 2], 0)],
+    ("command", "ranks", "arrivals", "writers"),
+    [
+        (["/bin/x"], {}, [2, 0], [0]),
+        (["x", "y"], {}, [2, 0], [2]),
+        (["sh"], {3: {"takes": 1}}, [3, 2, 0], [2]),
+        (["x"], {0: {"takes": 1}}, [0, 2, 1], [1]),
+        (["x"], {0: {"takes": 5, "status": 0}}, [1, 0], [0]),
+        (["x"], {rank: {"takes": 1} for rank in range(4)}, [1, 0], [0]),
+        (["x"], {0: {"takes": 1, "status": -signal.SIGSEGV}}, [0, 1], []),
+        (["x"], {3: {"status": 1}}, [0, 3], []),
+        (["x"], {4: {"status": 1}}, [0, 3], [0]),
+    ],
 )
-def test_the_leader_is_rank_0_if_that_is_sure_to_come(command, arrivals, leader):
+def test_which_task_delivers_the_results(command, ranks, arrivals, writers):
     _, launches = make_launches(*command)
-    joined = [(rank, launches.join(["x"], "/", {}, Origin((7,), rank))) for rank in arrivals]
-    assert [rank for rank, launch in joined if launch.is_led_by(rank, {0, 3})] == [leader]
+    behaviour = Behaviour("x", None, {"takes": 5, "writes": {"result": ""}, "ranks": ranks})
+    found = []
+    for rank in arrivals:
+        launch = launches.join(["x"], "/", {}, Origin((7,), rank))
+        launch.plan = behaviour.decide(launch.call, 0, launch.size)
+        found += [rank] if launch.outcome_of(rank).writes else []
+    assert found == writers
 
 
 @pytest.mark.parametrize(("was_read", "expected"), [(False, 1), (True, 2)])

@@ -85,14 +85,15 @@ def test_a_stand_in_on_all_cores(tmp_path, clock):
         assert flux.run(f"flux job taskmap {call.job}").stdout == "[[0,1000,96,1]]\n"
 
 
-def test_one_rank_crashes(flux):
+@pytest.mark.parametrize(("rank", "host"), [(0, "fake0"), (4711, "fake49")])
+def test_one_rank_crashes(flux, rank, host):
     crash = {"takes": "10m", "status": -signal.SIGKILL, "stderr": "oom\n"}
-    flux.program("solver", takes="2h", stdout="done\n", ranks={4711: crash})
+    flux.program("solver", takes="2h", stdout="done\n", ranks={rank: crash})
     job = flux.submit(["solver"], **FULL)
     flux.wait_all()
     assert (job.status, job.returncode, job.output().stdout) == ("FAILED", 128 + signal.SIGKILL, b"")
     assert b"oom\n" in job.output().stderr
-    assert "task rank 4711 on host fake49 exited (Killed)" in job.wait_event("exception")["context"]["note"]
+    assert f"task rank {rank} on host {host} exited (Killed)" in job.wait_event("exception")["context"]["note"]
     assert job.result().t_cleanup - job.result().t_run == pytest.approx(630, abs=5)
 
 
