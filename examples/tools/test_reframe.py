@@ -11,7 +11,8 @@ class Melt(rfm.RunOnlyRegressionTest):
     sanity_patterns = sn.assert_found("Total wall time", "rfm_job.out")
 """
 SITE = """site_configuration = {"systems": [{"name": "site", "hostnames": [".*"], "partitions": [
-    {"name": "batch", "scheduler": "flux", "launcher": "local", "environs": ["builtin"]}]}]}"""
+    {"name": "batch", "scheduler": "flux", "launcher": "local", "environs": ["builtin"]}]}],
+    "logging": [{"level": "info", "handlers": [{"type": "stream"}]}]}"""  # Its debug log takes 10 ms per poll.
 
 
 @pytest.mark.flux(cluster="site.toml", clock="manual")

@@ -138,9 +138,10 @@ class InstanceClock:
         if driver is None or driver.members is None:
             return None
         from pytest_flux.simtime.current import current
+        from pytest_flux.simtime.patches import movers
 
         followed = current()
-        return None if followed is None else FollowingStepper(driver, followed[1], seconds, self._timeout)
+        return None if followed is None else FollowingStepper(driver, movers[0], followed[1], seconds, self._timeout)
 
     def _let_members_act(self, seconds: float) -> float:
         """Let ``seconds`` pass, stopping at each deadline of a process that follows the clock. Return what is left.

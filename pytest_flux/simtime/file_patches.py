@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from pytest_flux.simtime.current import Builtin, active_follower, before_effect, caller, current, is_real
 from pytest_flux.system import waiting
+from pytest_flux.system.unpatched import time
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -24,9 +25,9 @@ def _translate(result: Any) -> Any:  # noqa: ANN401
     if follower is None or follower.file_times is None or waiting.real_time.depth:
         return result
     kind, (indexed, named) = result.__reduce__()
-    indexed = list(indexed)
+    indexed, now, real = list(indexed), follower.now, time.time_ns()
     for index, name in _TIMES.items():
-        stamp = named[f"{name}_ns"] = follower.file_times.translate(named[f"{name}_ns"], follower.now)
+        stamp = named[f"{name}_ns"] = follower.file_times.translate(named[f"{name}_ns"], now, real)
         indexed[index], named[name] = stamp // 1_000_000_000, stamp / 1_000_000_000
     return kind(indexed, named)
 

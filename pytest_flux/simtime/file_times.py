@@ -51,11 +51,11 @@ class FileTimes:
         while is_exact and 0 <= real - _read_file_clock() < 5 * _TICK:
             time.sleep(0.0003)
 
-    def translate(self, stamp: int, now: int) -> int:
-        """Convert the stamp of a file to virtual nanoseconds. ``now`` is the time in microseconds."""
+    def translate(self, stamp: int, now: int, real: int) -> int:
+        """Convert the stamp of a file to virtual nanoseconds, at the time ``now`` and at ``real`` nanoseconds."""
         if len(self._ends) < self._board.fields[shared.MOMENTS]:
             self._read_log()
-        ends, moments, real = self._ends, self._moments, time.time_ns()
+        ends, moments = self._ends, self._moments
         if not ends:
             return stamp
         if ends[0] < stamp <= real:

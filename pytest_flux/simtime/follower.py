@@ -100,7 +100,8 @@ class Follower:
         """The time before which this process may move time by itself."""
         raise NotImplementedError
 
-    def _end_local_jumps(self) -> None:
+    def end_local_jumps(self) -> None:
+        """Do not move time locally until that is allowed again."""
         raise NotImplementedError
 
     def _catch_up(self) -> None:
@@ -269,7 +270,7 @@ class Follower:
         if not wait.descriptors:
             thread.asked = 0
         if self._effects is not None and not self._effects.is_only_polling(wait.deadline - now):
-            self._end_local_jumps()
+            self.end_local_jumps()
         self._stretcher.note_wait(thread, wait, now, is_idle_poll=is_idle_poll)
         thread.wait = wait
         self.changes += 1
@@ -318,7 +319,7 @@ class Follower:
     def note_effect(self) -> None:
         """Record that this process does something that the instance or another process may notice."""
         self.requests += 1
-        self._end_local_jumps()
+        self.end_local_jumps()
 
     def before_request(self, thread: FollowedThread | None, topic: str) -> None:
         """Prepare the instance for a request; ``thread`` is None if the current thread is not followed."""

@@ -85,7 +85,8 @@ class Member(Follower):
         fields = self.board.fields
         return fields[shared.LIMIT] if fields[shared.HOLDER] == self._pid else 0
 
-    def _end_local_jumps(self) -> None:
+    def end_local_jumps(self) -> None:
+        """See Follower."""
         if self.board.fields[shared.HOLDER] == self._pid:
             self.board.fields[shared.HOLDER] = 0
 
@@ -168,7 +169,7 @@ class Member(Follower):
     def _wake_done(self) -> bool:
         done = [wait for wait in self.open_waits() if wait.is_done is not None and wait.is_done()]
         for wait in done:
-            self._end_local_jumps()
+            self.end_local_jumps()
             self.wake(wait)
         return bool(done)
 

@@ -84,6 +84,15 @@ class Members:
         """Programs that were started in the block, but are no descendants of the test: daemons, for example."""
         return self._detached.pids()
 
+    @property
+    def may_jump_locally(self) -> bool:
+        """Whether a member is allowed to move time by itself."""
+        return bool(self.board.fields[shared.HOLDER])
+
+    def end_local_jumps(self) -> None:
+        """Withdraw that permission."""
+        self.board.fields[shared.HOLDER] = 0
+
     def is_last_woken_running(self) -> bool:
         """Whether the member that was woken last is still at work. Finding that out is much cheaper than a look."""
         return process_table.is_runnable(self._last_woken)

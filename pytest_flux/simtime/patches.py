@@ -1,4 +1,4 @@
-"""Switch the test's process to the time of an instance, and back (see ``driver.py``).
+"""Switch the test's process to the time of an instance, and back (see ``mover.py``).
 
 time-machine moves the wall clocks of `time` and `datetime`, wherever they were imported. It leaves monotonic clocks
 and waits alone, so the ``*_patches`` modules replace those. A replacement calls the original function unless the
@@ -15,7 +15,9 @@ from typing import TYPE_CHECKING, Any
 from pytest_flux.simtime import joining
 from pytest_flux.simtime.current import active_follower, current, followers, here
 from pytest_flux.simtime.driver import Driver
+from pytest_flux.simtime.lookout import Lookout
 from pytest_flux.simtime.members import Members
+from pytest_flux.simtime.mover import Mover
 from pytest_flux.simtime.replacements import Replacements
 from pytest_flux.simtime.time_patches import replace_clocks, restore_clocks
 from pytest_flux.system import following, waiting
@@ -24,6 +26,9 @@ from pytest_flux.system.unpatched import os
 if TYPE_CHECKING:
     from pytest_flux.client import Flux
 
+movers: list[Mover] = []
+"""The mover of the active driver, if there is one."""
+
 _late: set[str] = set()
 """The URIs of the instances whose answers a fault delays."""
 
@@ -31,7 +36,7 @@ _late: set[str] = set()
 def driver_of(uri: str | None = None) -> Driver | None:
     """The driver of this process, if it moves the time of the instance at ``uri``, or of any instance."""
     follower = active_follower()
-    return follower if isinstance(follower, Driver) and uri in (None, follower.uri) else None
+    return follower if isinstance(follower, Driver) and uri in (None, follower.lookout.uri) else None
 
 
 def interrupt(error: BaseException) -> None:
@@ -52,7 +57,7 @@ def outlive() -> Iterator[None]:
     """Stop time during a with statement that ends the instance. Afterwards, time moves without the instance."""
     with ExitStack() as stack:
         if (driver := driver_of()) is not None:
-            stack.enter_context(driver.outlive())
+            stack.enter_context(driver.lookout.outlive())
         yield
 
 
@@ -116,16 +121,18 @@ def follow(flux: Flux, now: int, timeout: float, directory: str | None, *, stret
     joining.leave_clock()
     with ExitStack() as stack:
         members = None if directory is None else stack.enter_context(_invite_processes(directory))
-        driver = Driver(flux, now, members, timeout, stretch=stretch)
+        driver = Driver(Lookout(flux, now, members), stretch=stretch)
         driver.expect_late_answers(is_late=flux.uri in _late)
         # A former member still has its patches.
         if not joining.applied:
             stack.enter_context(_replace_waits(is_shared=members is not None))
-        stack.callback(driver.leader.close)
         stack.callback(followers.clear)
         stack.callback(setattr, here, "followed", None)
-        driver.start()
-        stack.callback(driver.stop)
+        stack.callback(driver.close)
+        movers[:] = [mover := Mover(driver, timeout)]
+        stack.callback(movers.clear)
+        mover.start()
+        stack.callback(mover.stop)
         followers[:], here.followed = [driver], (driver, driver.leader)
         yield
 

@@ -17,6 +17,7 @@ from pytest_flux.system.unpatched import time
 
 if TYPE_CHECKING:
     from pytest_flux.simtime.driver import Driver
+    from pytest_flux.simtime.mover import Mover
     from pytest_flux.simtime.wait import FollowedThread
 
 NOTHING_DUE, TOO_LATE = "nothing more is due", "the limit has passed"
@@ -98,8 +99,9 @@ def _age_of(pid: int) -> float:
 class FollowingStepper:
     """Lets the driver move the clock, because other processes follow it and have deadlines of their own."""
 
-    def __init__(self, driver: Driver, thread: FollowedThread, seconds: float, timeout: float) -> None:
+    def __init__(self, driver: Driver, mover: Mover, thread: FollowedThread, seconds: float, timeout: float) -> None:
         self._driver = driver
+        self._mover = mover
         self._thread = thread
         self._timeout = timeout
         self._last = driver.after(seconds)
@@ -107,12 +109,12 @@ class FollowingStepper:
     @property
     def holdup(self) -> str:
         """Why the clock is running in real time; empty if it is not."""
-        return self._driver.holdup if self._driver.pace.is_flowing else ""
+        return describe(self._mover.slowest) if self._mover.pace.is_flowing else ""
 
     @property
     def is_held(self) -> bool:
         """Whether the clock has been running in real time for longer than it takes a large program to start."""
-        return self._driver.pace.is_flowing and (self._driver.pace.idle > 1 or self._driver.pace.duration > 20)
+        return self._mover.pace.is_flowing and (self._mover.pace.idle > 1 or self._mover.pace.duration > 20)
 
     @property
     def seconds_left(self) -> float:
@@ -122,9 +124,9 @@ class FollowingStepper:
     def step(self) -> str:
         """Wait until time has moved."""
         try:
-            self._driver.step(self._thread, self._last)
+            self._mover.step(self._thread, self._last)
         except NothingDue:
             return NOTHING_DUE
-        if self._driver.pace.duration > self._timeout:
+        if self._mover.pace.duration > self._timeout:
             return f"the clock has run in real time for {self._timeout:g} s because {self.holdup}"
         return TOO_LATE if self._driver.now >= self._last else ""

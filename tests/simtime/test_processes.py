@@ -13,7 +13,7 @@ import pytest
 from pytest_flux import flux_instance, start
 from pytest_flux.faults import NothingDue
 from pytest_flux.simtime import pace
-from pytest_flux.simtime.driver import Driver
+from pytest_flux.simtime.lookout import Lookout
 
 pytest.importorskip("time_machine")
 
@@ -96,7 +96,7 @@ def test_a_real_sleep_beside_a_virtual_one(flux):
 @pytest.mark.needs("exact processor time")
 def test_a_thread_that_a_program_wakes_sees_the_new_time(flux, monkeypatch):
     """Even if the OS is slow to run the thread that has moved the clock."""
-    ask, begin = Driver._ask, time.time()
+    ask, begin = Lookout._ask, time.time()
 
     def ask_slowly(self, payload):
         answer = ask(self, payload)
@@ -104,7 +104,7 @@ def test_a_thread_that_a_program_wakes_sees_the_new_time(flux, monkeypatch):
             select.select([], [], [], 0.3)
         return answer
 
-    monkeypatch.setattr(Driver, "_ask", ask_slowly)
+    monkeypatch.setattr(Lookout, "_ask", ask_slowly)
     with subprocess.Popen(["sleep", "1h"], stdout=subprocess.PIPE) as child:
         child.stdout.read()
         assert time.time() - begin == pytest.approx(3600, abs=60)

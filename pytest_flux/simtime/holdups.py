@@ -1,0 +1,67 @@
+"""Tell the user why time does not jump, and fail the test instead of letting it hang."""
+
+from __future__ import annotations
+
+import sys
+from typing import TYPE_CHECKING
+
+from pytest_flux.simtime.errors import ClockError, NothingDue
+from pytest_flux.simtime.pace import Pace, describe, suggest_remedy
+from pytest_flux.simtime.threads import describe_threads, has_active_stranger
+from pytest_flux.system.activity import WAITING, Activity
+from pytest_flux.system.unpatched import time
+
+if TYPE_CHECKING:
+    from pytest_flux.simtime.driver import Driver
+    from pytest_flux.simtime.wait import FollowedThread
+
+_STUCK, _STUCK_BESIDE_OTHERS = 0.5, 10.0
+"""Real seconds after which a wait that nothing can end fails. Members and other threads get longer to end it."""
+
+_NOTICE_AFTER = 10.0
+"""Seconds of real pace after which we tell the user why time does not jump."""
+
+
+class Holdups:
+    """``timeout`` limits the real seconds for which an idle process or thread may keep time from jumping."""
+
+    def __init__(self, driver: Driver, pace: Pace, timeout: float) -> None:
+        self._driver = driver
+        self._pace = pace
+        self._timeout = timeout
+        self._has_explained = False
+        self._stuck_since: float | None = None
+
+    def note_progress(self) -> None:
+        """Record that something is due or at work."""
+        self._stuck_since = None
+
+    def note_flow(self, activity: Activity, running: list[FollowedThread], ahead: float) -> None:
+        """Record that ``activity`` holds the clock to real time, ``ahead`` seconds before the next event."""
+        is_hopeless = self._pace.is_hopeless(activity, self._timeout, ahead)
+        if not is_hopeless and (self._has_explained or self._pace.duration < _NOTICE_AFTER):
+            return
+        is_thread = activity.state == WAITING and not activity.pid and bool(running)
+        cause = describe_threads(running) if is_thread else describe(activity)
+        if is_hopeless:
+            self._pace.reset()
+            remedy = suggest_remedy(activity, has_members=self._driver.members is not None)
+            text = f"the clock has run in real time for {self._timeout:g} s because {cause}; {remedy}"
+            self._driver.fail(ClockError(text))
+        else:
+            self._has_explained = True
+            print(f"pytest-flux: the clock runs in real time because {cause}", file=sys.stderr)
+
+    def note_nothing_due(self) -> None:
+        """Record that everything rests and nothing is due. Raise NothingDue in the test if that lasts."""
+        driver, now = self._driver, time.monotonic()
+        has_real_timeout = any(wait.has_real_timeout for wait in driver.open_waits())
+        if driver.has_running or (driver.lookout.is_busy and has_real_timeout):
+            self._stuck_since = None
+        elif self._stuck_since is None:
+            self._stuck_since = now
+        elif now - self._stuck_since > _STUCK:
+            has_others = has_active_stranger(driver.threads[:]) or bool(driver.members and driver.members.pids())
+            if not has_others or now - self._stuck_since > _STUCK_BESIDE_OTHERS:
+                self._stuck_since = None
+                driver.fail(NothingDue("the test is waiting, but nothing more is due in the instance"))

@@ -1,0 +1,77 @@
+"""Look at the instance and at the test's programs, for the thread that moves time."""
+
+from __future__ import annotations
+
+import math
+import threading
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import TYPE_CHECKING, Any
+
+from pytest_flux.simtime import board as shared
+from pytest_flux.simtime.programs import Programs
+from pytest_flux.simtime.wait import MICROSECONDS
+from pytest_flux.system.activity import RESTING, WAITING, WORKING, Activity
+from pytest_flux.system.waiting import real_time
+
+if TYPE_CHECKING:
+    from pytest_flux.client import Flux
+    from pytest_flux.simtime.members import Members
+
+
+class Lookout:
+    """Sends ``clock.look`` on ``flux``, a connection that nobody else uses. Times are in microseconds."""
+
+    def __init__(self, flux: Flux, now: int, members: Members | None) -> None:
+        self.uri = flux.uri
+        self.members = members
+        self.programs = Programs(flux.uri)
+        self.lock = threading.Lock()
+        """Must be held for :meth:`look`."""
+        self.reached = now
+        """The time of the instance."""
+        self.is_busy = False
+        """Whether the last look has found any processes."""
+        self._flux = flux
+        # Held while a fault ends the instance; None if there is no such fault.
+        self._ending: threading.Lock | None = None
+
+    def look(self, goal: int, programs: list[int], *, is_deadline: bool) -> tuple[float, Activity]:
+        """Move the instance to ``goal``. Return its next timer, and the activity of its processes and ``programs``.
+
+        ``is_deadline`` means that a thread wakes at the goal. The instance stops early if a fault happens on the way.
+        """
+        joined = [] if self.members is None else self.members.pids()
+        if self.members is not None:
+            programs = [*programs, *self.members.detached(), *joined]
+        passive = [*self.programs.passive(), *joined]
+        state = self._ask({"to": goal / MICROSECONDS, "programs": programs, "passive": passive, "first": is_deadline})
+        self.reached = round(state["now"] * MICROSECONDS)
+        self.is_busy = state["busy"] or bool(programs)
+        due = math.inf if state["next"] is None else round(state["next"] * MICROSECONDS)
+        activity = Activity(**state["activity"])
+        if activity.state == WAITING and self.programs.recheck(activity.pid):
+            activity = Activity(WORKING)
+        if self.members is not None:
+            self.members.board.fields[shared.REACHED] = self.reached
+            self.members.read(joined)
+            return due, self.members.classify() if activity.state == RESTING else activity
+        return due, Activity(WAITING) if activity.state == RESTING and self.programs.has_orphans else activity
+
+    def _ask(self, payload: dict[str, Any]) -> dict[str, Any]:
+        with real_time:
+            try:
+                return self._flux.rpc("clock.look", payload, nodeid=0).get()
+            except OSError:
+                if self._ending is None:
+                    raise
+                with self._ending:
+                    activity = {"state": WAITING if payload["programs"] else RESTING}
+                    return {"now": payload["to"], "next": None, "busy": False, "activity": activity}
+
+    @contextmanager
+    def outlive(self) -> Iterator[None]:
+        """Stop time during a with statement that ends the instance. Afterwards, time moves without the instance."""
+        self._ending = threading.Lock()
+        with self._ending:
+            yield
