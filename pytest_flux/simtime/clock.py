@@ -116,15 +116,8 @@ class InstanceClock:
         With ``stretch``, waits shorter than a second grow while nothing happens. That speeds up tools that poll many
         times a second, but makes their sleeps inexact.
         """
-        from pytest_flux.simtime.current import current
         from pytest_flux.simtime.patches import follow_dates
 
-        driver = self._driver()
-        if driver is not None and current() is not None:
-            if processes and driver.members is None:
-                raise ClockError("clock.follow(processes=True) is inside a follow() block without processes=True")
-            yield
-            return
         with follow_dates(), follow_waits(self._connect().uri, self._timeout, stretch=stretch, processes=processes):
             yield
 
@@ -198,14 +191,25 @@ class InstanceClock:
 def follow_waits(uri: str, timeout: float, *, stretch: bool, processes: bool) -> Iterator[None]:
     """Move the clock of the instance at ``uri`` as the waits of this process need it: see ``follow()``."""
     from pytest_flux.client.control_connection import connect
-    from pytest_flux.simtime.patches import follow
+    from pytest_flux.simtime.current import current
+    from pytest_flux.simtime.patches import driver_of, follow, invite_processes
 
     with ExitStack() as stack:
-        with waiting.real_time:
-            flux = stack.enter_context(connect(uri))
-            now = flux.rpc("clock.drive", nodeid=0, streaming=True).get(timeout)["now"]
-            directory = _find_directory(flux, timeout) if processes else None
-        yield stack.enter_context(follow(flux, round(now * 1e6), timeout, directory, stretch=stretch))
+        # Blocks may be nested, for example inside the one of a bad day.
+        if driver_of(uri) is None or current() is None:
+            with waiting.real_time:
+                flux = stack.enter_context(connect(uri))
+                now = flux.rpc("clock.drive", nodeid=0, streaming=True).get(timeout)["now"]
+            stack.enter_context(follow(flux, round(now * 1e6), timeout))
+        driver = driver_of(uri)
+        assert driver is not None
+        if stretch:
+            stack.enter_context(driver.stretching())
+        if processes and driver.members is None:
+            with waiting.real_time, connect(uri) as flux:
+                directory = _find_directory(flux, timeout)
+            stack.enter_context(invite_processes(driver, directory))
+        yield
 
 
 def _find_directory(flux: Flux, timeout: float) -> str:

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import math
 import threading
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING
 
 from pytest_flux.simtime import board as shared
@@ -18,6 +19,7 @@ from pytest_flux.system.unpatched import time
 
 if TYPE_CHECKING:
     from pytest_flux.simtime.lookout import Lookout
+    from pytest_flux.simtime.members import Members
 
 
 class Driver(Follower):
@@ -25,14 +27,9 @@ class Driver(Follower):
 
     is_test = True
 
-    def __init__(self, lookout: Lookout, *, stretch: bool) -> None:
-        now, monotonic, members = lookout.reached, continued.monotonic_ns(), lookout.members
-        super().__init__(now, monotonic, members.board if members else None, stretch=stretch)
-        if self.board is not None:
-            fields = self.board.fields
-            fields[shared.NOW] = fields[shared.START] = fields[shared.REACHED] = now
-            fields[shared.MONOTONIC], fields[shared.STRETCHES] = monotonic, stretch
-        self.lookout, self.members, self.programs = lookout, members, lookout.programs
+    def __init__(self, lookout: Lookout) -> None:
+        super().__init__(lookout.reached, continued.monotonic_ns(), stretch=False)
+        self.lookout, self.programs = lookout, lookout.programs
         self.due = -math.inf
         """When anything but our threads is next due; -inf if we must ask."""
         self.rounds = 0
@@ -43,6 +40,32 @@ class Driver(Follower):
         """Released when all threads wait."""
         self.all_waiting.acquire()
         self._answers_late = False
+
+    @property
+    def members(self) -> Members | None:
+        """The other processes that follow the clock; None unless they may join."""
+        return self.lookout.members
+
+    @contextmanager
+    def stretching(self) -> Iterator[None]:
+        """Lengthen short waits during a with statement (``stretch.py``)."""
+        before, self._stretcher.stretches_all = self._stretcher.stretches_all, True
+        try:
+            yield
+        finally:
+            self._stretcher.stretches_all = before
+            self.note_event()
+
+    def share_with(self, members: Members | None) -> None:
+        """Start or stop sharing time with other processes. The mover must not be running."""
+        self.note_effect()
+        if members is not None:
+            now, fields = self.now, members.board.fields
+            fields[shared.NOW] = fields[shared.AHEAD] = fields[shared.START] = now
+            fields[shared.REACHED], fields[shared.MONOTONIC] = self.lookout.reached, self.monotonic.nanoseconds(now)
+            fields[shared.STRETCHES], fields[shared.ANSWERS_LATE] = self._stretcher.stretches_all, self._answers_late
+        self.lookout.members = members
+        self._use_board(None if members is None else members.board)
 
     # -- see Follower
 

@@ -50,16 +50,14 @@ _READING = frozenset(
 
 
 class Follower:
-    """The followed threads of this process. Times are in microseconds since the epoch.
-
-    ``board`` is None unless other processes follow the clock, too.
-    """
+    """The followed threads of this process. Times are in microseconds since the epoch."""
 
     is_test = False
 
-    def __init__(self, now: int, monotonic: int, board: shared.Board | None, *, stretch: bool) -> None:
-        self.board = board
-        self.file_times = None if board is None else FileTimes(board)
+    def __init__(self, now: int, monotonic: int, *, stretch: bool) -> None:
+        self.board: shared.Board | None = None
+        """None unless other processes follow the clock, too."""
+        self.file_times: FileTimes | None = None
         self.monotonic = MonotonicClocks(monotonic, now)
         self.threads: list[FollowedThread] = []
         self.changes = self.requests = self.readings = 0
@@ -68,10 +66,16 @@ class Follower:
         self._now = now
         self._is_over = False
         self._stretcher = Stretcher(now, stretches_all=stretch)
-        self._effects = None if board is None else Effects()
+        self._effects: Effects | None = None
         self.leader = FollowedThread()
         self.leader.attach()
         self.threads.append(self.leader)
+
+    def _use_board(self, board: shared.Board | None) -> None:
+        self._now = self.now
+        self.board = board
+        self.file_times = None if board is None else FileTimes(board)
+        self._effects = None if board is None else Effects()
 
     # -- what the test and its children do differently
 
@@ -124,9 +128,9 @@ class Follower:
     @property
     def now(self) -> int:
         """The current time."""
-        if self.board is None:
+        if (board := self.board) is None:
             return self._now
-        fields = self.board.fields
+        fields = board.fields
         return max(fields[shared.NOW], fields[shared.AHEAD])
 
     def after(self, seconds: float | None) -> float:
@@ -269,7 +273,7 @@ class Follower:
         thread.clock_reads, now = 0, self.now
         if not wait.descriptors:
             thread.asked = 0
-        if self._effects is not None and not self._effects.is_only_polling(wait.deadline - now):
+        if (effects := self._effects) is not None and not effects.is_only_polling(wait.deadline - now):
             self.end_local_jumps()
         self._stretcher.note_wait(thread, wait, now, is_idle_poll=is_idle_poll)
         thread.wait = wait

@@ -31,8 +31,7 @@ if TYPE_CHECKING:
 
     from pytest_flux.simtime.replacements import Place, Places
 
-applied: list[Replacements] = []
-"""The replacements that are in place in this process."""
+_applied: list[Replacements] = []
 
 _inherited: list[object] = []
 """The followers of ancestors. They own descriptors, which a daemon may have closed, so they are never finalized."""
@@ -43,14 +42,20 @@ def join(directory: str) -> None:
     if active_follower() is not None or not _become_member(directory):
         return
     following.invite(os.environ, directory)
-    if not applied:
+    if not _applied:
+        from pytest_flux.simtime.alarm_patches import ALARM_PLACES
         from pytest_flux.simtime.date_patches import DATE_PLACES, TimeMachineGuard, replace_dates
 
         replace_clocks()
         replace_dates()
         sys.meta_path.insert(0, TimeMachineGuard())
-        applied.append(Replacements(*WAIT_PLACES, *SHARING_PLACES, DATE_PLACES))
-        applied[0].apply()
+        _applied.append(Replacements(*WAIT_PLACES, *SHARING_PLACES, DATE_PLACES, ALARM_PLACES))
+        _applied[0].apply()
+
+
+def has_joined() -> bool:
+    """Whether this process has the patches of a member, which it keeps for life."""
+    return bool(_applied)
 
 
 def leave_clock() -> None:

@@ -22,9 +22,9 @@ if TYPE_CHECKING:
 class Lookout:
     """Sends ``clock.look`` on ``flux``, a connection that nobody else uses. Times are in microseconds."""
 
-    def __init__(self, flux: Flux, now: int, members: Members | None) -> None:
+    def __init__(self, flux: Flux, now: int) -> None:
         self.uri = flux.uri
-        self.members = members
+        self.members: Members | None = None
         self.programs = Programs(flux.uri)
         self.lock = threading.Lock()
         """Must be held for :meth:`look`."""

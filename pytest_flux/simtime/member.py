@@ -34,9 +34,8 @@ class Member(Follower):
     def __init__(self, directory: str) -> None:
         board = shared.Board(directory)
         fields = board.fields
-        super().__init__(
-            fields[shared.START], fields[shared.MONOTONIC], board, stretch=bool(fields[shared.STRETCHES])
-        )
+        super().__init__(fields[shared.START], fields[shared.MONOTONIC], stretch=bool(fields[shared.STRETCHES]))
+        self._use_board(board)
         self._stretcher.note_event(self.now)
         self._pid = os.getpid()
         self._table = shared.Table(directory)

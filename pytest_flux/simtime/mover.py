@@ -29,6 +29,7 @@ from pytest_flux.system.waiting import real_time
 
 if TYPE_CHECKING:
     from pytest_flux.simtime.driver import Driver
+    from pytest_flux.simtime.members import Members
 
 _start, _join = threading.Thread.start, threading.Thread.join
 
@@ -45,7 +46,7 @@ class Mover:
         self.pace = pace.Pace()
         self.slowest = Activity(WORKING)
         """What has last kept time from jumping."""
-        self._members = driver.members
+        self._members: Members | None = None
         self._holdups = Holdups(driver, self.pace, timeout)
         self._watch = ThreadWatch()
         self._was_runnable = self._is_stopping = False
@@ -55,15 +56,19 @@ class Mover:
         self._step: Wait | None = None
         self._horizon = math.inf
         self._has_moved = False
-        self._thread = threading.Thread(target=self._run, name="flux-clock", daemon=True)
+        self._thread: threading.Thread | None = None
 
     def start(self) -> None:
-        """Start moving time."""
+        """Start moving time, also after :meth:`stop`."""
+        self._members, self._is_stopping, self._looked_at = self._driver.members, False, time.time_ns()
+        self._thread = threading.Thread(target=self._run, name="flux-clock", daemon=True)
         self._end_moment(math.inf)
-        _start(self._thread)
+        with real_time:
+            _start(self._thread)
 
     def stop(self) -> None:
         """Stop moving time."""
+        assert self._thread is not None
         self._is_stopping = True
         self._driver.ring_mover()
         with real_time:

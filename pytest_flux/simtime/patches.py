@@ -107,11 +107,11 @@ def follow_dates() -> Iterator[None]:
 
 
 @contextmanager
-def follow(flux: Flux, now: int, timeout: float, directory: str | None, *, stretch: bool) -> Iterator[None]:
+def follow(flux: Flux, now: int, timeout: float) -> Iterator[None]:
     """Let this thread, and the threads that it starts, wait in the time of an instance.
 
     ``now`` is the current time of the instance, in microseconds since the epoch. ``flux`` is a connection that nobody
-    else uses. With a ``directory``, new processes join there.
+    else uses.
     """
     if driver_of() is not None:
         raise RuntimeError("clock.follow(): this process already follows the clock of another instance or thread")
@@ -120,12 +120,11 @@ def follow(flux: Flux, now: int, timeout: float, directory: str | None, *, stret
         raise RuntimeError("clock.follow() does not work after gevent has patched threading; use clock.advance()")
     joining.leave_clock()
     with ExitStack() as stack:
-        members = None if directory is None else stack.enter_context(_invite_processes(directory))
-        driver = Driver(Lookout(flux, now, members), stretch=stretch)
+        driver = Driver(Lookout(flux, now))
         driver.expect_late_answers(is_late=flux.uri in _late)
         # A former member still has its patches.
-        if not joining.applied:
-            stack.enter_context(_replace_waits(is_shared=members is not None))
+        if not joining.has_joined():
+            stack.enter_context(_replace_waits())
         stack.callback(followers.clear)
         stack.callback(setattr, here, "followed", None)
         stack.callback(driver.close)
@@ -138,24 +137,35 @@ def follow(flux: Flux, now: int, timeout: float, directory: str | None, *, stret
 
 
 @contextmanager
-def _invite_processes(directory: str) -> Iterator[Members]:
-    members = Members(directory)
-    try:
+def invite_processes(driver: Driver, directory: str) -> Iterator[None]:
+    """Inside :func:`follow`, let new processes join the clock at ``directory``."""
+
+    def share_with(members: Members | None) -> None:
+        movers[0].stop()
+        driver.share_with(members)
+        movers[0].start()
+
+    with ExitStack() as stack:
+        members = Members(directory)
+        stack.callback(members.close)
+        share_with(members)
+        stack.callback(share_with, None)
+        # A former member still has its patches.
+        if not joining.has_joined():
+            replacements = Replacements(*joining.SHARING_PLACES)
+            stack.callback(replacements.undo)
+            replacements.apply()
         following.invite(os.environ, directory)
-        yield members
-    finally:
-        following.uninvite(os.environ)
-        members.close()
+        stack.callback(following.uninvite, os.environ)
+        yield
 
 
 @contextmanager
-def _replace_waits(*, is_shared: bool) -> Iterator[None]:
+def _replace_waits() -> Iterator[None]:
     replacements = Replacements(
         *joining.WAIT_PLACES,
-        *(joining.SHARING_PLACES if is_shared else ()),
         {waiting.__name__: lambda module: [(module, "instance_state", _instance_state)]},
     )
-    joining.applied.append(replacements)
     try:
         replace_clocks()
         replacements.apply()
@@ -163,4 +173,3 @@ def _replace_waits(*, is_shared: bool) -> Iterator[None]:
     finally:
         replacements.undo()
         restore_clocks()
-        joining.applied.clear()

@@ -30,7 +30,7 @@ class Stretcher:
     """Computes later deadlines for threads that poll. Times are in microseconds."""
 
     def __init__(self, now: int, *, stretches_all: bool) -> None:
-        self._stretches_all = stretches_all
+        self.stretches_all = stretches_all
         self._last_event = now
         self._events = 0
 
@@ -45,7 +45,7 @@ class Stretcher:
         was_idle_poll, thread.was_idle_poll = thread.was_idle_poll, is_idle_poll
         if is_idle_poll and was_idle_poll:
             wait.stretched, wait.events = max(wait.deadline, now + min(quiet, 60 * _LONGEST)), self._events
-        elif is_idle_poll or not self._stretches_all:
+        elif is_idle_poll or not self.stretches_all:
             self.note_event(now)
         elif length < _SHORT:
             if quiet > _EXACT_POLLS * length:

@@ -51,7 +51,7 @@ _PASSIVE_FUNCTIONS = (b"do_wait", b"pipe_read", b"pipe_write", b"pipe_wait", b"_
 """Parts of the names of kernel functions that have no timeout."""
 
 _NETWORK_FUNCTIONS = (b"sk_wait_data", b"wait_woken", b"skb_wait_for_more_packets")
-_IDLE_FUNCTIONS = (*_NETWORK_FUNCTIONS, b"unix_stream", b"futex", b"lock_inode_wait")
+_IDLE_FUNCTIONS = (*_NETWORK_FUNCTIONS, b"unix_stream", b"futex", b"lock_inode_wait", b"sigsuspend", b"sys_pause")
 """The same for Python programs. The timeout of a futex is hidden from us only if the process is no descendant."""
 
 _AWAITED = {

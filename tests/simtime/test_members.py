@@ -252,9 +252,31 @@ def test_children_of_a_killed_test_return_to_real_time(tmp_path):
     assert subprocess.run(python(script), stdout=subprocess.PIPE, text=True).stdout == "woken\n"
 
 
-def test_the_option_cannot_be_added_inside_a_block(instance):
-    with instance.clock.follow(), pytest.raises(ClockError, match="without processes=True"):
-        instance.clock.follow(processes=True).__enter__()
+def test_the_option_applies_to_an_inner_block(instance):
+    """A bad day follows the clock around the whole test."""
+    with instance.clock.follow():
+        begin = time.monotonic()
+        time.sleep(60)
+        with instance.clock.follow(processes=True):
+            assert output_of("import time; time.sleep(3480); print(time.gmtime().tm_year)") == ["2000"]
+        assert int(output_of("import time; print(time.gmtime().tm_year)")[0]) > 2020
+        time.sleep(60)
+        assert time.monotonic() - begin == HOUR
+
+
+def test_the_alarms_of_a_child_are_virtual(flux):
+    script = """
+        import signal, time
+        begin = time.time()
+        signal.signal(signal.SIGALRM, signal.default_int_handler)
+        signal.alarm(60)
+        print(signal.alarm(3600))
+        try:
+            time.sleep(86400)
+        except KeyboardInterrupt:
+            print(time.time() - begin, signal.alarm(0))
+    """
+    assert [float(word) for word in output_of(script)] == [pytest.approx(60, abs=2), HOUR, 0]
 
 
 @pytest.mark.slow

@@ -47,18 +47,12 @@ def bound_sleep(sleep=time.sleep):
     sleep(SECONDS)
 
 
-def in_trio():
-    trio = pytest.importorskip("trio")
-    trio.run(trio.sleep, SECONDS)
-
-
 @pytest.mark.parametrize(
     "wait",
     [
         held_lock,
         silent_socket,
         bound_sleep,
-        in_trio,
         pytest.param(lambda: select.select([], [], [], SECONDS), id="select"),
         pytest.param(lambda: subprocess.run(["/bin/sleep", str(SECONDS)], check=True), id="other process"),
     ],

@@ -1,0 +1,85 @@
+"""Let ``signal.alarm`` and ``signal.setitimer`` use virtual time in a process that has joined the clock.
+
+Tools enforce timeouts with them, which would never expire if the clock jumped past a real timer. In the test itself
+they stay real, because there they guard against hangs.
+"""
+
+from __future__ import annotations
+
+import math
+import operator
+import threading
+
+from pytest_flux.simtime.current import Builtin, before_effect, caller, current, is_real
+from pytest_flux.system.unpatched import os
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator
+    from typing import Any
+
+    from pytest_flux.simtime.follower import Follower
+    from pytest_flux.simtime.replacements import Place, Places
+
+_REAL_TIMER = 0  # signal.ITIMER_REAL
+
+
+class _Alarm(threading.Thread):
+    """Calls ``ring`` after ``seconds``, and then after each ``interval`` unless that is 0."""
+
+    def __init__(self, follower: Follower, ring: Callable[[], None], seconds: float, interval: float) -> None:
+        super().__init__(name="alarm", daemon=True)
+        self.canceled = threading.Event()
+        self._pid = os.getpid()
+        self._follower, self._ring, self._interval = follower, ring, interval
+        self._due = follower.after(seconds)
+
+    @property
+    def setting(self) -> tuple[float, float]:
+        """As ``signal.getitimer()``. A forked process does not inherit the alarm."""
+        if self.canceled.is_set() or self._pid != os.getpid():
+            return 0.0, 0.0
+        return max(self._due - self._follower.now, 1) / 1e6, self._interval
+
+    def run(self) -> None:
+        while not self.canceled.wait(self._interval if self._follower.is_over else self.setting[0]):
+            self._due = self._follower.after(self._interval)
+            if not self._interval:
+                self.canceled.set()
+            before_effect()
+            self._ring()
+
+
+def _signal_places(signal: Any) -> Iterator[Place]:  # noqa: ANN401
+    alarm, setitimer, getitimer = signal.alarm, signal.setitimer, signal.getitimer
+    alarms: list[_Alarm] = []
+
+    def ring() -> None:
+        signal.pthread_kill(threading.main_thread().ident, signal.SIGALRM)
+
+    def get_timer(which: int, /) -> Any:  # noqa: ANN401
+        return alarms[0].setting if which == _REAL_TIMER and alarms else getitimer(which)
+
+    def set_timer(which: int, seconds: float, interval: float = 0.0, /, module: str = "") -> Any:  # noqa: ANN401
+        if which != _REAL_TIMER or seconds < 0 or interval < 0:
+            return setitimer(which, seconds, interval)
+        before, followed = get_timer(which), current()
+        while alarms:
+            alarms.pop().canceled.set()
+        if followed is None or is_real(module or caller(2)) or not seconds:
+            setitimer(which, seconds, interval)
+        else:
+            alarm(0)
+            alarms.append(_Alarm(followed[0], ring, seconds, interval))
+            alarms[0].start()
+        return before
+
+    def set_alarm(seconds: int, /) -> int:
+        return math.ceil(float(set_timer(_REAL_TIMER, operator.index(seconds), module=caller(2))[0]))
+
+    yield signal, "alarm", Builtin(alarm, set_alarm)
+    yield signal, "setitimer", Builtin(setitimer, set_timer)
+    yield signal, "getitimer", Builtin(getitimer, get_timer)
+
+
+ALARM_PLACES: Places = {"signal": _signal_places}
