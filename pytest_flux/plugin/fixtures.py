@@ -32,7 +32,7 @@ def flux_instance(request: pytest.FixtureRequest) -> Generator[FluxInstance, Non
     """A running Flux instance. By default, each test gets a new one.
 
     Configure it with ``@pytest.mark.flux(...)`` on the test, class or module, or with options such as
-    ``--flux-size``. Passing a list parametrizes the test. With ``--flux-scope``, tests share the instance, and its
+    ``--flux-size``. Passing a list parametrizes the test. With ``--flux-scope``, tests reuse the instance, and its
     state is restored after each one.
     """
     yield from _provide(request, {}, shared=options.value_of(request.config, "shared"))

@@ -96,7 +96,7 @@ MARKER = f"flux({_KEYWORDS}): configure flux_instance; a list parametrizes the t
 RUN = (
     _Setting("scope", "SCOPE", "function", "scope of the flux_instance fixture", SCOPES),
     _Setting("shared", "", False, "share flux_instance between all pytest-xdist workers"),
-    _Setting("strict", "", False, "report state leaked into a shared instance as an error"),
+    _Setting("strict", "", False, "report state leaked into a reused instance as an error"),
     _Setting(
         "keep", "failed|all", "no", "keep the rundir, state and log of instances, and print their location", KEPT
     ),
