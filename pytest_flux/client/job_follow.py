@@ -78,6 +78,8 @@ class JobResult(Hinting):
 
     def __repr__(self) -> str:
         end = f", exit code {self.exit_code}" if self._state == INACTIVE else ""
+        if end and self.returncode != self.exit_code:
+            end += f", returncode {self.returncode}"
         return f"<JobResult {self.f58}: {self.status.lower()}{end}>"
 
     def __bool__(self) -> bool:

@@ -49,9 +49,23 @@ def as_text(delay: Delay) -> str:
     return f"{seconds:g}s" if seconds == float(f"{seconds:g}") else f"{seconds!r}s"
 
 
+class IdOfJob(int):
+    """An id that remembers the Job that it was taken from, because each instance has jobs with the same ids."""
+
+    job: object
+
+
 def job_selector(kind: str, name: str, value: object) -> int | str:
     """Normalize the argument that names a job. Raises TypeError or ValueError if it can never match."""
     found = getattr(value, "id", value)
+    if hasattr(value, "_enclosing"):
+        if value._enclosing is not None:
+            raise ValueError(
+                f"{kind}({name}={value!r}): this job runs inside job {value._enclosing}, and only the instance's own"
+                " jobs can be selected: select that job or the inner job's hosts, or call its kill() or cancel()"
+            )
+        found = IdOfJob(found)  # type: ignore[call-overload]
+        found.job = value
     if isinstance(found, str) and found.isascii() and found.isdigit():
         found = int(found)
     text = f"{kind}({name}={value!r}): expected a Job, a job id, a job name, or a job number counting from 1"
@@ -59,7 +73,7 @@ def job_selector(kind: str, name: str, value: object) -> int | str:
         raise TypeError(text)
     if not found or (isinstance(found, int) and not 0 < found < 1 << 64):
         raise ValueError(text)
-    return int(found) if isinstance(found, int) else found
+    return int(found) if isinstance(found, int) and not isinstance(found, IdOfJob) else found
 
 
 @dataclass(frozen=True, kw_only=True, repr=False)

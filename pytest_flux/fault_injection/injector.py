@@ -13,7 +13,7 @@ from contextlib import contextmanager, suppress
 from types import CodeType
 
 from pytest_flux.client.control_connection import connect
-from pytest_flux.fault_injection.base import Fault
+from pytest_flux.fault_injection.base import Fault, IdOfJob
 from pytest_flux.fault_injection.journal import Journal
 from pytest_flux.fault_injection.notices import notify
 from pytest_flux.fault_injection.plan import Broken, History, Plan
@@ -163,6 +163,9 @@ class Faults:
                 self._watcher.update()
 
     def _validate(self, fault: Fault) -> None:
+        for selected in fault.jobs:
+            if isinstance(selected, IdOfJob) and self._flux.job(int(selected)) != selected.job:
+                raise ValueError(f"{fault!r}: {selected.job!r} is a job of another instance")
         try:
             fault.validate(self._flux)
             for job in fault.jobs:

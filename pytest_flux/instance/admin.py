@@ -62,10 +62,12 @@ class Selection(NamedTuple):
 
     def _find_job(self, method: str) -> int:
         """The id of a job that is named as in a fault. A name selects the oldest running job, or else the last."""
-        from pytest_flux.fault_injection.base import job_selector
+        from pytest_flux.fault_injection.base import IdOfJob, job_selector
         from pytest_flux.fault_injection.journal import FIRST_ID
 
         wanted = job_selector(method, "job", self.job)
+        if isinstance(wanted, IdOfJob) and any(job.id == wanted and job != wanted.job for job in self.jobs()):
+            raise ValueError("this is a job of another instance")
         if isinstance(wanted, int) and wanted >= FIRST_ID:
             return wanted
         jobs = self.jobs()

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator, Mapping, Sequence
-from itertools import groupby
 
 from pytest_flux.launcher.scheduler import SCHEDULER_VARIABLES
 from pytest_flux.system.unpatched import os
@@ -48,16 +47,21 @@ def changes(
     is_cleared = len(removed) > len(old) / 2
     yield from ["-*"] if is_cleared else (f"-{name}" for name in removed)
     for name, entries in sorted(new.items()):
-        before = old.get(name, [])
-        if name.endswith("PATH"):
-            # `flux` puts its own directory first.
-            entries = [entry for entry in entries if entry in before or not os.path.isfile(f"{entry}/flux")]
-        if entries and (is_cleared or set(entries) != set(before)):
-            runs = groupby(entries, before.__contains__)
-            yield f"{name}=" + ":".join(f"${name}" if is_old else ":".join(run) for is_old, run in runs)
+        if is_cleared or entries != old.get(name):
+            yield f"{name}={':'.join(_abbreviated(entries, old.get(name, []), f'${name}'))}"
+
+
+def _abbreviated(entries: list[str], inherited: list[str], reference: str) -> list[str]:
+    """Replace ``inherited`` by ``reference``, if ``entries`` contains all of it in the same order."""
+    for start in range(len(entries)) if inherited else ():
+        if entries[start : start + len(inherited)] == inherited:
+            return [*entries[:start], reference, *entries[start + len(inherited) :]]
+    return entries
 
 
 def _without(name: str, value: str, ours: tuple[str, ...]) -> list[str]:
     """Return the entries of a search path, or else the value as the only entry, except for our own directories."""
     entries = value.split(":") if name.endswith("PATH") else [value]
+    # The command `flux` moves its own directory to the front of PATH.
+    entries = [each for each in entries if name != "PATH" or not os.path.isfile(f"{each}/flux")]
     return [each for each in entries if not f"{each}/".startswith(ours) and not _LIBRARIES_OF_FLUX.search(each)]

@@ -106,4 +106,10 @@ def _content(file: Mapping[str, Any]) -> str:
 
 
 def _as_text(value: object) -> str:
-    return value if isinstance(value, str) and value else json.dumps(value, sort_keys=True, ensure_ascii=False)
+    """Return JSON, or a string without quotes if it cannot be taken for JSON."""
+    if isinstance(value, str) and value:
+        try:
+            json.loads(value)
+        except (ValueError, RecursionError):
+            return value
+    return json.dumps(value, sort_keys=True, ensure_ascii=False)

@@ -74,12 +74,25 @@ def _lines(text: str) -> list[str]:
 
 def summarize(jobs: Sequence[JobDetails], base_directory: str | None, *, full: bool) -> Summary:
     """Return the summary of jobs. ``base_directory`` is the parent of ``tmp_path``, if pytest has ``--basetemp``."""
-    lines = _describe_all(jobs, "#", _current_directory(), {}, full=full)
-    text = "".join(f"{line.rstrip()}\n" for line in lines)
+    lines = _describe_all(jobs, "#", _current_directory(), _labels_in_instance(jobs) if full else {}, full=full)
+    text = "".join(f"{(_show_trailing_space(line) if full else line).rstrip()}\n" for line in lines)
     if full:
-        # The remaining ids are those of jobs outside a slice.
+        # The remaining ids are those of other instances and other tests.
         text = re.sub(r"(?<![^\W_])ƒ[1-9A-HJ-NP-Za-km-z]+", "<job>", text)
-    return Summary(_mask_paths(text, base_directory))
+    return Summary(_mask_paths(text, base_directory, is_numbered=full))
+
+
+def _labels_in_instance(jobs: Sequence[JobDetails]) -> dict[str, str]:
+    """Return labels for the ids of jobs that are not in a slice: their numbers among all jobs of their instance."""
+    ids = jobs[0]._source.ids() if jobs else []
+    return {text: f"<job {number}>" for number, jobid in enumerate(ids, 1) for text in _spellings(jobid)}
+
+
+def _show_trailing_space(line: str) -> str:
+    """Escape white space at the end of a line: comparisons ignore it, but a shell does not after a backslash."""
+    text = line.rstrip()
+    space = line[len(text) :] if text else line.lstrip(" ")
+    return line.removesuffix(space) + space.encode("unicode_escape").decode().replace(" ", r"\x20")
 
 
 def _describe_all(
@@ -205,7 +218,8 @@ def _mask_ids(text: str, ids: Mapping[str, str]) -> str:
     return re.sub(r"(?<![^\W_])(?:[ƒf][0-9A-Za-z]+|[0-9]+)", lambda match: ids.get(match[0], match[0]), text)
 
 
-def _mask_paths(text: str, base: str | None) -> str:
+def _mask_paths(text: str, base: str | None, *, is_numbered: bool = False) -> str:
+    """Replace paths that vary. With ``is_numbered``, further temporary directories are <tmp2>, <tmp3> and so on."""
     directory, cwd = tempfile.gettempdir(), _current_directory()
     temporary = f"(?:{re.escape(directory)}|{re.escape(os.path.realpath(directory))})"
     usual = rf"(?:/{_NAME})*/pytest-of-[^/\s]+/pytest-\d+(?:/popen-gw\d+)?"
@@ -217,16 +231,25 @@ def _mask_paths(text: str, base: str | None) -> str:
         *([] if cwd in (None, "/", directory) else [(re.escape(str(cwd)), "<cwd>")]),
         (f"{temporary}/{_NAME}", "<tmp>"),
     ]
+    numbers: dict[str, int] = {}
+
+    def replace(replacement: str, match: re.Match[str]) -> str:
+        if _ends_longer_path(match):
+            return match[0]
+        if is_numbered and replacement == "<tmp>" and (number := numbers.setdefault(match[0], len(numbers) + 1)) > 1:
+            return f"<tmp{number}>"
+        return replacement
+
     for pattern, replacement in rules:
-        text = re.sub(rf"{pattern}(?![\w.+@-])", partial(_replace_path, replacement), text)
+        text = re.sub(rf"{pattern}(?![\w.+@-])", partial(replace, replacement), text)
     # Names from the tempfile module end with eight random characters.
     return re.sub(r"(?<=/)tmp[a-z0-9_]{8}(?![a-z0-9_])", "tmpXXXXXXXX", text)
 
 
-def _replace_path(replacement: str, match: re.Match[str]) -> str:
-    """Replace a path unless it is the end of a longer one. It may follow a short option, as in ``-o/tmp/out``."""
+def _ends_longer_path(match: re.Match[str]) -> bool:
+    """Whether a path is the end of a longer one. A whole path may follow a short option, as in ``-o/tmp/out``."""
     word = re.split(r"[\s=:,'\"]", match.string[max(match.start() - 200, 0) : match.start()])[-1]
-    return match[0] if "/" in word.removeprefix("//") or word.endswith(("<tmp>", "<cwd>")) else replacement
+    return "/" in word.removeprefix("//") or re.search(r"<(tmp\d*|cwd)>$", word) is not None
 
 
 def _current_directory() -> str | None:

@@ -107,7 +107,7 @@ def test_dependencies():
     assert second.dependencies[1] != None  # noqa: E711 - a dependency without a job does not equal None
     assert lines_of(first, second)[-1] == "dependencies: afterok:#1, afterany, begin-time, singleton"
     assert lines_of(second)[-1] == "dependencies: afterok, afterany, begin-time, singleton"
-    assert lines_of(second, full=True)[-1] == "dependencies: afterok:<job>, afterany:?, begin-time:+1h, singleton"
+    assert lines_of(second, full=True)[-1] == "dependencies: afterok:<job 2>, afterany:?, begin-time:+1h, singleton"
 
 
 @pytest.mark.parametrize(
@@ -171,6 +171,20 @@ def test_a_batch_job_and_its_inner_jobs():
     assert jobs.summary() == "\n".join(line for line in full.split("\n") if not line.strip().startswith(only_full))
     bare = job(["flux", "broker", "{{tmpdir}}/script"], system=SCRIPT, gpus_per_task=1)
     assert lines_of(bare, full=True)[4:] == ["request: 1 core, 1 GPU", "slots: 1"]
+
+
+def test_the_full_summary_keeps_small_differences(tmp_path_factory):
+    first, second = tmp_path_factory.mktemp("in"), tmp_path_factory.mktemp("out")
+    system = {"files.script": {"data": "a \\ \n\n  b\t\r\n\r\n"}, "number": 1, "text": "1"}
+    made = job(["flux", "broker", "{{tmpdir}}/script", f"{first}/x", f"{second}/x", f"{first}/y"], system=system)
+    assert lines_of(made, full=True)[2:] == [
+        *(r"a \\x20", "", r"b\t\r", r"\r"),
+        "arguments: <tmp>/x <tmp2>/x <tmp>/y",
+        "request: 1 core",
+        "attribute number: 1",
+        'attribute text: "1"',
+    ]
+    assert lines_of(made)[2:7] == ["a \\", "", "b", "", "arguments: <tmp>/x <tmp>/x <tmp>/y"]
 
 
 def test_options():

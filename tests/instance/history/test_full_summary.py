@@ -71,9 +71,9 @@ def test_it_is_the_same_on_each_engine(engine, tmp_path):
             jobs[1:].summary(full=True)
             == """
             #1 echo: COMPLETED
-                command: echo '<job>'
+                command: echo '<job 1>'
                 request: 1 task, 1 core
-                dependencies: afterany:<job>
+                dependencies: afterany:<job 1>
         """
         )
 
@@ -86,15 +86,18 @@ def test_line_breaks_stay_in_their_entry():
         assert len(lines) == 5
 
 
-INHERITED = {"PATH": "/bin:/usr/bin", "A": "1", "B": "2", "C": "3", "BASH_FUNC_f%%": "()", "SHLVL": "1"}
+INHERITED = {"PATH": "/v:/u", "A": "1", "B": "2", "C": "3", "BASH_FUNC_f%%": "()", "SHLVL": "1"}
 
 
 @pytest.mark.parametrize(
     ("changed", "is_inner", "expected"),
     [
         ({"FLUX_URI": "x", "SHLVL": "2", "BASH_FUNC_f%%": None, "PYTEST_CURRENT_TEST": "t"}, False, []),
-        ({"PATH": "/run/1/bin:/bin:/usr/bin", "LD_LIBRARY_PATH": "/usr/lib64/flux", "E": "/run/1"}, False, []),
-        ({"PATH": "/run/10:/bin:/usr/bin:/a:/b"}, False, ["PATH=/run/10:$PATH:/a:/b"]),
+        ({"PATH": "/run/1/v:/v:/u", "LD_LIBRARY_PATH": "/usr/lib64/flux", "E": "/run/1"}, False, []),
+        ({"PATH": "/run/10:/v:/u:/a:/b"}, False, ["PATH=/run/10:$PATH:/a:/b"]),
+        ({"PATH": "/a:/u"}, False, ["PATH=/a:/u"]),
+        ({"PATH": "/u:/v"}, False, ["PATH=/u:/v"]),
+        ({"PATH": "/u:/v:/u"}, False, ["PATH=/u:$PATH"]),
         ({"A": "a:/run/1", "D": "", "FLUX_JOB_CC": "1"}, False, ["A=a:/run/1", "D=", "FLUX_JOB_CC=1"]),
         ({"A": None, "B": None}, False, ["-A", "-B"]),
         ({"A": None, "B": None, "C": None, "D": "4"}, False, ["-*", "D=4", "PATH=$PATH"]),
@@ -105,6 +108,13 @@ INHERITED = {"PATH": "/bin:/usr/bin", "A": "1", "B": "2", "C": "3", "BASH_FUNC_f
 def test_changes_of_the_environment(changed, is_inner, expected):
     environ = {name: value for name, value in (INHERITED | changed).items() if value is not None}
     assert list(environment.changes(environ, INHERITED, ["/run/1"], is_inner=is_inner)) == expected
+
+
+def test_the_directory_of_flux_is_not_a_change(tmp_path):
+    (tmp_path / "flux").touch()
+    environ = {"PATH": f"{tmp_path}:/a", "MY_PATH": str(tmp_path)}
+    found = environment.changes(environ, {"PATH": f"/a:{tmp_path}"}, [], is_inner=False)
+    assert list(found) == [f"MY_PATH={tmp_path}"]
 
 
 @pytest.mark.parametrize(

@@ -126,6 +126,7 @@ def test_the_first_of_the_most_severe_exceptions_decides(steps, status, exceptio
 def test_a_failure_with_return_code_0():
     result, good = result_of(("exec", 0), 0), result_of(0)
     assert (result.returncode, result.exit_code, result == 0, result != 0, result == good) == (0, 1, 0, 1, 0)
+    assert repr(result).endswith("failed, exit code 1, returncode 0>")
     # `flux job status --json` prints this, and says COMPLETED in flux-core too.
     assert result.json()["result"] == good.result
     with pytest.raises(pytest_flux.JobFailed, match=r"failed \(exec: why\)"):
