@@ -40,6 +40,22 @@ class TooLate(Exception):
     """The job has left the states in which the fault can happen."""
 
 
+class ImpossibleFault(FluxError, IndexError, ValueError):
+    """A fault names a rank, host, queue or signal that does not exist.
+
+    This is a ValueError. Earlier releases raised the other two errors when such a fault began.
+    """
+
+    def __init__(self, text: str) -> None:
+        super().__init__(errno.EINVAL, text)
+
+    def __str__(self) -> str:
+        return str(self.text)
+
+    def __reduce__(self) -> tuple[type[ImpossibleFault], tuple[str]]:
+        return type(self), (str(self),)
+
+
 def as_text(delay: Delay) -> str:
     """Format a delay without loss, for example as "3m"."""
     seconds = seconds_of(delay)

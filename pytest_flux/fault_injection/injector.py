@@ -13,7 +13,7 @@ from contextlib import contextmanager, suppress
 from types import CodeType
 
 from pytest_flux.client.control_connection import connect
-from pytest_flux.fault_injection.base import Fault, IdOfJob
+from pytest_flux.fault_injection.base import Fault, IdOfJob, ImpossibleFault
 from pytest_flux.fault_injection.journal import Journal
 from pytest_flux.fault_injection.notices import notify
 from pytest_flux.fault_injection.plan import Broken, History, Plan
@@ -171,7 +171,7 @@ class Faults:
             for job in fault.jobs:
                 self._follow_jobs().validate(job)
         except ValueError as error:
-            raise ValueError(f"{fault!r}: {error}") from None
+            raise ImpossibleFault(f"{fault!r}: {error}") from None
         if fault.when is not None:
             self._follow_jobs_if_any()
 

@@ -258,8 +258,8 @@ DIFFERENCES = {
     ),
     "hosts of --test-hosts can be required": Difference(
         LENIENT,
-        "Discovered nodes have the names of `--test-hosts`, so `--requires=host:NAME` selects one.",
-        "They have the machine's name, and the job is unsatisfiable.",
+        "Discovered nodes have the names of `--test-hosts`, for `--requires=host:NAME` and a fault's `host=`.",
+        "They have the machine's name, and the job is unsatisfiable or the fault rejected.",
     ),
     "recovery shows all jobs": Difference(
         LENIENT, "In recovery, `flux jobs` lists all users' jobs.", "This requires `-A`."

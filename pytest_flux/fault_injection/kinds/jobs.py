@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from pytest_flux.client.jobs import signal_number
-from pytest_flux.fault_injection.base import REASON, STARTED, Lasting, OfJob, TooLate
+from pytest_flux.fault_injection.base import REASON, STARTED, ImpossibleFault, Lasting, OfJob, TooLate
 from pytest_flux.fault_injection.target import Instance, time_of
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.eventlog import decode_eventlog
@@ -35,7 +35,7 @@ class kill(OfJob):  # noqa: N801
             raise TypeError(text)
         number = signal_number(given)
         if not 0 < number < signal.NSIG:
-            raise ValueError(text)
+            raise ImpossibleFault(text)
         object.__setattr__(self, "signal", number)
 
     @property

@@ -133,7 +133,7 @@ class LeadingTimekeeper(Timekeeper):
         self._guard_moment: int | None = None
         # Requests of clients that move time themselves: see :meth:`drive`.
         self._drivers: set[Request] = set()
-        self.passive_holds = PassiveHolds(clock, workload.has_jobs)
+        self.passive_holds = PassiveHolds(clock, reactor, workload.has_jobs)
         self._has_news = True
         self._is_settled = False
         self._settled_moves = 0
@@ -462,12 +462,10 @@ class LeadingTimekeeper(Timekeeper):
         self._active_since = None
         self._halt()
         due = self._next()
-        if due is not None and not self._workload.unsettled() and not self._is_only_passive:
+        if due is None or self._workload.unsettled():
+            return
+        if not self.passive_holds.prevent_jump(others_wait=any(each.due is not None for each in self._reports)):
             self._step(due)
-
-    @property
-    def _is_only_passive(self) -> bool:
-        return self.passive_holds.are_alone and all(each.due is None for each in self._reports)
 
     def _let_run(self) -> None:
         if not self.clock.is_running:
