@@ -46,6 +46,11 @@ class Driver(Follower):
         """The other processes that follow the clock; None unless they may join."""
         return self.lookout.members
 
+    @property
+    def is_stretching(self) -> bool:
+        """Whether short waits are lengthened."""
+        return self._stretcher.stretches_all
+
     @contextmanager
     def stretching(self) -> Iterator[None]:
         """Lengthen short waits during a with statement (``stretch.py``)."""

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import math
 import sys
 from typing import TYPE_CHECKING
 
 from pytest_flux.simtime.errors import ClockError, NothingDue
-from pytest_flux.simtime.pace import Pace, describe, suggest_remedy
+from pytest_flux.simtime.pace import Pace, describe, name_process, suggest_remedy
 from pytest_flux.simtime.threads import describe_threads, has_active_stranger
+from pytest_flux.simtime.wait import MICROSECONDS
 from pytest_flux.system.activity import WAITING, Activity
 from pytest_flux.system.unpatched import time
 
@@ -21,6 +23,9 @@ _STUCK, _STUCK_BESIDE_OTHERS = 0.5, 10.0
 _NOTICE_AFTER = 10.0
 """Seconds of real pace after which we tell the user why time does not jump."""
 
+_MOST_WINDOWS = 10
+"""A crawling clock fails the test if it would need this many more timeouts to reach the next event."""
+
 
 class Holdups:
     """``timeout`` limits the real seconds for which an idle process or thread may keep time from jumping."""
@@ -31,10 +36,24 @@ class Holdups:
         self._timeout = timeout
         self._has_explained = False
         self._stuck_since: float | None = None
+        # The real and the virtual time since which each jump has been short.
+        self._crawling_since: tuple[float, int] | None = None
 
     def note_progress(self) -> None:
         """Record that something is due or at work."""
         self._stuck_since = None
+
+    def note_jump(self, goal: float, due: float, pid: int) -> None:
+        """Record a jump to ``goal``, with the next event ``due``. Fail if the polls of members make time crawl."""
+        driver, real = self._driver, time.monotonic()
+        if goal - driver.now >= MICROSECONDS or goal == due or self._crawling_since is None:
+            self._crawling_since = real, driver.now
+        elapsed, passed = real - self._crawling_since[0], driver.now - self._crawling_since[1]
+        if elapsed > self._timeout and due != math.inf and due - driver.now > _MOST_WINDOWS * passed:
+            self._crawling_since = None
+            remedy = "use a longer polling interval" if driver.is_stretching else "pass stretch=True to follow()"
+            text = f"the clock has moved only {passed / MICROSECONDS:.0f} s in {elapsed:.0f} real seconds"
+            driver.fail(ClockError(f"{text} because {name_process(pid)} polls many times a second; {remedy}"))
 
     def note_flow(self, activity: Activity, running: list[FollowedThread], ahead: float) -> None:
         """Record that ``activity`` holds the clock to real time, ``ahead`` seconds before the next event."""

@@ -27,6 +27,7 @@ from pytest_flux.system.unpatched import os, time
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
+    from types import FrameType
     from typing import Any
 
     from pytest_flux.simtime.replacements import Place, Places
@@ -43,13 +44,13 @@ def join(directory: str) -> None:
         return
     following.invite(os.environ, directory)
     if not _applied:
-        from pytest_flux.simtime.alarm_patches import ALARM_PLACES
         from pytest_flux.simtime.date_patches import DATE_PLACES, TimeMachineGuard, replace_dates
+        from pytest_flux.simtime.signal_patches import SIGNAL_PLACES
 
         replace_clocks()
         replace_dates()
         sys.meta_path.insert(0, TimeMachineGuard())
-        _applied.append(Replacements(*WAIT_PLACES, *SHARING_PLACES, DATE_PLACES, ALARM_PLACES))
+        _applied.append(Replacements(*WAIT_PLACES, *SHARING_PLACES, DATE_PLACES, SIGNAL_PLACES))
         _applied[0].apply()
 
 
@@ -149,6 +150,13 @@ def _after_fork() -> None:
     waiting.real_time.__exit__()
 
 
+def _is_forked_by_subprocess() -> bool:
+    frame: FrameType | None = sys._getframe()
+    while frame is not None and frame.f_code.co_name != "_execute_child":
+        frame = frame.f_back
+    return frame is not None
+
+
 def _begin_child() -> None:
     """Let a forked process join, or else use real time: the thread that moves time exists only in the parent."""
     _after_fork()
@@ -159,7 +167,8 @@ def _begin_child() -> None:
     here.followed = None
     if parent is not None:
         parent.forget()
-        if parent.board is None or not _become_member(parent.board.directory):
+        # subprocess runs the fork handlers if it has a preexec_fn, but its child is about to execute a program.
+        if parent.board is None or _is_forked_by_subprocess() or not _become_member(parent.board.directory):
             parent.monotonic.release(parent.now, time.monotonic_ns())
 
 

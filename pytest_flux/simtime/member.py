@@ -20,10 +20,15 @@ from pytest_flux.system import activity, following
 from pytest_flux.system.sockets import AF_UNIX, SOCK_STREAM, socket
 from pytest_flux.system.unpatched import os, time
 
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
 # The messages of the driver. Each also makes the member check the waits that have no descriptor.
 WAKE_FIRST, WAKE_ALL, CHECK = b"1", b"a", b"c"
 
 _POLL_INTERVAL = 0.02
+_LONGEST_KILL = 120 * MICROSECONDS
 
 
 class Member(Follower):
@@ -40,7 +45,7 @@ class Member(Follower):
         self._pid = os.getpid()
         self._table = shared.Table(directory)
         self._waits = 0
-        self._has_agent = False
+        self._has_agent = self._is_being_killed = False
         self._connection: socket | None = None
         # The time and the system's monotonic nanoseconds at which the process returned to real time.
         self._end = (0, 0)
@@ -91,7 +96,7 @@ class Member(Follower):
 
     def _catch_up(self) -> None:
         fields = self.board.fields
-        if (ahead := fields[shared.AHEAD]) > fields[shared.REACHED]:
+        if (ahead := fields[shared.AHEAD]) > fields[shared.REACHED] and not self._is_being_killed:
             following.move_instance(self.board.directory, ahead)
             fields[shared.REACHED] = max(fields[shared.REACHED], ahead)
 
@@ -125,14 +130,43 @@ class Member(Follower):
             self._start_agent()
         super()._begin_wait(thread, wait, is_idle_poll=is_idle_poll)
 
+    # -- the end of a job
+
+    def note_signal(self) -> None:
+        """Record that a handler runs for a signal with which Flux ends jobs.
+
+        The clock stands still until such a job has exited or got SIGKILL, so a handler that sleeps while it saves a
+        checkpoint would never finish. Therefore the member lets time pass in real time, until the clock moves again.
+        """
+        if not self._is_being_killed:
+            self._is_being_killed = True
+            self._start_helper(self._flow_while_clock_stands)
+
+    def _flow_while_clock_stands(self) -> None:
+        fields, begin, real = self.board.fields, self.now, time.monotonic_ns()
+        seen = fields[shared.NOW]
+        while True:
+            time.sleep(_POLL_INTERVAL)
+            moment = begin + (time.monotonic_ns() - real) // 1000
+            if self.is_over or fields[shared.NOW] != seen or moment - begin > _LONGEST_KILL:
+                break
+            if (deadline := self.next_deadline()) <= moment:
+                fields[shared.AHEAD] = max(self.now, int(deadline))
+                self.wake_due(most=None)
+            self._wake_done()
+        self._is_being_killed = False
+
     # -- the agent
 
     def _start_agent(self) -> None:
         self._has_agent = True
-        # The agent inherits the mask. Signals must reach the threads of the program, to interrupt their waits.
+        self._start_helper(self._serve)
+
+    def _start_helper(self, function: Callable[[], None]) -> None:
+        # The thread inherits the mask. Signals must reach the threads of the program, to interrupt their waits.
         mask = _signal.pthread_sigmask(_signal.SIG_BLOCK, _signal.valid_signals())
         try:
-            start_new_thread(self._serve, ())
+            start_new_thread(function, ())
         except RuntimeError:
             # The interpreter is shutting down, or the process may have no more threads.
             self.leave()

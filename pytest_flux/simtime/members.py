@@ -38,7 +38,7 @@ class Members:
         self._declared: dict[int, shared.Declaration] = {}
         self._detached = _Detached(os.fsencode(f"{following.VARIABLE}={directory}\0"))
         self._checked: object = None
-        self._last_woken = 0
+        self.last_woken = 0
         # For threads that read from the network: their CPU time, and since when it has been the same.
         self._reading: dict[int, tuple[float, float]] = {}
 
@@ -95,7 +95,7 @@ class Members:
 
     def is_last_woken_running(self) -> bool:
         """Whether the member that was woken last is still at work. Finding that out is much cheaper than a look."""
-        return process_table.is_runnable(self._last_woken)
+        return process_table.is_runnable(self.last_woken)
 
     def read(self, pids: list[int]) -> None:
         """Read the declarations, which the other methods use."""
@@ -149,7 +149,7 @@ class Members:
             return False
         (_, pid), fields = deadlines[0], self.board.fields
         fields[shared.LIMIT] = int(min(limit, shared.NEVER, *(deadline for deadline, _ in deadlines[1:2])))
-        fields[shared.HOLDER] = self._last_woken = pid
+        fields[shared.HOLDER] = self.last_woken = pid
         self._send(pid, WAKE_FIRST)
         return True
 

@@ -192,6 +192,8 @@ class Mover:
             self._holdups.note_nothing_due()
             return pace.LONGEST_PAUSE
         self._holdups.note_progress()
+        if self._members is not None:
+            self._holdups.note_jump(goal, due, self._members.last_woken)
         self._has_moved = True
         with driver.moving:
             if goal > driver.now:

@@ -95,10 +95,15 @@ class Pace:
         return min(SHORTEST_PAUSE + self.duration / 50, LONGEST_PAUSE)
 
 
+def name_process(pid: int) -> str:
+    """The id and the command of a process, which may be unknown or gone."""
+    name = _command_of(pid) if pid else ""
+    return f"process {pid} ({name})" if name else "a thread or process"
+
+
 def describe(activity: Activity) -> str:
     """Say what keeps time from jumping."""
-    name = _command_of(activity.pid) if activity.pid else ""
-    subject = f"process {activity.pid} ({name})" if name else "a thread or process"
+    subject = name_process(activity.pid)
     if activity.state != WAITING:
         return f"{subject} is computing"
     return f"{subject} is waiting for {describe_wait(activity.pid, activity.thread or activity.pid)}"

@@ -290,3 +290,39 @@ def test_a_process_that_holds_the_clock_is_named():
         with clock.follow(), pytest.raises(ClockError, match=r"process \d+ \(python.* waiting for.*processes=True"):
             time.sleep(3600)
         assert unpatched.time.monotonic() - begin >= 1
+
+
+def test_a_program_with_a_preexec_fn_is_no_member(flux):
+    job, begin = flux.submit_mock("1h"), time.time()
+    subprocess.run(["flux", "job", "wait-event", "--quiet", str(job), "clean"], preexec_fn=os.setsid, check=True)
+    assert time.time() - begin == HOUR
+
+
+def test_a_task_can_sleep_while_it_is_being_killed(flux):
+    script = """
+        import signal, sys, time
+        def save(*_):
+            time.sleep(0.1)
+            print("saved", signal.getsignal(signal.SIGALRM) is save)
+            sys.exit()
+        signal.signal(signal.SIGALRM, save)
+        time.sleep(86400)
+    """
+    job = flux.submit(python(script), time_limit="1h")
+    assert job.wait().status == "TIMEOUT"
+    assert job.output().stdout == b"saved True\n"
+
+
+@pytest.mark.slow
+def test_polls_that_make_time_crawl_fail_the_test(instance):
+    script = "import time\nwhile True: time.sleep(0.001); print(flush=True)"
+    job, clock = instance.submit_mock("1d"), type(instance.clock)(lambda: instance.client, 1.0)
+    with clock.follow(processes=True), pytest.raises(ClockError, match=r"\(python.* polls many .*stretch=True"):
+        subprocess.run(python(script), stdout=subprocess.DEVNULL)
+    job.cancel()
+
+
+@pytest.mark.slow
+def test_pytest_can_be_a_member(flux, tmp_path):
+    (tmp_path / "test_sleep.py").write_text("import time\ndef test_sleep(): time.sleep(86400)")
+    assert subprocess.run([sys.executable, "-m", "pytest", "-q", "-Werror"], cwd=tmp_path).returncode == 0

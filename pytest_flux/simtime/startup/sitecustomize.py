@@ -34,6 +34,8 @@ def _join(directory):
         package = sys.modules["pytest_flux"] = type(sys)("pytest_flux")
         vars(package).update(__spec__=spec, __loader__=spec.loader, __file__=spec.origin, __path__=[_PACKAGE])
         spec.loader.exec_module(package)
+        # If this process is pytest, it would warn that it has come too late to rewrite the plugin's assertions.
+        package.__doc__ = (package.__doc__ or "") + "PYTEST_DONT_REWRITE"
     from pytest_flux.system.python_path import prefer_installed
 
     # PYTHONPATH may contain modules with the names of standard modules.

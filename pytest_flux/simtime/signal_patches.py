@@ -1,7 +1,9 @@
-"""Let ``signal.alarm`` and ``signal.setitimer`` use virtual time in a process that has joined the clock.
+"""Replacements for the module `signal` in a process that has joined the clock.
 
-Tools enforce timeouts with them, which would never expire if the clock jumped past a real timer. In the test itself
-they stay real, because there they guard against hangs.
+Tools enforce timeouts with ``alarm`` and ``setitimer``, which would never expire if the clock jumped past a real
+timer. In the test itself they stay real, because there they guard against hangs.
+
+Handlers are wrapped so that the member learns when it may be being killed (see ``Member.note_signal``).
 """
 
 from __future__ import annotations
@@ -10,7 +12,8 @@ import math
 import operator
 import threading
 
-from pytest_flux.simtime.current import Builtin, before_effect, caller, current, is_real
+from pytest_flux.simtime.current import Builtin, active_follower, before_effect, caller, current, is_real
+from pytest_flux.simtime.member import Member
 from pytest_flux.system.unpatched import os
 
 TYPE_CHECKING = False
@@ -50,7 +53,7 @@ class _Alarm(threading.Thread):
             self._ring()
 
 
-def _signal_places(signal: Any) -> Iterator[Place]:  # noqa: ANN401
+def _alarm_places(signal: Any) -> Iterator[Place]:  # noqa: ANN401
     alarm, setitimer, getitimer = signal.alarm, signal.setitimer, signal.getitimer
     alarms: list[_Alarm] = []
 
@@ -82,4 +85,30 @@ def _signal_places(signal: Any) -> Iterator[Place]:  # noqa: ANN401
     yield signal, "getitimer", Builtin(getitimer, get_timer)
 
 
-ALARM_PLACES: Places = {"signal": _signal_places}
+class _Handler:
+    def __init__(self, function: Callable[..., Any]) -> None:
+        self.function = function
+
+    def __call__(self, *arguments: object) -> object:
+        if isinstance(follower := active_follower(), Member):
+            follower.note_signal()
+        return self.function(*arguments)
+
+
+def _unwrap(handler: object) -> object:
+    return handler.function if isinstance(handler, _Handler) else handler
+
+
+def _handler_places(signal: Any) -> Iterator[Place]:  # noqa: ANN401
+    """This is the C module, which `signal` calls."""
+    install, find = signal.signal, signal.getsignal
+    fatal = (signal.SIGTERM, signal.SIGALRM, signal.SIGHUP)
+
+    def install_wrapped(number: int, handler: object, /) -> object:
+        return _unwrap(install(number, _Handler(handler) if number in fatal and callable(handler) else handler))
+
+    yield signal, "signal", Builtin(install, install_wrapped)
+    yield signal, "getsignal", Builtin(find, lambda number: _unwrap(find(number)))
+
+
+SIGNAL_PLACES: Places = {"signal": _alarm_places, "_signal": _handler_places}
