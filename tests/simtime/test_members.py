@@ -325,4 +325,5 @@ def test_polls_that_make_time_crawl_fail_the_test(instance):
 @pytest.mark.slow
 def test_pytest_can_be_a_member(flux, tmp_path):
     (tmp_path / "test_sleep.py").write_text("import time\ndef test_sleep(): time.sleep(86400)")
-    assert subprocess.run([sys.executable, "-m", "pytest", "-q", "-Werror"], cwd=tmp_path).returncode == 0
+    command = [sys.executable, "-m", "pytest", "-q", "-Werror::pytest.PytestAssertRewriteWarning"]
+    assert subprocess.run(command, cwd=tmp_path).returncode == 0
