@@ -218,13 +218,13 @@ def _attach(uri: str, settings: Settings) -> FluxInstance:
             modules = {module["name"] for module in ask(instance.client, "module.list")["mods"]}
             scheduler = "fluxion" if QMANAGER in modules else "simple" if "sched-simple" in modules else None
             role = "owner" if instance.getattr("security.owner") == str(os.getuid()) else "guest"
-            found = {"size": instance.size, "clock": mode, "scheduler": scheduler, "role": role}
+            found = {"size": instance.lifecycle.client.size, "clock": mode, "scheduler": scheduler, "role": role}
         except OSError as error:
             raise InstanceError(f"instance at {uri}: {error}") from None
         if any(name not in found or getattr(settings, name) != found[name] for name in wanted):
             instance.kill()
             values = ", ".join(f"{name}={getattr(settings, name)!r}" for name in wanted)
-            has = f"size {found['size']}, {found['clock'] or 'no'} clock, role {role}"
+            has = f"size {found['size']}, {found['clock'] or 'no'} clock" + f", role {role}" * ("role" in wanted)
             pytest.skip(f"{values} was requested, but the instance at {uri} differs ({has})")
     if settings.pedantic:
         from pytest_flux.pedantic.reporter import is_lenient

@@ -17,11 +17,10 @@ def uri(request, tmp_path_factory):
     if request.param == "system":
         yield os.environ.get("PYTEST_FLUX_SYSTEM_INSTANCE") or pytest.skip("PYTEST_FLUX_SYSTEM_INSTANCE is not set")
         return
-    conf = {"resource": {"noverify": True, "config": [{"hosts": os.uname().nodename, "cores": "0-7"}]}}
-    with pytest_flux.start(broker="embedded", role="guest", conf=conf) as flux:
-        # There is no owner's socket beside the link.
+    with pytest_flux.start(2, broker="embedded", role="guest") as flux:
+        # A login node is not rank 0, and there is no owner's socket beside the link.
         link = tmp_path_factory.mktemp("run") / "local"
-        link.symlink_to(flux.uri.removeprefix("local://"))
+        link.symlink_to(f"{flux.rundir}/local-1")
         yield f"local://{link}"
 
 
@@ -60,6 +59,12 @@ def test_a_job_of_unknown_origin_is_not_dropped_silently(attach):
 
 
 TESTS = """
+import pytest
+
+@pytest.mark.flux(size=4)
+def test_other_size(flux_instance):
+    pass
+
 def test_job(flux_instance):
     job = flux_instance.submit(["echo", "hello"])
     assert job.output(text=True).stdout == "hello\\n"
@@ -75,7 +80,7 @@ def test_a_run_and_its_reports(pytester, attach, uri, options):
     attach().submit("true", urgency=0, job_name="production")
     pytester.makepyfile(test_it=TESTS)
     result = pytester.runpytest_subprocess(f"--flux-uri={uri}", "--flux-report=run.html", *options, timeout=300)
-    result.assert_outcomes(passed=1, failed=1)
+    result.assert_outcomes(passed=1, failed=1, skipped=1)
     for report in (result.stdout.str(), (pytester.path / "run.html").read_text()):
         assert "ours" in report
         assert "production" not in report

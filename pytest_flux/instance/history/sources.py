@@ -176,10 +176,13 @@ class NestedJobs(JobSource):
 
     def _find_uri(self) -> str | None:
         if self._uri is None:
-            uri = nested_uri(self._events_of_job())
+            events = self._events_of_job()
+            uri = nested_uri(events)
             if uri is not None:
                 # Fake nodes have names that ssh cannot reach, but their sockets are on this host.
                 is_remote = self.is_foreign and not os.path.exists(local_uri(uri).removeprefix("local://"))
+                # Do not run ssh to find out that a finished job has no instance.
+                is_remote = is_remote and not any(event["name"] == "finish" for event in events)
                 self._uri = uri if is_remote else local_uri(uri)
                 self._purged = PurgedFile(_rundir(local_uri(uri)))
         return self._uri

@@ -177,7 +177,7 @@ class FluxWorkers:
         return max(self._resources().up.count("core"), 1)
 
     def _resources(self) -> ResourceList:
-        return ResourceList.decode(self._instance.rpc("resource.sched-status"))
+        return ResourceList.decode(self._instance.rpc("resource.sched-status", rank=0))
 
     @property
     def address(self) -> str:
