@@ -143,3 +143,21 @@ def test_a_function_sleeps_in_virtual_time():
         job = flux.submit(["solver"], time_limit="2h")
         flux.wait_all()
         assert job.result().t_cleanup - job.result().t_run == pytest.approx(3600, abs=5)
+
+
+def test_reads_stdin_consumes_a_pipe_that_a_script_shares(flux):
+    solver = flux.program("solver", reads_stdin=True)
+    # The input exceeds the capacity of a pipe, so the writer cannot have finished when the program starts.
+    done = flux.run(["sh", "-c", "solver; wc -c"], input="x" * 1_000_000)
+    assert (done.stdout.strip(), len(solver.calls[0].stdin)) == ("0", 1_000_000)
+
+
+@pytest.mark.slow
+def test_a_client_of_a_nested_instance_belongs_to_its_job(flux):
+    solver = flux.program("solver")
+    job = flux.job(flux.run("flux alloc --bg -n1", check=True).stdout.strip())
+    uri = flux.run(f"flux uri --local {job}", check=True).stdout.strip()
+    subprocess.run([solver.path], env={"FLUX_URI": uri}, stdin=subprocess.DEVNULL, check=True)
+    job.cancel()
+    job.wait()
+    assert solver.calls[0].job == job
