@@ -9,7 +9,7 @@ from collections.abc import Callable, Collection, Iterator
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any
 
-from pytest_flux.fault_injection.base import Fault
+from pytest_flux.fault_injection.base import Fault, ImpossibleFault
 from pytest_flux.fault_injection.days import Day, check_settings
 from pytest_flux.fault_injection.injector import Broken, Faults
 from pytest_flux.fault_injection.kinds import KINDS
@@ -36,6 +36,7 @@ __all__ = [
     "BadDay",
     "Broken",
     "Faults",
+    "ImpossibleFault",
     "NothingDue",
     "bad_day",
     "disconnect",

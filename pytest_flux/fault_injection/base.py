@@ -46,6 +46,8 @@ class ImpossibleFault(FluxError, IndexError, ValueError):
     This is a ValueError. Earlier releases raised the other two errors when such a fault began.
     """
 
+    __module__ = "pytest_flux.faults"
+
     def __init__(self, text: str) -> None:
         super().__init__(errno.EINVAL, text)
 

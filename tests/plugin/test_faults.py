@@ -133,7 +133,7 @@ def test_marker_for_faults(run: Run, scope: str) -> None:
     result.assert_outcomes(passed=5, failed=2)
     result.stdout.fnmatch_lines(
         [
-            "E *ValueError: drain(rank=7, *no rank 7; valid ranks: 0-1",
+            "E *pytest_flux.faults.ImpossibleFault: drain(rank=7, *no rank 7; valid ranks: 0-1",
             "E *pytest.mark.flux_faults: expected a fault such as drain(rank=2, at='3m'), got 'drain'",
             '*::test_no_clock: kill(job=1, signal=9, at="3m") never happened: its time never came',
             "*::test_no_instance: kill(*) never happened: the test had no instance when it started",
