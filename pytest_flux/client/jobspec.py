@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from pytest_flux.protocol.duration import parse_duration
+from pytest_flux.protocol.job_state import OUR_MOCK
 from pytest_flux.system.unpatched import open, os
 
 TYPE_CHECKING = False
@@ -229,7 +230,7 @@ def set_mock(jobspec: Jobspec, duration: float, *, status: int = 0, exception: s
     if exception not in (None, "init", "run"):
         raise ValueError(f"mock: exception {exception!r}: expected 'init' or 'run'")
     # Write all digits: a very short time must not be rounded to 0, which means "unlimited".
-    test: dict[str, Any] = {"run_duration": f"{float(duration)!r}s", "wait_status": status << 8}
+    test: dict[str, Any] = {"run_duration": f"{float(duration)!r}s", "wait_status": status << 8, OUR_MOCK: True}
     if exception is not None:
         test["mock_exception"] = exception
     set_attribute(jobspec, "exec.test", test)

@@ -74,8 +74,18 @@ def _wait_until_idle(flux: Flux, list_jobs: ListJobs, deadline: float) -> None:
                 _run_clock(clock, job, deadline)
             with suppress(TimeoutError):
                 job.result(time_left(deadline))
-            if not time_left(deadline) or not flux.rpc("job-manager.stats-get", nodeid=0).get()["active_jobs"]:
+            if not time_left(deadline) or _is_idle(flux):
                 break
+
+
+def _is_idle(flux: Flux) -> bool:
+    try:
+        return not flux.rpc("job-manager.stats-get", nodeid=0).get()["active_jobs"]
+    except FluxError as error:
+        # A real cluster in private mode hides its totals from guests.
+        if error.errnum != errno.EPERM:
+            raise
+        return False
 
 
 def _wait_for_event_logs(flux: Flux) -> None:

@@ -468,7 +468,7 @@ class FluxInstance(Hinting):
         refuse_words("submit", command, more)
         submission = Submission(command, how, self.lifecycle.job_environ(os.environ))
         jobid = self.client.jobs.submit(submission.jobspec, urgency=submission.urgency, flags=submission.flags)
-        return self.job(self.lifecycle.history.note_submitted(jobid))
+        return self._own_job(self.lifecycle.history.note_submitted(jobid))
 
     def submit_mock(
         self,
@@ -493,18 +493,32 @@ class FluxInstance(Hinting):
         return self.submit(submission.jobspec, urgency=submission.urgency, flags=how.get("flags", ()))
 
     def job(self, jobid: JobId) -> Job:
-        """Return the job with the given id, in any encoding (RFC 19)."""
+        """Return the job with the given id, in any encoding (RFC 19). A guest cannot read another user's job."""
         from pytest_flux.client.jobs import job_id
 
         if isinstance(jobid, Job):
             return jobid
+        if self._endpoint != self.lifecycle.owner_uri and self._is_of_other_user(job_id(jobid)):
+            return Job(job_id(jobid), lambda: self.client, self.settings.timeout)
+        return self._own_job(job_id(jobid))
+
+    def _is_of_other_user(self, jobid: int) -> bool:
+        request = {"id": jobid, "attrs": ["userid"]}
+        try:
+            return bool(self.lifecycle.client.rpc("job-list.list-id", request).get()["job"]["userid"] != os.getuid())
+        except FluxError:
+            # The job does not exist, or has been purged.
+            return False
+
+    def _own_job(self, jobid: int) -> Job:
+        """A job that is controlled with the owner's rights, which for the user's own jobs are the user's."""
         history = self.lifecycle.history
-        return Job(job_id(jobid), history.connect, self.settings.timeout, history)
+        return Job(jobid, history.connect, self.settings.timeout, history)
 
     @property
     def jobs(self) -> JobList:
         """Every job submitted since the test started, by any program, in order. Purged jobs are included."""
-        return JobList(self.lifecycle.history.jobs(self.job))
+        return JobList(self.lifecycle.history.jobs(self._own_job))
 
     def wait_all(self, timeout: Timeout | None = None) -> JobList:
         """Wait until all :attr:`jobs` have finished, including those submitted meanwhile, and return them.
@@ -529,7 +543,9 @@ class FluxInstance(Hinting):
 
         if self.lifecycle.history.is_foreign:
             raise RuntimeError("other_users needs an instance that was started for tests, not one from --flux-uri")
-        return OtherUsers(lambda: self.lifecycle.client, self.job, is_embedded=self.lifecycle.engine() == "embedded")
+        return OtherUsers(
+            lambda: self.lifecycle.client, self._own_job, is_embedded=self.lifecycle.engine() == "embedded"
+        )
 
     def drain(
         self,

@@ -106,7 +106,10 @@ class History(JobSource):
     def skip_existing(self, *, has_own_time: bool) -> None:
         """Leave out the jobs that exist now. ``has_own_time`` is true if the instance's time may differ from ours."""
         self._start = (time.time(), math.inf)
-        if has_own_time or self.is_foreign:
+        if self._own is not None:
+            # The mark identifies the jobs, and private mode would hide the highest id of the instance.
+            self._start = (math.inf, max(self.connect().jobs.last("[:1]"), default=0))
+        elif has_own_time or self.is_foreign:
             with suppress(OSError):
                 flux = self.connect()
                 highest = flux.rpc("job-manager.getinfo", nodeid=0).get()["max_jobid"]

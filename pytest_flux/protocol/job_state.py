@@ -37,6 +37,9 @@ FLAG_DEBUG, FLAG_WAITABLE, FLAG_NOVALIDATE = 2, 4, 8
 URGENCY_MIN, URGENCY_HOLD, URGENCY_DEFAULT, URGENCY_EXPEDITE, URGENCY_MAX = 0, 0, 16, 31, 31
 PRIORITY_MIN, PRIORITY_MAX = 0, 4294967295
 
+OUR_MOCK = "pytest-flux"
+"""The key in ``exec.test`` that marks the mock jobs of this package, which guests may use too."""
+
 
 class _Named(int):
     """A number that also equals its name, in any letter case. Flux's services answer ``16``; users write ``"RUN"``.

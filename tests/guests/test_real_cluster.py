@@ -17,7 +17,7 @@ def uri(request, tmp_path_factory):
     if request.param == "system":
         yield os.environ.get("PYTEST_FLUX_SYSTEM_INSTANCE") or pytest.skip("PYTEST_FLUX_SYSTEM_INSTANCE is not set")
         return
-    with pytest_flux.start(2, broker="embedded", role="guest") as flux:
+    with pytest_flux.start(2, broker="embedded", role="guest", conf={"access": {"private-mode": True}}) as flux:
         # A login node is not rank 0, and there is no owner's socket beside the link.
         link = tmp_path_factory.mktemp("run") / "local"
         link.symlink_to(f"{flux.rundir}/local-1")
@@ -46,7 +46,9 @@ def test_a_test_touches_only_its_own_jobs(attach):
     by_command = test.job(test.run("flux submit --urgency=0 true", check=True).stdout.strip())
     assert test.jobs == [bare, by_command]
     test.cancel_all()
-    assert [job.status for job in test.wait_all()] == ["CANCELED", "CANCELED"]
+    last = test.submit("true")
+    assert [job.status for job in test.wait_all()] == ["CANCELED", "CANCELED", "COMPLETED"]
+    assert test.job(last.id) == last
     assert production.state != "INACTIVE"
 
 

@@ -1,5 +1,6 @@
 """A command fails for a guest exactly if an owner's use of it is reported."""
 
+import contextlib
 import re
 import sys
 
@@ -18,6 +19,7 @@ FOR_OWNERS = {
     "flux submit --flags=novalidate true": "the flag novalidate",
     "flux submit --urgency=17 true": "urgency above 16",
     f"flux job urgency {HELD} 17": "urgency above 16",
+    "flux run -S exec.test.run_duration=0.01s true": "the job attributes exec.test",
     "flux kvs put a=1": "the primary KVS namespace",
     "flux kvs ls": "the primary KVS namespace",
     "flux exec -r 0 true": "flux exec",
@@ -35,6 +37,7 @@ FOR_OWNERS = {
     ),
 }
 FOR_EVERYBODY = [
+    "flux run --mock=0.01s",
     "flux run --urgency=16 true && flux jobs -a && flux job last && flux job info $(flux job last) jobspec",
     "flux resource list && flux resource status && flux queue list && flux queue status && flux uptime",
     f"flux update {HELD} duration=1h && flux job urgency {HELD} 16 && flux cancel --all",
@@ -45,8 +48,12 @@ FOR_EVERYBODY = [
 ]
 
 
+@contextlib.contextmanager
 def start(directory, role):
-    return pytest_flux.start(broker="embedded", cluster=write_site(directory.mktemp("site")), role=role)
+    with pytest_flux.start(broker="embedded", cluster=write_site(directory.mktemp("site")), role=role) as flux:
+        # Connect now, or the connection would count as a leak of the first test.
+        flux.client.flush()
+        yield flux
 
 
 @pytest.fixture(scope="module")
@@ -84,6 +91,34 @@ def test_owner_rights(guest, owner, command):
 @pytest.mark.parametrize("command", marked(FOR_EVERYBODY))
 def test_guest_rights(guest, owner, command):
     assert reports_of(guest, command) == reports_of(owner, command) == set()
+
+
+@pytest.mark.parametrize(
+    "use",
+    [
+        lambda flux, job: flux.run(f"flux job info {job} jobspec", check=True),
+        lambda flux, job: flux.job(job.id).jobspec,
+        lambda flux, job: flux.job(job.id).cancel(),
+    ],
+    ids=["command", "read", "cancel"],
+)
+def test_jobs_of_other_users(guest, owner, use):
+    job = guest.other_users.submit("1h", urgency=0)
+    with pytest.raises((pytest_flux.FluxError, pytest_flux.ProgramFailed), match=r"restricted to|their own jobs"):
+        use(guest, job)
+    guest.owner.job(job.id).cancel()
+    job, before = owner.other_users.submit("1h", urgency=0), len(owner.log)
+    use(owner, job)
+    assert f"{NEEDS_OWNER}reading or changing another user's job" in owner.log[before:]
+
+
+def test_what_private_mode_hides_is_reported(tmp_path):
+    site = write_site(tmp_path, SITE.replace("[access]", "[access]\nprivate-mode = true"))
+    with pytest_flux.start(broker="embedded", cluster=site) as flux:
+        flux.other_users.submit("1h")
+        assert reports_of(flux, "flux jobs") == set()
+        assert reports_of(flux, "flux jobs -A") == {"listing other users' jobs, which private mode hides"}
+        assert reports_of(flux, "flux job stats") == {"statistics of all jobs, which private mode hides"}
 
 
 def test_events_of_guests_are_dropped(guest, owner):

@@ -20,7 +20,9 @@ def with_access(spec: LaunchSpec, site: Site) -> LaunchSpec:
     table = site.config.get("access", {})
     if spec.role != "guest":
         admits = isinstance(table, dict) and table.get("allow-guest-user") is True
-        return spec._replace(admits_guests=spec.admits_guests or admits)
+        # Private mode does not restrict an owner, but tells which of its requests to report.
+        private = ("access.private-mode=true",) if admits and table.get("private-mode") is True else ()
+        return spec._replace(admits_guests=spec.admits_guests or admits, conf=(*private, *spec.conf))
     check(site, {"access": table})
     if table.get("allow-guest-user") is False:
         text = "the site admits no guests: set this to true, or use the role 'owner'"

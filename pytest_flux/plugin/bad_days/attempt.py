@@ -123,7 +123,7 @@ class Attempt:
             self.length = math.ceil(time.time() - start)
             with suppress(Exception):
                 # Ignore errors, because the test may have ended the instance.
-                stats = flux.rpc("job-list.job-stats", {}, timeout=_PATIENCE)
+                stats = flux.owner.rpc("job-list.job-stats", {}, timeout=_PATIENCE)
                 self.jobs = stats["job_states"]["total"] + stats["inactive_purged"]
             self.is_hit = bool(flux.lifecycle.fault_history)
 

@@ -9,6 +9,7 @@ from collections.abc import Callable, Mapping
 from math import inf
 
 from pytest_flux import pedantic
+from pytest_flux.embedded.broker.core import owner_rights
 from pytest_flux.embedded.broker.exec.ending import is_time_limit
 from pytest_flux.embedded.broker.exec.execution import Execution, method_of
 from pytest_flux.embedded.broker.exec.fake_nodes import ProcessLimit
@@ -20,6 +21,7 @@ from pytest_flux.protocol.duration import parse_duration
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.fluid import f58_for, kvs_key
 from pytest_flux.protocol.idset import decode_idset
+from pytest_flux.protocol.job_state import OUR_MOCK
 from pytest_flux.protocol.json_value import unpack
 from pytest_flux.protocol.resource_set import ResourceSet
 from pytest_flux.protocol.stdlog import LOG_DEBUG, LOG_ERR
@@ -87,7 +89,10 @@ class MockExecution:
         test: Any,  # noqa: ANN401 - of any type, if the jobspec is wrong
         host_of: Callable[[int], str],
         complain: Callable[[str], None],
+        *,
+        is_forbidden: bool = False,
     ) -> None:
+        self._is_forbidden = is_forbidden
         self._work = work
         self._host_of = host_of
         self.userid = work.userid
@@ -113,6 +118,9 @@ class MockExecution:
             self._complain(f"init_testconf: {error}")
             # flux-core logs an arbitrary errno here instead of the reason.
             self._fail(f"failed to initialize testconf: {error}")
+            return
+        if self._is_forbidden:
+            self._fail("guests may not use test exec implementation")
             return
         duration = test.get("run_duration", "")
         try:
@@ -333,6 +341,15 @@ class JobExec:
         self._ended(job_id)
         callbacks.released("all", final=True)
 
+    def _forbids_mock(self, work: Work) -> bool:
+        """Whether a guest has set ``exec.test`` without the site's permission. An owner's use is only reported."""
+        mode, test = self._attributes.get("guests.mode"), work.jobspec["attributes"]["system"]["exec"]["test"]
+        if mode is None or nested(test, OUR_MOCK) or nested(dict(self._config), "exec", "testexec", "allow-guests"):
+            return False
+        if mode == "report":
+            owner_rights.report("the job attributes exec.test")
+        return mode == "enforce"
+
     def _make(self, work: Work) -> Execution | MockExecution:
         runtime = (self._config.get("exec") or {}).get("mock")
         has_test = is_mock(work.jobspec)
@@ -347,6 +364,7 @@ class JobExec:
                 work.jobspec["attributes"]["system"]["exec"]["test"] if has_test else {"run_duration": runtime},
                 lambda rank: self._attributes.host_in(ResourceSet.decode(work.resources), rank),
                 lambda text: self._log.write(LOG_ERR, text, "job-exec"),
+                is_forbidden=has_test and self._forbids_mock(work),
             )
         self._check_shell(work.jobspec)
         if not any(entry["rank"] for entry in work.resources["execution"]["R_lite"]):

@@ -9,6 +9,7 @@ from collections import deque
 from collections.abc import Callable
 from functools import lru_cache
 
+from pytest_flux.embedded.broker.core import owner_rights
 from pytest_flux.embedded.broker.jobs.packing import Packer
 from pytest_flux.embedded.broker.jobs.store import encode_value
 from pytest_flux.protocol import job_state
@@ -20,7 +21,7 @@ from pytest_flux.protocol.job_state import NEW, job_result
 from pytest_flux.protocol.jobspec import Counts, jobspec_counts, set_path, system_attributes
 from pytest_flux.protocol.json_value import compact
 from pytest_flux.protocol.limits import MAX_NODES
-from pytest_flux.protocol.message import ROLE_ADMIN, ROLE_OWNER
+from pytest_flux.protocol.message import ROLE_ADMIN, ROLE_OWNER, ROLE_WATCHED
 from pytest_flux.protocol.record import NamedTuple
 
 TYPE_CHECKING = False
@@ -396,6 +397,21 @@ def authorize(request: Request, job: Job, text: str | None = None) -> None:
     """Raise FluxError EPERM unless the request came from the instance owner or from the job's user."""
     if not request.is_owner and request.message.userid != job.userid:
         raise FluxError(errno.EPERM, text)
+    if request.message.rolemask & ROLE_WATCHED and request.message.userid != job.userid:
+        owner_rights.report("reading or changing another user's job")
+
+
+def check_unrestricted(request: Request, config: dict[str, Any]) -> None:
+    """Raise FluxError EPERM if private mode hides the instance's totals from the sender."""
+    if is_restricted(request, config):
+        raise FluxError(errno.EPERM)
+    if would_be_restricted(request, config):
+        owner_rights.report("statistics of all jobs, which private mode hides")
+
+
+def would_be_restricted(request: Request, config: dict[str, Any]) -> bool:
+    """Whether the sender is the owner here, but would be a guest in private mode on the site."""
+    return bool(request.message.rolemask & ROLE_WATCHED and config.get("access", {}).get("private-mode"))
 
 
 def is_restricted(request: Request, config: dict[str, Any]) -> bool:

@@ -8,8 +8,9 @@ from functools import partial
 from itertools import islice, pairwise
 
 from pytest_flux import pedantic
+from pytest_flux.embedded.broker.core import owner_rights
 from pytest_flux.embedded.broker.core.service import ALL, LATER, Answer, Later, Request, Service, method
-from pytest_flux.embedded.broker.jobs.job import is_restricted
+from pytest_flux.embedded.broker.jobs.job import check_unrestricted, is_restricted, would_be_restricted
 from pytest_flux.embedded.broker.jobs.listing import (
     ATTRIBUTES,
     Matcher,
@@ -89,16 +90,14 @@ class JobListService(Service):
 
     def _visible(self, request: Request, match: Matcher) -> Matcher:
         """Restrict ``match`` to the jobs that the sender may see."""
+        if would_be_restricted(request, self._config):
+            return _reporting_others(match, request.message.userid)
         if not is_restricted(request, self._config):
             return match
         return lambda job: job.userid == request.message.userid and match(job)
 
     def _may_see(self, request: Request, job: Job) -> bool:
         return self._visible(request, lambda _: True)(job)
-
-    def _check_unrestricted(self, request: Request) -> None:
-        if is_restricted(request, self._config):
-            raise FluxError(errno.EPERM)
 
     def _select(self, match: Matcher, since: float, limit: int) -> Iterator[Job]:
         """Yield pending jobs, then running ones, then inactive ones, each group in flux-core's order."""
@@ -189,7 +188,7 @@ class JobListService(Service):
     @method("job-stats", roles=ALL, waits=True)
     def job_stats(self, request: Request) -> Answer | Later:
         """→ ``{job_states, successful, failed, canceled, timeout, inactive_purged, queues}``; may be streaming."""
-        self._check_unrestricted(request)
+        check_unrestricted(request, self._config)
         answer = self._stats.answer()
         if not request.message.is_streaming:
             return answer
@@ -209,7 +208,7 @@ class JobListService(Service):
     @method("stats-get", roles=ALL)
     def stats_get(self, request: Request) -> Answer:
         """→ ``{jobs: {pending, running, inactive}, idsync, stats_watchers}``."""
-        self._check_unrestricted(request)
+        check_unrestricted(request, self._config)
         states = [job.state for job in self._table.active.values()]
         return {
             "jobs": {
@@ -256,3 +255,18 @@ def _legacy(request: Request) -> dict[str, Any]:
     parts: list[dict[str, Any]] = [{"userid": [payload["userid"]]}]
     parts += [{key: [payload[key]]} for key in ("name", "queue", "states", "results") if payload.get(key)]
     return {"and": parts}
+
+
+def _reporting_others(match: Matcher, userid: int) -> Matcher:
+    """Like ``match``, but report the first matching job that private mode would hide from the user."""
+    is_reported = False
+
+    def watch(job: Job) -> bool:
+        nonlocal is_reported
+        is_match = match(job)
+        if is_match and job.userid != userid and not is_reported:
+            is_reported = True
+            owner_rights.report("listing other users' jobs, which private mode hides")
+        return is_match
+
+    return watch

@@ -11,7 +11,7 @@ from functools import partial
 from pytest_flux.embedded.broker import races
 from pytest_flux.embedded.broker.core.service import ALL, LATER, Answer, Later, Request, Service, method
 from pytest_flux.embedded.broker.jobs.exec_service import ExecServices
-from pytest_flux.embedded.broker.jobs.job import JOBID_ANY, authorize, is_restricted
+from pytest_flux.embedded.broker.jobs.job import JOBID_ANY, authorize, check_unrestricted
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.job_state import RUNNING, URGENCY_DEFAULT, URGENCY_MAX, URGENCY_MIN
 from pytest_flux.protocol.jobtap import PERILOG, is_library
@@ -357,7 +357,7 @@ class JobManagerService(Service):
         job = self._table.find(job_id)
         if job is None or job.userid != request.message.userid:
             # Do not reveal to guests whether a job of another user exists.
-            self._check_unrestricted(request)
+            check_unrestricted(request, self._manager.config)
         if job is None:
             raise FluxError(errno.EINVAL, "unknown job")
         authorize(request, job, "guests can only access their own jobs")
@@ -375,12 +375,8 @@ class JobManagerService(Service):
     @method("getinfo", roles=ALL)
     def getinfo(self, request: Request) -> Answer:
         """→ ``{max_jobid}``."""
-        self._check_unrestricted(request)
+        check_unrestricted(request, self._manager.config)
         return {"max_jobid": self._table.max_jobid}
-
-    def _check_unrestricted(self, request: Request) -> None:
-        if is_restricted(request, self._manager.config):
-            raise FluxError(errno.EPERM)
 
     @method("alloc-query", roles=ALL)
     def alloc_query(self, request: Request) -> Answer:
@@ -395,7 +391,7 @@ class JobManagerService(Service):
     @method("stats-get", roles=ALL)
     def stats_get(self, request: Request) -> Answer:
         """→ ``{journal, active_jobs, inactive_jobs, max_jobid, housekeeping}``."""
-        self._check_unrestricted(request)
+        check_unrestricted(request, self._manager.config)
         table, journal = self._table, self._manager.journal
         housekeeping = self._manager.alloc.housekeeping
         return {

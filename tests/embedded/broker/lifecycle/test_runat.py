@@ -28,7 +28,7 @@ class Phases:
         self.lines: list[tuple[int, str]] = []
         log.add_follower(self._logged)
         self.environ = dict(os.environ)
-        self.runat = Runat(reactor, attributes, log, lambda: self.environ)
+        self.runat = Runat(reactor, attributes, log, lambda _: self.environ)
 
     def _logged(self, line: bytes) -> None:
         entry = decode_entry(line)

@@ -98,7 +98,7 @@ class Rig:
             admits_children=lambda: True,
             parent_lost=lambda: None,
         )
-        self.runat = Runat(self.reactor, self.attributes, self.log, lambda: {"PATH": "/usr/bin:/bin"})
+        self.runat = Runat(self.reactor, self.attributes, self.log, lambda _: {"PATH": "/usr/bin:/bin"})
         self.played = Played()
         life: Life = self.played
         self.machine = self.played.machine = StateMachine(
