@@ -164,6 +164,6 @@ def _system_monotonic_clock() -> Iterator[None]:
     """Take back the lead that follow() gives time.monotonic(): our tests pass its values to our own code."""
     yield
     patches = sys.modules.get("pytest_flux.simtime.time_patches")
-    if patches is not None and patches.continued.lead:
-        patches.continued.lead = 0
+    if patches is not None and any(patches.continued.leads.values()):
+        patches.continued.__init__()
         patches.restore_clocks()

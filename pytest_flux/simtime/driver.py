@@ -28,7 +28,7 @@ class Driver(Follower):
     is_test = True
 
     def __init__(self, lookout: Lookout) -> None:
-        super().__init__(lookout.reached, continued.monotonic_ns(), stretch=False)
+        super().__init__(lookout.reached, time.monotonic_ns() + max(continued.leads.values()), stretch=False)
         self.lookout, self.programs = lookout, lookout.programs
         self.due = -math.inf
         """When anything but our threads is next due; -inf if we must ask."""
@@ -165,7 +165,9 @@ class Driver(Follower):
                 with suppress(OSError):
                     self._catch_up()
         finally:
-            self.monotonic.release(self.now, time.monotonic_ns())
+            # A thread that outlives the block may be inside a function such as Queue.get().
+            clocks = self.monotonic.remembered | ({"monotonic"} if len(self.threads) > 1 else set())
+            self.monotonic.release(self.now, time.monotonic_ns(), clocks)
             self._is_over = True
             for wait in self.open_waits():
                 if wait.deadline != math.inf:

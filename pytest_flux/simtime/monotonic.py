@@ -1,13 +1,20 @@
 """The monotonic clocks of a process that follows, or has followed, the clock of an instance.
 
 They never go back. Code may keep a deadline that it has computed in virtual time, hours ahead of the system's clock.
-So afterwards the clocks run at real speed but keep their *lead*, for the rest of the process.
+So afterwards a clock runs at real speed but keeps its *lead*, for the rest of the process. A clock that nobody has
+read in virtual time gets no lead, so that it can measure how long the block really took.
 """
 
 from __future__ import annotations
 
 from pytest_flux.simtime.wait import MICROSECONDS
 from pytest_flux.system.unpatched import time
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+CLOCKS = ("monotonic", "perf_counter")
 
 _TICKS = 1 << 24
 """Ticks per second. Floats represent whole ticks exactly for 17 years."""
@@ -16,12 +23,13 @@ _TICKS = 1 << 24
 class ContinuedClocks:
     """The clocks outside virtual time. This has the methods of the module ``time`` that Flux's bindings use."""
 
-    lead = 0
-    """Nanoseconds by which the monotonic clocks are ahead of the system's."""
+    def __init__(self) -> None:
+        self.leads = dict.fromkeys(CLOCKS, 0)
+        """Nanoseconds by which each clock is ahead of the system's."""
 
     def monotonic_ns(self) -> int:
         """As ``time.monotonic_ns()``."""
-        return time.monotonic_ns() + self.lead
+        return time.monotonic_ns() + self.leads["monotonic"]
 
     def monotonic(self) -> float:
         """As ``time.monotonic()``."""
@@ -48,6 +56,8 @@ class MonotonicClocks:
 
     def __init__(self, start: int, now: int) -> None:
         self._nanoseconds, self._ticks, self._seen = start, -(-start * _TICKS // 1_000_000_000), now
+        self.remembered: set[str] = set()
+        """The clocks whose values some code may keep."""
 
     def tick(self) -> None:
         """Move the clocks by the smallest amount.
@@ -70,8 +80,9 @@ class MonotonicClocks:
         self.seconds(now)
         return self._nanoseconds
 
-    def release(self, now: int, real: int) -> None:
-        """Let the clocks continue from the time ``now``, at which the system's clock showed ``real`` nanoseconds."""
+    def release(self, now: int, real: int, clocks: Iterable[str] = CLOCKS) -> None:
+        """Let ``clocks`` continue from the time ``now``, at which the system's clock showed ``real`` nanoseconds."""
         # The margin covers the rounding of floats.
         last = max(int(self.seconds(now) * 1e9) + 1000, self._nanoseconds)
-        continued.lead = max(continued.lead, last - real)
+        for name in clocks:
+            continued.leads[name] = max(continued.leads[name], last - real)

@@ -19,6 +19,9 @@ if TYPE_CHECKING:
 
 _CLOCKS = ("monotonic", "monotonic_ns", "perf_counter", "perf_counter_ns")
 
+_FORGETFUL = ("threading", "queue", "subprocess", "concurrent", "multiprocessing")
+"""Modules that keep a deadline only during one call."""
+
 _SPINNING = 200
 """A thread that reads the clock this often without waiting is probably waiting for the clock to change."""
 
@@ -46,15 +49,17 @@ def _is_duration(seconds: Any) -> bool:  # noqa: ANN401
 
 
 def _replace_clock(name: str, original: Callable[[], float]) -> Builtin:
-    is_integer = name.endswith("_ns")
+    is_integer, clock = name.endswith("_ns"), name.removesuffix("_ns")
 
     def read() -> float:
-        if is_real(caller(2)):
+        if is_real(module := caller(2)):
             return original()
         followed = current()
         if followed is None:
-            return original() + (continued.lead if is_integer else continued.lead / 1e9)
+            return original() + (continued.leads[clock] if is_integer else continued.leads[clock] / 1e9)
         follower, thread = followed
+        if module.partition(".")[0] not in _FORGETFUL:
+            follower.monotonic.remembered.add(clock)
         thread.clock_reads += 1
         if thread.clock_reads % _SPINNING == 0:
             follower.monotonic.tick()
@@ -79,9 +84,8 @@ def replace_clocks() -> None:
 def restore_clocks() -> None:
     """Restore ``sleep``, and also the monotonic clocks unless they are ahead of the system's (``monotonic.py``)."""
     waiting.clocks = continued
-    rebind(
-        {id(each): each.__wrapped__ for name, each in _replacements.items() if name == "sleep" or not continued.lead}
-    )
+    unused = [each for name, each in _replacements.items() if not continued.leads.get(name.removesuffix("_ns"))]
+    rebind({id(each): each.__wrapped__ for each in unused})
 
 
 def rebind(new: dict[int, Any]) -> None:

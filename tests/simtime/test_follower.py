@@ -61,6 +61,17 @@ def test_monotonic_clocks_never_go_back(instance: FluxInstance) -> None:
         assert 0 <= monotonic() - inside[0] < 60
 
 
+def test_a_clock_that_the_block_has_not_read_measures_real_time(instance: FluxInstance) -> None:
+    begin = monotonic(), time.perf_counter()
+    with instance.clock.follow(), suppress(queue.Empty):
+        queue.Queue().get(timeout=7200)
+    assert monotonic() - begin[0] < 600
+    with instance.clock.follow():
+        sleep(7200)
+        monotonic()
+    assert time.perf_counter() - begin[1] < 600
+
+
 def test_another_instance_keeps_its_time_to_itself(instance: FluxInstance) -> None:
     with (
         start(broker="embedded", clock="manual", attrs={"clock.start": "2030-01-01"}) as other,
