@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.fluid import parse_fluid
 from pytest_flux.protocol.job_state import CLEANUP, NEW, next_state
+from pytest_flux.protocol.simulated_users import SIMULATED_USERIDS
 
 if TYPE_CHECKING:
     from pytest_flux.client import Flux
@@ -29,6 +30,7 @@ class KnownJob:
     id: int
     name: str = ""
     is_mock: bool = False
+    is_of_other_user: bool = False
     state: int = NEW
     has_started: bool = False
     has_succeeded: bool = False
@@ -55,7 +57,7 @@ class Journal:
         self._jobs = dict(sorted(self._jobs.items()))
         self._purged = client.jobs.stats().get("inactive_purged", 0) if count_purged else 0
         # We cannot know the positions of purged jobs among the others.
-        self._first_certain = self._purged + len(self._jobs) + 1 if self._purged else 1
+        self._first_certain = self._purged + len(self._own_jobs()) + 1 if self._purged else 1
 
     def fileno(self) -> int:
         """The descriptor that becomes readable when :meth:`read` has something to do."""
@@ -99,6 +101,8 @@ class Journal:
             if name == "invalidate":
                 # The submission was rejected, so it has no number.
                 del self._jobs[job.id]
+            elif name == "submit":
+                job.is_of_other_user = context.get("userid") in SIMULATED_USERIDS
             elif name == "start":
                 job.has_started = True
             elif name == "finish":
@@ -107,6 +111,10 @@ class Journal:
         self._latest = job
         self.has_events = True
         self.has_real_events = self.has_real_events or not job.is_mock
+
+    def _own_jobs(self) -> list[KnownJob]:
+        """The jobs that have a number and can be named. Those of simulated users are only found by their id."""
+        return [job for job in self._jobs.values() if not job.is_of_other_user]
 
     def validate(self, wanted: int | str) -> None:
         """Raise ValueError if :meth:`find` can never return a job for ``wanted``."""
@@ -121,7 +129,7 @@ class Journal:
 
     def has_started(self, wanted: int | str) -> bool:
         """Whether the job with this number or id, or any job of this name, has started. It may have finished."""
-        if any(job.name == wanted and job.has_started for job in self._jobs.values()):
+        if any(job.name == wanted and job.has_started for job in self._own_jobs()):
             return True
         job = self.find(wanted)
         return job is not None and job.has_started
@@ -132,7 +140,7 @@ class Journal:
         A name selects the oldest job of that name that is not already ending.
         """
         if isinstance(wanted, str):
-            for job in self._jobs.values():
+            for job in self._own_jobs():
                 if job.name == wanted and job.state < CLEANUP and not job.is_doomed:
                     return job
             # A name such as "fit" is also a well-formed id, so we cannot tell the two apart in advance.
@@ -141,8 +149,8 @@ class Journal:
             return None
         if wanted >= FIRST_ID:
             return self._jobs.get(wanted)
-        index = wanted - self._purged - 1
-        return list(self._jobs.values())[index] if index < len(self._jobs) else None
+        index, jobs = wanted - self._purged - 1, self._own_jobs()
+        return jobs[index] if index < len(jobs) else None
 
 
 def _name_of(jobspec: dict[str, Any], system: dict[str, Any]) -> str:

@@ -122,9 +122,9 @@ def _read_value(key: tuple[str, ...], value: object) -> object:
     column = key[-1]
     if column in ("queues", "projects"):
         names = (value.split(",") if value.strip() else []) if isinstance(value, str) else value
-        if isinstance(names, list) and len(names) <= MAX_BANKS and all(map(_is_name, names)):
+        if isinstance(names, list) and value != [] and len(names) <= MAX_BANKS and all(map(_is_name, names)):
             return tuple(names)
-        expected = f"a list of at most {MAX_BANKS} names"
+        expected = f"a list of 1 to {MAX_BANKS} names"
     elif column in ("default_bank", "default_project"):
         if _is_name(value):
             return value

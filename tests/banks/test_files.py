@@ -83,6 +83,16 @@ def test_banks_alone_apply_to_an_ordinary_instance():
         instance.submit(["true"], nodes=2).result().check()
 
 
+@pytest.mark.parametrize(
+    "resource",
+    [{"exclude": "mgmt,login7"}, {"exclude": "0-1", "config": [{"hosts": "mgmt,login7,n[1-2]", "cores": "0"}]}],
+)
+def test_a_capture_keeps_the_names_of_excluded_nodes(resource):
+    nodes = {"R_lite": [{"rank": "2-3", "children": {"core": "0"}}], "nodelist": ["n[1-2]"]}
+    Path("site.json").write_text(json.dumps({"resource": resource}) + json.dumps({"version": 1, "execution": nodes}))
+    assert "hostlist=mgmt,login7,n[1-2]" in with_cluster(LaunchSpec(), ["site.json"]).setattrs
+
+
 def test_real_brokers_would_ignore_banks():
     engine = SimpleNamespace(kind="system", broker="flux-broker")
     assert "banks need embedded brokers" in unmet_requirement(with_cluster(LaunchSpec(), [str(BANKS)]), engine, {})
@@ -105,6 +115,8 @@ def test_real_brokers_would_ignore_banks():
         ("{}\n[]", "file0:2: expected a JSON object"),
         ("[banks.a]\nmax-nodes = 1", "file0:2: banks.a.max-nodes: unknown key: did you mean 'max_nodes'?"),
         ("[banks.a]\nmax_nodes = true", "file0:2: banks.a.max_nodes: expected an integer"),
+        ("[banks.a]\nqueues = []", "file0:2: banks.a.queues: expected a list"),
+        ('[banks.a]\nqueues = ["pbacth"]', "file0:2: banks.a.queues: the site has no queue 'pbacth'"),
         ("[banks.a]\nqueues = [1]", "file0:2: banks.a.queues: expected a list"),
         ('[banks.a]\ndefault_project = "x"', "file0:2: banks.a.default_project: expected one of *, got 'x'"),
         ("[banks.a]\n[banks.b]", "file0:1: banks: no bank is the default"),

@@ -8,7 +8,7 @@ import re
 import pytest
 
 import pytest_flux
-from pytest_flux import FluxError
+from pytest_flux import FluxError, faults
 
 LARGE = """
 [[resource.config]]
@@ -106,6 +106,32 @@ def test_a_load_obeys_the_limits_and_depends_only_on_the_seed(start, tmp_path):
     first = load(1)
     assert first == load(1) != load(2)
     assert len({userid for userid, _, _ in first}) == 3
+
+
+@pytest.mark.parametrize(
+    "policy",
+    [
+        "policy.limits.job-size.max.ncores = 3",
+        "policy.limits.job-size.min.ncores = 4",
+        "policy.limits.job-size.min.ngpus = 1",
+        'ingest.validator.plugins = ["jobspec", "require-instance"]',
+    ],
+)
+def test_fill_obeys_the_policy_on_partly_used_nodes(start, tmp_path, policy):
+    (tmp_path / "small.toml").write_text(f'{policy}\n[[resource.config]]\nhosts="n[1-2]"\ncores="0-7"\ngpus="0-1"')
+    site = start(cluster=tmp_path / "small.toml")
+    site.other_users.submit("1h", cores_per_task=4 if "min.ncores" in policy else 1, gpus_per_task=1).wait("RUN")
+    site.other_users.fill(waiting=3)
+    assert free_cores(site) == 0
+
+
+@pytest.mark.parametrize("wanted", [1, "md"])
+def test_faults_select_among_the_tests_own_jobs(start, wanted):
+    site = start()
+    other = site.other_users.submit("20m", name="md")
+    site.faults.add(faults.kill(job=wanted))
+    site.submit_mock("10m", name="md")
+    assert ([job.status for job in site.wait_all()], other.state) == (["FAILED"], "RUN")
 
 
 def test_fill_works_without_a_site(start):

@@ -33,7 +33,9 @@ if TYPE_CHECKING:
     from pytest_flux.embedded.broker.exec.job_exec import JobExec
     from pytest_flux.embedded.broker.exec.shells import ShellRexec, Shells
     from pytest_flux.embedded.broker.fluxion.modules import Fluxion
-    from pytest_flux.embedded.broker.jobs.manager import JobManager
+    from pytest_flux.embedded.broker.jobs.events import Events
+    from pytest_flux.embedded.broker.jobs.job import JobTable
+    from pytest_flux.embedded.broker.jobs.manager import BankRules, JobManager
     from pytest_flux.embedded.broker.jobs.supply import Supply
     from pytest_flux.embedded.broker.kvs import Kvs
     from pytest_flux.embedded.broker.kvs.content_store import ContentStore
@@ -43,10 +45,17 @@ if TYPE_CHECKING:
     from pytest_flux.embedded.broker.services.cron import CronService
     from pytest_flux.embedded.broker.services.groups import GroupsService
     from pytest_flux.embedded.broker.services.heartbeat import Heart
+    from pytest_flux.protocol.banks import Accounts
     from pytest_flux.reactor.reactor import Reactor
 
 FIRST_BEAT = 2.0
 """Seconds until the heartbeat starts without a request. Most instances have ended by then."""
+
+
+def _make_banks(accounts: Accounts, table: JobTable, events: Events) -> BankRules:
+    from pytest_flux.embedded.broker.guests.banks import Banks
+
+    return Banks(accounts, table, events)
 
 
 class Subsystems:
@@ -222,6 +231,7 @@ class Subsystems:
                 KvsClient(self.kvs),
                 is_recovery=is_recovery(self._attributes),
                 environ=lambda: defaults.environ(self._attributes.get("rundir") or "", os.environ),
+                make_banks=_make_banks,
             )
             self.kvs.before_reading = self._manager.batch.flush
             self._manager.purge.before_removal = self._archive_purged

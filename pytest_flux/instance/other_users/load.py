@@ -12,7 +12,7 @@ from pytest_flux.protocol.duration import parse_duration
 
 if TYPE_CHECKING:
     from pytest_flux.client.resources import ResourceList
-    from pytest_flux.protocol.resource_set import ResourceSet
+    from pytest_flux.protocol.resource_set import Node, ResourceSet
 
 _NAMES = ("cfd", "climate", "docking", "lattice", "md", "mesh", "plasma", "postprocess", "render", "train")
 _LARGEST_SHARE = 4
@@ -29,13 +29,19 @@ class PlannedJob(NamedTuple):
 
 @dataclass(frozen=True)
 class QueuePolicy:
-    """The nodes of a queue, and the sizes and time limit that it allows. ``name`` is None for the anonymous queue."""
+    """The nodes of a queue, and the limits on its jobs. ``name`` is None for the anonymous queue.
+
+    ``smallest`` and ``largest`` count nodes.
+    """
 
     name: str | None
     nodes: ResourceSet
     smallest: int
     largest: int
     longest: float
+    min_cores: int
+    max_cores: int
+    min_gpus: int
 
 
 def read_policy(config: Mapping[str, Any], name: str | None, up: ResourceSet) -> QueuePolicy:
@@ -47,16 +53,21 @@ def read_policy(config: Mapping[str, Any], name: str | None, up: ResourceSet) ->
         found = (_dig(each, "policy", "limits", *path) for each in (table, parent, config))
         return next((value for value in found if value is not None), None)
 
-    def size(bound: str, default: int) -> int:
-        # A job that asks for whole nodes counts as one core per node.
-        counts = [limit("job-size", bound, unit) for unit in ("nnodes", "ncores")]
-        return (min if bound == "max" else max)([default, *(count for count in counts if count and count > 0)])
+    def size(bound: str, unit: str, default: int) -> int:
+        count = limit("job-size", bound, unit)
+        return count if isinstance(count, int) and count > 0 else default
 
     for required in (parent or table).get("requires", ()):
         ranks = up.properties.get(required.removeprefix("^"), frozenset())
         up = up.without(ranks) if required.startswith("^") else up.select(ranks & set(up))
     longest = parse_duration(limit("duration") or "0") or math.inf
-    return QueuePolicy(name, up, size("min", 1), size("max", len(up)), longest)
+    min_cores, max_cores, min_gpus = size("min", "ncores", 1), size("max", "ncores", 1 << 62), size("min", "ngpus", 0)
+    cores = min((node.cores.bit_count() for node in up.nodes.values()), default=0) or 1
+    gpus = min((node.gpus.bit_count() for node in up.nodes.values()), default=0) or 1
+    smallest = max(size("min", "nnodes", 1), math.ceil(min_cores / cores), math.ceil(min_gpus / gpus))
+    # A job that takes whole nodes counts only the cores that it asks for, which can be one per node.
+    largest = min(size("max", "nnodes", len(up)), max_cores, len(up))
+    return QueuePolicy(name, up, smallest, largest, longest, min_cores, max_cores, min_gpus)
 
 
 def _dig(value: Any, *path: str) -> Any:  # noqa: ANN401 - JSON
@@ -88,15 +99,29 @@ class LoadPlanner:
                 if idle - nodes < queue.smallest:
                     nodes = idle if idle <= queue.largest else max(idle - queue.smallest, queue.smallest)
                 idle -= nodes
-                yield self._draw_job(queue, nodes=nodes, exclusive=True)
+                yield self._draw_whole_nodes(queue, nodes)
             for rank in ranks:
-                if rank in busy and queue.smallest == 1 and (cores := free.nodes[rank].cores.bit_count()):
-                    yield self._draw_job(queue, nodes=1, num_tasks=cores, requires=f"rank:{rank}")
+                if rank in busy and queue.smallest == 1:
+                    yield from self._occupy_rest(queue, rank, free.nodes[rank])
+
+    def _occupy_rest(self, queue: QueuePolicy, rank: int, free: Node) -> Iterator[PlannedJob]:
+        """Yield jobs for the free cores of a node that is partly in use."""
+        cores, gpus = free.cores.bit_count(), free.gpus.bit_count()
+        while cores >= queue.min_cores and gpus >= queue.min_gpus:
+            taken = min(cores, queue.max_cores)
+            cores, gpus = cores - taken, gpus - queue.min_gpus
+            yield self._draw_job(
+                queue, cores_per_task=taken, gpus_per_task=queue.min_gpus, requires=f"rank:{rank}", nodes=1
+            )
 
     def wait(self, queues: list[QueuePolicy], count: int) -> Iterator[PlannedJob]:
         """Yield ``count`` jobs, spread over the queues in proportion to their nodes."""
         for queue in self._random.choices(queues, [len(queue.nodes) for queue in queues], k=count):
-            yield self._draw_job(queue, nodes=self._draw_size(queue), exclusive=True)
+            yield self._draw_whole_nodes(queue, self._draw_size(queue))
+
+    def _draw_whole_nodes(self, queue: QueuePolicy, nodes: int) -> PlannedJob:
+        cores, gpus = math.ceil(queue.min_cores / nodes), math.ceil(queue.min_gpus / nodes)
+        return self._draw_job(queue, nodes=nodes, exclusive=True, cores_per_task=cores, gpus_per_task=gpus)
 
     def _draw_size(self, queue: QueuePolicy) -> int:
         largest = max(queue.smallest, min(queue.largest, len(queue.nodes) // _LARGEST_SHARE))

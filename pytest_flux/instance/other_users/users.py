@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 
 from pytest_flux.client.control_connection import connect
 from pytest_flux.client.hints import nearest
-from pytest_flux.client.jobspec import MOCK_COMMAND, set_mock
+from pytest_flux.client.jobspec import set_mock
 from pytest_flux.client.resources import Resources
 from pytest_flux.instance import job_sync
 from pytest_flux.instance.other_users.load import LoadPlanner, PlannedJob, read_policy
@@ -35,6 +35,9 @@ if TYPE_CHECKING:
     Duration = float | str | timedelta
 
 MAX_WAITING = 100_000
+_COMMAND = ("flux", "broker")
+"""The jobs look like batch jobs, because some sites accept no others."""
+
 _WINDOW = 256
 """Submissions that may be unanswered at a time."""
 
@@ -83,7 +86,7 @@ class OtherUsers:
         planner, flux = LoadPlanner(seed, users, _runtime_range(runtime)), self._owner()
         config, resources = flux.rpc("config.get", {}, nodeid=0).get(), Resources(flux).list()
         policies = [read_policy(config, name, resources.up) for name in _choose_queues(flux, config, queue)]
-        queues = [policy for policy in policies if policy.smallest <= len(policy.nodes)]
+        queues = [policy for policy in policies if policy.smallest <= policy.largest]
         if not queues:
             raise ValueError("other_users.fill(): no queue that accepts jobs has nodes that are up")
         jobids = list(self._submit_all(planner.occupy(queues, resources)))
@@ -118,7 +121,7 @@ class OtherUsers:
             _check_mocks_allowed(owner)
         with connect(owner.uri, owner.timeout) as flux, waiting.real_time:
             for job in jobs:
-                submission = Submission(MOCK_COMMAND, {"cwd": "/", **job.keywords}, {})
+                submission = Submission(_COMMAND, {"cwd": "/", **job.keywords}, {})
                 set_mock(submission.jobspec, job.runtime)
                 userid = SIMULATED_USERIDS[job.user - 1]
                 signed = sign_none(compact(submission.jobspec).encode(), userid)

@@ -36,6 +36,12 @@ def with_banks(site: Site, config: dict[str, Any]) -> dict[str, Any]:
     for name in limits:
         if queues and name not in queues and name not in listed:
             raise error_at(site, (QUEUES, name), f"the site has no such queue; its queues: {', '.join(queues)}")
+    for name, bank in config[BANKS].items():
+        key = (BANKS, name, "queues")
+        # A captured bank, whose queues are one string, may name queues of other clusters too.
+        written = bank["queues"] if queues and isinstance(bank.get("queues"), list) else []
+        if unknown := [queue for queue in written if queue not in queues]:
+            raise error_at(site, key, f"the site has no queue {unknown[0]!r}; its queues: {', '.join(queues)}")
     if not listed:
         return config
     return {**config, QUEUES: limits | {name: {"known": False} for name in queues if name not in limits}}

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
+
 from pytest_flux.embedded.broker.resource.config import configured_resources
 from pytest_flux.launcher.cluster.files import Document, Site, read_documents
 from pytest_flux.launcher.cluster.mistakes import check, error_at
@@ -96,7 +98,8 @@ def _from_resource_set(
 ) -> tuple[dict[str, Any], int]:
     """The table ``[resource]`` for an R, and the number of nodes.
 
-    ``flux resource R`` omits excluded nodes. Each gets a placeholder, so that the other nodes keep their ranks.
+    ``flux resource R`` omits excluded nodes. Each gets a placeholder if its name is unknown, so that the other
+    nodes keep their ranks.
     """
     where = f"{document.path}:{document.line}"
     try:
@@ -112,8 +115,7 @@ def _from_resource_set(
     if order:
         _check_same_hosts(site, [host for host in order if host in present], hosts)
     else:
-        nodes = resources.nodes
-        order = [nodes[rank].hostname if rank in nodes else f"excluded{rank}" for rank in range(max(nodes) + 1)]
+        order = _guess_order(resources, table)
     entries = entries_of(resources, order)
     absent = [rank for rank, host in enumerate(order) if host not in present]
     if absent:
@@ -146,6 +148,25 @@ def excluded_ranks(text: str, order: list[str]) -> list[int]:
     except ProtocolError:
         hosts = set(expand(decode_host_ranges(text), limit=MAX_NODES))
     return [rank for rank, host in enumerate(order) if host in hosts]
+
+
+def _guess_order(resources: ResourceSet, table: dict[str, Any]) -> list[str]:
+    """The hosts by rank. The names of those that R omits come from ``[resource]``, if it has them."""
+    nodes = resources.nodes
+    with suppress(ProtocolError):
+        hosts = configured_resources(table.get("config")).hosts
+        if all(rank < len(hosts) and hosts[rank] == node.hostname for rank, node in nodes.items()):
+            return hosts
+    absent = [rank for rank in range(max(nodes)) if rank not in nodes]
+    names = [f"excluded{rank}" for rank in absent]
+    exclude = table.get("exclude")
+    if isinstance(exclude, str) and exclude[:1].isalpha():
+        with suppress(ProtocolError):
+            excluded = list(dict.fromkeys(expand(decode_host_ranges(exclude), limit=MAX_NODES)))
+            if len(excluded) == len(absent) and set(excluded).isdisjoint(resources.hosts):
+                names = excluded
+    by_rank = dict(zip(absent, names, strict=True)) | {rank: node.hostname for rank, node in nodes.items()}
+    return [by_rank[rank] for rank in sorted(by_rank)]
 
 
 def _excluded(site: Site, text: object, order: list[str]) -> list[int]:

@@ -32,17 +32,32 @@ from pytest_flux.protocol.stdlog import LOG_ERR, LOG_INFO
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from typing import Any
+    from typing import Any, Protocol
 
     from pytest_flux.embedded.broker.core.log import BrokerLog
     from pytest_flux.embedded.broker.core.router import Router
-    from pytest_flux.embedded.broker.guests.banks import Banks
     from pytest_flux.embedded.broker.jobs.perilog import Perilog
+    from pytest_flux.protocol.banks import Accounts
     from pytest_flux.reactor.reactor import Reactor
+else:
+    Protocol = object
 
 _CHECKPOINT = "checkpoint.job-manager"
 _CHECKPOINT_VERSION = 1
 _SETTLE_TIMEOUT = 30.0
+
+
+class BankRules(Protocol):
+    """The interface to a site's banks. The checks raise FluxError."""
+
+    def configure(self, accounts: Accounts) -> None:
+        """Apply new banks and limits."""
+
+    def check_submission(self, job: Job) -> None:
+        """Check and complete a new job."""
+
+    def check_update(self, job: Job, updates: dict[str, Any], jobspec: dict[str, Any]) -> None:
+        """Check ``updates``, which result in ``jobspec``."""
 
 
 class JobManager:
@@ -62,6 +77,7 @@ class JobManager:
         *,
         is_recovery: bool,
         environ: Callable[[], dict[str, str]],
+        make_banks: Callable[[Accounts, JobTable, Events], BankRules] | None = None,
     ) -> None:
         self.reactor = reactor
         self.clock = reactor.clock
@@ -92,7 +108,8 @@ class JobManager:
         self._configure_housekeeping(config)
         self.perilog: Perilog | None = None
         self.configure_perilog(config)
-        self.banks: Banks | None = None
+        self._make_banks = make_banks
+        self.banks: BankRules | None = None
         self._restart()
         if self.perilog is not None:
             self.perilog.recover(table.active.values())
@@ -110,15 +127,14 @@ class JobManager:
 
     def _configure_banks(self, config: dict[str, Any]) -> None:
         # On a site, banks are in a database. So a configuration without the table leaves them as they are.
-        if "banks" not in config or self.is_recovery:
+        if "banks" not in config or self._make_banks is None or self.is_recovery:
             return
-        from pytest_flux.embedded.broker.guests.banks import Banks
         from pytest_flux.protocol.banks import decode_accounts
 
         accounts = decode_accounts(config)
         assert accounts is not None
         if self.banks is None:
-            self.banks = Banks(accounts, self.table, self.events)
+            self.banks = self._make_banks(accounts, self.table, self.events)
             self.update.check_banks = self.banks.check_update
         else:
             self.banks.configure(accounts)
