@@ -26,7 +26,7 @@ BUSY = "# busy"
 # The first line of output tells `run` what to mask.
 _PREAMBLE = """\
 DIR=$(mktemp -d); cd $DIR; trap 'rm -rf $DIR' EXIT
-export USER=$(id -un) LC_ALL=C.UTF-8
+export USER=$(id -un) LC_ALL=C.UTF-8 FLUX_URI_RESOLVE_LOCAL=1
 echo $DIR $USER $UID
 started() { flux job wait-event -q -t 60 -p exec $1 shell.start; }
 """

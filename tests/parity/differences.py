@@ -290,6 +290,20 @@ DIFFERENCES = {
     "guests cannot use an installed Flux": Difference(
         STRICT, "On a guest's login node, an installed `flux` or libflux refuses to connect; jobs can use it."
     ),
+    "flux account has three subcommands": Difference(
+        STRICT, "`flux account` has only `view-user`, `list-queues` and `view-queue`, and knows only your own user."
+    ),
+    "banks have no history": Difference(
+        UNDETECTED,
+        "Fair-share values are constant, other users have no limits, and without bank files every bank is valid.",
+        "flux-accounting adjusts priorities to past usage, and rejects unknown banks.",
+    ),
+    "queues keep their order": Difference(
+        COSMETIC, "`flux queue status` lists queues in the order of the configuration.", "In that of a hash table."
+    ),
+    "a guest's jobs know the launcher": Difference(
+        COSMETIC, "`FLUX_START_URI` is set for a guest, so that leaked processes are found.", "It is unset."
+    ),
     "no metrics by statsd": Difference(STRICT, "No statsd metrics are sent."),
     "flux in the rundir is a script": Difference(
         COSMETIC, "`RUNDIR/bin/flux` is a script.", "A symbolic link.", lost="t1106 2"

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 import pytest
 
 from pytest_flux.plugin.tracebacks import is_plain
+from pytest_flux.protocol.simulated_users import SIMULATED_USERIDS
 
 if TYPE_CHECKING:
     from pytest_flux.fault_injection.base import Fault
@@ -124,7 +125,8 @@ class Attempt:
             with suppress(Exception):
                 # Ignore errors, because the test may have ended the instance.
                 stats = flux.owner.rpc("job-list.job-stats", {}, timeout=_PATIENCE)
-                self.jobs = stats["job_states"]["total"] + stats["inactive_purged"]
+                listed = flux.lifecycle.client.jobs.list(["userid"], timeout=_PATIENCE)
+                self.jobs = sum(job["userid"] not in SIMULATED_USERIDS for job in listed) + stats["inactive_purged"]
             self.is_hit = bool(flux.lifecycle.fault_history)
 
 

@@ -8,6 +8,7 @@ could do. The broker does not wait for it, and a file system that hangs delays o
 from __future__ import annotations
 
 import contextlib
+import errno
 import os
 import signal
 from collections.abc import Callable, Iterator
@@ -48,6 +49,8 @@ class StageIn(NamedTuple):
 
 
 def _failure(text: str) -> ShellFailure:
+    if text.endswith(os.strerror(errno.EPERM)):
+        return plugin_failure(_PLUGIN, (ERROR, text, _PLUGIN), reason="shell_init")
     return plugin_failure(_PLUGIN, (ERROR, text, _PLUGIN))
 
 

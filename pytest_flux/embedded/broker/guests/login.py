@@ -10,6 +10,7 @@ from contextlib import suppress
 from functools import cached_property
 
 from pytest_flux.embedded.broker.core.service import Request
+from pytest_flux.embedded.broker.modules.table import FLUXION, MODULES
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.hostlist import decode_hostlist
 from pytest_flux.protocol.idset import decode_idset, encode_idset
@@ -50,7 +51,12 @@ class LoginNode:
 
     def intercept(self, message: Message) -> bool:
         """Answer a request whose answer differs on the site, and return True. Let rank 0 serve fake nodes."""
-        answer = {"attr.get": self._answer_attribute, "groups.get": self._answer_online}.get(message.topic or "")
+        answers = {
+            "attr.get": self._answer_attribute,
+            "groups.get": self._answer_online,
+            "module.list": self._answer_modules,
+        }
+        answer = answers.get(message.topic or "")
         # The service reports a malformed request.
         with suppress(ProtocolError):
             if answer is not None and answer(Request(message, self._router.respond)):
@@ -65,6 +71,19 @@ class LoginNode:
         if request.field("name", str) != "broker.online" or request.message.is_streaming or self._router.size > 1:
             return False
         request.respond({"members": encode_idset(range(max(len(self._hosts), 1)))})
+        return True
+
+    def _answer_modules(self, request: Request) -> bool:
+        """Hide the modules that only rank 0 has. Tools that look for the scheduler this way do not find it."""
+        rank = self._rank if request.message.nodeid == NODEID_ANY else request.message.nodeid
+        if rank == 0 or self._router.size > 1 or (rank or 0) >= len(self._hosts):
+            return False
+        hidden = {name for name, module in (MODULES | FLUXION).items() if module.only_rank_0}
+
+        def answered(response: Message) -> None:
+            request.respond({"mods": [each for each in response.json()["mods"] if each["name"] not in hidden]})
+
+        self._router.rpc("module.list", None, answered)
         return True
 
     def _answer_attribute(self, request: Request) -> bool:
