@@ -30,8 +30,7 @@ START = 6  # The time at the start of the block,
 MONOTONIC = 7  # and the monotonic nanoseconds that the test saw then.
 STRETCHES = 8  # Whether the block has ``stretch=True``.
 ANSWERS_LATE = 9  # Whether a fault delays the instance's answers.
-MOMENTS = 10  # The length of the log in ``file_times.py``.
-_FIELDS = 11
+_FIELDS = 10
 
 _HEADER = struct.Struct("5q")
 _MOST_THREADS = 500

@@ -25,6 +25,8 @@ __all__ = ["ClockError", "Delay", "InstanceClock", "follow_waits", "holdup_of", 
 _SHORT = 1.0
 """Seconds within which a healthy instance answers a request about its clock."""
 
+_ONLY_EVENTS = " (the condition is checked at each event; to wait for a time, use advance())"
+
 Delay = float | str | timedelta
 """A delay: seconds, a Flux Standard Duration such as "8h" (RFC 23), or a timedelta."""
 
@@ -97,7 +99,7 @@ class InstanceClock:
         while not predicate():
             reason = stepper.step()
             if reason and not predicate():  # In the mode "auto", time may have jumped since the last check.
-                reason = f"that takes longer than {limit}" if reason == TOO_LATE else reason
+                reason = f"that takes longer than {limit}{_ONLY_EVENTS}" if reason == TOO_LATE else reason
                 raise ClockError(f"run_until: the condition is not met at {self.now()}: {reason}")
         return self.now()
 

@@ -12,7 +12,7 @@ import sys
 import time
 from types import BuiltinFunctionType
 
-from pytest_flux.simtime.current import Builtin, active_follower, caller, is_real
+from pytest_flux.simtime.current import Builtin, active_follower, caller, current, is_real
 from pytest_flux.simtime.time_patches import rebind
 
 TYPE_CHECKING = False
@@ -41,6 +41,9 @@ def _replace_function(name: str, original: Callable[..., Any]) -> Builtin:
         if name.startswith(("time", "clock_gettime")):
             if arguments == (() if name.startswith("time") else (time.CLOCK_REALTIME,)):
                 return _nanoseconds() if name.endswith("_ns") else _seconds()
+            if arguments == (time.CLOCK_MONOTONIC,) and name.startswith("clock") and (followed := current()):
+                clocks, now = followed[0].monotonic, followed[0].now
+                return clocks.nanoseconds(now) if name.endswith("_ns") else clocks.seconds(now)
         elif name in ("gmtime", "localtime", "ctime"):
             arguments = (_seconds(),) if arguments in ((), (None,)) else arguments
         elif len(arguments) == (name == "strftime"):

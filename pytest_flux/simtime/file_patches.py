@@ -1,4 +1,4 @@
-"""Replacements that show the times of files in virtual time (``file_times.py``)."""
+"""Replacements that show the times of files in virtual time (``system/file_times.py``)."""
 
 from __future__ import annotations
 
@@ -25,10 +25,11 @@ def _translate(result: Any) -> Any:  # noqa: ANN401
     if follower is None or follower.file_times is None or waiting.real_time.depth:
         return result
     kind, (indexed, named) = result.__reduce__()
-    indexed, now, real = list(indexed), follower.now, time.time_ns()
+    indexed, now, real = list(indexed), follower.now * 1000, time.time_ns()
+    follower.file_times.refresh()
     for index, name in _TIMES.items():
-        stamp = named[f"{name}_ns"] = follower.file_times.translate(named[f"{name}_ns"], now, real)
-        indexed[index], named[name] = stamp // 1_000_000_000, stamp / 1_000_000_000
+        stamp = named[f"{name}_ns"] = follower.file_times.to_virtual(named[f"{name}_ns"], now, real)
+        indexed[index], named[name] = stamp // 1_000_000_000, stamp // 1_000_000_000 + stamp % 1_000_000_000 * 1e-9
     return kind(indexed, named)
 
 
@@ -49,6 +50,27 @@ def _replace_stamping(original: Callable[..., Any]) -> Builtin:
         return original(*arguments, **keywords)
 
     return Builtin(original, stamp)
+
+
+def _replace_utime(original: Callable[..., None]) -> Builtin:
+    def utime(path: Any, times: Any = None, **keywords: Any) -> None:  # noqa: ANN401
+        # This checks the arguments.
+        original(path, times, **keywords)
+        follower = active_follower()
+        if follower is None or follower.file_times is None or (times is None and "ns" not in keywords):
+            return
+        moments = keywords["ns"] if times is None else [_nanoseconds_of(seconds) for seconds in times]
+        follower.file_times.refresh()
+        now, real = follower.now * 1000, time.time_ns()
+        keywords["ns"] = tuple(follower.file_times.make_stamp(moment, now, real) for moment in moments)
+        original(path, **keywords)
+
+    return Builtin(original, utime)
+
+
+def _nanoseconds_of(seconds: float) -> int:
+    whole, fraction = divmod(seconds, 1)
+    return int(whole) * 1_000_000_000 + int(fraction * 1e9)
 
 
 class _Proxy:
@@ -102,8 +124,8 @@ def _os_places(os: Any) -> Iterator[Place]:  # noqa: ANN401
     yield os, "scandir", Builtin(original, scan)
     for name in ("stat", "lstat", "fstat"):
         yield os, name, _replace_stat(getattr(os, name))
-    for name in ("utime", "mkdir"):
-        yield os, name, _replace_stamping(getattr(os, name))
+    yield os, "mkdir", _replace_stamping(os.mkdir)
+    yield os, "utime", _replace_stamping(_replace_utime(os.utime))
 
 
 def _pathlib_places(pathlib: Any) -> Iterator[Place]:  # noqa: ANN401

@@ -23,10 +23,10 @@ import math
 
 from pytest_flux.simtime import board as shared
 from pytest_flux.simtime.effects import Effects
-from pytest_flux.simtime.file_times import FileTimes
 from pytest_flux.simtime.monotonic import MonotonicClocks
 from pytest_flux.simtime.stretch import Stretcher
 from pytest_flux.simtime.wait import MICROSECONDS, Bell, FollowedThread, Wait
+from pytest_flux.system.file_times import FileTimes
 from pytest_flux.system.unpatched import select
 
 TYPE_CHECKING = False
@@ -73,8 +73,8 @@ class Follower:
 
     def _use_board(self, board: shared.Board | None) -> None:
         self._now = self.now
-        self.board = board
-        self.file_times = None if board is None else FileTimes(board)
+        self.board, self._stretcher.is_shared = board, board is not None
+        self.file_times = None if board is None else FileTimes(board.directory)
         self._effects = None if board is None else Effects()
 
     # -- what the test and its children do differently
@@ -231,6 +231,7 @@ class Follower:
         """See system/waiting.py."""
         ready = self._wait_for_answer(thread, poll) if thread.asked and timeout != 0 else poll.poll(0)
         if ready:
+            thread.silent_polls = 0
             thread.asked = max(thread.asked - 1, 0)
         if ready or (timeout is not None and timeout <= 0):
             return ready
@@ -253,6 +254,7 @@ class Follower:
             poll.unregister(bell.descriptor)
             bell.silence()
             thread.spare_bells.append(bell)
+        thread.silent_polls = 0 if ready else thread.silent_polls
         self._see_moved_time()
         thread.check()
         return ready

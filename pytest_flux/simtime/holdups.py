@@ -7,7 +7,7 @@ import sys
 from typing import TYPE_CHECKING
 
 from pytest_flux.simtime.errors import ClockError, NothingDue
-from pytest_flux.simtime.pace import Pace, describe, name_process, suggest_remedy
+from pytest_flux.simtime.pace import NOTICE_AFTER, Pace, describe, name_process, suggest_remedy
 from pytest_flux.simtime.threads import describe_threads, has_active_stranger
 from pytest_flux.simtime.wait import MICROSECONDS
 from pytest_flux.system.activity import WAITING, Activity
@@ -19,9 +19,6 @@ if TYPE_CHECKING:
 
 _STUCK, _STUCK_BESIDE_OTHERS = 0.5, 10.0
 """Real seconds after which a wait that nothing can end fails. Members and other threads get longer to end it."""
-
-_NOTICE_AFTER = 10.0
-"""Seconds of real pace after which we tell the user why time does not jump."""
 
 _MOST_WINDOWS = 10
 """A crawling clock fails the test if it would need this many more timeouts to reach the next event."""
@@ -49,16 +46,23 @@ class Holdups:
         if goal - driver.now >= MICROSECONDS or goal == due or self._crawling_since is None:
             self._crawling_since = real, driver.now
         elapsed, passed = real - self._crawling_since[0], driver.now - self._crawling_since[1]
-        if elapsed > self._timeout and due != math.inf and due - driver.now > _MOST_WINDOWS * passed:
+        is_hopeless = elapsed > self._timeout and due != math.inf and due - driver.now > _MOST_WINDOWS * passed
+        if not is_hopeless and (self._has_explained or elapsed < NOTICE_AFTER):
+            return
+        remedy = "use a longer polling interval" if driver.is_stretching else "pass stretch=True to follow()"
+        text = f"the clock has moved only {passed / MICROSECONDS:.0f} s in {elapsed:.0f} real seconds"
+        text += f" because {name_process(pid)} polls many times a second; {remedy}"
+        if is_hopeless:
             self._crawling_since = None
-            remedy = "use a longer polling interval" if driver.is_stretching else "pass stretch=True to follow()"
-            text = f"the clock has moved only {passed / MICROSECONDS:.0f} s in {elapsed:.0f} real seconds"
-            driver.fail(ClockError(f"{text} because {name_process(pid)} polls many times a second; {remedy}"))
+            driver.fail(ClockError(text))
+        else:
+            self._has_explained = True
+            print(f"pytest-flux: {text}", file=sys.stderr)
 
     def note_flow(self, activity: Activity, running: list[FollowedThread], ahead: float) -> None:
         """Record that ``activity`` holds the clock to real time, ``ahead`` seconds before the next event."""
         is_hopeless = self._pace.is_hopeless(activity, self._timeout, ahead)
-        if not is_hopeless and (self._has_explained or self._pace.duration < _NOTICE_AFTER):
+        if not is_hopeless and (self._has_explained or self._pace.duration < NOTICE_AFTER):
             return
         is_thread = activity.state == WAITING and not activity.pid and bool(running)
         cause = describe_threads(running) if is_thread else describe(activity)

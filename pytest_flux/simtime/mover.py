@@ -73,6 +73,8 @@ class Mover:
         self._driver.ring_mover()
         with real_time:
             _join(self._thread)
+        self._looked_at = time.time_ns()
+        self._end_moment(math.inf)
 
     def step(self, thread: FollowedThread, horizon: float) -> None:
         """Wait until time has moved, but not beyond ``horizon``, and everything that is due then has happened."""
@@ -88,7 +90,7 @@ class Mover:
         """Called before time moves to ``goal``."""
         file_times, now = self._driver.file_times, self._driver.now
         if file_times is not None:
-            file_times.end_moment(self._looked_at, now, is_exact=goal - now >= MICROSECONDS)
+            file_times.end_moment(self._looked_at, now * 1000, is_exact=goal - now >= MICROSECONDS)
 
     def _run(self) -> None:
         driver = self._driver

@@ -26,6 +26,9 @@ _WORKING_LIMIT = 20.0
 _EARLY = 0.2
 """Real seconds within which most commands finish."""
 
+NOTICE_AFTER = 10.0
+"""Seconds of real pace after which we tell the user why time does not jump."""
+
 SHORTEST_PAUSE, LONGEST_PAUSE = 0.001, 0.02
 
 

@@ -19,7 +19,7 @@ from pytest_flux.simtime.lookout import Lookout
 from pytest_flux.simtime.members import Members
 from pytest_flux.simtime.mover import Mover
 from pytest_flux.simtime.replacements import Replacements
-from pytest_flux.simtime.time_patches import replace_clocks, restore_clocks
+from pytest_flux.simtime.time_patches import GETTIME_PLACES, replace_clocks, restore_clocks
 from pytest_flux.system import following, waiting
 from pytest_flux.system.unpatched import os
 
@@ -103,7 +103,13 @@ def follow_dates() -> Iterator[None]:
     with time_machine.travel(0, tick=False) as traveller:
         # Other processes move the time, too, so it must be read rather than set.
         traveller.time_ns = read_clock
-        yield
+        # time-machine must find the originals when it starts and stops.
+        replacements = Replacements(GETTIME_PLACES)
+        replacements.apply()
+        try:
+            yield
+        finally:
+            replacements.undo()
 
 
 @contextmanager

@@ -6,11 +6,12 @@ Each stepper has a method ``step`` that moves time a little, and returns the rea
 from __future__ import annotations
 
 import math
+import sys
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
 from pytest_flux.simtime.errors import NothingDue
-from pytest_flux.simtime.pace import Pace, describe, suggest_remedy
+from pytest_flux.simtime.pace import NOTICE_AFTER, Pace, describe, suggest_remedy
 from pytest_flux.system import activity, process_table, real_sleep, waiting
 from pytest_flux.system.activity import RESTING, WAITING, Activity
 from pytest_flux.system.unpatched import time
@@ -36,6 +37,7 @@ class InstanceStepper:
         # The processes that sleep in real time: their CPU time, and when they would wake if the clock never jumped.
         self._sleepers: dict[int, tuple[object, float]] = {}
         self._passive: list[int] = []
+        self._has_explained = False
         self._idle: Activity | None = None
 
     @property
@@ -62,6 +64,9 @@ class InstanceStepper:
                 reason = TOO_LATE
             elif pace.duration > self._timeout:
                 reason = f"the clock has run in real time for {self._timeout:g} s because {self.holdup}"
+            elif pace.duration > NOTICE_AFTER and pace.is_flowing and not self._has_explained:
+                self._has_explained = True
+                print(f"pytest-flux: the clock runs in real time because {self.holdup}", file=sys.stderr)
             with waiting.real_time:
                 time.sleep(pace.pause)
         elif due < math.inf and due <= self._last:

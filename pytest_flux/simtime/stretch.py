@@ -6,7 +6,7 @@ events, and get their own length back as soon as something happens. This applies
 * The idle polls of Flux's ``FluxExecutor``, always. They only look for jobs that a thread has queued, and every other
   wait counts as an event, so the tested code cannot tell the difference.
 * With ``follow(stretch=True)``, all waits shorter than a second. They grow to a tenth of the time since the last
-  event.
+  event. Across processes each poll costs milliseconds, so a poll for input grows faster there: input ends it anyway.
 """
 
 from __future__ import annotations
@@ -23,6 +23,9 @@ _SHORT = MICROSECONDS
 _EXACT_POLLS = 100
 """The number of short waits after an event that keep their length."""
 
+_EXACT_INPUT_POLLS = 4
+"""The same for polls for input. Each further one is four times as long as the last."""
+
 _LONGEST = 60 * MICROSECONDS
 
 
@@ -31,6 +34,7 @@ class Stretcher:
 
     def __init__(self, now: int, *, stretches_all: bool) -> None:
         self.stretches_all = stretches_all
+        self.is_shared = False
         self._last_event = now
         self._events = 0
 
@@ -42,11 +46,17 @@ class Stretcher:
     def note_wait(self, thread: FollowedThread, wait: Wait, now: int, *, is_idle_poll: bool) -> None:
         """Record that a thread starts to wait."""
         length, quiet = wait.deadline - now, now - self._last_event
+        is_repeated = abs(length - thread.last_length) < 100 and thread.last_deadline <= now
+        thread.silent_polls = thread.silent_polls + 1 if is_repeated else 0
+        thread.last_length, thread.last_deadline = length, wait.deadline
         was_idle_poll, thread.was_idle_poll = thread.was_idle_poll, is_idle_poll
         if is_idle_poll and was_idle_poll:
             wait.stretched, wait.events = max(wait.deadline, now + min(quiet, 60 * _LONGEST)), self._events
         elif is_idle_poll or not self.stretches_all:
             self.note_event(now)
+        elif length < _SHORT and self.is_shared and wait.descriptors and thread.silent_polls > _EXACT_INPUT_POLLS:
+            longer = length * 4 ** min(thread.silent_polls - _EXACT_INPUT_POLLS, 16)
+            wait.stretched, wait.events = now + min(longer, _LONGEST), self._events
         elif length < _SHORT:
             if quiet > _EXACT_POLLS * length:
                 wait.stretched, wait.events = max(wait.deadline, now + min(quiet // 10, _LONGEST)), self._events

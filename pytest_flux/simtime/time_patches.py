@@ -17,6 +17,8 @@ if TYPE_CHECKING:
     from collections.abc import Callable
     from typing import Any
 
+    from pytest_flux.simtime.replacements import Places
+
 _CLOCKS = ("monotonic", "monotonic_ns", "perf_counter", "perf_counter_ns")
 
 _FORGETFUL = ("threading", "queue", "subprocess", "concurrent", "multiprocessing")
@@ -67,6 +69,26 @@ def _replace_clock(name: str, original: Callable[[], float]) -> Builtin:
 
     return Builtin(original, read)
 
+
+def _replace_gettime(original: Callable[[int], float]) -> Builtin:
+    """Replace ``clock_gettime`` or ``clock_gettime_ns`` for CLOCK_MONOTONIC."""
+    is_integer = original.__name__.endswith("_ns")
+
+    def read(clock: int, /) -> float:
+        followed = current()
+        if followed is None or clock != time.CLOCK_MONOTONIC or is_real(caller(2)):
+            return original(clock)
+        monotonic, now = followed[0].monotonic, followed[0].now
+        return monotonic.nanoseconds(now) if is_integer else monotonic.seconds(now)
+
+    return Builtin(original, read)
+
+
+GETTIME_PLACES: Places = {
+    "time": lambda module: [
+        (module, name, _replace_gettime(getattr(module, name))) for name in ("clock_gettime", "clock_gettime_ns")
+    ]
+}
 
 _replacements: dict[str, Builtin] = {}
 

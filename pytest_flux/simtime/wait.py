@@ -95,7 +95,8 @@ class FollowedThread:
         """The innermost wait: a finalizer or a signal handler may wait in the middle of another wait."""
         # These are for stretch.py.
         self.is_executor = self.was_idle_poll = False
-        self.last_long_wait = 0.0
+        self.last_long_wait = self.last_length = self.last_deadline = 0.0
+        self.silent_polls = 0
         # The number of unanswered requests, and the real milliseconds to wait for an answer before the thread counts
         # as waiting. ``is_asking`` is true during that time.
         self.asked = 0

@@ -30,6 +30,11 @@ def driver_socket(directory: str) -> str:
     return f"{directory.removesuffix(_SUFFIX)}.s"
 
 
+def file_log(directory: str) -> str:
+    """The log of ``file_times.py``, which outlasts the block."""
+    return f"{directory.removesuffix(_SUFFIX)}.times"
+
+
 def invite(environ: MutableMapping[str, str], directory: str) -> None:
     """Change an environment so that Python programs join at ``directory``."""
     environ[VARIABLE] = directory

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shutil
 import subprocess
 import sys
 import textwrap
@@ -11,6 +12,7 @@ import time
 import pytest
 
 from pytest_flux import ClockError, flux_instance, start
+from pytest_flux.faults import kill
 from pytest_flux.system import following, process_table, unpatched
 
 pytest.importorskip("time_machine")
@@ -327,3 +329,69 @@ def test_pytest_can_be_a_member(flux, tmp_path):
     (tmp_path / "test_sleep.py").write_text("import time\ndef test_sleep(): time.sleep(86400)")
     command = [sys.executable, "-m", "pytest", "-q", "-Werror::pytest.PytestAssertRewriteWarning"]
     assert subprocess.run(command, cwd=tmp_path).returncode == 0
+
+
+def test_stamps_that_a_program_sets_keep_their_order_on_disk(instance, tmp_path):
+    names = ("first", "between", "original", "copy", "last")
+    first, between, original, copy, last = paths = [tmp_path / name for name in names]
+    with instance.clock.follow(processes=True):
+        first.write_text("x")
+        time.sleep(600)
+        original.write_text("x")
+        time.sleep(600)
+        shutil.copy2(original, copy)
+        between.touch()
+        os.utime(between, (moment := time.time() - 900, moment))
+        last.write_text("x")
+        assert (between.stat().st_mtime, copy.stat().st_mtime) == (moment, original.stat().st_mtime)
+    stamps = [path.stat().st_mtime_ns for path in paths]
+    assert stamps[0] < stamps[1] < stamps[2] == stamps[3] < stamps[4]
+
+
+def test_files_keep_their_age_from_block_to_block(instance, tmp_path):
+    with instance.clock.follow(processes=True):
+        (tmp_path / "file").touch()
+        time.sleep(3600)
+    with instance.clock.follow(processes=True):
+        assert time.time() - (tmp_path / "file").stat().st_mtime == HOUR
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(sys.platform != "linux" or not shutil.which("find"), reason="needs the GNU commands")
+def test_the_age_of_a_file_in_a_script(flux, tmp_path):
+    script = """touch old; sleep 1h; touch new; now=$(date +%s)
+        echo $((now - $(date -r old +%s))) $((now - $(stat -c %Y old))) $(date -u -d 'Mar 3' +%F)
+        find . -type f -mmin +30; find . -type f -mmin -30; find . -type f -mtime +0"""
+    by_date, by_stat, *others = flux.run(script, cwd=tmp_path, check=True).stdout.split()
+    assert (int(by_date), int(by_stat), others) == (HOUR, HOUR, ["2000-03-03", "./old", "./new"])
+
+
+def test_clock_gettime(flux):
+    script = "import time; time.sleep(3600); print(time.clock_gettime(time.CLOCK_MONOTONIC))"
+    begin = time.clock_gettime(time.CLOCK_MONOTONIC)
+    assert float(output_of(script)[0]) - begin == HOUR
+    assert time.clock_gettime_ns(time.CLOCK_MONOTONIC) / 1e9 - begin == HOUR
+
+
+def test_an_auto_clock_jumps_to_a_fault_beside_an_endless_job():
+    with start(broker="embedded", clock="auto") as flux:
+        flux.faults.add(kill(job=1, at="90m"))
+        assert flux.submit(["sleep", "inf"]).wait(timeout=30).returncode != 0
+
+
+def test_stretched_polls_for_input_are_few_although_the_process_is_active(instance):
+    script = """
+        import os, select, threading, time
+        def beat():
+            while True:
+                time.sleep(5)
+                os.kill(os.getpid(), 0)
+        threading.Thread(target=beat, daemon=True).start()
+        end, polls, pipe = time.time() + 60, 0, os.pipe()
+        while time.time() < end:
+            select.select(pipe[:1], [], [], 0.01)
+            polls += 1
+        print(polls)
+    """
+    with instance.clock.follow(processes=True, stretch=True):
+        assert int(output_of(script)[0]) < 200

@@ -3,19 +3,25 @@
 from __future__ import annotations
 
 import getopt
+import re
 import sys
 
 from pytest_flux.system.clock_commands.common import find_real_command, run_real_command
+from pytest_flux.system.clock_commands.files import Converter
 from pytest_flux.system.clock_socket import read_clock
-from pytest_flux.system.unpatched import subprocess, time
+from pytest_flux.system.unpatched import os, subprocess, time
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import NoReturn
 
 _TIMEOUT = 30.0
-_SHOWING = ("date=", "debug", "rfc-email", "rfc-2822", "rfc-3339=", "utc", "universal")
+_SHOWING = ("date=", "debug", "reference=", "rfc-email", "rfc-2822", "rfc-3339=", "utc", "universal")
 """The long options with which ``date`` may show the present time."""
+
+_NAME = "(?:jan|feb|mar|apr|may|jun|jul|aug|sep|oct|nov|dec)[a-z]*"
+_MONTH = rf"\b(?:{_NAME} \d\d?|\d\d? {_NAME})\b(?!:)"
+"""A day of a month, as in "Mar 3"."""
 
 _WEEKDAYS = ("mon", "tue", "wed", "thu", "fri", "sat", "sun")
 
@@ -26,7 +32,7 @@ def at_time(arguments: list[str], now: int) -> list[str]:
     words = [part for word in arguments for part in (("-u", f"-{word[2:]}") if word.startswith("-uI") else (word,))]
     iso = [word for word in words if word.startswith(("-I", "--iso"))]
     try:
-        pairs, operands = getopt.gnu_getopt([word for word in words if word not in iso], "d:Ru", _SHOWING)
+        pairs, operands = getopt.gnu_getopt([word for word in words if word not in iso], "d:r:Ru", _SHOWING)
     except getopt.GetoptError:
         return arguments
     if not all(operand.startswith("+") for operand in operands):
@@ -34,6 +40,9 @@ def at_time(arguments: list[str], now: int) -> list[str]:
     seconds, microseconds = divmod(now, 1_000_000)
     if sys.platform == "darwin":
         return ["-r", str(seconds), *arguments]
+    files = [value for name, value in pairs if name in ("-r", "--reference")]
+    if files:
+        return _for_file(files[-1], [pair for pair in pairs if pair[0] not in ("-r", "--reference")], iso, operands)
     wanted = [value for name, value in pairs if name in ("-d", "--date")]
     if not wanted:
         # BusyBox rejects a fraction, so we pass one only if it may be shown.
@@ -44,12 +53,24 @@ def at_time(arguments: list[str], now: int) -> list[str]:
     return ["-d", _complete(wanted[-1], seconds, is_utc=is_utc), *options, *iso, *operands]
 
 
+def _for_file(path: str, pairs: list[tuple[str, str]], iso: list[str], operands: list[str]) -> list[str]:
+    """The arguments that show when a file was modified."""
+    options = [f"{name}={value}" if value else name for name, value in pairs]
+    try:
+        seconds, nanoseconds = divmod(Converter().to_virtual(os.stat(path).st_mtime_ns), 1_000_000_000)
+    except (OSError, LookupError):
+        return ["-r", path, *options, *iso, *operands]
+    return ["-d", f"@{seconds}.{nanoseconds:09}", *options, *iso, *operands]
+
+
 def _complete(text: str, now: int, *, is_utc: bool) -> str:
     """Add the present date and time to a string such as "+1 hour" or "10:00", unless it has its own."""
     moment = time.gmtime(now) if is_utc else time.localtime(now)
     if any(word.startswith(_WEEKDAYS) and not word.startswith("month") for word in text.lower().split()):
         # `date` ignores a weekday next to a date. "next friday" thus counts from the real date.
         return text
+    if re.search(_MONTH, text.lower()) and not re.search(r"\d{4}", text):
+        return re.sub(_MONTH, lambda match: f"{match[0]} {moment.tm_year}", text.lower(), count=1)
     # `date` rejects a string with two dates or two times.
     for candidate in (f"{text} {time.strftime(form, moment)}" for form in ("%F %T", "%F")):
         probe = [find_real_command("date") or "false", "-d", candidate]

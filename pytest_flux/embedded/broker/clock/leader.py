@@ -446,10 +446,10 @@ class LeadingTimekeeper(Timekeeper):
         """Whether the mode ``auto`` should look at the processes now.
 
         A job that runs ``sleep inf`` is no reason to look: tests use it to keep a job running for as long as they
-        like, so it must not reach its time limit immediately.
+        like, so it must not reach its time limit immediately. A planned fault is a reason.
         """
         has_timer = self._sleepers.has_deadline or any(each.has_timer for each in self._nested.values())
-        return has_timer and self._next_look is None and not self._calls
+        return (has_timer or self.passive_holds.are_pending) and self._next_look is None and not self._calls
 
     def _move_by_itself(self) -> None:
         if self._is_busy:

@@ -64,3 +64,8 @@ class PassiveHolds:
     def _give_up(self) -> None:
         self._is_overdue = True
         self._reactor.stir()
+
+    @property
+    def are_pending(self) -> bool:
+        """Whether there are any passive timers."""
+        return bool(self._until_submission)

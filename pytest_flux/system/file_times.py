@@ -1,0 +1,153 @@
+"""Convert the times of files between real and virtual time, under ``follow(processes=True)``.
+
+Tools compare these times with the clock, for example to find a stale heartbeat file. The kernel stamps files with the
+real time, so the test logs when each virtual moment ended, and readers translate. Stamps on disk stay real, even if a
+program sets them, so that `make` sees the right order. The log lasts as long as the instance.
+
+All times are in nanoseconds since the epoch.
+"""
+
+from __future__ import annotations
+
+import struct
+from bisect import bisect_left, bisect_right
+
+from pytest_flux.system import following
+from pytest_flux.system.unpatched import os, time
+
+_ENTRY = struct.Struct("3q")
+"""A kind, a real time and a virtual time. The first entry marks the start."""
+
+_END, _PIN = 0, 1  # A moment has ended; a program has set a stamp, which it must read back exactly.
+
+_COARSE = 5
+"""Linux's CLOCK_REALTIME_COARSE, with which files are stamped. It is a few milliseconds behind."""
+
+_MILLISECOND = 1_000_000
+_TICK = 10 * _MILLISECOND
+_YEAR = 365 * 86400 * 1000 * _MILLISECOND
+_MOST_ORIGINALS = 10_000
+
+_SHRINK = 1000
+"""Files of the same virtual moment keep their order: a real second between them becomes a millisecond."""
+
+
+class FileTimes:
+    """The log of the instance whose processes join at ``directory``."""
+
+    def __init__(self, directory: str) -> None:
+        self._path = following.file_log(directory)
+        self._size = 0
+        # Files with stamps after ``_ends[i - 1]``, up to ``_ends[i]``, have virtual times from ``_starts[i]`` on.
+        self._ends: list[int] = []
+        self._starts: list[int] = []
+        self._pins: dict[int, int] = {}
+        # The stamps behind recent results, so that a copy gets exactly the stamp of its original.
+        self._originals: dict[int, int] = {}
+
+    def end_moment(self, real: int, moment: int, *, is_exact: bool) -> None:
+        """Record that time leaves ``moment``, in which nothing was written after the time ``real``.
+
+        With ``is_exact``, wait until new files get later stamps.
+        """
+        self._append(_END, real, moment)
+        while is_exact and 0 <= real - _read_file_clock() < 5 * _TICK:
+            time.sleep(0.0003)
+
+    def refresh(self) -> None:
+        """Read new entries. Call this before the conversions."""
+        try:
+            if os.stat(self._path).st_size > self._size:
+                self._read_log()
+        except OSError:
+            # The instance has ended.
+            return
+
+    def to_virtual(self, stamp: int, now: int, real: int) -> int:
+        """Convert the stamp of a file. ``now`` and ``real`` are the present times."""
+        ends = self._ends
+        if not ends or stamp in self._pins:
+            return self._pins.get(stamp, stamp)
+        if ends[0] < stamp <= real:
+            index = bisect_left(ends, stamp)
+            moment = self._start_of(index, now) + (stamp - ends[index - 1]) // _SHRINK
+        elif abs(stamp - now) < abs(stamp - real):
+            # A program such as `touch -d` has set this stamp to a virtual time.
+            return stamp
+        else:
+            # An older file keeps the age that it had at the start, and a stamp in the future keeps its distance.
+            moment = stamp + (self._starts[0] - ends[0] if stamp <= real else now - real)
+        if len(self._originals) > _MOST_ORIGINALS:
+            self._originals.clear()
+        self._originals[moment] = stamp
+        return moment
+
+    def to_real(self, moment: int, now: int, real: int) -> int:
+        """The stamp that a file has if it was written at ``moment``."""
+        ends = self._ends
+        if not ends or moment in self._originals:
+            return self._originals.get(moment, moment)
+        if moment <= self._starts[0]:
+            return moment + ends[0] - self._starts[0]
+        if moment >= now:
+            # Stay behind the kernel's clock, or the next file would seem older.
+            return min(real, _read_file_clock()) + moment - now
+        index = bisect_right(self._starts, moment, hi=len(ends)) - 1
+        last, following_start = self._last_of(index), self._start_of(index + 1, now)
+        if moment <= last:
+            return ends[index - 1] + (moment - self._starts[index]) * _SHRINK
+        # Time has jumped over this moment. Fit the jump into a tenth of a millisecond.
+        return ends[index] + (moment - last) * _MILLISECOND // 10 // max(following_start - last, 1)
+
+    def make_stamp(self, moment: int, now: int, real: int) -> int:
+        """The stamp to write for ``moment``. A date far from the clock's, as in an archive, is written as it is."""
+        if moment not in self._originals and not (self._starts or [now])[0] - _YEAR < moment < now + _YEAR:
+            return moment
+        stamp = self.to_real(moment, now, real)
+        if moment not in self._originals:
+            while self._pins.get(stamp, moment) != moment:
+                stamp += 1
+            self._pins[stamp] = moment
+            self._append(_PIN, stamp, moment)
+        return stamp
+
+    def _last_of(self, index: int) -> int:
+        return self._starts[index] + ((self._ends[index] - self._ends[index - 1]) // _SHRINK if index else 0)
+
+    def _start_of(self, index: int, now: int) -> int:
+        return self._starts[index] if index < len(self._ends) else max(now, self._last_of(index - 1))
+
+    def _append(self, *entry: int) -> None:
+        try:
+            descriptor = os.open(self._path, os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o600)
+        except FileNotFoundError:
+            return
+        try:
+            os.write(descriptor, _ENTRY.pack(entry[0], entry[1], min(entry[2], 2**63 - 1)))
+        finally:
+            os.close(descriptor)
+
+    def _read_log(self) -> None:
+        descriptor, offset = os.open(self._path, os.O_RDONLY), self._size
+        try:
+            data = os.pread(descriptor, (os.fstat(descriptor).st_size - offset) // _ENTRY.size * _ENTRY.size, offset)
+        finally:
+            os.close(descriptor)
+        for kind, real, moment in _ENTRY.iter_unpack(data):
+            start = max(moment, self._last_of(len(self._ends) - 1)) if self._ends else moment
+            # Another thread may be adding the same entries.
+            if offset == self._size:
+                self._size += _ENTRY.size
+                if kind == _PIN:
+                    self._pins[real] = moment
+                else:
+                    self._starts += [start]
+                    self._ends += [real]
+            offset += _ENTRY.size
+
+
+def _read_file_clock() -> int:
+    try:
+        return time.clock_gettime_ns(_COARSE) if os.uname().sysname == "Linux" else time.time_ns()
+    except OSError:
+        return time.time_ns() - _TICK
