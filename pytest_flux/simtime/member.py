@@ -15,6 +15,7 @@ from _thread import start_new_thread
 from pytest_flux.simtime import board as shared
 from pytest_flux.simtime.collector import paused_collector
 from pytest_flux.simtime.follower import Follower
+from pytest_flux.simtime.monotonic import continued
 from pytest_flux.simtime.wait import MICROSECONDS, FollowedThread, Wait
 from pytest_flux.system import activity, following
 from pytest_flux.system.sockets import AF_UNIX, SOCK_STREAM, socket
@@ -214,4 +215,19 @@ class Member(Follower):
                 if wait.deadline <= moment or (wait.is_done is not None and wait.is_done()):
                     wait.end()
             left = min(wait.deadline - moment for wait in waits) / MICROSECONDS
-            time.sleep(max(min(left, _POLL_INTERVAL if any(wait.is_done for wait in waits) else 3600), 0))
+            if any(wait.is_done for wait in waits) or "FLUX_JOB_ID" not in os.environ or left <= 0:
+                time.sleep(max(min(left, _POLL_INTERVAL if any(wait.is_done for wait in waits) else 3600), 0))
+            else:
+                real -= _sleep_as_task(left)
+
+
+def _sleep_as_task(seconds: float) -> int:
+    """Sleep as the ``sleep`` command does, so that the test can still finish the job. Return the nanoseconds saved."""
+    from pytest_flux.system.clock_socket import sleep_on_clock
+
+    end = time.monotonic_ns() + math.ceil(seconds * 1e9)
+    sleep_on_clock(seconds, or_real=True)
+    saved = max(end - time.monotonic_ns(), 0)
+    for name in continued.leads:
+        continued.leads[name] += saved
+    return saved

@@ -395,3 +395,16 @@ def test_stretched_polls_for_input_are_few_although_the_process_is_active(instan
     """
     with instance.clock.follow(processes=True, stretch=True):
         assert int(output_of(script)[0]) < 200
+
+
+@pytest.mark.parametrize("finish", ["wait_all", "second block"])
+def test_a_task_finishes_its_sleep_on_the_clock_after_the_block(instance, finish):
+    with instance.clock.follow(processes=True):
+        job = instance.submit(python("import time; time.sleep(3600)"), time_limit="2h")
+        time.sleep(600)
+    if finish == "wait_all":
+        instance.wait_all()
+    else:
+        with instance.clock.follow(processes=True):
+            time.sleep(3100)
+    assert (job.status, job.runtime.total_seconds()) == ("COMPLETED", HOUR)
