@@ -222,7 +222,7 @@ class Member(Follower):
 
 
 def _sleep_as_task(seconds: float) -> int:
-    """Sleep as the ``sleep`` command does, so that the test can still finish the job. Return the nanoseconds saved."""
+    """Sleep as the ``sleep`` command does, so that the test can finish the job. Return the nanoseconds saved."""
     from pytest_flux.system.clock_socket import sleep_on_clock
 
     end = time.monotonic_ns() + math.ceil(seconds * 1e9)
