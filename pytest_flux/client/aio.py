@@ -43,7 +43,7 @@ from pytest_flux.system.sockets import SHUT_RDWR, socket
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import AsyncGenerator, Callable
+    from collections.abc import AsyncGenerator, Awaitable, Callable
     from typing import Any, Protocol, TypeVar
 
     from typing_extensions import Self
@@ -94,6 +94,14 @@ class AsyncioLoop:
         """Call a function in a thread."""
         return await asyncio.get_running_loop().run_in_executor(None, function)
 
+    async def within(self, seconds: float, wait: Awaitable[_T]) -> _T:
+        """Await ``wait``, but cancel it and raise TimeoutError after ``seconds``."""
+        try:
+            return await asyncio.wait_for(wait, seconds)
+        except asyncio.TimeoutError:
+            # Before Python 3.11, this is not the built-in class.
+            raise TimeoutError from None
+
 
 class TrioLoop:
     """The interface to a running trio loop."""
@@ -123,6 +131,14 @@ class TrioLoop:
 
         result: _T = await trio.to_thread.run_sync(function, abandon_on_cancel=True)
         return result
+
+    async def within(self, seconds: float, wait: Awaitable[_T]) -> _T:
+        """Await ``wait``, but cancel it and raise TimeoutError after ``seconds``."""
+        import trio
+
+        with trio.move_on_after(max(seconds, 0)):
+            return await wait
+        raise TimeoutError
 
 
 def running_loop() -> AsyncioLoop | TrioLoop:

@@ -20,7 +20,7 @@ from pytest_flux.protocol.job_state import (
     result_name,
     state_name,
 )
-from pytest_flux.protocol.wait_status import describe_failure, exit_code
+from pytest_flux.protocol.wait_status import describe_failure, exit_code, return_code
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -162,11 +162,7 @@ class JobResult(Hinting):
         It is negative if a signal ended the job's shell. If the job never ran, it is -128 after a cancellation and
         otherwise 1. It can be 0 for a job that an exception ended, so check :attr:`success` or :attr:`status`.
         """
-        if self.waitstatus is None:
-            return -128 if self.result == CANCELED else 1
-        from pytest_flux.system.unpatched import os
-
-        return os.waitstatus_to_exitcode(self.waitstatus)
+        return return_code(self.waitstatus, is_canceled=self.result == CANCELED)
 
     @property
     def exit_code(self) -> int:

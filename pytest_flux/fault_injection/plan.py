@@ -16,6 +16,7 @@ from pytest_flux.fault_injection.target import Condition, Instance, has_clock, t
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.simtime.clock import seconds_of
 from pytest_flux.simtime.patches import is_followed
+from pytest_flux.system.conditions import is_true
 
 if TYPE_CHECKING:
     from pytest_flux.fault_injection.journal import Journal, KnownJob
@@ -134,7 +135,7 @@ class Plan:
         """Raise Broken if a condition is false. A condition that has failed is not called again."""
         for condition in list(self.conditions):
             try:
-                if not condition(self._flux):
+                if not is_true(condition(self._flux), "faults.always()"):
                     name = getattr(condition, "__name__", repr(condition))
                     raise Broken(f"{name} is false at {self._now():%Y-%m-%d %H:%M:%S}")
             except BaseException:
@@ -174,7 +175,7 @@ class Plan:
         fault = entry.fault
         if fault.after_job is not None and not self._jobs.has_started(_selector(fault.after_job)):
             return f"job {fault.after_job!r} never started"
-        if fault.when is not None and not fault.when(self._flux):
+        if fault.when is not None and not is_true(fault.when(self._flux), f"{type(fault).__name__}(when=)"):
             return "its condition was never true"
         if (wanted := getattr(fault, "job", None)) is not None:
             job = self._jobs.find(_selector(wanted))

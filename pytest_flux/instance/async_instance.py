@@ -6,8 +6,8 @@ other tasks. For everything else, :meth:`AsyncFluxInstance.call` runs methods of
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from contextlib import aclosing
+from collections.abc import Awaitable, Callable
+from contextlib import aclosing, suppress
 from typing import TYPE_CHECKING, Any, Literal, TypeVar, overload
 
 from pytest_flux.client.aio import AsyncFlux, running_loop
@@ -15,8 +15,9 @@ from pytest_flux.client.control_connection import SPARE
 from pytest_flux.client.hints import Hinting
 from pytest_flux.client.job_follow import JobText, check_event
 from pytest_flux.client.jobs import job_id
+from pytest_flux.client.timeouts import to_seconds
 from pytest_flux.instance import job_sync
-from pytest_flux.instance.job import OTHER_NAMES, JobLookupError
+from pytest_flux.instance.job import OTHER_NAMES, Job, JobLookupError, JobTimeout
 from pytest_flux.instance.submission import Submission
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.fluid import f58
@@ -30,6 +31,7 @@ if TYPE_CHECKING:
 
     from pytest_flux.client.job_follow import JobOutput, JobResult
     from pytest_flux.client.jobs import JobId
+    from pytest_flux.client.timeouts import Timeout
     from pytest_flux.instance.flux_instance import FluxInstance
     from pytest_flux.instance.submission import Command, SubmitKeywords
 
@@ -39,7 +41,7 @@ _T = TypeVar("_T")
 class AsyncJob(Hinting):
     """The async counterpart of :class:`Job`. Properties are awaitable too: ``await job.state``.
 
-    Methods take no timeout; use ``asyncio.timeout`` or ``move_on_after`` instead.
+    Waits have no timeout by default. They can be cancelled, and raise JobTimeout if their ``timeout`` passes.
     """
 
     _others = OTHER_NAMES
@@ -84,18 +86,21 @@ class AsyncJob(Hinting):
         return await client.so_far(self.id)
 
     @overload
-    async def wait(self, state: None = None) -> JobResult: ...
+    async def wait(self, state: None = None, timeout: Timeout | None = None) -> JobResult: ...
 
     @overload
-    async def wait(self, state: str) -> None: ...
+    async def wait(self, state: str, timeout: Timeout | None = None) -> None: ...
 
-    async def wait(self, state: str | None = None) -> JobResult | None:
+    async def wait(self, state: str | None = None, timeout: Timeout | None = None) -> JobResult | None:
         """Wait for the job to finish and return its result.
 
         If a ``state`` such as ``"RUN"`` is given, wait only until the job has reached that state.
         """
         if state is None:
-            return await self.result()
+            return await self.result(timeout)
+        if timeout is not None:
+            await self._within(timeout, lambda: self.wait(state), lambda job: job.wait(state, 0))
+            return None
         try:
             await (await self._instance.client()).wait_state(self.id, state)
         except LookupError as error:
@@ -104,25 +109,50 @@ class AsyncJob(Hinting):
             await self._instance.call(lambda flux: flux.job(self.id).wait(state))
         return None
 
-    async def result(self) -> JobResult:
+    async def result(self, timeout: Timeout | None = None) -> JobResult:
         """Wait for the job to finish and return its result."""
+        if timeout is not None:
+            return await self._within(timeout, self.result, lambda job: job.result(0))
         return await (await self._instance.client()).result(self.id)
 
-    @overload
-    async def output(self, *, text: Literal[False] = False, files: bool | None = None) -> JobOutput: ...
+    async def _within(self, timeout: Timeout, wait: Callable[[], Awaitable[_T]], look: Callable[[Job], _T]) -> _T:
+        """Await ``wait``. After the timeout, ``look`` gets a result that is already there, or describes the job."""
+        seconds = to_seconds(timeout)
+        with suppress(TimeoutError):
+            return await running_loop().within(seconds, wait())
+        try:
+            return await self._instance.call(lambda flux: look(flux.job(self.id)))
+        except JobTimeout as error:
+            raise JobTimeout(str(error).replace("within 0 s", f"within {seconds:g} s", 1)) from None
 
     @overload
-    async def output(self, *, text: Literal[True], files: bool | None = None) -> JobText: ...
+    async def output(
+        self, timeout: Timeout | None = None, *, text: Literal[False] = False, files: bool | None = None
+    ) -> JobOutput: ...
 
-    async def output(self, *, text: bool = False, files: bool | None = None) -> JobOutput | JobText:
+    @overload
+    async def output(
+        self, timeout: Timeout | None = None, *, text: Literal[True], files: bool | None = None
+    ) -> JobText: ...
+
+    async def output(
+        self, timeout: Timeout | None = None, *, text: bool = False, files: bool | None = None
+    ) -> JobOutput | JobText:
         """Wait for the job to finish and return its output. The keywords are those of :meth:`Job.output`."""
-        output = await (await self._instance.client()).output(self.id)
+        if timeout is None:
+            output = await (await self._instance.client()).output(self.id)
+        else:
+            output = await self._within(
+                timeout, lambda: self.output(files=False), lambda job: job.output(0, files=False)
+            )
         if output.redirects:
             await self._instance.call(lambda flux: flux.job(self.id)._handle_output_files(output, files))
         return JobText(output) if text else output
 
-    async def wait_event(self, name: str) -> Any:  # noqa: ANN401 - an RFC 18 event
+    async def wait_event(self, name: str, timeout: Timeout | None = None) -> Any:  # noqa: ANN401 - an RFC 18 event
         """Wait for an event in the job's main event log. Raises JobLookupError if the job finishes without it."""
+        if timeout is not None:
+            return await self._within(timeout, lambda: self.wait_event(name), lambda job: job.wait_event(name, 0))
         client = await self._instance.client()
         try:
             check_event(name)

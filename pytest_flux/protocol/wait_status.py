@@ -45,3 +45,10 @@ def signal_text(signum: int) -> str:
     except ValueError:
         text = None
     return text or f"Unknown signal {signum}"
+
+
+def return_code(status: int | None, *, is_canceled: bool) -> int:
+    """The return code that `flux jobs` shows for a finished job. ``status`` is None if the job never ran."""
+    if status is None:
+        return -128 if is_canceled else 1
+    return -(status & 0x7F) or status >> 8 & 0xFF

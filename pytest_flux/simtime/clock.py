@@ -14,6 +14,7 @@ from pytest_flux.protocol.errors import FluxError
 from pytest_flux.simtime.errors import ClockError
 from pytest_flux.simtime.stepping import TOO_LATE, FollowingStepper, InstanceStepper
 from pytest_flux.system import following, waiting
+from pytest_flux.system.conditions import is_true
 from pytest_flux.system.unpatched import os
 
 if TYPE_CHECKING:
@@ -96,9 +97,10 @@ class InstanceClock:
         self._stepper = stepper = self._following_stepper(seconds) or InstanceStepper(
             lambda payload: self._ask("look", payload), seconds, self._timeout
         )
-        while not predicate():
+        while not is_true(predicate(), "run_until()"):
             reason = stepper.step()
-            if reason and not predicate():  # In the mode "auto", time may have jumped since the last check.
+            # In the mode "auto", time may have jumped since the last check.
+            if reason and not is_true(predicate(), "run_until()"):
                 reason = f"that takes longer than {limit}{_ONLY_EVENTS}" if reason == TOO_LATE else reason
                 raise ClockError(f"run_until: the condition is not met at {self.now()}: {reason}")
         return self.now()

@@ -13,9 +13,11 @@ from typing import TYPE_CHECKING, ClassVar
 
 from pytest_flux.client import nodes
 from pytest_flux.client.control_connection import SPARE
+from pytest_flux.client.kvs import PRIMARY, Kvs
 from pytest_flux.fault_injection.base import REASON, Lasting
 from pytest_flux.fault_injection.target import Instance
 from pytest_flux.protocol.errors import FluxError
+from pytest_flux.protocol.eventlog import decode_eventlog
 from pytest_flux.protocol.idset import decode_idset, encode_idset
 
 if TYPE_CHECKING:
@@ -183,10 +185,30 @@ class drain(OfNodes):  # noqa: N801
             flux.rpc("resource.drain", {"targets": encode_idset(ranks), "reason": REASON, "mode": "update"}, rank=0)
 
     def end(self, flux: Instance, others: Sequence[drain]) -> None:
-        """Undrain the nodes that still show the reason of a fault."""
+        """Undrain the nodes that nobody but a fault has drained."""
         drains = nodes.read_status(flux.client).drains
         ranks = [rank for rank in self._ranks_without(others) if rank in drains and drains[rank].reason == REASON]
-        if ranks:
+        if not ranks:
+            return
+        by_reason: dict[str, list[int]] = {}
+        reasons = _requested_reasons(flux)
+        for rank in ranks:
+            by_reason.setdefault(reasons.get(rank, REASON), []).append(rank)
+        for reason, group in by_reason.items():
+            request = {"targets": encode_idset(group)}
+            if reason != REASON:
+                flux.rpc("resource.drain", {**request, "reason": reason, "mode": "overwrite"}, rank=0)
+                continue
             # The code under test may have undrained a node since we looked.
             with suppress(FluxError):
-                flux.rpc("resource.undrain", {"targets": encode_idset(ranks)}, rank=0)
+                flux.rpc("resource.undrain", request, rank=0)
+
+
+def _requested_reasons(flux: Instance) -> dict[int, str]:
+    """The reason in the last request to drain each rank. `flux resource drain --update` leaves no other trace."""
+    reasons: dict[int, str] = {}
+    for event in decode_eventlog(Kvs(flux.client, PRIMARY).get_text("resource.eventlog")):
+        if event["name"] == "drain":
+            context = event["context"]
+            reasons.update(dict.fromkeys(decode_idset(context["idset"]), context.get("reason") or ""))
+    return reasons

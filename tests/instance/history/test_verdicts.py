@@ -75,11 +75,15 @@ def test_every_report_agrees_with_flux_jobs(engine, seed, tmp_path):
             job.info()
         listing = flux.run(["flux", "jobs", "-ac0", "-no", "{id.dec},{status},{returncode},{runtime}"], check=True)
         listed = {int(jobid): rest for jobid, *rest in (line.split(",") for line in listing.stdout.split())}
+        flux.dump(tmp_path / "dump.tar")
+        with pytest_flux.open_dump(tmp_path / "dump.tar") as dump:
+            dumped = {job.id: (job.status, job.success, job.returncode, job.exit_code) for job in dump.jobs()}
         for job in jobs:
             (status, code, runtime), result = listed[job.id], job.wait()
             succeeded, story = status == "COMPLETED", job.story()
             assert (job.status, result.status, result == status) == (status, status, True), story
             assert (bool(result), result.success, result == 0, result.exit_code == 0) == (succeeded,) * 4, story
+            assert dumped[job.id] == (status, succeeded, result.returncode, result.exit_code), story
             # `flux jobs` shows no return code for a job that timed out before it ran.
             assert job.returncode == result.returncode == int(code or 1), story
             assert (job.runtime.total_seconds() if job.runtime else 0) == pytest.approx(float(runtime), abs=1e-3)

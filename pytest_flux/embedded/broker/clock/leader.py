@@ -319,8 +319,12 @@ class LeadingTimekeeper(Timekeeper):
         self._guards[request] = after, job_events
         self._reactor.stir()
 
+    def _count_events(self) -> int:
+        """The job events so far. A process that begins to sleep counts too: it has done something before that."""
+        return self._workload.job_events() + self._sleepers.count
+
     def _due_guards(self) -> list[Request]:
-        now, count = self.clock.state[0], self._workload.job_events()
+        now, count = self.clock.state[0], self._count_events()
         return [
             request
             for request, (after, job_events) in self._guards.items()
@@ -345,7 +349,7 @@ class LeadingTimekeeper(Timekeeper):
             if advance.look is not None:
                 # The client that stops time may cause events, so the goal of a look may be too late now.
                 advance.goal = None
-        request.respond({**self.describe(), "job_events": self._workload.job_events()})
+        request.respond({**self.describe(), "job_events": self._count_events()})
 
     def let_go(self, request: Request) -> None:
         """Undo :meth:`guard`, :meth:`stop_time` and :meth:`drive`."""

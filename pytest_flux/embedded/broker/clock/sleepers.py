@@ -32,6 +32,8 @@ class Sleepers:
         # For each process that is watched: its id, and those of its ancestors.
         self._watched: dict[Channel, tuple[int, set[int]]] = {}
         self._due: list[Callable[[], None]] = []
+        # The number of sleeps so far.
+        self.count = 0
 
     @property
     def pids(self) -> list[int]:
@@ -76,6 +78,7 @@ class Sleepers:
         after the answer, until it closes the channel.
         """
         timers: dict[str, Timer] = {}
+        self.count += 1
 
         def forget() -> None:
             self._sleeps.pop(channel, None)
