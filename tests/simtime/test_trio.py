@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import select
+import sys
 import time
 
 import pytest
@@ -10,6 +12,7 @@ import pytest_flux
 
 trio = pytest.importorskip("trio")
 pytest.importorskip("time_machine")
+pytestmark = pytest.mark.skipif(sys.platform == "linux" and not hasattr(select, "epoll"), reason="trio needs epoll")
 
 
 def test_sleeps_timeouts_and_threads():

@@ -143,6 +143,7 @@ def test_polling_a_pipe_takes_no_time(clock):
     assert clock.now() == begin
 
 
+@pytest.mark.skipif(sys.platform == "linux" and not hasattr(select, "epoll"), reason="trio needs epoll")
 def test_trio(clock):
     trio = pytest.importorskip("trio")
     begin = time.perf_counter()
