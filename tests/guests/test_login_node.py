@@ -40,6 +40,23 @@ def test_login_node_and_compute_node(guest):
     assert guest.submit(WHERE, queue="debug").output(text=True).stdout == f"{guest.uri} node1 node1 2 6\n"
 
 
+ASK = f"{sys.executable} -c \"import pytest_flux; print(pytest_flux.Flux().getattr('hostname'))\""
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        f"flux run -q debug {ASK}",
+        f"flux run -q debug --env=-* env -u FLUX_URI {ASK}",
+        "flux run -q debug env -i $(command -v flux) getattr hostname",
+        pytest.param("flux alloc -q debug -N1 flux --parent getattr hostname", marks=pytest.mark.slow),
+    ],
+    ids=["client", "without FLUX_URI", "without environment", "parent"],
+)
+def test_a_task_is_on_its_own_node_by_every_route(guest, command):
+    assert guest.run(command, check=True).stdout == "node1\n"
+
+
 def test_the_site_is_up(guest):
     assert guest.run("flux uptime", check=True).stdout.endswith("size 6\n")
 

@@ -128,6 +128,14 @@ def test_events_of_guests_are_dropped(guest, owner):
     assert any("events" in text for text in reports_of(owner, "flux event pub --loopback tool.lost"))
 
 
+def test_receiving_private_events_is_reported(owner):
+    with owner.events("job-exception") as events:
+        before = len(owner.log)
+        owner.other_users.submit("1h", urgency=0).cancel()
+        next(iter(events))
+    assert f"{NEEDS_OWNER}receiving the instance's private events, such as job-exception" in owner.log[before:]
+
+
 def test_private_events_of_the_owner_are_hidden(guest):
     with guest.events("tool.") as events:
         guest.owner.run("flux event pub -s --private tool.secret && flux event pub -s tool.public", check=True)

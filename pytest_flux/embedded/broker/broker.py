@@ -244,12 +244,15 @@ class Broker:
         environ = self._program_environ()
         return environ if self._role is None or phase != "rc2" else self._role.user_environ(environ)
 
+    def _rank_of_task(self, pid: int) -> int | None:
+        return self.subsystems.shells.rank_of_task(pid)
+
     def _make_role(self) -> Role | None:
         if "guests.mode" not in self.attributes:
             return None
         from pytest_flux.embedded.broker.guests.role import Role
 
-        return Role(self.attributes, self.config, self.router)
+        return Role(self.attributes, self.config, self.router, self._rank_of_task)
 
     # -- start
 

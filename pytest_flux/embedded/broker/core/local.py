@@ -55,7 +55,7 @@ if TYPE_CHECKING:
         def admit(self, connection: Connection) -> None:
             """Set the role of a new client."""
 
-        def intercept(self, request: Message) -> bool:
+        def intercept(self, request: Message, pid: int) -> bool:
             """Prepare a request for routing. Return True if it has been answered instead."""
 
 
@@ -253,7 +253,7 @@ class LocalConnector:
         if len(topic) > MAX_NAME or not is_short:
             self._router.refuse(message, errno.EPROTO, f"topic or routes over the limit of {MAX_NAME} bytes")
             return
-        if self._role is not None and self._role.intercept(message):
+        if self._role is not None and self._role.intercept(message, client.connection.pid):
             return
         intercepted = self._intercepted.get(topic)
         if intercepted is not None:
@@ -378,6 +378,10 @@ class LocalConnector:
             if message.flags & FLAG_PRIVATE and not (connection.rolemask & ROLE_OWNER or connection.userid == sender):
                 continue
             if any(topic.startswith(prefix) for prefix in client.subscriptions):
+                if message.flags & FLAG_PRIVATE and connection.rolemask & ~message.rolemask & ROLE_WATCHED:
+                    from pytest_flux.embedded.broker.core.owner_rights import report
+
+                    report(f"receiving the instance's private events, such as {topic.partition('.')[0]}")
                 connection.send(message)
 
     def _forget(self, connection: Connection) -> None:

@@ -176,6 +176,14 @@ class Shells:
         beside = [] if spare else [pid for rexec in self._rexecs.values() for pid in rexec.pids]
         return [*self._processes.pids(spare=spare), *beside]
 
+    def rank_of_task(self, pid: int) -> int | None:
+        """The rank on which the task with this process id runs; None for any other process."""
+        for of_job in self._shells.values():
+            for rank, shell in of_job.items():
+                if any(task.pid == pid for task in shell.tasks):
+                    return rank
+        return None
+
     def count(self, job_id: int, size: int) -> None:
         """Count output that rank 0 has not stored yet: ``size`` more characters, or fewer if ``size`` is negative."""
         if job_id in self._shells:

@@ -2,10 +2,13 @@
 
 On a site, every node has a broker, and users connect to that of a login node. Here the nodes are fake and rank 0
 serves all of them, so it answers a guest's questions about rank, size and host name as the site's brokers would.
+
+The answer depends on the node of the asking process. Its environment tells the node, whichever client it uses.
 """
 
 from __future__ import annotations
 
+import os
 from contextlib import suppress
 from functools import cached_property
 
@@ -15,9 +18,11 @@ from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.hostlist import decode_hostlist
 from pytest_flux.protocol.idset import decode_idset, encode_idset
 from pytest_flux.protocol.message import FLAG_UPSTREAM, NODEID_ANY
+from pytest_flux.system import fake_node, process_table
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
+    from collections.abc import Callable
     from typing import Any
 
     from pytest_flux.embedded.broker.core.attributes import Attributes
@@ -31,7 +36,14 @@ _UNLISTED = "login1"
 class LoginNode:
     """The login node of a site with fake nodes."""
 
-    def __init__(self, attributes: Attributes, config: dict[str, Any], router: Router) -> None:
+    def __init__(
+        self,
+        attributes: Attributes,
+        config: dict[str, Any],
+        router: Router,
+        rank_of_task: Callable[[int], int | None],
+    ) -> None:
+        self._rank_of_task = rank_of_task
         self._attributes = attributes
         self._exclude = str(config.get("resource", {}).get("exclude", ""))
         self._router = router
@@ -49,7 +61,18 @@ class LoginNode:
         """The host name of the login node."""
         return _UNLISTED if self._rank is None else self._hosts[self._rank]
 
-    def intercept(self, message: Message) -> bool:
+    def _rank_of(self, pid: int) -> int | None:
+        """The rank of the node on which a process runs; None for a login node that the site does not list."""
+        # A process may have cleared its environment. Then it is on the node of the task that it descends from.
+        while pid > 1 and pid != os.getpid():
+            if (host := _node_of(pid)) is not None:
+                return self._hosts.index(host) if host in self._hosts else self._rank
+            if (rank := self._rank_of_task(pid)) is not None:
+                return rank
+            pid = process_table.parent_of(pid)
+        return self._rank
+
+    def intercept(self, message: Message, pid: int) -> bool:
         """Answer a request whose answer differs on the site, and return True. Let rank 0 serve fake nodes."""
         answers = {
             "attr.get": self._answer_attribute,
@@ -59,23 +82,23 @@ class LoginNode:
         answer = answers.get(message.topic or "")
         # The service reports a malformed request.
         with suppress(ProtocolError):
-            if answer is not None and answer(Request(message, self._router.respond)):
+            if answer is not None and answer(Request(message, self._router.respond), pid):
                 return True
         # The router finds the shells of fake nodes itself, and they need to know the rank.
         if self._router.size <= message.nodeid < len(self._hosts) and "-shell-" not in (message.topic or ""):
             message.aux1, message.flags = 0, message.flags & ~FLAG_UPSTREAM
         return False
 
-    def _answer_online(self, request: Request) -> bool:
+    def _answer_online(self, request: Request, _: int) -> bool:
         """Count the fake nodes as online brokers, to agree with ``size``."""
         if request.field("name", str) != "broker.online" or request.message.is_streaming or self._router.size > 1:
             return False
         request.respond({"members": encode_idset(range(max(len(self._hosts), 1)))})
         return True
 
-    def _answer_modules(self, request: Request) -> bool:
+    def _answer_modules(self, request: Request, pid: int) -> bool:
         """Hide the modules that only rank 0 has. Tools that look for the scheduler this way do not find it."""
-        rank = self._rank if request.message.nodeid == NODEID_ANY else request.message.nodeid
+        rank = self._rank_of(pid) if request.message.nodeid == NODEID_ANY else request.message.nodeid
         if rank == 0 or self._router.size > 1 or (rank or 0) >= len(self._hosts):
             return False
         hidden = {name for name, module in (MODULES | FLUXION).items() if module.only_rank_0}
@@ -86,18 +109,26 @@ class LoginNode:
         self._router.rpc("module.list", None, answered)
         return True
 
-    def _answer_attribute(self, request: Request) -> bool:
+    def _answer_attribute(self, request: Request, pid: int) -> bool:
         name, rank = request.field("name", str), request.message.nodeid
+        if name not in ("rank", "hostname", "size"):
+            return False
         if rank == NODEID_ANY and self._router.rank == 0:
-            rank, host = self._rank or 0, self.host
+            found = self._rank_of(pid)
+            rank, host = (0, _UNLISTED) if found is None else (found, self._hosts[found])
         elif rank < len(self._hosts):
             host = self._hosts[rank]
         else:
             return False
         values = {"rank": rank, "hostname": host, "size": max(len(self._hosts), self._router.size)}
-        if name in values:
-            request.respond({"value": str(values[name]), "flags": self._attributes.flags(name)})
-        return name in values
+        request.respond({"value": str(values[name]), "flags": self._attributes.flags(name)})
+        return True
+
+
+def _node_of(pid: int) -> str | None:
+    """The fake node in the environment of a process, if it has one."""
+    _, found, rest = (b"\0" + process_table.environment_of(pid)).partition(os.fsencode(f"\0{fake_node.HOST}="))
+    return os.fsdecode(rest.partition(b"\0")[0]) if found else None
 
 
 def choose_login_rank(hosts: list[str], exclude: str) -> int | None:

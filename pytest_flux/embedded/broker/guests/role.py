@@ -21,6 +21,7 @@ from pytest_flux.system import login_node
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
+    from collections.abc import Callable
     from typing import Any
 
     from pytest_flux.embedded.broker.core.attributes import Attributes
@@ -38,7 +39,13 @@ _CONTROLS = ("clock.", "connector-local.lenient", "connector-local.pid", "connec
 class Role:
     """Decides what the clients of a broker's ordinary socket may do. Raises FluxError for invalid settings."""
 
-    def __init__(self, attributes: Attributes, config: dict[str, Any], router: Router) -> None:
+    def __init__(
+        self,
+        attributes: Attributes,
+        config: dict[str, Any],
+        router: Router,
+        rank_of_task: Callable[[int], int | None],
+    ) -> None:
         mode, self._uri = attributes.get("guests.mode"), attributes.get("local-uri") or ""
         if mode not in ("enforce", "report"):
             raise FluxError(errno.EINVAL, f"invalid guests.mode={mode}: expected enforce or report")
@@ -52,7 +59,7 @@ class Role:
         router.owner = OWNER_ID + (os.getuid() == OWNER_ID)
         attributes.correct("security.owner", str(router.owner))
         if "fake-resources" in config:
-            self._login = LoginNode(attributes, config, router)
+            self._login = LoginNode(attributes, config, router, rank_of_task)
 
     def admit(self, connection: Connection) -> None:
         """Set the role of a new client."""
@@ -61,14 +68,14 @@ class Role:
         elif connection.rolemask & ROLE_OWNER:
             connection.rolemask |= ROLE_WATCHED
 
-    def intercept(self, request: Message) -> bool:
-        """Prepare a client's request for routing. Return True if it has been answered instead."""
+    def intercept(self, request: Message, pid: int) -> bool:
+        """Prepare a request of the process ``pid`` for routing. Return True if it has been answered instead."""
         if request.userid == os.getuid() and (request.topic or "").startswith(_CONTROLS):
             request.rolemask = ROLE_OWNER | ROLE_LOCAL
         elif request.rolemask & ROLE_WATCHED and request.topic == "service.add":
             # The connector answers this request itself. Services check all others.
             check_request(request, is_for_owner=False)
-        return self._login is not None and not request.rolemask & ROLE_OWNER and self._login.intercept(request)
+        return self._login is not None and not request.rolemask & ROLE_OWNER and self._login.intercept(request, pid)
 
     def site_environ(self) -> dict[str, str]:
         """The variables from which a guest's environment is made, here or by the fixture."""
