@@ -105,7 +105,10 @@ class FixtureKeywords(TypedDict, total=False):
 
 
 class SettingsError(ValueError):
-    """A setting is invalid. The message names the setting, its value and a valid alternative."""
+    """A setting is invalid. The message names the setting, its value and a valid alternative.
+
+    Fixtures and markers, including ``flux_instance_factory``, raise ``pytest.UsageError`` with this message instead.
+    """
 
     __module__ = "pytest_flux"
 

@@ -115,6 +115,11 @@ def test_real_brokers_would_ignore_banks():
         ("{}\n[]", "file0:2: expected a JSON object"),
         ("[banks.a]\nmax-nodes = 1", "file0:2: banks.a.max-nodes: unknown key: did you mean 'max_nodes'?"),
         ("[banks.a]\nmax_nodes = true", "file0:2: banks.a.max_nodes: expected an integer"),
+        ("[banks.a]\nfairshare = nan\nmax_nodes = 1", "file0:2: converting TOML to JSON: banks.a.fairshare"),
+        (
+            '[banks.a]\nprojects = [\n"x",\n]\nqueues = [\n"a",\n1]',
+            "file0:5: converting TOML to JSON: banks.a.queues",
+        ),
         ("[banks.a]\nqueues = []", "file0:2: banks.a.queues: expected a list"),
         ('[banks.a]\nqueues = ["pbacth"]', "file0:2: banks.a.queues: the site has no queue 'pbacth'"),
         ("[banks.a]\nqueues = [1]", "file0:2: banks.a.queues: expected a list"),

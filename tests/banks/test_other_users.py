@@ -63,6 +63,18 @@ def test_the_jobs_are_not_the_tests_own(start, role):
     assert endless.state == "RUN"
 
 
+def test_a_job_outlasts_the_default_time_limit(start):
+    site = start()
+    long, short = site.other_users.submit("2h"), site.other_users.submit("2h", time_limit="1h")
+    longest = site.other_users.submit("1h", queue="pdebug")
+    site.clock.advance("59m")
+    assert [job.state for job in (long, short, longest)] == ["RUN"] * 3
+    site.clock.advance("62m")
+    assert (long.status, short.status) == ("COMPLETED", "TIMEOUT")
+    with pytest.raises(FluxError, match="exceeds policy limit of 1h"):
+        site.other_users.submit("2h", queue="pdebug")
+
+
 def test_purged_jobs_stay_out_too(start):
     site = start()
     job = site.other_users.submit("1m")

@@ -15,6 +15,9 @@ if TYPE_CHECKING:
     from pytest_flux.protocol.resource_set import Node, ResourceSet
 
 _NAMES = ("cfd", "climate", "docking", "lattice", "md", "mesh", "plasma", "postprocess", "render", "train")
+_MARGIN = 60.0
+"""Seconds by which a time limit exceeds the run time, so that the job completes."""
+
 _LARGEST_SHARE = 4
 """A job takes at most a quarter of its queue, so that nodes become free a few at a time."""
 
@@ -49,18 +52,14 @@ def read_policy(config: Mapping[str, Any], name: str | None, up: ResourceSet) ->
     table = config["queues"][name] if name is not None else {}
     parent = config["queues"][table["parent"]] if "parent" in table else {}
 
-    def limit(*path: str) -> Any:  # noqa: ANN401 - JSON
-        found = (_dig(each, "policy", "limits", *path) for each in (table, parent, config))
-        return next((value for value in found if value is not None), None)
-
     def size(bound: str, unit: str, default: int) -> int:
-        count = limit("job-size", bound, unit)
+        count = _find_limit(config, name, "job-size", bound, unit)
         return count if isinstance(count, int) and count > 0 else default
 
     for required in (parent or table).get("requires", ()):
         ranks = up.properties.get(required.removeprefix("^"), frozenset())
         up = up.without(ranks) if required.startswith("^") else up.select(ranks & set(up))
-    longest = parse_duration(limit("duration") or "0") or math.inf
+    longest = _longest_duration(config, name)
     min_cores, max_cores, min_gpus = size("min", "ncores", 1), size("max", "ncores", 1 << 62), size("min", "ngpus", 0)
     cores = min((node.cores.bit_count() for node in up.nodes.values()), default=0) or 1
     gpus = min((node.gpus.bit_count() for node in up.nodes.values()), default=0) or 1
@@ -70,7 +69,24 @@ def read_policy(config: Mapping[str, Any], name: str | None, up: ResourceSet) ->
     return QueuePolicy(name, up, smallest, largest, longest, min_cores, max_cores, min_gpus)
 
 
-def _dig(value: Any, *path: str) -> Any:  # noqa: ANN401 - JSON
+def time_limit_for(config: Mapping[str, Any], queue: object, runtime: float) -> float:
+    """A time limit that covers ``runtime``. If the queue allows none, the instance rejects the result."""
+    name = queue or _dig(config, "policy", "jobspec", "defaults", "system", "queue")
+    return max(runtime, min(runtime + _MARGIN, _longest_duration(config, str(name))))
+
+
+def _longest_duration(config: Mapping[str, Any], queue: str | None) -> float:
+    return parse_duration(_find_limit(config, queue, "duration") or "0") or math.inf
+
+
+def _find_limit(config: Mapping[str, Any], queue: str | None, *path: str) -> Any:  # noqa: ANN401 - JSON
+    table = _dig(config, "queues", queue)
+    parent = _dig(config, "queues", _dig(table, "parent"))
+    found = (_dig(each, "policy", "limits", *path) for each in (table, parent, config))
+    return next((value for value in found if value is not None), None)
+
+
+def _dig(value: Any, *path: str | None) -> Any:  # noqa: ANN401 - JSON
     for key in path:
         value = value.get(key) if isinstance(value, Mapping) else None
     return value

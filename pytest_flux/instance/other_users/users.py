@@ -13,7 +13,7 @@ from pytest_flux.client.hints import nearest
 from pytest_flux.client.jobspec import set_mock
 from pytest_flux.client.resources import Resources
 from pytest_flux.instance import job_sync
-from pytest_flux.instance.other_users.load import LoadPlanner, PlannedJob, read_policy
+from pytest_flux.instance.other_users.load import LoadPlanner, PlannedJob, read_policy, time_limit_for
 from pytest_flux.instance.submission import Submission
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.json_value import compact
@@ -59,10 +59,16 @@ class OtherUsers:
         """Submit a job of another user that runs for ``runtime`` (seconds, ``"8h"`` or a timedelta).
 
         ``user`` is a number from 1 to 1000. Other keywords are as for :meth:`FluxInstance.submit`. The returned job
-        has the rights of the instance owner, so the test can wait for it and cancel it.
+        has the rights of the instance owner, so the test can wait for it and cancel it. By default, its time limit
+        covers ``runtime``. Raises FluxError if the site rejects the job.
         """
         _check_count("submit", "user", user, 1, MAX_USERS)
-        (jobid,) = self._submit_all([PlannedJob(user, seconds_of(runtime), dict(how))])
+        seconds, keywords = seconds_of(runtime), {name: value for name, value in how.items() if value is not None}
+        if not keywords.keys() & {"time_limit", "duration"} and 0 < seconds < float("inf"):
+            # The site's default time limit would end the job early, and let the test's jobs start too soon.
+            config = self._owner().rpc("config.get", {}, nodeid=0).get()
+            keywords["time_limit"] = time_limit_for(config, how.get("queue"), seconds)
+        (jobid,) = self._submit_all([PlannedJob(user, seconds, keywords)])
         return self._make_job(jobid)
 
     def fill(

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import re
+from bisect import bisect_left
 from itertools import islice
 
 from pytest_flux.embedded.broker.core.config import ConfigError, parse_toml
@@ -23,6 +24,9 @@ if TYPE_CHECKING:
 
 Key = tuple[str | int, ...]
 """The path to a value: names of tables and indexes of arrays."""
+
+_LONGEST_VALUE = 50
+"""Lines that the search for a bad value reads beyond a cut."""
 
 
 class Document(NamedTuple):
@@ -141,7 +145,28 @@ def read_documents(path: str) -> list[Document]:
         return [Document(path, 1, text, False, parse_toml(text, path))]
     except ConfigError as error:
         found = re.match(rf"{re.escape(path)}:(\d+):", str(error))
-        raise LaunchError(f"{error}{_quote(text, int(found[1])) if found else ''}") from None
+        if found:
+            raise LaunchError(f"{error}{_quote(text, int(found[1]))}") from None
+        line = _line_of_bad_value(text, path)
+        raise LaunchError(f"{path}:{line}{str(error).removeprefix(path)}{_quote(text, line)}") from None
+
+
+def _line_of_bad_value(text: str, path: str) -> int:
+    """The first line of a value that is valid TOML but that Flux rejects, such as ``nan``."""
+    lines = text.split("\n")
+
+    def is_included(count: int) -> bool:
+        # A cut in the middle of a value is a syntax error, which has a line number. Read on to the value's end.
+        for end in range(count, min(count + _LONGEST_VALUE, len(lines)) + 1):
+            try:
+                parse_toml("\n".join(lines[:end]), path)
+                return False
+            except ConfigError as error:
+                if str(error).startswith(f"{path}: "):
+                    return True
+        return True
+
+    return bisect_left(range(len(lines) + 1), True, key=is_included)
 
 
 def _json_documents(path: str, text: str) -> Iterator[Document]:

@@ -163,13 +163,13 @@ class JobListService(Service):
         if not waiting:
             del self._waiting[job.id]
 
-    @method("job-state-pause")
+    @method("job-state-pause", roles=ALL)
     def pause(self, request: Request) -> Answer:
         """→ empty. Pause updates: requests for a single job wait until ``job-state-unpause``."""
         self._is_paused = True
         return None
 
-    @method("job-state-unpause")
+    @method("job-state-unpause", roles=ALL)
     def unpause(self, request: Request) -> Answer:
         """→ empty."""
         self._is_paused = False
