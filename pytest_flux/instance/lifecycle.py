@@ -25,6 +25,7 @@ from pytest_flux.launcher.engine import find_engine
 from pytest_flux.launcher.spec import LaunchError
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.fluid import write_ascii
+from pytest_flux.system import waiting
 from pytest_flux.system.unpatched import os, select, time
 
 if TYPE_CHECKING:
@@ -406,6 +407,7 @@ class Lifecycle:
         if key in self._clients and self._clients[key].interrupted:
             self._clients.pop(key).close()
         if key not in self._clients:
+            waiting.rundirs.add(os.path.dirname(self.uri.removeprefix("local://")))
             self._clients[key] = connect(self.uri, self.settings.timeout, as_owner=as_owner)
         client = self._clients[key]
         # Update the time limit: tests that share an instance may have different ones.

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 import threading
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING
 
@@ -14,8 +14,10 @@ from pytest_flux.simtime.collector import paused_collector
 from pytest_flux.simtime.follower import Follower
 from pytest_flux.simtime.monotonic import continued
 from pytest_flux.simtime.wait import MICROSECONDS, Wait
+from pytest_flux.system import waiting
 from pytest_flux.system.activity import WORKING, Activity
-from pytest_flux.system.unpatched import time
+from pytest_flux.system.sockets import peer_path
+from pytest_flux.system.unpatched import os, time
 
 if TYPE_CHECKING:
     from pytest_flux.simtime.lookout import Lookout
@@ -93,6 +95,13 @@ class Driver(Follower):
     def note_reading(self, pid: int, *, is_reading: bool) -> None:
         """See Follower."""
         (self.programs.read.add if is_reading else self.programs.read.discard)(pid)
+
+    def is_foreign(self, descriptors: Collection[int]) -> bool:
+        """See Follower."""
+        if len(waiting.rundirs) < 2:
+            return False
+        rundir = os.path.dirname(peer_path(next(iter(descriptors))))
+        return rundir in waiting.rundirs and not self.lookout.uri.startswith(f"local://{rundir}/")
 
     def forget(self) -> None:
         """See Follower."""

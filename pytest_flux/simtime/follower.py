@@ -96,6 +96,10 @@ class Follower:
     def note_reading(self, pid: int, *, is_reading: bool) -> None:
         """Record whether this process is reading the output of the program ``pid`` to its end."""
 
+    def is_foreign(self, descriptors: Collection[int]) -> bool:
+        """Whether a client's socket leads to an instance that does not share our clock."""
+        return False
+
     def forget(self) -> None:
         """Close the copies of the descriptors that a forked process has inherited."""
         raise NotImplementedError

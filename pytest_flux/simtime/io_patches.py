@@ -105,7 +105,7 @@ def _wait_for_input(
     poll: select.poll, timeout: float | None, descriptors: Collection[int], *, is_real: bool = False
 ) -> list[tuple[int, int]]:
     followed = current()
-    if followed is None:
+    if followed is None or (is_real and followed[0].is_foreign(descriptors)):
         return poll.poll(timeout)
     follower, thread = followed
     is_idle_poll = thread.is_executor and caller(1) == _REACTOR

@@ -36,6 +36,7 @@ __all__ = [
     "gethostname",
     "is_served",
     "peer_credentials",
+    "peer_path",
     "receive_descriptors",
     "send_descriptors",
     "socket",
@@ -87,6 +88,17 @@ def is_served(path: str) -> bool:
     finally:
         visitor.close()
     return True
+
+
+def peer_path(descriptor: int) -> str:
+    """The path to which a UNIX socket is connected; empty if there is none."""
+    connection = _socket.socket(fileno=descriptor)
+    try:
+        return str(connection.getpeername())
+    except OSError:
+        return ""
+    finally:
+        connection.detach()
 
 
 def peer_credentials(connection: socket) -> tuple[int, int]:

@@ -69,6 +69,9 @@ wait_for_input: Callable[..., list[tuple[int, int]]] = _poll
 """
 
 
+rundirs: set[str] = set()
+"""The directories of the instances of this process. A wait for one of them is no wait for the clock of another."""
+
 clocks: _Time = time
 
 instance_state: Callable[[str], object] = _ignore

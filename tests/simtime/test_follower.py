@@ -82,6 +82,15 @@ def test_another_instance_keeps_its_time_to_itself(instance: FluxInstance) -> No
         assert now() == begin
 
 
+def test_time_does_not_jump_over_a_wait_for_another_instance(instance: FluxInstance) -> None:
+    with start(broker="embedded") as other, instance.clock.follow():
+        instance.submit_mock("1h")
+        begin = time.time()
+        assert other.submit(["/bin/sleep", "0.3"]).wait() == 0
+        assert time.time() - begin < 60
+        instance.cancel_all()
+
+
 def test_a_poll_that_cannot_have_a_new_answer_sends_no_request(instance: FluxInstance, monkeypatch) -> None:
     asked, progress = [], job_sync.progress
     monkeypatch.setattr(job_sync, "progress", lambda *arguments: asked.append(1) or progress(*arguments))
