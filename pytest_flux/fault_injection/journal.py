@@ -106,7 +106,8 @@ class Journal:
             elif name == "start":
                 job.has_started = True
             elif name == "finish":
-                job.has_succeeded = context.get("status") == 0
+                # A fatal exception has already moved the job out of RUN.
+                job.has_succeeded = context.get("status") == 0 and job.state < CLEANUP
             job.state = next_state(job.state, name, context)
         self._latest = job
         self.has_events = True

@@ -27,7 +27,7 @@ from pytest_flux.instance.errors import (
     refuse_words,
 )
 from pytest_flux.instance.events import Events
-from pytest_flux.instance.job import Job, JobList
+from pytest_flux.instance.job import Job, JobList, JobTimeout
 from pytest_flux.instance.lifecycle import Lifecycle
 from pytest_flux.instance.limit_reports import describe_limits
 from pytest_flux.instance.log import InstanceLog, LogText
@@ -527,7 +527,15 @@ class FluxInstance(Hinting):
         """
         from pytest_flux.instance.all_jobs import wait_all
 
-        wait_all(self.lifecycle.history, lambda: self.jobs, self.lifecycle.patience(timeout))
+        try:
+            wait_all(self.lifecycle.history, lambda: self.jobs, self.lifecycle.patience(timeout))
+        except (ConnectionError, JobTimeout) as error:
+            if history := self.lifecycle.fault_history:
+                note = f"the last fault: {history[-1][1]}"
+                if isinstance(error, JobTimeout):
+                    raise JobTimeout(f"{error}\n{note}") from None
+                error.strerror = f"{error.strerror} ({note})"
+            raise
         return self.jobs
 
     def cancel_all(self, note: str | None = None) -> None:

@@ -15,7 +15,7 @@ from pytest_flux.embedded.broker.jobs.pipeline import Pipeline
 from pytest_flux.embedded.broker.jobs.store import encode_value
 from pytest_flux.pedantic.ignored import check_hosts, check_job
 from pytest_flux.protocol.errors import FluxError, ProtocolError
-from pytest_flux.protocol.fluid import FluidGenerator, fluid_timestamp
+from pytest_flux.protocol.fluid import FluidGenerator, fluid_timestamp, nested_origin
 from pytest_flux.protocol.hostlist import decode_hostlist
 from pytest_flux.protocol.job_state import (
     FLAG_DEBUG,
@@ -81,8 +81,9 @@ class JobIngestService(Service):
     @property
     def _fluids(self) -> FluidGenerator:
         if self._generator is None:
-            begin = fluid_timestamp(self._manager.table.max_jobid) + 1
-            self._generator = FluidGenerator(self.router.rank, begin, self._now())
+            generator, first = nested_origin(self._attributes.get("jobid-path") or "/")
+            begin = max(fluid_timestamp(self._manager.table.max_jobid) + 1, first)
+            self._generator = FluidGenerator(generator, begin, self._now())
         return self._generator
 
     @method("submit", roles=ALL)
