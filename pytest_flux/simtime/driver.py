@@ -13,6 +13,7 @@ from pytest_flux.simtime import pace
 from pytest_flux.simtime.collector import paused_collector
 from pytest_flux.simtime.follower import Follower
 from pytest_flux.simtime.monotonic import continued
+from pytest_flux.simtime.survivors import finish_in_real_time
 from pytest_flux.simtime.wait import MICROSECONDS, Wait
 from pytest_flux.system import waiting
 from pytest_flux.system.activity import WORKING, Activity
@@ -166,7 +167,7 @@ class Driver(Follower):
         return (self.rounds, self.requests, self.due) if is_known else None
 
     def close(self) -> None:
-        """Return to real time. Wake the threads that wait for a deadline, because they would never reach it."""
+        """Return to real time."""
         self.note_effect()
         try:
             # The last jumps may have been local. If the instance has ended, the test finds out for itself.
@@ -178,9 +179,7 @@ class Driver(Follower):
             clocks = self.monotonic.remembered | ({"monotonic"} if len(self.threads) > 1 else set())
             self.monotonic.release(self.now, time.monotonic_ns(), clocks)
             self._is_over = True
-            for wait in self.open_waits():
-                if wait.deadline != math.inf:
-                    wait.end()
+            finish_in_real_time(self.threads[:], self.now)
             self.leader.close()
 
     # -- for the mover

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from pytest_flux.simtime.current import Builtin, active_follower, before_effect, caller, current, is_real
+from pytest_flux.simtime.current import Builtin, active_follower, before_effect, caller, current, followers, is_real
 from pytest_flux.system import waiting
-from pytest_flux.system.unpatched import time
+from pytest_flux.system.unpatched import os, time
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -18,6 +18,16 @@ _TIMES = {7: "st_atime", 8: "st_mtime", 9: "st_ctime"}
 
 _WALKERS = ("os", "shutil", "glob", "pathlib")
 """Modules that scan directories without looking at times."""
+
+
+_CHANGES = frozenset(("open", "os.rename", "os.remove", "os.rmdir", "os.symlink", "os.link", "os.truncate"))
+
+
+def note_file_change(event: str, arguments: tuple[Any, ...]) -> None:
+    """An audit hook. Creating or removing a file involves no write, but the test may be waiting for it."""
+    if event in _CHANGES and (event != "open" or arguments[2] & os.O_CREAT):
+        for follower in followers:
+            follower.end_local_jumps()
 
 
 def _translate(result: Any) -> Any:  # noqa: ANN401
@@ -114,18 +124,18 @@ class _Scan(_Proxy):
         self._original.close()
 
 
-def _os_places(os: Any) -> Iterator[Place]:  # noqa: ANN401
-    original = os.scandir
+def _os_places(module: Any) -> Iterator[Place]:  # noqa: ANN401
+    original = module.scandir
 
     def scan(*arguments: Any, **keywords: Any) -> Any:  # noqa: ANN401
-        entries, module = original(*arguments, **keywords), caller(2)
-        return entries if is_real(module) or module.partition(".")[0] in _WALKERS else _Scan(entries)
+        entries, user = original(*arguments, **keywords), caller(2)
+        return entries if is_real(user) or user.partition(".")[0] in _WALKERS else _Scan(entries)
 
-    yield os, "scandir", Builtin(original, scan)
+    yield module, "scandir", Builtin(original, scan)
     for name in ("stat", "lstat", "fstat"):
-        yield os, name, _replace_stat(getattr(os, name))
-    yield os, "mkdir", _replace_stamping(os.mkdir)
-    yield os, "utime", _replace_stamping(_replace_utime(os.utime))
+        yield module, name, _replace_stat(getattr(module, name))
+    yield module, "mkdir", _replace_stamping(module.mkdir)
+    yield module, "utime", _replace_stamping(_replace_utime(module.utime))
 
 
 def _pathlib_places(pathlib: Any) -> Iterator[Place]:  # noqa: ANN401

@@ -12,11 +12,12 @@ import sys
 
 from pytest_flux.simtime.collector import paused_collector
 from pytest_flux.simtime.current import Builtin, active_follower, followers, here
-from pytest_flux.simtime.file_patches import FILE_PLACES
+from pytest_flux.simtime.file_patches import FILE_PLACES, note_file_change
 from pytest_flux.simtime.io_patches import IO_PLACES, note_program
 from pytest_flux.simtime.member import Member
 from pytest_flux.simtime.process_patches import PROCESS_PLACES
 from pytest_flux.simtime.replacements import Replacements
+from pytest_flux.simtime.signal_patches import SIGNAL_PLACES, hand_over_alarm, use_alarms_of_instance
 from pytest_flux.simtime.thread_patches import THREAD_PLACES
 from pytest_flux.simtime.time_patches import replace_clocks
 from pytest_flux.simtime.trio_patches import TRIO_PLACES
@@ -45,11 +46,11 @@ def join(directory: str) -> None:
     following.invite(os.environ, directory)
     if not _applied:
         from pytest_flux.simtime.date_patches import DATE_PLACES, TimeMachineGuard, replace_dates
-        from pytest_flux.simtime.signal_patches import SIGNAL_PLACES
 
         replace_clocks()
         replace_dates()
         sys.meta_path.insert(0, TimeMachineGuard())
+        sys.addaudithook(note_file_change)
         _applied.append(Replacements(*WAIT_PLACES, *SHARING_PLACES, DATE_PLACES, SIGNAL_PLACES))
         _applied[0].apply()
 
@@ -103,11 +104,14 @@ def _leaving(original: Callable[..., Any]) -> Builtin:
     def call_after_leaving(*arguments: Any, **keywords: Any) -> Any:  # noqa: ANN401
         follower = active_follower()
         leave_clock()
+        has_alarm = isinstance(follower, Member) and hand_over_alarm(follower.board.directory)
         try:
             return original(*arguments, **keywords)
         except OSError:
             # os.execvp() tries each directory of PATH.
             if isinstance(follower, Member):
+                if has_alarm:
+                    following.set_alarm(follower.board.directory, 0)
                 _become_member(follower.board.directory)
             raise
 
@@ -168,7 +172,9 @@ def _begin_child() -> None:
     if parent is not None:
         parent.forget()
         # subprocess runs the fork handlers if it has a preexec_fn, but its child is about to execute a program.
-        if parent.board is None or _is_forked_by_subprocess() or not _become_member(parent.board.directory):
+        if parent.board is not None and _is_forked_by_subprocess():
+            use_alarms_of_instance(parent.board.directory)
+        elif parent.board is None or not _become_member(parent.board.directory):
             parent.monotonic.release(parent.now, time.monotonic_ns())
 
 

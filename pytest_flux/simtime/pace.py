@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import math
 
-from pytest_flux.system import process_table, real_sleep
+from pytest_flux.system import following, process_table, real_sleep
 from pytest_flux.system.activity import WAITING, Activity, describe_wait
 from pytest_flux.system.unpatched import os, time
 
@@ -116,6 +116,8 @@ def suggest_remedy(activity: Activity, *, has_members: bool) -> str:
     """Say what to do about the idle process or thread that keeps time from jumping."""
     if not activity.pid:
         return "start the thread before the block, or give it a wait that follows the clock (see docs/clock.rst)"
+    if not has_members and os.fsencode(f"{following.VARIABLE}=") in process_table.environment_of(activity.pid):
+        return "it has outlived its follow(processes=True) block, so wait for it inside that block"
     if not has_members and "python" in os.path.basename(_arguments_of(activity.pid)[0]):
         return "start it inside `with clock.follow(processes=True)`, so that it follows the clock"
     return "start it outside the instance before following the clock, or move time regardless with clock.advance()"

@@ -6,6 +6,7 @@ import sys
 
 from pytest_flux.simtime.current import Builtin, before_effect, caller, current, is_real
 from pytest_flux.simtime.io_patches import wait_for_descriptors
+from pytest_flux.system import optional_features
 from pytest_flux.system.unpatched import select
 
 TYPE_CHECKING = False
@@ -97,7 +98,7 @@ class _Poll:
 class _Epoll:
     """As ``select.epoll``, on which trio is based. The original cannot be subclassed."""
 
-    _original = getattr(select, "epoll", None)
+    _original = optional_features.epoll
 
     def __init__(self, *arguments: Any, **keywords: Any) -> None:  # noqa: ANN401
         assert self._original is not None

@@ -10,10 +10,13 @@ from __future__ import annotations
 
 import math
 import operator
+import sys
 import threading
 
 from pytest_flux.simtime.current import Builtin, active_follower, before_effect, caller, current, is_real
 from pytest_flux.simtime.member import Member
+from pytest_flux.simtime.time_patches import rebind
+from pytest_flux.system import following
 from pytest_flux.system.unpatched import os
 
 TYPE_CHECKING = False
@@ -53,9 +56,30 @@ class _Alarm(threading.Thread):
             self._ring()
 
 
+alarms: list[_Alarm] = []
+"""The alarm of this process, if it has one."""
+
+
+def hand_over_alarm(directory: str) -> bool:
+    """Let the instance keep our alarm, because this process is about to execute a program. False if there is none."""
+    seconds = alarms[0].setting[0] if alarms else 0.0
+    if seconds:
+        following.set_alarm(directory, seconds)
+    return bool(seconds)
+
+
+def use_alarms_of_instance(directory: str) -> None:
+    """Let the instance keep the alarm that a ``preexec_fn`` of subprocess may set."""
+
+    def set_alarm(seconds: int) -> int:
+        following.set_alarm(directory, seconds)
+        return 0
+
+    rebind({id(sys.modules["signal"].alarm): set_alarm})
+
+
 def _alarm_places(signal: Any) -> Iterator[Place]:  # noqa: ANN401
     alarm, setitimer, getitimer = signal.alarm, signal.setitimer, signal.getitimer
-    alarms: list[_Alarm] = []
 
     def ring() -> None:
         signal.pthread_kill(threading.main_thread().ident, signal.SIGALRM)

@@ -102,8 +102,9 @@ class FileTimes:
     def make_stamp(self, moment: int, now: int, real: int) -> int:
         """The stamp to write for ``moment``. A date far from the clock's, as in an archive, is written as it is."""
         if moment not in self._originals and not (self._starts or [now])[0] - _YEAR < moment < now + _YEAR:
-            return moment
-        stamp = self.to_real(moment, now, real)
+            stamp = moment
+        else:
+            stamp = self.to_real(moment, now, real)
         if moment not in self._originals:
             while self._pins.get(stamp, moment) != moment:
                 stamp += 1

@@ -73,10 +73,19 @@ def _other_places(environ: Mapping[str, str]) -> list[str]:
 
 def move_instance(directory: str, moment: int) -> None:
     """Move the instance to ``moment``, in microseconds since the epoch. Do nothing if the instance has ended."""
+    _ask_clock(directory, b'{"reach": %d}\n' % moment)
+
+
+def set_alarm(directory: str, seconds: float) -> None:
+    """Have the instance send SIGALRM to this process after ``seconds``, even if it executes another program."""
+    _ask_clock(directory, b'{"alarm": %f, "pid": %d}\n' % (seconds, os.getpid()))
+
+
+def _ask_clock(directory: str, request: bytes) -> None:
     connection = socket(AF_UNIX, SOCK_STREAM)
     try:
         connection.connect(directory.removesuffix(_SUFFIX))
-        connection.sendall(b'{"reach": %d}\n' % moment)
+        connection.sendall(request)
         connection.recv(64)
     except OSError:
         return

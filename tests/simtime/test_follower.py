@@ -227,6 +227,20 @@ def test_a_thread_outlives_the_statement(instance: FluxInstance) -> None:
     assert not thread.is_alive()
 
 
+def test_the_end_of_the_block_does_not_end_a_wait(instance: FluxInstance) -> None:
+    soon, late = threading.Event(), threading.Event()
+    timers = [threading.Timer(10.2, soon.set), threading.Timer(3600, late.set)]
+    with instance.clock.follow():
+        for timer in timers:
+            timer.start()
+        sleep(10)
+    assert soon.wait(30)
+    assert not late.is_set()
+    # Joining the thread must not take the hour.
+    timers[1].join()
+    assert late.is_set()
+
+
 def test_an_error_while_a_thread_begins(instance: FluxInstance) -> None:
     """The thread runs all the same, and its end does not end the replacement of the clocks."""
     original = time.sleep

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import shutil
+import signal
 import subprocess
 import sys
 import textwrap
@@ -408,3 +409,33 @@ def test_a_task_finishes_its_sleep_on_the_clock_after_the_block(instance, finish
         with instance.clock.follow(processes=True):
             time.sleep(3100)
     assert (job.status, job.runtime.total_seconds()) == ("COMPLETED", HOUR)
+
+
+@pytest.mark.parametrize(
+    "script",
+    [
+        "import os, signal; signal.alarm(3600); os.execvp('sleep', ['sleep', '2h'])",
+        (
+            "import os, signal, subprocess as s; os.kill(os.getpid(), -s.call(['sleep', '2h'], preexec_fn=lambda: "
+            "signal.alarm(3600)))"
+        ),
+    ],
+    ids=["exec", "preexec_fn"],
+)
+def test_an_alarm_outlives_exec(flux, script):
+    begin = time.time()
+    assert subprocess.run(python(script)).returncode == -signal.SIGALRM
+    assert time.time() - begin == HOUR
+
+
+def test_run_until_sees_a_file_that_a_polling_child_creates(flux, tmp_path):
+    begin, path = time.time(), tmp_path / "done"
+    script = "import sys, time\nfor n in range(20): time.sleep(360); n == 9 and open(sys.argv[1], 'w').close()"
+    with subprocess.Popen(python(script, path)):
+        flux.clock.run_until(path.exists)
+        assert time.time() - begin == HOUR
+
+
+def test_a_distant_stamp_is_read_back(flux, tmp_path):
+    os.utime(tmp_path, (1.7e9, 1.7e9))
+    assert tmp_path.stat().st_mtime == 1.7e9

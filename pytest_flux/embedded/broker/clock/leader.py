@@ -170,6 +170,9 @@ class LeadingTimekeeper(Timekeeper):
             self._sleepers.add(
                 channel, int(request["pid"]), request["sleep"], or_real=request["or_real"], watch=watch
             )
+        elif "alarm" in request:
+            self._sleepers.set_alarm(int(request["pid"]), float(request["alarm"]))
+            channel.send(True)
         elif "reach" in request:
             self._router.rpc("clock.look", {"to": request["reach"] / MICROSECONDS}, lambda _: channel.send(True))
         elif "join" in request:

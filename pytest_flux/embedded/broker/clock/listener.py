@@ -6,6 +6,8 @@ The client side is ``system/clock_socket.py``. Each message is a line of JSON, a
     The answer is the time, in microseconds since the epoch.
 ``{"sleep": SECONDS, "pid": PID, "or_real": BOOLEAN, "watch": BOOLEAN}``
     The answer is sent when the time has passed. SECONDS is null for a sleep without end. See ``sleepers.py``.
+``{"alarm": SECONDS, "pid": PID}``
+    The process gets SIGALRM when the time has passed; 0 cancels that. The answer is sent immediately.
 ``{"reach": MICROSECONDS}``
     A process has moved time by itself (``simtime/follower.py``). The answer is sent when the instance has caught up.
 ``{"join": true}``

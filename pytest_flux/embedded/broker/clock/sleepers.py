@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import contextlib
+import os
+import signal
 from collections.abc import Callable, Collection
 
 from pytest_flux.protocol.record import NamedTuple
-from pytest_flux.system.process_table import parent_of
+from pytest_flux.system.process_table import parent_of, start_time
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -31,6 +34,7 @@ class Sleepers:
         self._sleeps: dict[Channel, _Sleep] = {}
         # For each process that is watched: its id, and those of its ancestors.
         self._watched: dict[Channel, tuple[int, set[int]]] = {}
+        self._alarms: dict[int, Timer] = {}
         self._due: list[Callable[[], None]] = []
         # The number of sleeps so far.
         self.count = 0
@@ -60,6 +64,24 @@ class Sleepers:
     def are_due(self) -> bool:
         """Whether :meth:`wake_due` has anything to do."""
         return bool(self._due)
+
+    def set_alarm(self, pid: int, seconds: float) -> None:
+        """Replace the alarm of a process, as alarm(2) does."""
+        started = start_time(pid)
+
+        def ring() -> None:
+            with contextlib.suppress(OSError):
+                if started is not None and start_time(pid) == started:
+                    os.kill(pid, signal.SIGALRM)
+
+        def expire() -> None:
+            del self._alarms[pid]
+            self._due.append(ring)
+
+        if pid in self._alarms:
+            self._alarms.pop(pid).cancel()
+        if seconds > 0:
+            self._alarms[pid] = self._reactor.clock.call_later(seconds, expire)
 
     def wake_due(self) -> None:
         """Wake the processes whose time has passed."""
