@@ -23,19 +23,35 @@ VARIABLE = "PYTEST_FLUX_CLOCK"
 SLEEP_DIRECTORY = os.path.join(os.path.dirname(os.path.dirname(os.path.abspath(__file__))), "embedded/libexec/clock")
 """The directory with our ``sleep``, ``timeout`` and ``date`` commands."""
 
+ORPHAN_RECHECK = 0.2
+"""Seconds between two calls of :func:`is_abandoned`."""
+
 _FOREVER = 1e12
+_HUNG_UP = 129
 _LONGEST_REAL_SLEEP = 86400.0
 
 
-def sleep_on_clock(seconds: float, *, or_real: bool = False) -> None:
+def sleep_on_clock(seconds: float, *, or_real: bool = False, parent: int | None = None) -> None:
     """Block until ``seconds`` have passed on the instance's clock, or in real time if there is no such clock.
 
-    With ``or_real``, also return after that much real time if nobody is going to move the clock.
+    With ``or_real``, also return after that much real time if nobody is going to move the clock. With
+    ``parent``, raise SystemExit once the process :func:`is_abandoned`.
     """
     start = time.monotonic()
     if seconds > 0 and not _receive(start_alarm(seconds, or_real=or_real)):
         while (left := seconds - (time.monotonic() - start)) > 0:
-            time.sleep(min(left, _LONGEST_REAL_SLEEP))
+            time.sleep(min(left, _LONGEST_REAL_SLEEP if parent is None else ORPHAN_RECHECK))
+            if parent is not None and left > ORPHAN_RECHECK and is_abandoned(parent):
+                raise SystemExit(_HUNG_UP)
+
+
+def is_abandoned(parent: int) -> bool:
+    """Whether a command that cannot reach the clock should exit, because ``parent``, which started it, is gone too.
+
+    A timeout of ``subprocess.run(..., shell=True)`` kills only the shell. Its command must not then spend hours of
+    virtual time in real time, long after the test.
+    """
+    return VARIABLE in os.environ and (parent == 1 or os.getppid() != parent)
 
 
 def start_alarm(seconds: float, *, or_real: bool, watch: bool = False) -> socket | None:

@@ -25,6 +25,7 @@ ANSWER, WAIT, RESUME = b"a", b"w", b"r"
 
 _MAX_DESCRIPTORS = 16
 _LONGEST_REAL_SLEEP = 86400.0
+_ORPHAN_RECHECK = 0.2
 
 _Environ = dict[bytes, bytes] | dict[str, str]
 _Answer = tuple[str, bytes, float, int, bytes, bytes, dict[str, bytes]]
@@ -102,7 +103,7 @@ def _wait_with_function(test: _socket.socket, descriptors: list[int]) -> None:
 
 def _sleep(clock: str, alarm: bytes, seconds: float) -> None:
     """Send the request ``alarm`` to the clock's socket and wait for the answer. Without a clock, really sleep."""
-    end = time.monotonic() + seconds
+    end, parent = time.monotonic() + seconds, posix.getppid()
     connection = _socket.socket(_socket.AF_UNIX)
     try:
         if clock:
@@ -115,7 +116,10 @@ def _sleep(clock: str, alarm: bytes, seconds: float) -> None:
     finally:
         connection.close()
     while (left := end - time.monotonic()) > 0:
-        time.sleep(min(left, _LONGEST_REAL_SLEEP))
+        time.sleep(min(left, _ORPHAN_RECHECK if clock else _LONGEST_REAL_SLEEP))
+        if clock and (parent == 1 or posix.getppid() != parent):
+            # See is_abandoned() in clock_socket.py.
+            posix.kill(posix.getpid(), _signal.SIGKILL)
 
 
 def _write(path: str, data: bytes) -> None:

@@ -13,7 +13,7 @@ import math
 import sys
 
 from pytest_flux.system.clock_commands.common import parse_duration, run_real_command, set_process_name
-from pytest_flux.system.clock_socket import start_alarm
+from pytest_flux.system.clock_socket import ORPHAN_RECHECK, is_abandoned, start_alarm
 from pytest_flux.system.unpatched import os, select, signal, time
 
 TYPE_CHECKING = False
@@ -21,7 +21,6 @@ if TYPE_CHECKING:
     from pytest_flux.system.sockets import socket
 
 _TIMED_OUT, _CANNOT_RUN, _NOT_FOUND = 124, 126, 127
-_LONGEST_POLL = 86400.0
 
 _LONG_OPTIONS = {"foreground": "f", "kill-after": "k", "preserve-status": "p", "signal": "s", "verbose": "v"}
 _FORWARDED = (signal.SIGINT, signal.SIGQUIT, signal.SIGHUP, signal.SIGTERM)
@@ -70,7 +69,7 @@ class Alarm:
         poll = select.poll()
         poll.register(wakeup, select.POLLIN)
         if self.connection is None:
-            poll.poll(min(max(self._deadline - time.monotonic(), 0), _LONGEST_POLL) * 1000)
+            poll.poll(min(max(self._deadline - time.monotonic(), 0), ORPHAN_RECHECK) * 1000)
             return time.monotonic() >= self._deadline
         poll.register(self.connection.fileno(), select.POLLIN)
         if self.connection.fileno() not in dict(poll.poll()):
@@ -101,6 +100,7 @@ class Timeout:
         self._signal = parse_signal(self._options.get("s", "TERM"))
         self._has_timed_out = False
         self._child = 0
+        self._parent = os.getppid()
 
     def run(self, environ: dict[bytes, bytes]) -> int:
         """Run the command, and return our exit code."""
@@ -150,6 +150,9 @@ class Timeout:
                 received = set(os.read(wakeup, 4096))
             except BlockingIOError:
                 received = set()
+            if self._alarm.connection is None and not self._has_timed_out and is_abandoned(self._parent):
+                # Nobody waits for the command any more, and its virtual limit would take as long in real time.
+                has_rung = True
             if has_rung or signal.SIGALRM in received:
                 self._has_timed_out = True
                 self._send_signal(self._signal)
