@@ -9,6 +9,7 @@ from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.rexec import FLAG_STDOUT
 from pytest_flux.system import login_node, python_path
 from pytest_flux.system.clock_socket import with_clock
+from pytest_flux.system.login_shell import keep_our_flux
 from pytest_flux.system.unpatched import os, shutil
 
 TYPE_CHECKING = False
@@ -47,6 +48,7 @@ def enter(
     instance, and are ignored. ``others`` has the names of further variables to take from ``inside``.
     """
     result = dict(environ)
+    login_node.log_out(result)
     if environ.get("FLUX_URI") != uri and environ.get("FLUX_KVS_NAMESPACE", "").startswith("job-"):
         # We are in a job of another instance. The instance at `uri` does not have the KVS namespace of that job.
         del result["FLUX_KVS_NAMESPACE"]
@@ -66,7 +68,8 @@ def enter(
     result = with_clock(result, inside)
     if inside.get(login_node.SYSTEM_URI) == uri:
         return login_node.log_in(result, inside)
-    login_node.unblock(result)
+    if is_embedded:
+        keep_our_flux(result)
     return {**result, "FLUX_URI": uri}
 
 

@@ -26,6 +26,7 @@ from pytest_flux.launcher.spec import LaunchError
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.fluid import write_ascii
 from pytest_flux.system import waiting
+from pytest_flux.system.login_node import SYSTEM_URI, log_out
 from pytest_flux.system.unpatched import os, select, time
 
 if TYPE_CHECKING:
@@ -96,7 +97,8 @@ class Lifecycle:
         if self.output.is_closed:
             # The instance has run before: begin a new log.
             self._reset(InstanceLog())
-        environ = {name: value for name, value in os.environ.items() if name != "FLUX_URI"}
+        environ = {name: value for name, value in os.environ.items() if name not in ("FLUX_URI", SYSTEM_URI)}
+        log_out(environ)
         try:
             keep = self.keep or self._durable
             self._preparation = prepare(self.settings, environ, keep=keep, trace=self._trace)
@@ -447,6 +449,8 @@ class Lifecycle:
     def job_environ(self, environ: Mapping[str, str]) -> dict[str, str]:
         """Return ``environ`` with the variables that jobs need for stand-in programs and nested instances."""
         result = dict(environ)
+        if result.get(SYSTEM_URI) != self.uri:
+            log_out(result)
         if self.settings.scheduler or (self._preparation is not None and self._preparation.spec.scheduler):
             from pytest_flux.launcher.scheduler import SCHEDULER_VARIABLES
 

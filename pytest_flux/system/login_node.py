@@ -8,6 +8,7 @@ real system instance. But it validates its retry count before it connects, so an
 from __future__ import annotations
 
 from pytest_flux.system import fake_node
+from pytest_flux.system.login_shell import keep_our_flux
 from pytest_flux.system.unpatched import os
 
 TYPE_CHECKING = False
@@ -40,7 +41,16 @@ def log_in(environ: Mapping[str, str], inside: Mapping[str, str]) -> dict[str, s
         result |= fake_node.node_environ(inside[HOST], 0, result)
         # The broker answers with the rank of the login node. This variable would apply to nested instances, too.
         del result[fake_node.RANK]
+    keep_our_flux(result)
     return {**result, SYSTEM_URI: inside[SYSTEM_URI], RETRIES: BLOCKED}
+
+
+def log_out(environ: MutableMapping[str, str]) -> None:
+    """If ``environ`` is that of a login node, make it usable elsewhere: in a job, or for another instance."""
+    if environ.get(RETRIES) == BLOCKED:
+        unblock(environ)
+        if environ.pop(fake_node.HOST, None) is not None and "HOSTNAME" in environ:
+            environ["HOSTNAME"] = os.uname().nodename
 
 
 def _is_of_job(name: str) -> bool:

@@ -7,6 +7,7 @@ run instead of its stand-in. After the profile, a non-interactive bash reads the
 
 from __future__ import annotations
 
+from pytest_flux.system import clock_socket, fake_node
 from pytest_flux.system.unpatched import os
 
 TYPE_CHECKING = False
@@ -34,3 +35,16 @@ def keep_directories(environ: MutableMapping[str, str], directories: Sequence[st
         if "BASH_ENV" in environ:
             environ[_USERS_SCRIPT] = environ["BASH_ENV"]
         environ.update({"BASH_ENV": SCRIPT, _DIRECTORIES: os.pathsep.join(directories)})
+
+
+def keep_our_flux(environ: MutableMapping[str, str]) -> None:
+    """As :func:`keep_our_commands`, for the `flux` that is first on PATH."""
+    places = environ.get("PATH", "").split(os.pathsep)
+    keep_our_commands(environ, next((place for place in places if os.access(f"{place}/flux", os.X_OK)), ""))
+
+
+def keep_our_commands(environ: MutableMapping[str, str], flux_directory: str) -> None:
+    """Keep an instance's `flux`, the commands of fake nodes and of the clock, and stand-ins, in the order of PATH."""
+    ours = {*kept_directories(environ), flux_directory, fake_node.COMMANDS, clock_socket.SLEEP_DIRECTORY}
+    places = dict.fromkeys(environ.get("PATH", "").split(os.pathsep))
+    keep_directories(environ, [place for place in places if place in ours])

@@ -2,6 +2,7 @@
 
 import os
 import select
+import shutil
 import socket
 import subprocess
 import sys
@@ -55,6 +56,33 @@ ASK = f"{sys.executable} -c \"import pytest_flux; print(pytest_flux.Flux().getat
 )
 def test_a_task_is_on_its_own_node_by_every_route(guest, command):
     assert guest.run(command, check=True).stdout == "node1\n"
+
+
+@pytest.fixture
+def profile(tmp_path, monkeypatch):
+    """A profile that replaces PATH, and puts an installed Flux on it."""
+    (tmp_path / ".bash_profile").write_text(f"PATH={install_flux(tmp_path, tmp_path)}:/usr/bin:/bin\n")
+    monkeypatch.setenv("HOME", str(tmp_path))
+
+
+@pytest.mark.skipif(not shutil.which("bash"), reason="needs bash")
+@pytest.mark.usefixtures("profile")
+def test_a_login_shell_keeps_our_commands(guest):
+    assert guest.run(["bash", "-lc", WHERE], check=True).stdout.endswith("unset login1 login1 1 6\n")
+    assert guest.owner.run(["bash", "-lc", "flux getattr rank"], check=True).stdout.endswith("0\n")
+    with pytest_flux.start(broker="embedded", role="guest") as flux:
+        done = flux.run(["flux", "run", "bash", "-lc", "flux getattr size"], check=True)
+        assert done.stdout.endswith("1\n")
+
+
+def test_other_instances_are_not_on_the_login_node(guest):
+    names = "hostname; flux getattr hostname; flux run hostname"
+    with pytest_flux.start(broker="embedded") as before:
+        expected = before.run(names, check=True).stdout
+        with guest.environ(), pytest_flux.start(broker="embedded") as inside:
+            for flux in (before, inside):
+                assert flux.run(names, check=True).stdout == expected
+                assert expected.startswith(flux.submit("hostname").output(text=True).stdout)
 
 
 def test_the_site_is_up(guest):

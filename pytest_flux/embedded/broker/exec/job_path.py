@@ -6,8 +6,8 @@ import os
 from functools import lru_cache
 
 from pytest_flux.embedded.broker.core import defaults
-from pytest_flux.system import clock_socket, fake_node
-from pytest_flux.system.login_shell import keep_directories, kept_directories
+from pytest_flux.system import fake_node
+from pytest_flux.system.login_shell import keep_our_commands, kept_directories
 
 
 def with_our_flux(environ: dict[str, str], rundir: str) -> dict[str, str]:
@@ -45,8 +45,5 @@ def _is_temporary(flux: str, rundir: str) -> bool:
 
 def keep_in_login_shells(environ: dict[str, str], rundir: str) -> None:
     """If a job has stand-ins or runs on fake nodes, let all our commands survive the profile of a login shell."""
-    kept = kept_directories(environ)
-    if kept or fake_node.HOST in environ:
-        ours = {*kept, f"{rundir}/bin", fake_node.COMMANDS, clock_socket.SLEEP_DIRECTORY}
-        places = dict.fromkeys(environ.get("PATH", "").split(os.pathsep))
-        keep_directories(environ, [place for place in places if place in ours])
+    if kept_directories(environ) or fake_node.HOST in environ:
+        keep_our_commands(environ, f"{rundir}/bin")

@@ -45,7 +45,7 @@ from pytest_flux.reactor.program import Program
 from pytest_flux.system.clock_socket import with_clock
 from pytest_flux.system.fake_node import CONDENSED_HOSTS, node_environ
 from pytest_flux.system.limits import KINDS
-from pytest_flux.system.login_node import SYSTEM_URI, unblock
+from pytest_flux.system.login_node import SYSTEM_URI, log_out
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -270,7 +270,7 @@ def job_environ(
     environ = {str(name): str(value) for name, value in given.items()} if isinstance(given, dict) else {}
     environ = with_clock(with_our_flux(environ, attributes.get("rundir") or ""), os.environ)
     environ.pop("FLUX_PROXY_REMOTE", None)
-    unblock(environ)
+    log_out(environ)
     if attributes.get("guests.mode") == "enforce":
         # A task that unsets FLUX_URI must find this instance, not the machine's system instance.
         environ[SYSTEM_URI] = attributes.get("local-uri") or ""
