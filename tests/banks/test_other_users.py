@@ -146,6 +146,32 @@ def test_faults_select_among_the_tests_own_jobs(start, wanted):
     assert ([job.status for job in site.wait_all()], other.state) == (["FAILED"], "RUN")
 
 
+@pytest.mark.parametrize(
+    "settings", [{}, {"conf": {"sched-simple": {"queue-policy": "easy"}}}, {"scheduler": "fluxion"}], ids=str
+)
+def test_fill_passes_a_blocked_job(start, settings):
+    site = start(**settings)
+    site.other_users.submit("1h", nodes=1, exclusive=True).wait("RUN")
+    blocked = site.other_users.submit("3h", nodes=3, exclusive=True)
+    site.other_users.fill(runtime="2h")
+    assert (free_cores(site), blocked.state) == (0, "SCHED")
+
+
+def test_fill_does_not_wait_for_a_stopped_queue(start):
+    site = start()
+    site.stop_queue("pdebug")
+    jobs = site.other_users.fill()
+    assert (free_cores(site), jobs[-1].state) == (2, "SCHED")
+
+
+def test_fill_reports_jobs_that_do_not_start(start):
+    site = start(timeout=1)
+    site.other_users.submit("1h", nodes=1, exclusive=True).wait("RUN")
+    site.other_users.submit("3h", nodes=3, exclusive=True, urgency="expedite")
+    with pytest.raises(RuntimeError, match=r"did not start: .* behind job"):
+        site.other_users.fill()
+
+
 def test_fill_works_without_a_site(start):
     site = start(cluster=None, size=2)
     assert len(site.other_users.fill()) == 2

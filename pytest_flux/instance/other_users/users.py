@@ -6,7 +6,7 @@ import errno
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from pytest_flux.client.control_connection import connect
 from pytest_flux.client.hints import nearest
@@ -83,7 +83,8 @@ class OtherUsers:
         """Occupy every free core with jobs of ``users`` other users, queue ``waiting`` more, and return the jobs.
 
         Only the nodes of ``queue`` are filled, if it is given. Sizes and run times are drawn from ``seed``, within
-        the limits of each queue. ``runtime`` is one duration, or the shortest and the longest.
+        the limits of each queue. ``runtime`` is one duration, or the shortest and the longest. Raises RuntimeError
+        if the scheduler does not start the jobs for the free cores.
         """
         _check_count("fill", "waiting", waiting, 0, MAX_WAITING)
         _check_count("fill", "users", users, 1, MAX_USERS)
@@ -95,11 +96,27 @@ class OtherUsers:
         queues = [policy for policy in policies if policy.smallest <= policy.largest]
         if not queues:
             raise ValueError("other_users.fill(): no queue that accepts jobs has nodes that are up")
-        jobids = list(self._submit_all(planner.occupy(queues, resources)))
-        if jobids:
-            _wait_for_start(flux, jobids[-1])
+        jobids = self._start_all(flux, list(planner.occupy(queues, resources)))
         jobids += self._submit_all(planner.wait(queues, waiting))
         return [self._make_job(jobid) for jobid in jobids]
+
+    def _start_all(self, flux: Flux, jobs: list[PlannedJob]) -> list[int]:
+        """Submit jobs that fit the free resources, and wait until they have started, unless their queue is stopped."""
+        counts = flux.rpc("job-manager.alloc-query", nodeid=0).get()
+        if counts["queue_length"] or counts["alloc_pending"]:
+            # A job that is waiting for more nodes would keep the free ones idle.
+            jobs = [job._replace(keywords={**job.keywords, "urgency": "expedite"}) for job in jobs]
+        jobids = list(self._submit_all(jobs))
+        started = {name for name in {job.keywords["queue"] for job in jobs} if _queue_status(flux, name)["start"]}
+        for job, jobid in zip(jobs, jobids, strict=True):
+            try:
+                if job.keywords["queue"] in started:
+                    with waiting.real_time:
+                        flux.jobs.wait_event(jobid, "alloc", timeout=flux.timeout)
+            except (LookupError, TimeoutError):
+                story = self._make_job(jobid).story()
+                raise RuntimeError(f"other_users.fill(): a job for free cores did not start: {story}") from None
+        return jobids
 
     def cancel_all(self) -> None:
         """Cancel the unfinished jobs of all other users, and wait until they have released their nodes."""
@@ -172,11 +189,9 @@ def _choose_queues(
             raise ValueError(f"other_users.fill(queue={queue!r}): no such queue: {hint}")
         return [queue]
     names = [name for name in sorted(tables) if "parent" not in tables[name]]
-    enabled = [name for name in names if flux.rpc("job-manager.queue-status", {"name": name}).get()["enable"]]
+    enabled = [name for name in names if _queue_status(flux, name)["enable"]]
     return [*enabled] if tables else [None]
 
 
-def _wait_for_start(flux: Flux, jobid: int) -> None:
-    """Give a job a moment to start. It does not if its queue is stopped, or if earlier jobs are waiting."""
-    with waiting.real_time, suppress(TimeoutError):
-        flux.jobs.wait_state(jobid, "RUN", job_sync.GRACE)
+def _queue_status(flux: Flux, name: str | None) -> dict[str, Any]:
+    return flux.rpc("job-manager.queue-status", {} if name is None else {"name": name}, nodeid=0).get()

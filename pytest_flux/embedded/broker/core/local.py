@@ -111,6 +111,9 @@ class Delay:
         """Pass a message to ``receive`` after the delay."""
         self._late.append((self._clock.call_later(self.seconds, self._next), partial(receive, message)))
 
+    def __len__(self) -> int:
+        return len(self._late)
+
     def _next(self) -> None:
         self._late.popleft()[1]()
 
@@ -358,6 +361,9 @@ class LocalConnector:
     def _slow(self, _: Client, request: Request) -> None:
         """``connector-local.slow {seconds}``: delay all answers to clients by this time; 0 ends the delay."""
         _check_owner(request)
+        if "seconds" not in request.json():
+            request.respond({"delayed": len(self._delay)})
+            return
         self._delay.change(request.field("seconds", float))
         for client in self._clients.values():
             self._route(client)
