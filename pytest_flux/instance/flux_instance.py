@@ -370,12 +370,27 @@ class FluxInstance(Hinting):
         if options["text"] and "encoding" not in options:
             options.setdefault("errors", "replace")
         try:
-            done = subprocess.run(argv, **options)
+            if options["timeout"] is None and self._may_stall():
+                from pytest_flux.instance.stalled_program import run_unless_stalled
+
+                done = run_unless_stalled(lambda: self.lifecycle.client, self.settings.timeout, argv, options)
+            else:
+                done = subprocess.run(argv, **options)
+        except ProgramTimeout:
+            raise
         except subprocess.TimeoutExpired as error:
             raise ProgramTimeout(error.cmd, error.timeout, error.stdout, error.stderr) from None
         if check and done.returncode:
             raise ProgramFailed(done.returncode, done.args, done.stdout, done.stderr)
         return done
+
+    def _may_stall(self) -> bool:
+        """Whether a fault may delay responses by a clock that the calling code does not move."""
+        if self.lifecycle.faults is None or self.settings.clock is None:
+            return False
+        from pytest_flux.simtime.patches import is_followed
+
+        return not is_followed(self.uri)
 
     def dump(self, path: str | os.PathLike[str]) -> None:
         """Write the KVS to an archive, like `flux dump`. Raises CalledProcessError on failure."""

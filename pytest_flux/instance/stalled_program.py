@@ -13,7 +13,7 @@ from pytest_flux.system import waiting
 from pytest_flux.system.unpatched import subprocess, time
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Callable, Sequence
 
     from pytest_flux.client import Flux
 
@@ -31,7 +31,7 @@ class ProgramStalled(ProgramTimeout):
 
 
 def run_unless_stalled(
-    owner: Flux, patience: float, argv: Sequence[str] | str, options: dict[str, Any]
+    owner: Callable[[], Flux], patience: float, argv: Sequence[str] | str, options: dict[str, Any]
 ) -> subprocess.CompletedProcess[str]:
     """Like ``subprocess.run`` without a timeout. Raises ProgramStalled after ``patience`` seconds of stalling."""
     options = {name: value for name, value in options.items() if name != "timeout"}
@@ -59,13 +59,13 @@ def run_unless_stalled(
             raise
 
 
-def _time_of_stall(owner: Flux) -> float | None:
+def _time_of_stall(owner: Callable[[], Flux]) -> float | None:
     """The time of the clock, if it is manual and a response is waiting for it."""
     try:
         with waiting.real_time:
-            if not owner.rpc("connector-local.slow", {}, nodeid=0).get(_CHECK_INTERVAL * 10)["delayed"]:
+            if not owner().rpc("connector-local.delayed", nodeid=0).get(_CHECK_INTERVAL * 10)["count"]:
                 return None
-            clock = owner.rpc("clock.now", nodeid=0).get(_CHECK_INTERVAL * 10)
+            clock = owner().rpc("clock.now", nodeid=0).get(_CHECK_INTERVAL * 10)
     except OSError:
         # The program or a fault may have stopped the instance.
         return None

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 import pytest
 
 import pytest_flux
@@ -15,9 +17,9 @@ pytestmark = pytest.mark.slow
 def instance():
     with pytest_flux.start(broker="embedded", clock="manual") as running:
         running.faults.add(slow(by="30s"))
-        running.settings = running.settings.replace(timeout=1)
+        running.settings = replace(running.settings, timeout=1)
         yield running
-        running.settings = running.settings.replace(timeout=60)
+        running.settings = replace(running.settings, timeout=60)
 
 
 def test_a_command_that_waits_for_the_clock_is_stopped(instance):
@@ -28,3 +30,10 @@ def test_a_command_that_waits_for_the_clock_is_stopped(instance):
 def test_other_programs_may_take_longer(instance):
     done = instance.run("/bin/sleep 2; cat; exit 3", input="text")
     assert (done.returncode, done.stdout) == (3, "text")
+
+
+def test_the_remedy_works(instance):
+    pytest.importorskip("time_machine")
+    instance.settings = replace(instance.settings, timeout=60)
+    with instance.clock.follow():
+        assert instance.run("flux getattr size").stdout == "1\n"

@@ -150,7 +150,8 @@ class LocalConnector:
         self._is_paused = False
         self._open_requests = Total()
         self._delay = Delay(reactor.clock)
-        self._intercepted = {
+        self._intercepted: dict[str, Callable[[Client, Request], dict[str, int] | None]] = {
+            "connector-local.delayed": self._count_delayed,
             "connector-local.disconnect-all": self._disconnect_all,
             reporter.TOPIC: self._report_leniency,
             "connector-local.pid": self._set_pid,
@@ -262,8 +263,7 @@ class LocalConnector:
         if intercepted is not None:
             request = Request(message, self._router.respond)
             try:
-                intercepted(client, request)
-                request.respond()
+                request.respond(intercepted(client, request))
             except FluxError as error:
                 request.error(error.errnum, error.text)
             except ProtocolError:
@@ -358,12 +358,14 @@ class LocalConnector:
             if client is None or not client.is_spared:
                 connection.close()
 
+    def _count_delayed(self, _: Client, request: Request) -> dict[str, int]:
+        """``connector-local.delayed`` → ``{count}``: the number of answers that wait because of ``slow``."""
+        _check_owner(request)
+        return {"count": len(self._delay)}
+
     def _slow(self, _: Client, request: Request) -> None:
         """``connector-local.slow {seconds}``: delay all answers to clients by this time; 0 ends the delay."""
         _check_owner(request)
-        if "seconds" not in request.json():
-            request.respond({"delayed": len(self._delay)})
-            return
         self._delay.change(request.field("seconds", float))
         for client in self._clients.values():
             self._route(client)
