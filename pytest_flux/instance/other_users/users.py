@@ -101,7 +101,7 @@ class OtherUsers:
         return [self._make_job(jobid) for jobid in jobids]
 
     def _start_all(self, flux: Flux, jobs: list[PlannedJob]) -> list[int]:
-        """Submit jobs that fit the free resources, and wait until they have started, unless their queue is stopped."""
+        """Submit jobs that fit the free resources, and wait until those in started queues are running."""
         counts = flux.rpc("job-manager.alloc-query", nodeid=0).get()
         if counts["queue_length"] or counts["alloc_pending"]:
             # A job that is waiting for more nodes would keep the free ones idle.
