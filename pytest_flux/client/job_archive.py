@@ -12,7 +12,9 @@ from pytest_flux.client.kvs import Kvs
 from pytest_flux.protocol import job_archive
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.eventlog import decode_eventlog
+from pytest_flux.protocol.job_spool import find_directory, spool_path
 from pytest_flux.protocol.simulated_users import SIMULATED_USERIDS
+from pytest_flux.system.unpatched import os
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -85,8 +87,9 @@ def archive_own_jobs(uri: str) -> None:
             parent_uri, namespace = flux.getattr("parent-uri"), flux.getattr("parent-kvs-namespace")
             lines = (job_archive.encode_job(jobid, partial(read_key, flux, jobid)) for jobid in submit_times(flux))
             store(parent_uri, namespace, job_archive.compress(lines))
+            os.unlink(spool_path(find_directory(os.environ, parent_uri), flux.getattr("local-uri")))
     except (OSError, ProtocolError):
-        # The instance is not a job, or its parent is gone. Job.jobs reports a missing archive; the job must not fail.
+        # The instance is not a job, has no spool, or has lost its parent. None of this may fail the job.
         return
 
 

@@ -61,10 +61,10 @@ def decode_jobs(archive: bytes) -> dict[int, Record]:
 
 
 def close_log(record: Record, timestamp: float) -> None:
-    """End the event log of a job that its instance did not finish, with a fatal exception at ``timestamp``."""
+    """End the event log of a job whose instance was killed, with a fatal exception at ``timestamp``."""
     last = decode_eventlog(record["eventlog"])[-1]
     if last["name"] != "clean":
-        context = {"type": "instance-lost", "severity": 0, "note": "its instance exited or was killed"}
+        context = {"type": "instance-lost", "severity": 0, "note": "its instance was killed"}
         events = [("exception", context), ("clean", None)]
         timestamp = max(timestamp, last["timestamp"])
         record["eventlog"] += "".join(encode_event(make_event(*event, timestamp=timestamp)) for event in events)

@@ -167,9 +167,8 @@ def test_a_batch_job_cancels_the_jobs_that_its_script_leaves(flux):
     job = flux.job(subprocess.check_output(command, text=True).strip())
     assert job.wait() == 0
     assert time.time() - begin == pytest.approx(3600, abs=0.001)
-    # As in flux-core, the queue is stopped first, and only running jobs are canceled. The other is lost.
-    running, pending = job.jobs
-    assert (running.status, pending.status, pending.runtime) == ("CANCELED", "FAILED", None)
+    # As in flux-core, the queue is stopped first, and only running jobs are canceled.
+    assert [inner.status for inner in job.jobs] == ["CANCELED", "SCHED"]
 
 
 @pytest.mark.slow

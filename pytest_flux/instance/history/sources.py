@@ -222,9 +222,6 @@ class NestedJobs(JobSource):
             records = self._parent.ask(self._jobid, self._saved_jobs)
             if records is None:
                 raise FluxError(errno.ENODATA, _NOT_ARCHIVED.format(f58(self._jobid)))
-            ended = end_of_run(self._events_of_job()) or 0.0
-            for record in records.values():
-                job_archive.close_log(record, ended)
             self._archive = records
             self._disconnect()
         return self._archive
@@ -244,7 +241,12 @@ class NestedJobs(JobSource):
     def _read_spool(self) -> dict[int, job_archive.Record] | None:
         if self.spools is not None and self._uri is not None:
             with suppress(FileNotFoundError), open(spool_path(self.spools, self._uri), "rb") as file:
-                return decode_spool(file.read())
+                records = decode_spool(file.read())
+                # An instance that exits in order removes its spool, so this one was killed.
+                ended = end_of_run(self._events_of_job()) or 0.0
+                for record in records.values():
+                    job_archive.close_log(record, ended)
+                return records
         return None
 
     def _disconnect(self) -> None:
