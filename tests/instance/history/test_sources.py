@@ -157,7 +157,7 @@ def test_a_nested_instance_is_asked_until_it_exits(running, error):
     ("is_foreign", "expected"), [(True, "ssh://far/missing/local-0"), (False, "local:///missing/local-0")]
 )
 def test_only_a_foreign_instance_is_reached_by_ssh(running, is_foreign, expected):
-    _, source = source_of({1: batch({}, uri="ssh://far/missing/local-0")})
+    _, source = source_of({1: batch({}, STARTED, uri="ssh://far/missing/local-0")})
     source.is_foreign = is_foreign
     assert source.nested(1).connect().uri == expected
     source.close()
