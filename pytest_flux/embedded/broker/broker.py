@@ -402,6 +402,7 @@ class Broker:
     def deadly_signal(self, signum: int) -> None:
         """Handle HUP, INT, QUIT, TERM or ALRM: abort the work of the present state."""
         self.log.write(LOG_INFO, f"signal {signum}")
+        self.subsystems.drop_lost_nodes()
         self.state_machine.kill(signum)
 
     def user_signal(self, signum: int) -> None:

@@ -182,10 +182,20 @@ class Subsystems:
 
             self._enclosing = find_enclosing(self._reactor, self._attributes, self._log)
             if self._enclosing is not None and self._attributes.condensed_size:
-                self._enclosing.watch_failures(
-                    lambda rank: self._router.rpc("resource.fake-power", {"rank": rank, "on": False})
-                )
+                self._enclosing.watch_failures(self._power_off)
         return self._enclosing
+
+    def _power_off(self, rank: int) -> None:
+        self._router.rpc("resource.fake-power", {"rank": rank, "on": False})
+
+    def drop_lost_nodes(self) -> None:
+        """In a condensed instance, kill the tasks of lost nodes now, before a signal can reach them.
+
+        The loss of a critical node arrives as the signal that ends the instance. Dead nodes run no signal handlers.
+        """
+        if self._enclosing is not None and self._attributes.condensed_size:
+            for rank in self._enclosing.offline_ranks():
+                self._power_off(rank)
 
     @property
     def inventory(self) -> Inventory:

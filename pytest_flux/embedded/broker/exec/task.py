@@ -80,6 +80,8 @@ class Task:
         self._ends: dict[int, int] = {}
         self._early_signals: list[int] = []
         self._stdin: PipeWriter | None = None
+        # A shell starts its tasks one by one, and clients send input from the moment at which it is ready.
+        self._early_input: list[tuple[bytes, bool]] | None = []
         self._is_over = False
         self.terminal: Terminal | None = None
 
@@ -150,6 +152,9 @@ class Task:
             close_all((*streams.values(), *inherited.values()))
             started(error.errno or errno.EMFILE)
             return
+        early_input, self._early_input = self._early_input or [], None
+        for data, eof in early_input:
+            self.write(data, eof=eof)
         if self.terminal is not None:
             program, input_path, self._leads_group = program._replace(terminal=self.terminal.path), None, True
 
@@ -206,8 +211,10 @@ class Task:
         self.owner.output.write("stdout", self.tags.rank, [data])
 
     def write(self, data: bytes, *, eof: bool) -> None:
-        """Write to the task's standard input."""
-        if self._stdin is not None:
+        """Write to the task's standard input, or keep the data until the task starts."""
+        if self._early_input is not None:
+            self._early_input.append((data, eof))
+        elif self._stdin is not None:
             if data:
                 self._stdin.write(data)
             if eof:

@@ -12,6 +12,7 @@ from itertools import count
 
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.fluid import parse_fluid
+from pytest_flux.protocol.idset import decode_idset
 from pytest_flux.protocol.message import (
     FLAG_STREAMING,
     NODEID_ANY,
@@ -96,6 +97,17 @@ class Enclosing:
 
         request = {"id": self._jobid, "path": "eventlog", "flags": 0}
         self._rpc("job-info.eventlog-watch", request, told_event, streaming=True)
+
+    def offline_ranks(self) -> list[int]:
+        """Our ranks of the job's nodes that the enclosing instance has lost. Waits for a limited time."""
+        from pytest_flux.client.connection import Connection
+
+        try:
+            with Connection(self._attributes.get("parent-uri") or "", timeout=_PATIENCE) as outer:
+                offline = set(decode_idset(outer.rpc("resource.status", nodeid=0).get()["offline"]))
+        except OSError:
+            return []
+        return [rank for rank, outer_rank in enumerate(self.resources() or ()) if outer_rank in offline]
 
     def resources(self) -> ResourceSet | None:
         """The resources of the job in which this instance runs; None if unknown. Waits for a limited time."""

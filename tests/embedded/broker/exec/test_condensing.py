@@ -136,3 +136,14 @@ def test_a_batch_job_survives_the_loss_of_a_leaf(flux, tmp_path, rank, status):
     assert batch.status == status
     if status == "COMPLETED":
         assert ([job.status for job in batch.jobs], (tmp_path / "free").read_text()) == (["FAILED"], "999\n")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("rank", [1, 999])
+def test_tasks_on_a_lost_node_of_a_batch_job_run_no_signal_handler(flux, tmp_path, rank):
+    task = """bash -c 'trap ": > saved.$PYTEST_FLUX_FAKE_RANK" TERM; sleep 2h & wait'"""
+    (tmp_path / "job.sh").write_text(f"#!/bin/sh\nflux run -N2 --requires=rank:0,{rank} {task}\n")
+    flux.run("flux batch -N1000 job.sh", cwd=tmp_path, check=True)
+    flux.faults.add(lose(rank=rank, at="1h", lasts=None))
+    flux.wait_all()
+    assert [path.name for path in tmp_path.glob("saved.*")] == ["saved.0"]
