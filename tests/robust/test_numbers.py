@@ -44,8 +44,6 @@ def constraints(operator: str, values: list[str]) -> Callable[[dict[str, Any]], 
 JOBS: dict[str, tuple[Callable[[dict[str, Any]], None], str]] = {
     "signal that is no number": (shell(signal={"signum": {}, "timeleft": 60}), "signal"),
     "signal far ahead": (shell(signal={"signum": 10, "timeleft": 2**62}), ""),
-    "very many tasks": (lambda jobspec: jobspec["tasks"][0].update(count={"total": 2**62}), "exceeds the limit"),
-    "very many a core": (shell(**{"per-resource": {"type": "core", "count": 2**30}}), "exceeds the limit"),
     "many hosts, six times": (constraints("hostlist", [HOSTS] * 6), ""),
     "many ranks, six times": (constraints("ranks", ["0-2147483646"] * 6), ""),
     "exit timeout of an age": (shell(**{"exit-timeout": 2**62}), ""),
@@ -68,6 +66,23 @@ def test_job(flux: FluxInstance, change: Callable[[dict[str, Any]], None], reaso
         notes = str(jobs.lookup(jobid, "eventlog", "guest.output"))
     assert reason in notes
     check(flux)
+
+
+@pytest.mark.parametrize(
+    "change",
+    [
+        lambda jobspec: jobspec["tasks"][0].update(count={"total": 2**62}),
+        shell(**{"per-resource": {"type": "core", "count": 2**30}}),
+    ],
+    ids=["in total", "for each core"],
+)
+def test_very_many_tasks(change: Callable[[dict[str, Any]], None]) -> None:
+    """These jobs need their own instance, because it reports the limit when it stops."""
+    flux = pytest_flux.start(size=1, broker="embedded")
+    test_job(flux, change, "exceeds the limit")
+    assert memory(flux) < PEAK
+    with pytest.raises(pytest_flux.InstanceError, match="a limit of pytest-flux, not of Flux, ended job"):
+        flux.stop()
 
 
 def test_a_file_with_very_many_hosts(flux: FluxInstance, tmp_path: Path) -> None:

@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 
+import pytest_flux
 from pytest_flux.client.jobspec import from_command
 from pytest_flux.embedded.broker.exec.options import ShellFailure, check_options, input_limit, signal_options
 from tests.embedded.broker.exec.conftest import DEADLINE, Runner
@@ -283,10 +284,13 @@ def test_tasks_by_a_file_of_hosts(runner: Runner, tmp_path: Path) -> None:
     assert runner.run("true", options=options).messages[0] == text
 
 
-def test_more_tasks_than_can_be(runner: Runner) -> None:
+def test_more_tasks_than_can_be() -> None:
     jobspec = from_command(["true"], environment={"PATH": os.defpath})
     jobspec["tasks"][0]["count"] = {"total": 1 << 62}
+    runner = Runner(pytest_flux.start(broker="embedded"))
     ended = runner.ended(runner.jobs.submit(jobspec))
+    with pytest.raises(pytest_flux.InstanceError, match="a limit of pytest-flux, not of Flux, ended job"):
+        runner.instance.stop()
     assert ended.status == 1 << 8
     assert ended.exceptions[0]["note"] == f"tasks of a job: {1 << 62} exceeds the limit of 16384"
 
