@@ -213,6 +213,7 @@ def test_files_and_functions_exist(page: Path) -> None:
         ("embedded/broker/core/router.py:Router.nothing", "no Router.nothing in it; Router.nothing is in no file"),
     ],
 )
+@pytest.mark.slow
 def test_what_does_not_exist_is_found(reference: str, problem: str | None) -> None:
     assert _problem(reference) == (problem and f"{reference}: {problem}")
 

@@ -91,6 +91,7 @@ def test_command_prints_what_it_says(command: str, output: str) -> None:
     assert _normalize(done.stdout) == _normalize(output)
 
 
+@pytest.mark.slow
 def test_first_screen_shows_the_fixture_and_it_works(pytester: pytest.Pytester) -> None:
     first_screen = "\n".join(README.read_text(encoding="utf-8").splitlines()[:24])
     (code,) = (block for block in _blocks(first_screen + "\n\n") if "def test" in block)

@@ -189,6 +189,7 @@ def test_executor_sends_what_the_broker_does_not_take_at_once(uri: str) -> None:
         assert executor.submit(jobspec).result(WAIT) == 0
 
 
+@pytest.mark.slow
 def test_executor_outlives_mistakes(uri: str) -> None:
     """What is no jobspec, and callbacks that fail, do no harm to other jobs; whole crowds may submit."""
     with JobExecutor(uri) as executor:

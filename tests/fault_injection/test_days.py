@@ -67,6 +67,7 @@ def event_logs(day: BadDay) -> str:
         return "\n".join([*logs, flux.kvs.get_text("resource.eventlog")])
 
 
+@pytest.mark.slow
 def test_the_same_day_has_the_same_event_logs() -> None:
     logs = event_logs(FULL)
     assert logs == event_logs(eval(repr(FULL), vars(faults)))
@@ -106,6 +107,7 @@ def test_a_day_with_slow_answers() -> None:
         assert asked() == 7260
 
 
+@pytest.mark.slow
 def test_a_day_that_ends_at_once() -> None:
     with bad_day(expire(at="0s")).instance() as flux:
         time.sleep(3600)
@@ -113,6 +115,7 @@ def test_a_day_that_ends_at_once() -> None:
             pytest_flux.Flux(flux.uri)
 
 
+@pytest.mark.slow
 def test_a_day_that_ends_early(notices) -> None:
     """The tested code lives on, in its own time."""
     with bad_day(expire(at="1h"), drain(rank=1, at="2h")).instance() as flux:
@@ -179,6 +182,7 @@ class Campaign:
                     del self._active[task]
 
 
+@pytest.mark.slow
 def test_a_right_campaign_survives() -> None:
     with FULL.instance() as flux:
         campaign = Campaign(flux, 12)

@@ -138,6 +138,7 @@ def test_a_full_disk(tmp_path: Path) -> None:
         assert dump.job(str(job)).name == "echo"
 
 
+@pytest.mark.slow
 def test_an_instance_that_expires(engine: str) -> None:
     with pytest_flux.start(2, broker=engine) as flux, pytest_flux.Flux(flux.uri) as tested:
         job = flux.submit(["sleep", "inf"])

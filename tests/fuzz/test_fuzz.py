@@ -28,6 +28,7 @@ def _peak_memory() -> int:
 
 
 @pytest.mark.parametrize("count", COUNTS)
+@pytest.mark.slow
 def test_pmi_server(count: int) -> None:
     server = PmiServer(64)
     before = _peak_memory()
@@ -47,6 +48,7 @@ def test_pmi_server(count: int) -> None:
 
 
 @pytest.mark.parametrize("count", COUNTS)
+@pytest.mark.slow
 def test_message_decoder(count: int) -> None:
     before = _peak_memory()
     errors = 0
@@ -60,6 +62,7 @@ def test_message_decoder(count: int) -> None:
 
 
 @pytest.mark.parametrize("count", COUNTS)
+@pytest.mark.slow
 def test_frame_decoder(count: int) -> None:
     decoder, held = FrameDecoder(limit=1 << 16), 0
     before = _peak_memory()

@@ -41,6 +41,7 @@ def instance() -> Iterator[FluxInstance]:
 
 
 @pytest.mark.parametrize("count", COUNTS)
+@pytest.mark.slow
 def test_malformed_work(instance: FluxInstance, tmp_path: Path, count: int) -> None:
     flux = instance.client
     good = tmp_path / "good.json"

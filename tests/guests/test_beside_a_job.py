@@ -28,6 +28,7 @@ def test_exec_beside_a_job(engine):
         assert flux.run(f"{exec_} true").stderr == f"flux-exec: job {job} is not currently running\n"
 
 
+@pytest.mark.slow
 def test_a_guest_reaches_the_fake_nodes_of_a_job(tmp_path):
     with pytest_flux.start(broker="embedded", role="guest", cluster=write_site(tmp_path)) as flux:
         job = running(flux, nodes=2)

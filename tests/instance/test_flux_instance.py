@@ -165,6 +165,7 @@ def test_the_store_is_not_that_of_a_job_around_us(monkeypatch: pytest.MonkeyPatc
         assert instance.kvs.get("a") == b"1"
 
 
+@pytest.mark.slow
 def test_every_wait_has_a_limit(outside: pytest_flux.FluxInstance) -> None:
     job = outside.submit("sleep 100")
     job.wait_event("start")

@@ -74,6 +74,7 @@ with pytest_flux.start(broker="embedded") as flux:
     assert "hi" in done.stdout
 
 
+@pytest.mark.slow
 def test_deleted_directory(tmp_path: Path) -> None:
     done = run(
         """
@@ -117,6 +118,7 @@ def test_wrong_configuration(conf: str, told: str) -> None:
     pytest_flux.Settings(conf={"a": {"b": 1}, "queues": {"debug": {"requires": ["x"]}}, "rabbit": {"x": 1}})
 
 
+@pytest.mark.slow
 def test_boot_that_times_out_says_how_far_each_rank_got(tmp_path: Path) -> None:
     import pytest_flux
 
@@ -129,6 +131,7 @@ def test_boot_that_times_out_says_how_far_each_rank_got(tmp_path: Path) -> None:
     assert lines[2].startswith("ranks 1-2: ")
 
 
+@pytest.mark.slow
 def test_threads_start_instances_of_their_own(tmp_path: Path) -> None:
     done = run(
         """
@@ -145,6 +148,7 @@ while running:
     assert (done.returncode, done.stderr) == (0, "")
 
 
+@pytest.mark.slow
 def test_start_after_an_interrupted_one(tmp_path: Path) -> None:
     """The new fork server also ends the programs that the first one knew, if this process is killed."""
     done = run(
@@ -215,6 +219,7 @@ with pytest_flux.start(broker="embedded", personality={personality!r}) as flux:
     assert (done.returncode, done.stderr) == (0, "")
 
 
+@pytest.mark.slow
 def test_interrupted_stop_kills(tmp_path: Path) -> None:
     done = run(
         """
@@ -234,6 +239,7 @@ except KeyboardInterrupt:
 
 
 @pytest.mark.parametrize("place", ["start", "wait_rundir", "dump"])
+@pytest.mark.slow
 def test_interrupted_start_for_later_runs_leaves_nothing(tmp_path: Path, place: str) -> None:
     """An instance without a lifeline, which only its record could end. ^C comes when a function returns."""
     done = run(
@@ -264,6 +270,7 @@ except KeyboardInterrupt:
     assert (done.returncode, done.stdout, done.stderr) == (0, "[] [True]\n", "")
 
 
+@pytest.mark.slow
 def test_instance_has_the_surroundings_of_its_start(tmp_path: Path) -> None:
     done = run(
         """

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import pytest
+
 from tests.parity.compare_release import differences, surface
 from tests.parity.run_suite import failures
 
@@ -33,6 +35,7 @@ def _write(directory: Path, files: dict[str, str]) -> Path:
     return directory
 
 
+@pytest.mark.slow
 def test_each_kind_of_change(tmp_path: Path) -> None:
     old, new = surface(_write(tmp_path / "old", OLD)), surface(_write(tmp_path / "new", NEW))
     lines = [line.partition("  = ")[0].strip() for line in differences(old, new)]

@@ -53,6 +53,7 @@ def test_a_deleted_entry_stays_until_its_task_has_ended(flux: Flux) -> None:
     assert number not in entries(flux)
 
 
+@pytest.mark.slow
 def test_events_that_come_too_soon_wait(flux: Flux) -> None:
     number = create(flux, "echo ran", type="event", args={"topic": "wake", "min_interval": 1000.0})
     flux.publish("wake")

@@ -38,6 +38,7 @@ def test_known_resources_are_defined_before_brokers_come(instance: pytest_flux.F
     assert methods(enclosed) == ["restart", "resource-define", "job-info"]
 
 
+@pytest.mark.slow
 def test_rediscovered_resources_expire_with_the_job(instance: pytest_flux.FluxInstance) -> None:
     rediscover = ("flux", "alloc", "-N1", "-t10m", "--conf=resource.rediscover=true")
     assert methods(instance.run([*rediscover, *LOG]).stdout)[-1] == "dynamic-discovery"

@@ -145,6 +145,7 @@ def test_processes_of_a_killed_client_are_killed(three: Running, engine: Engine,
     assert "victim" not in [proc["label"] for proc in procs]
 
 
+@pytest.mark.slow
 def test_large_messages_pass(three: Running, flux: Flux) -> None:
     with Flux(f"local://{three.rundir}/local-2") as client:
         pad = "x" * 20_000_000

@@ -46,6 +46,7 @@ def _listed(result):
 @pytest.mark.parametrize(
     "option", ["--flux-scope=function", "--flux-scope=session", pytest.param("-n2", marks=pytest.mark.slow)]
 )
+@pytest.mark.slow
 def test_summary_names_the_tests(run, option):
     result = run(SOURCE, "-W", "error", option)
     result.assert_outcomes(passed=5)

@@ -252,6 +252,7 @@ RUNS = [1, pytest.param(30, marks=[pytest.mark.slow, pytest.mark.soak])]
 
 @pytest.mark.parametrize("runs", RUNS)
 @pytest.mark.parametrize("name", SNIPPETS)
+@pytest.mark.slow
 def test_only_the_correct_snippet_passes(pedantic, tmp_path, name, runs):
     assert _outcomes(pedantic, tmp_path, name, correct=False, runs=runs) == [False] * runs
     assert _outcomes(pedantic, tmp_path, name, correct=True, runs=runs) == [True] * runs

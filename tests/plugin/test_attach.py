@@ -79,6 +79,7 @@ def test_failures_tell_of_an_attached_instance(
 
 
 @pytest.mark.usefixtures("own_tmpdir")
+@pytest.mark.slow
 def test_kept_instances_that_tests_have_killed_are_replaced(run: Run) -> None:
     source = """
         import os, pytest, signal
@@ -92,6 +93,7 @@ def test_kept_instances_that_tests_have_killed_are_replaced(run: Run) -> None:
 
 
 @pytest.mark.usefixtures("own_tmpdir")
+@pytest.mark.slow
 def test_failures_have_no_log_of_earlier_runs(run: Run) -> None:
     source = """
         def test(flux_instance):
@@ -253,6 +255,7 @@ def test_attach_says_what_it_cannot_find() -> None:
     assert "--attach starts no instance, and cannot be combined with --test-size" in done.stderr
 
 
+@pytest.mark.slow
 def test_attach_to_a_process_with_several_instances(tmp_path: Path) -> None:
     os.mkfifo(tmp_path / "up")
     script = f"""
@@ -295,6 +298,7 @@ def test_kept_instance_that_is_broken_is_replaced(run: Run, pytester: pytest.Pyt
 
 
 @pytest.mark.usefixtures("own_tmpdir")
+@pytest.mark.slow
 def test_sweep_leaves_what_was_kept_on_purpose(run: Run, pytester: pytest.Pytester) -> None:
     result = run("def test(flux_instance): open('rundir', 'w').write(flux_instance.rundir)\n", "--flux-keep=all")
     result.assert_outcomes(passed=1)
@@ -313,6 +317,7 @@ def test_sweep_leaves_what_was_kept_on_purpose(run: Run, pytester: pytest.Pytest
     result.stderr.fnmatch_lines(["ERROR: --flux-sweep=al: did you mean --flux-sweep=all?"])
 
 
+@pytest.mark.slow
 def test_debugger_stops_in_the_test_and_shows_how_to_attach(pytester: pytest.Pytester) -> None:
     pytester.makepyfile(test_it="def test(flux_instance):\n    flux_instance.submit('exit 3').result().check()\n")
     command = [sys.executable, "-m", "pytest", "--flux-broker=embedded", "--pdb", "-p", "no:cacheprovider"]
@@ -322,6 +327,7 @@ def test_debugger_stops_in_the_test_and_shows_how_to_attach(pytester: pytest.Pyt
     assert f"> {pytester.path}/test_it.py(2)test()" in done.stdout
 
 
+@pytest.mark.slow
 def test_sweep_removes_only_what_is_ours(run: Run, pytester: pytest.Pytester) -> None:
     ours, others = (Path(tempfile.mkdtemp(prefix="flux-")) for _ in range(2))
     ended = subprocess.Popen(["true"])

@@ -156,6 +156,7 @@ def cases() -> Iterator[ParameterSet]:
 
 
 @pytest.mark.parametrize(("way", "scope", "workers"), list(cases()))
+@pytest.mark.slow
 def test_nothing_is_left(project: Project, way: str, scope: str, workers: str) -> None:
     check(project, way, scope, workers, "embedded")
 

@@ -193,6 +193,7 @@ def test_expected(flux_instance): assert 0
 """
 
 
+@pytest.mark.slow
 def test_errors_in_fixtures(run: Run, pytester: pytest.Pytester) -> None:
     result = run(WHEN, "--flux-dump=failed")
     result.assert_outcomes(passed=2, errors=2, xfailed=1)

@@ -303,6 +303,7 @@ def test_only_directories_of_failures_are_kept(run: Run, monkeypatch: pytest.Mon
 
 
 @pytest.mark.parametrize("workers", [[], ["-n1"]], ids=["alone", "xdist"])
+@pytest.mark.slow
 def test_the_summary_on_ci_has_first_lines(run: Run, monkeypatch: pytest.MonkeyPatch, workers: list[str]) -> None:
     monkeypatch.setenv("CI", "true")
     source = """

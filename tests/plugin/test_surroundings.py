@@ -41,6 +41,7 @@ def test_a_project_with_a_psutil_of_its_own(pytester: pytest.Pytester) -> None:
     result.assert_outcomes(passed=1)
 
 
+@pytest.mark.slow
 def test_a_project_with_names_of_the_standard_library(
     pytester: pytest.Pytester, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -156,6 +157,7 @@ def test_unittest(run: Run) -> None:
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="mounts as on Linux")
+@pytest.mark.slow
 def test_file_systems_that_run_no_programs(run: Run, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """TMPDIR mounted with noexec."""
     place = Path(f"/tmp/{os.urandom(3).hex()}")

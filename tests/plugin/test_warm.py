@@ -50,6 +50,7 @@ def test_cores(flux_instance, number):
 
 
 @pytest.mark.parametrize("workers", [2, pytest.param(4, marks=[pytest.mark.slow, pytest.mark.soak])])
+@pytest.mark.slow
 def test_fifty_tests_of_four_shapes(run: Run, pytester: pytest.Pytester, workers: int) -> None:
     seed = f"--randomly-seed={workers}"
     result = run(SUITE, f"-n{workers}", "--flux-shared", "--flux-scope=session", "-p", "pytest_randomly", seed)
@@ -87,6 +88,7 @@ def test_good(): pass
 """
 
 
+@pytest.mark.slow
 def test_groups_are_in_ids_only_if_need_be(run: Run) -> None:
     """`--lf` looks for the ids of tests that have failed."""
     result = run(GROUPS, "-n1", "--dist=loadgroup")

@@ -141,6 +141,7 @@ def test_errors(command: str, said: str, tmp_path: Path) -> None:
     assert sorted(os.listdir(tmp_path)) == ["bad.tar", "d.tar"]
 
 
+@pytest.mark.slow
 def test_dump_at_the_end_and_restore_at_the_next_start(tmp_path: Path) -> None:
     state = tmp_path / "state"
     state.mkdir(mode=0o700)

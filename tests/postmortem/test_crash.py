@@ -222,6 +222,7 @@ def test_a_running_instance_is_left_alone(state: Path) -> None:
         assert dump.kvs.get("a") == b"2"
 
 
+@pytest.mark.slow
 def test_a_restart_goes_on(state: Path, tmp_path: Path) -> None:
     """Ids go on, queues and drains are as they were."""
     script = "flux run true; flux queue disable --message=maintenance; flux resource drain 0 broken; flux job last"

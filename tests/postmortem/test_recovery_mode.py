@@ -9,6 +9,8 @@ import subprocess
 import tarfile
 from pathlib import Path
 
+import pytest
+
 import pytest_flux
 from tests.capabilities import read_terminal
 from tests.launcher.sessions import DEADLINE
@@ -35,6 +37,7 @@ def test_peers_are_refused(tmp_path: Path) -> None:
     assert done.stdout.splitlines() == ["2", "1", "free 0", "allocated 0", "down 2", "7", "cert", "config.toml"]
 
 
+@pytest.mark.slow
 def test_jobs_of_users_that_are_not_here(tmp_path: Path) -> None:
     """Who looks at what came from a cluster is nobody that the cluster knew."""
     shell("-s1", "-Scontent.dump=here.tar", script="flux run true; flux run false", cwd=tmp_path)

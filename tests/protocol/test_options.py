@@ -283,6 +283,7 @@ WORDS = st.lists(st.one_of(st.text(), st.from_regex(r"-{0,2}[SrvXsh=te-]{0,4}[=a
 
 @settings(max_examples=200)
 @given(WORDS, st.booleans())
+@pytest.mark.slow
 def test_any_command_line_is_understood_or_refused(argv: list[str], permute: bool) -> None:
     try:
         options = parse(*argv, permute=permute)

@@ -156,6 +156,7 @@ def test_who_reads_late_gets_all(clients: list[Client]) -> None:
         assert memory(flux) < PEAK
 
 
+@pytest.mark.slow
 def test_clients_that_never_read(clients: list[Client]) -> None:
     with pytest_flux.start(size=1, broker="embedded") as flux:
         put_big(flux)

@@ -209,6 +209,7 @@ def test_threads(instance: FluxInstance) -> None:
         assert (now() - begin).total_seconds() == 14 * 3600
 
 
+@pytest.mark.slow
 def test_a_thread_outlives_the_statement(instance: FluxInstance) -> None:
     """Its deadlines are hours away on the real clock."""
     stop, nothing = threading.Event(), queue.Queue[None]()

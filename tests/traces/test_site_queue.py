@@ -41,6 +41,7 @@ def test_fair_share_does_not_rank_every_job_in_every_pass(policy, monkeypatch):
     assert len(calls) <= 1000 * 3 * 4
 
 
+@pytest.mark.slow
 def test_timeout_interrupts_a_replay_before_any_job_finishes():
     jobs = [job._replace(submit=0) for job in overload(20_000)]
     with pytest.raises(TimeoutError, match=r"timeout=0\.3 seconds"):

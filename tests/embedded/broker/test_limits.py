@@ -80,6 +80,7 @@ _WIDE = {"or": [{"ranks": ["0"]}] * 300}
     ],
 )
 @pytest.mark.usefixtures("little_memory")
+@pytest.mark.slow
 def test_refused(decode: Callable[[], object], text: str) -> None:
     with pytest.raises(ProtocolError) as caught:
         decode()
@@ -152,6 +153,7 @@ _RANGES = st.tuples(st.sampled_from(["a", "a0", "b"]), st.integers(0, 120), st.i
 
 
 @given(st.lists(_RANGES, max_size=4))
+@pytest.mark.slow
 def test_a_set_of_hosts_has_the_names_of_the_list(ranges: list[tuple[str, int, int, bool]]) -> None:
     text = ",".join(
         f"{prefix}[{first:0{3 if padded else 1}}-{first + more}]{'-ib' if padded else ''}"

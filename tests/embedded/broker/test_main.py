@@ -6,6 +6,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 from tests.launcher.sessions import DEADLINE
 
 # Each import calls the callback of a weak reference. Here the first one after the broker handles signals sends one.
@@ -61,6 +63,7 @@ def test_another_backing_store_is_refused() -> None:
     assert done.returncode == 1
 
 
+@pytest.mark.slow
 def test_crontabs_are_loaded(tmp_path: Path) -> None:
     (tmp_path / "directory").mkdir()
     (tmp_path / "first tab").write_text("10 * * * * hostname\n")

@@ -70,6 +70,7 @@ def test_admin_commands_run_at_the_end_in_their_order(tmp_path: Path) -> None:
     ]
 
 
+@pytest.mark.slow
 def test_startlog(tmp_path: Path) -> None:
     state = tmp_path / "state"
     state.mkdir()

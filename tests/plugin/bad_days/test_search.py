@@ -36,6 +36,7 @@ TOOL = """
 """
 
 
+@pytest.mark.slow
 def test_the_smallest_day_is_shown(run: Run) -> None:
     result = run(
         TOOL
@@ -69,6 +70,7 @@ def test_the_smallest_day_is_shown(run: Run) -> None:
     )
 
 
+@pytest.mark.slow
 def test_the_test_chooses_its_faults(run: Run) -> None:
     result = run(
         TOOL
@@ -141,6 +143,7 @@ def test_fixtures(run: Run) -> None:
     assert result.stdout.str().count("waits\n") == 1
 
 
+@pytest.mark.slow
 def test_failures_without_a_reason_in_the_day(run: Run) -> None:
     result = run(
         """
@@ -192,6 +195,7 @@ def test_without_hypothesis(pytester: pytest.Pytester, run: Run) -> None:
     result.stderr.fnmatch_lines(["*--flux-bad-days: *pip install 'pytest-flux?faults?'*"])
 
 
+@pytest.mark.slow
 def test_each_run_has_the_whole_time_limit(run: Run) -> None:
     pytest.importorskip("pytest_timeout")
     result = run(
@@ -224,6 +228,7 @@ def test_workers_draw_the_same_days(run: Run) -> None:
     assert sorted(days[0]) == sorted(days[1])
 
 
+@pytest.mark.slow
 def test_a_time_limit_is_for_one_test(run: Run) -> None:
     pytest.importorskip("pytest_timeout")
     result = run(
@@ -247,6 +252,7 @@ def test_a_time_limit_is_for_one_test(run: Run) -> None:
     result.assert_outcomes(passed=2)
 
 
+@pytest.mark.slow
 def test_each_run_starts_afresh(run: Run) -> None:
     result = run(
         '''

@@ -656,6 +656,7 @@ def test_restart_that_fails_is_tried_again(run: Run) -> None:
     result.assert_outcomes(passed=2, errors=1)
 
 
+@pytest.mark.slow
 def test_what_a_fixture_has_prepared_comes_back_with_a_new_instance(run: Run) -> None:
     result = run(
         """
@@ -710,6 +711,7 @@ def test_a_fixture_that_cannot_clean_up_is_the_fault_of_who_broke_its_instance(r
     )
 
 
+@pytest.mark.slow
 def test_a_broker_that_is_killed_by_a_test_that_does_not_use_it(run: Run) -> None:
     result = run(
         """
@@ -744,6 +746,7 @@ def test_a_broker_that_is_killed_by_a_test_that_does_not_use_it(run: Run) -> Non
     assert result.outlines.count(told) == 2
 
 
+@pytest.mark.slow
 def test_what_fixtures_have_prepared_is_put_back(run: Run) -> None:
     result = run(
         """

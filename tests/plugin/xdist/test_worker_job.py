@@ -69,6 +69,7 @@ def jobs_of(instance: pytest_flux.FluxInstance) -> list[tuple[int, bool]]:
     return [(job["ntasks"], job["success"]) for job in jobs]
 
 
+@pytest.mark.slow
 def test_workers_are_the_tasks_of_one_job(
     run: Run, pytester: pytest.Pytester, inside: pytest_flux.FluxInstance
 ) -> None:
@@ -127,6 +128,7 @@ def test_outside_of_an_instance(run: Run) -> None:
 
 
 @pytest.mark.usefixtures("inside")
+@pytest.mark.slow
 def test_a_temporary_directory_with_a_long_path(run: Run, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     (tmp_path / ("x" * 100)).mkdir()
     monkeypatch.setenv("TMPDIR", str(tmp_path / ("x" * 100)))

@@ -72,6 +72,7 @@ def test_the_frame_tells_cards_of_the_same_host(one: Bizcard, other: Bizcard) ->
 
 
 @given(st.text() | st.recursive(st.none() | st.integers() | st.text(), st.lists).map(json.dumps))
+@pytest.mark.slow
 def test_garbage_is_refused(text: str) -> None:
     with pytest.raises(ProtocolError):
         Bizcard.decode(text)

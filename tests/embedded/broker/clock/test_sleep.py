@@ -48,6 +48,7 @@ def test_a_signal_handler_can_sleep_while_its_job_is_killed(instance):
     assert job.output().stdout == b"saved\n"
 
 
+@pytest.mark.slow
 def test_advance_does_not_wait_for_a_task_that_computes(instance):
     job = instance.submit("while :; do :; done", time_limit="1h")
     instance.clock.advance("1h")

@@ -216,6 +216,7 @@ def scenario(instance: FluxInstance) -> str:
 
 
 @pytest.mark.parametrize("name", ["single", "four"])
+@pytest.mark.slow
 def test_what_happens_first_does_not_depend_on_the_machine(name: str, request: pytest.FixtureRequest) -> None:
     """Each job is submitted, and cancelled, when all has happened that the one before has caused."""
     instance: FluxInstance = request.getfixturevalue(name)
@@ -329,6 +330,7 @@ def test_a_hundred_runs_are_equal_to_the_byte() -> None:
     assert len(digests) == 1
 
 
+@pytest.mark.slow
 def test_a_rank_that_dies_or_is_stopped() -> None:
     with pytest_flux.start(size=3, broker="embedded", clock="manual", exit_timeout=60) as instance:
         instance.settings = dataclasses.replace(instance.settings, timeout=3)

@@ -51,6 +51,7 @@ def test_the_limit_is_real_if_nobody_moves_the_clock(instance):
     assert instance.run("timeout 0.05 tail -f /dev/null").returncode == 124
 
 
+@pytest.mark.slow
 def test_auto_does_not_jump_to_the_limit_of_a_program_that_works():
     with pytest_flux.start(broker="embedded", clock="auto") as flux:
         assert flux.run("timeout 1h /bin/sleep 0.3").returncode == 0

@@ -83,6 +83,7 @@ def test_batch_job_has_the_nodes_of_its_allocation(site: FluxInstance, tmp_path:
         ("flux alloc -N200 flux alloc -N200 flux run -n1025 true", "at most 1024 real tasks"),
     ],
 )
+@pytest.mark.slow
 def test_a_limit_fails_the_job_and_is_reported(command: str, reason: str) -> None:
     instance = pytest_flux.start(broker="embedded", conf={"fake-resources": {"nnodes": 200, "cores-per-node": 96}})
     done = instance.run(command)

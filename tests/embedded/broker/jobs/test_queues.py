@@ -119,6 +119,7 @@ def test_a_refused_configuration_changes_nothing(tmp_path: Path) -> None:
         assert flux.rpc("config.get") == {}
 
 
+@pytest.mark.slow
 def test_limits_of_inactive_jobs_change(tmp_path: Path) -> None:
     with played_instance(tmp_path) as flux:
         job_id = flux.submit(jobspec())

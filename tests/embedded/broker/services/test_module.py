@@ -270,6 +270,7 @@ def _run(program: str, *settings: str) -> subprocess.CompletedProcess[str]:
     )
 
 
+@pytest.mark.slow
 def test_rc1_begins_without_modules_and_loads_them() -> None:
     ended = _run(
         "flux kvs put a=1 && flux kvs get a && flux module list -n -o '{name}' 2>/dev/null; true",

@@ -152,6 +152,7 @@ def test_exec(uri: str) -> None:
     assert ours(uri, "exec", "-n", "-d", "/", "-r0", "pwd").out == "/\n"
 
 
+@pytest.mark.slow
 def test_exec_of_much(uri: str) -> None:
     text = "".join(f"{number:0100}\n" for number in range(12_000))
     assert ours(uri, "exec", "-r2", "cat", stdin=text).out == text
@@ -167,6 +168,7 @@ def test_background(uri: str) -> None:
 
 
 @pytest.mark.since("0.80", "it has no rexec.wait")
+@pytest.mark.slow
 def test_processes_in_the_background(uri: str) -> None:
     for signum, code in (("9", 137), ("15", 143)):
         assert ours(uri, "exec", "--bg", "--waitable", "--label=clitest", "-r2", "sleep", "60").code == 0

@@ -51,6 +51,7 @@ def test_binary_output_and_input(flux: Commands) -> None:
     assert flux.raw("run", "wc", "-c", stdin=zeros) == (0, b"150000\n", b"")
 
 
+@pytest.mark.slow
 def test_input_that_a_job_does_not_read(flux: Commands) -> None:
     numbers = b"".join(b"%d\n" % number for number in range(1, 30001))
     job = flux.id("submit", "seq", "30000")
@@ -97,6 +98,7 @@ def test_dependencies(flux: Commands) -> None:
     assert flux("submit", "--dependency=afterok", "true").code == 1
 
 
+@pytest.mark.slow
 def test_drained_node_is_not_used(flux: Commands) -> None:
     assert flux("resource", "drain", "1", "broken").shown == (0, "", "")
     try:
@@ -198,6 +200,7 @@ def test_a_key_that_is_no_eventlog(flux: Commands, request: pytest.FixtureReques
         assert result.err.startswith("flux-job: event")
 
 
+@pytest.mark.slow
 def test_batch(flux: Commands) -> None:
     script = (
         "#!/bin/sh\n# flux: -N1 --job-name=named\n# flux: --output=out\nflux getattr size\nflux run echo nested\n"
@@ -210,6 +213,7 @@ def test_batch(flux: Commands) -> None:
 
 
 @pytest.mark.since("0.80", "it logs no commands that succeed")
+@pytest.mark.slow
 def test_the_instance_of_a_batch_job_cleans_up(flux: Commands) -> None:
     """By commands, in flux-core's order: others may still ask for the job or cancel it."""
     lines = ("#!/bin/sh", "# flux: -N1 --broker-opts=-v", "# flux: --output=out", "flux submit sleep 1000", "")

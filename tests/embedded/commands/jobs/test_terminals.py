@@ -65,6 +65,7 @@ class Screen:
 
 
 @pytest.mark.needs("signals of terminals")
+@pytest.mark.slow
 def test_a_shell_in_an_instance(flux: Commands) -> None:
     """`flux alloc` without a command: our shell, on our terminal, with job control."""
     screen = Screen(flux, "alloc", "-N2")

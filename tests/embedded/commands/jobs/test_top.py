@@ -7,6 +7,8 @@ import pty
 import sys
 from pathlib import Path
 
+import pytest
+
 from tests.capabilities import read_terminal
 from tests.embedded.commands.jobs.commands import WAIT, Commands
 from tests.embedded.commands.jobs.conftest import flux, instance  # noqa: F401, fixtures
@@ -29,6 +31,7 @@ def _run_on_terminal(flux: Commands, words: list[str], shown: bytes, *keys: byte
     return os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])
 
 
+@pytest.mark.slow
 def test_top(flux: Commands, tmp_path: Path) -> None:  # noqa: F811
     job = flux.id("submit", "-n1", "--job-name=visible", "sleep", "inf")
     flux("job", "wait-event", job, "start")
