@@ -172,6 +172,17 @@ def test_a_new_configuration_releases_jobs(start):
     held.wait("RUN")
 
 
+@pytest.mark.parametrize("role", ["owner", "guest"])
+def test_banks_are_not_part_of_the_visible_configuration(start, role):
+    site = start("[banks.a]\n[bank-queues.pbatch]\npriority = 1", role=role)
+    config = site.rpc("config.get", {})
+    assert "queues" in config
+    assert not config.keys() & {"banks", "bank-queues"}
+    site.owner.rpc("config.load", {**config, "extra": {"a": 1}})
+    assert "pbatch" in site.rpc("accounting.list_queues", {"format": ""})["list_queues"]
+    assert run(site).info()["priority"] == 60000
+
+
 def test_a_backlog_is_not_searched_for_each_job():
     usage, demand, calls, released = Usage(Bank("a", max_running_jobs=2), {}), Demand("", 1, 1), Counter(), []
     usage.count(demand, RUN, 1)

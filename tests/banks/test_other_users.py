@@ -71,6 +71,7 @@ def test_a_job_outlasts_the_default_time_limit(start):
     assert [job.state for job in (long, short, longest)] == ["RUN"] * 3
     site.clock.advance("62m")
     assert (long.status, short.status) == ("COMPLETED", "TIMEOUT")
+    assert longest.status == "COMPLETED"
     with pytest.raises(FluxError, match="exceeds policy limit of 1h"):
         site.other_users.submit("2h", queue="pdebug")
 

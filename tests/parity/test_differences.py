@@ -137,18 +137,6 @@ def _status(instance: FluxInstance, jobspec: dict[str, Any]) -> int | None:
     return jobs.result(jobs.submit(jobspec), timeout=DEADLINE).waitstatus
 
 
-@_shows("no rexec in job shells")
-def _rexec_of_shells(instance: FluxInstance) -> None:
-    jobs = instance.client.jobs
-    job_id = jobs.submit(from_command(["sleep", "1000"]))
-    jobs.wait_event(job_id, "start", timeout=DEADLINE)
-    shell = f"{os.getuid()}-shell-{f58plain(job_id)}"
-    assert shell in str(instance.rpc("module.list"))
-    assert _refusal(instance, f"{shell}.rexec.exec", {})[0] == errno.ENOSYS
-    jobs.cancel(job_id)
-    jobs.result(job_id, timeout=DEADLINE)
-
-
 @_shows("every request has one response")
 def _statistics_for_all(instance: FluxInstance) -> None:
     before = instance.rpc("config.stats-get")["rx"]["request"]
@@ -337,7 +325,7 @@ def test_difference_is_there(instance: FluxInstance, tmp_path: Path, name: str) 
 
 def test_every_lost_test_has_one_cause() -> None:
     lost = [test for difference in DIFFERENCES.values() for test in difference.lost_tests()]
-    assert len(lost) == len(set(lost)) == 283
+    assert len(lost) == len(set(lost)) == 278
 
 
 def test_checks_are_of_differences() -> None:

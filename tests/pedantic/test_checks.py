@@ -37,8 +37,8 @@ REJECTED = {
     "FLUX_SHELL_RC_PATH=rc": _job(environment={"FLUX_SHELL_RC_PATH": "rc"}),
     "invalid UTF-8": _job(environment={"A": "\udcff"}),
     "contains invalid": _job(encoded='"\udcff"'.encode("utf-8", "surrogatepass")),
-    ".J was": lambda: ignored.check_overwrite(f"{JOB}.J"),
-    ".eventlog was": lambda: ignored.check_overwrite(f"{JOB}.eventlog"),
+    ".J was": lambda: ignored.check_overwrite(f"{JOB}.J", lambda _: True),
+    ".eventlog was": lambda: ignored.check_overwrite(f"{JOB}.eventlog", lambda _: True),
     "n0": _hosts({"and": [{"properties": ["^n0"]}]}),
     "n[0-1]": _hosts({"hostlist": ["n[0-1]"]}),
 }
@@ -58,7 +58,8 @@ SILENT = [
     _start({"broker.rc1_path": "rc1", "rank": "0"}, {"modules": {"a": 1}}),
     _job({"shell": {"options": {"verbose": 1, "of-a-plugin": 1, "pmi": "off"}}}, '"é"'.encode(), {"A": "é"}),
     _hosts({"properties": ["gpu"], "ranks": ["n0"]}),
-    lambda: ignored.check_overwrite(f"{JOB}.user.J"),
+    lambda: ignored.check_overwrite(f"{JOB}.user.J", lambda _: True),
+    lambda: ignored.check_overwrite(f"{JOB}.J", lambda _: False),
     lambda: ignored.check_attribute("rank", "0"),
 ]
 

@@ -195,7 +195,7 @@ class Inquiry:
 
 _QUESTIONS: dict[str, dict[str, Any]] = {
     "attr.list": {},
-    "config.get": {},
+    "config.get": {"banks": True},
     "module.list": {},
     "kvs.namespace-list": {},
     "job-manager.list": {"max_entries": 0},

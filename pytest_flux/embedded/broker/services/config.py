@@ -20,6 +20,13 @@ if TYPE_CHECKING:
     from pytest_flux.embedded.broker.modules.table import Modules
     from pytest_flux.protocol.message import Message
 
+_BANK_TABLES = ("banks", "bank-queues")
+"""A site keeps these in flux-accounting's database. So clients do not see them, and they outlast a reload."""
+
+
+def _without_banks(config: dict[str, Any]) -> dict[str, Any]:
+    return {name: table for name, table in config.items() if name not in _BANK_TABLES}
+
 
 class ConfigService(Service):
     """Reads and replaces ``config``, the object that all parts share.
@@ -116,7 +123,7 @@ class ConfigService(Service):
                 self._config.clear()
                 self._config.update(config)
                 for request in list(self.held):
-                    request.respond(config)
+                    request.respond(_without_banks(config))
             done(error)
 
         try:
@@ -128,10 +135,14 @@ class ConfigService(Service):
 
     @method("get", roles=ALL, waits=True)
     def get(self, request: Request) -> Answer | Later:
-        """→ the whole configuration, ``{}`` if there is none. If streaming, again after each change."""
+        """→ the whole configuration, ``{}`` if there is none. If streaming, again after each change.
+
+        Banks are included only for the owner's ``{banks: true}``, with which the plugin saves a shared instance.
+        """
         if not request.message.is_streaming:
-            return self._config
-        request.respond(self._config)
+            is_complete = request.is_owner and b'"banks"' in (request.message.payload or b"")
+            return self._config if is_complete else _without_banks(self._config)
+        request.respond(_without_banks(self._config))
         return self.hold(request)
 
     def _require_rank_0(self) -> None:
@@ -167,6 +178,7 @@ class ConfigService(Service):
             else:
                 request.error(error.errnum, error.text)
 
+        config = {**{name: self._config[name] for name in _BANK_TABLES if name in self._config}, **config}
         if self._is_known(config):
             done(None)
         else:
