@@ -67,9 +67,9 @@ class OtherUsers:
         if not keywords.keys() & {"time_limit", "duration"} and 0 < seconds < float("inf"):
             # The site's default time limit would end the job early, and let the test's jobs start too soon.
             config = self._owner().rpc("config.get", {}, nodeid=0).get()
-            keywords["time_limit"] = time_limit_for(config, how.get("queue"), seconds)
+            limit = keywords["time_limit"] = time_limit_for(config, how.get("queue"), seconds)
             # A job that is as long as the queue allows must complete before it times out.
-            seconds = min(seconds, max(keywords["time_limit"] - 1, 0.99 * seconds))
+            seconds = min(seconds, max(limit - 1, 0.99 * seconds))
         (jobid,) = self._submit_all([PlannedJob(user, seconds, keywords)])
         return self._make_job(jobid)
 
