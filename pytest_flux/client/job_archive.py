@@ -99,6 +99,11 @@ def archived_flux(record: job_archive.Record) -> Flux:
     return flux  # type: ignore[no-any-return]
 
 
+def record_of(flux: object) -> job_archive.Record | None:
+    """Return the record from which a stand-in of :func:`archived_flux` answers, or None for a real connection."""
+    return flux._record if isinstance(flux, _ArchivedFlux) else None
+
+
 class _Response:
     def __init__(self, payload: dict[str, Any]) -> None:
         self._payload = payload

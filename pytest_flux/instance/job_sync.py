@@ -13,6 +13,7 @@ import json
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
+from pytest_flux.client.job_archive import record_of
 from pytest_flux.client.job_follow import EXEC
 from pytest_flux.client.jobs import signal_number
 from pytest_flux.protocol.errors import FluxError
@@ -23,6 +24,7 @@ from pytest_flux.system.unpatched import time
 if TYPE_CHECKING:
     from pytest_flux.client import Flux
     from pytest_flux.client.job_follow import JobResult
+    from pytest_flux.protocol.job_archive import Record
 
 GRACE = 3.0
 """Seconds to wait for a step that normally takes milliseconds, but that a test may be delaying on purpose.
@@ -44,9 +46,22 @@ def progress(flux: Flux, jobid: int, timeout: float) -> JobResult:
 
 def info(flux: Flux, jobid: int, timeout: float) -> dict[str, Any]:
     """Return the job's attributes once job-list has caught up with the event log."""
+    if (record := record_of(flux)) is not None:
+        return with_names(_info_from_record(jobid, record))
     request = {"id": jobid, "attrs": ["all"], "state": STATES[progress(flux, jobid, timeout).state]}
     with waiting.real_time:
         return with_names(flux.rpc("job-list.list-id", request).get(timeout)["job"])
+
+
+def _info_from_record(jobid: int, record: Record) -> dict[str, Any]:
+    """Compute the attributes of a job that its instance has forgotten, as the embedded job-list would."""
+    from pytest_flux.embedded.broker.jobs.listing import describe, readers
+    from pytest_flux.embedded.broker.jobs.restart import replay_job
+
+    values = {
+        key: record[key].encode(errors="surrogateescape") for key in ("eventlog", "jobspec", "R") if key in record
+    }
+    return describe(replay_job(jobid, values["eventlog"], values["jobspec"], values.get("R")), readers(["all"]))
 
 
 def is_run(state: str) -> bool:

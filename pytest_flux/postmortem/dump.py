@@ -16,7 +16,7 @@ from pytest_flux.protocol.fluid import encode_fluid, kvs_key, parse_fluid
 from pytest_flux.protocol.ioencode import StreamData, decode_io
 from pytest_flux.protocol.job_state import INACTIVE, result_name, state_name
 from pytest_flux.protocol.treeobj import DIR, DIRREF, SYMLINK, directory
-from pytest_flux.protocol.wait_status import exit_code, return_code
+from pytest_flux.protocol.wait_status import exit_code
 from pytest_flux.system.directories import find_statedir
 from pytest_flux.system.unpatched import open, os, shutil, tempfile
 from pytest_flux.traces.job import TraceJob
@@ -56,9 +56,8 @@ class DumpJob:
     * ``state`` (RUN, INACTIVE and so on), ``result`` (COMPLETED, FAILED, CANCELED, TIMEOUT; None if the job has not
       ended) and ``status``, which is the result of an ended job, and the state of any other job.
     * ``success``: whether every task exited with 0, and no fatal exception ended the job.
-    * ``waitstatus``, as from waitpid(), None if the job never ran to an end.
-    * ``returncode`` and ``exit_code``, as in :class:`~pytest_flux.JobResult`; None until the job has a wait status or
-      has ended.
+    * ``waitstatus``, as from waitpid(), and ``exit_code``, as from a shell (``returncode`` is the same): None if the
+      job never ran to an end.
     * ``exception``: type, severity and note of its most severe exception, or None.
     * ``t_submit``, ``t_run``, ``t_cleanup``, ``t_inactive``: when the job reached each stage, in seconds since 1970;
       0 if the job never reached the stage.
@@ -83,11 +82,7 @@ class DumpJob:
         self.result = result_name(job.result) if job.state == INACTIVE else None
         self.status = self.result or self.state
         self.waitstatus = job.wait_status if job.wait_status >= 0 else None
-        self.returncode: int | None = None
-        self.exit_code: int | None = None
-        if self.waitstatus is not None or self.result is not None:
-            self.returncode = return_code(self.waitstatus, is_canceled=self.result == "CANCELED")
-            self.exit_code = exit_code(self.waitstatus or 0) or int(not job.succeeded)
+        self.exit_code = self.returncode = None if self.waitstatus is None else exit_code(self.waitstatus)
         self.success = self.result == "COMPLETED"
         self.exception: tuple[str, int, str] | None = None
         if job.exception_type is not None:

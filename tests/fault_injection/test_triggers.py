@@ -49,6 +49,19 @@ def test_the_launch_of_a_stand_in_is_an_event(command, tmp_path):
         assert (job.wait().fatal_exception, job.runtime.total_seconds() < 60) == ("preempt", True)
 
 
+def inner_job_runs(flux):
+    return any(inner.state == "RUN" for job in flux.jobs for inner in job.jobs)
+
+
+@pytest.mark.parametrize("first", ["true", "sleep 10m"])
+def test_inner_mock_jobs_cause_events(first, tmp_path):
+    with pytest_flux.start(**SITE) as flux:
+        flux.faults.add(preempt(job=1, when=inner_job_runs))
+        flux.run(["flux", "batch", "-N2", "--wrap", f"{first}; flux run --mock=1h true"], cwd=tmp_path, check=True)
+        [job] = flux.wait_all()
+        assert (job.wait().fatal_exception, job.jobs[0].runtime.total_seconds() < 60) == ("preempt", True)
+
+
 def test_a_condition_that_is_false_only_while_a_stand_in_runs():
     with pytest.raises(Broken), pytest_flux.start(**SITE) as flux:  # noqa: PT012 - it is raised in any of these calls
         solver, start = flux.program("solver", takes="1h"), flux.clock.now()

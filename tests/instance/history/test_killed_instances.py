@@ -27,6 +27,7 @@ def test_after_a_fault(fault, tmp_path):
         assert (bool(batch.wait()), done.status, done.output().stdout) == (False, "COMPLETED", b"first\n")
         assert (solver.calls[0].job, running.ranks, running.env["A"], "A" in pending.env) == (running, [0, 1], "1", 0)
         assert (bool(running.wait()), bool(pending.wait()), pending.runtime) == (False, False, None)
+        assert running.info()["result"] == running.status
         assert running.runtime == pytest.approx(timedelta(minutes=20), abs=timedelta(seconds=10))
 
 
@@ -73,6 +74,23 @@ def test_time_out_leaves_the_request_alone():
         flux.wait_all()
         assert (job.status, job.time_limit, job.info()["duration"]) == ("TIMEOUT", timedelta(hours=2), 7200)
         assert job.runtime == pytest.approx(timedelta(minutes=20), abs=timedelta(seconds=1))
+
+
+def test_info_outlives_the_instance_of_a_job(engine, tmp_path):
+    with pytest_flux.start(broker=engine) as flux:
+        flux.run(["mkfifo", tmp_path / "ready", tmp_path / "go"], check=True)
+        script = "flux run -t1h false; echo >ready; cat go"
+        flux.run(["flux", "batch", "-n1", "--wrap", script], cwd=tmp_path, check=True)
+        flux.run(["cat", tmp_path / "ready"], check=True, timeout=60)
+        [inner] = flux.jobs[0].jobs
+        inner.wait()
+        live = inner.info()
+        (tmp_path / "go").write_text("")
+        flux.wait_all()
+        archived = inner.info()
+        # Annotations are not part of the event log.
+        assert archived.items() >= {name: value for name, value in live.items() if name != "annotations"}.items()
+        assert (archived["result"], archived["duration"]) == ("FAILED", 3600)
 
 
 def test_spool_format():

@@ -9,6 +9,7 @@ import pytest
 import pytest_flux
 from pytest_flux.client.job_follow import JobResult
 from pytest_flux.faults import kill, preempt, time_out
+from pytest_flux.protocol.wait_status import exit_code
 
 SLEEP = "echo ready > {ready}; exec sleep 1000"
 # The tasks exit with 0 when they get a signal.
@@ -83,7 +84,8 @@ def test_every_report_agrees_with_flux_jobs(engine, seed, tmp_path):
             succeeded, story = status == "COMPLETED", job.story()
             assert (job.status, result.status, result == status) == (status, status, True), story
             assert (bool(result), result.success, result == 0, result.exit_code == 0) == (succeeded,) * 4, story
-            assert dumped[job.id] == (status, succeeded, result.returncode, result.exit_code), story
+            shell_code = None if result.waitstatus is None else exit_code(result.waitstatus)
+            assert dumped[job.id] == (status, succeeded, shell_code, shell_code), story
             # `flux jobs` shows no return code for a job that timed out before it ran.
             assert job.returncode == result.returncode == int(code or 1), story
             assert (job.runtime.total_seconds() if job.runtime else 0) == pytest.approx(float(runtime), abs=1e-3)

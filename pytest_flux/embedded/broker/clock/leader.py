@@ -142,6 +142,7 @@ class LeadingTimekeeper(Timekeeper):
         self._delays_sleepers = False
         # In surveys, nested instances are children with negative numbers.
         self._nested: dict[int, NestedInstance] = {}
+        self._events_of_exited = 0
         self._numbers = itertools.count(-1, -1)
         self._watch = ProcessWatch()
         self._was_resting = False
@@ -179,7 +180,7 @@ class LeadingTimekeeper(Timekeeper):
             number = next(self._numbers)
 
             def leave() -> None:
-                del self._nested[number]
+                self._events_of_exited += self._nested.pop(number).job_events
                 self.note_change()
 
             self._nested[number] = NestedInstance(channel, self.note_change, leave)
@@ -323,8 +324,9 @@ class LeadingTimekeeper(Timekeeper):
         self._reactor.stir()
 
     def _count_events(self) -> int:
-        """The job events so far. A process that begins to sleep counts too: it has done something before that."""
-        return self._workload.job_events() + self._sleepers.count
+        """The job events so far, in nested instances too. A process that begins to sleep also counts as one."""
+        nested = self._events_of_exited + sum(each.job_events for each in self._nested.values())
+        return self._workload.job_events() + nested + self._sleepers.count
 
     def _due_guards(self) -> list[Request]:
         now, count = self.clock.state[0], self._count_events()

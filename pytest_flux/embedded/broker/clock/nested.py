@@ -28,6 +28,7 @@ class NestedInstance:
 
     def __init__(self, channel: Channel, on_change: Callable[[], None], on_close: Callable[[], None]) -> None:
         self.has_timer = False
+        self.job_events = 0
         self._channel = channel
         self._on_change = on_change
         self._on_close = on_close
@@ -44,6 +45,7 @@ class NestedInstance:
         if "report" in message and self._surveys:
             report = Report(**message["report"])
             self.has_timer = report.due is not None
+            self.job_events = max(self.job_events, report.job_events)
             # A survey replaces any earlier one that is still running, so one report answers them all.
             while self._surveys:
                 self._surveys.popleft()(report)
@@ -98,7 +100,7 @@ class NestedTimekeeper(Timekeeper):
     def _send_report(self, offset: int, report: Report) -> None:
         assert self._channel is not None
         due = None if report.due is None else report.due - offset
-        self._channel.send({"report": report._replace(due=due)._asdict()})
+        self._channel.send({"report": report._replace(due=due, job_events=self._workload.job_events())._asdict()})
 
     def _release(self) -> None:
         self._is_released = True

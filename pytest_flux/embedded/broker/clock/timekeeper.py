@@ -63,6 +63,8 @@ class Report(NamedTuple):
     roots: Sequence[int] = ()
     clients: Sequence[int] = ()
     ignored: Sequence[int] = ()
+    job_events: int = 0
+    """The number of job events in a nested instance. Only its rank 0 sets this, for the outermost instance."""
 
 
 class Workload(NamedTuple):
@@ -243,7 +245,7 @@ def merge(reports: Sequence[Report]) -> Report:
     """Combine the reports of several brokers."""
     if len(reports) == 1:
         return reports[0]
-    due, busy, moved, unsettled, *pids = zip(*reports, strict=True)
+    due, busy, moved, unsettled, *pids, _ = zip(*reports, strict=True)
     roots, clients, ignored = ([pid for each in lists for pid in each] for lists in pids)
     return Report(earliest(*due), any(busy), any(moved), any(unsettled), roots, clients, ignored)
 
