@@ -42,8 +42,12 @@ class ProgramTimeout(subprocess.TimeoutExpired):
 
     __module__ = "pytest_flux"
 
+    is_virtual = False
+    """Whether the timeout has passed on the instance's clock."""
+
     def __str__(self) -> str:
-        return super().__str__() + _written(self.stdout, self.stderr)
+        note = " of virtual time (under clock.follow(), allow for the jobs' run time)" if self.is_virtual else ""
+        return super().__str__() + note + _written(self.stdout, self.stderr)
 
 
 def _written(*streams: str | bytes | None) -> str:

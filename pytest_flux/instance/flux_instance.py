@@ -379,7 +379,11 @@ class FluxInstance(Hinting):
         except ProgramTimeout:
             raise
         except subprocess.TimeoutExpired as error:
-            raise ProgramTimeout(error.cmd, error.timeout, error.stdout, error.stderr) from None
+            from pytest_flux.simtime.current import current
+
+            late = ProgramTimeout(error.cmd, error.timeout, error.stdout, error.stderr)
+            late.is_virtual = current() is not None
+            raise late from None
         if check and done.returncode:
             raise ProgramFailed(done.returncode, done.args, done.stdout, done.stderr)
         return done

@@ -13,6 +13,7 @@ import time
 from types import BuiltinFunctionType
 
 from pytest_flux.simtime.current import Builtin, active_follower, caller, current, is_real
+from pytest_flux.simtime.monotonic import continued
 from pytest_flux.simtime.time_patches import rebind
 
 TYPE_CHECKING = False
@@ -22,12 +23,12 @@ if TYPE_CHECKING:
 
     from pytest_flux.simtime.replacements import Place, Places
 
-_real_nanoseconds, _real_localtime = time.time_ns, time.localtime
+_real_localtime = time.localtime
 
 
 def _nanoseconds() -> int:
     follower = active_follower()
-    return _real_nanoseconds() if follower is None else follower.now * 1000
+    return continued.time_ns() if follower is None else follower.now * 1000
 
 
 def _seconds() -> float:

@@ -145,4 +145,19 @@ def _pathlib_places(pathlib: Any) -> Iterator[Place]:  # noqa: ANN401
         yield accessor, "stat", _replace_stat(accessor.stat)
 
 
-FILE_PLACES: Places = {"os": _os_places, "pathlib": _pathlib_places}
+def _import_places(machinery: Any) -> Iterator[Place]:  # noqa: ANN401
+    """A .pyc file records the second of its source, and a real second may contain hours. Older files keep theirs."""
+    original = machinery.SourceFileLoader.path_stats
+
+    def path_stats(self: Any, path: str) -> Any:  # noqa: ANN401
+        stats, follower = original(self, path), active_follower()
+        if follower is not None and (times := follower.file_times) is not None:
+            times.refresh()
+            if times.is_recent(stamp := _nanoseconds_of(stats["mtime"])):
+                stats["mtime"] = times.to_virtual(stamp, follower.now * 1000, time.time_ns()) / 1e9
+        return stats
+
+    yield machinery.SourceFileLoader, "path_stats", path_stats
+
+
+FILE_PLACES: Places = {"os": _os_places, "pathlib": _pathlib_places, "_frozen_importlib_external": _import_places}

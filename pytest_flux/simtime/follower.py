@@ -235,7 +235,7 @@ class Follower:
         """See system/waiting.py."""
         ready = self._wait_for_answer(thread, poll) if thread.asked and timeout != 0 else poll.poll(0)
         if ready:
-            thread.silent_polls = 0
+            self._note_input(thread)
             thread.asked = max(thread.asked - 1, 0)
         if ready or (timeout is not None and timeout <= 0):
             return ready
@@ -258,10 +258,15 @@ class Follower:
             poll.unregister(bell.descriptor)
             bell.silence()
             thread.spare_bells.append(bell)
-        thread.silent_polls = 0 if ready else thread.silent_polls
+        if ready:
+            self._note_input(thread)
         self._see_moved_time()
         thread.check()
         return ready
+
+    def _note_input(self, thread: FollowedThread) -> None:
+        # The next poll is not idle: FluxExecutor, for example, must notice that its last job has finished.
+        thread.silent_polls, thread.was_idle_poll = 0, False
 
     def _see_moved_time(self) -> None:
         """Make sure that a thread that the instance has woken does not see an earlier time than the instance."""

@@ -48,7 +48,7 @@ class Member(Follower):
         self._waits = 0
         self._has_agent = self._is_being_killed = False
         self._connection: socket | None = None
-        # The time and the system's monotonic nanoseconds at which the process returned to real time.
+        # The time and the monotonic nanoseconds at which the process returned to real time.
         self._end = (0, 0)
         # The threads that the driver has found blocked outside our waits, when it last woke this process.
         self._passive: list[FollowedThread] = []
@@ -78,8 +78,12 @@ class Member(Follower):
             self._connection.close()
 
     def _release(self) -> None:
-        self._end = (self.now, self.board.fields[shared.ENDED] or time.monotonic_ns())
-        self.monotonic.release(*self._end)
+        now, ended = self.now, self.board.fields[shared.ENDED]
+        real = ended or time.monotonic_ns()
+        self.monotonic.release(now, real)
+        self._end = (now, real + continued.leads["monotonic"])
+        if ended and "FLUX_JOB_ID" in os.environ:
+            continued.date_offset = now * 1000 - self._end[1]
         self._is_over = True
         if not self.board.fields[shared.ENDED]:
             self._table.remove()
@@ -208,26 +212,14 @@ class Member(Follower):
         return bool(done)
 
     def _finish_waits_in_real_time(self) -> None:
-        now, real = self._end
+        now, end = self._end
         while waits := [wait for wait in self.open_waits() if wait.deadline != math.inf or wait.is_done]:
-            moment = now + (time.monotonic_ns() - real) // 1000
+            moment = now + (continued.monotonic_ns() - end) // 1000
             for wait in waits:
                 if wait.deadline <= moment or (wait.is_done is not None and wait.is_done()):
                     wait.end()
             left = min(wait.deadline - moment for wait in waits) / MICROSECONDS
-            if any(wait.is_done for wait in waits) or "FLUX_JOB_ID" not in os.environ or left <= 0:
-                time.sleep(max(min(left, _POLL_INTERVAL if any(wait.is_done for wait in waits) else 3600), 0))
-            else:
-                real -= _sleep_as_task(left)
-
-
-def _sleep_as_task(seconds: float) -> int:
-    """Sleep as the ``sleep`` command does, so that the test can finish the job. Return the nanoseconds saved."""
-    from pytest_flux.system.clock_socket import sleep_on_clock
-
-    end = time.monotonic_ns() + math.ceil(seconds * 1e9)
-    sleep_on_clock(seconds, or_real=True)
-    saved = max(end - time.monotonic_ns(), 0)
-    for name in continued.leads:
-        continued.leads[name] += saved
-    return saved
+            if any(wait.is_done for wait in waits):
+                time.sleep(max(min(left, _POLL_INTERVAL), 0))
+            elif left > 0:
+                (time.sleep if continued.date_offset is None else continued.sleep_as_task)(left)

@@ -7,6 +7,8 @@ read in virtual time gets no lead, so that it can measure how long the block rea
 
 from __future__ import annotations
 
+import math
+
 from pytest_flux.simtime.wait import MICROSECONDS
 from pytest_flux.system.unpatched import time
 
@@ -27,6 +29,26 @@ class ContinuedClocks:
         self.leads = dict.fromkeys(CLOCKS, 0)
         """Nanoseconds by which each clock is ahead of the system's."""
 
+    date_offset: int | None = None
+    """In a task that has outlived the block: the nanoseconds from ``monotonic_ns()`` to the instance's date.
+
+    A leap to the real date would end its loops early, and so change the result of its job.
+    """
+
+    def sleep_as_task(self, seconds: float) -> None:
+        """Sleep as the ``sleep`` command does, so that the test can still finish the job."""
+        from pytest_flux.system.clock_socket import sleep_on_clock
+
+        end = self.monotonic_ns() + math.ceil(seconds * 1e9)
+        sleep_on_clock(seconds, or_real=True)
+        saved = max(end - self.monotonic_ns(), 0)
+        for name in CLOCKS:
+            self.leads[name] += saved
+
+    def time_ns(self) -> int:
+        """As ``time.time_ns()``."""
+        return time.time_ns() if self.date_offset is None else self.monotonic_ns() + self.date_offset
+
     def monotonic_ns(self) -> int:
         """As ``time.monotonic_ns()``."""
         return time.monotonic_ns() + self.leads["monotonic"]
@@ -37,7 +59,7 @@ class ContinuedClocks:
 
     def time(self) -> float:
         """As ``time.time()``."""
-        return time.time()
+        return self.time_ns() / 1e9
 
     def sleep(self, seconds: float, /) -> None:
         """As ``time.sleep()``."""

@@ -48,7 +48,9 @@ class _Alarm(threading.Thread):
         return max(self._due - self._follower.now, 1) / 1e6, self._interval
 
     def run(self) -> None:
-        while not self.canceled.wait(self._interval if self._follower.is_over else self.setting[0]):
+        seconds = self.setting[0]
+        while not self.canceled.wait(seconds):
+            seconds = self._interval
             self._due = self._follower.after(self._interval)
             if not self._interval:
                 self.canceled.set()

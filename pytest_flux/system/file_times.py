@@ -82,6 +82,10 @@ class FileTimes:
         self._originals[moment] = stamp
         return moment
 
+    def is_recent(self, stamp: int) -> bool:
+        """Whether a file was written after the start of the log."""
+        return bool(self._ends) and stamp > self._ends[0]
+
     def to_real(self, moment: int, now: int, real: int) -> int:
         """The stamp that a file has if it was written at ``moment``."""
         ends = self._ends

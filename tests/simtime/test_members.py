@@ -15,6 +15,7 @@ import pytest
 from pytest_flux import ClockError, flux_instance, start
 from pytest_flux.faults import kill
 from pytest_flux.system import following, process_table, unpatched
+from pytest_flux.system.clock_commands.date import at_time
 
 pytest.importorskip("time_machine")
 
@@ -439,3 +440,69 @@ def test_run_until_sees_a_file_that_a_polling_child_creates(flux, tmp_path):
 def test_a_distant_stamp_is_read_back(flux, tmp_path):
     os.utime(tmp_path, (1.7e9, 1.7e9))
     assert tmp_path.stat().st_mtime == 1.7e9
+
+
+def test_a_task_keeps_the_date_of_the_instance_after_the_block(instance):
+    script = "import time\nend = time.time() + 7200\nwhile time.time() < end: time.sleep(300)"
+    with instance.clock.follow(processes=True):
+        job = instance.submit(python(script), time_limit="1h")
+        time.sleep(400)
+    instance.wait_all()
+    assert job.status == "TIMEOUT"
+
+
+@pytest.mark.slow
+def test_flux_executor_shuts_down_with_its_last_job(flux):
+    pytest.importorskip("flux.job")
+    script = """
+        import flux.job, os
+        spec = flux.job.JobspecV1.from_command(["sleep", "1h"])
+        spec.environment = dict(os.environ)
+        with flux.job.FluxExecutor() as executor:
+            executor.submit(spec)
+    """
+    begin = time.time()
+    output_of(script)
+    assert time.time() - begin == HOUR
+
+
+def test_the_command_that_advances_the_clock_skips_no_deadline(flux):
+    job = flux.submit(python("import time\nfor _ in range(3): time.sleep(600)"), time_limit="1h")
+    begin = time.time()
+    flux.run("flux clock advance 2h", check=True)
+    assert (job.status, time.time() - begin) == ("COMPLETED", pytest.approx(7200, abs=30))
+
+
+def test_a_module_that_changes_an_hour_later_is_compiled_again(flux, tmp_path):
+    script = """
+        import sys, time
+        sys.dont_write_bytecode = False
+        for value in range(5):
+            open("changing.py", "w").write(f"print({value})")
+            import changing
+            del sys.modules["changing"]
+            time.sleep(3600)
+    """
+    assert output_of(script, cwd=tmp_path) == list("01234")
+
+
+def test_a_timeout_says_that_it_was_virtual(flux):
+    with pytest.raises(subprocess.TimeoutExpired, match="seconds of virtual time"):
+        flux.run(["sleep", "1h"], timeout=25)
+
+
+@pytest.mark.parametrize(
+    ("text", "day"),
+    [
+        ("next monday", "2000-01-03"),
+        ("last Friday 10:00", "1999-12-31"),
+        ("saturday", "2000-01-01"),
+        ("next sat", "2000-01-08"),
+        ("last saturday", "1999-12-25"),
+        ("12/25", "2000-12-25"),
+    ],
+)
+@pytest.mark.skipif(sys.platform != "linux", reason="needs GNU date")
+def test_days_count_from_the_virtual_date(text, day):
+    arguments = at_time(["-u", "-d", text, "+%F"], 946_684_800_000_000)
+    assert subprocess.check_output(["date", *arguments], text=True).strip() == day

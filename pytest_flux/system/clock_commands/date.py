@@ -5,6 +5,7 @@ from __future__ import annotations
 import getopt
 import re
 import sys
+from datetime import date, timedelta
 
 from pytest_flux.system.clock_commands.common import find_real_command, run_real_command
 from pytest_flux.system.clock_commands.files import Converter
@@ -24,6 +25,8 @@ _MONTH = rf"\b(?:{_NAME} \d\d?|\d\d? {_NAME})\b(?!:)"
 """A day of a month, as in "Mar 3"."""
 
 _WEEKDAYS = ("mon", "tue", "wed", "thu", "fri", "sat", "sun")
+_ORDINALS = {"last": -1, "this": 0, "next": 1, "first": 1, "third": 3, "fourth": 4, "fifth": 5}
+_WEEKDAY = rf"\b(?:({'|'.join(_ORDINALS)}) +)?({'|'.join(_WEEKDAYS)})(?:s|nes|rs?|ur)?(?:day)?\b"
 
 
 def at_time(arguments: list[str], now: int) -> list[str]:
@@ -66,9 +69,14 @@ def _for_file(path: str, pairs: list[tuple[str, str]], iso: list[str], operands:
 def _complete(text: str, now: int, *, is_utc: bool) -> str:
     """Add the present date and time to a string such as "+1 hour" or "10:00", unless it has its own."""
     moment = time.gmtime(now) if is_utc else time.localtime(now)
-    if any(word.startswith(_WEEKDAYS) and not word.startswith("month") for word in text.lower().split()):
-        # `date` ignores a weekday next to a date. "next friday" thus counts from the real date.
-        return text
+    has_year = bool(re.search(r"\d{4}", text))
+    if not has_year and re.search(r"\b\d\d?/\d\d?\b", text) and text.count("/") == 1:
+        return re.sub(r"/\d+", lambda match: f"{match[0]}/{moment.tm_year}", text)
+    if (match := re.search(_WEEKDAY, text.lower())) and not has_year and not re.search(_MONTH, text.lower()):
+        # `date` ignores a weekday next to a date, so we must find the day ourselves.
+        ordinal, ahead = _ORDINALS.get(match[1], 0), (_WEEKDAYS.index(match[2]) - moment.tm_wday) % 7
+        day = date(*moment[:3]) + timedelta(days=ahead + 7 * (ordinal - (ordinal > 0 and ahead > 0)))
+        return f"{day} {text[: match.start()]} {text[match.end() :]}"
     if re.search(_MONTH, text.lower()) and not re.search(r"\d{4}", text):
         return re.sub(_MONTH, lambda match: f"{match[0]} {moment.tm_year}", text.lower(), count=1)
     # `date` rejects a string with two dates or two times.

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 import math
+import os
 
 from pytest_flux.embedded.commands.command import Command, CommandError, Context, reason
 from pytest_flux.embedded.commands.dates import parse_iso_or_date
@@ -64,14 +65,28 @@ def _advance(flux: Flux, text: str) -> dict[str, Any]:
         seconds = parse_duration(text.removeprefix("+"))
         if seconds == math.inf:
             raise CommandError(f"{text}: cannot advance the clock by an infinite duration")
-        return _ask(flux, "advance", {"seconds": seconds})
+        return _ask(flux, "advance", {"seconds": 0 if _sleep_if_followed(seconds) else seconds})
     except ProtocolError:
         pass
     try:
         moment = parse_iso_or_date(text, _ask(flux, "now")["now"])
     except ValueError:
         raise CommandError(f"{text}: expected a duration such as 8h, or a time such as 2030-01-31T12:00") from None
+    if _sleep_if_followed(moment - _ask(flux, "now")["now"]):
+        return _ask(flux, "advance", {"seconds": 0})
     return _ask(flux, "advance", {"to": moment})
+
+
+def _sleep_if_followed(seconds: float) -> bool:
+    """If processes follow the clock, let their driver move it, so that they miss no deadline. False if none do."""
+    from pytest_flux.system import clock_socket, following
+
+    if not 0 < seconds < 1e11 or not os.path.isdir(os.environ.get(following.VARIABLE, "")):
+        return False
+    if following.directory_of(os.environ.get(clock_socket.VARIABLE, "")) != os.environ[following.VARIABLE]:
+        return False
+    clock_socket.sleep_on_clock(seconds)
+    return True
 
 
 def mode(options: Options, context: Context) -> int:
