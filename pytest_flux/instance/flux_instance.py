@@ -348,7 +348,8 @@ class FluxInstance(Hinting):
         Accepts the arguments of ``subprocess.run``. A string is run by a shell. Output is captured as text by
         default, with invalid UTF-8 replaced by U+FFFD; pass ``text=False`` for bytes. ``env=`` replaces the
         environment, except for the instance's ``FLUX_URI`` and `flux` command. Exceptions raised for ``check=True``
-        and ``timeout=`` include the output. There is no timeout by default.
+        and ``timeout=`` include the output. There is no timeout by default. A timeout also kills the
+        descendants of the program, unless they have cleared their environment; its jobs keep running.
         """
         refuse_words("run", argv, more)
         defaults: dict[str, Any] = {"text": True, "stdin": subprocess.DEVNULL, "env": None}
@@ -370,12 +371,7 @@ class FluxInstance(Hinting):
         if options["text"] and "encoding" not in options:
             options.setdefault("errors", "replace")
         try:
-            if options["timeout"] is None and self._may_stall():
-                from pytest_flux.instance.stalled_program import run_unless_stalled
-
-                done = run_unless_stalled(lambda: self.lifecycle.client, self.settings.timeout, argv, options)
-            else:
-                done = subprocess.run(argv, **options)
+            done = self._run_program(argv, options)
         except ProgramTimeout:
             raise
         except subprocess.TimeoutExpired as error:
@@ -387,6 +383,18 @@ class FluxInstance(Hinting):
         if check and done.returncode:
             raise ProgramFailed(done.returncode, done.args, done.stdout, done.stderr)
         return done
+
+    def _run_program(self, argv: Sequence[str] | str, options: dict[str, Any]) -> subprocess.CompletedProcess[str]:
+        if options["timeout"] is None and not self._may_stall():
+            return subprocess.run(argv, **options)
+        from pytest_flux.instance.program_tree import ending_descendants
+
+        with ending_descendants(options["env"]) as options["env"]:
+            if options["timeout"] is not None:
+                return subprocess.run(argv, **options)
+            from pytest_flux.instance.stalled_program import run_unless_stalled
+
+            return run_unless_stalled(lambda: self.lifecycle.client, self.settings.timeout, argv, options)
 
     def _may_stall(self) -> bool:
         """Whether a fault may delay responses by a clock that the calling code does not move."""

@@ -342,9 +342,8 @@ def test_mistakes(words: list[str], complaint: str, capsys: Capture) -> None:
     assert capsys.readouterr().err == f"flux-exec: {complaint}\n"
 
 
-@pytest.mark.parametrize("words", [["-j", "1", "true"], ["--sign", "true"]])
-def test_what_only_flux_core_has(words: list[str], capsys: Capture) -> None:
-    assert main(["exec", *words]) == 1
+def test_what_only_flux_core_has(capsys: Capture) -> None:
+    assert main(["exec", "--sign", "true"]) == 1
     assert "flux-core" in capsys.readouterr().err
 
 

@@ -1,0 +1,51 @@
+"""End the descendants of a program that ``FluxInstance.run()`` has given up on.
+
+``subprocess.run`` kills only its child, which for a command string is the shell. A process group of its own would
+take the program away from the terminal and from ^C, and its children are orphans by the time we learn of the timeout.
+So they are found by a mark in the environment that they inherit.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager, suppress
+
+from pytest_flux.system import process_table
+from pytest_flux.system.unpatched import os, signal, time
+
+_OF_JOBS = (b"FLUX_JOB_ID=", b"FLUX_ENCLOSING_ID=")
+_LIMIT, _PAUSE = 2.0, 0.01
+
+
+@contextmanager
+def ending_descendants(environ: Mapping[str, str]) -> Iterator[dict[str, str]]:
+    """Yield ``environ`` with a mark. If the block raises an error, kill the processes that have the mark."""
+    name = f"PYTEST_FLUX_RUN_{os.urandom(6).hex()}"
+    try:
+        yield {**environ, name: "1"}
+    except KeyboardInterrupt:
+        # The terminal has sent the signal to the descendants too, which may be cleaning up.
+        raise
+    except BaseException:
+        inherited = {os.fsencode(variable) + b"=" + os.fsencode(value) for variable, value in environ.items()}
+        _kill_marked(f"{name}=".encode(), inherited)
+        raise
+
+
+def _kill_marked(mark: bytes, inherited: set[bytes]) -> None:
+    deadline = time.monotonic() + _LIMIT
+    # Search again after each round, because a process may have forked meanwhile.
+    while time.monotonic() < deadline:
+        found = [pid for pid in process_table.with_environment([mark]) if not _is_in_job(pid, inherited)]
+        if not found:
+            return
+        for pid in found:
+            with suppress(OSError):
+                os.kill(pid, signal.SIGKILL)
+        time.sleep(_PAUSE)
+
+
+def _is_in_job(pid: int, inherited: set[bytes]) -> bool:
+    """Whether a process belongs to a job that the program has submitted. Jobs inherit the mark, but are Flux's."""
+    variables = process_table.environment_of(pid).split(b"\0")
+    return any(variable.startswith(_OF_JOBS) and variable not in inherited for variable in variables)
