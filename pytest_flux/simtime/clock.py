@@ -5,15 +5,17 @@ from __future__ import annotations
 import math
 import sys
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from datetime import datetime, timedelta, timezone
 from typing import TYPE_CHECKING, Any
 
 from pytest_flux.client.timeouts import to_seconds
 from pytest_flux.protocol.errors import FluxError
+from pytest_flux.protocol.fluid import f58
+from pytest_flux.protocol.job_state import CLEANUP
 from pytest_flux.simtime.errors import ClockError
 from pytest_flux.simtime.stepping import TOO_LATE, FollowingStepper, InstanceStepper
-from pytest_flux.system import following, waiting
+from pytest_flux.system import following, notices, waiting
 from pytest_flux.system.conditions import is_true
 from pytest_flux.system.unpatched import os
 
@@ -209,11 +211,25 @@ def follow_waits(uri: str, timeout: float, *, stretch: bool, processes: bool) ->
         assert driver is not None
         if stretch:
             stack.enter_context(driver.stretching())
-        if processes and driver.members is None:
+        is_inviting = processes and driver.members is None
+        if is_inviting:
             with waiting.real_time, connect(uri) as flux:
                 directory = _find_directory(flux, timeout)
             stack.enter_context(invite_processes(driver, directory))
         yield
+        if is_inviting and notices.listeners:
+            # A fault may have ended or suspended the instance.
+            with waiting.real_time, suppress(OSError), connect(uri, _SHORT * 5) as flux:
+                _report_active_jobs(flux)
+
+
+def _report_active_jobs(flux: Flux) -> None:
+    """After the block, the processes of a job see a mixture of real and virtual times."""
+    jobs = flux.rpc("job-manager.list", {"max_entries": 0}, nodeid=0).get()["jobs"]
+    ids = [f58(job["id"]) for job in jobs if job["state"] < CLEANUP and job["userid"] == os.getuid()]
+    if ids:
+        more = f" and {len(ids) - 3} more" if len(ids) > 3 else ""
+        notices.notify("outlived", f"{', '.join(ids[:3])}{more}; wait for jobs inside the block, or cancel them")
 
 
 def _find_directory(flux: Flux, timeout: float) -> str:

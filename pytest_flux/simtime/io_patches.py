@@ -155,9 +155,9 @@ def _replace_execute(original: Callable[..., Any]) -> Callable[..., Any]:
 
 def _is_guard(argv: object) -> bool:
     """Whether a command is ``["timeout", "20", sys.executable, ...]``, with which a test guards against a hang."""
-    if not isinstance(argv, (list, tuple)) or list(argv[:1]) != ["timeout"]:
+    if not isinstance(argv, (list, tuple)) or len(argv) < 3 or argv[0] != "timeout":
         return False
-    return any(os.path.basename(str(word)).startswith("python") for word in argv[2:6])
+    return str(argv[1]).isdigit() and os.path.basename(str(argv[2])).startswith("python")
 
 
 def _replace_communicate(original: Callable[..., Any]) -> Callable[..., Any]:

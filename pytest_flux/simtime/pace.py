@@ -119,7 +119,7 @@ def suggest_remedy(activity: Activity, *, has_members: bool) -> str:
     if not has_members and os.fsencode(f"{following.VARIABLE}=") in process_table.environment_of(activity.pid):
         return "it has outlived its follow(processes=True) block, so wait for it inside that block"
     if not has_members and "python" in os.path.basename(_arguments_of(activity.pid)[0]):
-        return "start it inside `with clock.follow(processes=True)`, so that it follows the clock"
+        return "start it and wait for it inside one `with clock.follow(processes=True)` block"
     return "start it outside the instance before following the clock, or move time regardless with clock.advance()"
 
 

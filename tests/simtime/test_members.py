@@ -14,7 +14,7 @@ import pytest
 
 from pytest_flux import ClockError, flux_instance, start
 from pytest_flux.faults import kill
-from pytest_flux.system import following, process_table, unpatched
+from pytest_flux.system import following, notices, process_table, unpatched
 from pytest_flux.system.clock_commands.date import at_time
 
 pytest.importorskip("time_machine")
@@ -506,3 +506,20 @@ def test_a_timeout_says_that_it_was_virtual(flux):
 def test_days_count_from_the_virtual_date(text, day):
     arguments = at_time(["-u", "-d", text, "+%F"], 946_684_800_000_000)
     assert subprocess.check_output(["date", *arguments], text=True).strip() == day
+
+
+def test_a_job_that_outlives_the_block_is_reported(instance, monkeypatch):
+    told = []
+    monkeypatch.setattr(notices, "listeners", [lambda *notice: told.append(notice)])
+    with instance.clock.follow(processes=True):
+        job = instance.submit_mock("1h")
+    assert told == [("outlived", f"{job.f58}; wait for jobs inside the block, or cancel them")]
+    with instance.clock.follow(processes=True):
+        job.wait()
+    assert len(told) == 1
+
+
+@pytest.mark.skipif(not shutil.which("timeout", path=os.defpath), reason="needs timeout(1)")
+@pytest.mark.parametrize(("limit", "status"), [("600", 0), ("10m", 124)])
+def test_only_bare_seconds_around_python_guard_against_a_hang(flux, limit, status):
+    assert subprocess.run(["timeout", limit, *python("import time; time.sleep(3600)")]).returncode == status
