@@ -17,7 +17,7 @@ from pytest_flux.simtime.errors import ClockError
 from pytest_flux.simtime.stepping import TOO_LATE, FollowingStepper, InstanceStepper
 from pytest_flux.system import following, notices, waiting
 from pytest_flux.system.conditions import is_true
-from pytest_flux.system.unpatched import os
+from pytest_flux.system.unpatched import os, time
 
 if TYPE_CHECKING:
     from pytest_flux.client import Flux, Rpc
@@ -29,6 +29,9 @@ _SHORT = 1.0
 """Seconds within which a healthy instance answers a request about its clock."""
 
 _ONLY_EVENTS = " (the condition is checked at each event; to wait for a time, use advance())"
+
+_joined_directories: dict[str, str] = {}
+"""Where processes have joined the clock of an instance, by its URI."""
 
 Delay = float | str | timedelta
 """A delay: seconds, a Flux Standard Duration such as "8h" (RFC 23), or a timedelta."""
@@ -70,6 +73,7 @@ class InstanceClock:
 
     def advance(self, delay: Delay) -> datetime:
         """Move the clock forward by seconds, a duration such as ``"8h"`` or a timedelta, and return the new time."""
+        self._date_new_files()
         return self._see(self._ask("advance", {"seconds": self._let_members_act(seconds_of(delay))}))
 
     def advance_to(self, moment: datetime) -> datetime:
@@ -77,6 +81,7 @@ class InstanceClock:
         goal, driver = _timestamp(moment), self._driver()
         if driver is not None and driver.members is not None and goal * 1e6 > driver.now:
             return self.advance(round(goal - driver.now / 1e6, 6))
+        self._date_new_files()
         return self._see(self._ask("advance", {"to": goal}))
 
     def next_event(self) -> datetime | None:
@@ -96,6 +101,7 @@ class InstanceClock:
         when such processes have kept time from jumping for the instance's timeout.
         """
         seconds = math.inf if limit is None else seconds_of(limit)
+        self._date_new_files()
         self._stepper = stepper = self._following_stepper(seconds) or InstanceStepper(
             lambda payload: self._ask("look", payload), seconds, self._timeout
         )
@@ -126,6 +132,15 @@ class InstanceClock:
 
         with follow_dates(), follow_waits(self._connect().uri, self._timeout, stretch=stretch, processes=processes):
             yield
+
+    def _date_new_files(self) -> None:
+        """Before time moves between two blocks with ``processes``, log the moment, so that files age meanwhile."""
+        directory = _joined_directories.get(self._connect().uri)
+        if directory is not None and ((driver := self._driver()) is None or driver.members is None):
+            from pytest_flux.system.file_times import FileTimes
+
+            now = round(self._ask("now")["now"] * 1e6) * 1000
+            FileTimes(directory).end_moment(time.time_ns(), now, is_exact=True)
 
     def _driver(self) -> Driver | None:
         """The driver of this clock, if this process follows it."""
@@ -214,7 +229,7 @@ def follow_waits(uri: str, timeout: float, *, stretch: bool, processes: bool) ->
         is_inviting = processes and driver.members is None
         if is_inviting:
             with waiting.real_time, connect(uri) as flux:
-                directory = _find_directory(flux, timeout)
+                directory = _joined_directories[uri] = _find_directory(flux, timeout)
             stack.enter_context(invite_processes(driver, directory))
         yield
         if is_inviting and notices.listeners:

@@ -358,6 +358,17 @@ def test_files_keep_their_age_from_block_to_block(instance, tmp_path):
         assert time.time() - (tmp_path / "file").stat().st_mtime == HOUR
 
 
+def test_files_age_between_blocks(instance, tmp_path):
+    with instance.clock.follow(processes=True):
+        time.sleep(60)
+    (tmp_path / "old").touch()
+    instance.clock.advance("10h")
+    (tmp_path / "new").touch()
+    with instance.clock.follow(processes=True):
+        ages = [time.time() - (tmp_path / name).stat().st_mtime for name in ("old", "new")]
+    assert ages == pytest.approx([36000, 0], abs=1)
+
+
 @pytest.mark.slow
 @pytest.mark.skipif(sys.platform != "linux" or not shutil.which("find"), reason="needs the GNU commands")
 def test_the_age_of_a_file_in_a_script(flux, tmp_path):
