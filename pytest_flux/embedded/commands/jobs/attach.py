@@ -268,8 +268,8 @@ class AttachSession:
         self._pty: PtyClient | None = None
         self._is_finished = self._has_left = False
         self._has_sent = False
-        # Whether the job has yet to accept the last piece of stdin.
-        self._is_sending = False
+        # The pieces of stdin that the job has not accepted. Several may be on their way.
+        self._unaccepted = 0
         self._verdict = ""
         self._output = AttachOutput(options)
         self._status = StatusLine(flux, jobid, options.name, self._reactor, self._dispatch)
@@ -412,20 +412,20 @@ class AttachSession:
 
     def _send_stdin(self, data: bytes) -> None:
         self._has_sent |= bool(data)
-        self._is_sending |= bool(data)
         self._send(self._options.stdin_ranks, data)
 
     def _send(self, ranks: str, data: bytes) -> None:
         """Send data to the job's stdin; empty data closes it. After the response, read more from the user's stdin."""
         io = encode_io("stdin", ranks, data, eof=not data)
         rpc = self._flux.rpc(f"{self._service}.stdin", io, nodeid=self._leader)
-        rpc.then(self._sent)
+        self._unaccepted += bool(data)
+        rpc.then(lambda answered: self._sent(answered, has_data=bool(data)))
         # Send the whole request now, because the reactor only waits for responses, and sends nothing.
         self._flux.flush()
         # Dispatch soon, because flush() may have read responses. The reactor only wakes up for new ones.
         self._reactor.call_soon(self._dispatch)
 
-    def _sent(self, rpc: Rpc) -> None:
+    def _sent(self, rpc: Rpc, *, has_data: bool) -> None:
         try:
             rpc.get()
         except FluxError as error:
@@ -437,7 +437,7 @@ class AttachSession:
                 self._flux.rpc("job-list.list-id", request).then(self._refused)
                 self._reactor.call_soon(self._dispatch)
         else:
-            self._is_sending = False
+            self._unaccepted -= has_data
             if self._stdin is not None:
                 self._stdin.allow(_MAX_INPUT)
 
@@ -454,7 +454,7 @@ class AttachSession:
         """flux-core fails if the job has ended while there was still input for it."""
         if self._failure is not None or self._fatal or not self._is_finished:
             return
-        is_late = self._is_sending or (self._stdin is not None and self._stdin.has_unread_data())
+        is_late = self._unaccepted > 0 or (self._stdin is not None and self._stdin.has_unread_data())
         if is_late and not pedantic.tolerate("input for a job that has ended"):
             self._failure = CommandError("stdin not accepted by job")
 
