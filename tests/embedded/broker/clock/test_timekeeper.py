@@ -216,7 +216,6 @@ def scenario(instance: FluxInstance) -> str:
 
 
 @pytest.mark.parametrize("name", ["single", "four"])
-@pytest.mark.slow
 def test_what_happens_first_does_not_depend_on_the_machine(name: str, request: pytest.FixtureRequest) -> None:
     """Each job is submitted, and cancelled, when all has happened that the one before has caused."""
     instance: FluxInstance = request.getfixturevalue(name)
