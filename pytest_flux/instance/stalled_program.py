@@ -1,4 +1,4 @@
-"""Run a program, and stop it if it can never finish because ``slow()`` waits for a clock that nobody moves.
+"""Run a program, and stop it if it can never finish because ``slow()`` waits for a clock that stands still.
 
 ``FluxInstance.run`` has no default timeout, because a program may compute for as long as it likes. This is the one
 case in which the instance knows that waiting is in vain.

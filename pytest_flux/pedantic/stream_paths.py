@@ -35,7 +35,7 @@ _NOT_OPENING = frozenset(("echo", "printf", "test", "[", "[[", ":", "true", "ls"
 _INTERPRETERS = ("python", "perl", "ruby", "lua")
 
 _LONGEST = 1 << 16
-"""Only this many characters of a script are examined, because the broker serves nobody meanwhile."""
+"""Only this many characters of a script are examined, because the broker is blocked meanwhile."""
 
 
 def opened_by_job(encoded: bytes) -> Iterator[str]:

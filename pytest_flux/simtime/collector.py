@@ -10,7 +10,7 @@ import gc
 
 
 class _PausedCollector:
-    """Postpones automatic collections during a with statement. Several threads may use it at once.
+    """Postpones automatic collections during a with statement. Several threads may use it together.
 
     This changes the threshold, because tests call ``gc.disable()`` and ``gc.enable()`` themselves.
     """

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 
 class Lookout:
-    """Sends ``clock.look`` on ``flux``, a connection that nobody else uses. Times are in microseconds."""
+    """Sends ``clock.look`` on ``flux``, a dedicated connection. Times are in microseconds."""
 
     def __init__(self, flux: Flux, now: int) -> None:
         self.uri = flux.uri

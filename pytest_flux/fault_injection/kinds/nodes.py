@@ -185,7 +185,7 @@ class drain(OfNodes):  # noqa: N801
             flux.rpc("resource.drain", {"targets": encode_idset(ranks), "reason": REASON, "mode": "update"}, rank=0)
 
     def end(self, flux: Instance, others: Sequence[drain]) -> None:
-        """Undrain the nodes that nobody but a fault has drained."""
+        """Undrain the nodes that only a fault has drained."""
         drains = nodes.read_status(flux.client).drains
         ranks = [rank for rank in self._ranks_without(others) if rank in drains and drains[rank].reason == REASON]
         if not ranks:

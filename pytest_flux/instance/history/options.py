@@ -82,7 +82,7 @@ def _shell_options(jobspec: Jobspec) -> dict[str, Any]:
 
 
 def _own_limits(name: str) -> list[int | None]:
-    """The values that a job has for a resource limit if nobody sets it. Brokers raise the number of open files."""
+    """The values that a job has for a resource limit by default. Brokers raise the number of open files."""
     resource = import_standard("resource")
     hard = [resource.getrlimit(resource.RLIMIT_NOFILE)[1]] if name == "nofile" else []
     return [soft_limits().get(name), *hard]
