@@ -5,7 +5,8 @@ and annotations, and the reasons for rejections. It has no resource graph; a clu
 ``tests/embedded/broker/fluxion/workloads.py`` compares it with an installed Fluxion on random workloads.
 
 * ``options`` and ``graph_options``: Fluxion's configuration tables and module arguments;
-* ``scheduler``: the queues and their policies, Fluxion's module qmanager;
+* ``scheduler``: the job manager's requests;
+* ``queues``: the queues and their policies, Fluxion's module qmanager;
 * ``planner``: where and when a job can run, Fluxion's module resource;
 * ``matcher`` and ``ranking``: the choice among the free resources;
 * ``timeline``: which resources are in use when;

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from pytest_flux.embedded.broker.core.log import BrokerLog
     from pytest_flux.embedded.broker.core.router import Router
     from pytest_flux.embedded.broker.fluxion.modules import Fluxion
-    from pytest_flux.embedded.broker.fluxion.scheduler import Queue
+    from pytest_flux.embedded.broker.fluxion.queues import Queue
 
 
 class _FluxionService(Service):
