@@ -37,13 +37,13 @@ class Catalog:
     """The variants of each kind of fault, for a test with up to ``jobs`` jobs that takes up to ``seconds``."""
 
     def __init__(self, seconds: int, jobs: int, settings: Mapping[str, Any]) -> None:
-        self._jobs = [*range(1, min(jobs, 20) + 1), *_spread(20, jobs, 20)]
+        self._jobs = [*range(1, min(jobs, 20) + 1), *_spread_evenly(20, jobs, 20)]
         unit = _MINUTE if seconds >= _HOUR else 1
         last = seconds // unit
         # Doubling times suit a test of any length, and evenly spaced ones a test that takes all the time.
-        times = {*(2**power for power in range(last.bit_length())), *_spread(0, last, 12)}
+        times = {*(2**power for power in range(last.bit_length())), *_spread_evenly(0, last, 12)}
         self._times = [time * unit for time in sorted(times)]
-        self._ranks, self._losable = _ranks(settings)
+        self._ranks, self._losable = _choose_ranks(settings)
 
     def variants(self, kind: type[Fault]) -> Weighted:
         """All variants of a kind; none if it cannot happen in this instance."""
@@ -80,13 +80,13 @@ def sample(variants: Weighted, count: int) -> list[Keywords]:
     return [variants[bisect(ends, point * ends[-1])][0] for point in points]
 
 
-def _spread(low: int, high: int, count: int) -> list[int]:
+def _spread_evenly(low: int, high: int, count: int) -> list[int]:
     """Up to ``count`` evenly spaced integers above ``low``, the last of which is ``high``."""
     steps = range(1, count + 1) if high > low else ()
     return sorted({low + math.ceil((high - low) * step / count) for step in steps})
 
 
-def _ranks(settings: Mapping[str, Any]) -> tuple[Sequence[int], Sequence[int]]:
+def _choose_ranks(settings: Mapping[str, Any]) -> tuple[Sequence[int], Sequence[int]]:
     """The ranks that faults may hit, and those of them that may be lost."""
     config = settings.get("conf") or {}
     if settings.get("cluster") is not None:

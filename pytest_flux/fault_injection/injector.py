@@ -63,9 +63,9 @@ class Faults:
         for fault in faults:
             if not isinstance(fault, Fault):
                 raise TypeError(f"faults.add(): expected a fault such as drain(rank=2, at='3m'), got {fault!r}")
-        with self._editing():
+        with self._editing_plan():
             for fault in faults:
-                self._validate(fault)
+                self._check_possible(fault)
             self._plan.catch_up()
             now = time_of(self._flux)
             for fault in faults:
@@ -85,7 +85,7 @@ class Faults:
         for condition in conditions:
             if not callable(condition):
                 raise TypeError(f"faults.always(): expected a function that takes the instance, got {condition!r}")
-        with self._editing():
+        with self._editing_plan():
             self._follow_jobs_if_any()
             self._plan.conditions += conditions
 
@@ -107,7 +107,7 @@ class Faults:
             return
         waiting.before_request("")
         with waiting.real_time:
-            self._settle()
+            self._wait_for_effects()
             with self._lock:
                 self._raise_pending_error(caught_in)
                 self._plan.check_conditions()
@@ -120,7 +120,7 @@ class Faults:
         ):
             raise error
 
-    def _settle(self) -> None:
+    def _wait_for_effects(self) -> None:
         """Let the instance finish what the last statement of the test has started, without moving its clock."""
         # The instance may exit meanwhile.
         with suppress(OSError):
@@ -149,7 +149,7 @@ class Faults:
             notify(text)
 
     @contextmanager
-    def _editing(self) -> Iterator[None]:
+    def _editing_plan(self) -> Iterator[None]:
         """Change the plan at the present time of the test, and tell the watcher afterwards."""
         waiting.before_request("")
         try:
@@ -158,11 +158,13 @@ class Faults:
         finally:
             plan = self._plan
             if self._watcher is None and not plan.is_over and (plan.due or plan.wants_events or plan.journal):
-                self._watcher = Watcher(self._flux, plan, self._lock, self._fail, has_clock=has_clock(self._flux))
+                self._watcher = Watcher(
+                    self._flux, plan, self._lock, self._record_error, has_clock=has_clock(self._flux)
+                )
             if self._watcher is not None:
                 self._watcher.update()
 
-    def _validate(self, fault: Fault) -> None:
+    def _check_possible(self, fault: Fault) -> None:
         for selected in fault.jobs:
             if isinstance(selected, IdOfJob) and self._flux.job(int(selected)) != selected.job:
                 raise ValueError(f"{fault!r}: {selected.job!r} is a job of another instance")
@@ -202,7 +204,7 @@ class Faults:
             return False
         return True
 
-    def _fail(self, error: BaseException) -> None:
+    def _record_error(self, error: BaseException) -> None:
         if self._error is None:
             self._error = error
             interrupt(error)

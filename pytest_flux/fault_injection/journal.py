@@ -52,7 +52,7 @@ class Journal:
         self._are_all_mock = "mock" in client.rpc("config.get", {}, nodeid=0).get().get("exec", {})
         self._stream = client.rpc("job-manager.events-journal", {"full": True}, nodeid=0, streaming=True)
         while (answer := self._stream.get())["id"] != _END_OF_BACKLOG:
-            self._add(answer)
+            self._apply_events(answer)
         # The backlog is unordered.
         self._jobs = dict(sorted(self._jobs.items()))
         self._purged = client.jobs.stats().get("inactive_purged", 0) if count_purged else 0
@@ -73,7 +73,7 @@ class Journal:
         # An error ends the stream, for example at shutdown. The faults that still wait are then reported as missed.
         with suppress(FluxError):
             while self._stream.is_ready():
-                self._add(self._stream.get())
+                self._apply_events(self._stream.get())
 
     def catch_up(self) -> None:
         """Process all events that the job manager has posted so far."""
@@ -90,7 +90,7 @@ class Journal:
             with suppress(FluxError, TimeoutError):
                 self._client.rpc("job-list.list-id", request, nodeid=0).get(timeout)
 
-    def _add(self, answer: dict[str, Any]) -> None:
+    def _apply_events(self, answer: dict[str, Any]) -> None:
         job = self._jobs.setdefault(answer["id"], KnownJob(answer["id"]))
         if "jobspec" in answer:
             system = answer["jobspec"].get("attributes", {}).get("system", {})

@@ -34,7 +34,7 @@ class Broken(AssertionError):
     __module__ = "pytest_flux.faults"
 
 
-def _selector(job: object) -> int | str:
+def _as_selector(job: object) -> int | str:
     """A fault has replaced a Job by its id."""
     assert isinstance(job, (int, str))
     return job
@@ -108,9 +108,9 @@ class Plan:
         if self.is_over:
             entry.obstacle = _EXPIRED
         elif due > now:
-            self._at(due, partial(self._try, entry))
+            self._schedule_action(due, partial(self._begin_if_possible, entry))
         else:
-            self._try(entry)
+            self._begin_if_possible(entry)
 
     def act(self, now: float) -> bool:
         """Begin and end all faults that are due. Return whether there were any."""
@@ -123,7 +123,7 @@ class Plan:
             heapq.heappop(self._timed)[2]()
         for entry in list(self._waiting):
             if entry in self._waiting:
-                self._try(entry)
+                self._begin_if_possible(entry)
         return len(self.history) > before
 
     def catch_up(self) -> None:
@@ -137,7 +137,7 @@ class Plan:
             try:
                 if not is_true(condition(self._flux), "faults.always()"):
                     name = getattr(condition, "__name__", repr(condition))
-                    raise Broken(f"{name} is false at {self._now():%Y-%m-%d %H:%M:%S}")
+                    raise Broken(f"{name} is false at {self._instance_time():%Y-%m-%d %H:%M:%S}")
             except BaseException:
                 self.conditions.remove(condition)
                 raise
@@ -145,40 +145,40 @@ class Plan:
     def end_all(self) -> None:
         """End the faults that are in effect."""
         for entry in list(self._lasting):
-            self._end(entry)
+            self._end_fault(entry)
 
-    def _at(self, time: float, action: Callable[[], None]) -> None:
+    def _schedule_action(self, time: float, action: Callable[[], None]) -> None:
         heapq.heappush(self._timed, (time, next(self._counter), action))
 
-    def _try(self, entry: Entry) -> None:
+    def _begin_if_possible(self, entry: Entry) -> None:
         """Cause a fault, keep it waiting, or drop it because it is too late."""
         try:
-            entry.obstacle = self._obstacle(entry)
+            entry.obstacle = self._find_obstacle(entry)
             if not entry.obstacle:
-                self._forget(entry)
-                self._begin(entry)
+                self._stop_waiting(entry)
+                self._begin_fault(entry)
             elif entry not in self._waiting:
                 self._waiting.append(entry)
         except TooLate as reason:
             entry.obstacle = str(reason)
-            self._forget(entry)
+            self._stop_waiting(entry)
         except BaseException:
-            self._forget(entry)
+            self._stop_waiting(entry)
             raise
 
-    def _forget(self, entry: Entry) -> None:
+    def _stop_waiting(self, entry: Entry) -> None:
         with suppress(ValueError):
             self._waiting.remove(entry)
 
-    def _obstacle(self, entry: Entry) -> str:
+    def _find_obstacle(self, entry: Entry) -> str:
         """Return what the fault still waits for, if anything. Raises TooLate."""
         fault = entry.fault
-        if fault.after_job is not None and not self._jobs.has_started(_selector(fault.after_job)):
+        if fault.after_job is not None and not self._jobs.has_started(_as_selector(fault.after_job)):
             return f"job {fault.after_job!r} never started"
         if fault.when is not None and not is_true(fault.when(self._flux), f"{type(fault).__name__}(when=)"):
             return "its condition was never true"
         if (wanted := getattr(fault, "job", None)) is not None:
-            job = self._jobs.find(_selector(wanted))
+            job = self._jobs.find(_as_selector(wanted))
             if job is None:
                 return f"there was no job {wanted!r} to hit"
             if not fault.can_hit(job):
@@ -191,20 +191,22 @@ class Plan:
         assert self.journal is not None
         return self.journal
 
-    def _aim(self, entry: Entry) -> None:
+    def _choose_target(self, entry: Entry) -> None:
         try:
-            entry.bound = entry.fault.aim(self._flux, entry.job.id if entry.job else None, self._others(entry))
+            entry.bound = entry.fault.aim(
+                self._flux, entry.job.id if entry.job else None, self._lasting_of_same_kind(entry)
+            )
         except ValueError as error:
             entry.obstacle = str(error)
             raise ValueError(f"{entry.fault!r}: {error}") from None
         if entry.job is not None and not isinstance(entry.fault, OfJob):
             entry.place = f" on {entry.bound.describe_target(self._flux)}"
 
-    def _begin(self, entry: Entry) -> None:
-        self._aim(entry)
+    def _begin_fault(self, entry: Entry) -> None:
+        self._choose_target(entry)
         fault, now = entry.bound, time_of(self._flux)
         # Record the fault first, so that a test that it wakes finds it in the history.
-        self._note(entry, "begins")
+        self._add_to_history(entry, "begins")
         if fault.is_last:
             self.is_over = True
             for other in self.entries:
@@ -212,7 +214,7 @@ class Plan:
             for planned in (self._timed, self._waiting, self._lasting, self.conditions):
                 planned.clear()
         try:
-            if not fault.is_redundant(self._flux, self._others(entry)):
+            if not fault.is_redundant(self._flux, self._lasting_of_same_kind(entry)):
                 fault.begin(self._flux)
         except TooLate:
             self.history.pop()
@@ -223,12 +225,12 @@ class Plan:
             self._lasting.append(entry)
             if fault.lasts is not None:
                 entry.idle_mark = self._idle_mark() if fault.needs_jobs and entry.is_expected else None
-                self._at(now + seconds_of(fault.lasts), partial(self._end_on_time, entry))
+                self._schedule_action(now + seconds_of(fault.lasts), partial(self._end_on_time, entry))
 
     def _end_on_time(self, entry: Entry) -> None:
         if entry in self._lasting and entry.idle_mark is not None:
             entry.was_spent = entry.idle_mark == self._idle_mark()
-        self._end(entry)
+        self._end_fault(entry)
 
     def _idle_mark(self) -> int | None:
         """The id of the latest job, if the clock jumps by itself and no job is active.
@@ -243,18 +245,18 @@ class Plan:
                 return int(flux.rpc("job-manager.getinfo", rank=0)["max_jobid"])
         return None
 
-    def _end(self, entry: Entry) -> None:
+    def _end_fault(self, entry: Entry) -> None:
         if entry in self._lasting:
             self._lasting.remove(entry)
-            self._note(entry, "ends")
-            entry.bound.end(self._flux, self._others(entry))
+            self._add_to_history(entry, "ends")
+            entry.bound.end(self._flux, self._lasting_of_same_kind(entry))
 
-    def _others(self, entry: Entry) -> list[Fault]:
+    def _lasting_of_same_kind(self, entry: Entry) -> list[Fault]:
         """The faults of the same kind that last now."""
         return [other.bound for other in self._lasting if type(other.fault) is type(entry.fault)]
 
-    def _note(self, entry: Entry, what: str) -> None:
-        self.history.append((self._now(), f"{entry.fault!r} {what}{entry.place}"))
+    def _add_to_history(self, entry: Entry, what: str) -> None:
+        self.history.append((self._instance_time(), f"{entry.fault!r} {what}{entry.place}"))
 
-    def _now(self) -> datetime:
+    def _instance_time(self) -> datetime:
         return datetime.fromtimestamp(time_of(self._flux), timezone.utc)

@@ -53,7 +53,7 @@ class Watcher:
         self._updates = self._applied = 0
         with waiting.real_time:
             self._progress = threading.Condition()
-            self._thread = threading.Thread(target=self._run, name="flux-faults", daemon=True)
+            self._thread = threading.Thread(target=self._run_until_closed, name="flux-faults", daemon=True)
             self._thread.start()
 
     def update(self) -> None:
@@ -74,7 +74,7 @@ class Watcher:
         for descriptor in self._wakeup:
             os.close(descriptor)
 
-    def _run(self) -> None:
+    def _run_until_closed(self) -> None:
         try:
             if self._has_clock:
                 self._run_in_virtual_time(self._flux.client)
@@ -95,12 +95,12 @@ class Watcher:
 
     def _run_in_real_time(self) -> None:
         while not self._is_closing:
-            self._confirm(self._updates)
+            self._confirm_updates(self._updates)
             with self._lock:
-                self._act(time.time())
+                self._carry_out_plan(time.time())
                 due, wants_events = self._plan.due, self._plan.wants_events
             timeout = _POLL_INTERVAL if wants_events else 3600.0
-            self._wait(timeout if due is None else min(max(due - time.time(), 0.0), timeout))
+            self._wait_and_read(timeout if due is None else min(max(due - time.time(), 0.0), timeout))
 
     def _run_in_virtual_time(self, client: Flux) -> None:
         last: Rpc | None = None
@@ -124,20 +124,20 @@ class Watcher:
                 last.abandon()
             last = hold
             client.flush()
-            self._confirm(updates)
+            self._confirm_updates(updates)
             while not hold.is_ready() and updates == self._updates and not self._is_closing:
                 if wants_events and not is_urgent and self._has_urgent_events():
                     is_urgent = True
                     break
-                self._wait(None, client)
+                self._wait_and_read(None, client)
             if hold.is_ready():
                 answer = hold.get()
                 handled = {"after": answer["now"], "job_events": answer["job_events"]}
                 with self._lock:
                     # A fault may cause events at the same instant, for example start the next job.
-                    is_urgent = self._act(answer["now"])
+                    is_urgent = self._carry_out_plan(answer["now"])
 
-    def _act(self, now: float) -> bool:
+    def _carry_out_plan(self, now: float) -> bool:
         """Carry out the plan. Return whether that may have caused events."""
         try:
             has_acted = self._plan.act(now)
@@ -159,12 +159,12 @@ class Watcher:
             journal.has_real_events or (journal.has_events and not is_followed(self._uri))
         )
 
-    def _confirm(self, updates: int) -> None:
+    def _confirm_updates(self, updates: int) -> None:
         with self._progress:
             self._applied = updates
             self._progress.notify_all()
 
-    def _wait(self, timeout: float | None, client: Flux | None = None) -> None:
+    def _wait_and_read(self, timeout: float | None, client: Flux | None = None) -> None:
         """Wait for a message or for :meth:`update`, and read what has arrived."""
         journal, poll = self._plan.journal, select.poll()
         poll.register(self._wakeup[0], select.POLLIN)

@@ -94,16 +94,16 @@ class hold(OfJob, Lasting):  # noqa: N801
             return
         # The job may have been canceled, purged, or released and started.
         with suppress(FluxError):
-            urgencies = self._urgencies(flux, self.job_id)
+            urgencies = self._read_urgencies(flux, self.job_id)
             if urgencies[-1] == URGENCY_HOLD:
                 flux.client.jobs.urgency(self.job_id, urgencies[-2])
 
     def is_redundant(self, flux: Instance, others: Sequence[hold]) -> bool:
         """Whether another fault holds the job. If it were held twice, :meth:`end` would restore the urgency 0."""
         is_shared = any(other.job == self.job for other in others)
-        return is_shared and self._urgencies(flux, self.job_id)[-1] == URGENCY_HOLD
+        return is_shared and self._read_urgencies(flux, self.job_id)[-1] == URGENCY_HOLD
 
-    def _urgencies(self, flux: Instance, job_id: int) -> list[int]:
+    def _read_urgencies(self, flux: Instance, job_id: int) -> list[int]:
         """All urgencies that the job has had, the present one last."""
         log = decode_eventlog(flux.client.jobs.lookup(job_id, "eventlog")["eventlog"])
         return [event["context"]["urgency"] for event in log if event["name"] in ("submit", "urgency")]

@@ -68,12 +68,12 @@ class OfNodes(Lasting):
     def validate(self, flux: Instance) -> None:
         """Raise ValueError if the instance lacks one of the nodes."""
         if self.job is None:
-            self._select(flux, None)
+            self._select_ranks(flux, None)
 
     def aim(self, flux: Instance, job_id: int | None, others: Sequence[Self]) -> Self:
         """Replace the selector by ranks."""
         del others
-        ranks = encode_idset(self._select(flux, job_id))
+        ranks = encode_idset(self._select_ranks(flux, job_id))
         return replace(self, rank=ranks, host=None, queue=None, job=None, node=None)
 
     def describe_target(self, flux: Instance) -> str:
@@ -91,7 +91,7 @@ class OfNodes(Lasting):
     def _ranks_without(self, others: Sequence[OfNodes]) -> set[int]:
         return self._ranks.difference(*(other._ranks for other in others))
 
-    def _select(self, flux: Instance, job_id: int | None) -> list[int]:
+    def _select_ranks(self, flux: Instance, job_id: int | None) -> list[int]:
         if job_id is not None:
             return [nodes.rank_of_job(flux.client, job_id, self.node)]
         if self.queue is not None:
@@ -118,11 +118,11 @@ class lose(OfNodes):  # noqa: N801
             self.ask_embedded(flux, SPARE)
         super().validate(flux)
 
-    def _select(self, flux: Instance, job_id: int | None) -> list[int]:
+    def _select_ranks(self, flux: Instance, job_id: int | None) -> list[int]:
         if _has_fake_nodes(flux):
-            return super()._select(flux, job_id)
+            return super()._select_ranks(flux, job_id)
         # A broker can be killed even in an instance that has no resource service.
-        ranks = [self.rank] if isinstance(self.rank, int) else super()._select(flux, job_id)
+        ranks = [self.rank] if isinstance(self.rank, int) else super()._select_ranks(flux, job_id)
         if max(ranks) >= len(flux.brokers):
             valid = encode_idset(range(len(flux.brokers))) or "none, because another process started the instance"
             raise ValueError(f"the instance has no rank {max(ranks)} that can be lost; valid ranks: {valid}")

@@ -37,15 +37,15 @@ class OfQueues(Lasting):
             # A virtual queue that is "blocked" is started, although its parent is not.
             is_hidden = self.switch == "start" and ("blocked" in status or status.get("stop_reason") == _NO_SCHEDULER)
             if status[self.switch] or is_hidden:
-                self._turn(flux, {**which, self.switch: False, "reason": REASON})
+                self._set_switch(flux, {**which, self.switch: False, "reason": REASON})
 
     def end(self, flux: Instance, others: Sequence[Self]) -> None:
         """Open the queues that a fault has closed."""
         for which, status in () if others else _read_queues(flux):
             if status.get(self.reason_key) in (REASON, _NO_SCHEDULER):
-                self._turn(flux, {**which, self.switch: True})
+                self._set_switch(flux, {**which, self.switch: True})
 
-    def _turn(self, flux: Instance, request: dict[str, Any]) -> None:
+    def _set_switch(self, flux: Instance, request: dict[str, Any]) -> None:
         flux.rpc(f"job-manager.queue-{self.switch}", {**request, "all": False}, rank=0)
 
 

@@ -81,10 +81,12 @@ def has_key(value: Any, key: Key) -> bool:  # noqa: ANN401 - JSON
 def read_site(paths: Sequence[str]) -> Site:
     """Read files and directories. Later files override earlier ones, as in a ``conf.d``. Raises LaunchError."""
     files = [file for path in paths for file in (_files_in(path) if os.path.isdir(path) else [path])]
-    return Site(", ".join(paths), _bounded(document for file in files for document in read_documents(file)))
+    return Site(
+        ", ".join(paths), _collect_within_limits(document for file in files for document in read_documents(file))
+    )
 
 
-def _bounded(documents: Iterable[Document]) -> list[Document]:
+def _collect_within_limits(documents: Iterable[Document]) -> list[Document]:
     """Collect documents. Raises LaunchError if there are too many to merge, or one is too deep to copy."""
     collected: list[Document] = []
     for document in documents:
@@ -146,9 +148,9 @@ def read_documents(path: str) -> list[Document]:
     except ConfigError as error:
         found = re.match(rf"{re.escape(path)}:(\d+):", str(error))
         if found:
-            raise LaunchError(f"{error}{_quote(text, int(found[1]))}") from None
+            raise LaunchError(f"{error}{_quote_line(text, int(found[1]))}") from None
         line = _line_of_bad_value(text, path)
-        raise LaunchError(f"{path}:{line}{str(error).removeprefix(path)}{_quote(text, line)}") from None
+        raise LaunchError(f"{path}:{line}{str(error).removeprefix(path)}{_quote_line(text, line)}") from None
 
 
 def _line_of_bad_value(text: str, path: str) -> int:
@@ -177,7 +179,7 @@ def _json_documents(path: str, text: str) -> Iterator[Document]:
         try:
             value, end = decoder.raw_decode(text, start)
         except json.JSONDecodeError as error:
-            raise LaunchError(f"{path}:{error.lineno}: {error.msg}{_quote(text, error.lineno)}") from None
+            raise LaunchError(f"{path}:{error.lineno}: {error.msg}{_quote_line(text, error.lineno)}") from None
         except (ValueError, RecursionError) as error:
             raise LaunchError(f"{path}:{line}: {error}") from None
         if isinstance(value, list):
@@ -188,7 +190,7 @@ def _json_documents(path: str, text: str) -> Iterator[Document]:
         line += text.count("\n", start, end)
 
 
-def _quote(text: str, number: int) -> str:
+def _quote_line(text: str, number: int) -> str:
     """The end of the message for a syntax error: the line, which shows the key, and a hint if there is one."""
     line = "".join(text.split("\n")[number - 1 : number]).strip()
     hint = find_look_alike(line)

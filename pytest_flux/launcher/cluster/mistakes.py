@@ -41,10 +41,10 @@ _STATEMENT = re.compile(r"""\s*(\[|[\w"'][^=]*=)""")
 
 def check(site: Site, config: dict[str, Any]) -> None:
     """Raise LaunchError if a broker would reject ``config``, which was derived from ``site``."""
-    text = _mistake(config)
+    text = _describe_mistake(config)
     if text:
-        key = _culprit(config, text)
-        added = len(_entries(config)) - len(_entries(site.config))
+        key = _find_wrong_key(config, text)
+        added = len(_resource_entries(config)) - len(_resource_entries(site.config))
         if key[:2] == ("resource", "config") and len(key) > 2 and isinstance(key[2], int):
             key = (*key[:2], key[2] - added, *key[3:])
         raise error_at(site, key, text)
@@ -56,7 +56,7 @@ def check_queues(site: Site, config: dict[str, Any]) -> None:
     Flux accepts that, and then rejects every job. But a queue may also be empty on purpose, so we only object if the
     nodes have a similar property that no queue requires.
     """
-    present = {name for entry in _entries(config) for name in entry.get("properties", ())}
+    present = {name for entry in _resource_entries(config) for name in entry.get("properties", ())}
     required = {queue: table.get("requires", ()) for queue, table in config.get("queues", {}).items()}
     unused = {name.casefold(): name for name in present.difference(*required.values())}
     if len(unused) * sum(name not in present for names in required.values() for name in names) > _MAX_COMPARISONS:
@@ -72,12 +72,12 @@ def check_queues(site: Site, config: dict[str, Any]) -> None:
                 raise error_at(site, ("queues", queue, "requires"), text)
 
 
-def _entries(config: dict[str, Any]) -> list[Any]:
+def _resource_entries(config: dict[str, Any]) -> list[Any]:
     entries = config["resource"]["config"] if has_key(config, ("resource", "config")) else []
     return entries if isinstance(entries, list) else []
 
 
-def _mistake(config: dict[str, Any]) -> str:
+def _describe_mistake(config: dict[str, Any]) -> str:
     if text := find_mistake(config):
         return text
     try:
@@ -87,7 +87,7 @@ def _mistake(config: dict[str, Any]) -> str:
     return ""
 
 
-def _culprit(config: dict[str, Any], text: str) -> Key:
+def _find_wrong_key(config: dict[str, Any], text: str) -> Key:
     """The innermost key without which the error ``text`` does not occur."""
     key: Key = ()
     value: Any = config
@@ -98,7 +98,7 @@ def _culprit(config: dict[str, Any], text: str) -> Key:
             # Removing an earlier entry would also change a message that contains an index.
             parts = [int(found[1])]
         tried = takewhile(lambda _: has_time(), parts[:_MAX_SIBLINGS])
-        results = {part: _mistake(_without(config, (*key, part))) for part in tried}
+        results = {part: _describe_mistake(_without_key(config, (*key, part))) for part in tried}
         suspects = [part for part, result in results.items() if result != text]
         if not suspects:
             break
@@ -121,13 +121,13 @@ def _is_named(part: object, value: object, text: str) -> bool:
     return str(part) in text or (isinstance(value, str) and value in text)
 
 
-def _without(value: Any, key: Key) -> Any:  # noqa: ANN401 - JSON
+def _without_key(value: Any, key: Key) -> Any:  # noqa: ANN401 - JSON
     """A copy of nested tables and arrays without one key."""
     changed = value.copy()
     if len(key) == 1:
         del changed[key[0]]
     else:
-        changed[key[0]] = _without(value[key[0]], key[1:])
+        changed[key[0]] = _without_key(value[key[0]], key[1:])
     return changed
 
 

@@ -122,7 +122,7 @@ def _from_resource_set(
         entries.append({"hosts": encode_hostlist(order[rank] for rank in absent), "cores": "0"})
     table = {**table, "config": entries}
     if absent or "exclude" in table:
-        table["exclude"] = encode_idset({*absent, *_excluded(site, table.get("exclude", ""), order)})
+        table["exclude"] = encode_idset({*absent, *_read_exclude_setting(site, table.get("exclude", ""), order)})
     return table, len(order)
 
 
@@ -169,7 +169,7 @@ def _guess_order(resources: ResourceSet, table: dict[str, Any]) -> list[str]:
     return [by_rank[rank] for rank in sorted(by_rank)]
 
 
-def _excluded(site: Site, text: object, order: list[str]) -> list[int]:
+def _read_exclude_setting(site: Site, text: object, order: list[str]) -> list[int]:
     if not isinstance(text, str):
         raise error_at(site, ("resource", "exclude"), f"expected a string of ranks or hosts, got {text!r}")
     try:

@@ -28,17 +28,17 @@ def without_site_only(site: dict[str, Any]) -> dict[str, Any]:
     """A copy of a site's configuration that works on this machine. Invalid values are kept for the later check."""
     config = copy.deepcopy({name: table for name, table in site.items() if name not in TABLES})
     for name, keys in KEYS.items():
-        table = _table(config, name)
+        table = _table_or_empty(config, name)
         for key in [key for key in table if key in keys or key.startswith("sdexec-")]:
             del table[key]
-    _drop_scripts(_table(config, "job-manager"))
-    _drop_plugins(_table(config, "job-manager"))
+    _drop_scripts(_table_or_empty(config, "job-manager"))
+    _drop_plugins(_table_or_empty(config, "job-manager"))
     for name in ("validator", "frobnicator"):
-        _drop_ingest_plugins(name, _table(_table(config, "ingest"), name))
+        _drop_ingest_plugins(name, _table_or_empty(_table_or_empty(config, "ingest"), name))
     return {name: table for name, table in config.items() if table != {}}
 
 
-def _table(parent: dict[str, Any], name: str) -> dict[str, Any]:
+def _table_or_empty(parent: dict[str, Any], name: str) -> dict[str, Any]:
     table = parent.get(name)
     return table if isinstance(table, dict) else {}
 
