@@ -94,13 +94,13 @@ def check_start(get_attribute: Callable[[str], str | None], config: Mapping[str,
     has_rc1 = bool(get_attribute("broker.rc1_path"))
     for name, effect in VARIABLES.items():
         if not (has_rc1 and effect == _MODPROBE):
-            _check(name, os.environ.get(name), effect)
+            _check_setting(name, os.environ.get(name), effect)
     for name in ATTRIBUTES:
         check_attribute(name, get_attribute(name))
     check_config({name: table for name, table in config.items() if not (has_rc1 and name == "modules")}, {})
     if not os.environ.get(schedulers.VARIABLE):
         for name in dict.fromkeys(schedulers.OPTIONS_VARIABLES.values()):
-            _check(name, os.environ.get(name), "passes it to an installed Fluxion, so set scheduler=fluxion")
+            _check_setting(name, os.environ.get(name), "passes it to an installed Fluxion, so set scheduler=fluxion")
     shell = os.environ.get("SHELL", "")
     if shell.startswith("/") and not os.path.exists(shell):
         pedantic.check("a start without a shell", shell=shell)
@@ -109,7 +109,7 @@ def check_start(get_attribute: Callable[[str], str | None], config: Mapping[str,
 def check_attribute(name: str, value: str | None) -> None:
     """Check a broker attribute that is being set. Raises FluxError in pedantic mode."""
     if name in ATTRIBUTES:
-        _check(name, value, ATTRIBUTES[name])
+        _check_setting(name, value, ATTRIBUTES[name])
 
 
 def check_config(config: Mapping[str, Any], before: Mapping[str, Any]) -> None:
@@ -117,8 +117,8 @@ def check_config(config: Mapping[str, Any], before: Mapping[str, Any]) -> None:
     if not config:
         return
     for key, effect in CONFIG.items():
-        if (value := _lookup(config, key)) != _lookup(before, key):
-            _check(key, value, effect)
+        if (value := _find_dotted_key(config, key)) != _find_dotted_key(before, key):
+            _check_setting(key, value, effect)
     queues = config.get("queues")
     if isinstance(queues, dict) and queues != before.get("queues"):
         for name, table in queues.items():
@@ -126,13 +126,13 @@ def check_config(config: Mapping[str, Any], before: Mapping[str, Any]) -> None:
                 pedantic.check("virtual queues", queue=name)
 
 
-def _lookup(table: object, key: str) -> object:
+def _find_dotted_key(table: object, key: str) -> object:
     for name in key.split("."):
         table = table.get(name) if isinstance(table, dict) else None
     return table
 
 
-def _check(name: str, value: object, effect: str) -> None:
+def _check_setting(name: str, value: object, effect: str) -> None:
     if not value or value == _HONOURED.get(name):
         return
     setting = f"{name}={value}" if type(value) in (str, int) else name
@@ -157,7 +157,7 @@ def check_job(system: Mapping[str, Any], encoded: bytes, environment: object) ->
     """
     if "batch" in system:
         pedantic.check("system.batch is not read")
-    if options := _lookup(system, "shell.options"):
+    if options := _find_dotted_key(system, "shell.options"):
         _check_shell_options(options)
     if any(prefix.encode() in encoded for prefix in _STREAM_PREFIXES):
         from pytest_flux.pedantic.stream_paths import opened_by_job
@@ -211,14 +211,14 @@ def _report_streams(paths: Iterable[str]) -> None:
 
 def _check_shell_options(options: object) -> None:
     for name, effect in SHELL_OPTIONS.items():
-        if not _lookup(options, name):
+        if not _find_dotted_key(options, name):
             continue
         if effect == _REXEC:
-            # That command is rejected here, so these options cannot make a wrong test pass.
+            # These options only tune that command, so they cannot make a wrong test pass.
             report_setting(f"the shell option {name}", effect)
         else:
             pedantic.check("ignored settings", setting=f"the shell option {name}", effect=effect)
-    for name in str(_lookup(options, "pmi")).split(","):
+    for name in str(_find_dotted_key(options, "pmi")).split(","):
         if name in _PMI_PLUGINS:
             # Not an error in pedantic mode: flux-core ignores the name too, unless the site has installed the plugin.
             report_setting(f"the shell option pmi={name}", "uses that plugin where it is installed")
@@ -227,7 +227,7 @@ def _check_shell_options(options: object) -> None:
 def _check_environment(environment: dict[str, Any]) -> None:
     name = "FLUX_SHELL_RC_PATH"
     if name in environment:
-        _check(name, environment[name], _SHELL_RC)
+        _check_setting(name, environment[name], _SHELL_RC)
     try:
         # This runs for every job, and joining is the fastest way to inspect all values.
         text = "".join(environment.values())

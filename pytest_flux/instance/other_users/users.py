@@ -64,7 +64,7 @@ class OtherUsers:
         """
         _check_count("submit", "user", user, 1, MAX_USERS)
         seconds, keywords = seconds_of(runtime), {name: value for name, value in how.items() if value is not None}
-        if not keywords.keys() & {"time_limit", "duration"} and 0 < seconds < float("inf"):
+        if not keywords.keys() & {"time_limit", "duration"} and seconds:
             # The site's default time limit would end the job early, and let the test's jobs start too soon.
             config = self._owner().rpc("config.get", {}, nodeid=0).get()
             limit = keywords["time_limit"] = time_limit_for(config, how.get("queue"), seconds)
@@ -174,7 +174,7 @@ def _check_count(method: str, name: str, value: object, lowest: int, highest: in
 
 def _runtime_range(runtime: Duration | tuple[Duration, Duration]) -> tuple[float, float]:
     bounds = [seconds_of(each) for each in (runtime if isinstance(runtime, (tuple, list)) else (runtime, runtime))]
-    if len(bounds) != 2 or not 0 < bounds[0] <= bounds[1] < float("inf"):
+    if len(bounds) != 2 or not 0 < bounds[0] <= bounds[1]:
         expected = "a duration > 0, or the shortest and the longest, such as ('10m', '4h')"
         raise ValueError(f"other_users.fill(runtime={runtime!r}): expected {expected}")
     return bounds[0], bounds[1]

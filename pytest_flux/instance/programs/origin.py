@@ -46,7 +46,7 @@ class Origins:
         is_ours = env.get("FLUX_JOB_TMPDIR") != os.environ.get("FLUX_JOB_TMPDIR")
         if path is not None and is_ours and "FLUX_JOB_ID" in env and rank.isdecimal():
             return Origin((*path, parse_fluid(env["FLUX_JOB_ID"])), int(rank))
-        ancestors = _ancestors(pid)
+        ancestors = _list_ancestors(pid)
         starters = [name for name in map(name_of, ancestors) if name.startswith((_SHELL, _BROKER))]
         if _SHELL in (starters if path is None else starters[:1]):
             # A task has cleared its environment.
@@ -99,7 +99,7 @@ class Origins:
         return self._ranks.get(key, {})
 
 
-def _ancestors(pid: int) -> list[int]:
+def _list_ancestors(pid: int) -> list[int]:
     """A process and its ancestors, innermost first, up to this process."""
     found = []
     while pid > 1 and pid != os.getpid():

@@ -99,7 +99,7 @@ class Behaviour:
             raise TypeError(f"{self._prefix}: the function returned {returned!r}; expected {expected}")
         keywords = {"status": returned} if isinstance(returned, int) else returned
         _check_names(self._prefix, keywords, Outcome._fields)
-        return {key: _convert(self._prefix, key, value) for key, value in keywords.items()}
+        return {key: _convert_value(self._prefix, key, value) for key, value in keywords.items()}
 
 
 class _Keywords:
@@ -113,13 +113,14 @@ class _Keywords:
             values = list(value) if isinstance(value, (list, tuple)) else [value]
             if not values:
                 raise ValueError(f"{prefix}: {key}={value!r}: expected at least one value")
-            self._series[key] = [each if callable(each) else _convert(prefix, key, each) for each in values]
+            self._series[key] = [each if callable(each) else _convert_value(prefix, key, each) for each in values]
 
     def pick(self, call: Call, number: int) -> dict[str, Any]:
         """Return the values for a launch. The last value of a list repeats."""
         values = {key: series[min(number, len(series) - 1)] for key, series in self._series.items()}
         return {
-            key: _convert(self._prefix, key, each(call)) if callable(each) else each for key, each in values.items()
+            key: _convert_value(self._prefix, key, each(call)) if callable(each) else each
+            for key, each in values.items()
         }
 
 
@@ -143,7 +144,7 @@ def _check_names(prefix: str, keywords: Mapping[str, Any], known: Collection[str
             raise TypeError(f"{prefix}: unknown keyword {key!r}: {hint}")
 
 
-def _convert(prefix: str, key: str, value: object) -> object:
+def _convert_value(prefix: str, key: str, value: object) -> object:
     try:
         return _CONVERTERS[key](value)
     except (TypeError, ValueError) as error:
@@ -162,7 +163,7 @@ _OTHER_NAMES = {
 _HARMLESS = ("SIGCHLD", "SIGCONT", "SIGSTOP", "SIGTSTP", "SIGTTIN", "SIGTTOU", "SIGURG", "SIGWINCH", "SIGXFSZ")
 
 
-def _status(value: object) -> int:
+def _convert_status(value: object) -> int:
     if not isinstance(value, int) or isinstance(value, bool):
         raise TypeError("expected an integer")
     deadly = {each.value for each in signal.Signals if each.name not in _HARMLESS}
@@ -171,22 +172,22 @@ def _status(value: object) -> int:
     return int(value)
 
 
-def _data(value: object) -> bytes:
+def _convert_data(value: object) -> bytes:
     if not isinstance(value, (str, bytes)):
         raise TypeError(f"expected str or bytes, got {type(value).__name__}")
     return value.encode(errors="surrogateescape") if isinstance(value, str) else bytes(value)
 
 
-def _files(value: object) -> dict[str, bytes]:
+def _convert_files(value: object) -> dict[str, bytes]:
     if not isinstance(value, Mapping) or not all(isinstance(path, (str, os.PathLike)) and path for path in value):
         raise TypeError("expected a mapping from paths to contents, such as {'energy.txt': '-3.5'}")
-    return {str(os.fspath(path)): _data(data) for path, data in value.items()}
+    return {str(os.fspath(path)): _convert_data(data) for path, data in value.items()}
 
 
 _CONVERTERS: dict[str, Callable[[Any], object]] = {
     "takes": seconds_of,
-    "status": _status,
-    "stdout": _data,
-    "stderr": _data,
-    "writes": _files,
+    "status": _convert_status,
+    "stdout": _convert_data,
+    "stderr": _convert_data,
+    "writes": _convert_files,
 }

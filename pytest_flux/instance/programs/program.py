@@ -93,7 +93,7 @@ class Program(Hinting):
         self.path = os.path.join(self._directory, "bin", self.name)
         try:
             write_executable(self.path, address, self._behaviour.special_ranks)
-            self._server = Server(address, self._answer)
+            self._server = Server(address, self._answer_request)
             self.add_to(os.environ)
         except BaseException:
             self.close()
@@ -144,7 +144,7 @@ class Program(Hinting):
 
     # -- in the threads of the server
 
-    def _answer(self, request: Request) -> tuple[Any, ...]:
+    def _answer_request(self, request: Request) -> tuple[Any, ...]:
         stdin = Input(self.name, request.stdin, request.pid, self._lifecycle.settings.timeout)
         self._inputs.append(stdin)
         is_recorded = False

@@ -46,22 +46,22 @@ class Server:
         self._accepting.acquire()
         # Closing a socket does not wake a thread that waits for it, so the thread also watches this pair.
         self._control, other_end = socketpair()
-        _thread.start_new_thread(self._accept, (other_end,))
+        _thread.start_new_thread(self._accept_connections, (other_end,))
 
-    def _accept(self, control: socket) -> None:
+    def _accept_connections(self, control: socket) -> None:
         poll = select.poll()
         for each in (control, self._listener):
             poll.register(each, select.POLLIN)
         try:
             with suppress(OSError):
                 while control.fileno() not in dict(poll.poll()):
-                    _thread.start_new_thread(self._serve, (accept(self._listener),))
+                    _thread.start_new_thread(self._answer_connection, (accept(self._listener),))
         finally:
             self._listener.close()
             control.close()
             self._accepting.release()
 
-    def _serve(self, connection: socket) -> None:
+    def _answer_connection(self, connection: socket) -> None:
         # A stand-in can be killed at any moment, even halfway through its request.
         with closing(connection), suppress(OSError, EOFError):
             connection.sendall(stand_in.ANSWER + marshal.dumps(self._answer(_receive_request(connection))))

@@ -69,13 +69,13 @@ class Input:
         """Take what can be had without delaying the process or affecting others. Then close the descriptor."""
         self._lock.acquire()
         if self._is_stream and not self._is_complete and self._is_own_pipe():
-            _thread.start_new_thread(self._drain, ())
+            _thread.start_new_thread(self._drain_and_close, ())
             return
         try:
             if is_recorded and not self._is_complete:
                 self._copy_without_consuming()
         finally:
-            self._close()
+            self._close_and_unlock()
 
     def abandon(self) -> None:
         """Stop reading, and wait for the thread that does it."""
@@ -83,13 +83,13 @@ class Input:
         with self._lock:
             pass
 
-    def _drain(self) -> None:
+    def _drain_and_close(self) -> None:
         try:
             self._read_to_end(float("inf"))
         finally:
-            self._close()
+            self._close_and_unlock()
 
-    def _close(self) -> None:
+    def _close_and_unlock(self) -> None:
         descriptor, self._descriptor = self._descriptor, None
         if descriptor is not None:
             os.close(descriptor)
@@ -110,12 +110,12 @@ class Input:
             return
         with suppress(OSError):
             if self._is_file:
-                self._keep(os.pread(descriptor, MAX_KEPT + 1, os.lseek(descriptor, 0, os.SEEK_CUR)))
-            elif self._is_stream and self._poll(0) & select.POLLHUP:
+                self._record_piece(os.pread(descriptor, MAX_KEPT + 1, os.lseek(descriptor, 0, os.SEEK_CUR)))
+            elif self._is_stream and self._poll_events(0) & select.POLLHUP:
                 # All writers have finished, as for a here-document, so the content fits back into the pipe.
                 writer = os.open(f"/proc/self/fd/{descriptor}", os.O_WRONLY | os.O_NONBLOCK)
                 try:
-                    self._keep(os.read(descriptor, MAX_KEPT) if self._poll(0) else b"")
+                    self._record_piece(os.read(descriptor, MAX_KEPT) if self._poll_events(0) else b"")
                     os.write(writer, self._pieces[-1])
                     self._is_complete = True
                 finally:
@@ -128,8 +128,8 @@ class Input:
             if self._is_abandoned or time.monotonic() > deadline:
                 return False
             with suppress(BlockingIOError):
-                if self._poll(_RECHECK_MS):
-                    self._is_complete = not self._keep(self._read_piece(self._descriptor))
+                if self._poll_events(_RECHECK_MS):
+                    self._is_complete = not self._record_piece(self._read_piece(self._descriptor))
         return True
 
     @staticmethod
@@ -142,13 +142,13 @@ class Input:
             # For example, `nohup` leaves a descriptor that is open only for writing.
             return b""
 
-    def _keep(self, piece: bytes) -> bool:
+    def _record_piece(self, piece: bytes) -> bool:
         self._size += len(piece)
         if self._size <= MAX_KEPT:
             self._pieces.append(piece)
         return bool(piece)
 
-    def _poll(self, milliseconds: int) -> int:
+    def _poll_events(self, milliseconds: int) -> int:
         assert self._descriptor is not None
         poll = select.poll()
         poll.register(self._descriptor, select.POLLIN)

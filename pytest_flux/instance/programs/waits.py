@@ -24,15 +24,15 @@ from pytest_flux.system.unpatched import select
 def sharing_waits(request: Request, clock: str) -> Iterator[None]:
     """In this block, the waits of this thread count as those of the process. ``clock`` is a socket path, or empty."""
     if clock:
-        acting_for.wait = partial(_wait, request, clock)
-        acting_for.sleep = partial(_sleep, request.pid, clock)
+        acting_for.wait = partial(_wait_as_process, request, clock)
+        acting_for.sleep = partial(_sleep_as_process, request.pid, clock)
     try:
         yield
     finally:
         acting_for.wait = acting_for.sleep = None
 
 
-def _wait(
+def _wait_as_process(
     request: Request, clock: str, poll: select.poll, timeout: float | None, descriptors: Collection[int], **_: bool
 ) -> list[tuple[int, int]]:
     if waiting.real_time.depth:
@@ -49,7 +49,7 @@ def _wait(
             request.connection.sendall(stand_in.RESUME)
 
 
-def _sleep(pid: int, clock: str, seconds: float) -> None:
+def _sleep_as_process(pid: int, clock: str, seconds: float) -> None:
     with closing(socket(AF_UNIX, SOCK_STREAM)) as connection, suppress(OSError):
         connection.connect(clock)
         connection.sendall(clock_socket.alarm_request(seconds, pid, or_real=False))
