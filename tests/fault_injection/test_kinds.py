@@ -49,6 +49,8 @@ def test_impossible_signals(signal):
 def test_signals_by_name():
     assert kill(job=1, signal="SIGKILL") == kill(job=1)
     assert kill(job=1, signal=64).signal == 64
+    with pytest.raises(ValueError, match=r"a number from 1 to 64$"):
+        kill(job=1, signal=65)
 
 
 @pytest.mark.parametrize("make", [bad_day, bad_days])

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import os
+import stat
+
 import pytest
 
 import pytest_flux
 from pytest_flux import FluxError, pedantic
-from pytest_flux.pedantic import ignored, reporter
+from pytest_flux.pedantic import ignored, reporter, stdio
 
 
 def _job(system=None, encoded=b"{}", environment=None):
@@ -41,6 +44,8 @@ REJECTED = {
     ".eventlog was": lambda: ignored.check_overwrite(f"{JOB}.eventlog", lambda _: True),
     "n0": _hosts({"and": [{"properties": ["^n0"]}]}),
     "n[0-1]": _hosts({"hostlist": ["n[0-1]"]}),
+    "sd-notify=1": _start({"broker.rc1_path": "rc1", "broker.sd-notify": "1"}),
+    "sdexec has": _start({"broker.rc1_path": "rc1"}, {"sdexec": {"a": 1}}),
 }
 TOLERATED = {
     "opens /dev/stdin": lambda: ignored.check_command(["cat", "/dev/stdin", "/dev/stdin"]),
@@ -61,6 +66,9 @@ SILENT = [
     lambda: ignored.check_overwrite(f"{JOB}.user.J", lambda _: True),
     lambda: ignored.check_overwrite(f"{JOB}.J", lambda _: False),
     lambda: ignored.check_attribute("rank", "0"),
+    lambda: ignored.check_overwrite(f"{JOB}.eventlog", lambda _: False),
+    _config({"queues": {"a": {}, "b": "parent"}}),
+    _config({"queues": 1}),
 ]
 
 
@@ -136,3 +144,24 @@ def test_a_command_asks_its_broker(monkeypatch, is_pedantic):
     assert reporter.ask(uri, "") is None
     assert reporter.ask(None, "") is None
     assert pedantic.allows("")
+
+
+def test_a_setting_that_is_only_reported_needs_a_broker(reports, monkeypatch):
+    monkeypatch.setattr(pedantic, "report", None)
+    ignored.report_setting("a", "b")
+    assert not reports
+
+
+def test_fluxion_honours_its_variables(reports, monkeypatch):
+    monkeypatch.setenv("FLUXION_QMANAGER_OPTIONS", "a")
+    monkeypatch.setenv(ignored.schedulers.VARIABLE, "fluxion")
+    _start({})()
+    assert not reports
+
+
+@pytest.mark.parametrize(("mode", "is_kind"), [("", stat.S_ISFIFO), ("1", stat.S_ISSOCK)])
+def test_the_streams_of_tasks(monkeypatch, mode, is_kind):
+    monkeypatch.setenv(pedantic.VARIABLE, mode)
+    reading, writing = stdio.make_stream()
+    with open(reading, "rb"), open(writing, "wb"):
+        assert is_kind(os.fstat(writing).st_mode)

@@ -70,7 +70,7 @@ def test_what_a_test_can_do(run: Run) -> None:
                 flux.client.publish("hello.world", {"a": 1})
                 assert events.next().topic == "hello.world"
             flux.kvs.put("key", "value")
-            assert flux.run("flux kvs get key").stdout == "value\\n" or True
+            assert flux.run("flux kvs get key").stdout == "value\\n"
             job = flux.submit(["echo", "hi"])
             assert flux.job(job.id).result().name == "COMPLETED"
             assert flux.job(repr(job)[5:-1]).output().stdout == b"hi\\n"

@@ -127,3 +127,16 @@ def test_the_input_is_that_of_the_lowest_rank_unless_a_function_has_read_another
         stdin = SimpleNamespace(was_read=was_read, read=lambda rank=rank: rank)
         launches.join(["x"], "/", {}, Origin((7,), rank)).offer_input(rank, stdin)
     assert calls[0].stdin == expected
+
+
+@pytest.mark.parametrize(
+    ("env", "origin", "size"),
+    [
+        ({"FLUX_JOB_SIZE": "9"}, Origin((7,), 2), 9),
+        ({}, Origin((7,), 2), 3),
+        ({}, Origin((), 2), 3),
+        ({}, Origin((7,)), 1),
+    ],
+)
+def test_the_size_of_a_launch_if_the_job_does_not_tell(env, origin, size):
+    assert Launches([], lambda _: SimpleNamespace(tasks=None)).join(["x"], "/", env, origin).size == size

@@ -74,3 +74,17 @@ def test_a_descriptor_for_writing_is_an_empty_input(tmp_path):
     found = Input("solver", os.open(tmp_path / "out", os.O_WRONLY | os.O_CREAT), os.getpid(), timeout=60)
     assert found.read() == b""
     found.release(is_recorded=True)
+
+
+@pytest.mark.skipif(not os.path.isdir("/proc/self/fd"), reason="needs /proc")
+@pytest.mark.parametrize("is_recorded", [False, True])
+def test_a_shared_pipe_is_recorded_without_consuming_it(monkeypatch, is_recorded):
+    monkeypatch.setattr(Input, "_is_own_pipe", lambda _: False)
+    reader, writer = os.pipe()
+    os.write(writer, b"text")
+    os.close(writer)
+    found = Input("solver", os.dup(reader), os.getpid(), timeout=60)
+    found.release(is_recorded=is_recorded)
+    with open(reader, "rb") as file:
+        assert file.read() == b"text"
+    assert found._pieces == [b"text"] * is_recorded

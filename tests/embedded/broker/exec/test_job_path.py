@@ -1,0 +1,54 @@
+"""Which `flux` a job gets."""
+
+from __future__ import annotations
+
+import pytest
+
+from pytest_flux.embedded.broker.exec import job_path
+from pytest_flux.system import fake_node, login_shell
+
+
+@pytest.fixture
+def root(tmp_path, monkeypatch):
+    """Directories with a `flux`. The broker runs in "own", and found "installed" on its PATH."""
+    for name in ("own", "other", "installed", "chosen", "own/jobtmp-0-1/inner"):
+        (tmp_path / name / "bin").mkdir(parents=True)
+        (tmp_path / name / "bin/flux").touch(0o755)
+    for name in ("own/local-0", "other/local-0", "chosen/local-notes", "chosen/build-1"):
+        (tmp_path / name).touch()
+    monkeypatch.setenv("PATH", f"{tmp_path}/installed/bin")
+    return tmp_path
+
+
+@pytest.mark.parametrize(
+    ("given", "submitter", "expected"),
+    [
+        ("missing", "own", "own missing"),
+        ("installed", "other", "own installed"),
+        ("installed own", "own", "installed own"),
+        ("chosen", "other", "chosen"),
+        ("other chosen", "other", "own chosen"),
+        ("own/jobtmp-0-1/inner chosen", "own", "own chosen"),
+        ("missing own", "own", "missing own"),
+    ],
+)
+def test_a_job_gets_our_flux_unless_another_was_chosen(root, given, submitter, expected):
+    def path_of(names):
+        return ":".join(f"{root}/{name}/bin" for name in names.split())
+
+    environ = {"PATH": path_of(given), "FLUX_URI": f"local://{root}/{submitter}/local-0"}
+    assert job_path.with_our_flux(environ, f"{root}/own")["PATH"] == path_of(expected)
+
+
+def test_a_job_without_path_gets_none(root):
+    assert job_path.with_our_flux({}, f"{root}/own") == {}
+
+
+@pytest.mark.parametrize(
+    ("variables", "is_kept"),
+    [({}, False), ({fake_node.HOST: "n1"}, True), ({"PYTEST_FLUX_PATH": "/stand-ins"}, True)],
+)
+def test_login_shells_keep_our_flux_only_beside_our_other_commands(variables, is_kept):
+    environ = {"PATH": "/own/bin:/bin", **variables}
+    job_path.keep_in_login_shells(environ, "/own")
+    assert login_shell.kept_directories(environ) == ["/own/bin"] * is_kept

@@ -1,0 +1,53 @@
+"""How a nested instance is condensed, and how it reports a limit, without a broker."""
+
+from __future__ import annotations
+
+import errno
+from unittest import mock
+
+import pytest
+
+from pytest_flux import FluxError
+from pytest_flux.embedded.broker.boot.condensed import describe_condensed
+from pytest_flux.embedded.broker.core.attributes import Attributes
+from pytest_flux.embedded.broker.exec import limit_report
+from pytest_flux.embedded.broker.exec.condensing import representatives
+from pytest_flux.embedded.broker.exec.placement import Placement
+from pytest_flux.instance.limit_reports import describe_limits
+from pytest_flux.protocol.limits import JOB_ENDED_BY_LIMIT
+from pytest_flux.protocol.taskmap import Block, Taskmap
+from pytest_flux.system import fake_node
+
+
+@pytest.mark.parametrize(
+    ("command", "expected"),
+    [("flux start", (0,)), ("flux broker -s", (0,)), ("flux start -s2", ()), ("flux jobs", ()), ("other start", ())],
+)
+def test_only_the_brokers_of_one_instance_are_condensed(command, expected):
+    jobspec = {
+        "tasks": [{"command": command.split()}],
+        "attributes": {"system": {"environment": {"PATH": "/missing"}}},
+    }
+    assert representatives(jobspec, Placement(None, [0, 1], Taskmap([Block(0, 2, 1)]), None)) == expected
+
+
+@pytest.mark.parametrize(("topology", "critical"), [(None, "0-1"), ("kary:0", "0")])
+def test_a_condensed_instance_describes_a_broker_on_each_node(monkeypatch, topology, critical):
+    monkeypatch.setenv(fake_node.CONDENSED_HOSTS, "n[1-40]")
+    attributes = Attributes()
+    attributes.set("tbon.topo", topology)
+    describe_condensed(attributes)
+    names = "size", "hostlist", "broker.mapping", "broker.quorum", "broker.critical-ranks"
+    assert list(map(attributes.get, names)) == ["40", "n[1-40]", "[[0,40,1,1]]", "1", critical]
+
+
+def test_a_limit_is_reported_to_the_outermost_instance(monkeypatch, capfd):
+    connect = mock.MagicMock()
+    outer = connect.return_value.__enter__.return_value
+    outer.rpc.return_value.get.side_effect = [{"value": "outermost"}, FluxError(errno.ENOENT), {}]
+    monkeypatch.setattr(limit_report, "Connection", connect)
+    limit_report.report_limit({"parent-uri": "outer", "jobid-path": "/f1/f2"}, "f3", "too large")
+    assert [call.args[0] for call in connect.call_args_list] == ["outer", "outermost"]
+    assert f"{JOB_ENDED_BY_LIMIT} f1/f2/f3: too large".encode() in outer.rpc.call_args.args[1]
+    limit_report.report_limit({}, "f4", "too large")
+    assert describe_limits(capfd.readouterr().err) == f"{JOB_ENDED_BY_LIMIT} f4: too large"
