@@ -247,7 +247,7 @@ class Execution:
         self._enter(State.RECORDING)
         time_limit = max(self._expiration - self._resources.starttime, 0.0)
         self._work.callbacks.started(
-            lambda: races.delay(races.START, self._work.job_id, self._start_shells, time_limit)
+            lambda: races.delay(races.steps.START, self._work.job_id, self._start_shells, time_limit)
         )
 
     def _test_option(self, name: str) -> object:

@@ -178,7 +178,7 @@ class Streams:
         self._input_limit = input_limit(shell_options)
         self._batch_timeout = batch_timeout(shell_options)
         seconds = nested(shell_options, "output", "batch-timeout")
-        self._is_batched = not isinstance(seconds, (int, float)) or seconds >= races.OUTPUT_BATCH
+        self._is_batched = not isinstance(seconds, (int, float)) or seconds >= races.steps.OUTPUT_BATCH
 
     def begin(self, shell_options: dict[str, Any], ntasks: int) -> None:
         """Write the headers of the logs. Call this after ``configure``, even if that has failed."""
@@ -199,7 +199,7 @@ class Streams:
             self._log(WARNING, f"{stream} will be truncated, {self._limit_text} limit exceeded", "output.kvs")
             text = cut(text, self._limit - before)
         if races.active is not None and self._is_batched:
-            races.active.delay(races.OUTPUT, self._guest.job_id, lambda: self._guest.append("output", text))
+            races.active.delay(races.steps.OUTPUT, self._guest.job_id, lambda: self._guest.append("output", text))
         else:
             self._guest.append("output", text)
 

@@ -191,7 +191,7 @@ class Alloc:
         """Run the scheduler once, at the end of this round of the reactor."""
         if not self._is_planned:
             self._is_planned = True
-            self._reactor.call_soon(lambda: races.delay(races.SCHEDULE, 0, self._schedule))
+            self._reactor.call_soon(lambda: races.delay(races.steps.SCHEDULE, 0, self._schedule))
 
     def _schedule(self) -> None:
         self._is_planned = False

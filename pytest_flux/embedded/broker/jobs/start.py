@@ -104,7 +104,7 @@ class _Running:
 
     def released(self, ranks: str = "all", *, final: bool = True) -> None:
         context = {"ranks": ranks, "final": final}
-        races.delay(races.RELEASE, self.job.id, lambda: self._start.post(self.job, "release", context))
+        races.delay(races.steps.RELEASE, self.job.id, lambda: self._start.post(self.job, "release", context))
 
     def cancel_timer(self) -> None:
         if self.timer is not None:

@@ -376,7 +376,7 @@ class StateMachine:
     def _enter_init(self) -> None:
         self.is_online = True
         if self._attributes.get("parent-uri"):
-            races.delay(races.SERVICES, 0, self._run_rc1)
+            races.delay(races.steps.SERVICES, 0, self._run_rc1)
         else:
             self._run_rc1()
 

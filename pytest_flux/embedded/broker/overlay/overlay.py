@@ -286,7 +286,7 @@ class Overlay:
 
     def _disconnected(self, connection: Connection) -> None:
         if connection.uuid in self._ranks:
-            races.delay(races.LOSS, 0, lambda: self._lose(connection))
+            races.delay(races.steps.LOSS, 0, lambda: self._lose(connection))
 
     def _lose(self, connection: Connection) -> None:
         rank = self._ranks.get(connection.uuid)

@@ -12,16 +12,7 @@ Every broker imports this file, but only rank 0 of a pedantic instance imports t
 
 from __future__ import annotations
 
-from pytest_flux.embedded.broker.races.steps import (
-    GROUPS,
-    LOSS,
-    OUTPUT,
-    OUTPUT_BATCH,
-    RELEASE,
-    SCHEDULE,
-    SERVICES,
-    START,
-)
+from pytest_flux.embedded.broker.races import steps
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -29,19 +20,7 @@ if TYPE_CHECKING:
 
     from pytest_flux.embedded.broker.races.tracker import Races
 
-__all__ = [
-    "GROUPS",
-    "LOSS",
-    "OUTPUT",
-    "OUTPUT_BATCH",
-    "RELEASE",
-    "SCHEDULE",
-    "SERVICES",
-    "START",
-    "active",
-    "delay",
-    "hide_event",
-]
+__all__ = ["active", "delay", "hide_event", "steps"]
 
 active: Races | None = None
 """The races of this process, if it is rank 0 of a pedantic instance."""

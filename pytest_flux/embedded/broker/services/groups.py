@@ -119,7 +119,7 @@ class GroupsService(Service):
         if name is None or name.startswith("broker."):
             self._apply(name, joining, leaving)
         else:
-            races.delay(races.GROUPS, 0, lambda: self._apply(name, joining, leaving))
+            races.delay(races.steps.GROUPS, 0, lambda: self._apply(name, joining, leaving))
         return None
 
     def _apply(self, name: str | None, joining: Iterable[int], leaving: set[int]) -> None:
