@@ -5,11 +5,11 @@ from __future__ import annotations
 import contextlib
 import json
 from collections.abc import Mapping
-from typing import NamedTuple
 
 from pytest_flux.instance.settings import Settings
 from pytest_flux.launcher.engine import Engine, find_engine
 from pytest_flux.launcher.spec import LaunchError, LaunchSpec
+from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.system.directories import KEPT_STATE, make_socket_directory
 from pytest_flux.system.sockets import gethostname
 from pytest_flux.system.unpatched import open, os, shutil, subprocess

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import binascii
-from typing import Any, NamedTuple
+from typing import Any
 
 from pytest_flux.protocol.jobspec import Jobspec, jobspec_counts, set_path, system_attributes
+from pytest_flux.protocol.record import NamedTuple
 
 
 class Totals(NamedTuple):

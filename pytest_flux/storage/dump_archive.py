@@ -7,11 +7,12 @@ from __future__ import annotations
 
 import errno
 from contextlib import contextmanager
-from typing import IO, TYPE_CHECKING, Any, NamedTuple, cast
+from typing import IO, TYPE_CHECKING, Any, cast
 
 from pytest_flux.protocol.blobref import encode_blobref, hasher
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.kvs_tree import TreeBuilder
+from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.protocol.treeobj import SYMLINK as LINK
 from pytest_flux.protocol.treeobj import VAL, VALREF
 from pytest_flux.storage.tar import END, FILE, SYMLINK, Member, TarDecoder, encode_member, padding

@@ -8,10 +8,11 @@ import sys
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from datetime import tzinfo
 from functools import partial
-from typing import TYPE_CHECKING, Literal, NamedTuple, TypedDict, overload
+from typing import TYPE_CHECKING, Literal, TypedDict, overload
 
 from pytest_flux.client.timeouts import to_seconds
 from pytest_flux.protocol.config_tables import QUEUE_POLICIES
+from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.system.unpatched import os, time
 from pytest_flux.traces.cluster import Cluster, Priority
 from pytest_flux.traces.files import iterate_trace

@@ -5,10 +5,10 @@ from __future__ import annotations
 import math
 import random
 from collections.abc import Iterator, Mapping
-from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, Any
 
 from pytest_flux.protocol.duration import parse_duration
+from pytest_flux.protocol.record import NamedTuple
 
 if TYPE_CHECKING:
     from pytest_flux.client.resources import ResourceList
@@ -30,8 +30,7 @@ class PlannedJob(NamedTuple):
     keywords: dict[str, Any]
 
 
-@dataclass(frozen=True)
-class QueuePolicy:
+class QueuePolicy(NamedTuple):
     """The nodes of a queue, and the limits on its jobs. ``name`` is None for the anonymous queue.
 
     ``smallest`` and ``largest`` count nodes.

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Mapping, Sequence
 from datetime import timedelta
-from typing import Any, NamedTuple, TypeAlias, TypedDict, TypeVar
+from typing import Any, TypeAlias, TypedDict, TypeVar
 
 from pytest_flux.client.hints import nearest
 from pytest_flux.instance.programs.call import Call
+from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.simtime.clock import seconds_of
 from pytest_flux.system.unpatched import os, signal
 

@@ -5,8 +5,9 @@ from __future__ import annotations
 import marshal
 from collections.abc import Callable
 from contextlib import closing, suppress
-from typing import Any, NamedTuple
+from typing import Any
 
+from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.system import stand_in
 from pytest_flux.system.sockets import AF_UNIX, SOCK_STREAM, accept, receive_descriptors, socket, socketpair
 from pytest_flux.system.unpatched import _thread, os, select
