@@ -23,6 +23,10 @@ LENIENCIES = {
         EINVAL,
         "{path} starts with a byte order mark, which flux-core reads as text; save it as plain UTF-8",
     ),
+    "files of a job can be standard streams": (
+        EINVAL,
+        "a job has {path} as its input or output file, which flux-core's job shell cannot open; omit the option",
+    ),
     "fsck beside the KVS": (EBUSY, "`flux fsck --repair` ran with the kvs module loaded; flux-core refuses to"),
     "hosts of --test-hosts are believed": (
         EINVAL,

@@ -10,15 +10,13 @@ from __future__ import annotations
 import json
 import re
 
+from pytest_flux.pedantic.stdio import STREAM_PATHS
+
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
-_DESCRIPTORS = {
-    **{f"/dev/std{name}": number for number, name in enumerate(("in", "out", "err"))},
-    **{f"{directory}/{number}": number for directory in ("/dev/fd", "/proc/self/fd") for number in range(3)},
-}
-_PATH = "|".join(_DESCRIPTORS)
+_PATH = "|".join(STREAM_PATHS)
 _ARGUMENT = re.compile(rf"(?:-\w|[\w.-]+=)?({_PATH})")
 _LITERAL = re.compile(rf"""^[^#\n]*?["']>{{0,2}}({_PATH})["']""", re.MULTILINE)
 _TOKEN = re.compile(
@@ -27,6 +25,9 @@ _TOKEN = re.compile(
     re.VERBOSE | re.DOTALL,
 )
 _QUOTED = re.compile(r"""'([^']*)'|"((?:\\.|[^"\\])*)"|\\(.)""", re.DOTALL)
+
+_DUPLICATED = {"0": 0, "1": 1, "2": 2}
+_COMPOUND = frozenset(("{", "}", "while", "until", "for", "done", "if", "fi", "case", "esac"))
 
 _SHELLS = frozenset(("sh", "bash", "dash", "ksh", "zsh"))
 _AWKS = frozenset(("awk", "gawk", "mawk", "nawk"))
@@ -42,9 +43,16 @@ def opened_by_job(encoded: bytes) -> Iterator[str]:
     """Yield the paths of standard streams that the command or the scripts in a jobspec probably open."""
     jobspec = json.loads(encoded.decode("utf-8", "surrogatepass"))
     try:
-        yield from opened_by_command([str(word) for word in jobspec["tasks"][0]["command"]])
-        for file in jobspec["attributes"]["system"].get("files", {}).values():
-            yield from opened_by_script(str(file.get("data")))
+        system = jobspec["attributes"]["system"]
+        options = system.get("shell", {}).get("options", {})
+        if options.get("pty") is not None:
+            return
+        paths = list(opened_by_command([str(word) for word in jobspec["tasks"][0]["command"]]))
+        for file in system.get("files", {}).values():
+            paths += opened_by_script(str(file.get("data")))
+        # A task gets an input file itself, but output files are written by the job shell.
+        reads_file = options.get("input", {}).get("stdin", {}).get("type") == "file"
+        yield from (path for path in paths if STREAM_PATHS[path] or not reads_file)
     except (LookupError, TypeError, AttributeError):
         # The jobspec was not validated. The job shell will reject it.
         return
@@ -77,29 +85,42 @@ def _opened_by_text(text: str, *, is_shell: bool) -> Iterator[str]:
     text = text[:_LONGEST]
     if not re.search(_PATH, text):
         return
-    if not is_shell:
-        yield from _LITERAL.findall(text)
-        return
+    yield from _opened_by_shell(text) if is_shell else _LITERAL.findall(text)
+
+
+def _opened_by_shell(text: str) -> list[str]:
+    found: list[str] = []
     words: list[str] = []
-    # The descriptors of the current command that are pipes or files, which can be opened.
+    # Descriptors that are pipes or files, which can be opened: in the current command, and since an `exec`.
     replaced: set[int] = set()
-    redirection = ""
+    lasting: set[int] = set()
+    # We do not track where a compound command begins, so its redirections count for the whole text.
+    in_doubt: set[int] = set()
+    redirection = separator = ""
     for token in _TOKEN.finditer(text + "\n"):
         if token.lastgroup == "redirection":
-            redirection = token[0]
+            # The second operator in `2> >(tee log)` belongs to the target.
+            redirection = redirection or token[0]
         elif token.lastgroup == "word" and redirection:
             target = _unquote(token[0])
-            if target in _DESCRIPTORS and _DESCRIPTORS[target] not in replaced:
-                yield target
-            elif not redirection.endswith("&"):
+            source = _DUPLICATED.get(target) if redirection.endswith("&") else STREAM_PATHS.get(target)
+            if source is None or source in replaced:
                 replaced |= _redirected_by(redirection)
+            elif target in STREAM_PATHS:
+                found.append(target)
             redirection = ""
         elif token.lastgroup == "word":
             words.append(_unquote(token[0]))
         elif token.lastgroup == "separator":
-            replaced |= {1} if token[0] == "|" else set()
-            yield from (path for path in opened_by_command(words) if _DESCRIPTORS[path] not in replaced)
-            words, replaced = [], {"|": {0}, "$(": {1}}.get(token[0], set())
+            replaced |= _redirected_by(redirection) if redirection else {1} if token[0] == "|" else set()
+            if words == ["exec"]:
+                lasting = replaced
+            elif (words[0] in _COMPOUND) if words else (separator == ")" or token[0] == "("):
+                in_doubt |= replaced - lasting
+            found += (path for path in opened_by_command(words) if STREAM_PATHS[path] not in replaced)
+            words, redirection, separator = [], "", token[0]
+            replaced = lasting | {"|": {0}, "$(": {1}}.get(separator, set())
+    return [path for path in found if STREAM_PATHS[path] not in in_doubt]
 
 
 def _redirected_by(operator: str) -> set[int]:

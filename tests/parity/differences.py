@@ -373,6 +373,9 @@ DIFFERENCES = {
         "Tasks can open `/dev/stderr`. (This is reported only if a command or batch script mentions the path.)",
         "Opening it fails.",
     ),
+    "files of a job can be standard streams": Difference(
+        LENIENT, "A job with `--output=/dev/stdout` or `--input=/dev/stdin` runs.", "The job fails."
+    ),
     "jobs are scheduled at once": Difference(RACE, "A job has R as soon as it is submitted."),
     "eventlogs are committed at once": Difference(
         RACE, "The eventlog is up to date after `submit`, `cancel`, `wait`, `urgency`, `memo` and `update`."

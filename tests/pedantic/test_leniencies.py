@@ -86,6 +86,8 @@ CASES = {
     "system.batch": Case("system.batch is not read", "flux run --setattr=system.batch.broker-opts=5 true", "batch"),
     "stderr of a task": Case("standard streams are pipes", "flux run sh -c 'echo >/dev/stderr'", "/dev/stderr"),
     "stdin of a task": Case("standard streams are pipes", "echo | flux run cat /dev/stdin", "/dev/stdin"),
+    "output file": Case("files of a job can be standard streams", "flux run --error=/dev/fd/2 true", "/dev/fd/2"),
+    "input file": Case("files of a job can be standard streams", "flux run --input=/dev/stdin true", "/dev/stdin"),
     "stdout of exec": Case("standard streams are pipes", "flux exec sh -c 'echo >/dev/stdout'", "/dev/stdout"),
     "NUL": Case("output of exec is whole", r"flux exec printf 'a\0b\n' | tr -d '\0' | grep -q ab", "NUL"),
     "follow": Case(

@@ -21,6 +21,19 @@ SHELL_TEXTS = {
     'timeout 9 bash -c "echo \\"x\\" >/dev/stderr"': "/dev/stderr",
     "python3 -c 'open(\"/dev/stderr\")'": "/dev/stderr",
     "python3 tool.py --log=/dev/stderr": "/dev/stderr",
+    "echo >/dev/stderr; exec 2>log": "/dev/stderr",
+    "exec >log; echo >/dev/stderr": "/dev/stderr",
+    "exec 2>&1 >log; echo >/dev/stderr": "/dev/stderr",
+    "date 2>log; echo >/dev/stderr": "/dev/stderr",
+    "if true; then echo >/dev/stderr; fi >log": "/dev/stderr",
+    "exec 2>log; echo >/dev/stderr": "",
+    "exec >log 2>&1; date; echo >/dev/stderr": "",
+    "exec 2> >(tee log); echo >/dev/stderr": "",
+    "tee /dev/stderr >log 2>&1": "",
+    "{ echo >/dev/stderr; } 2>log": "",
+    "(echo >/dev/stdout) | wc": "",
+    "date | (true; cat /dev/stdin)": "",
+    "date | while true; do cat /dev/stdin; done": "",
     "# never write to /dev/stderr": "",
     "true # >/dev/stderr": "",
     "echo 'do not use >/dev/stderr' /dev/stderr": "",
@@ -55,6 +68,20 @@ def test_shell_text(text, path):
 def test_files_of_a_job(script, paths):
     system = {"files": {"script": {"data": script}}, "job": {"name": "/dev/stdout"}}
     jobspec = {"tasks": [{"command": ["true"]}], "attributes": {"system": system}}
+    assert list(opened_by_job(json.dumps(jobspec).encode())) == paths
+
+
+@pytest.mark.parametrize(
+    ("options", "paths"),
+    [
+        ({"output": {"stdout": {"type": "file", "path": "log"}}}, ["/dev/stdin", "/dev/stdout"]),
+        ({"input": {"stdin": {"type": "file", "path": "data"}}}, ["/dev/stdout"]),
+        ({"pty": 1}, []),
+    ],
+)
+def test_streams_that_are_not_sockets(options, paths):
+    command = ["cp", "/dev/stdin", "/dev/stdout"]
+    jobspec = {"tasks": [{"command": command}], "attributes": {"system": {"shell": {"options": options}}}}
     assert list(opened_by_job(json.dumps(jobspec).encode())) == paths
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 import shlex
 from collections.abc import Sequence
-from itertools import dropwhile
+from itertools import dropwhile, takewhile
 
 from pytest_flux.system.unpatched import os, shutil
 
@@ -30,6 +30,8 @@ _WRAPPERS = {
     "timeout": ("-k", "--kill-after", "-s", "--signal"),
 }
 """Programs whose operands are another command, likewise."""
+
+_PREPARATIONS = ("cd", "echo", "export", "set", "ulimit", "umask", "unset")
 
 _MAX_LEVELS = 8
 _MAX_LINE = 4096
@@ -87,13 +89,22 @@ def _split_options(arguments: Sequence[str], with_value: Sequence[str]) -> tuple
 
 
 def _first_command(line: str) -> Sequence[str]:
-    """The words of a shell's first command, up to the first that the shell would have to expand."""
-    try:
-        words = shlex.split(re.split(r"[;&|<>()\n]", line[:_MAX_LINE], maxsplit=1)[0], comments=True)
-    except ValueError:
-        return []
-    plain = next((place for place, word in enumerate(words) if re.search(r"[$`*?~]", word)), len(words))
-    return _without_assignments(words[:plain])
+    """The words of a shell's first command that does more than prepare for the next, such as ``cd``."""
+    directory = ""
+    for text, separator in re.findall(r"([^;&|<>()\n]*)(&&|.|$)", line[:_MAX_LINE], re.DOTALL):
+        try:
+            words = _without_assignments(shlex.split(text, comments=True))
+        except ValueError:
+            break
+        # We cannot tell what the shell would expand a word to.
+        plain = list(takewhile(lambda word: not re.search(r"[$`*?~]", word), words))
+        if separator not in ("&&", ";", "\n") or (words and words[0] not in _PREPARATIONS):
+            return [path if os.path.isfile(path := os.path.join(directory, word)) else word for word in plain]
+        if plain[:1] == ["cd"]:
+            if len(plain) != 2:
+                break
+            directory = os.path.join(directory, plain[1])
+    return []
 
 
 def _without_assignments(words: Sequence[str]) -> Sequence[str]:

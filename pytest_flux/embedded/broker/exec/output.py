@@ -7,6 +7,7 @@ left, it stops reading from its tasks until new credits arrive (flux-core's shel
 
 from __future__ import annotations
 
+import errno
 import json
 import os
 from collections.abc import Callable, Sequence
@@ -15,6 +16,7 @@ from functools import partial
 from pytest_flux.embedded.broker.exec.mustache import Tags, TagsOfTask
 from pytest_flux.embedded.broker.exec.options import ERROR, OutputOptions, ShellFailure, plugin_failure
 from pytest_flux.embedded.broker.exec.shell_process import ShellProcess
+from pytest_flux.pedantic.stdio import is_stream, shell_may_open
 from pytest_flux.protocol.eventlog import encode_event, make_event
 from pytest_flux.protocol.ioencode import decode_io
 from pytest_flux.protocol.json_value import quote
@@ -157,7 +159,11 @@ class Output:
         for path, flags in wanted.items():
             # Do not join an empty path with the directory: opening an empty path must fail.
             full = path and os.path.join(self.directory, path)
-            self._process().open(full, flags, partial(opened, path))
+            if not shell_may_open(full):
+                opened(path, 0, errno.ENXIO)
+                continue
+            # The standard streams are the broker's, and may be the file with its log.
+            self._process().open(full, flags & ~os.O_TRUNC if is_stream(full) else flags, partial(opened, path))
         if not wanted:
             finished()
 

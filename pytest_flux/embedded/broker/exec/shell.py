@@ -44,6 +44,7 @@ from pytest_flux.embedded.broker.exec.task import Task
 from pytest_flux.embedded.broker.exec.task_setup import TaskSetup, find_tmpdir, job_text
 from pytest_flux.embedded.broker.exec.terminal import Terminal, TerminalOptions, adds_first_task, terminal_options
 from pytest_flux.embedded.broker.lifecycle.runat import program_environ
+from pytest_flux.pedantic.stdio import shell_may_open
 from pytest_flux.protocol.limits import MAX_CONDENSED_TASKS
 from pytest_flux.protocol.resource_set import ResourceSet
 from pytest_flux.protocol.wait_status import exit_code
@@ -154,6 +155,9 @@ class Shell:
             if not shell and adds_first_task(self.options):
                 self.output.log(WARNING, "pty: adding pty to rank 0 for interactive support", "pty")
             self._setup.prepare()
+            if (path := self._setup.input_path) is not None and not shell_may_open(path):
+                text = f"error opening input file '{path}': {os.strerror(errno.ENXIO)}"
+                raise ShellFailure(text, component="input.file")
             self.tasks = [Task(self, task) for task in self._setup.tasks]
             for task in self.tasks:
                 task.terminal = self._terminal_of(task)

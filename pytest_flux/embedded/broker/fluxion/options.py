@@ -37,6 +37,7 @@ _PARAMETERS = {
     "queue-params": ("queue-depth", "max-queue-depth"),
     "policy-params": ("reservation-depth", "max-reservation-depth"),
 }
+QUEUE_POLICIES = ("fcfs", "easy", "hybrid", "conservative")
 _QUEUE_KEYS = ("queue-policy", "queue-params", "policy-params")
 _KEYS = {
     RESOURCE: ("match-policy", "policy", *GRAPH_KEYS),
@@ -119,7 +120,10 @@ def queue_policies(
                 raise ProtocolError(f"{key}-per-queue: expected 'QUEUE:VALUE QUEUE:VALUE ...', got {entry!r}")
             if queue not in chosen or not config.get("queues"):
                 raise ProtocolError(f"{key}-per-queue: Unknown queue ({queue}). It must be in the table [queues]")
-            chosen[queue][key] = value
+            if key == "queue-policy" and value not in QUEUE_POLICIES:
+                warn(f"Unknown queuing policy ({value}) for queue ({queue})! Using that of the other queues")
+            else:
+                chosen[queue][key] = value
     return {queue: _queue_policy(values, warn) for queue, values in chosen.items()}
 
 
@@ -141,7 +145,7 @@ def _queue_policy(values: Mapping[str, str], warn: Callable[[str], None]) -> Que
     elif name == "conservative":
         reservations = _depth(policy_params, "max-reservation-depth", _MAX_RESERVATIONS)
     elif name != "fcfs":
-        warn(f"Unknown queuing policy ({name})! Using fcfs. Valid values: fcfs, easy, hybrid, conservative")
+        warn(f"Unknown queuing policy ({name})! Using fcfs. Valid values: {', '.join(QUEUE_POLICIES)}")
         name = "fcfs"
     return QueuePolicy(name, depth, max_depth, reservations, queue_params, policy_params)
 

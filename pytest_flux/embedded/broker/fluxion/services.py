@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from pytest_flux.embedded.broker.core.service import ALL, Answer, Request, Service, method
+from pytest_flux.embedded.broker.fluxion.options import QUEUE_POLICIES
 from pytest_flux.protocol.fluid import f58
 from pytest_flux.protocol.schedulers import FEASIBILITY, QMANAGER, RESOURCE
 
@@ -50,7 +51,9 @@ class QmanagerService(_FluxionService):
             }
             for name, policy in self._fluxion.queue_policies.items()
         }
-        return {"params": {**common, "queue-policy": common["queue-policy"] or "fcfs", **queues}}
+        if common["queue-policy"] not in QUEUE_POLICIES:
+            common["queue-policy"] = "fcfs"
+        return {"params": {**common, **queues}}
 
 
 class ResourceService(_FluxionService):

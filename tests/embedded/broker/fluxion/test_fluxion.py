@@ -109,6 +109,16 @@ def test_invalid_configuration(broker, table, message):
         pytest_flux.start(broker=broker, conf=table)
 
 
+@pytest.mark.parametrize(
+    ("table", "policy"),
+    [({"queue-policy": "eazy"}, "fcfs"), ({"queue-policy": "easy", "queue-policy-per-queue": "a:hibrid"}, "easy")],
+)
+def test_misspelled_queue_policy_is_not_shown_as_in_force(broker, table, policy):
+    with pytest_flux.start(broker=broker, conf={QMANAGER: table, "queues": {"a": {}}}) as flux:
+        params = flux.rpc(f"{QMANAGER}.params")["params"]
+        assert (params["queue-policy"], params["a"]["queue-policy"]) == (policy, policy)
+
+
 def test_settings_that_need_a_resource_graph():
     with pytest.raises(
         pytest_flux.InstanceError, match=r"load-file=graph\.json: embedded brokers have no resource graph"
