@@ -13,6 +13,7 @@ from pytest_flux.instance.job_sync import GRACE, time_left
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.job_state import INACTIVE
 from pytest_flux.simtime.clock import ClockError, InstanceClock, holdup_of
+from pytest_flux.simtime.errors import StrayError
 from pytest_flux.system import waiting
 from pytest_flux.system.unpatched import time
 
@@ -46,6 +47,8 @@ def wait_all(source: JobSource, list_jobs: ListJobs, timeout: float) -> None:
         with source.answering_within(timeout):
             _wait_until_idle(source.connect(), list_jobs, deadline)
             _wait_for_event_logs(source.connect())
+    except StrayError:
+        raise
     except (TimeoutError, ClockError) as error:
         reason = str(error).split(": ", 2)[-1] if str(error).startswith("run_until") else error
         why = f"within {timeout:g} s" if isinstance(error, TimeoutError) else f"({reason})"

@@ -5,19 +5,17 @@ from __future__ import annotations
 import math
 import sys
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, contextmanager
 from datetime import datetime, timedelta, timezone
 from typing import TYPE_CHECKING, Any
 
 from pytest_flux.client.timeouts import to_seconds
 from pytest_flux.protocol.errors import FluxError
-from pytest_flux.protocol.fluid import f58
-from pytest_flux.protocol.job_state import CLEANUP
-from pytest_flux.simtime.errors import ClockError
+from pytest_flux.simtime.errors import ClockError, clock_error
 from pytest_flux.simtime.stepping import TOO_LATE, FollowingStepper, InstanceStepper
-from pytest_flux.system import following, notices, waiting
+from pytest_flux.system import following, waiting
 from pytest_flux.system.conditions import is_true
-from pytest_flux.system.unpatched import os, time
+from pytest_flux.system.unpatched import os
 
 if TYPE_CHECKING:
     from pytest_flux.client import Flux, Rpc
@@ -29,9 +27,6 @@ _SHORT = 1.0
 """Seconds within which a healthy instance answers a request about its clock."""
 
 _ONLY_EVENTS = " (the condition is checked at each event; to wait for a time, use advance())"
-
-_joined_directories: dict[str, str] = {}
-"""Where processes have joined the clock of an instance, by its URI."""
 
 Delay = float | str | timedelta
 """A delay: seconds, a Flux Standard Duration such as "8h" (RFC 23), or a timedelta."""
@@ -73,7 +68,6 @@ class InstanceClock:
 
     def advance(self, delay: Delay) -> datetime:
         """Move the clock forward by seconds, a duration such as ``"8h"`` or a timedelta, and return the new time."""
-        self._date_new_files()
         return self._see(self._ask("advance", {"seconds": self._let_members_act(seconds_of(delay))}))
 
     def advance_to(self, moment: datetime) -> datetime:
@@ -81,7 +75,6 @@ class InstanceClock:
         goal, driver = _timestamp(moment), self._driver()
         if driver is not None and driver.members is not None and goal * 1e6 > driver.now:
             return self.advance(round(goal - driver.now / 1e6, 6))
-        self._date_new_files()
         return self._see(self._ask("advance", {"to": goal}))
 
     def next_event(self) -> datetime | None:
@@ -101,7 +94,6 @@ class InstanceClock:
         when such processes have kept time from jumping for the instance's timeout.
         """
         seconds = math.inf if limit is None else seconds_of(limit)
-        self._date_new_files()
         self._stepper = stepper = self._following_stepper(seconds) or InstanceStepper(
             lambda payload: self._ask("look", payload), seconds, self._timeout
         )
@@ -132,15 +124,6 @@ class InstanceClock:
 
         with follow_dates(), follow_waits(self._connect().uri, self._timeout, stretch=stretch, processes=processes):
             yield
-
-    def _date_new_files(self) -> None:
-        """Before time moves between two blocks with ``processes``, log the moment, so that files age meanwhile."""
-        directory = _joined_directories.get(self._connect().uri)
-        if directory is not None and ((driver := self._driver()) is None or driver.members is None):
-            from pytest_flux.system.file_times import FileTimes
-
-            now = round(self._ask("now")["now"] * 1e6) * 1000
-            FileTimes(directory).end_moment(time.time_ns(), now, is_exact=True)
 
     def _driver(self) -> Driver | None:
         """The driver of this clock, if this process follows it."""
@@ -181,7 +164,7 @@ class InstanceClock:
         try:
             return rpc.get(self._timeout)
         except FluxError as error:
-            raise ClockError(error.text or str(error)) from None
+            raise clock_error(error) from None
         except TimeoutError:
             _withdraw(rpc)
             raise TimeoutError(f"clock.{method}: {self._describe_wait(flux)}") from None
@@ -226,25 +209,11 @@ def follow_waits(uri: str, timeout: float, *, stretch: bool, processes: bool) ->
         assert driver is not None
         if stretch:
             stack.enter_context(driver.stretching())
-        is_inviting = processes and driver.members is None
-        if is_inviting:
+        if processes and driver.members is None:
             with waiting.real_time, connect(uri) as flux:
-                directory = _joined_directories[uri] = _find_directory(flux, timeout)
-            stack.enter_context(invite_processes(driver, directory))
+                directory = _find_directory(flux, timeout)
+            stack.enter_context(invite_processes(driver, directory, min(timeout, 10 * _SHORT)))
         yield
-        if is_inviting and notices.listeners:
-            # A fault may have ended or suspended the instance.
-            with waiting.real_time, suppress(OSError), connect(uri, _SHORT * 5) as flux:
-                _report_active_jobs(flux)
-
-
-def _report_active_jobs(flux: Flux) -> None:
-    """After the block, the processes of a job see a mixture of real and virtual times."""
-    jobs = flux.rpc("job-manager.list", {"max_entries": 0}, nodeid=0).get()["jobs"]
-    ids = [f58(job["id"]) for job in jobs if job["state"] < CLEANUP and job["userid"] == os.getuid()]
-    if ids:
-        more = f" and {len(ids) - 3} more" if len(ids) > 3 else ""
-        notices.notify("outlived", f"{', '.join(ids[:3])}{more}; wait for jobs inside the block, or cancel them")
 
 
 def _find_directory(flux: Flux, timeout: float) -> str:

@@ -1,10 +1,23 @@
 """The errors of virtual time."""
 
+from __future__ import annotations
+
+import errno
+
 
 class ClockError(Exception):
     """The clock cannot be moved as far as requested."""
 
     __module__ = "pytest_flux"
+
+
+class StrayError(ClockError):
+    """The clock must not move, because a job with a Python process has outlived ``follow(processes=True)``."""
+
+
+def clock_error(error: OSError) -> ClockError:
+    """Convert an error with which the instance has answered a request about its clock."""
+    return (StrayError if error.errno == errno.EDEADLK else ClockError)(getattr(error, "text", "") or str(error))
 
 
 class NothingDue(Exception):

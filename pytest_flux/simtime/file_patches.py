@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from pytest_flux.simtime.current import Builtin, active_follower, before_effect, caller, current, followers, is_real
+from pytest_flux.simtime.monotonic import continued
 from pytest_flux.system import waiting
 from pytest_flux.system.unpatched import os, time
 
@@ -32,13 +33,19 @@ def note_file_change(event: str, arguments: tuple[Any, ...]) -> None:
 
 def _translate(result: Any) -> Any:  # noqa: ANN401
     follower = active_follower()
+    is_survivor = follower is None and continued.date_offset is not None and bool(followers)
+    follower = followers[0] if is_survivor else follower
     if follower is None or follower.file_times is None or waiting.real_time.depth:
         return result
     kind, (indexed, named) = result.__reduce__()
     indexed, now, real = list(indexed), follower.now * 1000, time.time_ns()
     follower.file_times.refresh()
     for index, name in _TIMES.items():
-        stamp = named[f"{name}_ns"] = follower.file_times.to_virtual(named[f"{name}_ns"], now, real)
+        stamp = named[f"{name}_ns"]
+        if is_survivor:
+            # A task that has outlived the block keeps the instance's date, which now passes in real time.
+            now = continued.time_ns() - max(real - stamp, 0)
+        stamp = named[f"{name}_ns"] = follower.file_times.to_virtual(stamp, now, real)
         indexed[index], named[name] = stamp // 1_000_000_000, stamp // 1_000_000_000 + stamp % 1_000_000_000 * 1e-9
     return kind(indexed, named)
 
@@ -74,8 +81,20 @@ def _replace_utime(original: Callable[..., None]) -> Builtin:
         now, real = follower.now * 1000, time.time_ns()
         keywords["ns"] = tuple(follower.file_times.make_stamp(moment, now, real) for moment in moments)
         original(path, **keywords)
+        if moments[1] > now and (name := _absolute_path(path, keywords.get("dir_fd"))):
+            follower.file_times.note_future(name, keywords["ns"][1], moments[1])
 
     return Builtin(original, utime)
+
+
+def _absolute_path(path: Any, directory: int | None) -> str:  # noqa: ANN401
+    """The path that a function of `os` would use; empty if only a descriptor is known, and there is no /proc."""
+    descriptor = path if isinstance(path, int) else directory
+    try:
+        base = "" if descriptor is None else os.readlink(f"/proc/self/fd/{descriptor}")
+    except OSError:
+        return ""
+    return base if isinstance(path, int) else os.path.abspath(os.path.join(base, os.fsdecode(path)))
 
 
 def _nanoseconds_of(seconds: float) -> int:

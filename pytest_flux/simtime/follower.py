@@ -144,6 +144,11 @@ class Follower:
         # Ignore the rounding error in `deadline - time.monotonic()`, which depends on the uptime of the machine.
         return self.now + (max(math.ceil(seconds * MICROSECONDS - 0.02), 1) if seconds > 0 else 0)
 
+    def restamp_files(self) -> None:
+        """Called before a program that reads real file times may run at a new time."""
+        if self.file_times is not None:
+            self.file_times.restamp(self.now * 1000)
+
     # -- threads
 
     def add(self) -> FollowedThread:
@@ -292,8 +297,14 @@ class Follower:
         # After a failure, time no longer moves, so only input could end a wait.
         if self.failure is not None and (wait.deadline != math.inf or not (wait.descriptors or wait.is_done)):
             thread.error = self.failure
-        if thread.error is not None or (self._is_over and wait.deadline != math.inf):
+        if thread.error is not None or (self._is_over and wait.is_done is not None):
+            # The callers that pass ``is_done`` wait again, in real time.
             wait.end()
+        elif self._is_over:
+            # Another thread has returned the process to real time since this one chose a virtual wait.
+            from pytest_flux.simtime.survivors import finish_in_real_time
+
+            finish_in_real_time([thread], now)
         else:
             self._jump_locally()
         self._announce_change()

@@ -17,6 +17,9 @@ if TYPE_CHECKING:
 
 _REACTOR = "pytest_flux.embedded.bindings.reactor"
 _READ, _WRITE = 1, 2  # selectors.EVENT_READ and EVENT_WRITE
+_LONGEST_GUARD = 60
+"""Seconds. A longer limit is meant for the work of a tool, and so for virtual time."""
+
 _ENV = 6
 """The position of ``env`` among the arguments of ``Popen._execute_child``."""
 
@@ -125,6 +128,7 @@ def note_program(pid: int = 0) -> None:
     before_effect()
     if (follower := active_follower()) is not None:
         follower.note_program(pid)
+        follower.restamp_files()
 
 
 def _announcing(start: Callable[..., Any]) -> Callable[..., Any]:
@@ -147,6 +151,7 @@ def _replace_execute(original: Callable[..., Any]) -> Callable[..., Any]:
                 following.invite(environ, follower.board.directory)
                 arguments = (*arguments[:_ENV], environ, *arguments[_ENV + 1 :])
             if not arguments[1] and follower.is_test and _is_guard(arguments[0]):
+                _warn_of_guard(arguments[0][1])
                 arguments = (arguments[0], unpatched.shutil.which("timeout", path=os.defpath), *arguments[2:])
         return original(self, *arguments, **keywords)
 
@@ -157,7 +162,18 @@ def _is_guard(argv: object) -> bool:
     """Whether a command is ``["timeout", "20", sys.executable, ...]``, with which a test guards against a hang."""
     if not isinstance(argv, (list, tuple)) or len(argv) < 3 or argv[0] != "timeout":
         return False
-    return str(argv[1]).isdigit() and os.path.basename(str(argv[2])).startswith("python")
+    is_short = str(argv[1]).isdecimal() and 0 < int(argv[1]) <= _LONGEST_GUARD
+    return is_short and os.path.basename(str(argv[2])).startswith("python")
+
+
+def _warn_of_guard(limit: str) -> None:
+    import warnings
+
+    text = (
+        f"`timeout {limit} python` is taken for a guard against a hang, so its limit is in real time and the clock "
+        f"may jump past it; write `timeout {limit}s` for virtual time, or /usr/bin/timeout for real time"
+    )
+    warnings.warn(text, stacklevel=4)
 
 
 def _replace_communicate(original: Callable[..., Any]) -> Callable[..., Any]:

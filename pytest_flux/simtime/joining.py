@@ -41,7 +41,10 @@ _inherited: list[object] = []
 
 def join(directory: str) -> None:
     """Let this process follow the clock whose board is in ``directory``, unless the block has ended."""
-    if active_follower() is not None or not _become_member(directory):
+    if active_follower() is not None:
+        return
+    if not _become_member(directory):
+        following.report_stray(directory)
         return
     following.invite(os.environ, directory)
     if not _applied:
@@ -103,12 +106,14 @@ def _spawn_places(module: Any) -> Iterator[Place]:  # noqa: ANN401
 def _leaving(original: Callable[..., Any]) -> Builtin:
     def call_after_leaving(*arguments: Any, **keywords: Any) -> Any:  # noqa: ANN401
         follower = active_follower()
+        if arguments and isinstance(arguments[0], (str, bytes)) and not os.access(arguments[0], os.X_OK):
+            # os.execvp() tries each directory of PATH, and our other threads must not notice the failures.
+            return original(*arguments, **keywords)
         leave_clock()
         has_alarm = isinstance(follower, Member) and hand_over_alarm(follower.board.directory)
         try:
             return original(*arguments, **keywords)
         except OSError:
-            # os.execvp() tries each directory of PATH.
             if isinstance(follower, Member):
                 if has_alarm:
                     following.set_alarm(follower.board.directory, 0)

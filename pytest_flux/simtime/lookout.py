@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import math
 import threading
 from collections.abc import Iterator
@@ -9,6 +10,7 @@ from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any
 
 from pytest_flux.simtime import board as shared
+from pytest_flux.simtime.errors import clock_error
 from pytest_flux.simtime.programs import Programs
 from pytest_flux.simtime.wait import MICROSECONDS
 from pytest_flux.system.activity import RESTING, WAITING, WORKING, Activity
@@ -62,7 +64,9 @@ class Lookout:
         with real_time:
             try:
                 return self._flux.rpc("clock.look", payload, nodeid=0).get()
-            except OSError:
+            except OSError as error:
+                if error.errno == errno.EDEADLK:
+                    raise clock_error(error) from None
                 if self._ending is None:
                     raise
                 with self._ending:

@@ -29,6 +29,7 @@ if TYPE_CHECKING:
 WAKE_FIRST, WAKE_ALL, CHECK = b"1", b"a", b"c"
 
 _POLL_INTERVAL = 0.02
+_LONGEST_SLEEP = 86400
 _LONGEST_KILL = 120 * MICROSECONDS
 
 
@@ -219,7 +220,4 @@ class Member(Follower):
                 if wait.deadline <= moment or (wait.is_done is not None and wait.is_done()):
                     wait.end()
             left = min(wait.deadline - moment for wait in waits) / MICROSECONDS
-            if any(wait.is_done for wait in waits):
-                time.sleep(max(min(left, _POLL_INTERVAL), 0))
-            elif left > 0:
-                (time.sleep if continued.date_offset is None else continued.sleep_as_task)(left)
+            time.sleep(max(min(left, _POLL_INTERVAL if any(wait.is_done for wait in waits) else _LONGEST_SLEEP), 0))

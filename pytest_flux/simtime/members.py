@@ -39,6 +39,8 @@ class Members:
         self._detached = _Detached(os.fsencode(f"{following.VARIABLE}={directory}\0"))
         self._checked: object = None
         self.last_woken = 0
+        self.survivors: list[int] = []
+        """The process ids of the members at :meth:`close`."""
         # For threads that read from the network: their CPU time, and since when it has been the same.
         self._reading: dict[int, tuple[float, float]] = {}
 
@@ -60,6 +62,7 @@ class Members:
         # A process that is just joining may add a file at any moment, but not after the directory has a new name.
         with suppress(FileNotFoundError):
             os.rename(self._directory, removed := f"{self._directory}-{os.urandom(4).hex()}")
+            self.survivors = [int(name) for name in os.listdir(removed) if name.isdigit()]
             shutil.rmtree(removed, ignore_errors=True)
 
     def pids(self) -> list[int]:

@@ -7,8 +7,6 @@ read in virtual time gets no lead, so that it can measure how long the block rea
 
 from __future__ import annotations
 
-import math
-
 from pytest_flux.simtime.wait import MICROSECONDS
 from pytest_flux.system.unpatched import time
 
@@ -34,16 +32,6 @@ class ContinuedClocks:
 
     A leap to the real date would end its loops early, and so change the result of its job.
     """
-
-    def sleep_as_task(self, seconds: float) -> None:
-        """Sleep as the ``sleep`` command does, so that the test can still finish the job."""
-        from pytest_flux.system.clock_socket import sleep_on_clock
-
-        end = self.monotonic_ns() + math.ceil(seconds * 1e9)
-        sleep_on_clock(seconds, or_real=True)
-        saved = max(end - self.monotonic_ns(), 0)
-        for name in CLOCKS:
-            self.leads[name] += saved
 
     def time_ns(self) -> int:
         """As ``time.time_ns()``."""

@@ -92,6 +92,15 @@ class Mover:
         if file_times is not None:
             file_times.end_moment(self._looked_at, now * 1000, is_exact=goal - now >= MICROSECONDS)
 
+    def _prepare_move(self, goal: int) -> None:
+        driver = self._driver
+        self._end_moment(goal)
+        # A process may wake a thread that does not wait for ``driver.moving``, so move our own clocks first. A step
+        # of one microsecond only runs into a fault's guard, where the instance may not move.
+        if driver.lookout.is_busy and goal > driver.now + 1:
+            driver.set_time(goal)
+            driver.restamp_files()
+
     def _run(self) -> None:
         driver = self._driver
         try:
@@ -199,11 +208,7 @@ class Mover:
         self._has_moved = True
         with driver.moving:
             if goal > driver.now:
-                self._end_moment(goal)
-                if driver.lookout.is_busy and goal > driver.now + 1:
-                    # A process may wake a thread that does not wait for ``_moving``, so move our own clocks first.
-                    # A step of one microsecond only runs into a fault's guard, where the instance may not move.
-                    driver.set_time(int(goal))
+                self._prepare_move(int(goal))
                 due, processes = driver.look(int(goal), is_event=goal == due, is_deadline=goal == deadline)
                 if processes.state != RESTING:
                     return 0.0
@@ -240,7 +245,7 @@ class Mover:
         goal = now + round(self.pace.take((limit - now) / MICROSECONDS) * MICROSECONDS)
         with driver.moving:
             if goal > now:
-                self._end_moment(goal)
+                self._prepare_move(goal)
                 driver.look(goal, is_event=True)
             driver.wake_due(most=None)
             if self._members is not None:

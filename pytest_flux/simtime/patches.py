@@ -9,9 +9,10 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from typing import TYPE_CHECKING, Any
 
+from pytest_flux.client.control_connection import connect
 from pytest_flux.simtime import joining
 from pytest_flux.simtime.current import active_follower, current, followers, here
 from pytest_flux.simtime.driver import Driver
@@ -143,7 +144,7 @@ def follow(flux: Flux, now: int, timeout: float) -> Iterator[None]:
 
 
 @contextmanager
-def invite_processes(driver: Driver, directory: str) -> Iterator[None]:
+def invite_processes(driver: Driver, directory: str, timeout: float) -> Iterator[None]:
     """Inside :func:`follow`, let new processes join the clock at ``directory``."""
 
     def share_with(members: Members | None) -> None:
@@ -153,7 +154,7 @@ def invite_processes(driver: Driver, directory: str) -> Iterator[None]:
 
     with ExitStack() as stack:
         members = Members(directory)
-        stack.callback(members.close)
+        stack.callback(_dismiss, members, driver.lookout.uri, timeout)
         share_with(members)
         stack.callback(share_with, None)
         # A former member still has its patches.
@@ -164,6 +165,19 @@ def invite_processes(driver: Driver, directory: str) -> Iterator[None]:
         following.invite(os.environ, directory)
         stack.callback(following.uninvite, os.environ)
         yield
+
+
+def _dismiss(members: Members, uri: str, timeout: float) -> None:
+    """Let the members return to real time, and tell the instance (``embedded/broker/clock/outliving.py``)."""
+    # A fault may have ended or suspended the instance.
+    with waiting.real_time, suppress(OSError), ExitStack() as stack:
+        try:
+            flux = stack.enter_context(connect(uri, timeout))
+            has_jobs = flux.rpc("clock.dismiss", nodeid=0).get(timeout)["has_jobs"]
+        finally:
+            members.close()
+        if has_jobs:
+            flux.rpc("clock.strays", {"pids": members.survivors}, nodeid=0).get(timeout)
 
 
 @contextmanager

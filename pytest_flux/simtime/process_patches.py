@@ -6,6 +6,7 @@ import sys
 
 from pytest_flux.simtime.current import Builtin, before_effect, caller, current, is_real
 from pytest_flux.simtime.io_patches import wait_for_descriptors
+from pytest_flux.simtime.monotonic import continued
 from pytest_flux.system import optional_features
 from pytest_flux.system.unpatched import select
 
@@ -30,6 +31,21 @@ def _with_effect(original: Callable[..., Any]) -> Callable[..., Any]:
 def _os_places(os: Any) -> Iterator[Place]:  # noqa: ANN401
     for name in ("kill", "killpg", "_exit"):
         yield os, name, Builtin(getattr(os, name), _with_effect(getattr(os, name)))
+    yield os, "times", _replace_times(os.times)
+
+
+def _replace_times(original: Callable[[], Any]) -> Builtin:
+    def times() -> Any:  # noqa: ANN401
+        result, followed = original(), current()
+        if is_real(caller(2)):
+            return result
+        now = continued.monotonic() if followed is None else followed[0].monotonic.seconds(followed[0].now)
+        if followed is not None:
+            followed[0].monotonic.remembered.add("monotonic")
+        # The elapsed time counts from an arbitrary moment.
+        return type(result)((*result[:4], now))
+
+    return Builtin(original, times)
 
 
 def _socket_places(module: Any) -> Iterator[Place]:  # noqa: ANN401

@@ -1,4 +1,4 @@
-"""The threads of the test that are waiting for a deadline when ``follow()`` ends.
+"""The threads that are waiting for a deadline, or are just about to, when ``follow()`` ends.
 
 The rest of each wait passes in real time: a timer for an hour must not fire just because the block has ended. But the
 test must not hang for that hour either, so a wait is cut short when its thread is joined, or when Python exits.
@@ -17,8 +17,8 @@ from pytest_flux.system.unpatched import time
 
 _INTERVAL = 0.1
 
-_pending: dict[Wait, float] = {}
-"""The waits, with their deadlines on the system's monotonic clock."""
+_pending: set[Wait] = set()
+"""The waits that would keep Python from exiting."""
 
 
 def finish_in_real_time(threads: list[FollowedThread], now: int) -> None:
@@ -28,10 +28,15 @@ def finish_in_real_time(threads: list[FollowedThread], now: int) -> None:
         if (wait := thread.open_wait) is not None and wait.deadline != math.inf:
             waits[wait] = time.monotonic() + (wait.deadline - now) / MICROSECONDS
             if (found := objects.get(thread.ident)) is not None:
+                if not found.daemon:
+                    _pending.add(wait)
                 found.join = partial(_join_after_waking, found, wait)  # type: ignore[method-assign]
     if waits:
-        _pending.update(waits)
-        start_new_thread(_end_when_due, (waits,))
+        try:
+            start_new_thread(_end_when_due, (waits,))
+        except RuntimeError:
+            # Python is exiting.
+            _end_all()
 
 
 def _join_after_waking(thread: threading.Thread, wait: Wait, timeout: float | None = None) -> None:
@@ -45,7 +50,8 @@ def _end_when_due(waits: dict[Wait, float]) -> None:
         time.sleep(max(min(min(waits.values()) - time.monotonic(), _INTERVAL), 0))
         for wait in [wait for wait, end in waits.items() if wait.is_over or end <= time.monotonic()]:
             wait.end()
-            del waits[wait], _pending[wait]
+            del waits[wait]
+            _pending.discard(wait)
 
 
 def _end_all() -> None:

@@ -37,8 +37,6 @@ def _replace_sleep(original: Callable[[float], None]) -> Builtin:
         # For invalid arguments, let the original raise its errors.
         if is_real(module) or not _is_duration(seconds):
             original(seconds)
-        elif followed is None and continued.date_offset is not None:
-            continued.sleep_as_task(seconds)
         elif followed is None:
             (acting_for.sleep or original)(seconds)
         else:

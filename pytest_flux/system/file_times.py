@@ -1,7 +1,8 @@
 """Convert the times of files between real and virtual time, under ``follow(processes=True)``.
 
 Tools compare these times with the clock, for example to find a stale heartbeat file. The kernel stamps files with the
-real time, so the test logs when each virtual moment ended, and readers translate. Stamps on disk stay real, even if a
+real time, so the test (or, outside a block, the broker) logs when each virtual moment ended, and readers translate.
+ Stamps on disk stay real, even if a
 program sets them, so that `make` sees the right order. The log lasts as long as the instance.
 
 All times are in nanoseconds since the epoch.
@@ -11,14 +12,16 @@ from __future__ import annotations
 
 import struct
 from bisect import bisect_left, bisect_right
+from contextlib import suppress
 
 from pytest_flux.system import following
-from pytest_flux.system.unpatched import os, time
+from pytest_flux.system.unpatched import open, os, time
 
 _ENTRY = struct.Struct("3q")
 """A kind, a real time and a virtual time. The first entry marks the start."""
 
-_END, _PIN = 0, 1  # A moment has ended; a program has set a stamp, which it must read back exactly.
+# A moment has ended; a program has set a stamp, which it must read back exactly; that stamp is in the future.
+_END, _PIN, _FUTURE = 0, 1, 2
 
 _COARSE = 5
 """Linux's CLOCK_REALTIME_COARSE, with which files are stamped. It is a few milliseconds behind."""
@@ -27,6 +30,9 @@ _MILLISECOND = 1_000_000
 _TICK = 10 * _MILLISECOND
 _YEAR = 365 * 86400 * 1000 * _MILLISECOND
 _MOST_ORIGINALS = 10_000
+
+_GAP = _MILLISECOND // 10
+"""The real time after the end of a moment that is reserved for the stamps of times that the clock has jumped over."""
 
 _SHRINK = 1000
 """Files of the same virtual moment keep their order: a real second between them becomes a millisecond."""
@@ -37,7 +43,10 @@ class FileTimes:
 
     def __init__(self, directory: str) -> None:
         self._path = following.file_log(directory)
+        self._future_path = following.future_stamps(directory)
         self._size = 0
+        # The times that were in the future when a program set them, and that we have yet to see pass.
+        self._futures: set[int] = set()
         # Files with stamps after ``_ends[i - 1]``, up to ``_ends[i]``, have virtual times from ``_starts[i]`` on.
         self._ends: list[int] = []
         self._starts: list[int] = []
@@ -51,7 +60,7 @@ class FileTimes:
         With ``is_exact``, wait until new files get later stamps.
         """
         self._append(_END, real, moment)
-        while is_exact and 0 <= real - _read_file_clock() < 5 * _TICK:
+        while is_exact and 0 <= real + _GAP - read_file_clock() < 5 * _TICK:
             time.sleep(0.0003)
 
     def refresh(self) -> None:
@@ -95,13 +104,13 @@ class FileTimes:
             return moment + ends[0] - self._starts[0]
         if moment >= now:
             # Stay behind the kernel's clock, or the next file would seem older.
-            return min(real, _read_file_clock()) + moment - now
+            return min(real, read_file_clock()) + moment - now
         index = bisect_right(self._starts, moment, hi=len(ends)) - 1
         last, following_start = self._last_of(index), self._start_of(index + 1, now)
         if moment <= last:
             return ends[index - 1] + (moment - self._starts[index]) * _SHRINK
-        # Time has jumped over this moment. Fit the jump into a tenth of a millisecond.
-        return ends[index] + (moment - last) * _MILLISECOND // 10 // max(following_start - last, 1)
+        # Time has jumped over this moment.
+        return ends[index] + (moment - last) * _GAP // max(following_start - last, 1)
 
     def make_stamp(self, moment: int, now: int, real: int) -> int:
         """The stamp to write for ``moment``. A date far from the clock's, as in an archive, is written as it is."""
@@ -116,6 +125,26 @@ class FileTimes:
             self._append(_PIN, stamp, moment)
         return stamp
 
+    def note_future(self, path: str, stamp: int, moment: int) -> None:
+        """Record that a file has got ``stamp`` for ``moment``, which is in the future: see :meth:`restamp`."""
+        _append_to(self._future_path, b"%d %d %s\0" % (moment, stamp, os.fsencode(path)))
+        self._append(_FUTURE, stamp, moment)
+
+    def restamp(self, now: int) -> None:
+        """Move the stamps whose moments have passed into the past, so that later files are newer on disk, too."""
+        self.refresh()
+        passed = {moment for moment in list(self._futures) if moment <= now}
+        if not passed:
+            return
+        self._futures -= passed
+        with suppress(OSError), open(self._future_path, "rb") as file:
+            for moment, stamp, path in (entry.split(b" ", 2) for entry in file.read().split(b"\0")[:-1]):
+                with suppress(OSError):
+                    if int(moment) in passed and (found := os.stat(path)).st_mtime_ns == int(stamp):
+                        self._originals.pop(int(moment), None)
+                        new = self.make_stamp(int(moment), now, time.time_ns())
+                        os.utime(path, ns=(new if found.st_atime_ns == int(stamp) else found.st_atime_ns, new))
+
     def _last_of(self, index: int) -> int:
         return self._starts[index] + ((self._ends[index] - self._ends[index - 1]) // _SHRINK if index else 0)
 
@@ -123,14 +152,7 @@ class FileTimes:
         return self._starts[index] if index < len(self._ends) else max(now, self._last_of(index - 1))
 
     def _append(self, *entry: int) -> None:
-        try:
-            descriptor = os.open(self._path, os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o600)
-        except FileNotFoundError:
-            return
-        try:
-            os.write(descriptor, _ENTRY.pack(entry[0], entry[1], min(entry[2], 2**63 - 1)))
-        finally:
-            os.close(descriptor)
+        _append_to(self._path, _ENTRY.pack(entry[0], entry[1], min(entry[2], 2**63 - 1)))
 
     def _read_log(self) -> None:
         descriptor, offset = os.open(self._path, os.O_RDONLY), self._size
@@ -145,13 +167,28 @@ class FileTimes:
                 self._size += _ENTRY.size
                 if kind == _PIN:
                     self._pins[real] = moment
+                elif kind == _FUTURE:
+                    self._futures.add(moment)
                 else:
                     self._starts += [start]
-                    self._ends += [real]
+                    self._ends += [max(real, *self._ends[-1:], 0)]
             offset += _ENTRY.size
 
 
-def _read_file_clock() -> int:
+def _append_to(path: str, data: bytes) -> None:
+    try:
+        descriptor = os.open(path, os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o600)
+    except FileNotFoundError:
+        # The instance has ended.
+        return
+    try:
+        os.write(descriptor, data)
+    finally:
+        os.close(descriptor)
+
+
+def read_file_clock() -> int:
+    """The stamp that the kernel would give to a file now."""
     try:
         return time.clock_gettime_ns(_COARSE) if os.uname().sysname == "Linux" else time.time_ns()
     except OSError:

@@ -8,7 +8,7 @@ exists, so it does not matter when or how the job was submitted.
 from __future__ import annotations
 
 from pytest_flux.system.sockets import AF_UNIX, SOCK_STREAM, socket
-from pytest_flux.system.unpatched import os
+from pytest_flux.system.unpatched import open, os
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -33,6 +33,31 @@ def driver_socket(directory: str) -> str:
 def file_log(directory: str) -> str:
     """The log of ``file_times.py``, which outlasts the block."""
     return f"{directory.removesuffix(_SUFFIX)}.times"
+
+
+def future_stamps(directory: str) -> str:
+    """The list of the files whose times a program has set in the future (``file_times.py``)."""
+    return f"{directory.removesuffix(_SUFFIX)}.future"
+
+
+def job_list(directory: str) -> str:
+    """The list of the jobs that were active when the last block ended (``embedded/broker/clock/outliving.py``)."""
+    return f"{directory.removesuffix(_SUFFIX)}.jobs"
+
+
+def job_key(job: str) -> str:
+    """How that list names a job, given its id in F58, whose first letter depends on the locale."""
+    return job.lstrip("fƒ")
+
+
+def has_outlived(environ: Mapping[str, str], directory: str) -> bool:
+    """Whether an environment belongs to a job in that list, or to a job inside one."""
+    try:
+        with open(job_list(directory)) as file:
+            keys = set(file.read().split())
+    except OSError:
+        return False
+    return not keys.isdisjoint(map(job_key, environ.get("FLUX_JOB_ID_PATH", "").split("/")))
 
 
 def invite(environ: MutableMapping[str, str], directory: str) -> None:
@@ -79,6 +104,12 @@ def move_instance(directory: str, moment: int) -> None:
 def set_alarm(directory: str, seconds: float) -> None:
     """Have the instance send SIGALRM to this process after ``seconds``, even if it executes another program."""
     _ask_clock(directory, b'{"alarm": %f, "pid": %d}\n' % (seconds, os.getpid()))
+
+
+def report_stray(directory: str) -> None:
+    """Tell the instance that this process runs in real time, if its job has outlived the block."""
+    if has_outlived(os.environ, directory):
+        _ask_clock(directory, b'{"stray": %d}\n' % os.getpid())
 
 
 def _ask_clock(directory: str, request: bytes) -> None:

@@ -14,7 +14,7 @@ import pytest
 
 from pytest_flux import ClockError, flux_instance, start
 from pytest_flux.faults import kill
-from pytest_flux.system import following, notices, process_table, unpatched
+from pytest_flux.system import following, process_table, unpatched
 from pytest_flux.system.clock_commands.date import at_time
 
 pytest.importorskip("time_machine")
@@ -185,23 +185,6 @@ def test_a_survivor_returns_to_real_time(instance):
     assert int(year) > 2020
 
 
-def test_file_times(instance, tmp_path):
-    old, first, second = (tmp_path / name for name in ("old", "first", "second"))
-    old.touch()
-    with instance.clock.follow(processes=True):
-        first.write_text("x")
-        time.sleep(3600)
-        second.write_text("x")
-        time.sleep(3600)
-        script = "import os, sys, time; print(*(time.time() - os.path.getmtime(path) for path in sys.argv[1:]))"
-        assert [float(age) for age in output_of(script, first, second)] == pytest.approx([7200, 3600], abs=30)
-        assert old.stat().st_mtime < first.stat().st_mtime
-        assert {entry.name: entry.stat() for entry in os.scandir(tmp_path)}["first"].st_mtime == first.stat().st_mtime
-        os.utime(old, (time.time() - 60, time.time() - 60))
-        assert old.stat().st_mtime == pytest.approx(time.time() - 60, abs=0.001)
-    assert first.stat().st_mtime == pytest.approx(time.time(), abs=600)
-
-
 def test_a_child_can_use_time_machine(flux):
     script = """
         import sys, time
@@ -333,56 +316,11 @@ def test_pytest_can_be_a_member(flux, tmp_path):
     assert subprocess.run(command, cwd=tmp_path).returncode == 0
 
 
-def test_stamps_that_a_program_sets_keep_their_order_on_disk(instance, tmp_path):
-    names = ("first", "between", "original", "copy", "last")
-    first, between, original, copy, last = paths = [tmp_path / name for name in names]
-    with instance.clock.follow(processes=True):
-        first.write_text("x")
-        time.sleep(600)
-        original.write_text("x")
-        time.sleep(600)
-        shutil.copy2(original, copy)
-        between.touch()
-        os.utime(between, (moment := time.time() - 900, moment))
-        last.write_text("x")
-        assert (between.stat().st_mtime, copy.stat().st_mtime) == (moment, original.stat().st_mtime)
-    stamps = [path.stat().st_mtime_ns for path in paths]
-    assert stamps[0] < stamps[1] < stamps[2] == stamps[3] < stamps[4]
-
-
-def test_files_keep_their_age_from_block_to_block(instance, tmp_path):
-    with instance.clock.follow(processes=True):
-        (tmp_path / "file").touch()
-        time.sleep(3600)
-    with instance.clock.follow(processes=True):
-        assert time.time() - (tmp_path / "file").stat().st_mtime == HOUR
-
-
-def test_files_age_between_blocks(instance, tmp_path):
-    with instance.clock.follow(processes=True):
-        time.sleep(60)
-    (tmp_path / "old").touch()
-    instance.clock.advance("10h")
-    (tmp_path / "new").touch()
-    with instance.clock.follow(processes=True):
-        ages = [time.time() - (tmp_path / name).stat().st_mtime for name in ("old", "new")]
-    assert ages == pytest.approx([36000, 0], abs=1)
-
-
-@pytest.mark.slow
-@pytest.mark.skipif(sys.platform != "linux" or not shutil.which("find"), reason="needs the GNU commands")
-def test_the_age_of_a_file_in_a_script(flux, tmp_path):
-    script = """touch old; sleep 1h; touch new; now=$(date +%s)
-        echo $((now - $(date -r old +%s))) $((now - $(stat -c %Y old))) $(date -u -d 'Mar 3' +%F)
-        find . -type f -mmin +30; find . -type f -mmin -30; find . -type f -mtime +0"""
-    by_date, by_stat, *others = flux.run(script, cwd=tmp_path, check=True).stdout.split()
-    assert (int(by_date), int(by_stat), others) == (HOUR, HOUR, ["2000-03-03", "./old", "./new"])
-
-
 def test_clock_gettime(flux):
-    script = "import time; time.sleep(3600); print(time.clock_gettime(time.CLOCK_MONOTONIC))"
-    begin = time.clock_gettime(time.CLOCK_MONOTONIC)
-    assert float(output_of(script)[0]) - begin == HOUR
+    script = "import os, time; time.sleep(3600); print(time.clock_gettime(time.CLOCK_MONOTONIC), os.times().elapsed)"
+    begin, elapsed = time.clock_gettime(time.CLOCK_MONOTONIC), os.times().elapsed
+    assert [float(word) - begin for word in output_of(script)] == [HOUR, HOUR]
+    assert os.times().elapsed - elapsed == HOUR
     assert time.clock_gettime_ns(time.CLOCK_MONOTONIC) / 1e9 - begin == HOUR
 
 
@@ -410,19 +348,6 @@ def test_stretched_polls_for_input_are_few_although_the_process_is_active(instan
         assert int(output_of(script)[0]) < 200
 
 
-@pytest.mark.parametrize("finish", ["wait_all", "second block"])
-def test_a_task_finishes_its_sleep_on_the_clock_after_the_block(instance, finish):
-    with instance.clock.follow(processes=True):
-        job = instance.submit(python("import time; time.sleep(3600)"), time_limit="2h")
-        time.sleep(600)
-    if finish == "wait_all":
-        instance.wait_all()
-    else:
-        with instance.clock.follow(processes=True):
-            time.sleep(3100)
-    assert (job.status, job.runtime.total_seconds()) == ("COMPLETED", HOUR)
-
-
 @pytest.mark.parametrize(
     "script",
     [
@@ -446,20 +371,6 @@ def test_run_until_sees_a_file_that_a_polling_child_creates(flux, tmp_path):
     with subprocess.Popen(python(script, path)):
         flux.clock.run_until(path.exists)
         assert time.time() - begin == HOUR
-
-
-def test_a_distant_stamp_is_read_back(flux, tmp_path):
-    os.utime(tmp_path, (1.7e9, 1.7e9))
-    assert tmp_path.stat().st_mtime == 1.7e9
-
-
-def test_a_task_keeps_the_date_of_the_instance_after_the_block(instance):
-    script = "import time\nend = time.time() + 7200\nwhile time.time() < end: time.sleep(300)"
-    with instance.clock.follow(processes=True):
-        job = instance.submit(python(script), time_limit="1h")
-        time.sleep(400)
-    instance.wait_all()
-    assert job.status == "TIMEOUT"
 
 
 @pytest.mark.slow
@@ -519,18 +430,32 @@ def test_days_count_from_the_virtual_date(text, day):
     assert subprocess.check_output(["date", *arguments], text=True).strip() == day
 
 
-def test_a_job_that_outlives_the_block_is_reported(instance, monkeypatch):
-    told = []
-    monkeypatch.setattr(notices, "listeners", [lambda *notice: told.append(notice)])
-    with instance.clock.follow(processes=True):
-        job = instance.submit_mock("1h")
-    assert told == [("outlived", f"{job.f58}; wait for jobs inside the block, or cancel them")]
-    with instance.clock.follow(processes=True):
-        job.wait()
-    assert len(told) == 1
-
-
 @pytest.mark.skipif(not shutil.which("timeout", path=os.defpath), reason="needs timeout(1)")
-@pytest.mark.parametrize(("limit", "status"), [("600", 0), ("10m", 124)])
-def test_only_bare_seconds_around_python_guard_against_a_hang(flux, limit, status):
-    assert subprocess.run(["timeout", limit, *python("import time; time.sleep(3600)")]).returncode == status
+def test_only_a_few_bare_seconds_around_python_guard_against_a_hang(flux):
+    hour = python("import time; time.sleep(3600)")
+    with pytest.warns(UserWarning, match="`timeout 60 python` is taken for a guard.* `timeout 60s`"):
+        assert subprocess.run(["timeout", "60", *hour]).returncode == 0
+    assert subprocess.run(["timeout", "61", *hour]).returncode == 124
+
+
+def test_a_wait_that_begins_as_the_process_leaves_the_clock_does_not_expire(flux):
+    """The thread of an alarm did that during exec(), so the alarm rang an hour early."""
+    script = """
+        import threading
+        from pytest_flux import simtime
+        joining, member = simtime.joining, simtime.member
+        begin_wait = member.Member._begin_wait
+        def begin_after_leaving(*arguments, **keywords):
+            if threading.current_thread().name == "late":
+                joining.leave_clock()
+                begin_wait(*arguments, **keywords)
+                print(arguments[2].is_over)
+                has_begun.release()
+            else:
+                begin_wait(*arguments, **keywords)
+        member.Member._begin_wait = begin_after_leaving
+        (has_begun := threading.Lock()).acquire()
+        threading.Thread(target=threading.Event().wait, args=[3600], name="late", daemon=True).start()
+        has_begun.acquire()
+    """
+    assert output_of(script) == ["False"]

@@ -217,6 +217,7 @@ class Broker:
             clients=lambda: [] if self._local is None else self._local.waiting_pids(),
             job_events=subsystems.count_job_events,
             has_jobs=subsystems.has_active_jobs,
+            live_jobs=subsystems.live_jobs,
         )
         self._timekeeper, services = make_timekeeper(
             self.reactor, self.router, self.overlay, self.attributes, self.log, workload

@@ -20,6 +20,7 @@ from pytest_flux.embedded.broker.core import defaults
 from pytest_flux.embedded.broker.modules.table import Arguments, ModuleConfig, Modules
 from pytest_flux.protocol.blobref import DIGEST_SIZES
 from pytest_flux.protocol.errors import FluxError
+from pytest_flux.protocol.job_state import CLEANUP
 from pytest_flux.protocol.schedulers import FLUXION_MODULES, QMANAGER
 from pytest_flux.protocol.stdlog import LOG_DEBUG, LOG_ERR, LOG_INFO
 
@@ -442,6 +443,11 @@ class Subsystems:
     def has_active_jobs(self) -> bool:
         """Whether any job is pending or running."""
         return self._manager is not None and bool(self._manager.table.active)
+
+    def live_jobs(self) -> list[int]:
+        """The ids of the jobs that have yet to reach the state CLEANUP."""
+        jobs = () if self._manager is None else self._manager.table.active.values()
+        return [job.id for job in jobs if job.state < CLEANUP]
 
     def count_job_events(self) -> int:
         """The number of events that all jobs have had so far."""

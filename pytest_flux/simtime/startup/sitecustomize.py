@@ -42,7 +42,11 @@ def _join(directory):
     path = list(sys.path)
     prefer_installed()
     try:
-        from pytest_flux.simtime.joining import join
+        from pytest_flux.system.following import report_stray
+
+        join = report_stray
+        if os.path.isdir(directory):
+            from pytest_flux.simtime.joining import join
     finally:
         sys.path[:] = path
     join(directory)
@@ -63,7 +67,8 @@ sys.path[:] = [place for place in sys.path if os.path.abspath(place) != _HERE]
 try:
     _directory = os.environ.get("PYTEST_FLUX_FOLLOW", "")
     _can_join = sys.version_info >= (3, 10) and sys.implementation.name == "cpython"
-    if _can_join and not _is_own_program() and os.path.isdir(_directory):
+    _is_invited = os.path.isdir(_directory) or (_directory and "FLUX_JOB_ID" in os.environ)
+    if _can_join and not _is_own_program() and _is_invited:
         _join(_directory)
 finally:
     _run_hidden_module()

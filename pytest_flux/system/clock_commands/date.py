@@ -8,16 +8,18 @@ import sys
 from datetime import date, timedelta
 
 from pytest_flux.system.clock_commands.common import find_real_command, run_real_command
-from pytest_flux.system.clock_commands.files import Converter
+from pytest_flux.system.clock_commands.converter import Converter
 from pytest_flux.system.clock_socket import read_clock
-from pytest_flux.system.unpatched import os, subprocess, time
+from pytest_flux.system.unpatched import open, os, subprocess, time
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import NoReturn
 
 _TIMEOUT = 30.0
-_SHOWING = ("date=", "debug", "reference=", "rfc-email", "rfc-2822", "rfc-3339=", "utc", "universal")
+_SECOND = 1_000_000_000
+_UTC = frozenset(("-u", "--utc", "--universal"))
+_SHOWING = ("date=", "debug", "file=", "reference=", "rfc-email", "rfc-2822", "rfc-3339=", "utc", "universal")
 """The long options with which ``date`` may show the present time."""
 
 _NAME = "(?:jan|feb|mar|apr|may|jun|jul|aug|sep|oct|nov|dec)[a-z]*"
@@ -35,7 +37,7 @@ def at_time(arguments: list[str], now: int) -> list[str]:
     words = [part for word in arguments for part in (("-u", f"-{word[2:]}") if word.startswith("-uI") else (word,))]
     iso = [word for word in words if word.startswith(("-I", "--iso"))]
     try:
-        pairs, operands = getopt.gnu_getopt([word for word in words if word not in iso], "d:r:Ru", _SHOWING)
+        pairs, operands = getopt.gnu_getopt([word for word in words if word not in iso], "d:f:r:Ru", _SHOWING)
     except getopt.GetoptError:
         return arguments
     if not all(operand.startswith("+") for operand in operands):
@@ -46,14 +48,40 @@ def at_time(arguments: list[str], now: int) -> list[str]:
     files = [value for name, value in pairs if name in ("-r", "--reference")]
     if files:
         return _for_file(files[-1], [pair for pair in pairs if pair[0] not in ("-r", "--reference")], iso, operands)
+    if any(name in ("-f", "--file") for name, _ in pairs):
+        return _for_list(pairs, [*iso, *operands], seconds) or arguments
     wanted = [value for name, value in pairs if name in ("-d", "--date")]
     if not wanted:
         # BusyBox rejects a fraction, so we pass one only if it may be shown.
         is_precise = any("N" in word or word.endswith("ns") for word in arguments)
         return ["-d", f"@{seconds}.{microseconds:06}" if is_precise else f"@{seconds}", *arguments]
     options = [f"{name}={value}" if value else name for name, value in pairs if name not in ("-d", "--date")]
-    is_utc = bool({"-u", "--utc", "--universal"} & set(options))
-    return ["-d", _complete(wanted[-1], seconds, is_utc=is_utc), *options, *iso, *operands]
+    return ["-d", _complete(wanted[-1], seconds, is_utc=not _UTC.isdisjoint(options)), *options, *iso, *operands]
+
+
+def _for_list(pairs: list[tuple[str, str]], others: list[str], now: int) -> list[str]:
+    """The arguments that show the dates in the file of ``-f``. Replaces stdin. Empty if there is no such file."""
+    from pytest_flux.system.unpatched import tempfile
+
+    path = [value for name, value in pairs if name in ("-f", "--file")][-1]
+    options = [f"{name}={value}" if value else name for name, value in pairs if name not in ("-f", "--file")]
+    try:
+        with open(0 if path == "-" else path, errors="replace", closefd=path != "-") as file:
+            lines = [_complete(line.strip(), now, is_utc=not _UTC.isdisjoint(options)) for line in file]
+    except OSError:
+        return []
+    with tempfile.TemporaryFile("w+") as completed:
+        completed.writelines(f"{line}\n" for line in lines)
+        completed.seek(0)
+        os.dup2(completed.fileno(), 0)
+    return ["-f", "-", *options, *others]
+
+
+def parse_date(text: str, now: int) -> int:
+    """Parse a date as ``date -d`` does at the time ``now``. Both times are in nanoseconds. Raises ValueError."""
+    command = [find_real_command("date") or "false", "-d", _complete(text, now // _SECOND, is_utc=False), "+%s %N"]
+    seconds, nanoseconds = subprocess.run(command, capture_output=True, check=False).stdout.split()
+    return int(seconds) * _SECOND + int(nanoseconds)
 
 
 def _for_file(path: str, pairs: list[tuple[str, str]], iso: list[str], operands: list[str]) -> list[str]:
@@ -79,8 +107,9 @@ def _complete(text: str, now: int, *, is_utc: bool) -> str:
         return f"{day} {text[: match.start()]} {text[match.end() :]}"
     if re.search(_MONTH, text.lower()) and not re.search(r"\d{4}", text):
         return re.sub(_MONTH, lambda match: f"{match[0]} {moment.tm_year}", text.lower(), count=1)
-    # `date` rejects a string with two dates or two times.
-    for candidate in (f"{text} {time.strftime(form, moment)}" for form in ("%F %T", "%F")):
+    # `date` rejects a string with two dates or two times. A string with a date, or an empty one, means midnight.
+    forms = ("%F",) if not text.strip() else ("%F %T", "%F")
+    for candidate in (f"{text} {time.strftime(form, moment)}" for form in forms):
         probe = [find_real_command("date") or "false", "-d", candidate]
         if subprocess.run(probe, capture_output=True, check=False).returncode == 0:
             return candidate

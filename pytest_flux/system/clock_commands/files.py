@@ -1,65 +1,69 @@
-"""stat(1) and find(1) with the times of files in virtual time, so that scripts can compute the age of a file."""
+"""stat(1), find(1) and touch(1) with the times of files in virtual time, so that scripts can compute ages."""
 
 from __future__ import annotations
 
 import getopt
 import re
 import sys
+from contextlib import suppress
 
-from pytest_flux.system import following
 from pytest_flux.system.clock_commands.common import find_real_command, run_real_command
-from pytest_flux.system.clock_socket import read_clock
-from pytest_flux.system.file_times import FileTimes
+from pytest_flux.system.clock_commands.converter import Converter
+from pytest_flux.system.clock_commands.date import parse_date
 from pytest_flux.system.unpatched import os, subprocess, time
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import NoReturn
 
-_TIMEOUT = 30.0
 _SECOND = 1_000_000_000
 _UNITS = {"min": 60 * _SECOND, "time": 86400 * _SECOND}
 
+_STAT_TIME = r"%(-?\d*)(\.\d*)?([%XYZxyz])"
+_FIND_TIME = r"%(-?\d*(?:\.\d+)?)(%|[act]|[ACT].)"
+_TOUCH_TIMES = ("-d", "--date", "-r", "--reference", "-t")
+_MARK = "\x1f"
+"""Encloses a real time in the output of ``find``."""
 
-class Converter:
-    """Converts the times of files at the present moment. Raises LookupError if processes do not follow the clock."""
 
-    def __init__(self) -> None:
-        now = read_clock(_TIMEOUT)
-        if now is None:
-            raise LookupError("no clock")
-        self.now, self._real = now * 1000, time.time_ns()
-        self._times = FileTimes(os.environ[following.VARIABLE])
-        self._times.refresh()
+def _format_time(code: str, moment: int) -> str:
+    """Format a time as find's directive ``%T<code>`` does. An empty code stands for ``%t``."""
+    seconds, fraction = divmod(moment, _SECOND)
+    forms = {"@": f"{seconds}.N", "+": "%F+%T.N", "S": "%S.N", "T": "%T.N", "X": "%X.N", "": "%a %b %e %T.N %Y"}
+    return time.strftime(forms.get(code, f"%{code}").replace(".N", f".{fraction:09}0"), time.localtime(seconds))
 
-    def to_virtual(self, stamp: int) -> int:
-        """See FileTimes."""
-        return self._times.to_virtual(stamp, self.now, self._real)
 
-    def to_real(self, moment: int) -> int:
-        """See FileTimes."""
-        return self._times.to_real(moment, self.now, self._real)
+def _as_date(stamp: int) -> str:
+    return f"@{stamp // _SECOND}.{stamp % _SECOND:09}"
 
 
 def _fill_in_times(form: str, path: str, converter: Converter, *, follows_links: bool) -> str:
-    """Replace %X, %Y and %Z in a format of ``stat``."""
+    """Replace the times in a format of ``stat``."""
     try:
         found = os.stat(path, follow_symlinks=follows_links)
     except OSError:
         return form
-    stamps = {"%X": found.st_atime_ns, "%Y": found.st_mtime_ns, "%Z": found.st_ctime_ns}
-    texts = {code: str(converter.to_virtual(stamp) // _SECOND) for code, stamp in stamps.items()}
-    return re.sub("%[%XYZ]", lambda match: texts.get(match[0], match[0]), form)
+    stamps = {"x": found.st_atime_ns, "y": found.st_mtime_ns, "z": found.st_ctime_ns}
+
+    def fill_in(match: re.Match[str]) -> str:
+        width, digits, code = match.groups()
+        if code == "%":
+            return match[0]
+        seconds, fraction = divmod(converter.to_virtual(stamps[code.lower()]), _SECOND)
+        if code.islower():
+            date = time.strftime(f"%F %T.{fraction:09} %z", time.localtime(seconds))
+            return f"%{width}{digits or ''}s" % date
+        decimals = f".{fraction:09}"[: 1 + int(digits[1:] or 9)].rstrip(".") if digits else ""
+        return f"%{width}s" % f"{seconds}{decimals}"
+
+    return re.sub(_STAT_TIME, fill_in, form)
 
 
 def _run_stat(arguments: list[str], converter: Converter) -> NoReturn:
-    try:
-        pairs, paths = getopt.gnu_getopt(arguments, "Lc:", ["dereference", "format=", "printf="])
-    except getopt.GetoptError:
-        run_real_command("stat", arguments)
+    pairs, paths = getopt.gnu_getopt(arguments, "Lc:", ["dereference", "format=", "printf="])
     links = [name for name, _ in pairs if name in ("-L", "--dereference")]
     forms = [(name, value) for name, value in pairs if name not in links]
-    if not forms or not paths or not re.search("%[XYZ]", forms[-1][1]):
+    if not forms or not paths or not re.search(_STAT_TIME, forms[-1][1]):
         run_real_command("stat", arguments)
     (option, form), status = forms[-1], 0
     for path in paths:
@@ -72,8 +76,7 @@ def _age_test(letter: str, unit: str, value: str, converter: Converter) -> list[
     """The equivalent of a test such as ``-mmin +10``. find rounds ages up to minutes, but down to days."""
 
     def is_younger_than(count: float) -> list[str]:
-        seconds, nanoseconds = divmod(converter.to_real(converter.now - int(count * _UNITS[unit])), _SECOND)
-        return [f"-newer{letter}t", f"@{seconds}.{nanoseconds:09}"]
+        return [f"-newer{letter}t", _as_date(converter.to_real(converter.now - int(count * _UNITS[unit])))]
 
     count = abs(float(value))
     upper = count + (unit == "time")
@@ -91,17 +94,57 @@ def _run_find(arguments: list[str], converter: Converter) -> NoReturn:
         match = re.fullmatch("-([acm])(min|time)", word)
         if match and rest and re.fullmatch(r"[-+]?\d+(\.\d+)?", rest[0]):
             words += _age_test(match[1], match[2], rest.pop(0), converter)
+        elif re.fullmatch("-newer[acm]t", word) and rest:
+            words += [word, _as_date(converter.to_real(parse_date(rest.pop(0), converter.now)))]
+        elif word == "-printf" and rest:
+            words += [word, re.sub(_FIND_TIME, _mark_time, rest.pop(0))]
         else:
             words.append(word)
-    run_real_command("find", words)
+    if not any(_MARK in word for word in words):
+        run_real_command("find", words)
+
+    def fill_in(match: re.Match[str]) -> str:
+        moment = converter.to_virtual(int(match[3]) * _SECOND + int(match[4]))
+        return f"%{match[1]}s" % _format_time(match[2], moment)
+
+    done = subprocess.run(["find", *words], executable=find_real_command("find"), stdout=subprocess.PIPE, check=False)
+    marked = rf"{_MARK}([-.\d]*),(.?),(-?\d+)\.(\d{{9}})\d*{_MARK}"
+    sys.stdout.buffer.write(os.fsencode(re.sub(marked, fill_in, os.fsdecode(done.stdout))))
+    sys.exit(done.returncode)
+
+
+def _mark_time(match: re.Match[str]) -> str:
+    width, directive = match.groups()
+    return match[0] if directive == "%" else f"{_MARK}{width},{directive[1:]},%{directive[0].upper()}@{_MARK}"
+
+
+def _run_touch(arguments: list[str], converter: Converter) -> NoReturn:
+    flags = ["date=", "no-create", "no-dereference", "reference=", "time="]
+    pairs, paths = getopt.gnu_getopt(arguments, "acd:fhmr:t:", flags)
+    given = {name[:3].lstrip("-"): value for name, value in pairs if name in _TOUCH_TIMES}
+    if "t" in given:
+        given["d"] = _date_of_digits(given["t"], converter.now)
+    if "d" not in given or {"r", "t"} <= given.keys():
+        run_real_command("touch", arguments)
+    now = converter.to_virtual(os.stat(given["r"]).st_mtime_ns) if "r" in given else converter.now
+    stamp = converter.make_stamp(parse_date(given["d"], now), paths)
+    options = [f"{name}={value}" if value else name for name, value in pairs if name not in _TOUCH_TIMES]
+    run_real_command("touch", [*options, "-d", _as_date(stamp), "--", *paths])
+
+
+def _date_of_digits(text: str, now: int) -> str:
+    """Convert the argument of ``touch -t``. Raises ValueError."""
+    match = re.fullmatch(r"(\d\d|\d{4})?(\d\d)(\d\d)(\d\d)(\d\d)(?:\.(\d\d))?", text)
+    if match is None:
+        raise ValueError(text)
+    year, month, day, hour, minute, second = match.groups()
+    return f"{year or time.localtime(now // _SECOND).tm_year}-{month}-{day} {hour}:{minute}:{second or 0}"
 
 
 def main(name: str, arguments: list[str]) -> NoReturn:
-    """Run the system's ``stat`` or ``find``. Only the options of the GNU commands are converted."""
-    try:
-        converter = Converter()
-    except LookupError:
-        run_real_command(name, arguments)
-    if sys.platform == "darwin":
-        run_real_command(name, arguments)
-    (_run_stat if name == "stat" else _run_find)(arguments, converter)
+    """Run the system's command. Only the options of the GNU commands are converted."""
+    # Without a clock, and for arguments that we do not understand, the system's command has the answer.
+    with suppress(LookupError, ValueError, FileNotFoundError, getopt.GetoptError):
+        if sys.platform != "darwin":
+            {"stat": _run_stat, "find": _run_find, "touch": _run_touch}[name](arguments, Converter())
+    run_real_command(name, arguments)

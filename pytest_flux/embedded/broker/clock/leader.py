@@ -26,18 +26,22 @@ import os
 from collections import deque
 from collections.abc import Callable, Sequence
 
+from pytest_flux.embedded.broker.clock.file_ages import FileAges
 from pytest_flux.embedded.broker.clock.listener import Channel, ClockListener
 from pytest_flux.embedded.broker.clock.nested import NestedInstance
+from pytest_flux.embedded.broker.clock.outliving import OutlivingJobs
 from pytest_flux.embedded.broker.clock.passive import PassiveHolds
 from pytest_flux.embedded.broker.clock.sleepers import Sleepers
 from pytest_flux.embedded.broker.clock.start import MODES
 from pytest_flux.embedded.broker.clock.timekeeper import Report, Timekeeper, Workload, earliest, merge
+from pytest_flux.embedded.broker.exec.limit_report import report_limit
 from pytest_flux.protocol.errors import FluxError
+from pytest_flux.protocol.fluid import f58
 from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.reactor.virtual_clock import MICROSECONDS, VirtualClock
-from pytest_flux.system import clock_socket
+from pytest_flux.system import clock_socket, following
 from pytest_flux.system.activity import RESTING, WORKING, Activity, ProcessWatch
-from pytest_flux.system.process_table import has_exited
+from pytest_flux.system.process_table import environment_of, has_exited
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -134,6 +138,9 @@ class LeadingTimekeeper(Timekeeper):
         # Requests of clients that move time themselves: see :meth:`drive`.
         self._drivers: set[Request] = set()
         self.passive_holds = PassiveHolds(clock, reactor, workload.has_jobs)
+        self._outliving = OutlivingJobs(reactor, workload.live_jobs, self._end_job)
+        self._directory = ""
+        self._file_ages: FileAges | None = None
         self._has_news = True
         self._is_settled = False
         self._settled_moves = 0
@@ -157,6 +164,8 @@ class LeadingTimekeeper(Timekeeper):
         """Open the clock socket, and publish its path to the programs that brokers start. Raises OSError."""
         self._listener = ClockListener(self._reactor, path, self._serve)
         os.environ[clock_socket.VARIABLE] = path
+        self._directory = following.directory_of(path)
+        self._file_ages = FileAges(self._directory)
 
     def close(self) -> None:
         """Close the clock socket."""
@@ -164,6 +173,9 @@ class LeadingTimekeeper(Timekeeper):
             self._listener.close()
             self._listener = None
             os.environ.pop(clock_socket.VARIABLE, None)
+        self._outliving.close()
+        if self._file_ages is not None:
+            self._file_ages.close()
 
     def _serve(self, channel: Channel, request: dict[str, Any]) -> None:
         if "sleep" in request:
@@ -176,6 +188,9 @@ class LeadingTimekeeper(Timekeeper):
             channel.send(True)
         elif "reach" in request:
             self._router.rpc("clock.look", {"to": request["reach"] / MICROSECONDS}, lambda _: channel.send(True))
+        elif "stray" in request:
+            self.note_stray(int(request["stray"]))
+            channel.send(True)
         elif "join" in request:
             number = next(self._numbers)
 
@@ -203,6 +218,26 @@ class LeadingTimekeeper(Timekeeper):
         is_driven = bool(self._drivers or self._advances) or self._is_auto
         is_held = not self._is_on or self._workload.unsettled() or any(each.unsettled for each in self._reports)
         return is_held or not is_driven
+
+    # -- the end of follow(processes=True)
+
+    def end_block(self) -> bool:
+        """Record that the block is about to end. Return whether any job outlives it."""
+        if self._file_ages is None:
+            return False
+        self._file_ages.is_needed = True
+        return self._outliving.note_end_of_block(self._directory)
+
+    def note_stray(self, pid: int) -> None:
+        """Record that a Python process no longer follows the clock."""
+        id_path = (b"\0" + environment_of(pid)).partition(b"\0FLUX_JOB_ID_PATH=")[2].partition(b"\0")[0]
+        self._outliving.note_stray(id_path.decode(errors="replace"))
+        self._reactor.stir()
+
+    def _end_job(self, job: int, reason: str) -> None:
+        report_limit(self._attributes, f58(job), reason)
+        request = {"id": job, "type": "clock", "severity": 0, "note": reason}
+        self._router.rpc("job-manager.raise", request, lambda _: None)
 
     # -- the mode
 
@@ -458,7 +493,8 @@ class LeadingTimekeeper(Timekeeper):
         like, so it must not reach its time limit immediately. A planned fault is a reason.
         """
         has_timer = self._sleepers.has_deadline or any(each.has_timer for each in self._nested.values())
-        return (has_timer or self.passive_holds.are_pending) and self._next_look is None and not self._calls
+        is_wanted = (has_timer or self.passive_holds.are_pending) and not self._outliving.refusal()
+        return is_wanted and self._next_look is None and not self._calls
 
     def _move_by_itself(self) -> None:
         if self._is_busy:
@@ -477,6 +513,7 @@ class LeadingTimekeeper(Timekeeper):
             self._step(due)
 
     def _let_run(self) -> None:
+        self._outliving.note_running_clock(lambda: self._is_auto)
         if not self.clock.is_running:
             self.clock.run()
             self._send_state_to_all()
@@ -493,6 +530,10 @@ class LeadingTimekeeper(Timekeeper):
             if self._stop_for_guards():
                 return
             self._has_news = False
+            self._outliving.note_jump()
+            if self._file_ages is not None:
+                is_look = bool(self._advances) and self._advances[0].look is not None
+                self._file_ages.note_jump(self.clock.start + now, self.clock.start + moment, is_look=is_look)
         self._has_news = self._has_news or moment == self._next()
         self.clock.move(moment)
         if self._has_children:
@@ -518,7 +559,12 @@ class LeadingTimekeeper(Timekeeper):
                 advance.goal = None
             self._guard_moment = None
         goal = now if advance.goal is None else advance.goal
-        if due is not None and due <= max(goal, now):
+        if now < goal and (refusal := self._outliving.refusal()):
+            self._advances.popleft()
+            advance.request.error(errno.EDEADLK, refusal)
+            advance.answered(advance.request)
+            self._reactor.stir()
+        elif due is not None and due <= max(goal, now):
             self._delays_sleepers = due == goal and advance.look is not None and advance.look.is_first
             self._step(due)
         elif now < goal:

@@ -54,6 +54,13 @@ def make_timekeeper(
     return keeper, [ClockFollowService(router, log, keeper), *services]
 
 
+def _process_ids(request: Request, name: str) -> list[int]:
+    pids = request.field(name, list, [])
+    if not all(isinstance(pid, int) for pid in pids):
+        raise ProtocolError("expected lists of process ids", request.topic)
+    return pids
+
+
 class ClockService(Service):
     """The service of rank 0. Times are in seconds since the epoch."""
 
@@ -113,9 +120,7 @@ class ClockService(Service):
         it would on a cluster, where a process takes a moment to start.
         """
         to = request.field("to", float, None)
-        programs, passive = request.field("programs", list, []), request.field("passive", list, [])
-        if not all(isinstance(pid, int) for pid in (*programs, *passive)):
-            raise ProtocolError("expected lists of process ids", request.topic)
+        programs, passive = _process_ids(request, "programs"), _process_ids(request, "passive")
         goal = None if to is None else round(min(max(to, 0.0), _LAST_TIMER) * MICROSECONDS) - self._keeper.clock.start
         look = Look(programs, passive, request.field("first", bool, False))
         self._keeper.add(Advance(request, self.release, goal, look=look))
@@ -127,6 +132,18 @@ class ClockService(Service):
         self._keeper.drive(request)
         request.respond(self._keeper.describe())
         return self.hold(request)
+
+    @method("dismiss")
+    def dismiss(self, request: Request) -> Answer:
+        """→ ``{has_jobs}``: a ``follow(processes=True)`` block is about to end. See ``outliving.py``."""
+        return {"has_jobs": self._keeper.end_block()}
+
+    @method("strays")
+    def strays(self, request: Request) -> Answer:
+        """``{pids}``: these processes have returned to real time at the end of the block."""
+        for pid in _process_ids(request, "pids"):
+            self._keeper.note_stray(pid)
+        return None
 
     @method("at")
     def at(self, request: Request) -> Later:

@@ -86,6 +86,8 @@ class Workload(NamedTuple):
     """The number of job events so far."""
     has_jobs: Callable[[], bool]
     """Whether any job is pending or running."""
+    live_jobs: Callable[[], list[int]]
+    """The ids of the jobs that have yet to reach the state CLEANUP."""
 
 
 class Timekeeper:

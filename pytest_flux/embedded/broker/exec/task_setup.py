@@ -42,6 +42,7 @@ from pytest_flux.protocol.hostlist import encode_hostlist
 from pytest_flux.protocol.resource_set import ids_of, text_of
 from pytest_flux.reactor.clock import Clock
 from pytest_flux.reactor.program import Program
+from pytest_flux.system import clock_socket, following
 from pytest_flux.system.clock_socket import with_clock
 from pytest_flux.system.fake_node import CONDENSED_HOSTS, node_environ
 from pytest_flux.system.limits import KINDS
@@ -285,6 +286,10 @@ def job_environ(
         "FLUX_JOB_TMPDIR": tmpdir,
         "FLUX_TERMINUS_SESSION": "0",
     }
+    if (clock := environ.get(clock_socket.VARIABLE)) and following.has_outlived(
+        environ, directory := following.directory_of(clock)
+    ):
+        following.invite(environ, directory)
     if "HOSTNAME" in environ:
         environ["HOSTNAME"] = attributes.get("hostname") or ""
     if nested(jobspec, "attributes", "system", "shell", "options", "mpi") != "none":
