@@ -4,11 +4,21 @@ The errors that tests most often see have this module in ``__module__``, althoug
 prints that name before the text of an error, and has little room.
 """
 
-from pytest_flux import _moved  # noqa: F401 - installs the aliases
-from pytest_flux._version import __version__ as __version__
+import sys
+
+if "pytest" in sys.modules:
+    from importlib.machinery import PathFinder
+
+    # pytest's import hook takes three times as long as a plain import. Bypass it until our own finder is installed.
+    sys.meta_path.insert(0, PathFinder)
+    try:
+        from pytest_flux.system import unpatched  # noqa: F401 - saves the standard library before tests patch it
+    finally:
+        sys.meta_path.remove(PathFinder)
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
+    from pytest_flux._version import __version__ as __version__
     from pytest_flux.client.aio import AsyncFlux
     from pytest_flux.client.connection import Connection, Rpc
     from pytest_flux.client.handle import Flux
@@ -134,6 +144,7 @@ _PLACES = {
     "SubmitKeywords": ("pytest_flux.instance.submission", "SubmitKeywords"),
     "Summary": ("pytest_flux.instance.history.summary", "Summary"),
     "TraceJob": ("pytest_flux.traces.job", "TraceJob"),
+    "__version__": ("pytest_flux._version", "__version__"),
     "bad_day": ("pytest_flux.faults", "bad_day"),
     "bad_days": ("pytest_flux.faults", "bad_days"),
     "flux_instance": ("pytest_flux.plugin.fixtures", "define"),

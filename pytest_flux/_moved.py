@@ -1,7 +1,8 @@
 """Keep the names of earlier releases working after they have moved.
 
 For modules, an import hook does this without stub files, which would have to import from higher layers. It is
-last on ``sys.meta_path``, so Python consults it only for modules that do not exist.
+last on ``sys.meta_path``, so Python consults it only for modules that do not exist. Each package that has lost
+a module imports this file.
 """
 
 import sys

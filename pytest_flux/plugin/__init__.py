@@ -1,29 +1,24 @@
-"""The hooks and fixtures that pytest loads. They only call functions of other modules."""
+"""The hooks and fixtures that pytest loads. They only call functions of other modules.
+
+Every pytest run loads this file, and most runs do not use Flux. So only a few small modules are imported here
+(``tests/plugin/test_unused.py`` lists them), and the hooks just record which test and fixture are running until the
+plugin is *active* (``current.py:is_active``). That can happen in the middle of a test, so wrappers check again after
+their ``yield``. The hooks of ``late_hooks.py`` are registered at that moment.
+
+PYTEST_DONT_REWRITE
+"""
 
 from __future__ import annotations
 
-from collections.abc import Generator, Sequence
+import sys
+from collections.abc import Generator
 from typing import Any
 
 import pytest
 
-from pytest_flux.plugin import (
-    current,
-    failure_report,
-    hooks,
-    junit,
-    options,
-    planned_faults,
-    run,
-    summary,
-    summary_diff,
-    terminal,
-    tracebacks,
-)
-from pytest_flux.plugin.bad_days import attempt
+from pytest_flux.plugin import current, hooks, options, tracebacks
 from pytest_flux.plugin.fixtures import flux_executor, flux_instance, flux_instance_async, flux_instance_factory
-from pytest_flux.plugin.sharing import kept_summary
-from pytest_flux.plugin.xdist import flux_workers, groups, shared_instances
+from pytest_flux.system import own_modules, shadowing
 
 __all__ = ["flux_executor", "flux_instance", "flux_instance_async", "flux_instance_factory"]
 
@@ -31,64 +26,104 @@ __all__ = ["flux_executor", "flux_instance", "flux_instance_async", "flux_instan
 __tracebackhide__ = True
 
 
-def pytest_addhooks(pluginmanager: pytest.PytestPluginManager) -> None:
-    """Add the hooks that a conftest may implement."""
+def __dir__() -> list[str]:
+    # pytest examines every name twice, in search of hooks and fixtures.
+    return [name for name in globals() if name.startswith(("pytest_", "flux_"))]
+
+
+def pytest_addoption(parser: pytest.Parser, pluginmanager: pytest.PytestPluginManager) -> None:
+    """Add the command line options and ini settings, and the hooks that a conftest may implement."""
     pluginmanager.add_hookspecs(hooks)
-
-
-def pytest_addoption(parser: pytest.Parser) -> None:
-    """Add the command line options and ini settings."""
     options.add_options(parser)
 
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_load_initial_conftests(early_config: pytest.Config) -> None:
     """Make our imports, and `import flux`, work before the first conftest is imported."""
-    run.import_ours()
+    shadowing.import_unshadowed(own_modules.names_in_pytest())
     if options.wants_bindings(early_config):
+        from pytest_flux.plugin import run
+
         run.enable_bindings()
-
-
-@pytest.hookimpl(tryfirst=True)
-def pytest_configure(config: pytest.Config) -> None:
-    """Check the options, add the markers, and register the plugin that collects data from reports."""
-    current.begin_session(config)
-    run.check(config)
-    flux_workers.fix_basetemp(config)
-    for marker in (options.MARKER, options.FAULTS_MARKER):
-        config.addinivalue_line("markers", marker)
-    config.pluginmanager.register(summary.Summary(), "flux-summary")
-    config.pluginmanager.register(junit.JUnitSections(config), "flux-junit")
-    config.pluginmanager.register(planned_faults.MissedFaults(config), "flux-missed-faults")
-    run.record(config)
-    run.search(config)
 
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_cmdline_main(config: pytest.Config) -> int | None:
     """Carry out ``--flux-show-config`` and ``--flux-sweep``, which run no tests."""
+    if not config.getoption("flux_show_config") and not config.getoption("flux_sweep"):
+        return None
+    from pytest_flux.plugin import run
+
     return run.command(config)
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_configure(config: pytest.Config) -> None:
+    """Add the markers, and check the options."""
+    current.begin_session(config)
+    for marker in (options.MARKER, options.FAULTS_MARKER):
+        config.addinivalue_line("markers", marker)
+    if options.is_any_given(config) or _has_workers(config):
+        from pytest_flux.plugin import run
+
+        current.activate(config)
+        run.configure(config)
+
+
+def _has_workers(config: pytest.Config) -> bool:
+    """Whether this process is the controller or a worker of pytest-xdist."""
+    return bool(config.getoption("numprocesses", None) or config.getoption("tx", None)) or hasattr(
+        config, "workerinput"
+    )
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_internalerror(excinfo: pytest.ExceptionInfo[BaseException]) -> None:
+    """Explain the error of a plugin that cannot start a thread."""
+    if isinstance(excinfo.value, RuntimeError) and (config := current.innermost_config()):
+        from pytest_flux.plugin import threads
+
+        threads.check_threads(config)
 
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_sessionstart(session: pytest.Session) -> None:
     """Check the options about instances after all plugins were loaded, because a plugin may provide the engine."""
-    run.check_instances(session.config)
+    config = session.config
+    # Other plugins may have set options since pytest_configure.
+    if config.getoption("xmlpath", None):
+        from pytest_flux.plugin import junit
+
+        config.pluginmanager.register(junit.JUnitSections(config), "flux-junit")
+    if options.is_any_given(config) or _has_workers(config):
+        from pytest_flux.plugin import run
+
+        current.activate(config)
+        run.check_instances(config)
 
 
-def pytest_report_header(config: pytest.Config) -> str | None:
+def pytest_report_header(config: pytest.Config) -> str:
     """Name the engine in the header."""
-    return run.header(config)
+    from pytest_flux.plugin import header
+
+    return header.describe_engine(config)
 
 
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
     """Run a test once for each value in the lists of its markers."""
-    run.generate(metafunc)
+    if "flux_instance" in metafunc.fixturenames:
+        from pytest_flux.plugin import run
+
+        run.generate(metafunc)
 
 
 def pytest_make_parametrize_id(val: object, argname: str) -> str | None:
-    """Give parameters readable ids."""
-    return run.parametrize_id(val, argname)
+    """Give the parameters of ``flux_instance`` readable ids."""
+    if argname != "flux_instance":
+        return None
+    from pytest_flux.plugin import resolve_settings
+
+    return resolve_settings.identify_parameter(val)
 
 
 @pytest.hookimpl(wrapper=True)
@@ -97,24 +132,32 @@ def pytest_runtestloop(session: pytest.Session) -> Generator[None, object, objec
     try:
         return (yield)
     finally:
-        run.finish_loop(session.config)
+        if current.is_active(session.config):
+            from pytest_flux.plugin import run
+
+            run.finish_loop(session.config)
 
 
 @pytest.hookimpl(wrapper=True, tryfirst=True)
 def pytest_runtest_protocol(item: pytest.Item, nextitem: pytest.Item | None) -> Generator[None, object, object]:
     """Record which test is running."""
-    failure_report.begin(item, nextitem)
+    current.set_item(item.config, item)
+    current.set_next_item(item, nextitem)
     try:
         return (yield)
     finally:
-        failure_report.end(item)
+        current.set_item(item.config, None)
 
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_runtest_setup(item: pytest.Item) -> None:
     """Prepare instances of wide scope before anything else is set up for the test."""
-    failure_report.begin_run(item)
-    run.before(item)
+    # Plugins may run a test several times.
+    current.set_item(item.config, item)
+    if current.is_active(item.config):
+        from pytest_flux.plugin import run
+
+        run.before(item)
 
 
 @pytest.hookimpl(wrapper=True)
@@ -122,11 +165,15 @@ def pytest_fixture_setup(
     fixturedef: pytest.FixtureDef[Any], request: pytest.FixtureRequest
 ) -> Generator[None, object, object]:
     """If a fixture of wide scope changes a shared instance, keep the changes for all tests that use the fixture."""
-    if request.scope != "function":
+    if request.scope != "function" and current.is_active(request.config):
+        from pytest_flux.plugin import run
+
         run.clear(request)
     with current.setting_up(request, fixturedef):
         value = yield
-    if request.scope != "function":
+    if request.scope != "function" and current.is_active(request.config):
+        from pytest_flux.plugin import run
+
         # The fixture's changes become the baseline for its tests.
         run.adopt(request)
     return value
@@ -135,11 +182,17 @@ def pytest_fixture_setup(
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_call(item: pytest.Item) -> Generator[None, object, object]:
     """While the test runs, start instances for the next tests, and cause the faults of its marker."""
-    run.prestart(item)
-    planned_faults.plan(item, run.instances_of(item))
+    if current.is_active(item.config) or item.get_closest_marker("flux_faults"):
+        from pytest_flux.plugin import planned_faults, run
+
+        run.prestart(item)
+        planned_faults.plan(item, run.instances_of(item))
     with current.calling(item.config):
         result = yield
-    planned_faults.check(item, run.instances_of(item))
+    if current.is_active(item.config):
+        from pytest_flux.plugin import planned_faults, run
+
+        planned_faults.check(item, run.instances_of(item))
     return result
 
 
@@ -150,9 +203,15 @@ def pytest_runtest_teardown(item: pytest.Item) -> Generator[None, object, object
     try:
         result = yield
     except BaseException:
-        run.after_failure(item)
+        if current.is_active(item.config):
+            from pytest_flux.plugin import run
+
+            run.after_failure(item)
         raise
-    run.after(item, failed=False)
+    if current.is_active(item.config):
+        from pytest_flux.plugin import run
+
+        run.after(item, failed=False)
     return result
 
 
@@ -160,7 +219,7 @@ def pytest_runtest_teardown(item: pytest.Item) -> Generator[None, object, object
 def pytest_make_collect_report() -> Generator[None, pytest.CollectReport, pytest.CollectReport]:
     """Add advice to the error of a test module that cannot import flux."""
     report = yield
-    failure_report.explain_import(report)
+    tracebacks.explain_import(report)
     return report
 
 
@@ -169,73 +228,54 @@ def pytest_runtest_makereport(
     item: pytest.Item, call: pytest.CallInfo[None]
 ) -> Generator[None, pytest.TestReport, pytest.TestReport]:
     """Add logs and facts to a report."""
-    failure_report.skip_without_bindings(call)
+    tracebacks.skip_without_bindings(call)
     if call.excinfo is not None:
         tracebacks.hide(call.excinfo)
     report = yield
-    pool = run.pool_if_any(item.config)
-    if attempt.is_hidden(item.config):
-        return report
     if call.excinfo is not None:
-        failure_report.simplify(report, call.excinfo)
-    if pool is not None:
-        failure_report.complete(pool, item, report)
+        tracebacks.simplify(report, call.excinfo)
+    if current.is_active(item.config):
+        from pytest_flux.plugin import run
+
+        run.complete_report(item, report)
+    # The teardown report is the only one that every test has.
+    if report.when == "teardown" and (received := current.take_notices(item.config)):
+        from pytest_flux.plugin import summary
+
+        for section, text in received:
+            summary.add(report, section, [text])
     return report
+
+
+def pytest_runtest_logreport(report: pytest.TestReport) -> None:
+    """Collect the entries for the terminal summary. The report may come from another process."""
+    if any(name.startswith("flux_") for name in vars(report)) and (config := current.innermost_config()):
+        from pytest_flux.plugin import summary
+
+        summary.collect(config, report)
 
 
 @pytest.hookimpl(optionalhook=True, tryfirst=True)
 def pytest_xdist_auto_num_workers(config: pytest.Config) -> int | None:
     """With ``--flux-workers``, ``-n auto`` means the number of cores in the instance."""
+    from pytest_flux.plugin.xdist import flux_workers
+
     return flux_workers.count(config)
-
-
-@pytest.hookimpl(optionalhook=True)
-def pytest_xdist_setupnodes(config: pytest.Config, specs: Sequence[Any]) -> None:
-    """With ``--flux-workers``, start the workers of pytest-xdist as a job."""
-    flux_workers.start(config, specs)
-
-
-@pytest.hookimpl(optionalhook=True)
-def pytest_handlecrashitem(report: Any) -> None:  # noqa: ANN401 - of pytest-xdist
-    """If a crashed worker was a task of a job, explain how it ended."""
-    flux_workers.explain(report)
-
-
-@pytest.hookimpl(optionalhook=True)
-def pytest_configure_node(node: Any) -> None:  # noqa: ANN401 - of pytest-xdist
-    """Give a worker of pytest-xdist what it needs to share instances with other workers."""
-    shared_instances.invite(node.config, node.workerinput)
-
-
-def pytest_terminal_summary(terminalreporter: Any, config: pytest.Config) -> None:  # noqa: ANN401
-    """List the instances that were kept alive."""
-    kept_summary.list_kept(terminalreporter, config)
 
 
 def pytest_assertrepr_compare(op: str, left: object, right: object) -> list[str] | None:
     """Show a diff if the summary of some jobs differs from a snapshot."""
+    # If the module was never imported, no summary exists.
+    if "pytest_flux.instance.history.summary" not in sys.modules:
+        return None
+    from pytest_flux.plugin import summary_diff
+
     return summary_diff.explain(op, left, right)
 
 
-def pytest_enter_pdb(config: pytest.Config) -> None:
-    """When a test enters the debugger, show how to attach to its instances from another terminal."""
-    pool = run.pool_if_any(config)
-    if pool is not None:
-        terminal.show_in_debugger(config, [(held.name, held.instance) for held in pool.held])
-
-
-@pytest.hookimpl(wrapper=True, tryfirst=True)
-def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> Generator[None, object, object]:
-    """If pytest-xdist distributes tests by group, group them by the settings of their instances."""
-    is_grouped = getattr(config.option, "loadgroup", False)
-    if is_grouped:
-        groups.group(items)
-    result = yield
-    if is_grouped:
-        groups.name_groups(items)
-    return result
-
-
 def pytest_unconfigure(config: pytest.Config) -> None:
-    """Stop everything that is still running."""
-    run.close(config)
+    """Stop everything that is still running. Tests that call ``pytest_flux.start()`` may have a fork server."""
+    if current.is_active(config) or "pytest_flux.launcher.forkserver" in sys.modules:
+        from pytest_flux.plugin import run
+
+        run.close(config)

@@ -3,36 +3,89 @@
 from __future__ import annotations
 
 import contextlib
+import posix
 from collections.abc import Callable, Iterator
 from typing import Any
 from weakref import WeakKeyDictionary
 
 import pytest
 
-from pytest_flux.system.unpatched import os
+from pytest_flux.system import notices, unpatched
 
-_ITEM = pytest.StashKey["pytest.Item | None"]()
-_IS_ENDING = pytest.StashKey[bool]()
-_IS_CALLED = pytest.StashKey[bool]()
-_PROCESS = pytest.StashKey[int]()
-_DEFINITIONS = pytest.StashKey["WeakKeyDictionary[pytest.FixtureRequest, pytest.FixtureDef[Any]]"]()
-_REQUESTS = pytest.StashKey[list[pytest.FixtureRequest]]()
+_ITEM: pytest.StashKey[pytest.Item | None] = pytest.StashKey()
+_NEXT: pytest.StashKey[pytest.Item | None] = pytest.StashKey()
+_IS_ACTIVE: pytest.StashKey[bool] = pytest.StashKey()
+_IS_ENDING: pytest.StashKey[bool] = pytest.StashKey()
+_IS_CALLED: pytest.StashKey[bool] = pytest.StashKey()
+_PROCESS: pytest.StashKey[int] = pytest.StashKey()
+_DEFINITIONS: pytest.StashKey[WeakKeyDictionary[pytest.FixtureRequest, pytest.FixtureDef[Any]]] = pytest.StashKey()
+_REQUESTS: pytest.StashKey[list[pytest.FixtureRequest]] = pytest.StashKey()
+_NOTICES: pytest.StashKey[dict[tuple[str, str], None]] = pytest.StashKey()
+
+_configs: list[pytest.Config] = []
+"""The sessions in this process. pytester runs one inside another."""
 
 
 def begin_session(config: pytest.Config) -> None:
-    """Record the process that runs the session."""
-    config.stash[_PROCESS] = os.getpid()
+    """Record the process that runs the session, and receive notices until the session ends."""
+    # Tests patch os, not posix. Using unpatched.os would make every run build the copies.
+    config.stash[_PROCESS] = posix.getpid()
+    received = config.stash[_NOTICES] = {}
+
+    def listener(section: str, text: str) -> None:
+        received[section, text] = None
+
+    notices.listeners.append(listener)
+    config.add_cleanup(lambda: notices.listeners.remove(listener))
+    _configs.append(config)
+    config.add_cleanup(lambda: _configs.remove(config))
+
+
+def innermost_config() -> pytest.Config | None:
+    """The configuration of the running session, for hooks that do not receive it."""
+    return _configs[-1] if _configs else None
+
+
+def take_notices(config: pytest.Config) -> list[tuple[str, str]]:
+    """The section and text of each notice since the last call."""
+    received = config.stash[_NOTICES]
+    taken = list(received)
+    for notice in taken:
+        del received[notice]
+    return taken
+
+
+def activate(config: pytest.Config) -> None:
+    """Load the rest of the plugin."""
+    if not is_active(config):
+        config.stash[_IS_ACTIVE] = True
+        config.pluginmanager.import_plugin("pytest_flux.plugin.late_hooks")
+
+
+def is_active(config: pytest.Config) -> bool:
+    """Whether the run has one of our settings or workers of pytest-xdist, or a test has requested an instance."""
+    return config.stash.get(_IS_ACTIVE, False)
 
 
 def is_forked(config: pytest.Config) -> bool:
     """Whether this process was forked for a single test, for example by pytest-forked, and ends with the test."""
-    return config.stash[_PROCESS] != os.getpid()
+    return config.stash[_PROCESS] != posix.getpid()
 
 
 def set_item(config: pytest.Config, item: pytest.Item | None) -> None:
     """Record the test that is running; None between tests."""
     config.stash[_ITEM] = item
     config.stash[_IS_ENDING] = False
+
+
+def set_next_item(item: pytest.Item, nextitem: pytest.Item | None) -> None:
+    """Record the successor of a test."""
+    item.stash[_NEXT] = nextitem
+
+
+def next_item(item: pytest.Item) -> pytest.Item | None:
+    """The successor of a test, if it is known."""
+    return item.stash[_NEXT]
 
 
 def begin_teardown(config: pytest.Config) -> None:
@@ -103,8 +156,8 @@ def add_finalizer(config: pytest.Config, finalizer: Callable[[], None]) -> None:
 def surroundings() -> tuple[dict[str, str], str]:
     """What an instance inherits from the process that starts it: the environment and the working directory."""
     # Leave out PYTEST_CURRENT_TEST, which pytest changes for each test.
-    environ = {name: value for name, value in os.environ.items() if name != "PYTEST_CURRENT_TEST"}
+    environ = {name: value for name, value in unpatched.os.environ.items() if name != "PYTEST_CURRENT_TEST"}
     try:
-        return environ, os.getcwd()
+        return environ, unpatched.os.getcwd()
     except FileNotFoundError:
         return environ, ""

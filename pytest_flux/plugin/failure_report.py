@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import inspect
 import re
-import sys
 from typing import TYPE_CHECKING, Any
 from weakref import WeakKeyDictionary
 
@@ -14,7 +13,7 @@ from pytest_flux import pedantic
 from pytest_flux.instance.limit_reports import describe_limits
 from pytest_flux.plugin import options, summary
 from pytest_flux.plugin.cluster import skip_if_tasks_could_not_run
-from pytest_flux.plugin.current import is_subtest, is_teardown, set_item
+from pytest_flux.plugin.current import is_subtest, is_teardown
 from pytest_flux.plugin.tracebacks import is_plain
 from pytest_flux.system.login_node import NEEDS_OWNER
 from pytest_flux.system.unpatched import os, time
@@ -27,9 +26,6 @@ if TYPE_CHECKING:
     from pytest_flux.plugin.sharing.pool import Held, Late, Pool
 
 __tracebackhide__ = is_plain
-NEXT = pytest.StashKey["pytest.Item | None"]()
-"""The successor of a test, if it is known."""
-
 STARTED = pytest.StashKey[float]()
 """When a test began, in seconds since the epoch."""
 
@@ -48,23 +44,11 @@ _MOST_LOG = 100_000
 _PMI = "cmd="
 
 
-def begin(item: pytest.Item, nextitem: pytest.Item | None) -> None:
-    """Record that a test begins."""
-    set_item(item.config, item)
-    item.stash[NEXT] = nextitem
-
-
 def begin_run(item: pytest.Item) -> None:
     """Record that a run of a test begins. Plugins may run a test several times."""
-    set_item(item.config, item)
     item.stash[STARTED] = time.time()
     item.stash[_LEAKS] = []
     item.stash[_ENDED] = {}
-
-
-def end(item: pytest.Item) -> None:
-    """Record that a test has ended."""
-    set_item(item.config, None)
 
 
 def add_leaks(item: pytest.Item | None, leaks: list[str], *, strict: bool) -> None:
@@ -97,20 +81,6 @@ def _is_cleaned_up(item: pytest.Item, name: str) -> bool:
         for same_name in definitions
         for each in same_name
     )
-
-
-def simplify(report: pytest.TestReport, info: pytest.ExceptionInfo[BaseException]) -> None:
-    """Shorten the report of an error whose text is written for users.
-
-    If the environment variable CI is set, pytest's list of failures shows complete texts. Our texts contain logs, so
-    only their first line, which says what failed, is used there, and as the message in JUnit files. If all frames are
-    hidden, pytest adds a line that advises users to show them. We remove that line.
-    """
-    crash, trace = (getattr(report.longrepr, name, None) for name in ("reprcrash", "reprtraceback"))
-    if crash is not None and type(info.value).__module__.partition(".")[0] == "pytest_flux":
-        crash.message = crash.message.partition("\n")[0]
-    if trace is not None and is_plain(info):
-        trace.extraline = None
 
 
 def complete(pool: Pool, item: pytest.Item, report: pytest.TestReport) -> None:
@@ -308,33 +278,13 @@ def _quietly(ask: Any, otherwise: Any) -> Any:  # noqa: ANN401
         return otherwise
 
 
-def skip_without_bindings(call: pytest.CallInfo[None]) -> None:
-    """Skip a test that needs Flux's own Python bindings if they cannot be imported."""
-    # Do not import the module of BindingsError: if it is not loaded, nobody can have raised that error.
-    errors = sys.modules.get("pytest_flux.instance.errors")
-    if call.excinfo is not None and errors is not None and isinstance(call.excinfo.value, errors.BindingsError):
-        reason = str(call.excinfo.value)
-        call.excinfo = pytest.CallInfo.from_call(lambda: pytest.skip(reason), call.when).excinfo
-
-
-_NO_BINDINGS = ("No module named 'flux'", "libflux-core.so")
-"""Parts of the errors with which `import flux` fails if no Flux is installed."""
-
-
-def explain_import(report: pytest.CollectReport) -> None:
-    """If a test module failed to import flux, add advice to its report."""
-    if report.failed and any(text in str(report.longrepr) for text in _NO_BINDINGS):
-        way = "--flux-bindings lets modules import it without an instance (pip install 'pytest-flux[bindings]')"
-        report.sections.append(("flux: import flux", way))
-
-
 def send_late(config: pytest.Config, late: Late) -> None:
     """Report an error that was found after its test had ended, as an error of the test's teardown."""
     from _pytest._code.code import ReprEntryNative, ReprExceptionInfo, ReprFileLocation, ReprTraceback
 
     location = late.item.location if late.item is not None else (late.nodeid, None, late.nodeid)
     nodeid = late.item.nodeid if late.item is not None else late.nodeid
-    # Build a complete traceback object, because `simplify` needs one.
+    # Build a complete traceback object, because `tracebacks.simplify` needs one.
     story = ReprTraceback([ReprEntryNative([f"{late.text}\n"])], None, "native")
     crash = ReprFileLocation(nodeid.partition("::")[0], location[1] or 0, late.text.partition("\n")[0])
     report = pytest.TestReport(nodeid, location, {}, "failed", ReprExceptionInfo(story, crash), "teardown", [], 0.0)

@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from pytest_flux.plugin import options
-from pytest_flux.plugin.run import pool_of
 from pytest_flux.plugin.tracebacks import is_plain
 
 if TYPE_CHECKING:
@@ -18,6 +17,7 @@ if TYPE_CHECKING:
     from pytest_flux.instance.flux_instance import FluxInstance
     from pytest_flux.instance.settings import FixtureKeywords, MarkerKeywords
     from pytest_flux.plugin.fixture_setup import FluxInstanceFactory
+    from pytest_flux.plugin.sharing.pool import Pool
 
 __tracebackhide__ = is_plain
 
@@ -66,7 +66,7 @@ def flux_instance_factory(request: pytest.FixtureRequest) -> FluxInstanceFactory
 
     It can be used in tests and in fixtures of any scope. Each instance is stopped when its caller is torn down.
     """
-    pool = pool_of(request.config)
+    pool = _pool_of(request.config)
     from pytest_flux.plugin.fixture_setup import FluxInstanceFactory
 
     return FluxInstanceFactory(pool, request.config)
@@ -126,7 +126,13 @@ def mark(size: int | list[int] | None = None, /, **given: Unpack[MarkerKeywords]
 def _provide(
     request: pytest.FixtureRequest, given: dict[str, Any], *, shared: bool
 ) -> Generator[FluxInstance, None, None]:
-    pool = pool_of(request.config)
+    pool = _pool_of(request.config)
     from pytest_flux.plugin.fixture_setup import provide
 
     return provide(pool, request, given, shared=shared)
+
+
+def _pool_of(config: pytest.Config) -> Pool:
+    from pytest_flux.plugin import run
+
+    return run.pool_of(config)

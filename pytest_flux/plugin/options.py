@@ -2,12 +2,9 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, Any
 
 import pytest
-
-from pytest_flux.instance import PERSONALITIES
-from pytest_flux.protocol.schedulers import SCHEDULERS
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -17,18 +14,23 @@ FAULTS_MARKER = (
     " faults that --flux-bad-days may inject"
 )
 SCOPES = ("function", "class", "module", "package", "session")
+# Importing these two from their layers would slow down every run. tests/instance/test_declarations.py compares them.
+PERSONALITIES = ("full", "job", "minimal", "kvs", "system")
+SCHEDULERS = ("simple", "fluxion")
 KEPT = ("no", "failed", "all")
 _TRUE = ("1", "true", "yes", "on")
 _UNSET: tuple[Any, ...] = (None, "", [])
 _FALSE = ("0", "false", "no", "off")
 
 
-class _Setting(NamedTuple):
-    name: str
-    metavar: str
-    default: Any
-    text: str
-    choices: tuple[str, ...] = ()
+class _Setting:
+    # Not a NamedTuple or a dataclass, whose creation would add a tenth to the cost of the unused plugin.
+    def __init__(self, name: str, metavar: str, default: object, text: str, choices: tuple[str, ...] = ()) -> None:
+        self.name = name
+        self.metavar = metavar
+        self.default = default
+        self.text = text
+        self.choices = choices
 
     def convert(self, value: Any) -> Any:  # noqa: ANN401 - what pytest has
         """Convert the value of an option or ini setting to the type of its default. Raises UsageError."""
@@ -133,21 +135,23 @@ SWEEP = "clean up after earlier runs and exit; all also removes directories save
 def add_options(parser: pytest.Parser) -> None:
     """Declare ``--flux-NAME`` and the ini setting ``flux_NAME``."""
     group = parser.getgroup("flux", "Flux instances")
+    # addoption() first compares the option with all others of the group, which doubles the time of this function.
+    add_option = getattr(group, "_addoption", group.addoption)
     for setting in (*SHAPE, *RUN):
         text = f"{setting.text} (default: {setting.default})" if setting.default else setting.text
         option, dest = f"--flux-{setting.name.replace('_', '-')}", f"flux_{setting.name}"
         if setting.default is False:
-            group.addoption(option, dest=dest, action="store_true", default=None, help=text)
+            add_option(option, dest=dest, action="store_true", default=None, help=text)
         else:
-            group.addoption(option, dest=dest, metavar=setting.metavar, help=text)
+            add_option(option, dest=dest, metavar=setting.metavar, help=text)
         parser.addini(dest, text, type=_ini_type(setting), default=None)
     for name, (metavar, text) in PAIRS.items():
         option, dest = f"--flux-{name}", f"flux_{name}"
-        group.addoption(option, dest=dest, action="append", metavar=metavar, help=f"{text}; repeatable")
+        add_option(option, dest=dest, action="append", metavar=metavar, help=f"{text}; repeatable")
         parser.addini(dest, f"{text}, one per line", type="linelist")
     for name, text in COMMANDS.items():
-        group.addoption(f"--flux-{name.replace('_', '-')}", dest=f"flux_{name}", action="store_true", help=text)
-    group.addoption("--flux-sweep", dest="flux_sweep", nargs="?", const="leftovers", metavar="all", help=SWEEP)
+        add_option(f"--flux-{name.replace('_', '-')}", dest=f"flux_{name}", action="store_true", help=text)
+    add_option("--flux-sweep", dest="flux_sweep", nargs="?", const="leftovers", metavar="all", help=SWEEP)
 
 
 def _ini_type(setting: _Setting) -> Any:  # noqa: ANN401 - a literal of pytest's
@@ -220,6 +224,15 @@ def conf_of(config: pytest.Config) -> dict[str, Any]:
 def value_of(config: pytest.Config, name: str) -> Any:  # noqa: ANN401 - by the setting's type
     """The value of the setting ``name``, which must be one of those in the table RUN."""
     return next(origin(config, setting)[0] for setting in RUN if setting.name == name)
+
+
+def is_any_given(config: pytest.Config) -> bool:
+    """Whether the command line or an ini file has any of our settings, valid or not."""
+    names = [f"flux_{name}" for name in (*(setting.name for setting in (*SHAPE, *RUN)), *PAIRS)]
+    try:
+        return any(getattr(config.option, name) is not None or config.getini(name) not in _UNSET for name in names)
+    except (TypeError, ValueError, pytest.UsageError):
+        return True
 
 
 def wants_bindings(config: pytest.Config) -> bool:

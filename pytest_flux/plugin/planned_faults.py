@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Generator, Iterable
+from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
 import pytest
 
 from pytest_flux.fault_injection import notices
-from pytest_flux.plugin import summary
 from pytest_flux.plugin.bad_days import attempt
 from pytest_flux.plugin.tracebacks import is_plain
 
@@ -37,22 +36,3 @@ def check(item: pytest.Item, instances: Iterable[FluxInstance]) -> None:
     for instance in instances:
         if instance.lifecycle.faults is not None:
             instance.lifecycle.faults.check(caught_in=code)
-
-
-class MissedFaults:
-    """A plugin that adds the faults that never happened to the terminal summary."""
-
-    def __init__(self, config: pytest.Config) -> None:
-        self._texts: list[str] = []
-        listener = self._texts.append
-        notices.listeners.append(listener)
-        config.add_cleanup(lambda: notices.listeners.remove(listener))
-
-    @pytest.hookimpl(wrapper=True)
-    def pytest_runtest_makereport(self) -> Generator[None, pytest.TestReport, pytest.TestReport]:
-        """Attach the notices to the teardown report, which is the only one that every test has."""
-        report = yield
-        if report.when == "teardown" and self._texts:
-            summary.add(report, "missed_faults", dict.fromkeys(self._texts))
-            self._texts.clear()
-        return report

@@ -1,18 +1,19 @@
-"""What happens at each of pytest's hooks. The instances of a run are stored in pytest's configuration."""
+"""What happens at each of pytest's hooks in an active run. Its instances are stored in pytest's configuration."""
 
 from __future__ import annotations
 
 import contextlib
+import sys
 from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from pytest_flux.plugin import failure_report, options
+from pytest_flux.plugin import current, failure_report, options, threads
 from pytest_flux.plugin.bad_days import attempt
 from pytest_flux.plugin.current import is_forked, surroundings
 from pytest_flux.plugin.tracebacks import is_plain
-from pytest_flux.plugin.xdist import flux_workers, shared_instances, threads
-from pytest_flux.system.unpatched import open, os
+from pytest_flux.plugin.xdist import flux_workers, shared_instances
+from pytest_flux.system.unpatched import os
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -27,13 +28,13 @@ _SURROUNDINGS = pytest.StashKey[tuple[dict[str, str], str]]()
 # Instances of these scopes are started in advance, if one of the next _AHEAD tests needs them.
 _WIDE: dict[str, type[pytest.Collector]] = {"module": pytest.Module, "session": pytest.Session}
 _AHEAD = 50
-_PC_FILES = ("lib/pkgconfig", "lib64/pkgconfig", "share/pkgconfig")
 
 
 def pool_of(config: pytest.Config) -> Pool:
     """The pool of this pytest process. It is created on first use."""
     pool = config.stash.get(_POOL, None)
     if pool is None:
+        _activate(config)
         # Import late, because most runs of pytest do not use Flux. The fork server does its own imports at the same
         # time.
         _start_fork_server(config)
@@ -41,6 +42,14 @@ def pool_of(config: pytest.Config) -> Pool:
 
         pool = config.stash[_POOL] = Pool(config, failure_report.note_end)
     return pool
+
+
+def _activate(config: pytest.Config) -> None:
+    """Activate the plugin in the middle of a test, and catch up on the record of its start."""
+    item = current.current_item(config)
+    if item is not None and not current.is_active(config):
+        failure_report.begin_run(item)
+    current.activate(config)
 
 
 def _start_fork_server(config: pytest.Config) -> None:
@@ -66,31 +75,6 @@ def pool_if_any(config: pytest.Config) -> Pool | None:
     return config.stash.get(_POOL, None)
 
 
-def import_ours() -> None:
-    """Import our modules now if the user's project has a file named like a standard module, such as ``signal.py``.
-
-    If they were imported later, they would import that file instead of the standard module.
-    """
-    from pytest_flux.system import shadowing
-
-    shadowing.import_unshadowed(_modules())
-
-
-_IN_PYTEST = "protocol system reactor client report simtime launcher traces fault_injection instance plugin".split()
-
-
-def _modules() -> Iterator[str]:
-    import pkgutil
-
-    yield "pytest_flux.faults"
-    root = os.path.dirname(os.path.dirname(__file__))
-    for folder in _IN_PYTEST:
-        for module in pkgutil.walk_packages([f"{root}/{folder}"], f"pytest_flux.{folder}."):
-            # Hypothesis is optional, and slow to import.
-            if module.name != "pytest_flux.fault_injection.strategies":
-                yield module.name
-
-
 def enable_bindings() -> None:
     """Put the replacement for libflux on sys.path. Raises UsageError without the right version of `flux-python`."""
     from pytest_flux import bindings
@@ -101,7 +85,15 @@ def enable_bindings() -> None:
         raise pytest.UsageError(f"--flux-bindings, flux_bindings: {error}") from None
 
 
-def check(config: pytest.Config) -> None:
+def configure(config: pytest.Config) -> None:
+    """Check the options, and register the plugins that they ask for. Raises UsageError."""
+    _check(config)
+    flux_workers.fix_basetemp(config)
+    _record(config)
+    _search(config)
+
+
+def _check(config: pytest.Config) -> None:
     """Raise UsageError for an invalid option or ini setting, before any test runs."""
     for setting in options.RUN:
         options.origin(config, setting)
@@ -123,7 +115,7 @@ def check_instances(config: pytest.Config) -> None:
         check_run(config)
 
 
-def record(config: pytest.Config) -> None:
+def _record(config: pytest.Config) -> None:
     """Record the run if ``--flux-report`` is given. Raises UsageError."""
     if options.value_of(config, "report"):
         from pytest_flux.plugin import html_report
@@ -131,7 +123,7 @@ def record(config: pytest.Config) -> None:
         html_report.register(config, lambda: pool_if_any(config))
 
 
-def search(config: pytest.Config) -> None:
+def _search(config: pytest.Config) -> None:
     """Run tests on days with faults if ``--flux-bad-days`` is given. Raises UsageError."""
     if options.value_of(config, "bad_days"):
         from pytest_flux.plugin.bad_days import search as bad_days
@@ -162,58 +154,20 @@ def command(config: pytest.Config) -> int | None:
     return None
 
 
-def header(config: pytest.Config) -> str | None:
-    """Return the header line that names the default engine. With ``-v``, it includes the broker's path."""
-    from pytest_flux.launcher.engine import find_engine
-    from pytest_flux.launcher.spec import LaunchError
-
-    broker = options.shape_of(config).get("broker", "auto")
-    uri = options.value_of(config, "uri")
-    if uri or options.value_of(config, "attach"):
-        return f"flux: the instance at {uri or os.environ.get('FLUX_URI', '(FLUX_URI is not set)')}"
-    try:
-        engine = find_engine(broker, os.environ, dry_run=True)
-    except LaunchError as error:
-        return f"flux: broker={broker}: {error}"
-    name = "embedded broker" if engine.kind == "embedded" else f"flux-core {_version(engine.prefix(os.environ))}"
-    return f"flux: {name}, {engine.broker}" if config.getoption("verbose") > 0 else f"flux: {name}"
-
-
-def _version(prefix: str) -> str:
-    """Read the version of an installed Flux from its pkg-config file, without running Flux."""
-    for directory in _PC_FILES if prefix else ():
-        try:
-            with open(f"{prefix}/{directory}/flux-core.pc", encoding="utf-8") as file:
-                lines = dict(line.split(":", 1) for line in file if line.startswith("Version:"))
-        except OSError:
-            continue
-        return lines.get("Version", "?").strip()
-    return "of unknown version"
-
-
 def generate(metafunc: pytest.Metafunc) -> None:
-    """Run a test once for each value in the lists of its markers."""
-    if "flux_instance" in metafunc.fixturenames:
-        from pytest_flux.plugin import resolve_settings
-
-        try:
-            resolve_settings.generate(metafunc)
-        except pytest.UsageError as error:
-            # Use this exception: for any other one during collection, pytest shows a long traceback of its own calls.
-            raise pytest.fail.Exception(str(error), pytrace=False) from None
-
-
-def parametrize_id(value: object, name: str) -> str | None:
-    """The id of a parameter of the fixture flux_instance; None for other parameters."""
-    if name != "flux_instance":
-        return None
+    """Run a test of ``flux_instance`` once for each value in the lists of its markers."""
     from pytest_flux.plugin import resolve_settings
 
-    return resolve_settings.identify_parameter(value)
+    try:
+        resolve_settings.generate(metafunc)
+    except pytest.UsageError as error:
+        # Use this exception: for any other one during collection, pytest shows a long traceback of its own calls.
+        raise pytest.fail.Exception(str(error), pytrace=False) from None
 
 
 def before(item: pytest.Item) -> None:
     """Prepare instances of wide scope before a test is set up."""
+    failure_report.begin_run(item)
     item.stash[_SURROUNDINGS] = surroundings()
     pool = pool_if_any(item.config)
     if pool is not None:
@@ -277,7 +231,7 @@ def prestart(item: pytest.Item) -> None:
     pool = pool_if_any(item.config)
     if pool is None or _uses_those_of_others(item.config) or is_forked(item.config) or attempt.current(item.config):
         return
-    if surroundings() != item.stash[_SURROUNDINGS]:
+    if surroundings() != item.stash.get(_SURROUNDINGS, None):
         # Start no instances: they would inherit the environment or working directory that this test has changed.
         return
     count: int = options.value_of(item.config, "prestart")
@@ -291,7 +245,7 @@ def prestart(item: pytest.Item) -> None:
 
 def _upcoming(item: pytest.Item, count: int) -> list[pytest.Item]:
     """The next tests, at most ``count``. A worker of pytest-xdist knows only one of them."""
-    nextitem = item.stash[failure_report.NEXT]
+    nextitem = current.next_item(item)
     if nextitem is None or hasattr(item.config, "workerinput"):
         return [nextitem] if nextitem is not None else []
     after = item.session.items.index(item) + 1
@@ -314,6 +268,13 @@ def _settings_ahead(pool: Pool, item: pytest.Item) -> list[Settings]:
     if wanted is None or wanted.settings.rundir is not None or wanted.settings.recovery:
         return []
     return [pool.settle(wanted.settings, item.nodeid)]
+
+
+def complete_report(item: pytest.Item, report: pytest.TestReport) -> None:
+    """Add information about instances to a report, unless nobody will see it."""
+    pool = pool_if_any(item.config)
+    if pool is not None and not attempt.is_hidden(item.config):
+        failure_report.complete(pool, item, report)
 
 
 def instances_of(item: pytest.Item) -> list[FluxInstance]:
@@ -339,8 +300,6 @@ def close(config: pytest.Config) -> None:
     pool = pool_if_any(config)
     if pool is not None:
         pool.close()
-    import sys
-
     forkserver: Any = sys.modules.get("pytest_flux.launcher.forkserver")
     if forkserver is not None:
         forkserver.close()

@@ -7,12 +7,10 @@ report, so pytest-xdist passes them from its workers to the controller.
 
 from __future__ import annotations
 
-from collections.abc import Generator, Iterable
+from collections.abc import Iterable
 from typing import Any
 
 import pytest
-
-from pytest_flux.system import notices
 
 SECTIONS = {
     "lenient": ("flux: may not pass on a real Flux (try --flux-pedantic)", "{nodeid}: {text}"),
@@ -35,33 +33,22 @@ def add(report: pytest.TestReport, section: str, texts: Iterable[str]) -> None:
     vars(report).setdefault(f"flux_{section}", []).extend(texts)
 
 
+def collect(config: pytest.Config, report: pytest.TestReport) -> None:
+    """Keep the entries of a report for the end of the run."""
+    plugin = config.pluginmanager.get_plugin("flux-summary")
+    if plugin is None:
+        plugin = Summary()
+        config.pluginmanager.register(plugin, "flux-summary")
+    plugin.collect(report)
+
+
 class Summary:
-    """A plugin that collects the entries from all reports and prints them."""
+    """A plugin that prints the entries of all reports."""
 
     def __init__(self) -> None:
         self._entries: dict[str, list[tuple[str, str]]] = {section: [] for section in SECTIONS}
-        self._notices: dict[tuple[str, str], None] = {}
 
-    def pytest_configure(self, config: pytest.Config) -> None:
-        """Receive notices until the run ends."""
-
-        def listener(section: str, text: str) -> None:
-            self._notices[section, text] = None
-
-        notices.listeners.append(listener)
-        config.add_cleanup(lambda: notices.listeners.remove(listener))
-
-    @pytest.hookimpl(wrapper=True)
-    def pytest_runtest_makereport(self) -> Generator[None, pytest.TestReport, pytest.TestReport]:
-        """Attach the notices to the teardown report, which is the only one that every test has."""
-        report = yield
-        if report.when == "teardown":
-            received, self._notices = self._notices, {}
-            for section, text in received:
-                add(report, section, [text])
-        return report
-
-    def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
+    def collect(self, report: pytest.TestReport) -> None:
         """Collect the entries of a report."""
         for section, entries in self._entries.items():
             entries += [(report.nodeid, text) for text in getattr(report, f"flux_{section}", ())]

@@ -2,15 +2,13 @@
 
 from __future__ import annotations
 
-import sys
+from pytest_flux.instance.history.summary import Summary
 
 
 def explain(operator: str, left: object, right: object) -> list[str] | None:
     """Return the lines for ``pytest_assertrepr_compare``, or None if the comparison involves no summary."""
-    # If the module was never imported, no summary exists.
-    module = sys.modules.get("pytest_flux.instance.history.summary")
-    if module is not None and operator == "==":
+    if operator == "==":
         for actual, expected in ((left, right), (right, left)):
-            if isinstance(actual, module.Summary) and isinstance(expected, str):
+            if isinstance(actual, Summary) and isinstance(expected, str):
                 return ["the jobs match the snapshot (- snapshot, + actual)", *actual.difference(expected)]
     return None

@@ -1,14 +1,12 @@
-"""Hide our own frames in pytest's reports and debugger, for errors whose text is sufficient."""
+"""Present errors in pytest's reports and debugger. Our own frames are hidden if the error's text is sufficient."""
 
 from __future__ import annotations
 
 import sys
 from dis import opmap
 from traceback import walk_tb
-from typing import TYPE_CHECKING
 
-if TYPE_CHECKING:
-    import pytest
+import pytest
 
 
 def is_plain(info: pytest.ExceptionInfo[BaseException]) -> bool:
@@ -17,8 +15,6 @@ def is_plain(info: pytest.ExceptionInfo[BaseException]) -> bool:
     Modules assign this function to ``__tracebackhide__``. Any other error is a mistake of ours, and is shown with
     frames.
     """
-    import pytest
-
     made_for_people = (pytest.UsageError, pytest.fail.Exception, pytest.skip.Exception, ConnectionError, TimeoutError)
     is_ours = type(info.value).__module__.partition(".")[0] == "pytest_flux"
     return is_ours or isinstance(info.value, made_for_people) or _is_about_a_call(info)
@@ -48,3 +44,37 @@ def hide(info: pytest.ExceptionInfo[BaseException]) -> None:
             if str(frame.f_globals.get("__name__")).startswith("pytest_flux."):
                 # Set a local variable, because pytest's debugger looks for this name only among locals.
                 frame.f_locals["__tracebackhide__"] = True
+
+
+def simplify(report: pytest.TestReport, info: pytest.ExceptionInfo[BaseException]) -> None:
+    """Shorten the report of an error whose text is written for users.
+
+    If the environment variable CI is set, pytest's list of failures shows complete texts. Our texts contain logs, so
+    only their first line, which says what failed, is used there, and as the message in JUnit files. If all frames are
+    hidden, pytest adds a line that advises users to show them. We remove that line.
+    """
+    crash, trace = (getattr(report.longrepr, name, None) for name in ("reprcrash", "reprtraceback"))
+    if crash is not None and type(info.value).__module__.partition(".")[0] == "pytest_flux":
+        crash.message = crash.message.partition("\n")[0]
+    if trace is not None and is_plain(info):
+        trace.extraline = None
+
+
+def skip_without_bindings(call: pytest.CallInfo[None]) -> None:
+    """Skip a test that needs Flux's own Python bindings if they cannot be imported."""
+    # Do not import the module of BindingsError: if it is not loaded, nobody can have raised that error.
+    errors = sys.modules.get("pytest_flux.instance.errors")
+    if call.excinfo is not None and errors is not None and isinstance(call.excinfo.value, errors.BindingsError):
+        reason = str(call.excinfo.value)
+        call.excinfo = pytest.CallInfo.from_call(lambda: pytest.skip(reason), call.when).excinfo
+
+
+_NO_BINDINGS = ("No module named 'flux'", "libflux-core.so")
+"""Parts of the errors with which `import flux` fails if no Flux is installed."""
+
+
+def explain_import(report: pytest.CollectReport) -> None:
+    """If a test module failed to import flux, add advice to its report."""
+    if report.failed and any(text in str(report.longrepr) for text in _NO_BINDINGS):
+        way = "--flux-bindings lets modules import it without an instance (pip install 'pytest-flux[bindings]')"
+        report.sections.append(("flux: import flux", way))

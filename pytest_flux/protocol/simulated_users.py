@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-import os
+import posix
 
 MAX_USERS = 1000
 
-_OWN_USERID = os.getuid()
+# This may run while a test has patched os.getuid.
+_OWN_USERID = posix.getuid()
 # These ids fit the USER column of `flux jobs`, and are far from those that systems assign.
 _FIRST = 9_800_001 if 9_900_000 < _OWN_USERID <= 9_900_000 + MAX_USERS else 9_900_001
 

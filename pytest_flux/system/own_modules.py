@@ -14,7 +14,7 @@ from types import ModuleType
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Iterator, Sequence
 
 
 class OwnModules:
@@ -41,3 +41,19 @@ def _imported_before(name: str) -> ModuleType | None:
     package, _, child = name.rpartition(".")
     module = vars(sys.modules[package]).get(child)
     return module if isinstance(module, ModuleType) and module.__name__ == name else None
+
+
+_IN_PYTEST = "protocol system reactor client report simtime launcher traces fault_injection instance plugin".split()
+
+
+def names_in_pytest() -> Iterator[str]:
+    """The names of our modules that may run in pytest's process."""
+    import pkgutil
+
+    yield "pytest_flux.faults"
+    (root,) = sys.modules["pytest_flux"].__path__
+    for folder in _IN_PYTEST:
+        for module in pkgutil.walk_packages([f"{root}/{folder}"], f"pytest_flux.{folder}."):
+            # Hypothesis is optional, and slow to import.
+            if module.name != "pytest_flux.fault_injection.strategies":
+                yield module.name

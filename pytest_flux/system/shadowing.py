@@ -21,7 +21,7 @@ def import_standard(name: str) -> ModuleType:
 
     Later imports by the user's code still find the user's module.
     """
-    return _without_users({name}, lambda: __import__(name))
+    return sys.modules[name] if _is_loaded_from_library(name) else _without_users({name}, lambda: __import__(name))
 
 
 def import_unshadowed(names: Iterable[str]) -> None:
@@ -38,28 +38,24 @@ def import_unshadowed(names: Iterable[str]) -> None:
 def _shadowed() -> set[str]:
     """Names of the standard library that Python would import from PYTHONPATH or the current directory."""
     found = set()
-    # Many projects have a package `test`. It hides only Python's own tests, which we do not import.
-    standard = sys.stdlib_module_names - {"test"}
     for place in sys.path[: sys.path.index(_LIBRARY)] if _LIBRARY in sys.path else ():
+        place = place or os.curdir
         try:
-            entries = os.listdir(place or os.curdir)
+            entries = os.listdir(place)
         except OSError:
             # This place is no directory: it may be the zip file of the standard library.
             continue
         for entry in entries:
             name = entry.removesuffix(".py")
-            if name in standard and (name != entry or os.path.isfile(os.path.join(place, name, "__init__.py"))):
+            if name in sys.stdlib_module_names and (name != entry or os.path.isfile(f"{place}/{name}/__init__.py")):
                 found.add(name)
-    return found
+    # Many projects have a package `test`. It hides only Python's own tests, which we do not import.
+    return found - {"test"}
 
 
 def _without_users(names: Iterable[str], load: Callable[[], _T]) -> _T:
     """Call ``load``. During this call, imports of ``names`` find the standard library, not the user's modules."""
-    hidden = {}
-    for name in names:
-        loaded = sys.modules.get(name)
-        if loaded is None or not (getattr(loaded, "__file__", None) or _LIBRARY).startswith(_LIBRARY):
-            hidden[name] = loaded
+    hidden = {name: sys.modules.get(name) for name in names if not _is_loaded_from_library(name)}
     path = list(sys.path)
     for name in hidden:
         sys.modules.pop(name, None)
@@ -72,3 +68,8 @@ def _without_users(names: Iterable[str], load: Callable[[], _T]) -> _T:
             sys.modules.pop(name, None)
             if loaded is not None:
                 sys.modules[name] = loaded
+
+
+def _is_loaded_from_library(name: str) -> bool:
+    loaded = sys.modules.get(name)
+    return loaded is not None and (getattr(loaded, "__file__", None) or _LIBRARY).startswith(_LIBRARY)

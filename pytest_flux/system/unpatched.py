@@ -8,8 +8,9 @@ that can run inside pytest therefore imports these modules from here, and uses t
 pytest protects its own timing with ``from time import time``. That is not enough here, for two reasons. freezegun,
 pyfakefs and pytest-subprocess search ``sys.modules`` for references to the originals, and replace those too. And
 functions written in Python, such as ``shutil.rmtree``, look up ``os`` each time they run. So when the plugin is
-loaded, we copy each module. The copies are not in ``sys.modules``, and their functions refer only to other copies.
-Constants, exceptions and ``os.environ`` are shared with the originals.
+loaded, we save the contents of each module, and on first use we build copies of the modules from them. The copies are
+not in ``sys.modules``, and their functions refer only to other copies. Constants, exceptions and ``os.environ`` are
+shared with the originals.
 
 Do not keep a function of a copy in a global variable (``sleep = time.sleep``): those libraries would find it there.
 Sockets come from ``sockets.py``. Our own tests inject failures by patching the copies.
@@ -45,17 +46,33 @@ _USED_BY_MODULES = ["builtins", "genericpath", "io", "posixpath"]
 _CLOCKS = ["time", "time_ns", "monotonic", "monotonic_ns"]
 
 
-def _copy_modules() -> dict[str, ModuleType]:
-    """Return a copy of each module, by name."""
+class _Snapshot:
+    """The contents of the modules at one moment. Saving them is much cheaper than building the copies."""
+
+    def __init__(self) -> None:
+        from pytest_flux.system.shadowing import import_standard
+
+        self.originals = {name: import_standard(name) for name in _MODULES + _USED_BY_MODULES}
+        # gevent may have run before pytest loaded its plugins. It remembers what it replaced.
+        before_gevent = getattr(sys.modules.get("gevent.monkey"), "saved", {})
+        self.contents = {name: vars(each) | before_gevent.get(name, {}) for name, each in self.originals.items()}
+        self.popen = dict(vars(self.contents["subprocess"]["Popen"]))
+        self._built: list[dict[str, ModuleType]] = []
+
+    def copies(self) -> dict[str, ModuleType]:
+        """The copy of each module, by name. If two threads build them at the same time, both get the first result."""
+        if not self._built:
+            self._built.append(_copy_modules(self))
+        return self._built[0]
+
+
+def _copy_modules(snapshot: _Snapshot) -> dict[str, ModuleType]:
+    """Build a copy of each module. Tests may have patched the originals by now."""
     from types import FunctionType, ModuleType
 
-    from pytest_flux.system.shadowing import import_standard
-
-    originals = {name: import_standard(name) for name in _MODULES + _USED_BY_MODULES}
+    originals = snapshot.originals
     copies = {name: ModuleType(f"{__name__}.{name}") for name in originals}
     namespaces = {id(vars(original)): vars(copies[name]) for name, original in originals.items()}
-    # gevent may have run before pytest loaded its plugins. It remembers what it replaced.
-    before_gevent = getattr(sys.modules.get("gevent.monkey"), "saved", {})
 
     def import_copy(name: str, *arguments: Any) -> ModuleType:  # noqa: ANN401
         return copies.get(name) or __import__(name, *arguments)
@@ -74,14 +91,14 @@ def _copy_modules() -> dict[str, ModuleType]:
     # A function reads __builtins__ when it is created, so all namespaces need it first.
     for copy in copies.values():
         vars(copy)["__builtins__"] = vars(copies["builtins"])
-    for name, original in originals.items():
-        for key, value in (vars(original) | before_gevent.get(name, {})).items():
+    for name, contents in snapshot.contents.items():
+        for key, value in contents.items():
             if key not in ("__name__", "__builtins__"):
                 vars(copies[name])[key] = rebind(value)
     vars(copies["builtins"])["__import__"] = import_copy
 
     popen = copies["subprocess"].Popen
-    methods = {key: rebind(value) for key, value in vars(popen).items() if isinstance(value, FunctionType)}
+    methods = {key: rebind(value) for key, value in snapshot.popen.items() if isinstance(value, FunctionType)}
     vars(copies["subprocess"])["Popen"] = type("Popen", (popen,), methods)
     _follow_environ(originals["os"], copies["os"])
     _follow_tempdir(originals["tempfile"], copies["tempfile"], copies["posixpath"].isdir)
@@ -125,7 +142,7 @@ def _yield_to_greenlets(new_poll: Callable[[], object]) -> Callable[[], object]:
 
 def _follow_environ(original: ModuleType, copy: ModuleType) -> None:
     """Let the copy use a dictionary that a test has put in place of ``os.environ``, as the tested code does."""
-    real = original.environ
+    real = copy.environ
     environ = property(lambda _: original.environ if isinstance(original.environ, dict) else real)
     copy.__class__ = type("module", (type(copy),), {"environ": environ})
 
@@ -143,17 +160,22 @@ if not TYPE_CHECKING:
         from pytest_flux.system.own_modules import OwnModules
 
         sys.meta_path.insert(0, OwnModules())
-        _copies = _copy_modules()
-        globals().update({name: _copies[name] for name in _MODULES})
+        _snapshot = _Snapshot()
+
+        def _get_module(name: str) -> ModuleType:
+            return globals().setdefault(name, _snapshot.copies()[name])
 
         def open(*arguments: object, **options: object) -> object:
             """Call the built-in function. pyfakefs would replace a direct reference to it."""
-            return _copies["builtins"].open(*arguments, **options)
+            return _snapshot.copies()["builtins"].open(*arguments, **options)
 
     else:
         open = builtins.open
 
-        def __getattr__(name: str) -> ModuleType:
-            if name not in _MODULES:
-                raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+        def _get_module(name: str) -> ModuleType:
             return __import__(name)
+
+    def __getattr__(name: str) -> ModuleType:
+        if name not in _MODULES:
+            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+        return _get_module(name)

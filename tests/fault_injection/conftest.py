@@ -7,5 +7,10 @@ import pytest
 def notices(monkeypatch):
     """What the user is told about faults that never happened."""
     found = []
-    monkeypatch.setattr("pytest_flux.fault_injection.notices.listeners", [found.append])
+
+    def listener(section, text):
+        if section == "missed_faults":
+            found.append(text)
+
+    monkeypatch.setattr("pytest_flux.system.notices.listeners", [listener])
     return found

@@ -10,7 +10,7 @@ import hypothesis
 import pytest
 
 import pytest_flux
-from pytest_flux.fault_injection import notices, strategies
+from pytest_flux.fault_injection import strategies
 from pytest_flux.fault_injection.catalog import Catalog
 from pytest_flux.fault_injection.injector import Faults
 from pytest_flux.fault_injection.journal import FIRST_ID, Journal
@@ -89,14 +89,12 @@ def test_only_new_events_are_urgent(events, is_urgent):
     assert bool(Watcher._has_urgent_events(watcher)) == is_urgent
 
 
-def test_a_missed_fault_is_reported_once(monkeypatch):
-    texts = []
-    monkeypatch.setattr(notices, "listeners", [texts.append])
+def test_a_missed_fault_is_reported_once(notices):
     faults = Faults(Instance())
     faults._plan.add(drain(rank=0, at="1h"), 0, is_expected=True)
     faults.close()
     faults.close()
-    assert texts == ['drain(rank=0, at="1h") never happened: its time never came']
+    assert notices == ['drain(rank=0, at="1h") never happened: its time never came']
 
 
 @pytest.mark.parametrize(

@@ -6,11 +6,13 @@ from pathlib import Path
 
 import pytest
 
+from pytest_flux.instance import PERSONALITIES
 from pytest_flux.instance.settings import NAMES, FixtureKeywords, MarkerKeywords, Settings, SettingsKeywords
 from pytest_flux.launcher import flux_start
 from pytest_flux.launcher.spec import LaunchSpec
 from pytest_flux.plugin import options
 from pytest_flux.protocol.options import OptionParser
+from pytest_flux.protocol.schedulers import SCHEDULERS
 
 DOCS = Path(__file__).parents[2] / "docs"
 NOT_FOR_THE_LAUNCHER = {"personality", "attrs", "timeout", "cluster"}
@@ -46,6 +48,10 @@ def test_every_setting_is_declared(place: str) -> None:
 def test_options_have_the_defaults_of_the_settings() -> None:
     for option in options.SHAPE:
         assert (getattr(Settings(), option.name) or None) == (option.default or None), option.name
+
+
+def test_options_have_the_choices_of_the_settings() -> None:
+    assert (options.PERSONALITIES, options.SCHEDULERS) == (PERSONALITIES, SCHEDULERS)
 
 
 @pytest.mark.parametrize("name", FOR_THE_LAUNCHER)

@@ -152,6 +152,27 @@ def test_patch(pytester, name, order):
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("name", PATCHES)
+def test_patch_before_the_plugin_is_active(pytester, name):
+    """Without options, the copies of the standard library are built while the patches are in place."""
+    pytest.importorskip(name)
+    pytester.makeconftest(CONFTEST.format(patch=PATCHES[name], order="patch"))
+    source = """
+        import pytest
+
+        @pytest.mark.flux(broker="embedded")
+        def test_it(request):
+            flux = request.getfixturevalue("flux_instance")
+            assert flux.run("flux run echo hello").stdout == "hello\\n"
+            assert flux.submit(["sh", "-c", "echo oh $((40 + 2)) >&2; exit 3"]).wait() == 0
+    """
+    pytester.makepyfile(test_it=source)
+    result = pytester.runpytest_subprocess("-q", timeout=100)
+    result.assert_outcomes(failed=1)
+    result.stdout.fnmatch_lines(["E *exit code 3> == 0", "oh 42"])
+
+
+@pytest.mark.slow
 def test_gevent_before_pytest(pytester):
     pytest.importorskip("gevent")
     follow = """

@@ -1,0 +1,136 @@
+"""An unused plugin loads almost nothing, and works as usual if it is first needed in the middle of a test."""
+
+from __future__ import annotations
+
+import os
+import sys
+
+import pytest
+
+LOADED = {
+    *("plugin", "plugin.current", "plugin.fixtures", "plugin.hooks", "plugin.options", "plugin.tracebacks"),
+    *("system", "system.notices", "system.own_modules", "system.shadowing", "system.unpatched"),
+}
+"""Each module adds about 0.2 ms to every pytest run, whose budget is 5 ms (``python -m benchmarks.plugin``)."""
+
+UNRELATED = """
+import pytest
+
+@pytest.fixture(scope="module")
+def wide(request):
+    return request.scope
+
+@pytest.mark.parametrize("number", [1, 2])
+def test_compares(wide, tmp_path, number):
+    assert number == 1
+
+def test_skips():
+    pytest.skip()
+"""
+
+MAIN = """
+import sys, pytest
+
+code = pytest.main(["-p", "no:cacheprovider"])
+print("loaded:", *(name.removeprefix("pytest_flux.") for name in sys.modules if name.startswith("pytest_flux.")))
+print("copied:", "os" in vars(sys.modules["pytest_flux.system.unpatched"]))
+"""
+
+
+@pytest.fixture
+def run(pytester, run_pytest):
+    """Run a test module without any of our options, because each of them would activate the plugin."""
+
+    def run_module(source, *arguments):
+        pytester.makepyfile(test_it=source)
+        return run_pytest("-p", "no:cacheprovider", *arguments)
+
+    return run_module
+
+
+def test_what_an_unused_plugin_imports(pytester, monkeypatch):
+    monkeypatch.setenv("PATH", str(pytester.path))
+    pytester.makepyfile(test_it=UNRELATED)
+    result = pytester.run(sys.executable, "-c", MAIN)
+    result.assert_outcomes(passed=1, failed=1, skipped=1)
+    assert "flux: embedded broker" in result.outlines
+    assert set(result.outlines[-2].split()[1:]) == {*LOADED, "plugin.header"}
+    assert result.outlines[-1] == "copied: False"
+
+
+@pytest.mark.parametrize("variable", ["PATH", "FLUX_EXEC_PATH", "FLUX_EXEC_PATH_PREPEND"])
+def test_the_header_names_an_installed_flux(run, pytester, monkeypatch, variable):
+    for name in ("bin/flux", "libexec/flux/cmd/flux-broker"):
+        path = pytester.path / name
+        path.parent.mkdir(parents=True)
+        path.touch(0o755)
+    monkeypatch.setenv("PATH", os.devnull)
+    monkeypatch.setenv(variable, str(pytester.path / ("bin" if variable == "PATH" else "libexec/flux/cmd")))
+    assert "flux: flux-core of unknown version" in run("").outlines
+
+
+def test_the_first_instance_is_requested_by_name(run):
+    result = run("""
+        import pytest
+
+        @pytest.mark.flux(broker="embedded")
+        def test_it(request):
+            flux = request.getfixturevalue("flux_instance")
+            assert flux.submit(["sh", "-c", "echo oh $((40 + 2)) >&2; exit 3"]).wait() == 0
+    """)
+    result.assert_outcomes(failed=1)
+    result.stdout.fnmatch_lines(["*- flux: job * (flux_instance) -*", "*oh 42"])
+
+
+def test_the_first_instance_is_requested_by_a_wide_fixture(run):
+    result = run("""
+        import pytest
+
+        @pytest.fixture(scope="module")
+        def flux(request):
+            flux = request.getfixturevalue("flux_instance_factory")(broker="embedded")
+            flux.kvs.put("of_the_fixture", "1")
+            return flux
+
+        def test_leaks(flux):
+            flux.kvs.put("of_the_test", "1")
+
+        def test_next(flux):
+            assert flux.kvs.get("of_the_fixture")
+    """)
+    result.assert_outcomes(passed=2)
+    result.stdout.fnmatch_lines(["*flux: state leaked by tests*", "test_it.py::test_leaks: *of_the_test*"])
+
+
+def test_an_instance_of_the_library_is_reported(run):
+    result = run("""
+        from pytest_flux.faults import bad_day, kill
+
+        def test_it():
+            with bad_day(kill(job=1), size=1).instance():
+                pass
+    """)
+    result.assert_outcomes(passed=1, warnings=0)
+    result.stdout.fnmatch_lines(["*planned faults that never happened*", "test_it.py::test_it: kill(job=1*"])
+
+
+def test_an_invalid_marker_is_rejected(run):
+    result = run("import pytest\n@pytest.mark.flux_faults('drain')\ndef test_it(): pass")
+    result.assert_outcomes(failed=1)
+    result.stdout.fnmatch_lines(["*expected a fault such as*"])
+
+
+def test_a_plugin_that_cannot_start_its_thread(run, pytester):
+    pytest.importorskip("pytest_rerunfailures")
+    pytester.makeconftest("""
+        import threading
+
+        def start(self):
+            raise RuntimeError("can't start new thread")
+
+        threading.Thread.start = start
+    """)
+    result = run("", "-p", "rerunfailures")
+    assert result.ret == pytest.ExitCode.USAGE_ERROR
+    result.stderr.fnmatch_lines(["ERROR: cannot start threads, but pytest-rerunfailures *"])
+    assert "INTERNALERROR" not in result.stdout.str() + result.stderr.str()
