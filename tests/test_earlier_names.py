@@ -99,6 +99,7 @@ def _still_works(then: str, now: str) -> bool:
     return all(each.default is not each.empty or each.kind in variable for each in new.values())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("release", RELEASES, ids=lambda path: path.stem)
 def test_what_a_release_offered_is_there(release: Path, run_pytest: Callable[..., pytest.RunResult]) -> None:
     lines = {*surface(), *of_help(str(run_pytest("--help").stdout))}

@@ -73,6 +73,7 @@ sys.exit(main())
     assert sorted({name for _, name in pairs} & UNUSED_BY_BROKERS) == []
 
 
+@pytest.mark.slow
 def test_the_commands_that_tools_poll_with_import_nothing_slow():
     """Together, these modules would take longer to import than Python takes to start."""
     slow = {"collections", "enum", "functools", "json", "re", "signal", "typing"} - modules_after("pass")

@@ -77,6 +77,7 @@ def _last_name(node: ast.expr) -> str:
     return node.id if isinstance(node, ast.Name) else ""
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("kind", "table"), [("instance", IN_INSTANCE_TIME), ("real", IN_REAL_TIME)])
 def test_each_wait_is_in_its_time(kind: str, table: dict[str, str]) -> None:
     """Whoever adds a wait decides whether a test that moves the clock moves its end."""

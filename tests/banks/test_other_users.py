@@ -107,6 +107,7 @@ def test_own_jobs_wait_their_turn_whatever_the_fairshare(start):
     assert [job.status for job in jobs] == ["COMPLETED"] * 3
 
 
+@pytest.mark.slow
 def test_a_load_obeys_the_limits_and_depends_only_on_the_seed(start, tmp_path):
     (tmp_path / "large.toml").write_text(LARGE)
 
@@ -165,6 +166,7 @@ def test_fill_does_not_wait_for_a_stopped_queue(start):
     assert (free_cores(site), jobs[-1].state) == (2, "SCHED")
 
 
+@pytest.mark.slow
 def test_fill_reports_jobs_that_do_not_start(start):
     site = start(timeout=1)
     site.other_users.submit("1h", nodes=1, exclusive=True).wait("RUN")

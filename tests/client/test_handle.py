@@ -73,6 +73,7 @@ def test_many_calls_at_once_in_any_order(broker: ScriptedBroker, flux: Flux) -> 
     assert [call.get(WAIT)["number"] for call in calls] == list(range(100))
 
 
+@pytest.mark.slow
 def test_payload_larger_than_any_buffer(flux: Flux) -> None:
     data = os.urandom(8 << 20)
     calls = [flux.rpc("echo.echo", data) for _ in range(3)]

@@ -29,6 +29,7 @@ __all__ = ["instance", "uri"]
 WAIT = 60.0
 
 
+@pytest.mark.slow
 def test_run(uri: str) -> None:
     with Flux(uri) as flux:
         output = flux.jobs.run(["printf", r"\377\000x"], timeout=WAIT)
@@ -169,6 +170,7 @@ def test_executor(uri: str) -> None:
         executor.submit(from_command(["true"]))
 
 
+@pytest.mark.slow
 def test_executor_cancels_jobs_whose_ids_it_does_not_know_yet(uri: str) -> None:
     with JobExecutor(uri) as executor:
         other = executor.submit(from_command(["sleep", "60"]))
@@ -182,6 +184,7 @@ def test_executor_cancels_jobs_whose_ids_it_does_not_know_yet(uri: str) -> None:
         other.cancel()
 
 
+@pytest.mark.slow
 def test_executor_sends_what_the_broker_does_not_take_at_once(uri: str) -> None:
     jobspec = from_command(["true"])
     jobspec["attributes"]["user"] = {"large": "x" * 3_000_000}
@@ -230,6 +233,7 @@ def test_executor_without_broker() -> None:
         executor.submit(from_command(["true"]))
 
 
+@pytest.mark.slow
 def test_asyncio_under_pressure(uri: str) -> None:
     """Large requests from many tasks, some of which are canceled half way: every message stays whole."""
 
@@ -305,6 +309,7 @@ def test_jobspecs() -> None:
             from_command(["x"], **mistake)
 
 
+@pytest.mark.slow
 def test_cancel_at_any_moment(uri: str) -> None:
     with Flux(uri) as flux:
         for number in range(20):

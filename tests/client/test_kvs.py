@@ -273,6 +273,7 @@ def malformed(generator: random.Random) -> bytes | dict[str, Any]:
     return request
 
 
+@pytest.mark.slow
 def test_malformed_requests(flux: Flux) -> None:
     """An error each, in Flux's terms, and the instance goes on."""
     generator = random.Random(17)
@@ -293,6 +294,7 @@ def test_malformed_requests(flux: Flux) -> None:
 # -- durability
 
 
+@pytest.mark.slow
 def test_a_clean_stop_keeps_what_was_answered(embedded: Engine, tmp_path: Path) -> None:
     statedir = f"-Sstatedir={tmp_path}"
     with embedded.running("-s2", statedir) as running:
@@ -307,6 +309,7 @@ def test_a_clean_stop_keeps_what_was_answered(embedded: Engine, tmp_path: Path) 
         assert (kvs.get("large"), kvs.get("a")) == (b"x" * 1000, b"1")
 
 
+@pytest.mark.slow
 def test_what_was_synchronized_survives_a_kill(embedded: Engine, tmp_path: Path) -> None:
     """Rank 0 is killed while commits stream in; those that were answered are there after a restart."""
     statedir = f"-Sstatedir={tmp_path}"
@@ -331,11 +334,13 @@ def test_a_state_that_cannot_be_read_ends_the_start(embedded: Engine, tmp_path: 
     assert "not a database" in outcome.stderr
 
 
+@pytest.mark.slow
 def test_a_lasting_statedir_has_its_file_from_the_start(embedded: Engine, tmp_path: Path) -> None:
     assert embedded.run("-s1", f"-Sstatedir={tmp_path}", "true").code == 0
     assert (tmp_path / "content.sqlite").exists()
 
 
+@pytest.mark.slow
 def test_sha256(embedded: Engine) -> None:
     with embedded.running("-s2", "-Scontent.hash=sha256") as running:
         kvs = Kvs(running.client(1))

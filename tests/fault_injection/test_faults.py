@@ -114,6 +114,7 @@ def test_clients_that_lose_their_connection(engine: str) -> None:
             assert again.getattr("rank") == "0"
 
 
+@pytest.mark.slow
 def test_a_full_disk(tmp_path: Path) -> None:
     with pytest_flux.start(broker="embedded", attrs={"statedir": str(tmp_path)}) as flux:
         flux.faults.add(fill_disk(lasts=None))

@@ -133,6 +133,7 @@ def test_days_on_a_site_hit_its_nodes(tmp_path):
         assert {keywords["rank"] for keywords, _ in Catalog(60, 1, settings).variants(lose)} == ranks
 
 
+@pytest.mark.slow
 def test_a_day_may_begin_with_the_last_job(monkeypatch):
     sampled = mock.Mock(wraps=strategies.st.sampled_from)
     monkeypatch.setattr(strategies.st, "sampled_from", sampled)

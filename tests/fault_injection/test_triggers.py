@@ -39,6 +39,7 @@ def test_each_kind_of_condition_is_checked():
             flux.faults.check()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("command", ["flux submit solver", "flux batch -N2 --wrap flux run solver"])
 def test_the_launch_of_a_stand_in_is_an_event(command, tmp_path):
     with pytest_flux.start(**SITE) as flux:
@@ -53,6 +54,7 @@ def inner_job_runs(flux):
     return any(inner.state == "RUN" for job in flux.jobs for inner in job.jobs)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("first", ["true", "sleep 10m"])
 def test_inner_mock_jobs_cause_events(first, tmp_path):
     with pytest_flux.start(**SITE) as flux:

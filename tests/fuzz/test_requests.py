@@ -34,6 +34,7 @@ def test_methods_are_found() -> None:
     assert found["kvs.getroot"] == {"namespace": "str"}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("count", COUNTS)
 def test_every_method(instance: FluxInstance, count: int) -> None:
     requests = hostile_requests(count)

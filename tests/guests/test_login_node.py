@@ -36,6 +36,7 @@ def decoy(tmp_path_factory):
         assert not select.select([listener], [], [], 0)[0], "something has connected to the decoy"
 
 
+@pytest.mark.slow
 def test_login_node_and_compute_node(guest):
     assert guest.run(WHERE, check=True).stdout == "unset login1 login1 1 6\n"
     assert guest.submit(WHERE, queue="debug").output(text=True).stdout == f"{guest.uri} node1 node1 2 6\n"
@@ -65,6 +66,7 @@ def profile(tmp_path, monkeypatch):
     monkeypatch.setenv("HOME", str(tmp_path))
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(not shutil.which("bash"), reason="needs bash")
 @pytest.mark.usefixtures("profile")
 def test_a_login_shell_keeps_our_commands(guest):
@@ -75,6 +77,7 @@ def test_a_login_shell_keeps_our_commands(guest):
         assert done.stdout.endswith("1\n")
 
 
+@pytest.mark.slow
 def test_other_instances_are_not_on_the_login_node(guest):
     names = "hostname; flux getattr hostname; flux run hostname"
     with pytest_flux.start(broker="embedded") as before:
@@ -101,6 +104,7 @@ def test_pytest_attaches_on_a_login_node(guest, tmp_path):
     assert "1 passed" in guest.run(argv, cwd=tmp_path, check=True).stdout
 
 
+@pytest.mark.slow
 def test_flux_start_logs_in(tmp_path):
     start = [sys.executable, "-m", "pytest_flux.launcher.flux_start", "--broker=embedded", "--role=guest"]
     done = subprocess.run([*start, f"--cluster={write_site(tmp_path)}", "sh", "-c", WHERE], capture_output=True)
@@ -136,6 +140,7 @@ def install_flux(prefix, rundir):
     return prefix / "bin"
 
 
+@pytest.mark.slow
 def test_start_is_refused_beside_a_system_instance(decoy, tmp_path, monkeypatch):
     monkeypatch.setenv("PATH", f"{install_flux(tmp_path, decoy.parent)}:{os.environ['PATH']}")
     monkeypatch.delenv(BESIDE_SYSTEM, raising=False)

@@ -12,6 +12,7 @@ import pytest
 import pytest_flux
 
 
+@pytest.mark.slow
 def test_wait_for_jobs_that_jobs_submit_and_cancel_the_rest(engine):
     with pytest_flux.start(broker=engine) as flux:
         assert flux.wait_all() == []

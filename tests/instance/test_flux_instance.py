@@ -28,6 +28,7 @@ def test_start(outside: pytest_flux.FluxInstance) -> None:
     assert outside.is_running
 
 
+@pytest.mark.slow
 def test_start_in_a_script(tmp_path: Path) -> None:
     script = tmp_path / "script.py"
     script.write_text(
@@ -80,6 +81,7 @@ def test_handle_without_bindings(outside: pytest_flux.FluxInstance, monkeypatch:
         outside.handle()
 
 
+@pytest.mark.slow
 def test_programs_have_the_environment_of_the_moment(
     engine: str, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:

@@ -26,6 +26,7 @@ def run(program: str, cwd: Path, **environ: str) -> subprocess.CompletedProcess[
     )
 
 
+@pytest.mark.slow
 def test_stop_and_end_of_the_program(tmp_path: Path) -> None:
     done = run(
         """
@@ -48,6 +49,7 @@ assert second.run("flux getattr size").stdout == "2\\n"
     assert not os.path.exists(done.stdout.split()[-1])
 
 
+@pytest.mark.slow
 def test_ascii_locale(tmp_path: Path) -> None:
     done = run(
         """
@@ -201,6 +203,7 @@ except KeyboardInterrupt:
     assert (done.returncode, done.stdout, done.stderr) == (0, "interrupted []\n", "")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("personality", ["full", "job"])
 def test_forked_child_leaves_the_instance_alone(tmp_path: Path, personality: str) -> None:
     done = run(

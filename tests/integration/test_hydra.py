@@ -38,6 +38,7 @@ def mpiexec(request: pytest.FixtureRequest) -> str:
     return find_hydras()[version]
 
 
+@pytest.mark.slow
 def test_one_instance_of_all_processes(mpiexec: str) -> None:
     result = run([mpiexec, "-n", "3", *FLUX_START, "--broker=embedded", "flux", "getattr", "size"])
     assert (result.returncode, result.stdout, result.stderr) == (0, "3\n", "")
@@ -48,12 +49,14 @@ def test_the_exit_code_is_that_of_the_initial_program(mpiexec: str) -> None:
     assert result.returncode == 5
 
 
+@pytest.mark.slow
 def test_every_broker_can_be_reached(mpiexec: str) -> None:
     command = ["flux", "exec", "-r", "all", "flux", "getattr", "rank"]
     result = run([mpiexec, "-n", "3", *FLUX_START, "--broker=embedded", *command])
     assert (result.returncode, sorted(result.stdout.split())) == (0, ["0", "1", "2"])
 
 
+@pytest.mark.slow
 def test_brokers_know_that_hydra_started_them(mpiexec: str) -> None:
     script = "flux getattr broker.boot-method; flux getattr hostlist; printenv PMI_FD PMI_RANK"
     result = run([mpiexec, "-n", "2", *FLUX_START, "--broker=embedded", script], {"FLUX_PMI_DEBUG": "1"})
@@ -63,6 +66,7 @@ def test_brokers_know_that_hydra_started_them(mpiexec: str) -> None:
     assert result.stderr.count("bootstrap: simple: finalize: success") == 2
 
 
+@pytest.mark.slow
 def test_a_run_directory_whose_name_hydra_would_spoil(mpiexec: str) -> None:
     with tempfile.TemporaryDirectory(prefix="a b\\c ") as directory:
         result = run(
@@ -72,6 +76,7 @@ def test_a_run_directory_whose_name_hydra_would_spoil(mpiexec: str) -> None:
         assert os.listdir(directory) == []
 
 
+@pytest.mark.slow
 def test_brokers_of_several_hosts_are_refused(mpiexec: str) -> None:
     unshare = shutil.which("unshare")
     if unshare is None or os.geteuid() != 0:

@@ -83,6 +83,7 @@ def test_a_world_of_four(flux, tmp_path, monkeypatch, wrapper):
     assert sorted((tmp_path / "out").read_text().splitlines()) == [f"{rank} of 4: sum 6" for rank in range(4)]
 
 
+@pytest.mark.slow
 @needs_compiler
 def test_the_library_of_open_mpi_4(flux, tmp_path):
     done = run_job(flux, "--env=OMPI_MCA_pmix=flux", "--taskmap=cyclic", sys.executable, "-c", CLIENT)

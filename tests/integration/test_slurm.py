@@ -178,20 +178,24 @@ def srun(slurm: Slurm, *command: str, tasks: int = 2) -> subprocess.CompletedPro
     return run(["srun", f"-n{tasks}", "--overcommit", "--mpi=pmi2", *FLUX_START, *command], slurm.environ)
 
 
+@pytest.mark.slow
 def test_one_instance_of_all_tasks(slurm: Slurm) -> None:
     result = srun(slurm, "--broker=embedded", "flux", "getattr", "size")
     assert (result.returncode, result.stdout, result.stderr) == (0, "2\n", "")
 
 
+@pytest.mark.slow
 def test_every_broker_can_be_reached(slurm: Slurm) -> None:
     result = srun(slurm, "--broker=embedded", "flux", "exec", "-r", "all", "flux", "getattr", "rank", tasks=3)
     assert (result.returncode, sorted(result.stdout.split())) == (0, ["0", "1", "2"])
 
 
+@pytest.mark.slow
 def test_the_exit_code_is_that_of_the_initial_program(slurm: Slurm) -> None:
     assert srun(slurm, "--broker=embedded", "exit 5").returncode == 5
 
 
+@pytest.mark.slow
 def test_programs_do_not_believe_to_be_tasks(slurm: Slurm) -> None:
     result = srun(slurm, "--broker=embedded", "env")
     names = {line.partition("=")[0] for line in result.stdout.splitlines()}

@@ -170,6 +170,7 @@ def test_mistake_in_the_file_that_counts() -> None:
         read({"d/a.toml": SITE, "d/z.toml": '[queues.debug]\npolicy.limits.duration = "soon"'}, "d")
 
 
+@pytest.mark.slow
 def test_mistake_in_the_last_of_many_entries() -> None:
     with pytest.raises(LaunchError, match=r"^site\.toml:1503: resource\.config\[300\]\.cores: "):
         read({"site.toml": NODES * 150 + '[[resource.config]]\nhosts = "last"\ncores = "x"'})

@@ -187,6 +187,7 @@ def test_waiter_that_leaves_makes_room_for_another(start: Start) -> None:
     session.end()
 
 
+@pytest.mark.slow
 def test_run_starts_a_rank_and_starts_it_again(start: Start) -> None:
     session = start("-s2", "--test-start-mode=leader", "--test-exit-timeout=inf", broker=BROKER)
     with connected(session) as client:
@@ -213,6 +214,7 @@ def test_run_that_fails_says_why_and_leaves_the_session_alone(start: Start) -> N
     assert session.end().code == 4
 
 
+@pytest.mark.slow
 def test_restarted_rank_does_not_stop_the_exit_timer(start: Start) -> None:
     # So it is with flux-start, which looks only when a broker ends.
     session = start("-s2", "--test-exit-timeout=0.5s", broker=BROKER)

@@ -80,6 +80,7 @@ def test_daemon_that_ignores_the_request_is_killed() -> None:
     assert run("start_daemon(signal.SIG_IGN); print(end_descendants(0.05), descendants())") == "True []\n"
 
 
+@pytest.mark.slow
 @needs_subreapers
 @pytest.mark.skipif(sys.platform != "linux", reason="processes are known by what /proc says")
 def test_shells_of_jobs_do_not_see_their_broker_die(tmp_path: Path) -> None:
@@ -101,6 +102,7 @@ def test_shells_of_jobs_do_not_see_their_broker_die(tmp_path: Path) -> None:
     assert [path.name for path in tmp_path.iterdir()] == ["flux-shell"]
 
 
+@pytest.mark.slow
 @needs_subreapers
 def test_what_forks_faster_than_one_can_look_is_killed_too() -> None:
     # Every process of the chain forks the next one and exits; none lives long enough to be seen twice.

@@ -206,6 +206,7 @@ def test_no_process_is_started_with_noexec(place: Place) -> None:
     assert os.listdir(place.directory) == []
 
 
+@pytest.mark.slow
 def test_a_chosen_broker_shows(place: Place) -> None:
     other = write_script(place.directory / "other", "")
     assert place.run("-vX", f"--broker={other}").stderr == f"flux-start: {other}\n"

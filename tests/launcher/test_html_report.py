@@ -18,6 +18,7 @@ def flux_start(directory: Path, *arguments: str) -> subprocess.CompletedProcess[
     return subprocess.run(argv, capture_output=True, text=True, timeout=60, cwd=directory)
 
 
+@pytest.mark.slow
 def test_page_of_a_command(engine: str, tmp_path: Path) -> None:
     command = "flux run -N2 hostname >out; exit 3"
     done = flux_start(tmp_path, "-s2", f"--broker={engine}", "--report=page.html", command)
@@ -32,6 +33,7 @@ def test_page_of_a_command(engine: str, tmp_path: Path) -> None:
     assert command in instance["facts"]["command"]
 
 
+@pytest.mark.slow
 def test_hangup_reaches_the_command(tmp_path: Path) -> None:
     """SIGTERM ends the instance in order: its command gets SIGHUP, and the page is written before the end."""
     fifo = tmp_path / "fifo"

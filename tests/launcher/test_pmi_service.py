@@ -139,6 +139,7 @@ def test_rank_that_is_started_again_gets_a_new_connection(pair: Service) -> None
     again.close()
 
 
+@pytest.mark.slow
 def test_thousands_of_clients_meet_in_a_barrier(crowd: Service) -> None:
     service = crowd
 

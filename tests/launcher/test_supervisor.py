@@ -31,6 +31,7 @@ def wait_for_brokers(session: Session, size: int) -> None:
         session.stdout.line()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("victim", ["front", "supervisor"])
 def test_nothing_survives_when_a_part_is_killed(start: Start, victim: str) -> None:
     session = start("-s3", broker=f"{DAEMON}; echo ready; {FOREVER}")
@@ -55,6 +56,7 @@ def test_nothing_survives_when_the_group_is_killed(start: Start) -> None:
     session.end(PROMPT)
 
 
+@pytest.mark.slow
 def test_nothing_survives_the_end_of_the_lifeline(start: Start) -> None:
     reader, writer = os.pipe()
     code = (
@@ -99,6 +101,7 @@ def test_others_are_signalled_when_rank_0_dies_of_it(start: Start) -> None:
     assert ended.stderr.count("Terminated\n") == 3
 
 
+@pytest.mark.slow
 def test_second_signal_kills(start: Start) -> None:
     session = start("-s2", broker="trap 'echo caught' TERM; echo ready; while :; do sleep 0.01; done")
     wait_for_brokers(session, 2)
@@ -120,6 +123,7 @@ def test_copy_of_a_signal_is_not_a_second_one(start: Start) -> None:
     assert ended == (143, "caught\n", "")
 
 
+@pytest.mark.slow
 def test_brokers_that_do_not_end_are_killed_after_the_exit_timeout(start: Start) -> None:
     broker = f"trap '' TERM; {DAEMON}; echo ready; {FOREVER}"
     session = start("-s2", "--test-exit-timeout=0.2s", broker=broker)
@@ -150,6 +154,7 @@ def test_nohup_is_respected(start: Start) -> None:
     assert session.end().code == 0
 
 
+@pytest.mark.slow
 def test_supervisor_that_does_not_answer_is_killed(start: Start) -> None:
     session = start("-s1", broker=f"echo ready; {FOREVER}")
     wait_for_brokers(session, 1)

@@ -61,6 +61,7 @@ def test_places_for_temporary_files(place: Path, name: str) -> None:
     assert os.listdir(place / name) in ([], ["."])
 
 
+@pytest.mark.slow
 def test_batch_jobs_below_a_place_with_a_blank(place: Path) -> None:
     """Their scripts are there."""
     (place / "with a blank").mkdir()
@@ -71,12 +72,14 @@ def test_batch_jobs_below_a_place_with_a_blank(place: Path) -> None:
     assert (done.stdout, done.stderr) == ("1\n", "")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("mask", [0, 0o077])
 def test_umasks(mask: int) -> None:
     done = run(before=partial(os.umask, mask))
     assert (done.stdout, done.stderr) == (EXPECTED, "")
 
 
+@pytest.mark.slow
 def test_modules_in_the_current_directory_are_not_imported(place: Path) -> None:
     for name in STDLIB:
         (place / f"{name}.py").write_text("raise SystemExit('trapped')")
@@ -84,6 +87,7 @@ def test_modules_in_the_current_directory_are_not_imported(place: Path) -> None:
     assert (done.stdout, done.stderr) == (EXPECTED, "")
 
 
+@pytest.mark.slow
 def test_modules_on_pythonpath_are_for_jobs(place: Path) -> None:
     """The current directory is on the path as well."""
     for name in ("resource", "signal", "json", "socket", "subprocess"):
@@ -108,6 +112,7 @@ def test_current_directory_that_goes_away(place: Path) -> None:
     assert (done.stdout, done.stderr) == ("2\n", "")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("closed", [(0,), (1,), (2,), (0, 1, 2)])
 def test_closed_standard_streams(place: Path, closed: tuple[int, ...]) -> None:
     def close() -> None:
@@ -119,17 +124,20 @@ def test_closed_standard_streams(place: Path, closed: tuple[int, ...]) -> None:
     assert ((place / "out").read_text(), (place / "err").read_text()) == (EXPECTED, "")
 
 
+@pytest.mark.slow
 def test_few_open_files() -> None:
     done = run(before=lambda: resource.setrlimit(resource.RLIMIT_NOFILE, (64, 64)))
     assert (done.stdout, done.stderr) == (EXPECTED, "")
 
 
+@pytest.mark.slow
 def test_an_instance_around_it() -> None:
     inner = f"FLUX_URI=local:///nowhere {sys.executable} -I -c '{START.format(ROOT)}' -s2 sh -c '{PROGRAM}'"
     done = run(program=inner.replace(f"'{ROOT}'", f'"{ROOT}"'))
     assert (done.stdout, done.stderr) == (EXPECTED, "")
 
 
+@pytest.mark.slow
 def test_reader_that_leaves() -> None:
     reader, writer = os.pipe()
     os.close(reader)

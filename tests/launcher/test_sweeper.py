@@ -61,6 +61,7 @@ def processes(rundir: Path) -> Iterator[list[subprocess.Popen[bytes]]]:
         process.wait()
 
 
+@pytest.mark.slow
 def test_everything_is_swept(rundir: Path, processes: list[subprocess.Popen[bytes]]) -> None:
     sweep("sweeper.mark(path); sweeper.remove(directory(path))", rundir)
     assert not rundir.exists()
@@ -75,6 +76,7 @@ def test_nothing_is_swept_after_an_orderly_end(rundir: Path, processes: list[sub
     assert [process.poll() for process in processes] == [None] * 4
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("how", ["cleanup=False", "wrong=1"])
 def test_directory_that_is_not_ours_to_remove_stays(rundir: Path, how: str) -> None:
     sweep(f"sweeper.remove(directory(path, {how}))", rundir)

@@ -158,6 +158,7 @@ os.waitpid(pid, 0)
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("victim", ["front", "broker", "nobody"])
 def test_terminal_is_taken_back(on_terminal: OpenTerminals, tmp_path: Path, victim: str) -> None:
     terminal = on_terminal(tmp_path, TAKE_TERMINAL, shell=True)

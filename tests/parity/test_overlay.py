@@ -27,6 +27,7 @@ def shape(topology: dict[str, Any]) -> Any:
     return [topology["rank"], *children] if children else topology["rank"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("topology", "expected"),
     [
@@ -193,6 +194,7 @@ def test_loss_of_an_internal_rank(engine: Engine, row: Running) -> None:
     assert row.stop().code == 137
 
 
+@pytest.mark.slow
 def test_silence_of_rank_0(engine: Engine) -> None:
     with engine.running("-s2", "--test-exit-timeout=1s", "-o,-v") as running:
         flux = running.client()
@@ -229,6 +231,7 @@ def test_disconnect_by_request(engine: Engine, row: Running) -> None:
         row.wait_for(r"flux-start: 3 \(pid <PID>\) exited with rc=1$")
 
 
+@pytest.mark.slow
 def test_broker_that_is_stopped(engine: Engine) -> None:
     times = ("-Stbon.torpid_min=0.1s", "-Stbon.torpid_max=0.4s")
     with engine.running("-s2", *times) as running:
@@ -263,6 +266,7 @@ def configured(engine: Engine, tmp_path: Path) -> list[str]:
     return ["-s3", f"-c{tmp_path}", "--test-hosts=fake[0-2]", "--test-start-mode=leader"]
 
 
+@pytest.mark.slow
 def test_joining_late_and_again(engine: Engine, configured: list[str]) -> None:
     with engine.running(*configured, "-Sbroker.quorum-warn=0.2s", wait=False) as running:
         running.wait_for(r"broker\.err\[0\]: quorum delayed: waiting for fake\[1-2\] \(rank 1-2\)$")
@@ -299,6 +303,7 @@ def test_quorum_smaller_than_the_size(engine: Engine, configured: list[str]) -> 
         assert running.client(1).rpc("state-machine.wait").get(WAIT) == {}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("quorum", "complaint"), [("0x", "parsing"), ("3", "parsing"), ("0", "assuming 1"), ("0-1", "assuming 2")]
 )

@@ -25,6 +25,7 @@ TRANSITIONS = [
 ]
 
 
+@pytest.mark.slow
 def test_life_of_one_broker_in_the_log(engine: Engine) -> None:
     # What modules log at the level debug is their own affair.
     log = [line for line in engine.run("-s1", "-o,-v,-v", "true").log if not line.startswith("<7>")]
@@ -42,6 +43,7 @@ def test_life_of_one_broker_in_the_log(engine: Engine) -> None:
     ]
 
 
+@pytest.mark.slow
 def test_life_of_a_tree_in_the_log(engine: Engine) -> None:
     log = engine.run("-s3", "-Stbon.topo=kary:1", "-o,-v", "true").log
     of_rank = [[line.split(": ", 1)[1] for line in log if f".info[{rank}]" in line] for rank in range(3)]
@@ -68,6 +70,7 @@ def test_life_of_a_tree_in_the_log(engine: Engine) -> None:
     assert [line[: line.index(":")] for line in goodbyes] == [f"<6>broker.info[{rank}]" for rank in (2, 1, 0)]
 
 
+@pytest.mark.slow
 def test_phases_run_in_order_on_every_rank(engine: Engine, tmp_path: Path) -> None:
     note = f"echo %s $(flux getattr rank) >>{tmp_path}/notes"
     outcome = engine.run(
@@ -88,6 +91,7 @@ BLOCKED = (
 ).split()
 
 
+@pytest.mark.slow
 def test_environment_is_that_of_no_other_job(engine: Engine, tmp_path: Path) -> None:
     surroundings: dict[str, str | None] = {**dict.fromkeys(BLOCKED, "outside"), "KEPT": "yes"}
     note = "env >" + str(tmp_path) + "/%s.$(flux getattr rank)"
@@ -112,6 +116,7 @@ def test_environment_is_that_of_no_other_job(engine: Engine, tmp_path: Path) -> 
 NOT_FOUND = "error launching process: No such file or directory (rc=127)"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("program", "code", "log"),
     [
@@ -131,6 +136,7 @@ def test_initial_program(engine: Engine, program: list[str], code: int, log: lis
     ]
 
 
+@pytest.mark.slow
 def test_a_script_without_an_interpreter_is_no_initial_program(engine: Engine, tmp_path: Path) -> None:
     script = tmp_path / "script"
     script.write_text("echo from sh\n")
@@ -141,6 +147,7 @@ def test_a_script_without_an_interpreter_is_no_initial_program(engine: Engine, t
     assert engine.run("-s1", "flux", "exec", str(script)).stdout == "from sh\n"
 
 
+@pytest.mark.slow
 def test_one_word_is_for_the_shell_unless_it_is_a_program(engine: Engine, tmp_path: Path) -> None:
     script = tmp_path / "script"
     parent = "import os, psutil; print(*psutil.Process(os.getppid()).cmdline())"

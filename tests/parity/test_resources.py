@@ -32,6 +32,7 @@ def methods(log: str) -> list[str]:
     return [event["name"] for event in events[:2]] + found
 
 
+@pytest.mark.slow
 def test_known_resources_are_defined_before_brokers_come(instance: pytest_flux.FluxInstance) -> None:
     assert methods(instance.run(LOG).stdout) == ["restart", "resource-define", "kvs"]
     enclosed = instance.run(["flux", "alloc", "-N1", *LOG]).stdout
@@ -47,6 +48,7 @@ def test_rediscovered_resources_expire_with_the_job(instance: pytest_flux.FluxIn
     assert resources["execution"]["expiration"] == job["expiration"]
 
 
+@pytest.mark.slow
 def test_an_instance_counts_the_cores_of_its_job_from_0(instance: pytest_flux.FluxInstance) -> None:
     """It is bound to them, so the first of them is the first core that it sees."""
     running = instance.submit(["sleep", "1000"])

@@ -183,6 +183,7 @@ def test_resources_that_come_and_go(instance: FluxInstance) -> None:
     assert _told(instance)[3:] == [["resources", {"up": "0"}], ["free", job.id, True]]
 
 
+@pytest.mark.slow
 def test_running_jobs_outlive_their_scheduler(instance: FluxInstance, path: str) -> None:
     running, waiting = _submit(instance, "sleep", "1000"), _submit(instance)
     _expect(instance, UP, ["alloc", running.id, 16], ["alloc", waiting.id, 16])
@@ -199,6 +200,7 @@ def test_running_jobs_outlive_their_scheduler(instance: FluxInstance, path: str)
     assert waiting.result().exit_code == 0
 
 
+@pytest.mark.slow
 def test_limited_number_of_requests(instance: FluxInstance, path: str) -> None:
     instance.rpc("module.remove", {"name": "recorder"}, timeout=DEADLINE)
     _load(instance, path, "queue-depth=1")
@@ -232,6 +234,7 @@ def test_what_the_scheduler_refuses(instance: FluxInstance) -> None:
     assert job.info()["duration"] == 3600.0
 
 
+@pytest.mark.slow
 def test_there_is_one_scheduler_at_a_time(instance: FluxInstance, path: str) -> None:
     for other, name in ((path, "second"), ("sched-simple", None)):
         request = {"path": other, "args": []} if name is None else {"path": other, "args": [], "name": name}

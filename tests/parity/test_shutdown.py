@@ -61,6 +61,7 @@ def test_initial_program_that_ends_well_after_a_hangup(engine: Engine) -> None:
     assert line in outcome.log
 
 
+@pytest.mark.slow
 def test_signal_to_another_rank_ends_that_rank(engine: Engine) -> None:
     with engine.running("-s2", "-o,-v") as running:
         online = running.client().rpc("groups.get", {"name": "broker.online"}, streaming=True, timeout=WAIT)
@@ -105,6 +106,7 @@ def test_signal_while_rc3_runs(engine: Engine) -> None:
     assert "<6>broker.info[0]: rc3-fail: finalize->goodbye <TIME>" in outcome.log
 
 
+@pytest.mark.slow
 def test_signal_while_there_is_no_quorum(engine: Engine) -> None:
     kill = f"(sleep 0.2; kill -TERM {PID}) </dev/null >/dev/null 2>&1 &"
     rc1 = f"test $(flux getattr rank) = 0 || exec sleep 0.6; {kill}"
@@ -123,6 +125,7 @@ def test_signal_without_initial_program(engine: Engine) -> None:
     assert "<6>broker.info[0]: shutdown: run->cleanup <TIME>" in outcome.log
 
 
+@pytest.mark.slow
 def test_cleanup_that_takes_too_long(engine: Engine) -> None:
     """A signal hurries the cleanup, if there is a limit."""
     program = ("sh", "-c", "flux getattr rank >/dev/null; echo ready; exec cat")
@@ -184,6 +187,7 @@ def test_shutdown_tells_what_happens(engine: Engine) -> None:
     assert outcome.code == 0
 
 
+@pytest.mark.slow
 def test_shutdown_that_cannot_be(engine: Engine) -> None:
     rc1 = "flux shutdown; echo $?"
     outcome = engine.run("-s2", "-o,-v", f"-Sbroker.rc1_path={rc1}", "true")

@@ -76,6 +76,7 @@ def flux(instance: FluxInstance, command: str) -> str:
     return instance.run(f"flux {command}", check=True, text=True).stdout
 
 
+@pytest.mark.slow
 def test_plugin_option_in_a_batch_script(site: FluxInstance, tmp_path: Path) -> None:
     (tmp_path / "job.sh").write_text("#!/bin/sh\n#flux: -N1\n#flux: --acme-cooling=water\ntrue\n")
     system = json.loads(flux(site, f"batch --dry-run {tmp_path}/job.sh"))["attributes"]["system"]

@@ -133,6 +133,7 @@ def test_reports_are_found_once_each():
     assert pedantic.find_reports(stderr) == ["a", "b"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_pedantic", [False, True])
 def test_a_command_asks_its_broker(monkeypatch, is_pedantic):
     monkeypatch.delenv(pedantic.VARIABLE, raising=False)

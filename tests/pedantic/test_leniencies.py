@@ -271,6 +271,7 @@ def _flux_start(*arguments, **variables):
     return subprocess.run(command, capture_output=True, text=True, env={**os.environ, **variables}, timeout=100)
 
 
+@pytest.mark.slow
 def test_flux_start_prints_each_report_once():
     done = _flux_start("--conf=exec.service=sdexec", "flux", "submit", "--cc=1-3", "true", FLUX_SHELL_RC_PATH="/x")
     assert done.returncode == 0

@@ -58,11 +58,13 @@ def test_summary_names_the_tests(run, option):
     ]
 
 
+@pytest.mark.slow
 def test_summary_shortens_a_long_list(run):
     result = run(SOURCE.replace("[1, 2]", "range(8)"), "-k", "reload", "--flux-scope=session")
     assert [words[0] for words in _listed(result)][-2:] == ["test_it.py::test_reload[4]:", "3"]
 
 
+@pytest.mark.slow
 def test_pedantic_fails_them(run):
     run(SOURCE, "--flux-pedantic").assert_outcomes(passed=2, failed=3)
 

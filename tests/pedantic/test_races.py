@@ -279,6 +279,7 @@ def test_every_race_has_a_snippet():
     assert races == {difference for difference, _ in SNIPPETS.values()}
 
 
+@pytest.mark.slow
 def test_proxy_does_not_wait_for_a_nested_instance(pedantic):
     job = pedantic.submit(["flux", "start", "sleep", "1000"])
     uri = "local:///" + pedantic.client.jobs.wait_event(job.id, "memo")["context"]["uri"].split("/", 3)[3]

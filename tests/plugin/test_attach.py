@@ -43,12 +43,14 @@ def outside() -> Iterator[pytest_flux.FluxInstance]:
         yield flux
 
 
+@pytest.mark.slow
 def test_an_attached_instance_has_its_own_size(run: Run) -> None:
     with pytest_flux.start(broker="embedded", size=3) as flux:
         result = run("def test(flux_instance): assert 'size=3' in repr(flux_instance)", f"--flux-uri={flux.uri}")
     result.assert_outcomes(passed=1)
 
 
+@pytest.mark.slow
 def test_uri_and_attach(
     run: Run, pytester: pytest.Pytester, outside: pytest_flux.FluxInstance, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -141,6 +143,7 @@ def test_an_attached_instance_that_has_the_clock(run: Run) -> None:
     result.stdout.fnmatch_lines(["*clock='auto' was requested, * differs (size 1, manual clock)"])
 
 
+@pytest.mark.slow
 def test_keep_alive_and_sweep(run: Run, pytester: pytest.Pytester, monkeypatch: pytest.MonkeyPatch) -> None:
     run(TEST, "--flux-keep-alive").assert_outcomes(passed=1)
     run(TEST, "--flux-keep-alive").assert_outcomes(passed=1)
@@ -241,6 +244,7 @@ def test_instances_that_end_while_the_newest_is_sought(tmp_path: Path, monkeypat
             others.kill()
 
 
+@pytest.mark.slow
 def test_attach_says_what_it_cannot_find() -> None:
     command = [sys.executable, "-m", "pytest_flux.launcher.flux_start", "--attach"]
     for target, told in (
@@ -279,6 +283,7 @@ with pytest_flux.start(broker="embedded") as one:
     assert (done.returncode, done.stderr) == (0, "")
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("own_tmpdir")
 def test_kept_instance_that_is_broken_is_replaced(run: Run, pytester: pytest.Pytester) -> None:
     source = """
@@ -342,6 +347,7 @@ def test_sweep_removes_only_what_is_ours(run: Run, pytester: pytest.Pytester) ->
     others.rmdir()
 
 
+@pytest.mark.slow
 def test_hooks(run: Run, pytester: pytest.Pytester) -> None:
     pytester.makeconftest(
         """
@@ -383,6 +389,7 @@ def test_hooks(run: Run, pytester: pytest.Pytester) -> None:
     result.stdout.fnmatch_lines(["*broker='yours': valid values: auto, system, embedded*"])
 
 
+@pytest.mark.slow
 def test_hooks_that_fail(run: Run, pytester: pytest.Pytester) -> None:
     pytester.makeconftest(
         """

@@ -24,6 +24,7 @@ def test_two(flux_instance):
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("module", "arguments"),
     [
@@ -65,6 +66,7 @@ def test_coroutines(run: Run) -> None:
     result.assert_outcomes(passed=1)
 
 
+@pytest.mark.slow
 def test_reruns_get_instances_of_their_own(run: Run, pytester: pytest.Pytester) -> None:
     pytest.importorskip("pytest_rerunfailures")
     result = run(
@@ -131,6 +133,7 @@ def test_each_test_in_a_fork(run: Run, pytester: pytest.Pytester, monkeypatch: p
     assert sorted(test["instances"] for test in page["tests"]) == [[0], [1], [2]]
 
 
+@pytest.mark.slow
 def test_deep_directories(run: Run, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     deep = tmp_path
     while len(str(deep)) < 200:

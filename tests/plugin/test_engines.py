@@ -38,6 +38,7 @@ def test_scheduler_is_inherited_by_nested_instances(engine, scheduler, request):
         assert flux.submit(["flux", "start", "sh", "-c", SCHEDULERS]).output(text=True).stdout == MODULES[scheduler]
 
 
+@pytest.mark.slow
 def test_scheduler_option_and_implied_scheduler(run):
     source = f"""
         import pytest
@@ -115,6 +116,7 @@ def test_modules_of_a_shared_instance(run, engine, pytester, flux_python):
     result.stdout.no_fnmatch_line("*: process *")
 
 
+@pytest.mark.slow
 def test_module_reloaded_by_a_fixture_does_not_outlive_it(run):
     source = """
         import pytest
@@ -137,6 +139,7 @@ def test_module_reloaded_by_a_fixture_does_not_outlive_it(run):
     run(source, "--flux-scope=session").assert_outcomes(passed=3)
 
 
+@pytest.mark.slow
 def test_handle(run, engine, flux_python):
     source = "def test(flux_instance): assert flux_instance.handle().attr_get('rank') == '0'"
     run(source, f"--flux-broker={engine}").assert_outcomes(passed=1)

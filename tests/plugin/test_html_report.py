@@ -104,6 +104,7 @@ def test_a_skipped_subtest_skips_no_test(run: Run, pytester: pytest.Pytester) ->
     assert names(data, "failed") == {"test[False]"}
 
 
+@pytest.mark.slow
 def test_what_still_runs_at_the_end_is_there(run: Run, pytester: pytest.Pytester) -> None:
     run(SUITE, "--flux-report=deep/page.html", "--flux-scope=session", "-x")
     data = page_of(pytester, "deep/page.html")
@@ -112,6 +113,7 @@ def test_what_still_runs_at_the_end_is_there(run: Run, pytester: pytest.Pytester
     assert {job["result"] for job in instance["jobs"]} == {"COMPLETED", "FAILED"}
 
 
+@pytest.mark.slow
 def test_rank_0_is_dead(run: Run, pytester: pytest.Pytester) -> None:
     result = run(
         """
@@ -149,6 +151,7 @@ CLOCK = """
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("scope", ["function", "module"])
 def test_times_are_by_the_clock_of_the_instance(run: Run, pytester: pytest.Pytester, scope: str) -> None:
     result = run(CLOCK, "--flux-report=page.html", f"--flux-scope={scope}", "-p", "no:randomly")
@@ -178,6 +181,7 @@ def test_log_of_a_test_that_moves_time_in_chromium(run: Run, pytester: pytest.Py
     assert shown.count('<line class="fault"') == 1
 
 
+@pytest.mark.slow
 def test_a_late_error_does_not_make_its_test_longer(run: Run, pytester: pytest.Pytester) -> None:
     source = """
         import pytest
@@ -193,6 +197,7 @@ def test_a_late_error_does_not_make_its_test_longer(run: Run, pytester: pytest.P
     assert culprit["ended"] <= following["started"]
 
 
+@pytest.mark.slow
 def test_path_is_checked(run: Run, pytester: pytest.Pytester) -> None:
     result = run("def test(): pass", f"--flux-report={pytester.path}")
     result.stderr.fnmatch_lines(["*--flux-report=*is a directory*"])
@@ -200,6 +205,7 @@ def test_path_is_checked(run: Run, pytester: pytest.Pytester) -> None:
     result.stderr.fnmatch_lines(["*--flux-report=test_it.py/page.html: *test_it.py is not a directory"])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("outcome", ["passed", "failed"])
 def test_a_page_that_cannot_be_written_hides_no_failure(run: Run, outcome: str) -> None:
     source = f"""

@@ -25,6 +25,7 @@ def test_batch(flux_instance):
 """
 
 
+@pytest.mark.slow
 def test_modules_of_the_tests_are_none_of_the_instances(pytester: pytest.Pytester) -> None:
     # Which pytest puts first of all places to import from.
     tests = pytester.mkdir("tests")
@@ -34,6 +35,7 @@ def test_modules_of_the_tests_are_none_of_the_instances(pytester: pytest.Pyteste
     pytester.runpytest_subprocess("--flux-broker=embedded", "-p", "no:cacheprovider").assert_outcomes(passed=1)
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(sys.platform != "linux", reason="other systems need psutil to look at processes")
 def test_a_project_with_a_psutil_of_its_own(pytester: pytest.Pytester) -> None:
     pytester.makepyfile(psutil="mine = 1", test_it="def test_it(flux_instance): pass")
@@ -62,6 +64,7 @@ def test_a_project_with_names_of_the_standard_library(
     result.assert_outcomes(passed=1)
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(sys.platform == "darwin", reason="names of files are Unicode there")
 @pytest.mark.parametrize("personality", ["full", "system"])
 def test_temporary_directories_of_any_bytes(

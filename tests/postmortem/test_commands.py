@@ -74,12 +74,14 @@ def test_dump_recover_dump_again(name: str, tmp_path: Path) -> None:
     assert any(name.endswith("guest/output") for name in before)
 
 
+@pytest.mark.slow
 def test_a_recorded_dump_comes_out_as_it_went_in(tmp_path: Path) -> None:
     done = shell("-s1", f"--recovery={RECORDED}", script="flux dump -q again.tar", cwd=tmp_path)
     assert (done.code, done.stderr) == (0, "")
     assert members(tmp_path / "again.tar") == members(RECORDED)
 
 
+@pytest.mark.slow
 def test_times_and_owners(tmp_path: Path) -> None:
     script = f"{FILL}; flux kvs put --sync q=1; flux dump -q --checkpoint d.tar; flux content checkpoint list -j"
     done = shell("-s1", script=script, cwd=tmp_path)
@@ -98,6 +100,7 @@ def test_pipes(tmp_path: Path) -> None:
     assert (done.code, done.stdout.strip(), done.stderr) == (0, "301", "")
 
 
+@pytest.mark.slow
 def test_what_is_said(tmp_path: Path) -> None:
     """As recorded of flux-core 0.88."""
     script = "flux kvs put a=1 b=2; flux kvs unlink -R resource admin; flux dump d.tar; flux restore --key=k d.tar"
@@ -181,6 +184,7 @@ def test_a_dump_that_cannot_be_written_is_a_failure(tmp_path: Path) -> None:
     assert "content.dump: /nonexist/d.tar: No such file or directory" in done.stderr
 
 
+@pytest.mark.slow
 def test_a_restore_that_fails_changes_nothing(tmp_path: Path) -> None:
     state = tmp_path / "state"
     state.mkdir(mode=0o700)
@@ -215,6 +219,7 @@ def damaged(tmp_path: Path) -> Path:
     return state
 
 
+@pytest.mark.slow
 def test_fsck(damaged: Path, tmp_path: Path) -> None:
     """As recorded of flux-core 0.88."""
     script = "flux fsck; echo $?; flux fsck --quiet -v; flux dump -q d.tar; flux dump -q --ignore-failed-read d.tar"

@@ -164,6 +164,7 @@ EVIL = (
 )
 
 
+@pytest.mark.slow
 def test_names_that_lead_elsewhere(tmp_path: Path) -> None:
     """A name is a key, and a link's target another: neither is ever a path of the file system."""
     inside = tmp_path / "inside"
@@ -212,6 +213,7 @@ def test_bombs(compress: str, tmp_path: Path) -> None:
     assert peak(source, str(path)) < 100 << 20
 
 
+@pytest.mark.slow
 def test_a_member_that_is_larger_than_its_archive(tmp_path: Path) -> None:
     info = tarfile.TarInfo("a")
     info.size = 1 << 40
@@ -220,6 +222,7 @@ def test_a_member_that_is_larger_than_its_archive(tmp_path: Path) -> None:
     assert peak(source, str(tmp_path / "d.tar")) < 50 << 20
 
 
+@pytest.mark.slow
 def test_more_names_than_there_is_memory_for() -> None:
     members = [(f"d{index}/{'n' * 50}", b"", "") for index in range(2000)]
     blobs = []
@@ -265,6 +268,7 @@ def test_directories_that_contain_each_other_in_many_ways(tmp_path: Path) -> Non
     assert peak(source, str(tmp_path)) < 400 << 20
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("damage", DAMAGES)
 def test_an_instance_says_what_is_wrong(damage: Damage, tmp_path: Path) -> None:
     """It does not start, or starts and says what it has not got; either way it leaves the file alone."""

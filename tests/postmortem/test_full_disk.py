@@ -50,6 +50,7 @@ def on_small_disk(disk: Path, script: str, megabytes: int = 2) -> subprocess.Com
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("where", ["-Sstatedir={disk}/state", "--rundir={disk}/state"])
 def test_only_a_sync_fails(disk: Path, where: str) -> None:
     done = on_small_disk(disk, f"$START {where.format(disk=disk)} sh -c '{FILL}'")

@@ -140,6 +140,7 @@ COMPUTED = (
 )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("statement", COMPUTED)
 def test_databases_that_compute(statement: str, tmp_path: Path) -> None:
     shutil.copy(RECORDED / "content.sqlite", tmp_path)
@@ -204,6 +205,7 @@ def test_an_archive_that_never_ends(opener: Callable[..., Any], tmp_path: Path) 
         pytest_flux.open_dump(path)
 
 
+@pytest.mark.slow
 def test_a_log_of_drains_that_makes_no_sense(tmp_path: Path) -> None:
     maker = Maker(tmp_path)
     log = b"".join(
@@ -216,6 +218,7 @@ def test_a_log_of_drains_that_makes_no_sense(tmp_path: Path) -> None:
     assert (done.code, done.stdout) == (0, "good\n")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("member", [b"x", None])
 def test_jobs_that_are_something_else(member: bytes | None, tmp_path: Path) -> None:
     path = tmp_path / "dump.tar"

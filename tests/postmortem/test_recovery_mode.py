@@ -19,6 +19,7 @@ from tests.postmortem.test_commands import EMBEDDED, RECORDED, shell
 LOOK = "flux resource list -n -o '{state} {nnodes}'; flux jobs -A -a -n -o '{id}' | wc -l"
 
 
+@pytest.mark.slow
 def test_peers_are_refused(tmp_path: Path) -> None:
     """The other hosts of a configured instance may be up, and have nothing to seek in its recovery."""
     (tmp_path / "cert").touch(mode=0o600)
@@ -57,6 +58,7 @@ def test_jobs_of_users_that_are_not_here(tmp_path: Path) -> None:
     assert (portable.stdout, portable.stderr) == (done.stdout, "")
 
 
+@pytest.mark.slow
 def test_more_brokers_than_there_were(tmp_path: Path) -> None:
     done = shell("-s3", f"--recovery={RECORDED}", script=LOOK, cwd=tmp_path)
     assert (done.code, done.stderr) == (0, "")
@@ -80,6 +82,7 @@ def test_rc1_may_fail(tmp_path: Path) -> None:
     assert done.stdout.splitlines()[-1] == "7"
 
 
+@pytest.mark.slow
 def test_new_jobs_wait(tmp_path: Path) -> None:
     script = "flux submit true; flux jobs -n -o '{status_abbrev}'; flux cancel --all; flux jobs -n -o '{status}'"
     done = shell("-s1", f"--recovery={RECORDED}", script=script, cwd=tmp_path)
@@ -87,6 +90,7 @@ def test_new_jobs_wait(tmp_path: Path) -> None:
     assert done.stdout.splitlines()[1:] == ["S"]
 
 
+@pytest.mark.slow
 def test_output_of_jobs_that_ran_is_not_there(tmp_path: Path) -> None:
     """It was in a namespace of the job, which no dump has. The job has failed, and nobody waits for it."""
     script = "flux submit --wait-event=start sleep inf >id; flux dump -q here.tar; flux cancel --all"
@@ -99,6 +103,7 @@ def test_output_of_jobs_that_ran_is_not_there(tmp_path: Path) -> None:
         assert (job.status, job.stdout, job.log()) == ("RUN", b"", [])
 
 
+@pytest.mark.slow
 def test_a_person_is_told_where_they_are(tmp_path: Path) -> None:
     ours, theirs = pty.openpty()
     process = subprocess.Popen(

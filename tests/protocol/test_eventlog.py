@@ -25,6 +25,7 @@ def test_a_recorded_line() -> None:
     assert encode_event(decode_event(line)) == line
 
 
+@pytest.mark.slow
 @given(st.lists(st.tuples(st.text(max_size=10), CONTEXTS, st.floats(0, 2e9)), max_size=5))
 def test_round_trip(parts: list[tuple[str, dict[str, Any] | None, float]]) -> None:
     """A log is its lines."""

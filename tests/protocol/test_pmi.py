@@ -38,6 +38,7 @@ def test_encode_refuses_what_would_not_arrive(fields: dict[str, str]) -> None:
         pmi.encode("put", **fields)
 
 
+@pytest.mark.slow
 @given(word, any_value)
 def test_values_arrive_as_they_were_sent(key: str, value: str) -> None:
     line = pmi.encode("put", kvsname="-", key=key, value=value)

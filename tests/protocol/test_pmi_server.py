@@ -274,6 +274,7 @@ LINES = st.sampled_from(
 )
 
 
+@pytest.mark.slow
 @settings(max_examples=200)
 @given(st.lists(LINES | st.binary(max_size=40)), st.lists(st.integers(1, 60)))
 def test_the_outcome_does_not_depend_on_the_slicing(lines: list[bytes], sizes: list[int]) -> None:
@@ -283,6 +284,7 @@ def test_the_outcome_does_not_depend_on_the_slicing(lines: list[bytes], sizes: l
     assert outcome(PmiServer(1), slices(stream, sizes)) == whole
 
 
+@pytest.mark.slow
 @settings(max_examples=200)
 @given(st.lists(st.binary(max_size=30).map(lambda tail: b"cmd=" + tail) | st.binary(max_size=40)))
 def test_garbage_raises_protocol_errors_only(pieces: list[bytes]) -> None:

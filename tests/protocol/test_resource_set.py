@@ -74,6 +74,7 @@ def test_round_trip(resources: ResourceSet) -> None:
     assert (again.starttime, again.expiration) == (1.5, 2.5)
 
 
+@pytest.mark.slow
 @given(sets, sets)
 def test_operations_are_those_of_sets(first: ResourceSet, second: ResourceSet) -> None:
     def cores(resources: ResourceSet) -> set[tuple[int, int]]:
@@ -160,6 +161,7 @@ _json = st.recursive(
 )
 
 
+@pytest.mark.slow
 @settings(max_examples=300)
 @given(_json)
 def test_garbage_is_refused_in_our_terms(value: object) -> None:

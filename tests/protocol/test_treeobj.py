@@ -42,6 +42,7 @@ def test_backslash_before_u_is_no_escape() -> None:
     assert treeobj.symlink("\\u00ab").encode() == b'{"data":{"target":"\\\\u00ab"},"type":"symlink","ver":1}'
 
 
+@pytest.mark.slow
 @given(objects)
 @settings(max_examples=60)
 def test_round_trip(entry: TreeObject) -> None:

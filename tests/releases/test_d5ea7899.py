@@ -95,6 +95,7 @@ def test_stand_ins_count_launches_and_write_once(site, tmp_path):
     assert (first.output(text=True).stdout, (tmp_path / "energy.txt").read_text()) == ("done\n", "-3.5")
 
 
+@pytest.mark.slow
 def test_a_batch_job_has_a_broker_on_each_node(site, tmp_path):
     site.program("solver", takes="1h")
     script = "flux exec -r all flux getattr rank | sort >ranks; flux run -N2 solver"
@@ -123,6 +124,7 @@ def test_follow_leaves_child_processes_in_real_time(site):
     assert [int(year) > 2020 for year in years.split()] == [True, True]
 
 
+@pytest.mark.slow
 def test_faults_take_ranks_and_job_numbers():
     day = bad_day(kill(job=1, signal=9, at="10m"), preempt(job=2, at="20m"), drain(rank=1, at="30m"), size=2)
     with day.instance() as flux:

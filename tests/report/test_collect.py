@@ -74,6 +74,7 @@ def test_a_rank_is_dead() -> None:
     assert {note.partition(":")[0] for note in found["notes"]} == {"log of rank 2", "log of rank 3"}
 
 
+@pytest.mark.slow
 def test_nobody_answers() -> None:
     """A rank that is stopped costs no more than the patience, and the rest is there."""
     with pytest_flux.start(size=2, broker="embedded") as instance:

@@ -320,6 +320,7 @@ def test_nothing_is_left_of_spools(clients: list[Client]) -> None:
         assert not [name for name in os.listdir(rundir) if name.startswith(".spool")]
 
 
+@pytest.mark.slow
 def test_nobody_reads_the_messages_of_an_instance() -> None:
     """Its standard error is a pipe, and full. A write that waits for the reader would stop the broker for ever."""
     command = [f"{os.path.dirname(sys.executable)}/flux-start", "--broker=embedded", "-s1"]

@@ -119,6 +119,7 @@ def test_a_directory_of_100000_keys(flux: FluxInstance) -> None:
         assert kvs.get("many.9-9999") == b"x"
 
 
+@pytest.mark.slow
 def test_many_jobs_are_canceled_in_portions(flux: FluxInstance) -> None:
     jobs = flux.client.jobs
     ids = [jobs.submit(from_command(["true"]), urgency=0) for _ in range(120)]

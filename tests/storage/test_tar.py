@@ -106,6 +106,7 @@ def test_truncated(length: int) -> None:
         decode(RECORDED.read_bytes()[:length])
 
 
+@pytest.mark.slow
 @given(st.binary(min_size=512, max_size=2048))
 @settings(max_examples=100, deadline=None)
 def test_garbage(data: bytes) -> None:
@@ -113,6 +114,7 @@ def test_garbage(data: bytes) -> None:
         decode(b"x" + data)
 
 
+@pytest.mark.slow
 @given(st.data())
 @settings(max_examples=150, deadline=None)
 def test_flipped_bits(data: st.DataObject) -> None:

@@ -125,6 +125,7 @@ def test_a_replay_that_is_killed(tmp_path: Path, mode: str, during: str, count: 
                 """The broker has not noticed yet."""
 
 
+@pytest.mark.slow
 def test_jobs_of_others_stay() -> None:
     """One has ended, and one is held, for which nobody waits."""
     conf = {"fake-resources": {"nnodes": 8, "cores-per-node": 1}}
@@ -135,6 +136,7 @@ def test_jobs_of_others_stay() -> None:
         assert instance.run("flux jobs -an -o '{status}'").stdout.split() == ["SCHED", "COMPLETED"]
 
 
+@pytest.mark.slow
 def test_jobs_that_can_never_start() -> None:
     """Two nodes are drained, and a policy forbids long jobs."""
     conf = {
@@ -153,6 +155,7 @@ def test_jobs_that_can_never_start() -> None:
         assert instance.run("flux jobs -an").stdout == ""
 
 
+@pytest.mark.slow
 def test_a_stuck_job_does_not_take_others_with_it() -> None:
     """The scheduler has one job wait for drained nodes, then refuses the next, and starts the last."""
     conf = {"fake-resources": {"nnodes": 8, "cores-per-node": 1}, "sched-simple": {"queue-policy": "fcfs"}}
@@ -229,6 +232,7 @@ def test_a_trace_that_cannot_be_read(tmp_path: Path) -> None:
         read_trace(tmp_path / "dump")
 
 
+@pytest.mark.slow
 def test_the_command(tmp_path: Path) -> None:
     (tmp_path / "trace").write_text(swf(JOBS))
     conf = {"fake-resources": {"nnodes": 8, "cores-per-node": 1}, "sched-simple": {"queue-policy": "fcfs"}}

@@ -215,6 +215,7 @@ def test_an_unfit_job_says_where_it_is() -> None:
         bad.check()
 
 
+@pytest.mark.slow
 @given(st.lists(st.lists(st.sampled_from(["-1", "0", "7", "1e400", "nan", "x", "9" * 400, ";"]), max_size=20)))
 def test_hostile_lines(lines: list[list[str]]) -> None:
     """Each line becomes a job or an error, and each job can be replayed or says why not."""

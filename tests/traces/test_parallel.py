@@ -36,6 +36,7 @@ def test_several_policies() -> None:
     assert there["fcfs"].jobs != there["easy"].jobs
 
 
+@pytest.mark.slow
 def test_where_functions_run(monkeypatch: pytest.MonkeyPatch) -> None:
     assert len({pid for _, pid in parallel.call_each(where, [1, 2, 3]).values()} - {os.getpid()}) == 3
     here = {1: (1, os.getpid()), 2: (2, os.getpid())}
@@ -72,6 +73,7 @@ def _run_forever(item: int) -> None:
     signal.pause()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGKILL])
 def test_an_interrupt_leaves_nothing(number: signal.Signals) -> None:
     program = """\

@@ -90,6 +90,7 @@ except NotImplementedError as error:
 """
 
 
+@pytest.mark.slow
 def test_a_function_of_a_newer_version_is_named_when_it_is_called() -> None:
     environ = {**os.environ, "PYTHONPATH": bindings.directory()}
     done = subprocess.run([sys.executable, "-c", NEWER], env=environ, capture_output=True, text=True, check=False)
@@ -99,6 +100,7 @@ def test_a_function_of_a_newer_version_is_named_when_it_is_called() -> None:
     assert "upgrade pytest-flux" in done.stdout
 
 
+@pytest.mark.slow
 def test_a_missing_function_says_so_when_it_is_called() -> None:
     script = (
         "import flux\nhandle = flux.Flux('loop://')\n"
@@ -133,6 +135,7 @@ def _declared_functions(declarations: str) -> list[str]:
     return list(dict.fromkeys(re.findall(r"\b((?:flux|hostlist|idset)_\w+) *\([^;{}]*?\) *;", declarations)))
 
 
+@pytest.mark.slow
 def test_signatures_are_those_of_the_header() -> None:
     """The wheel's wrappers decide by them which arguments are pointers, and what is an error."""
     assert PARTS
@@ -246,6 +249,7 @@ print(len(handle.handle.wire.messages) < 100, handle.event_recv().topic)
 """
 
 
+@pytest.mark.slow
 def test_a_handle_in_a_cycle_closes_without_a_warning() -> None:
     # The order in which the garbage collector takes a handle and its socket differs between versions of Python.
     with instance_of("embedded") as instance, warnings.catch_warnings(record=True) as warned:
@@ -257,12 +261,14 @@ def test_a_handle_in_a_cycle_closes_without_a_warning() -> None:
     assert [str(warning.message) for warning in warned if warning.category is ResourceWarning] == []
 
 
+@pytest.mark.slow
 def test_what_nobody_waits_for_does_not_pile_up() -> None:
     """Each wait for an event leaves the rest of the event log behind."""
     with instance_of("embedded") as instance:
         assert our_client().run(instance, "-c", _WAITS).stdout == "True kept.one\n"
 
 
+@pytest.mark.slow
 def test_the_time_left_is_by_the_clock_of_the_instance() -> None:
     with pytest_flux.start(broker="embedded", clock="manual") as instance:
         job = instance.submit(["sleep", "inf"], time_limit="3h")
@@ -291,6 +297,7 @@ for call in (waiting[1].get, waiting[1].get, ask, handle.event_recv, handle.reac
 """
 
 
+@pytest.mark.slow
 def test_a_broker_that_dies_ends_what_waits_for_it() -> None:
     client = our_client()
     with instance_of("embedded") as instance:
@@ -314,6 +321,7 @@ def test_a_broker_that_dies_ends_what_waits_for_it() -> None:
     assert lines[-1] == "-1"
 
 
+@pytest.mark.slow
 def test_jobs_of_other_programs_find_it() -> None:
     """Their environment is that of this process, which knows nothing of the instance."""
     with instance_of("embedded") as instance:

@@ -229,6 +229,7 @@ def test_programs_called_flux_something_are_commands(tmp_path: Path) -> None:
         assert (result.stdout, result.returncode) == ("-v a b\n", 4)
 
 
+@pytest.mark.slow
 def test_python_programs_called_flux_something_are_commands(tmp_path: Path) -> None:
     """They need no first line that names Python, find the bindings, and no modules beside them."""
     program = tmp_path / "flux-mine.py"

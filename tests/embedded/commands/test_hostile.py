@@ -108,6 +108,7 @@ def test_no_instance(uri: str, monkeypatch: pytest.MonkeyPatch, capfd: pytest.Ca
                 assert err, line
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 def test_any_command_line(seed: int, capfd: pytest.CaptureFixture[str]) -> None:
     """Options of each command, with and without arguments, among words that make no sense."""

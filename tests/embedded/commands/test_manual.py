@@ -56,6 +56,7 @@ def test_no_file_has_a_name_that_flux_core_uses(installed: Path) -> None:
     }
 
 
+@pytest.mark.slow
 def test_pages_are_written_before_our_dependencies_are_installed(tmp_path: Path) -> None:
     """As when pip builds a wheel: all modules of commands are imported, and only pytest is there."""
     program = (

@@ -30,6 +30,7 @@ def _start(*words: str, cwd: Path) -> subprocess.CompletedProcess[str]:
     )
 
 
+@pytest.mark.slow
 def test_an_unused_statedir_can_be_recovered(tmp_path: Path) -> None:
     state = tmp_path / "state"
     state.mkdir()
@@ -146,6 +147,7 @@ def test_python(tmp_path: Path) -> None:
     assert (done.returncode, done.stdout) == (0, "['--x']\n")
 
 
+@pytest.mark.slow
 def test_pstree_counts(tmp_path: Path) -> None:
     script = "for i in 1 2 3; do flux run --job-name=j$i true; done; flux pstree -a -c 2"
     assert _start("sh", "-c", script, cwd=tmp_path).stdout == ".\n├── j3:CD\n└── j2:CD\n"

@@ -15,6 +15,7 @@ from pytest_flux.protocol.job_spool import SpoolEncoder, decode_spool, find_dire
 SITE = {"broker": "embedded", "clock": "manual", "conf": {"fake-resources": {"nnodes": 4, "cores-per-node": 2}}}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("fault", [lose(rank=0, at="20m"), lose(rank=1, at="20m"), kill(job=1, at="20m")], ids=repr)
 def test_after_a_fault(fault, tmp_path):
     with pytest_flux.start(**SITE) as flux:
@@ -31,6 +32,7 @@ def test_after_a_fault(fault, tmp_path):
         assert running.runtime == pytest.approx(timedelta(minutes=20), abs=timedelta(seconds=10))
 
 
+@pytest.mark.slow
 def test_two_levels_and_a_cleared_environment(tmp_path):
     with pytest_flux.start(**SITE) as flux:
         flux.program("solver", takes="2h")
@@ -76,6 +78,7 @@ def test_time_out_leaves_the_request_alone():
         assert job.runtime == pytest.approx(timedelta(minutes=20), abs=timedelta(seconds=1))
 
 
+@pytest.mark.slow
 def test_info_outlives_the_instance_of_a_job(engine, tmp_path):
     with pytest_flux.start(broker=engine) as flux:
         flux.run(["mkfifo", tmp_path / "ready", tmp_path / "go"], check=True)

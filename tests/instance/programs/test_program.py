@@ -48,6 +48,7 @@ def test_in_a_batch_script_and_its_jobs(engine, tmp_path):
         assert [(call.argv[1], call.job) for call in solver.calls] == [("direct", batch), ("step", batch.jobs[0])]
 
 
+@pytest.mark.slow
 def test_killed_and_timed_out_before_it_writes(engine, tmp_path):
     with pytest_flux.start(broker=engine) as flux:
         started = threading.Event()
@@ -60,6 +61,7 @@ def test_killed_and_timed_out_before_it_writes(engine, tmp_path):
         assert list(tmp_path.iterdir()) == []
 
 
+@pytest.mark.slow
 def test_a_forked_stand_in_behaves_like_an_executed_one(tmp_path):
     """On a virtual clock, the job shell forks tasks that are stand-ins."""
     with pytest_flux.start(2, broker="embedded", clock="manual", personality="job") as flux:
@@ -129,6 +131,7 @@ def test_an_exception_in_a_function_is_raised_at_the_end():
     assert "ZeroDivisionError" in done.stderr
 
 
+@pytest.mark.slow
 def test_the_instance_exits_before_the_program_is_removed(flux):
     flux.program("solver")
     flux.run("flux shutdown")

@@ -170,6 +170,7 @@ def test_failures_without_a_reason_in_the_day(run: Run) -> None:
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("options", "text"),
     [

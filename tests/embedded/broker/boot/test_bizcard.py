@@ -58,11 +58,13 @@ cards = st.builds(
 )
 
 
+@pytest.mark.slow
 @given(cards)
 def test_what_was_encoded_is_decoded(card: Bizcard) -> None:
     assert Bizcard.decode(card.encode()) == card
 
 
+@pytest.mark.slow
 @given(cards, cards)
 def test_the_frame_tells_cards_of_the_same_host(one: Bizcard, other: Bizcard) -> None:
     begin, end = one.frame()

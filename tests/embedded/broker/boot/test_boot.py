@@ -151,6 +151,7 @@ def test_many_cards(kvsname: str) -> None:
     assert all(line.startswith(said) for line, said in zip(conversations[0], ["C: ", "S: "] * 100, strict=False))
 
 
+@pytest.mark.slow
 def test_rank_0_tells_many_that_they_are_alike() -> None:
     """Then nobody else has to get the cards of all."""
     topology = Topology("kary:2", 70)

@@ -26,6 +26,7 @@ def finish(instance, job):
     return job.wait().status, info["t_cleanup"] - info["t_run"]
 
 
+@pytest.mark.slow
 def test_inner_jobs_take_virtual_time(instance, tmp_path):
     instance.clock.advance("5d")
     begin = instance.clock.now().timestamp()
@@ -39,6 +40,7 @@ def test_inner_jobs_take_virtual_time(instance, tmp_path):
     ]
 
 
+@pytest.mark.slow
 def test_the_outer_time_limit_ends_it(instance, tmp_path):
     job = batch(instance, tmp_path, "sleep 2h", "-n1 -t1h")
     assert finish(instance, job) == ("TIMEOUT", 3600)
@@ -67,6 +69,7 @@ def test_auto(tmp_path):
         assert 4 * 3600 < job.info()["t_cleanup"] - job.info()["t_run"] < 4 * 3600 + 300
 
 
+@pytest.mark.slow
 def test_a_nested_broker_is_forked_with_the_surroundings_of_its_job(instance, tmp_path):
     script = """
         flux python -c "import psutil; print(psutil.Process($(flux getattr broker.pid)).cmdline())"
@@ -80,6 +83,7 @@ def test_a_nested_broker_is_forked_with_the_surroundings_of_its_job(instance, tm
     assert rest == [f"inner unset {tmp_path}", "1", "y"]
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(not sys.platform.startswith("linux") or len(cores()) < 2, reason="needs two cores and affinity")
 def test_a_nested_broker_binds_tasks_to_its_own_cores(instance, tmp_path):
     first = instance.job(instance.run("flux submit --requires=rank:0 sleep inf", check=True).stdout.strip())

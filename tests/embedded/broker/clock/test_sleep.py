@@ -21,6 +21,7 @@ def runtime(job):
     return info["t_cleanup"] - info["t_run"]
 
 
+@pytest.mark.slow
 def test_advance_waits_for_tasks_that_are_starting(instance):
     job = instance.submit("sleep 1h; sleep 29m 60", nodes=2, num_tasks=2, time_limit="2h")
     instance.clock.advance("3h")
@@ -105,6 +106,7 @@ def test_another_instance_does_not_inherit_the_clock(instance):
         assert other.submit(f'test -z "${VARIABLE}"').wait() == 0
 
 
+@pytest.mark.slow
 def test_auto_jumps_over_a_sleep_but_not_over_real_work():
     with pytest_flux.start(broker="embedded", clock="auto") as instance:
         begin = instance.clock.now()
@@ -121,6 +123,7 @@ def test_housekeeping_sleeps_on_the_clock():
         assert [job.info()["t_run"] - begin for job in jobs] == [0, 3900, 7800]
 
 
+@pytest.mark.slow
 def test_advance_waits_for_housekeeping_that_has_exited_unnoticed():
     """The broker only notices the exit when the output is closed, which a child of the command delays."""
     conf = {"job-manager": {"housekeeping": {"command": ["sh", "-c", "/bin/sleep 0.2 &"]}}}

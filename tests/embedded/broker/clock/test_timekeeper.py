@@ -191,6 +191,7 @@ def test_real_and_mock_jobs_depend_on_each_other(instance: FluxInstance) -> None
     assert last.info()["t_inactive"] == (begin + timedelta(hours=3)).timestamp()
 
 
+@pytest.mark.slow
 def test_an_instance_within_lives_as_long_as_its_job(four: FluxInstance) -> None:
     script = "flux run -t 30m echo inner; flux run -t 3h true"
     done = four.run(f"flux run -t 2h flux start sh -c '{script}'")
@@ -311,6 +312,7 @@ def test_clients_that_advance_at_once_all_count(single: FluxInstance) -> None:
     assert single.clock.now() - begin == timedelta(hours=20)
 
 
+@pytest.mark.slow
 def test_two_runs_are_equal_to_the_byte() -> None:
     digests = set()
     for _ in range(2):
@@ -418,6 +420,7 @@ def test_a_start_that_cannot_be(start: str) -> None:
         pytest_flux.start(broker="embedded", clock="manual", attrs={"clock.start": start})
 
 
+@pytest.mark.slow
 def test_a_statedir_keeps_the_time(tmp_path: Path) -> None:
     """The next instance begins where the last one ended, at all ranks, unless it is told when."""
     start = partial(pytest_flux.start, size=2, broker="embedded", clock="manual")

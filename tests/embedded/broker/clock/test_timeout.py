@@ -59,6 +59,7 @@ def test_auto_does_not_jump_to_the_limit_of_a_program_that_works():
         assert flux.run("timeout 1h flux run sleep 90m").returncode == 124
 
 
+@pytest.mark.slow
 def test_the_limit_outlives_the_instance():
     with pytest_flux.start(broker="embedded", clock="manual") as flux:
         command = ["timeout", "0.5", "sh", "-c", "echo; exec tail -f /dev/null"]

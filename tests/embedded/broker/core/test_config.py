@@ -188,6 +188,7 @@ class TestUpdates:
             update_config({}, value)
         assert str(raised.value).startswith(beginning)
 
+    @pytest.mark.slow
     @given(st.text())
     def test_any_text_is_taken_or_refused(self, value: str) -> None:
         config: dict[str, Any] = {}

@@ -59,6 +59,7 @@ def _read(process: subprocess.Popen[bytes], size: int) -> None:
 
 @pytest.mark.skipif(not os.path.exists("/proc/self/status"), reason="there is no /proc")
 class TestEndless:
+    @pytest.mark.slow
     def test_output_of_jobs(self, instance: FluxInstance) -> None:
         brokers = _brokers(instance)
         with _flux(instance, "run", "-N3", "-n3", *YES) as process:

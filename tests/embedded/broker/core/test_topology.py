@@ -84,6 +84,7 @@ def test_the_subtree_has_the_shape_of_overlay_topology() -> None:
     assert json.dumps(Topology("kary:2", 8).subtree_json(1)) == json.dumps(expected)
 
 
+@pytest.mark.slow
 def test_a_tree_as_deep_as_it_has_ranks() -> None:
     topology = Topology("kary:1", 4096)
     assert topology.maxlevel == 4095

@@ -74,6 +74,7 @@ def test_instances_are_condensed_only_if_their_brokers_do_not_fit():
     assert admit(137) == ()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("clock", [None, "manual"])
 def test_a_stand_in_on_all_cores(tmp_path, clock):
     with pytest_flux.start(broker="embedded", conf=SITE, clock=clock) as flux:

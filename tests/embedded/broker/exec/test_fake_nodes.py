@@ -32,6 +32,7 @@ def site(tmp_path: Path) -> Iterator[FluxInstance]:
         yield instance
 
 
+@pytest.mark.slow
 def test_tasks_know_their_node_and_gpus(site: FluxInstance) -> None:
     options = {"gpu-affinity": "per-task"}
     how = {"nodes": 2, "num_tasks": 4, "gpus_per_task": 2, "requires": "host:gpu[7,100]", "shell_options": options}
@@ -45,6 +46,7 @@ def test_tasks_know_their_node_and_gpus(site: FluxInstance) -> None:
     assert output.stderr == ""
 
 
+@pytest.mark.slow
 def test_input_and_pmi_reach_all_nodes(site: FluxInstance) -> None:
     done = site.run("flux run -q gpu -N3 sh -c 'cat; flux pmi barrier >/dev/null'", input="hi\n", text=True)
     assert (done.returncode, done.stdout, done.stderr) == (0, "hi\n" * 3, "")
@@ -59,6 +61,7 @@ def test_signals_reach_all_nodes(tmp_path: Path, size: int) -> None:
         assert job.wait() == 128 + 10
 
 
+@pytest.mark.slow
 def test_batch_job_has_the_nodes_of_its_allocation(site: FluxInstance, tmp_path: Path) -> None:
     script = tmp_path / "job.sh"
     script.write_text(
@@ -160,6 +163,7 @@ def test_losing_a_node_that_does_not_exist(site: FluxInstance) -> None:
         site.faults.add(lose(rank=102))
 
 
+@pytest.mark.slow
 def test_prolog_and_housekeeping_run_once_for_each_node(tmp_path: Path) -> None:
     def script(name: str) -> list[str]:
         return ["sh", "-c", f"echo $HOSTNAME >>{tmp_path}/{name}"]

@@ -225,6 +225,7 @@ def test_a_task_that_ignores_its_end(flux_instance: FluxInstance) -> None:
 _UNHEARD = {"kill-timeout": "0.02s", "term-signal": "SIGURG", "kill-signal": "SIGURG"}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("limit", "text"),
     [
@@ -363,6 +364,7 @@ def test_short_lines_become_events_in_portions(runner: Runner) -> None:
 SHOW_CPUS = (sys.executable, "-c", "import os; print(os.sched_getaffinity(0))")
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(len(os.sched_getaffinity(0)) < 2, reason="there is one processor only")
 def test_tasks_are_bound_before_they_run(runner: Runner) -> None:
     # It counts those that it may use, and asks for them at once.
@@ -505,6 +507,7 @@ def test_mpi_programs_find_their_peers(runner: Runner) -> None:
     assert sorted(ended.text().splitlines()) == [f"{rank} 4 6" for rank in range(4)]
 
 
+@pytest.mark.slow
 def test_an_instance_is_a_job(runner: Runner) -> None:
     script = "flux getattr size; flux getattr instance-level; flux getattr jobid"
     ended = runner.run("flux", "broker", "sh", "-c", script, tasks=2, nodes=2)

@@ -96,6 +96,7 @@ def test_a_program_that_cannot_be_started(bench: Bench) -> None:
     assert bench.processes.take() is process
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(not hasattr(os, "sched_setaffinity"), reason="processes cannot be bound here")
 def test_processors_are_bound_before_the_program_runs(bench: Bench) -> None:
     process = bench.processes.take()
@@ -215,6 +216,7 @@ def test_what_fails_with_files_is_told(bench: Bench, tmp_path: Path) -> None:
     assert answers == [errno.ENOENT, 0, errno.ENOSPC]
 
 
+@pytest.mark.slow
 def test_a_fifo_that_nobody_reads_blocks_nobody_else(bench: Bench, tmp_path: Path) -> None:
     fifo = str(tmp_path / "fifo")
     os.mkfifo(fifo)

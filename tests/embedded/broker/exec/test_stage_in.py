@@ -40,6 +40,7 @@ def test_old_name_of_an_option() -> None:
     assert "deprecated" in messages[0][1]
 
 
+@pytest.mark.slow
 def test_files_are_there_before_tasks(runner: Runner, tmp_path: Path) -> None:
     for name in ("a", "b"):
         (tmp_path / name).write_text(name * 2000)

@@ -65,6 +65,7 @@ def test_rejections(flux):
     assert error.value.errnum == errno.ENODEV
 
 
+@pytest.mark.slow
 def test_reload_with_easy_backfill_keeps_running_jobs(flux):
     running = flux.submit_mock("1h", nodes=2, exclusive=True, time_limit="1h")
     end = execution(flux, running)["expiration"]
@@ -134,6 +135,7 @@ def test_sched_simple_estimates_start_times(engine):
         assert annotations(second, "t_estimate")["t_estimate"] == pytest.approx(end + 600, abs=0.01)
 
 
+@pytest.mark.slow
 def test_estimates_beside_many_running_jobs():
     conf = {"fake-resources": {"nnodes": 1, "cores-per-node": 100}}
     with pytest_flux.start(broker="embedded", clock="manual", conf=conf) as flux:

@@ -62,6 +62,7 @@ def _run_some(instance: PlayedInstance) -> None:
         _end_some(instance, 1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("policy", ["fcfs", "easy", "conservative"])
 def test_job_costs_the_same_work_if_twice_as_many_wait(tmp_path: Path, policy: str) -> None:
     with played_instance(tmp_path, clock=VirtualClock(0.0), is_temporary=True) as instance:

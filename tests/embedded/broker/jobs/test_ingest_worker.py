@@ -46,6 +46,7 @@ class Frobnicator(FrobnicatorPlugin):
 """
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("flux_python")
 def test_plugins_of_the_user_complete_and_refuse_jobs(tmp_path: Path) -> None:
     validator, frobnicator = tmp_path / "check.py", tmp_path / "complete.py"

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -11,6 +12,7 @@ from pytest_flux.embedded.broker.jobs.packing import Packer
 from tests.embedded.broker.jobs.played import jobspec, played_instance
 
 
+@pytest.mark.slow
 @given(texts=st.lists(st.binary(max_size=60_000), min_size=1, max_size=5))
 def test_texts_stay_the_same(texts: list[bytes]) -> None:
     packer = Packer()

@@ -233,6 +233,7 @@ class Reference:
                 reserved[number] = start
 
 
+@pytest.mark.slow
 @settings(max_examples=60, deadline=None)
 @given(st.sampled_from([("fcfs", 1), ("fcfs", 2), ("easy", 1), ("easy", 2), ("conservative", 1)]), JOBS)
 def test_brute_force_agrees(choice: tuple[str, int], wanted: list[Wanted]) -> None:
@@ -242,6 +243,7 @@ def test_brute_force_agrees(choice: tuple[str, int], wanted: list[Wanted]) -> No
     assert Simulation(policy, NODES, wanted, cores=cores).starts == Reference(policy, wanted).starts
 
 
+@pytest.mark.slow
 @settings(max_examples=60, deadline=None)
 @given(JOBS)
 def test_easy_never_delays_the_heads_reservation(wanted: list[Wanted]) -> None:
@@ -294,6 +296,7 @@ def test_plans_for_thousands_of_nodes_cost_little() -> None:
     assert time.process_time() - begun < 5.0
 
 
+@pytest.mark.slow
 @settings(max_examples=100, deadline=None)
 @given(st.sampled_from(["easy", "conservative"]), JOBS, st.integers(0, 5))
 def test_a_second_pass_starts_nothing(policy: str, wanted: list[Wanted], mix: int) -> None:

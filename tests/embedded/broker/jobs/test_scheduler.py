@@ -350,6 +350,7 @@ def test_a_new_configuration_is_obeyed_at_once() -> None:
         assert short.info()["t_run"] == instance.clock.now().timestamp()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("policy", ["easy", "conservative"])
 def test_a_new_time_limit_makes_room(policy: str) -> None:
     """If the running job may go on for longer, then so may one that ends before the head begins."""
@@ -364,6 +365,7 @@ def test_a_new_time_limit_makes_room(policy: str) -> None:
         assert waiting.info()["t_run"] == instance.clock.now().timestamp()
 
 
+@pytest.mark.slow
 def test_a_queue_depth_without_limit() -> None:
     """A job behind more than the 128 that are tried by default, with the configuration, then with an argument."""
     with pytest_flux.start(broker="embedded", clock="manual", conf=_conf("easy")) as instance:

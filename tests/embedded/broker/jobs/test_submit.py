@@ -126,6 +126,7 @@ def test_policy(tmp_path: Path) -> None:
         flux.submit(jobspec(cores=5, queue="debug"))
 
 
+@pytest.mark.slow
 def test_thousands_of_malformed_requests(tmp_path: Path) -> None:
     """An answer to each, and then a job runs."""
     chance = random.Random(15)

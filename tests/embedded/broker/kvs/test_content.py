@@ -104,6 +104,7 @@ def test_blobs_survive(reactor: Reactor, tmp_path: Path, hash_name: str) -> None
     second.close()
 
 
+@pytest.mark.slow
 @given(st.lists(st.binary(max_size=600), max_size=5))
 @settings(max_examples=25)
 def test_what_is_stored_is_loaded(tmp_path_factory: pytest.TempPathFactory, blobs: list[bytes]) -> None:
@@ -132,6 +133,7 @@ def test_what_goes_with_the_broker_is_not_written_at_its_end(reactor: Reactor, t
     assert not list(tmp_path.iterdir())
 
 
+@pytest.mark.slow
 def test_blobs_are_written_in_the_background(store: ContentStore, reactor: Reactor) -> None:
     digest = store.store(LARGE)
     reactor.call_later(1.2, reactor.stop)
@@ -159,6 +161,7 @@ def test_many_bytes_are_written_soon_and_bit_by_bit(store: ContentStore, reactor
     assert len(rounds) > 3
 
 
+@pytest.mark.slow
 def test_memory_does_not_wait_for_the_next_round(store: ContentStore, reactor: Reactor) -> None:
     for number in range(80):
         store.store(bytes([number]) * (1 << 20))

@@ -40,6 +40,7 @@ def check(directory: Directory, entries: dict[str, TreeObject]) -> None:
     assert directory.json() == treeobj.directory(entries).json()
 
 
+@pytest.mark.slow
 @given(
     first=st.dictionaries(NAMES, ENTRIES, max_size=20),
     steps=st.lists(st.dictionaries(NAMES, st.none() | ENTRIES, max_size=10), max_size=5),
@@ -169,6 +170,7 @@ def test_what_is_on_disk_is_whole(store: Store) -> None:
     again.close()
 
 
+@pytest.mark.slow
 def test_a_copy_keeps_its_version(store: Store) -> None:
     first = store.ref("d")
     store.kvs.commit([Op("copy", treeobj.dirref(first))])
@@ -178,6 +180,7 @@ def test_a_copy_keeps_its_version(store: Store) -> None:
     assert store.kvs.lookup("copy.00000") == b"0"
 
 
+@pytest.mark.slow
 def test_a_copy_of_what_is_above_keeps_it_too(store: Store) -> None:
     store.kvs.commit([put_op("a.b.c.x", "1"), Op("a.b.c.d", treeobj.dirref(store.ref("d")))])
     store.change(1, "a.b.c.d")
@@ -220,6 +223,7 @@ def test_a_graft_keeps_its_version(store: Store) -> None:
     assert store.kvs.lookup("g.00000") == b"x"
 
 
+@pytest.mark.slow
 def test_a_namespace_with_an_old_root_keeps_it(store: Store) -> None:
     root = store.kvs.namespace("primary").ref
     store.kvs.create_namespace("ns", rootref=root)

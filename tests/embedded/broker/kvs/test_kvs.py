@@ -614,6 +614,7 @@ def test_a_synchronous_commit_is_on_disk_when_it_is_answered(tmp_path: Path) -> 
     first.reactor.close()
 
 
+@pytest.mark.slow
 def test_checkpoints_at_intervals(tmp_path: Path) -> None:
     store = Store(tmp_path, volatile=False)
 
@@ -688,6 +689,7 @@ operations = st.one_of(
 )
 
 
+@pytest.mark.slow
 @given(st.lists(operations, max_size=25))
 @settings(max_examples=60, deadline=None)
 def test_it_is_a_tree_of_dictionaries(

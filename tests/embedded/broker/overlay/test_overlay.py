@@ -411,6 +411,7 @@ def test_traces_do_not_report_each_other() -> None:
         assert instance.rpc("overlay.health")["status"] == "full"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("rank", [1, 3], ids=["child", "grandchild"])
 def test_what_clients_of_a_lost_rank_waited_for_is_forgotten(rank: int) -> None:
     with pytest_flux.start(size=rank + 1, broker="embedded", attrs={"tbon.topo": "kary:2"}) as instance:

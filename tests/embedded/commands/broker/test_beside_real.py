@@ -86,6 +86,7 @@ def ours(uri: str, *words: str, stdin: str = "") -> Result:
     return Result(FLUX, words, uri, stdin)
 
 
+@pytest.mark.slow
 def test_attributes(uri: str) -> None:
     assert ours(uri, "getattr", "size").out == "3\n"
     assert ours(uri, "getattr", "xx").shown == ([], ["flux-getattr: xx: No such file or directory"], 1)
@@ -112,6 +113,7 @@ def test_ping(uri: str) -> None:
     assert ours(uri, "ping", "-c1", "9").err == "flux-ping: 9!broker.ping: No route to host\n"
 
 
+@pytest.mark.slow
 def test_events(uri: str) -> None:
     with subprocess.Popen(
         [*FLUX, "event", "sub", "-c2", "cli.test"],
@@ -130,6 +132,7 @@ def test_events(uri: str) -> None:
     assert sorted(output.splitlines()) == ['cli.test.one\t{"a":1}', "cli.test.two\traw"]
 
 
+@pytest.mark.slow
 def test_log(uri: str) -> None:
     assert ours(uri, "logger", "-s", "info", "-n", "clitest", "some", "words").code == 0
     assert ours(uri, "dmesg").out.splitlines()[-1].endswith(" clitest.info[0]: some words")
@@ -137,6 +140,7 @@ def test_log(uri: str) -> None:
     assert ours(uri, "dmesg").out == ""
 
 
+@pytest.mark.slow
 def test_exec(uri: str) -> None:
     assert ours(uri, "exec", "-nl", "printenv", "FLUX_URI").shown == (
         [f"{rank}: {uri.rpartition('-')[0]}-{rank}" for rank in range(3)],
@@ -158,6 +162,7 @@ def test_exec_of_much(uri: str) -> None:
     assert ours(uri, "exec", "-r2", "cat", stdin=text).out == text
 
 
+@pytest.mark.slow
 @pytest.mark.since("0.88", "rexec.attach is new")
 def test_background(uri: str) -> None:
     script = "echo started; read line; exit 5"

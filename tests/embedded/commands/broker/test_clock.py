@@ -24,6 +24,7 @@ def clock(instance: FluxInstance, words: str) -> str:
     return done.stdout
 
 
+@pytest.mark.slow
 def test_now_advance_and_mode(fresh: FluxInstance) -> None:
     assert clock(fresh, "now") == "2000-01-01T00:00:00+00:00\n"
     assert clock(fresh, "now --raw") == "946684800.000000\n"
@@ -34,6 +35,7 @@ def test_now_advance_and_mode(fresh: FluxInstance) -> None:
     assert clock(fresh, "mode") == "manual\n"
 
 
+@pytest.mark.slow
 def test_errors(instance: FluxInstance) -> None:
     for words, text in (
         ("advance -n", "no timer is pending"),
@@ -63,6 +65,7 @@ def test_other_commands_show_the_time_of_the_instance(instance: FluxInstance) ->
     assert late.result().success
 
 
+@pytest.mark.slow
 def test_what_commands_write_has_the_time_of_the_instance(instance: FluxInstance) -> None:
     instance.clock.advance("1h")
     now = instance.clock.now()
@@ -77,6 +80,7 @@ def test_what_commands_write_has_the_time_of_the_instance(instance: FluxInstance
     instance.run("flux kvs unlink -R test", check=True)
 
 
+@pytest.mark.slow
 def test_mock_jobs(instance: FluxInstance) -> None:
     done = instance.run("flux submit --mock=10s,status=3 && flux submit --mock=1d,exception=run", check=True)
     jobs = [instance.job(text) for text in done.stdout.split()]

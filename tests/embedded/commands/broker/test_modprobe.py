@@ -50,6 +50,7 @@ def test_remove_and_load(instance: FluxInstance) -> None:
     assert again.stderr == "flux-modprobe: INFO: All modules and dependencies are already loaded\n"
 
 
+@pytest.mark.slow
 def test_scripts(instance: FluxInstance, tmp_path: Path) -> None:
     script = tmp_path / "tasks.py"
     script.write_text(
@@ -63,6 +64,7 @@ def test_scripts(instance: FluxInstance, tmp_path: Path) -> None:
     assert json.loads(modprobe(instance, "run", "--show-deps", str(script))) == {"first": [], "second": ["first"]}
 
 
+@pytest.mark.slow
 def test_what_is_known(instance: FluxInstance) -> None:
     assert json.loads(modprobe(instance, "show", "sched"))["name"] == "sched-simple"
     tree = modprobe(instance, "list-dependencies", "kvs-watch").split()

@@ -14,12 +14,14 @@ from tests.embedded.commands.jobs.commands import WAIT, Commands
 from tests.parity.differences import differs
 
 
+@pytest.mark.slow
 def test_run_on_every_node(flux: Commands) -> None:
     result = flux("run", "-N4", "-l", "hostname")
     assert result.code == 0
     assert sorted(result.out.splitlines()) == [f"{rank}: {os.uname().nodename}" for rank in range(4)]
 
 
+@pytest.mark.slow
 def test_copies_and_the_highest_exit_code(flux: Commands) -> None:
     result = flux("submit", "--cc=1-20", "--wait", "sh", "-c", "exit $(({cc}%3==0))")
     assert (result.code, result.err) == (1, "")
@@ -40,6 +42,7 @@ def test_exit_codes(flux: Commands) -> None:
     assert flux("run", "-N99", "true").code == 1
 
 
+@pytest.mark.slow
 def test_binary_output_and_input(flux: Commands) -> None:
     job = flux.id("submit", "printf", r"\377\000x")
     assert flux.raw("job", "attach", job) == (0, b"\xff\0x", b"")
@@ -89,6 +92,7 @@ def test_cancel(flux: Commands) -> None:
     assert flux("jobs", "-no", "{status} {inactive_reason}", job).out == "CANCELED Canceled: not needed\n"
 
 
+@pytest.mark.slow
 def test_dependencies(flux: Commands) -> None:
     first = flux.id("submit", "sleep", "60")
     second = flux.id("submit", f"--dependency=afterany:{first}", "echo", "second")
@@ -284,6 +288,7 @@ def test_lines_of_several_tasks_stay_apart(flux: Commands) -> None:
     assert sorted(lines) == ["", *(f"{job}: {rank}: {text}" for rank in (0, 1) for text in "ab")]
 
 
+@pytest.mark.slow
 def test_search(flux: Commands) -> None:
     """By name, and by range of ids; what is found can be canceled."""
     first = flux.id("submit", "--wait", "--job-name=needle-1", "true")
@@ -297,6 +302,7 @@ def test_search(flux: Commands) -> None:
     assert flux("pkill", "needle").code == 1
 
 
+@pytest.mark.slow
 def test_uri_of_a_process(flux: Commands) -> None:
     found = flux("run", "sh", "-c", f"{' '.join(flux.program)} uri pid:$$; exit 0")
     assert found.out.startswith("local://")
@@ -324,6 +330,7 @@ def test_help(flux: Commands, words: tuple[str, ...]) -> None:
     assert "--" in result.out + result.err
 
 
+@pytest.mark.slow
 def test_resources_that_are_written_out(flux: Commands, tmp_path: Path) -> None:
     """As a shape (RFC 46), or as part of a jobspec (RFC 14): other options that count resources do not matter."""
     shape = "node=2/slot=2/core"

@@ -21,6 +21,7 @@ def _duration(flux: Commands, job: str) -> str:
     return flux("jobs", "-n", "-o", "{duration}", job).out.strip()
 
 
+@pytest.mark.slow
 @pytest.mark.since("0.84", "it lists a running job with its first duration")
 def test_durations(flux: Commands, job: str) -> None:
     for words, result in (("+10s", "110.0"), ("200", "200.0"), ("-1m", "140.0"), ("inf", "0.0"), ("1h", "3600.0")):
@@ -50,6 +51,7 @@ def test_what_cannot_be(flux: Commands, job: str, words: str, complaint: str) ->
     assert _duration(flux, job) == "100.0"
 
 
+@pytest.mark.slow
 def test_without_limit_there_is_nothing_to_add_to(flux: Commands) -> None:
     job = flux.id("submit", "--urgency=0", "true")
     result = flux("update", job, "duration=+1")

@@ -32,6 +32,7 @@ def output(instance: FluxInstance, *command: str) -> str:
     return instance.run(command, check=True).stdout
 
 
+@pytest.mark.slow
 def test_programs_and_jobs_have_it(instance: FluxInstance) -> None:
     places = output(instance, "printenv", "PYTHONPATH").rstrip().split(":")
     assert (places[0], places[-1]) == (OURS, "/users")
@@ -39,6 +40,7 @@ def test_programs_and_jobs_have_it(instance: FluxInstance) -> None:
     assert output(instance, "flux", "start", "printenv", "PYTHONPATH").rstrip().split(":") == places
 
 
+@pytest.mark.slow
 def test_commands_set_it(instance: FluxInstance) -> None:
     """As flux-core's do, wherever they run."""
     bare = {"env": {**instance.env, "PYTHONPATH": "/users"}}

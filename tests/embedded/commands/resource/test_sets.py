@@ -123,6 +123,7 @@ def test_a_configuration_is_loaded(instance: FluxInstance, capsys: Capture, monk
     assert _run(["config", "load"], "{}", monkeypatch) == 0
 
 
+@pytest.mark.slow
 def test_data_of_the_scheduler_stay_with_a_set(tmp_path: Path) -> None:
     """Fluxion keeps its graph there."""
     (tmp_path / "graph.json").write_text('{"graph": 1}')
