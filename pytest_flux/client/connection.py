@@ -147,8 +147,8 @@ def _ssh_command(uri: str) -> list[str]:
 
 def _is_here(uri: str) -> bool:
     """Whether to connect without ssh: the broker is on this host, and the user has not set ``FLUX_SSH``."""
-    host, _, path = uri[len(_SSH) :].partition("/")
-    return SSH_VARIABLE not in os.environ and host == os.uname().nodename and os.path.exists(f"/{path}")
+    # Even if the socket is gone, as after a batch job: ssh would not find it either, and may ask for a password.
+    return SSH_VARIABLE not in os.environ and uri.startswith(f"{_SSH}{os.uname().nodename}/")
 
 
 def _connect_by_ssh(uri: str) -> socket:

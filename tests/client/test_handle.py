@@ -283,6 +283,14 @@ def test_test_credentials_come_from_the_environment(broker: ScriptedBroker, monk
     assert (broker.received[-1].userid, broker.received[-1].rolemask) == (4242, 2)
 
 
+def test_a_finished_instance_on_this_host_is_not_looked_for_by_ssh(tmp_path, monkeypatch):
+    monkeypatch.delenv("FLUX_SSH", raising=False)
+    monkeypatch.setenv("PATH", str(tmp_path))
+    monkeypatch.setenv("FLUX_LOCAL_CONNECTOR_RETRY_COUNT", "0")
+    with pytest.raises(OSError, match=r"No such file or directory.*local:///gone/local-0"):
+        Flux(f"ssh://{os.uname().nodename}/gone/local-0")
+
+
 @pytest.mark.parametrize("uri", ["bogus", "ssh://host", "local://", "local:///" + "x" * 200])
 def test_uri_that_is_none(uri: str) -> None:
     with pytest.raises(ValueError, match="cannot connect to") as caught:
