@@ -49,7 +49,7 @@ REJECTED = {
 }
 TOLERATED = {
     "opens /dev/stdin": lambda: ignored.check_command(["cat", "/dev/stdin", "/dev/stdin"]),
-    "opens /dev/fd/2": _job(encoded=b'{"tasks": [{"command": ["tee", "/dev/fd/2"]}]}'),
+    "opens /dev/fd/2": _job(encoded=b'{"tasks": [{"command": ["tee", "/dev/fd/2"]}], "attributes": {"system": {}}}'),
     "variable N": _job(environment={"A": "a", "N": 1}),
 }
 ONLY_REPORTED = {

@@ -80,3 +80,11 @@ def test_a_guests_jobs_are_marked(flux, tmp_path, monkeypatch):
         own.mark,
     )
     own.add.assert_called_once_with(3)
+
+
+def test_jobs_are_reused_until_the_instance_is_restarted(flux, tmp_path):
+    history = begin(flux, tmp_path, "system")
+    history._listed_by = flux
+    first, second = (history.jobs(lambda _: object()) for _ in range(2))
+    history._listed_by = mock.Mock()
+    assert first == second != history.jobs(lambda _: object())

@@ -1,0 +1,57 @@
+"""Our line in pytest's header, and the hooks of an active plugin, without a pytest session."""
+
+from __future__ import annotations
+
+from unittest import mock
+
+import pytest
+
+from pytest_flux.plugin import header, late_hooks
+
+
+@pytest.fixture
+def describe(monkeypatch, tmp_path):
+    """Return the header. A search for the engine finds a flux-core in ``tmp_path``."""
+    engine = mock.Mock(kind="system", broker="/flux-broker", prefix=lambda _: str(tmp_path))
+    monkeypatch.setattr("pytest_flux.launcher.engine.find_engine", lambda *_, **__: engine)
+    (tmp_path / "lib64/pkgconfig").mkdir(parents=True)
+    (tmp_path / "lib64/pkgconfig/flux-core.pc").write_text("Name: flux-core\nVersion: 1.2\n")
+
+    def describe(environ=None, *, is_active=False, verbose=0, **values):
+        monkeypatch.setattr(
+            header, "posix", mock.Mock(environ=environ or {b"PATH": b"/a"}, access=lambda path, _: path == b"/b/flux")
+        )
+        monkeypatch.setattr(header, "current", mock.Mock(is_active=lambda _: is_active))
+        monkeypatch.setattr(header, "options", mock.Mock(value_of=lambda _, name: values.get(name)))
+        return header.describe_engine(mock.Mock(getoption=lambda _: verbose))
+
+    return describe
+
+
+@pytest.mark.parametrize(
+    "environ",
+    [
+        {b"HOME": b""},
+        {b"PATH": b"/a:/b"},
+        {b"PATH": b"", b"FLUX_EXEC_PATH": b""},
+        {b"PATH": b"", b"FLUX_EXEC_PATH_PREPEND": b""},
+    ],
+)
+def test_an_unused_plugin_searches_only_if_there_may_be_a_flux(describe, environ):
+    assert (describe(), describe(environ)) == ("flux: embedded broker", "flux: flux-core 1.2")
+
+
+def test_what_the_header_names(describe, monkeypatch):
+    monkeypatch.setenv("FLUX_URI", "local://outer")
+    assert describe(verbose=1) == "flux: flux-core 1.2, /flux-broker"
+    assert describe(is_active=True, uri="local://given") == "flux: the instance at local://given"
+    assert describe(is_active=True, attach=True) == "flux: the instance at local://outer"
+
+
+@pytest.mark.parametrize("is_grouped", [False, True])
+def test_groups_are_made_before_other_plugins_and_named_after_them(monkeypatch, is_grouped):
+    monkeypatch.setattr(late_hooks, "groups", groups := mock.Mock())
+    for _ in late_hooks.pytest_collection_modifyitems(mock.Mock(**{"option.loadgroup": is_grouped}), []):
+        groups.other_plugins()
+    expected = ["group", "other_plugins", "name_groups"] if is_grouped else ["other_plugins"]
+    assert [call[0] for call in groups.mock_calls] == expected
