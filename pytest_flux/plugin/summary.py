@@ -18,7 +18,6 @@ SECTIONS = {
     "leaks": ("flux: state leaked by tests (restored)", "{nodeid}: {text}"),
     "missed_faults": ("flux: planned faults that never happened", "{nodeid}: {text}"),
     "output_files": ("flux: output() left out output that went to a file", "{nodeid}: {text}"),
-    "outlived": ("flux: jobs that outlived follow(processes=True) and may see wrong times", "{nodeid}: {text}"),
     "dumps": ("flux: dumps", "{nodeid}:\n  {text}"),
     "kept": ("flux: kept", "{nodeid}: {text}"),
 }

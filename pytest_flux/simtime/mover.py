@@ -3,7 +3,7 @@
 A tool that polls its jobs once a minute spends its life in ``time.sleep(60)``. In a test that minute must take no
 real time, yet everything that the instance does during it must have happened.
 
-Time jumps when all followed threads are waiting (``follower.py``), all brokers are idle, and all processes that the
+Time jumps when all followed threads are waiting (``timeline.py``), all brokers are idle, and all processes that the
 test or the instance has started are resting. A member says so itself (``members.py``); for other processes we infer
 it (``system/activity.py``). Time jumps to the earliest deadline of a thread or timer of the instance. The instance's
 events come first. Then the test's threads that are due wake one at a time, in the order in which they were started,

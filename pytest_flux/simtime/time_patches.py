@@ -113,7 +113,10 @@ def restore_clocks() -> None:
 def rebind(new: dict[int, Any]) -> None:
     """In all modules of the tested code, replace the objects whose ids are the keys of ``new``."""
     for module in list(sys.modules.values()):
-        if not is_real(getattr(module, "__name__", None) or ""):
-            for name, value in list(getattr(module, "__dict__", {}).items()):
+        names = getattr(module, "__dict__", {})
+        # This test runs in C, and skips nearly all modules.
+        is_user = not new.keys().isdisjoint(map(id, list(names.values())))
+        if is_user and not is_real(getattr(module, "__name__", None) or ""):
+            for name, value in list(names.items()):
                 if id(value) in new:
                     setattr(module, name, new[id(value)])

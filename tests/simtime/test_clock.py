@@ -19,13 +19,16 @@ from pytest_flux.system import process_table
 instance = flux_instance(broker="embedded", clock="manual", conf={"exec": {"kill-timeout": "1h"}})
 
 
-def test_time_does_not_move_on_after_a_timeout(instance: FluxInstance, tmp_path: Path) -> None:
+@pytest.mark.slow
+def test_time_does_not_move_on_after_a_timeout(instance: FluxInstance, tmp_path: Path, monkeypatch) -> None:
     """A job that ignores signals holds time. When it ends at last, nobody waits for `advance` any more."""
     ready = tmp_path / "ready"
     os.mkfifo(ready)
     job = instance.submit(f"trap '' TERM ALRM; echo >{ready}; exec sleep inf", time_limit="1h")
     ready.read_text(encoding="utf-8")
     begin = instance.clock.now()
+    instance.clock.advance("59m")
+    monkeypatch.setattr("pytest_flux.simtime.clock._SHORT", 60)
     impatient = InstanceClock(lambda: instance.client, 1.0)
     with pytest.raises(TimeoutError, match="a job is being started or killed"):
         impatient.advance("10h")
@@ -56,6 +59,7 @@ def test_the_sleep_command_ends_on_the_clock(instance: FluxInstance) -> None:
     assert job.wait(timeout=30) == 0
 
 
+@pytest.mark.slow
 def test_run_until_jumps_over_a_real_sleep_only_if_it_lasts_longer(instance: FluxInstance) -> None:
     if not process_table.read_file("self", "syscall"):
         pytest.skip("cannot see how long other processes sleep")
@@ -66,9 +70,12 @@ def test_run_until_jumps_over_a_real_sleep_only_if_it_lasts_longer(instance: Flu
 
 
 @pytest.mark.slow
-def test_wait_all_names_the_process_that_holds_the_clock(instance: FluxInstance) -> None:
+def test_wait_all_names_the_process_that_holds_the_clock(instance: FluxInstance, monkeypatch) -> None:
     job = instance.submit(["/bin/sleep", "600"], time_limit="1h")
     job.wait("RUN")
+    # Let the task finish starting, and time flow at the first look that finds it idle.
+    instance.clock.advance(1)
+    monkeypatch.setattr("pytest_flux.simtime.pace._WAITING_LIMIT", -1)
     with pytest.raises(pytest_flux.JobTimeout, match=r"real time .*because process \d+ \(sleep 600\)") as raised:
         instance.wait_all(timeout=2)
     assert "until the test moves it" not in str(raised.value)
@@ -95,6 +102,7 @@ def test_a_dead_instance_can_be_shown() -> None:
         assert repr(clock) == "<InstanceClock, last seen at 2030-02-01 00:00:00+00:00>"
 
 
+@pytest.mark.slow
 def test_rank_0_that_hangs(instance: FluxInstance) -> None:
     instance.brokers[0].stop()
     impatient = InstanceClock(lambda: instance.client, 0.1)

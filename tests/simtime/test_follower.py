@@ -341,6 +341,7 @@ def test_a_wait_without_end_fails(instance: FluxInstance) -> None:
         threading.Event().wait()
 
 
+@pytest.mark.slow
 def test_idle_threads_of_an_older_pool_wait(instance: FluxInstance) -> None:
     """Otherwise, this test would not end."""
     with ThreadPoolExecutor(2) as pool:

@@ -45,6 +45,7 @@ def test_a_job_from_before_the_block(instance):
     assert job.wait() == 0
 
 
+@pytest.mark.slow
 def test_a_program_from_before_the_block(instance):
     with subprocess.Popen(["/bin/sleep", "0.3"]) as child, instance.clock.follow():
         assert child.wait(timeout=3600) == 0
@@ -127,6 +128,7 @@ def test_a_task_that_never_stops_computing_times_out(flux, monkeypatch):
     assert flux.submit("while :; do :; done", time_limit=0.1).wait().status == "TIMEOUT"
 
 
+@pytest.mark.slow
 @pytest.mark.needs("exact processor time")
 def test_a_polling_shell_script(flux):
     script = """id=$(flux submit --mock=150m true)

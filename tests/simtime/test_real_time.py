@@ -108,6 +108,7 @@ def test_alarms(flux):
         signal.setitimer(signal.ITIMER_REAL, *previous)
 
 
+@pytest.mark.slow
 def test_earlier_threads(instance):
     def nap():
         begin = unpatched.time.monotonic()

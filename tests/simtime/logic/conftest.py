@@ -1,0 +1,57 @@
+"""The logic of virtual time is tested here without a broker, and without waiting."""
+
+from __future__ import annotations
+
+import pytest
+
+from pytest_flux.simtime import holdups, members, pace, stepping, threads
+from pytest_flux.simtime.driver import Driver
+from pytest_flux.simtime.lookout import Lookout
+from pytest_flux.simtime.members import Members
+from pytest_flux.simtime.monotonic import CLOCKS, continued
+from tests.simtime.logic.fakes import Instance, RealTime
+
+
+@pytest.fixture(autouse=True)
+def leads(monkeypatch):
+    monkeypatch.setattr(continued, "leads", dict.fromkeys(CLOCKS, 0))
+    monkeypatch.setattr(continued, "date_offset", None)
+    return continued.leads
+
+
+@pytest.fixture
+def real(monkeypatch):
+    real = RealTime()
+    for module in (holdups, members, pace, stepping, threads):
+        monkeypatch.setattr(module, "time", real)
+    return real
+
+
+@pytest.fixture
+def instance():
+    return Instance()
+
+
+@pytest.fixture
+def driver(instance, monkeypatch):
+    """Its time starts at 0. The test has no children, whatever other tests have left."""
+    children = set()
+    monkeypatch.setattr("pytest_flux.system.process_table.children", lambda: set(children))
+    driver = Driver(Lookout(instance, 0))
+    driver.children = children
+    yield driver
+    for thread in driver.threads:
+        thread.close()
+
+
+@pytest.fixture
+def block(driver):
+    """The Members of a follow(processes=True) block. The path of its socket must be short."""
+    from pytest_flux.system.unpatched import tempfile
+
+    with tempfile.TemporaryDirectory(dir="/tmp") as directory:
+        block = Members(f"{directory}/clock.d")
+        driver.share_with(block)
+        yield block
+        if hasattr(block.board, "_memory"):
+            block.close()

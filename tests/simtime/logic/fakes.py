@@ -1,0 +1,66 @@
+"""Stand-ins for real time, for an instance, and for waiting threads."""
+
+from __future__ import annotations
+
+import math
+from types import SimpleNamespace
+
+from pytest_flux.simtime.wait import Wait
+from pytest_flux.system.activity import Activity
+
+S = 1_000_000
+"""A second, in microseconds."""
+
+
+class RealTime:
+    """Replaces the module `time`. Tests add to ``now`` and ``cpu``."""
+
+    def __init__(self):
+        self.now, self.cpu = 1024.0, 8.0
+
+    def monotonic(self):
+        return self.now
+
+    time = monotonic
+
+    def monotonic_ns(self):
+        return int(self.now * 1e9)
+
+    def process_time(self):
+        return self.cpu
+
+    def sleep(self, seconds):
+        self.now += seconds
+
+
+class Instance:
+    """Answers ``clock.look``. Times are in seconds; the clock stops at ``barrier``, as it does for a fault."""
+
+    uri = "local:///run/ours/local-0"
+
+    def __init__(self):
+        self.now, self.barrier = 0.0, math.inf
+        self.timers, self.looks = [], []
+        self.activity, self.is_busy = Activity(), False
+        self.on_look = lambda: None
+
+    def look(self, payload):
+        self.looks.append(payload)
+        self.on_look()
+        self.now = max(self.now, min(payload.get("to", 0), self.barrier))
+        due = min((timer for timer in self.timers if timer > self.now), default=None)
+        return {"now": self.now, "next": due, "busy": self.is_busy, "activity": self.activity._asdict()}
+
+    def rpc(self, _topic, payload, nodeid):
+        return SimpleNamespace(get=lambda: self.look(payload))
+
+
+def begin(follower, seconds=None, thread=None, *, is_idle_poll=False, **attributes):
+    """Record a wait without blocking. It is that of a new thread, unless one is given."""
+    if thread is None:
+        thread = follower.add()
+        thread.ident = thread.native_id = len(follower.threads)
+    wait = Wait(follower.after(seconds))
+    vars(wait).update(attributes)
+    follower._begin_wait(thread, wait, is_idle_poll=is_idle_poll)
+    return wait

@@ -1,0 +1,253 @@
+"""A member and the test's view of it, both in this process."""
+
+from __future__ import annotations
+
+import math
+import os
+import socket
+from unittest import mock
+
+import pytest
+
+from pytest_flux import ClockError
+from pytest_flux.simtime import board as shared
+from pytest_flux.simtime import member as member_module
+from pytest_flux.simtime.member import CHECK, WAKE_ALL, WAKE_FIRST, Member
+from pytest_flux.simtime.members import Members
+from pytest_flux.simtime.monotonic import continued
+from pytest_flux.system import activity, following, process_table
+from pytest_flux.system.activity import PASSIVE, RESTING, RUNNING, UNKNOWN, WAITING, WORKING
+from tests.simtime.logic.fakes import S, begin
+
+PID = os.getpid()
+
+
+@pytest.fixture
+def helpers(monkeypatch):
+    """The functions that a member would run in threads of its own."""
+    helpers = []
+    monkeypatch.setattr(member_module, "start_new_thread", lambda function, _: helpers.append(function))
+    return helpers
+
+
+@pytest.fixture
+def member(block, helpers):
+    member = Member(block.board.directory)
+    yield member
+    # A real member keeps these for life.
+    member.board.close()
+    member._table._memory.close()
+
+
+@pytest.fixture
+def join(block):
+    """Declare a deadline for an imaginary process, and return the socket of its agent."""
+    agents = []
+
+    def join(pid, deadline, running=(), *, waits=0, is_polled=False, is_busy=False):
+        with mock.patch.object(shared, "os", mock.Mock(wraps=os, O_RDWR=os.O_RDWR, O_CREAT=os.O_CREAT)) as fake:
+            fake.getpid = lambda: pid
+            table = shared.Table(block.board.directory)
+        table.declare(deadline, waits, list(running), is_polled=is_polled, is_busy=is_busy)
+        agents.append(agent := socket.socket(socket.AF_UNIX))
+        agent.connect(following.driver_socket(block.board.directory))
+        agent.sendall(b"%d" % pid)
+        agent.setblocking(False)
+        block.read([int(name) for name in os.listdir(block.board.directory) if name.isdigit()])
+        return agent
+
+    with mock.patch.object(process_table, "is_suspended", lambda pid: pid == 9):
+        yield join
+    for agent in agents:
+        agent.close()
+
+
+def received(agent):
+    try:
+        return agent.recv(99)
+    except BlockingIOError:
+        return None
+
+
+def declared(member):
+    found = shared.read_declaration(member.board.directory, PID)
+    return found and (found.deadline, found.waits, list(found.running), found.is_polled, found.is_busy)
+
+
+def test_a_member_declares_its_waits(member, helpers):
+    assert declared(member) == (math.inf, 0, [member.leader.native_id], False, False)
+    begin(member, None, member.leader)
+    assert (declared(member), helpers) == ((math.inf, 1, [], False, False), [])
+    starting = member.add()
+    assert declared(member)[2:] == ([0], False, True)
+    begin(member, 5, starting, is_done=lambda: False)
+    begin(member, 3)
+    assert (declared(member), len(helpers)) == ((3 * S, 3, [], True, False), 1)
+
+
+def test_a_wait_that_is_to_end_next_needs_the_agent(member, helpers):
+    member.board.fields[shared.NOW] = S
+    member.wake_next(begin(member, None, member.leader))
+    assert (declared(member)[0], len(helpers)) == (S, 1)
+
+
+@pytest.mark.parametrize(
+    ("message", "is_done", "expected"),
+    [
+        (CHECK, False, "..."),
+        (CHECK, True, "..x"),
+        (WAKE_FIRST, False, "x.."),
+        (WAKE_FIRST, True, "..x"),
+        (WAKE_ALL, False, "xx."),
+    ],
+)
+def test_the_agent_obeys(member, message, is_done, expected):
+    waits = [begin(member, 1), begin(member, 1), begin(member, None, is_done=lambda: is_done)]
+    fields, member.leader.asked = member.board.fields, 1
+    fields[shared.NOW], fields[shared.HOLDER] = S, PID
+    member._obey(message)
+    assert "".join(".x"[wait.is_over] for wait in waits) == expected
+    assert (fields[shared.HOLDER], member.leader.asked) == (0 if is_done else PID, message != WAKE_FIRST)
+
+
+@pytest.mark.parametrize(("holder", "is_idle", "now"), [(PID, True, 1), (PID, False, 0), (1, True, 0)])
+def test_only_the_holder_jumps_locally(member, monkeypatch, holder, is_idle, now):
+    monkeypatch.setattr(activity, "is_idle_thread", lambda *_: is_idle)
+    monkeypatch.setattr(following, "move_instance", move := mock.Mock())
+    fields, member._effects = member.board.fields, None
+    fields[shared.HOLDER], fields[shared.LIMIT] = holder, 9 * S
+    member._obey(WAKE_FIRST)
+    begin(member, 1)
+    for _ in range(2):
+        member.before_request(member.leader, "job-ingest.submit")
+    assert (member.now, fields[shared.REACHED], move.call_count) == (now * S, now * S, now)
+    assert fields[shared.HOLDER] == (holder != PID)
+
+
+def test_a_member_that_leaves_lets_the_instance_catch_up(member, monkeypatch, leads):
+    monkeypatch.setattr(following, "move_instance", move := mock.Mock())
+    monkeypatch.setenv("FLUX_JOB_ID", "f1")
+    member.board.fields[shared.AHEAD] = 3600 * S
+    member.leave()
+    assert (member.is_over, declared(member), move.call_count, continued.date_offset) == (True, None, 1, None)
+    assert leads["monotonic"] > 3000e9
+
+
+def test_a_member_that_cannot_start_its_agent_leaves(member, monkeypatch):
+    monkeypatch.setattr(member_module, "start_new_thread", mock.Mock(side_effect=RuntimeError))
+    assert begin(member, None, member.leader, is_done=lambda: False).is_over
+
+
+def test_after_the_block_waits_end_in_real_time(member, block, real, monkeypatch):
+    monkeypatch.setenv("FLUX_JOB_ID", "f1")
+    for module in ("member", "monotonic"):
+        monkeypatch.setattr(f"pytest_flux.simtime.{module}.time", real)
+    start, member.board.fields[shared.NOW] = real.now, 50 * S
+    waits = [begin(member, 3), begin(member, None, is_done=lambda: real.now > start + 1), begin(member, None)]
+    monkeypatch.setattr(real, "sleep", lambda seconds: setattr(real, "now", real.now + seconds + 1e-6))
+    block.close()
+    assert (member.is_over, block.survivors, continued.time()) == (True, [PID], 50)
+    member._serve()
+    assert [wait.is_over for wait in waits] == [True, True, False]
+    assert real.now - start == pytest.approx(3, abs=0.01)
+    assert os.listdir(os.path.dirname(block.board.directory)) == []
+
+
+@pytest.mark.parametrize("clock_moves", [False, True])
+def test_time_flows_for_a_job_that_is_being_killed(member, helpers, real, monkeypatch, clock_moves):
+    monkeypatch.setattr(member_module, "time", real)
+    member.board.fields[shared.NOW] = 50 * S
+    member.note_signal()
+    member.note_signal()
+    [flow] = helpers
+    waits = [begin(member, 100), begin(member, 121), begin(member, None, is_done=lambda: True)]
+    if clock_moves:
+        real.sleep = lambda _: member.board.fields.__setitem__(shared.NOW, 51 * S)
+    flow()
+    assert [wait.is_over for wait in waits] == [not clock_moves, False, not clock_moves]
+    assert member.now == (51 if clock_moves else 150) * S
+
+
+def test_only_one_process_moves_the_clock(block):
+    with pytest.raises(ClockError, match="another process already moves"):
+        Members(block.board.directory)
+    assert os.stat(following.driver_socket(block.board.directory)).st_mode & 0o077 == 0
+    block.forget()
+    Members(block.board.directory).close()
+
+
+def test_members_are_woken_in_the_order_of_their_deadlines(block, join):
+    agents = [join(7, 5 * S), join(8, 3 * S), join(9, S), join(10, math.inf, is_polled=True)]
+    assert (block.next_deadline(), block.wake_first(3 * S - 1, math.inf)) == (3 * S, False)
+    assert block.wake_first(3 * S, math.inf)
+    assert (block.last_woken, block.may_jump_locally, block.board.fields[shared.LIMIT]) == (8, True, 5 * S)
+    assert list(map(received, agents)) == [None, WAKE_FIRST, None, None]
+    block.wake_all(3 * S)
+    assert list(map(received, agents)) == [None, WAKE_ALL, WAKE_ALL, WAKE_ALL]
+
+
+def test_polled_waits_are_checked_after_each_change(block, join):
+    assert not block.check_polled_waits(0)
+    agent = join(7, S, is_polled=True)
+    assert [block.check_polled_waits(progress) for progress in (0, 0, 1)] == [True, False, True]
+    assert received(agent) == CHECK * 2
+    # The process has executed another Python program.
+    successor = join(7, S, is_polled=True, waits=1)
+    assert block.check_polled_waits(1)
+    assert (received(agent), received(successor)) == (b"", CHECK)
+
+
+def test_members_that_have_exited_are_forgotten(driver, instance, block, join, monkeypatch):
+    monkeypatch.setattr(process_table, "has_exited", lambda pid: pid == 7)
+    monkeypatch.setattr(block, "detached", lambda: [5])
+    agent = join(7, S)
+    join(8, 2 * S, is_busy=True)
+    block.wake_all(0)
+    block.wake_first(2 * S, 0)
+    assert (driver.look(3)[1].state, block.board.fields[shared.REACHED]) == (WORKING, 3)
+    assert (instance.looks[0]["programs"], instance.looks[0]["passive"][-1:]) == ([5, 8], [8])
+    assert (received(agent), received(agent), block.next_deadline()) == (WAKE_FIRST, b"", 2 * S)
+    assert sorted(os.listdir(block.board.directory)) == ["8", "board"]
+
+
+@pytest.mark.parametrize(
+    ("state", "is_idle", "reads", "expected"),
+    [
+        (RUNNING, True, False, [WORKING] * 3),
+        (PASSIVE, False, False, [RESTING] * 3),
+        (UNKNOWN, False, False, [RESTING] * 3),
+        ("blocked", False, False, [WAITING] * 3),
+        ("blocked", True, False, [RESTING] * 3),
+        ("blocked", True, True, [WORKING, RESTING, WORKING]),
+    ],
+)
+def test_threads_of_members_outside_our_waits(block, join, real, monkeypatch, state, is_idle, reads, expected):
+    monkeypatch.setattr(activity, "read_thread", mock.Mock(side_effect=[(state, cpu) for cpu in (1, 1, 2)]))
+    monkeypatch.setattr(activity, "is_idle_thread", lambda *_: is_idle)
+    monkeypatch.setattr(activity, "reads_from_network", lambda *_: reads)
+    join(7, math.inf, [70])
+    for each in expected:
+        assert block.classify().state == each
+        real.now += 0.125
+
+
+def test_daemons_are_found_by_their_environment(block, monkeypatch):
+    mark = os.fsencode(f"{following.VARIABLE}={block.board.directory}\0")
+    daemon, worker, child, shell, grandchild, late, stranger = pids = range(1 << 30, (1 << 30) + 7)
+    parents = {daemon: 1, worker: daemon, child: PID, shell: PID, grandchild: shell, late: stranger, stranger: 1}
+    environments = dict.fromkeys((daemon, worker, child, grandchild), mark)
+    monkeypatch.setattr(process_table, "process_ids", lambda: list(pids))
+    monkeypatch.setattr(process_table, "parent_of", lambda pid: parents.get(pid, 0))
+    monkeypatch.setattr(process_table, "environment_of", lambda pid: environments.get(pid, b""))
+    monkeypatch.setattr(process_table, "read_file", lambda *_: b"0.1 %d" % len(pids))
+    assert block.detached() == [daemon]
+    environments[late] = mark
+    assert [block.detached() for _ in range(4)] == [[daemon, late]] * 4
+    environments[stranger], pids = mark, pids[1:]
+    parents[worker] = 1
+    assert block.detached() == [worker, late]
+
+
+def test_a_table_that_is_being_created_declares_nothing(tmp_path):
+    (tmp_path / "7").touch()
+    assert [shared.read_declaration(str(tmp_path), pid) for pid in (7, 8)] == [None, None]

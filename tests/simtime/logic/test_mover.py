@@ -1,0 +1,305 @@
+"""Each call of ``_move`` is one round of the thread that moves time."""
+
+from __future__ import annotations
+
+import math
+from unittest import mock
+
+import pytest
+
+from pytest_flux import ClockError
+from pytest_flux.faults import NothingDue
+from pytest_flux.simtime import holdups, stepping, threads
+from pytest_flux.simtime import mover as mover_module
+from pytest_flux.simtime.members import Members
+from pytest_flux.simtime.mover import Mover
+from pytest_flux.simtime.pace import LONGEST_PAUSE, SHORTEST_PAUSE
+from pytest_flux.simtime.stepping import NOTHING_DUE, TOO_LATE, FollowingStepper, InstanceStepper
+from pytest_flux.simtime.threads import ThreadWatch
+from pytest_flux.simtime.wait import FollowedThread, Wait
+from pytest_flux.system import activity, real_sleep
+from pytest_flux.system.activity import PASSIVE, RESTING, RUNNING, UNKNOWN, WAITING, WORKING, Activity
+from tests.simtime.logic.fakes import S, begin
+
+STEP = 1 / 32
+BLOCKED = "in a wait that we do not know"
+
+
+@pytest.fixture
+def mover(driver, real):
+    return Mover(driver, 60)
+
+
+@pytest.fixture
+def members(driver, mover):
+    """One member, which is due at second 30."""
+    members = mover._members = mock.create_autospec(Members, instance=True)
+    members.last_woken, members.may_jump_locally = 7, False
+    members.next_deadline.return_value = 30 * S
+    members.check_polled_waits.return_value = members.is_last_woken_running.return_value = False
+    return members
+
+
+@pytest.fixture
+def seen(monkeypatch):
+    """The state and the CPU time of each thread that is outside our waits."""
+    seen = [BLOCKED, 0.0]
+    monkeypatch.setattr(threads, "_read", lambda _: tuple(seen))
+    return seen
+
+
+def move(mover, real, rounds):
+    for _ in range(rounds):
+        real.now += STEP
+        pause = mover._move()
+    return pause
+
+
+def test_events_come_before_threads(driver, instance, mover):
+    instance.timers = [5, 10, 99]
+    waits = [begin(driver, 10, driver.leader), begin(driver, 10)]
+    assert (mover._move(), driver.now, instance.looks[-1]["first"]) == (0, 5 * S, False)
+    assert (mover._move(), driver.now, instance.looks[-1]["first"]) == (LONGEST_PAUSE, 10 * S, True)
+    assert ([wait.is_over for wait in waits], driver.due, len(instance.looks)) == ([True, False], 99 * S, 3)
+
+
+@pytest.mark.parametrize(("timer", "deadline"), [(0.5, 1), (99, 10)])
+def test_an_event_of_the_instance_ends_stretching(driver, instance, mover, timer, deadline):
+    instance.timers = [100 + timer]
+    driver.look(100 * S)
+    with driver.stretching():
+        wait = begin(driver, 0.999, driver.leader)
+        while not wait.is_over:
+            mover._move()
+    assert driver.now / S == pytest.approx(100 + deadline, abs=0.01)
+
+
+def test_the_instance_is_asked_again_while_a_thread_expects_an_answer(driver, instance, mover):
+    begin(driver, None, driver.leader)
+    driver.due, driver.leader.asked, instance.timers = 99 * S, 1, [5]
+    mover._move()
+    assert (driver.now, driver.leader.asked) == (5 * S, 0)
+
+
+def test_a_thread_does_not_wake_while_the_event_has_effects(driver, instance, mover):
+    wait = begin(driver, 10, driver.leader)
+    instance.on_look = lambda: instance.looks[1:] and setattr(instance, "activity", Activity(WORKING))
+    assert (mover._move(), driver.now, wait.is_over) == (0, 10 * S, False)
+
+
+def test_time_does_not_jump_over_input(driver, instance, mover):
+    instance.timers = [99]
+    begin(driver, 10, driver.leader, is_done=lambda: True)
+    mover._move()
+    assert (driver.now, driver.due) == (0, 99 * S)
+
+
+@pytest.mark.parametrize("state", [RESTING, WAITING])
+def test_our_clocks_move_before_a_process_can_be_woken(driver, instance, mover, real, state):
+    instance.is_busy, instance.activity, behind = True, Activity(state), []
+    begin(driver, 10, driver.leader)
+    instance.on_look = lambda: behind.append(instance.looks[-1]["to"] * S - driver.now)
+    while not driver.now:
+        move(mover, real, 1)
+    assert set(behind) == {0}
+
+
+def test_our_clocks_do_not_pass_the_guard_of_a_fault(driver, instance, mover):
+    instance.is_busy, instance.timers, instance.barrier = True, [1e-6], 0
+    begin(driver, 10, driver.leader)
+    mover._move()
+    assert driver.now == 0
+
+
+def test_time_flows_beside_an_idle_process(driver, instance, mover, real):
+    instance.activity, instance.now = Activity(WAITING, 7), 5
+    driver.look()
+    wait = begin(driver, 0.15, driver.leader)
+    move(mover, real, 4)
+    assert driver.now == 5 * S
+    assert move(mover, real, 1) > SHORTEST_PAUSE
+    assert (driver.now, mover.slowest.pid, wait.is_over) == (5.125 * S, 7, False)
+    assert (move(mover, real, 1), driver.now, wait.is_over) == (SHORTEST_PAUSE, 5.15 * S, True)
+    instance.activity = Activity()
+    begin(driver, 10, driver.leader)
+    mover._move()
+    assert (driver.now, mover.pace.is_flowing) == (15.15 * S, False)
+
+
+@pytest.mark.parametrize(("timers", "fails"), [([], True), ([3000], True), ([100], False)])
+def test_an_idle_process_fails_the_test_if_the_next_event_is_far(driver, instance, mover, real, timers, fails):
+    instance.activity, instance.timers = Activity(WAITING), timers
+    begin(driver, 3600, driver.leader)
+    move(mover, real, 5)
+    real.now += 61
+    mover._move()
+    assert isinstance(driver.leader.error, ClockError) == fails
+
+
+def test_nothing_is_due(driver, instance, mover, real, monkeypatch):
+    monkeypatch.setattr(holdups, "has_active_stranger", lambda _: False)
+    begin(driver, None, driver.leader)
+    for change in ({"activity": Activity(WORKING)}, {"timers": [1]}, {}):
+        move(mover, real, 12)
+        assert driver.leader.error is None
+        with mock.patch.multiple(instance, is_busy=False, **change):
+            mover._move()
+    move(mover, real, 12)
+    assert isinstance(driver.leader.error, NothingDue)
+
+
+def test_the_instance_is_left_alone_while_a_thread_or_a_new_program_works(
+    driver, instance, mover, real, seen, monkeypatch
+):
+    seen[0] = RUNNING
+    move(mover, real, 3)
+    real.cpu += 1
+    move(mover, real, 1)
+    real.cpu += 2.5
+    move(mover, real, 1)
+    assert (instance.looks, mover.pace.is_flowing) == ([], True)
+    driver.set_time(S)
+    driver.note_program()
+    driver.children.add(7)
+    begin(driver, 10, driver.leader)
+    monkeypatch.setattr(mover_module, "is_runnable", mock.Mock(side_effect=[True, False, False]))
+    move(mover, real, 2)
+    assert (instance.looks, mover.pace.duration) == ([], STEP)
+    move(mover, real, 1)
+    assert instance.looks[0]["programs"] == [7]
+
+
+@pytest.mark.parametrize(("state", "now"), [(PASSIVE, 10), (BLOCKED, 0)])
+def test_time_jumps_beside_a_thread_that_only_another_can_wake(driver, mover, real, seen, state, now):
+    seen[0], wait = state, begin(driver, 10)
+    move(mover, real, 3)
+    assert (driver.now, wait.is_over) == (now * S, bool(now))
+
+
+def test_time_stands_still_in_a_debugger(driver, mover, real, seen, monkeypatch):
+    monkeypatch.setattr(mover_module, "is_in_debugger", mock.Mock(side_effect=[False, True, False]))
+    for _ in range(3):
+        real.now += 99
+        mover._move()
+    assert (driver.now, mover.pace.duration) == (0, 0)
+
+
+def test_a_member_may_jump_until_anything_else_is_due(driver, instance, mover, members):
+    instance.timers = [50]
+    begin(driver, 40, driver.leader)
+    assert (mover._move(), driver.now) == (SHORTEST_PAUSE, 30 * S)
+    assert [call[0] for call in members.method_calls if "_jumps" in call[0]] == ["end_local_jumps"]
+    members.wake_first.assert_called_once_with(30 * S, 40 * S)
+    members.may_jump_locally, looks = True, len(instance.looks)
+    driver.set_time(35 * S)
+    mover._move()
+    members.is_last_woken_running.return_value = True
+    mover._move()
+    assert len(instance.looks) == looks
+
+
+def test_the_test_wakes_before_a_member(driver, mover, members):
+    wait = begin(driver, 30, driver.leader)
+    members.check_polled_waits.side_effect = [True, False]
+    mover._move()
+    assert (driver.now, driver.due) == (0, -math.inf)
+    mover._move()
+    assert (wait.is_over, members.wake_first.called, driver.due) == (True, False, 30 * S)
+
+
+def test_members_are_woken_while_time_flows(driver, instance, mover, members, real):
+    instance.activity = Activity(WAITING)
+    members.next_deadline.return_value = 1000
+    mover._step = begin(driver, None, driver.leader)
+    move(mover, real, 5)
+    members.wake_all.assert_called_once_with(1000)
+    assert mover._step.is_over
+
+
+@pytest.mark.parametrize(("horizon", "now"), [(3, 3), (99, 5), (0, 0)])
+def test_a_step_ends_after_one_jump(driver, instance, mover, monkeypatch, horizon, now):
+    def block(wait: Wait):
+        for _ in range(2):
+            assert wait.is_over or mover._move() is not None
+        assert wait.is_over
+
+    instance.timers, driver.due = [5, 6], 4 * S
+    monkeypatch.setattr(driver, "_block", block)
+    reason = FollowingStepper(driver, mover, driver.leader, horizon, 60).step()
+    assert (driver.now, reason) == (now * S, "" if horizon > now else TOO_LATE)
+
+
+def test_a_following_stepper_gives_up(driver):
+    mover = mock.Mock(slowest=Activity(WORKING))
+    mover.pace.configure_mock(is_flowing=False, duration=20, idle=2)
+    driver.set_time(S)
+    stepper = FollowingStepper(driver, mover, driver.leader, 9, 20)
+    assert (stepper.step(), stepper.is_held, stepper.holdup, stepper.seconds_left) == ("", False, "", 9)
+    mover.pace.configure_mock(is_flowing=True, idle=1)
+    assert not stepper.is_held
+    mover.pace.duration = 21
+    assert stepper.is_held
+    assert stepper.step().endswith("for 20 s because a thread or process is computing")
+    mover.step.side_effect = NothingDue
+    assert stepper.step() == NOTHING_DUE
+
+
+@pytest.mark.parametrize(
+    ("limit", "now", "reason"), [(0.2, 0.3, TOO_LATE), (0.19, 0.1, TOO_LATE), (9, 5, NOTHING_DUE)]
+)
+def test_the_limit_of_run_until_is_inclusive(instance, limit, now, reason):
+    instance.now, instance.timers = 0.1, [0.3, 5]
+    stepper = InstanceStepper(instance.look, limit, 60)
+    assert next(filter(None, iter(stepper.step, None))) == reason
+    assert (instance.now, stepper.holdup) == (now, "")
+
+
+@pytest.mark.parametrize(("limit", "reason", "notices"), [(1, TOO_LATE, 0), (99, "for 11 s because", 1)])
+def test_run_until_beside_an_idle_process(instance, real, capsys, monkeypatch, limit, reason, notices):
+    monkeypatch.setattr(real_sleep, "seconds_left", lambda _: None)
+    instance.activity, instance.now, begun = Activity(WAITING), 50, real.now
+    stepper = InstanceStepper(instance.look, limit, 11)
+    assert reason in next(filter(None, iter(stepper.step, None)))
+    assert [instance.now - 50, real.now - begun] == [pytest.approx(min(limit, 11), abs=0.1)] * 2
+    assert "start the thread" in stepper.holdup
+    assert capsys.readouterr().err.count("runs in real time") == notices
+    instance.activity, instance.timers = Activity(), [instance.now + 50]
+    stepper.step()
+    stepper.step()
+    assert bool(stepper.holdup) == (limit == 1)
+
+
+@pytest.mark.parametrize(("left", "has_run", "passive"), [(61, False, [7]), (60, False, []), (61, True, [])])
+def test_run_until_jumps_over_a_real_sleep_that_outlasts_the_event(
+    instance, real, monkeypatch, left, has_run, passive
+):
+    monkeypatch.setattr(real_sleep, "seconds_left", lambda _: left)
+    monkeypatch.setattr(stepping.process_table, "start_time", lambda _: real.now - 10)
+    monkeypatch.setattr(activity, "read_thread", mock.Mock(side_effect=[1, 1 + has_run]))
+    instance.activity, instance.now, instance.timers = Activity(WAITING, 7), 50, [100]
+    InstanceStepper(instance.look, math.inf, 60).step()
+    assert instance.looks[-1]["passive"] == passive
+
+
+@pytest.mark.parametrize(
+    ("state", "has_programs", "has_threads", "expected"),
+    [
+        (RUNNING, True, True, WORKING),
+        (BLOCKED, True, True, WAITING),
+        (PASSIVE, False, False, WAITING),
+        (PASSIVE, True, False, RESTING),
+        (PASSIVE, False, True, RESTING),
+        (UNKNOWN, True, False, RESTING),
+        (UNKNOWN, False, True, WAITING),
+    ],
+)
+def test_threads_outside_our_waits(real, seen, state, has_programs, has_threads, expected):
+    def look(seconds):
+        real.now, real.cpu = real.now + seconds, real.cpu + 1
+        return watch.look([FollowedThread()], has_programs=has_programs, has_threads=has_threads)
+
+    watch, seen[0] = ThreadWatch(), state
+    assert (look(9) == Activity(WORKING, cpu=1)) == (expected != WAITING or state == UNKNOWN)
+    assert look(0).state == (WORKING if state == UNKNOWN else expected)
+    assert look(9).state == expected
+    assert watch.working().cpu == (3 if state == RUNNING else 0)
