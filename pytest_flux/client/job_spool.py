@@ -36,12 +36,12 @@ def spool_in_background(uri: str, directory: str) -> None:
                 return
             encoder = SpoolEncoder()
             for response in journal:
-                for line in _lines(flux, encoder, response):
+                for line in _encode_response(flux, encoder, response):
                     file.write(line)
                     file.flush()
 
 
-def _lines(flux: Connection, encoder: SpoolEncoder, response: dict[str, Any]) -> Iterator[str]:
+def _encode_response(flux: Connection, encoder: SpoolEncoder, response: dict[str, Any]) -> Iterator[str]:
     jobid = response["id"]
     if "jobspec" in response:
         # job-info does not know the job until its event log is committed. J is HEADER.JOBSPEC.SIGNATURE.

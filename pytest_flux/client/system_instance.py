@@ -24,12 +24,12 @@ _TIMEOUT = 60.0
 
 def is_guest(flux: Connection) -> bool:
     """Whether the instance belongs to another user."""
-    return _attribute(flux, "security.owner") != str(os.getuid())
+    return _read_attribute(flux, "security.owner") != str(os.getuid())
 
 
 def guest_path(flux: Connection) -> str:
     """The directory with the instance's own `flux`; ours for PATH if that is on another host."""
-    directory = f"{_attribute(flux, 'rundir')}/bin"
+    directory = f"{_read_attribute(flux, 'rundir')}/bin"
     is_here = flux.uri.startswith("local://") and os.access(f"{directory}/flux", os.X_OK)
     return directory if is_here else os.environ.get("PATH", os.defpath)
 
@@ -40,7 +40,7 @@ def is_default(flux: Connection) -> bool:
     return os.path.realpath(f"{rundir}/local") == os.path.realpath(flux.uri.removeprefix("local://"))
 
 
-def _attribute(flux: Connection, name: str) -> str:
+def _read_attribute(flux: Connection, name: str) -> str:
     return str(flux.rpc("attr.get", {"name": name}).get()["value"])
 
 

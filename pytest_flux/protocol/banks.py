@@ -100,7 +100,7 @@ def decode_accounts(config: Mapping[str, Any]) -> Accounts | None:
 def _read_rows(config: Mapping[str, Any], table: str, columns: tuple[str, ...]) -> dict[str, dict[str, Any]]:
     given = config.get(table, {})
     if not isinstance(given, dict):
-        raise BankError((table,), f"expected tables such as [{table}.NAME], got {_show(given)}")
+        raise BankError((table,), f"expected tables such as [{table}.NAME], got {_short_repr(given)}")
     if len(given) > MAX_BANKS:
         raise BankError((table,), f"{len(given)} entries exceed the limit of {MAX_BANKS}")
     rows = {}
@@ -108,7 +108,7 @@ def _read_rows(config: Mapping[str, Any], table: str, columns: tuple[str, ...]) 
         if not _is_name(name):
             raise BankError((table, name), "expected a name of 1 to 255 printable characters")
         if not isinstance(row, dict):
-            raise BankError((table, name), f"expected a table such as [{table}.NAME], got {_show(row)}")
+            raise BankError((table, name), f"expected a table such as [{table}.NAME], got {_short_repr(row)}")
         for key in row:
             if key not in columns:
                 near = get_close_matches(key, columns, 1)
@@ -146,7 +146,7 @@ def _read_value(key: tuple[str, ...], value: object) -> object:
         if type(value) is int and abs(value) < 2**63:
             return value
         expected = "an integer"
-    raise BankError(key, f"expected {expected}, got {_show(value)}")
+    raise BankError(key, f"expected {expected}, got {_short_repr(value)}")
 
 
 def _find_default(rows: dict[str, dict[str, Any]]) -> str:
@@ -183,5 +183,5 @@ def _is_name(value: object) -> bool:
     return isinstance(value, str) and 0 < len(value) < 256 and value.isprintable()
 
 
-def _show(value: object) -> str:
+def _short_repr(value: object) -> str:
     return repr(value)[:80]

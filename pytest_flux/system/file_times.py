@@ -59,7 +59,7 @@ class FileTimes:
 
         With ``is_exact``, wait until new files get later stamps.
         """
-        self._append(_END, real, moment)
+        self._append_entry(_END, real, moment)
         while is_exact and 0 <= real + _GAP - read_file_clock() < 5 * _TICK:
             time.sleep(0.0003)
 
@@ -122,13 +122,13 @@ class FileTimes:
             while self._pins.get(stamp, moment) != moment:
                 stamp += 1
             self._pins[stamp] = moment
-            self._append(_PIN, stamp, moment)
+            self._append_entry(_PIN, stamp, moment)
         return stamp
 
     def note_future(self, path: str, stamp: int, moment: int) -> None:
         """Record that a file has got ``stamp`` for ``moment``, which is in the future: see :meth:`restamp`."""
         _append_to(self._future_path, b"%d %d %s\0" % (moment, stamp, os.fsencode(path)))
-        self._append(_FUTURE, stamp, moment)
+        self._append_entry(_FUTURE, stamp, moment)
 
     def restamp(self, now: int) -> None:
         """Move the stamps whose moments have passed into the past, so that later files are newer on disk, too."""
@@ -151,7 +151,7 @@ class FileTimes:
     def _start_of(self, index: int, now: int) -> int:
         return self._starts[index] if index < len(self._ends) else max(now, self._last_of(index - 1))
 
-    def _append(self, *entry: int) -> None:
+    def _append_entry(self, *entry: int) -> None:
         _append_to(self._path, _ENTRY.pack(entry[0], entry[1], min(entry[2], 2**63 - 1)))
 
     def _read_log(self) -> None:

@@ -70,7 +70,7 @@ def read_policy(config: Mapping[str, Any], name: str | None, up: ResourceSet) ->
 
 def time_limit_for(config: Mapping[str, Any], queue: object, runtime: float) -> float:
     """A time limit that covers ``runtime``. If the queue allows none, the instance rejects the result."""
-    name = queue or _dig(config, "policy", "jobspec", "defaults", "system", "queue")
+    name = queue or _value_at(config, "policy", "jobspec", "defaults", "system", "queue")
     return max(runtime, min(runtime + _MARGIN, _longest_duration(config, str(name))))
 
 
@@ -79,13 +79,13 @@ def _longest_duration(config: Mapping[str, Any], queue: str | None) -> float:
 
 
 def _find_limit(config: Mapping[str, Any], queue: str | None, *path: str) -> Any:  # noqa: ANN401 - JSON
-    table = _dig(config, "queues", queue)
-    parent = _dig(config, "queues", _dig(table, "parent"))
-    found = (_dig(each, "policy", "limits", *path) for each in (table, parent, config))
+    table = _value_at(config, "queues", queue)
+    parent = _value_at(config, "queues", _value_at(table, "parent"))
+    found = (_value_at(each, "policy", "limits", *path) for each in (table, parent, config))
     return next((value for value in found if value is not None), None)
 
 
-def _dig(value: Any, *path: str | None) -> Any:  # noqa: ANN401 - JSON
+def _value_at(value: Any, *path: str | None) -> Any:  # noqa: ANN401 - JSON
     for key in path:
         value = value.get(key) if isinstance(value, Mapping) else None
     return value

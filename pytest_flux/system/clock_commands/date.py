@@ -56,7 +56,7 @@ def at_time(arguments: list[str], now: int) -> list[str]:
         is_precise = any("N" in word or word.endswith("ns") for word in arguments)
         return ["-d", f"@{seconds}.{microseconds:06}" if is_precise else f"@{seconds}", *arguments]
     options = [f"{name}={value}" if value else name for name, value in pairs if name not in ("-d", "--date")]
-    return ["-d", _complete(wanted[-1], seconds, is_utc=not _UTC.isdisjoint(options)), *options, *iso, *operands]
+    return ["-d", _complete_date(wanted[-1], seconds, is_utc=not _UTC.isdisjoint(options)), *options, *iso, *operands]
 
 
 def _for_list(pairs: list[tuple[str, str]], others: list[str], now: int) -> list[str]:
@@ -67,7 +67,7 @@ def _for_list(pairs: list[tuple[str, str]], others: list[str], now: int) -> list
     options = [f"{name}={value}" if value else name for name, value in pairs if name not in ("-f", "--file")]
     try:
         with open(0 if path == "-" else path, errors="replace", closefd=path != "-") as file:
-            lines = [_complete(line.strip(), now, is_utc=not _UTC.isdisjoint(options)) for line in file]
+            lines = [_complete_date(line.strip(), now, is_utc=not _UTC.isdisjoint(options)) for line in file]
     except OSError:
         return []
     with tempfile.TemporaryFile("w+") as completed:
@@ -79,7 +79,12 @@ def _for_list(pairs: list[tuple[str, str]], others: list[str], now: int) -> list
 
 def parse_date(text: str, now: int) -> int:
     """Parse a date as ``date -d`` does at the time ``now``. Both times are in nanoseconds. Raises ValueError."""
-    command = [find_real_command("date") or "false", "-d", _complete(text, now // _SECOND, is_utc=False), "+%s %N"]
+    command = [
+        find_real_command("date") or "false",
+        "-d",
+        _complete_date(text, now // _SECOND, is_utc=False),
+        "+%s %N",
+    ]
     seconds, nanoseconds = subprocess.run(command, capture_output=True, check=False).stdout.split()
     return int(seconds) * _SECOND + int(nanoseconds)
 
@@ -94,7 +99,7 @@ def _for_file(path: str, pairs: list[tuple[str, str]], iso: list[str], operands:
     return ["-d", f"@{seconds}.{nanoseconds:09}", *options, *iso, *operands]
 
 
-def _complete(text: str, now: int, *, is_utc: bool) -> str:
+def _complete_date(text: str, now: int, *, is_utc: bool) -> str:
     """Add the present date and time to a string such as "+1 hour" or "10:00", unless it has its own."""
     moment = time.gmtime(now) if is_utc else time.localtime(now)
     has_year = bool(re.search(r"\d{4}", text))

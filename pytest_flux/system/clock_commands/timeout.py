@@ -119,7 +119,7 @@ class Timeout:
             signal.signal(number, lambda *_: None)
         self._alarm = Alarm(self._limit)
         try:
-            self._child = self._spawn(environ)
+            self._child = self._spawn_command(environ)
         except OSError as error:
             sys.stderr.write(f"timeout: failed to run command '{self._command[0]}': {error.strerror}\n")
             return _NOT_FOUND if error.errno == errno.ENOENT else _CANNOT_RUN
@@ -127,7 +127,7 @@ class Timeout:
             signal.signal(number, signal.SIG_IGN)
         return self._exit_code(self._wait_for_child(wakeup))
 
-    def _spawn(self, environ: dict[bytes, bytes]) -> int:
+    def _spawn_command(self, environ: dict[bytes, bytes]) -> int:
         # Python ignores these signals, which the command would inherit.
         defaults = (signal.SIGPIPE, signal.SIGXFSZ)
         try:

@@ -54,7 +54,7 @@ def check_request(message: Message, *, is_for_owner: bool) -> None:
         report(next((name for start, name in _NAMES.items() if topic.startswith(start)), f"the request {topic}"))
         return
     try:
-        reasons = _reasons(topic, message.json(bounded=True)) if message.payload else []
+        reasons = _owner_rights_in(topic, message.json(bounded=True)) if message.payload else []
     except (ProtocolError, TypeError):
         # The service rejects the request, whoever sends it.
         return
@@ -62,7 +62,7 @@ def check_request(message: Message, *, is_for_owner: bool) -> None:
         report(reason)
 
 
-def _reasons(topic: str, payload: dict[str, Any]) -> list[str]:
+def _owner_rights_in(topic: str, payload: dict[str, Any]) -> list[str]:
     rules = {}
     if topic == "job-ingest.submit":
         rules = {

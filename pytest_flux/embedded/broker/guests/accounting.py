@@ -40,26 +40,26 @@ class AccountingService(Service):
         super().__init__(router, log)
         self._config = config
 
-    def _accounts(self) -> Accounts:
+    def _read_accounts(self) -> Accounts:
         return decode_accounts(self._config) or Accounts({}, "", {})
 
     @method("view_user", roles=ALL)
     def view_user(self, request: Request) -> Answer:
         """``{username, parsable?, fields?, list_banks?, format}`` → ``{view_user}``."""
-        return _answer(request, self._view_user)
+        return _run_query(request, self._view_user)
 
     @method("list_queues", roles=ALL)
     def list_queues(self, request: Request) -> Answer:
         """``{fields?, json?, format}`` → ``{list_queues}``."""
-        return _answer(request, self._list_queues)
+        return _run_query(request, self._list_queues)
 
     @method("view_queue", roles=ALL)
     def view_queue(self, request: Request) -> Answer:
         """``{queue, parsable?, format}`` → ``{view_queue}``."""
-        return _answer(request, self._view_queue)
+        return _run_query(request, self._view_queue)
 
     def _view_user(self, asked: Row) -> str:
-        name, accounts = asked["username"], self._accounts()
+        name, accounts = asked["username"], self._read_accounts()
         if asked.get("job_usage"):
             raise ValueError("embedded brokers keep no history of job usage")
         columns = _choose_columns(asked, _USER_COLUMNS)
@@ -78,23 +78,25 @@ class AccountingService(Service):
         ]
         if asked.get("list_banks") and asked.get("format") == "":
             return "".join(f"{row['bank']}\n" for row in rows)
-        return _render(rows, columns, asked.get("format"), as_table=bool(asked.get("parsable")))
+        return _format_rows(rows, columns, asked.get("format"), as_table=bool(asked.get("parsable")))
 
     def _list_queues(self, asked: Row) -> str:
         columns = _choose_columns(asked, BankQueue._fields)
-        rows = [queue._asdict() for queue in self._accounts().queues.values()]
+        rows = [queue._asdict() for queue in self._read_accounts().queues.values()]
         if not rows:
             raise ValueError("no results found in query")
-        return _render(rows, columns, asked.get("format"), as_table=not asked.get("json"))
+        return _format_rows(rows, columns, asked.get("format"), as_table=not asked.get("json"))
 
     def _view_queue(self, asked: Row) -> str:
-        queue = self._accounts().queues.get(asked["queue"])
+        queue = self._read_accounts().queues.get(asked["queue"])
         if queue is None:
             raise ValueError(f"queue {asked['queue']} not found in queue_table")
-        return _render([queue._asdict()], queue._fields, asked.get("format"), as_table=bool(asked.get("parsable")))
+        return _format_rows(
+            [queue._asdict()], queue._fields, asked.get("format"), as_table=bool(asked.get("parsable"))
+        )
 
 
-def _answer(request: Request, query: Callable[[Row], str]) -> Answer:
+def _run_query(request: Request, query: Callable[[Row], str]) -> Answer:
     """Run a query. flux-accounting reports any exception by its Python name, as EINVAL."""
     name = request.topic.partition(".")[2]
     try:
@@ -121,7 +123,7 @@ def _choose_columns(asked: Row, known: Sequence[str]) -> Sequence[str]:
     return columns
 
 
-def _render(rows: list[Row], columns: Sequence[str], template: str | None, *, as_table: bool) -> str:
+def _format_rows(rows: list[Row], columns: Sequence[str], template: str | None, *, as_table: bool) -> str:
     if template is None:
         # flux-accounting takes only '' for "no format", and fails if the key is missing from a request.
         raise AttributeError("'NoneType' object has no attribute 'format'")

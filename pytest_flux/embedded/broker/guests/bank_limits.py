@@ -79,7 +79,7 @@ class Usage:
         """Add (``sign`` 1) or subtract (-1) an active job in ``state``."""
         self.active += sign
         for queue in (None, demand.queue):
-            for unit, amount in _amounts(demand).items():
+            for unit, amount in _amounts_by_unit(demand).items():
                 self._used[queue, state, unit] += sign * amount
 
     def exceeded(self, demand: Demand, released: Counter[str | None] | None = None) -> list[str]:
@@ -88,7 +88,7 @@ class Usage:
         for limit in LIMITS:
             queue = demand.queue if limit.is_per_queue else None
             bounds = self.bank if queue is None else self.queues.get(queue)
-            total = self._used[queue, limit.state, limit.unit] + _amounts(demand)[limit.unit]
+            total = self._used[queue, limit.state, limit.unit] + _amounts_by_unit(demand)[limit.unit]
             if released and limit.column == "max_running_jobs":
                 total += released[queue]
             if bounds is not None and total > getattr(bounds, limit.column) and limit.dependency not in found:
@@ -110,7 +110,7 @@ class Usage:
     def release(self, remove: Callable[[int, str], None]) -> None:
         """Call ``remove`` with each job and dependency whose limit has room now, oldest job first."""
         released: Counter[str | None] = Counter()
-        for jobid, demand, dependencies in self._candidates(released):
+        for jobid, demand, dependencies in self._held_jobs_while_room(released):
             exceeded = self.exceeded(demand, released)
             cleared = [dependency for dependency in dependencies if dependency not in exceeded]
             for dependency in cleared:
@@ -120,7 +120,7 @@ class Usage:
                 released[None] += "max-running-jobs-user-limit" in cleared
                 released[demand.queue] += "max-run-jobs-queue" in cleared
 
-    def _candidates(self, released: Counter[str | None]) -> Iterator[tuple[int, Demand, list[str]]]:
+    def _held_jobs_while_room(self, released: Counter[str | None]) -> Iterator[tuple[int, Demand, list[str]]]:
         """Yield the held jobs until no kind of job can lose a dependency, so that a long backlog costs nothing."""
 
         def has_room() -> bool:
@@ -144,5 +144,5 @@ class Usage:
             del self._kinds[demand, dependency]
 
 
-def _amounts(demand: Demand) -> dict[str, int]:
+def _amounts_by_unit(demand: Demand) -> dict[str, int]:
     return {"jobs": 1, "nodes": demand.nodes, "cores": demand.cores}

@@ -48,7 +48,7 @@ class Banks:
         self._charges: dict[int, _Charge] = {}
         self.configure(accounts)
         for job in table.active.values():
-            self._restore(job)
+            self._restore_job(job)
         events.listen(self._on_event)
         events.listen_states(self._on_state)
         events.compute_priority = self._compute_priority
@@ -71,7 +71,7 @@ class Banks:
             return
         bank = self._check_access(job.jobspec)
         if 0 < bank.max_active_jobs <= self._usages[bank.bank].active:
-            raise _reject("user has max active jobs")
+            raise _rejection_error("user has max active jobs")
         self._check_size(bank, job.jobspec)
         system = system_attributes(job.jobspec)
         defaults = {_BANK: bank.bank, _PROJECT: bank.default_project}
@@ -84,39 +84,43 @@ class Banks:
             return
         charge = self._charges.get(job.id)
         if _QUEUE in updates and charge is not None and not self._may_use(charge.usage.bank, updates[_QUEUE]):
-            raise _reject(f"mf_priority: queue not valid for user: {updates[_QUEUE]}")
+            raise _rejection_error(f"mf_priority: queue not valid for user: {updates[_QUEUE]}")
         if _BANK in updates:
             self._check_new_bank(updates[_BANK])
         self._check_size(self._check_access(jobspec), jobspec)
 
     def _check_new_bank(self, name: object) -> None:
         if not isinstance(name, str):
-            raise _reject("unable to unpack bank arg")
+            raise _rejection_error("unable to unpack bank arg")
         if name not in self.accounts.banks:
-            raise _reject(f"update_bank: cannot find flux-accounting entry for uid/bank: {self._userid}/{name}")
+            raise _rejection_error(
+                f"update_bank: cannot find flux-accounting entry for uid/bank: {self._userid}/{name}"
+            )
         usage = self._usages[name]
         if 0 < usage.bank.max_active_jobs <= usage.active:
-            raise _reject("new bank is already at max-active-jobs limit")
+            raise _rejection_error("new bank is already at max-active-jobs limit")
         if 0 < usage.bank.max_running_jobs == usage.running:
             text = "while it is already at max-run-jobs limit is not allowed; try again later"
-            raise _reject(f"updating to bank {name} {text}")
+            raise _rejection_error(f"updating to bank {name} {text}")
 
     def _check_access(self, jobspec: dict[str, Any]) -> Bank:
         """Return the job's bank, if the user may use it with the job's queue and project."""
         system = system_attributes(jobspec)
         if not all(isinstance(system.get(key, ""), str) for key in ("bank", "queue", "project")):
-            raise _reject("unable to unpack bank arg")
+            raise _rejection_error("unable to unpack bank arg")
         bank = self.accounts.banks.get(system.get("bank", self.accounts.default))
         if bank is None:
-            raise _reject(f"cannot find user/bank or user/default bank entry for uid: {self._userid}")
+            raise _rejection_error(f"cannot find user/bank or user/default bank entry for uid: {self._userid}")
         if not bank.active:
-            raise _reject("user/bank entry has been disabled from flux-accounting DB")
+            raise _rejection_error("user/bank entry has been disabled from flux-accounting DB")
         if not self._may_use(bank, system.get("queue", "")):
             valid = ",".join(bank.queues or ())
-            raise _reject(f'queue "{system["queue"]}" not valid for user; valid queues for user: {valid}')
+            raise _rejection_error(f'queue "{system["queue"]}" not valid for user; valid queues for user: {valid}')
         if system.get("project", "*") not in bank.projects:
             valid = ",".join(bank.projects)
-            raise _reject(f'project "{system["project"]}" not valid for user; valid projects for user: {valid}')
+            raise _rejection_error(
+                f'project "{system["project"]}" not valid for user; valid projects for user: {valid}'
+            )
         return bank
 
     def _may_use(self, bank: Bank, queue: str) -> bool:
@@ -124,31 +128,31 @@ class Banks:
 
     def _check_size(self, bank: Bank, jobspec: dict[str, Any]) -> None:
         try:
-            name, nodes, cores = _demand(jobspec)
+            name, nodes, cores = _demand_of(jobspec)
         except ProtocolError:
-            raise _reject("unable to count resources for job") from None
+            raise _rejection_error("unable to count resources for job") from None
         queue = self.accounts.queues.get(name)
         if queue is not None and nodes > queue.max_nodes_per_assoc:
             limit = f"max resources limit configured for queue ({queue.max_nodes_per_assoc} node(s))"
-            raise _reject(f"job size ({nodes} node(s)) is greater than {limit}")
+            raise _rejection_error(f"job size ({nodes} node(s)) is greater than {limit}")
         if nodes > bank.max_nodes or cores > bank.max_cores:
             limits = f"configured for association ({bank.max_nodes} node(s), {bank.max_cores} core(s))"
-            raise _reject(
+            raise _rejection_error(
                 f"job size ({nodes} node(s), {cores} core(s)) is greater than max resources limits {limits}"
             )
 
     # -- the life of a job
 
-    def _restore(self, job: Job) -> None:
+    def _restore_job(self, job: Job) -> None:
         """Count a job that was submitted before the banks were known, as after a restart."""
-        charge = self._recount(job)
+        charge = self._recount_job(job)
         held = [name for name in job.dependencies if name in DEPENDENCIES] if job.state == DEPEND else []
         if charge is not None and held:
             charge.usage.hold(job.id, charge.demand, held)
 
     def _on_event(self, job: Job, event: Event, _: bool) -> None:
         if event["name"] == "jobspec-update" and job.id in self._charges:
-            self._recount(job)
+            self._recount_job(job)
 
     def _on_state(self, job: Job, before: int) -> None:
         earlier = self._charges.get(job.id)
@@ -156,7 +160,7 @@ class Banks:
             # The job may be held by the bank that it had before an update.
             for usage in self._usages.values():
                 usage.forget(job.id)
-        charge = self._recount(job)
+        charge = self._recount_job(job)
         if charge is not None and before == NEW and (exceeded := charge.usage.exceeded(charge.demand)):
             charge.usage.hold(job.id, charge.demand, exceeded)
             for dependency in exceeded:
@@ -164,7 +168,7 @@ class Banks:
         elif earlier is not None and job.state in (RUN, INACTIVE) and earlier.state != DEPEND:
             earlier.usage.release(self._remove_dependency)
 
-    def _recount(self, job: Job) -> _Charge | None:
+    def _recount_job(self, job: Job) -> _Charge | None:
         """Count a job under its present bank, queue and state. Return None if it does not count."""
         earlier = self._charges.pop(job.id, None)
         if earlier is not None:
@@ -175,7 +179,7 @@ class Banks:
         if usage is None:
             return None
         state = RUN if job.was_allocated else SCHED if job.t_sched else DEPEND
-        charge = self._charges[job.id] = _Charge(usage, _demand(job.jobspec), state)
+        charge = self._charges[job.id] = _Charge(usage, _demand_of(job.jobspec), state)
         usage.count(charge.demand, state, 1)
         return charge
 
@@ -192,12 +196,12 @@ class Banks:
         return min(max(int(priority + 0.5), 0), PRIORITY_MAX)
 
 
-def _demand(jobspec: dict[str, Any]) -> Demand:
+def _demand_of(jobspec: dict[str, Any]) -> Demand:
     counts = jobspec_counts(jobspec)
     # A job that asks only for cores counts as one node.
     nodes, cores = counts.nnodes or 1, counts.nslots * counts.cores_per_slot
     return Demand(system_attributes(jobspec).get("queue", ""), nodes, cores)
 
 
-def _reject(text: str) -> FluxError:
+def _rejection_error(text: str) -> FluxError:
     return FluxError(errno.EINVAL, text)

@@ -51,7 +51,7 @@ class Spool:
         if not is_logged:
             return
         if not self._lines:
-            self._call_soon(self._write)
+            self._call_soon(self._write_lines)
         name, appended = event["name"], self._encoder.appended
         if name == "submit":
             self._lines.append(self._encoder.submitted(job.id, job.jobspec, job.environment))
@@ -63,7 +63,7 @@ class Spool:
             self._finished.append(job.id)
         self._lines.append(appended(job.id, "eventlog", encode_event(event)))
 
-    def _write(self) -> None:
+    def _write_lines(self) -> None:
         lines, self._lines = self._lines, []
         while self._finished:
             jobid = self._finished.pop()

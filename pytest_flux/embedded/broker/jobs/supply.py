@@ -23,7 +23,7 @@ class Supply:
         self._defined = inventory.resources
         self._pool = self._new_pool()
         inventory.is_muted = False
-        inventory.on_change.append(self._changed)
+        inventory.on_change.append(self._update_pool)
         inventory.allocated = self.allocated
 
     def allocated(self) -> ResourceSet:
@@ -32,7 +32,7 @@ class Supply:
 
     def end(self) -> None:
         """Remove the pool, because the scheduler or the resources are unloaded. Waiting jobs continue to wait."""
-        self._inventory.on_change.remove(self._changed)
+        self._inventory.on_change.remove(self._update_pool)
         self._inventory.allocated = ResourceSet
         self._alloc.go_offline()
 
@@ -43,7 +43,7 @@ class Supply:
         self._alloc.go_online(pool)
         return pool
 
-    def _changed(self) -> None:
+    def _update_pool(self) -> None:
         if self._inventory.is_muted:
             return
         usable = self._inventory.usable()

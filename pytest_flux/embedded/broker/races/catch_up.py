@@ -68,11 +68,11 @@ class CatchUp:
                 return False
             self._postponed[sender] = []
             # call_soon puts the request behind a pass of the scheduler that is already planned.
-            self._reactor.call_later(seconds, lambda: self._reactor.call_soon(lambda: self._resume(sender)))
+            self._reactor.call_later(seconds, lambda: self._reactor.call_soon(lambda: self._route_postponed(sender)))
         self._postponed[sender].append(message)
         return True
 
-    def _resume(self, sender: str) -> None:
+    def _route_postponed(self, sender: str) -> None:
         self._is_resuming = True
         try:
             for message in self._postponed.pop(sender):

@@ -60,23 +60,23 @@ class _Listing:
         self._is_verbose = verbose
         self._has_color = color
 
-    def _paint(self, color: int, text: str) -> str:
+    def _in_color(self, color: int, text: str) -> str:
         return f"\033[{color}m{text}\033[0m" if self._has_color else text
 
     def describe(self, name: str, table: dict[str, Any], detail: str, is_active: bool) -> Iterator[str]:
         if table and not is_active:
-            yield f"▸ {name}: {self._paint(_YELLOW, 'configured but inactive')}"
-            yield self._paint(_YELLOW, "  (perilog plugin not loaded)")
+            yield f"▸ {name}: {self._in_color(_YELLOW, 'configured but inactive')}"
+            yield self._in_color(_YELLOW, "  (perilog plugin not loaded)")
             return
         if table:
-            yield f"▸ {name}: {self._paint(_GREEN, 'enabled')} ({detail})"
+            yield f"▸ {name}: {self._in_color(_GREEN, 'enabled')} ({detail})"
             command = table.get("command") or ["flux-imp", "run", name]
             if command[0].endswith("flux-imp") and command[1:3] == ["run", name]:
                 yield from self._list_directories(name, with_empty=True)
             else:
                 yield f"  command: {' '.join(command)}"
         else:
-            yield f"▸ {name}: {self._paint(_YELLOW if self._is_verbose else _DIM, 'not configured')}"
+            yield f"▸ {name}: {self._in_color(_YELLOW if self._is_verbose else _DIM, 'not configured')}"
             yield from self._list_directories(name, with_empty=False) if self._is_verbose else ()
         yield ""
 
@@ -84,8 +84,9 @@ class _Listing:
         yield from self._list_directory("system:", f"{self._system}/{name}.d", with_empty=with_empty)
         single = f"{self._site}/system/{name}"
         if os.path.isfile(single):
-            yield f"  {self._paint(_DIM, 'site:')}"
-            yield f"    {self._mark(single, '✗')} {single} {self._paint(_DIM, '(legacy, skips site scripts)')}"
+            yield f"  {self._in_color(_DIM, 'site:')}"
+            note = self._in_color(_DIM, "(legacy, skips site scripts)")
+            yield f"    {self._executable_mark(single, '✗')} {single} {note}"
         else:
             yield from self._list_directory("site:", f"{single}.d", with_empty=with_empty)
 
@@ -95,11 +96,11 @@ class _Listing:
         except OSError:
             names = []
         if names or with_empty:
-            yield f"  {self._paint(_DIM, label)} {self._paint(_DIM, directory)}"
+            yield f"  {self._in_color(_DIM, label)} {self._in_color(_DIM, directory)}"
         for name in names:
-            yield f"    {self._mark(f'{directory}/{name}', '✗ not executable')} {name}"
+            yield f"    {self._executable_mark(f'{directory}/{name}', '✗ not executable')} {name}"
         if with_empty and not names:
-            yield self._paint(_DIM, "    (no scripts)")
+            yield self._in_color(_DIM, "    (no scripts)")
 
-    def _mark(self, path: str, otherwise: str) -> str:
-        return self._paint(_GREEN, "✓") if os.stat(path).st_mode & 0o111 else self._paint(_RED, otherwise)
+    def _executable_mark(self, path: str, otherwise: str) -> str:
+        return self._in_color(_GREEN, "✓") if os.stat(path).st_mode & 0o111 else self._in_color(_RED, otherwise)
