@@ -60,7 +60,7 @@ class FileTimes:
         With ``is_exact``, wait until new files get later stamps.
         """
         self._append_entry(_END, real, moment)
-        while is_exact and 0 <= real + _GAP - read_file_clock() < 5 * _TICK:
+        while is_exact and 0 <= real + _GAP - self._next_stamp() < 5 * _TICK:
             time.sleep(0.0003)
 
     def refresh(self) -> None:
@@ -104,7 +104,7 @@ class FileTimes:
             return moment + ends[0] - self._starts[0]
         if moment >= now:
             # Stay behind the kernel's clock, or the next file would seem older.
-            return min(real, read_file_clock()) + moment - now
+            return min(real, self._next_stamp()) + moment - now
         index = bisect_right(self._starts, moment, hi=len(ends)) - 1
         last, following_start = self._last_of(index), self._start_of(index + 1, now)
         if moment <= last:
@@ -144,6 +144,20 @@ class FileTimes:
                         self._originals.pop(int(moment), None)
                         new = self.make_stamp(int(moment), now, time.time_ns())
                         os.utime(path, ns=(new if found.st_atime_ns == int(stamp) else found.st_atime_ns, new))
+
+    def _next_stamp(self) -> int:
+        """A time that the stamp of no later file is below.
+
+        From version 6.13 on, Linux gives an exact stamp to a file that is changed again after its stamp was read, and
+        no later stamp of any file is smaller. Doing that to the log saves the wait for the coarse clock.
+        """
+        stamp = 0
+        with suppress(OSError):
+            for _ in range(2):
+                os.utime(self._path)
+                stamp = os.stat(self._path).st_mtime_ns
+        # The stamps of a file server may be ahead of our clock.
+        return max(read_file_clock(), stamp if stamp <= time.time_ns() else 0)
 
     def _last_of(self, index: int) -> int:
         return self._starts[index] + ((self._ends[index] - self._ends[index - 1]) // _SHRINK if index else 0)
