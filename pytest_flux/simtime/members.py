@@ -8,7 +8,7 @@ from contextlib import suppress
 from pytest_flux.simtime import board as shared
 from pytest_flux.simtime.errors import ClockError
 from pytest_flux.simtime.member import CHECK, WAKE_ALL, WAKE_FIRST
-from pytest_flux.system import activity, following, process_table
+from pytest_flux.system import activity, following, process_table, real_sleep
 from pytest_flux.system.activity import WAITING, WORKING, Activity
 from pytest_flux.system.sockets import AF_UNIX, SOCK_STREAM, accept, is_served, socket
 from pytest_flux.system.unpatched import os, shutil, time
@@ -124,7 +124,18 @@ class Members:
                     self._reading[thread] = (cpu, since if cpu == before else time.monotonic())
         if any(time.monotonic() - since < _NETWORK_PATIENCE for _, since in self._reading.values()):
             return Activity(WORKING)
-        return found
+        return found if found.state == WAITING else self._find_real_timeout()
+
+    def _find_real_timeout(self) -> Activity:
+        """Find a program that cannot join and has a timeout, such as a shell in ``read -t``.
+
+        The broker takes it for resting if one of its descendants waits on the clock. Python programs are either
+        members or our own commands.
+        """
+        for pid in sorted(self._detached.marked - self._declared.keys()):
+            if real_sleep.has_timeout(pid, pid) and not _runs_python(pid):
+                return Activity(WAITING, pid)
+        return Activity()
 
     def _deadlines(self) -> list[tuple[float, int]]:
         timed = [(each.deadline, pid) for pid, each in self._declared.items() if each.deadline != math.inf]
@@ -187,6 +198,13 @@ class Members:
             self._connections[pid] = connection
 
 
+def _runs_python(pid: int) -> bool:
+    try:
+        return os.path.basename(os.readlink(f"/proc/{pid}/exe")).startswith("python")
+    except OSError:
+        return False
+
+
 class _Detached:
     """Finds processes by ``mark``, a variable in their environment.
 
@@ -200,7 +218,7 @@ class _Detached:
     def __init__(self, mark: bytes) -> None:
         self._mark = mark
         self._attempts = dict.fromkeys(process_table.process_ids(), self._ATTEMPTS)
-        self._marked: set[int] = set()
+        self.marked: set[int] = set()
         self._latest: list[bytes] = []
 
     def pids(self) -> list[int]:
@@ -208,19 +226,19 @@ class _Detached:
         latest = process_table.read_file(".", "loadavg").split()[-1:]
         if not latest or latest != self._latest:
             self._attempts = {pid: self._attempts.get(pid, 0) for pid in process_table.process_ids()}
-            self._marked &= self._attempts.keys()
+            self.marked &= self._attempts.keys()
         self._latest = latest
         for pid in [pid for pid, attempts in self._attempts.items() if attempts < self._ATTEMPTS]:
             environment = process_table.environment_of(pid)
             self._attempts[pid] += 1
             if self._mark in environment:
-                self._marked.add(pid)
+                self.marked.add(pid)
                 self._attempts[pid] = self._ATTEMPTS
-        return [pid for pid in sorted(self._marked) if self._is_detached(pid)]
+        return [pid for pid in sorted(self.marked) if self._is_detached(pid)]
 
     def _is_detached(self, pid: int) -> bool:
         parent = process_table.parent_of(pid)
-        if parent in self._marked or not parent:
+        if parent in self.marked or not parent:
             return False
         while parent > 1 and parent != os.getpid():
             parent = process_table.parent_of(parent)

@@ -25,7 +25,7 @@ unchanged for ``QUIET`` seconds, and a process that is blocked on a pipe counts 
 from __future__ import annotations
 
 from pytest_flux.protocol.record import NamedTuple
-from pytest_flux.system import process_table
+from pytest_flux.system import process_table, real_sleep
 from pytest_flux.system.unpatched import os, time
 
 TYPE_CHECKING = False
@@ -162,6 +162,8 @@ def is_idle_thread(pid: int, thread_id: int) -> bool:
     """
     state, _ = read_thread(pid, thread_id) or (RUNNING, 0.0)
     function = process_table.read_file(f"{pid}/task/{thread_id}", "wchan") if state == BLOCKED else b""
+    if b"sigtimedwait" in function:
+        return real_sleep.has_timeout(pid, thread_id) is False
     return state == PASSIVE or any(name in function for name in _IDLE_FUNCTIONS)
 
 

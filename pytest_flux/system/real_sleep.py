@@ -1,4 +1,4 @@
-"""Find out how long a process that does not follow the virtual clock is going to sleep.
+"""Find out how long a process that does not follow the virtual clock is going to sleep or wait.
 
 Linux shows the arguments of the system call in which a process is blocked, and its memory, to those who may debug it.
 """
@@ -12,6 +12,15 @@ from pytest_flux.system.unpatched import os, time
 
 _CALLS = {"x86_64": (230, 270), "aarch64": (115, 72), "riscv64": (115, 72), "ppc64le": (248, 280)}
 """The numbers of clock_nanosleep, and of pselect6, with which Python 3.10 sleeps."""
+
+_GENERIC_WAITS = {72: 4, 73: 2, 22: -3, 137: 2}
+_WAITS = {
+    "x86_64": {23: 4, 270: 4, 7: -2, 271: 2, 232: -3, 281: -3, 128: 2},
+    "aarch64": _GENERIC_WAITS,
+    "riscv64": _GENERIC_WAITS,
+}
+"""For the numbers of select, poll, epoll_wait, sigtimedwait and their variants: the index of the timeout among the
+arguments. It is negated if the timeout is a number of milliseconds instead of a pointer."""
 
 _ABSOLUTE, _MONOTONIC = 1, 1  # TIMER_ABSTIME and CLOCK_MONOTONIC
 
@@ -31,6 +40,16 @@ def seconds_left(pid: int) -> float | None:
     if seconds is None or not arguments[1] & _ABSOLUTE:
         return seconds
     return seconds - (time.monotonic() if arguments[0] == _MONOTONIC else time.time())
+
+
+def has_timeout(pid: int, thread_id: int) -> bool | None:
+    """Whether a thread's wait for input or for a signal has a timeout; None if we see no such wait."""
+    call = process_table.read_file(f"{pid}/task/{thread_id}", "syscall").split()
+    index = _WAITS.get(os.uname().machine, {}).get(int(call[0])) if len(call) >= 7 else None
+    if index is None:
+        return None
+    timeout = int(call[1 + abs(index)], 0)
+    return timeout != 0 if index > 0 else not timeout & (1 << 31)
 
 
 def _read_seconds(pid: int, address: int) -> float | None:

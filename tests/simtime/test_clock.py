@@ -131,6 +131,7 @@ def test_a_job_that_waits_for_time_says_so(instance: FluxInstance) -> None:
         instance.submit_mock("1h").result(timeout=0.1)
 
 
+@pytest.mark.slow
 def test_a_dump_has_the_time_of_the_instance(instance: FluxInstance, tmp_path: Path) -> None:
     """So an instance that begins with it goes on from there."""
     job = instance.submit_mock("10h", time_limit="20h")

@@ -82,6 +82,7 @@ def test_another_instance_keeps_its_time_to_itself(instance: FluxInstance) -> No
         assert now() == begin
 
 
+@pytest.mark.slow
 def test_time_does_not_jump_over_a_wait_for_another_instance(instance: FluxInstance) -> None:
     with start(broker="embedded") as other, instance.clock.follow():
         instance.submit_mock("1h")
@@ -352,6 +353,7 @@ def test_idle_threads_of_an_older_pool_wait(instance: FluxInstance) -> None:
         assert pool.submit(now).result().year > 2000
 
 
+@pytest.mark.slow
 def test_one_instance_at_a_time(instance: FluxInstance) -> None:
     with start(broker="embedded", clock="manual") as other, instance.clock.follow():
         with instance.clock.follow():

@@ -14,7 +14,7 @@ import pytest
 
 from pytest_flux import ClockError, flux_instance, start
 from pytest_flux.faults import kill
-from pytest_flux.system import following, process_table, unpatched
+from pytest_flux.system import following, process_table, real_sleep, unpatched
 from pytest_flux.system.clock_commands.date import at_time
 
 pytest.importorskip("time_machine")
@@ -169,6 +169,7 @@ def test_our_commands_do_not_join(flux):
     assert "simtime" not in imports
 
 
+@pytest.mark.slow
 def test_a_survivor_returns_to_real_time(instance):
     script = """
         import time
@@ -285,6 +286,7 @@ def test_a_program_with_a_preexec_fn_is_no_member(flux):
     assert time.time() - begin == HOUR
 
 
+@pytest.mark.slow
 def test_a_task_can_sleep_while_it_is_being_killed(flux):
     script = """
         import signal, sys, time
@@ -324,12 +326,14 @@ def test_clock_gettime(flux):
     assert time.clock_gettime_ns(time.CLOCK_MONOTONIC) / 1e9 - begin == HOUR
 
 
+@pytest.mark.slow
 def test_an_auto_clock_jumps_to_a_fault_beside_an_endless_job():
     with start(broker="embedded", clock="auto") as flux:
         flux.faults.add(kill(job=1, at="90m"))
         assert flux.submit(["sleep", "inf"]).wait(timeout=30).returncode != 0
 
 
+@pytest.mark.slow
 def test_stretched_polls_for_input_are_few_although_the_process_is_active(instance):
     script = """
         import os, select, threading, time
@@ -388,6 +392,7 @@ def test_flux_executor_shuts_down_with_its_last_job(flux):
     assert time.time() - begin == HOUR
 
 
+@pytest.mark.slow
 def test_the_command_that_advances_the_clock_skips_no_deadline(flux):
     job = flux.submit(python("import time\nfor _ in range(3): time.sleep(600)"), time_limit="1h")
     begin = time.time()
@@ -430,6 +435,7 @@ def test_days_count_from_the_virtual_date(text, day):
     assert subprocess.check_output(["date", *arguments], text=True).strip() == day
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(not shutil.which("timeout", path=os.defpath), reason="needs timeout(1)")
 def test_only_a_few_bare_seconds_around_python_guard_against_a_hang(flux):
     hour = python("import time; time.sleep(3600)")
@@ -459,3 +465,25 @@ def test_a_wait_that_begins_as_the_process_leaves_the_clock_does_not_expire(flux
         has_begun.acquire()
     """
     assert output_of(script) == ["False"]
+
+
+def sees_timeouts():
+    """Whether the system shows the arguments of our children's system calls."""
+    return os.uname().machine in real_sleep._WAITS and bool(process_table.read_file("self", "syscall"))
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(not (sees_timeouts() and shutil.which("perl")), reason="needs perl, and /proc/PID/syscall")
+def test_time_does_not_jump_over_the_timeout_of_a_program_that_cannot_join(flux):
+    script = """$pid = open(P, "-|", "sleep", "1h"); vec($in, fileno(P), 1) = 1;
+        print scalar(select($in, undef, undef, 0.5)); kill 9, $pid"""
+    assert flux.run(["perl", "-e", script], check=True).stdout == "0"
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(not sees_timeouts(), reason="needs /proc/PID/syscall")
+def test_a_child_can_wait_for_its_alarm(flux):
+    script = "from signal import *; pthread_sigmask(SIG_BLOCK, [SIGALRM]); alarm(3600); sigwait([SIGALRM])"
+    begin = time.time()
+    output_of(script)
+    assert time.time() - begin == HOUR

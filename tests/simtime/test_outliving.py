@@ -42,6 +42,7 @@ def test_a_script_with_a_stand_in_stays_on_the_clock(instance):
     assert [int(word) - begin - 3600 for word in job.output().stdout.split()] == [pytest.approx(0, abs=30), HOUR]
 
 
+@pytest.mark.slow
 def test_a_task_finishes_in_real_time_if_the_clock_stands_still(instance, tmp_path):
     script = """
         import os, time

@@ -26,6 +26,7 @@ def flux(instance):
         yield instance
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "command",
     [["sleep", "0.3"], ["/bin/sleep", "0.3"], [sys.executable, "-c", "sum(range(5_000_000))"]],
@@ -38,6 +39,7 @@ def test_real_work_does_not_time_out(flux, command):
     assert subprocess.run(command, timeout=3600, check=False).returncode == 0
 
 
+@pytest.mark.slow
 def test_a_job_from_before_the_block(instance):
     job = instance.submit(["/bin/sleep", "0.3"], time_limit="5m")
     with instance.clock.follow():
@@ -65,10 +67,12 @@ def test_an_unrelated_server_does_not_slow_the_clock(instance):
         server.kill()
 
 
+@pytest.mark.slow
 def test_a_background_process_that_keeps_the_output_open(flux):
     assert subprocess.check_output("(/bin/sleep 0.3; echo late) &", shell=True, timeout=3600) == b"late\n"
 
 
+@pytest.mark.slow
 def test_the_timeouts_of_flux_commands_are_virtual(flux):
     job, begin = flux.submit_mock("1h"), time.time()
     flux.run("flux kvs eventlog append log first", check=True)
@@ -87,6 +91,7 @@ def test_an_allocation_through_a_proxy(flux):
     assert flux.job(jobid).wait() == "TIMEOUT"
 
 
+@pytest.mark.slow
 def test_a_real_sleep_beside_a_virtual_one(flux):
     begin = time.time()
     output = subprocess.check_output("(sleep 1h; echo virtual) & /bin/sleep 0.3; echo real; wait", shell=True)
@@ -94,6 +99,7 @@ def test_a_real_sleep_beside_a_virtual_one(flux):
     assert time.time() - begin == pytest.approx(3600, abs=60)
 
 
+@pytest.mark.slow
 @pytest.mark.needs("exact processor time")
 def test_a_thread_that_a_program_wakes_sees_the_new_time(flux, monkeypatch):
     """Even if the OS is slow to run the thread that has moved the clock."""
@@ -123,6 +129,7 @@ def test_the_timeout_of_a_program_in_real_time_expires(flux):
         subprocess.run(["/bin/sleep", "1000"], timeout=0.1, check=False)
 
 
+@pytest.mark.slow
 def test_a_task_that_never_stops_computing_times_out(flux, monkeypatch):
     monkeypatch.setattr(pace, "_CPU_LIMIT", 0.1)
     assert flux.submit("while :; do :; done", time_limit=0.1).wait().status == "TIMEOUT"
@@ -148,6 +155,7 @@ def test_the_test_wakes_before_a_task_that_sleeps_as_long(flux):
     assert job.state == "INACTIVE"
 
 
+@pytest.mark.slow
 def test_waiting_for_ever_beside_a_sleeping_program_fails(flux):
     with pytest.raises(NothingDue):
         subprocess.run(["sleep", "inf"], check=False)

@@ -94,6 +94,7 @@ def test_a_loop_that_spins_until_a_deadline_ends(clock, monkeypatch):
     assert clock.now().timestamp() >= deadline
 
 
+@pytest.mark.slow
 def test_time_does_not_jump_over_an_unknown_wait_of_another_thread(clock):
     events = []
     thread = threading.Thread(target=lambda: events.append(select.select([], [], [], 0.3)))
@@ -211,6 +212,7 @@ def test_time_does_not_jump_over_the_child_of_an_older_fork_server(pytester):
     assert pytester.runpython(pytester.makepyfile(script)).ret == 0
 
 
+@pytest.mark.slow
 def test_time_stands_still_in_the_debugger(instance, clock):
     class Prompt(pdb.Pdb):
         def cmdloop(self):
@@ -260,6 +262,7 @@ def test_flux_executor_does_not_race_with_the_test():
     gc.collect()
 
 
+@pytest.mark.slow
 def test_the_idle_polls_of_flux_executor_are_skipped():
     """A month has 26 million of them. A job that a callback submits must still start on time."""
     conf = {"exec": {"mock": "30d"}}

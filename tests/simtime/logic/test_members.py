@@ -15,7 +15,7 @@ from pytest_flux.simtime import member as member_module
 from pytest_flux.simtime.member import CHECK, WAKE_ALL, WAKE_FIRST, Member
 from pytest_flux.simtime.members import Members
 from pytest_flux.simtime.monotonic import continued
-from pytest_flux.system import activity, following, process_table
+from pytest_flux.system import activity, following, process_table, real_sleep
 from pytest_flux.system.activity import PASSIVE, RESTING, RUNNING, UNKNOWN, WAITING, WORKING
 from tests.simtime.logic.fakes import S, begin
 
@@ -229,6 +229,31 @@ def test_threads_of_members_outside_our_waits(block, join, real, monkeypatch, st
     for each in expected:
         assert block.classify().state == each
         real.now += 0.125
+
+
+@pytest.mark.skipif(not os.path.exists("/proc/self/exe"), reason="needs /proc")
+def test_a_real_timeout_holds_the_clock_unless_python_has_it(block, monkeypatch):
+    block._detached.marked = {PID, 1 << 30}
+    for timed, state in ((PID, RESTING), (1 << 30, WAITING)):
+        monkeypatch.setattr(real_sleep, "has_timeout", lambda pid, _, timed=timed: pid == timed)
+        assert block.classify().state == state
+
+
+@pytest.mark.parametrize(
+    ("call", "expected"),
+    [
+        ("270 0x1 0x0 0x0 0x0 0x7f 0x0", True),
+        ("270 0x1 0x7f 0x7f 0x7f 0x0 0x7f", False),
+        ("7 0x7f 0x1 0x64 0x0 0x0 0x0", True),
+        ("7 0x7f 0x1 0xffffffff 0x0 0x0 0x0", False),
+        ("0 0x0 0x7f 0x1 0x0 0x0 0x0", None),
+        ("running", None),
+    ],
+)
+def test_timeouts_of_system_calls(monkeypatch, call, expected):
+    monkeypatch.setattr(real_sleep, "os", mock.Mock(**{"uname.return_value.machine": "x86_64"}))
+    monkeypatch.setattr(real_sleep, "process_table", mock.Mock(read_file=lambda *_: call.encode()))
+    assert real_sleep.has_timeout(7, 7) is expected
 
 
 def test_daemons_are_found_by_their_environment(block, monkeypatch):

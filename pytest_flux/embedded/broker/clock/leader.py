@@ -26,7 +26,6 @@ import os
 from collections import deque
 from collections.abc import Callable, Sequence
 
-from pytest_flux.embedded.broker.clock.file_ages import FileAges
 from pytest_flux.embedded.broker.clock.listener import Channel, ClockListener
 from pytest_flux.embedded.broker.clock.nested import NestedInstance
 from pytest_flux.embedded.broker.clock.outliving import OutlivingJobs
@@ -41,6 +40,7 @@ from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.reactor.virtual_clock import MICROSECONDS, VirtualClock
 from pytest_flux.system import clock_socket, following
 from pytest_flux.system.activity import RESTING, WORKING, Activity, ProcessWatch
+from pytest_flux.system.file_ages import FileAges
 from pytest_flux.system.process_table import environment_of, has_exited
 
 TYPE_CHECKING = False

@@ -1,18 +1,17 @@
-"""Log the jumps of the clock outside ``follow(processes=True)`` blocks, so that files age (``system/file_times.py``).
+"""The broker logs its jumps outside ``follow(processes=True)`` blocks, so that files age (``file_times.py``).
 
 The kernel stamps files with a clock that ticks every few milliseconds. To tell the files before a jump from those
-after it, we must wait for the next tick. Most instances never have such a block, so until the first one these waits
-have a small budget. Beyond it, a file that is written just before a jump may get a time after the jump.
+after it, we may have to wait for the next tick. Most instances never have such a block, so until the first one
+these waits have a small budget. Beyond it, a file that is written just before a jump may get a time after the jump.
 """
 
 from __future__ import annotations
 
 import contextlib
-import os
-import time
 
 from pytest_flux.system import following
 from pytest_flux.system.file_times import FileTimes, read_file_clock
+from pytest_flux.system.unpatched import os, time
 
 _SECOND = 1_000_000
 
