@@ -6,7 +6,6 @@ import errno
 
 from pytest_flux.client.connection import Connection, encode_payload
 from pytest_flux.client.hints import Hinting
-from pytest_flux.client.releases import ask
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.message import FLAG_PRIVATE, Message
 from pytest_flux.system.unpatched import time
@@ -108,6 +107,8 @@ class Flux(Hinting, Connection):
         data = encode_payload(payload)
         if data is not None:
             request["payload"] = b2a_base64(data, newline=False).decode()
+        from pytest_flux.client.releases import ask
+
         return int(ask(self, "event.publish", request, nodeid=0)["seq"])
 
     def send_event(self, topic: str, payload: Payload = None, *, private: bool = False) -> None:

@@ -493,7 +493,9 @@ class FluxInstance(Hinting):
         from pytest_flux.instance.submission import Submission
 
         refuse_words("submit", command, more)
-        submission = Submission(command, how, self.lifecycle.job_environ(os.environ))
+        # A complete jobspec has its own environment.
+        environ = {} if isinstance(command, dict) else self.lifecycle.job_environ(os.environ)
+        submission = Submission(command, how, environ)
         jobid = self.client.jobs.submit(submission.jobspec, urgency=submission.urgency, flags=submission.flags)
         return self._own_job(self.lifecycle.history.note_submitted(jobid))
 

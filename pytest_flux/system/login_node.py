@@ -7,8 +7,6 @@ real system instance. But it validates its retry count before it connects, so an
 
 from __future__ import annotations
 
-from pytest_flux.system import fake_node
-from pytest_flux.system.login_shell import keep_our_flux
 from pytest_flux.system.unpatched import os
 
 TYPE_CHECKING = False
@@ -34,6 +32,10 @@ NEEDS_OWNER = "flux-start: needs owner rights: "
 
 def log_in(environ: Mapping[str, str], inside: Mapping[str, str]) -> dict[str, str]:
     """Return ``environ`` as on a login node. ``inside`` is the environment of the broker's own programs."""
+    # Every `flux` command imports this module, and few of them need these two.
+    from pytest_flux.system import fake_node
+    from pytest_flux.system.login_shell import keep_our_flux
+
     result = {name: value for name, value in environ.items() if name != "FLUX_URI" and not _is_of_job(name)}
     if IS_REAL in inside:
         return {**result, SYSTEM_URI: inside[SYSTEM_URI]}
@@ -48,6 +50,8 @@ def log_in(environ: Mapping[str, str], inside: Mapping[str, str]) -> dict[str, s
 def log_out(environ: MutableMapping[str, str]) -> None:
     """If ``environ`` is that of a login node, make it usable elsewhere: in a job, or for another instance."""
     if environ.get(RETRIES) == BLOCKED:
+        from pytest_flux.system import fake_node
+
         unblock(environ)
         if environ.pop(fake_node.HOST, None) is not None and "HOSTNAME" in environ:
             environ["HOSTNAME"] = os.uname().nodename

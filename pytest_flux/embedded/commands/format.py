@@ -13,7 +13,6 @@ import os
 import sys
 import time
 
-from pytest_flux.embedded.text_file import parse_json, read_text
 from pytest_flux.protocol.accelerators import parse_format
 from pytest_flux.protocol.duration import short_duration
 from pytest_flux.protocol.limits import MAX_FIELD_WIDTH, check_limit
@@ -452,6 +451,8 @@ def config_places() -> list[str]:
 
 def load_file(path: str) -> dict[str, Any]:
     """Return the object in a JSON, YAML or TOML file. Raises OSError, ValueError."""
+    from pytest_flux.embedded.text_file import parse_json, read_text
+
     text = read_text(path)
     if path.endswith(".json"):
         config = parse_json(text, path)

@@ -12,12 +12,10 @@ from pytest_flux.embedded.commands.arguments import ArgumentCommand, connect, wa
 from pytest_flux.embedded.commands.command import CommandError, reason
 from pytest_flux.embedded.commands.format import Format, find_format
 from pytest_flux.embedded.commands.jobs.query import FILTERS, Query, count_pending, count_running, fetch, query_of
-from pytest_flux.embedded.text_file import read_stdin
 from pytest_flux.protocol.accelerators import parse_format
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.fluid import f58, parse_fluid
 from pytest_flux.protocol.options import Option
-from pytest_flux.protocol.text import numbered_lines
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -206,6 +204,9 @@ def jobs(options: Options, context: Context) -> int:
 
 def _read_records() -> Iterator[JobRecord]:
     import json
+
+    from pytest_flux.embedded.text_file import read_stdin
+    from pytest_flux.protocol.text import numbered_lines
 
     for number, line in numbered_lines(read_stdin()):
         try:
