@@ -59,13 +59,13 @@ def jobs(flux: Flux, count: int) -> str:
     """Run jobs of ``true``. What a job costs is measured in the second half, when caches are full."""
     spec = from_command(["true"], environment={"PATH": os.environ.get("PATH", os.defpath)})
     _run_all(flux, [spec] * 10)
-    rates, sizes = [], [_resident(flux)]
-    for _ in range(max(1, count // _AT_ONCE)):
-        rates.append(_AT_ONCE / _run_all(flux, [spec] * _AT_ONCE))
+    rates, sizes, batch = [], [_resident(flux)], min(count, _AT_ONCE)
+    for _ in range(count // batch):
+        rates.append(batch / _run_all(flux, [spec] * batch))
         sizes.append(_resident(flux))
     half = len(rates) // 2
-    grown = (sizes[-1] - sizes[half]) * 1024 / ((len(rates) - half) * _AT_ONCE)
-    return f"{rates[0]:.0f} -> {rates[-1]:.0f} jobs/s, {grown:.1f} KiB/job, {sizes[0]:.0f} -> {sizes[-1]:.0f} MiB"
+    grown = (sizes[-1] - sizes[half]) * 1024 / ((len(rates) - half) * batch)
+    return f"{rates[0]:.1f} -> {rates[-1]:.1f} jobs/s, {grown:.1f} KiB/job, {sizes[0]:.0f} -> {sizes[-1]:.0f} MiB"
 
 
 def mock(flux: Flux, count: int, nodes: int = 1) -> str:
@@ -115,7 +115,7 @@ def puts(flux: Flux, count: int) -> str:
     began = time.perf_counter()
     for number in range(_PUTS):
         Kvs(flux).put(f"dir.key{number * count // _PUTS:06}", "again")
-    return f"{(time.perf_counter() - began) / _PUTS * 1000:.1f} ms"
+    return f"{(time.perf_counter() - began) / _PUTS * 1000:.2f} ms"
 
 
 def value(flux: Flux, size: int) -> str:
@@ -124,7 +124,7 @@ def value(flux: Flux, size: int) -> str:
     began = time.perf_counter()
     Kvs(flux).put("big", data)
     assert Kvs(flux).get("big") == data
-    return f"{time.perf_counter() - began:.2f} s"
+    return f"{time.perf_counter() - began:.3f} s"
 
 
 def output(flux: Flux, size: int) -> str:
@@ -138,7 +138,7 @@ def output(flux: Flux, size: int) -> str:
         while data := job.stdout.read(1 << 20):
             read += len(data)
     assert read == size << 20, f"{read} bytes of {size << 20}"
-    return f"{time.perf_counter() - began:.1f} s"
+    return f"{time.perf_counter() - began:.2f} s"
 
 
 # -- the rows

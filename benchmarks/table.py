@@ -2,19 +2,26 @@
 
 Run as ``python -m benchmarks.table --flux FLUX --fluxion FLUX --accasim PYTHON`` on an idle machine; it takes about
 ten minutes. The two sides of a row are measured one after the other or in turns, so compare them by their ratio.
+
+The page is written after each row. If a measurement fails or hangs, its rows are left out, the others go on, and the
+exit code is 1. ``--only`` and ``--smoke`` print their rows, and leave the page alone.
 """
 
 from __future__ import annotations
 
 import argparse
 import compileall
+import math
 import os
 import platform
 import re
+import signal
 import statistics
 import subprocess
 import sys
 import tempfile
+import time
+import traceback
 from collections.abc import Iterator
 from functools import partial
 from pathlib import Path
@@ -26,7 +33,22 @@ from pytest_flux.launcher import forkserver
 
 PAGE = Path(__file__).parent.parent / "docs" / "speed.rst"
 BEGIN, END = ".. benchmarks.table writes from here\n", ".. to here\n"
-FLUX_START = os.path.join(os.path.dirname(sys.executable), "flux-start")
+FLUX_START = (os.path.join(os.path.dirname(sys.executable), "flux-start"), "--broker=embedded")
+LIMIT = 300
+"""Seconds after which a measurement is abandoned."""
+
+
+class Setup(NamedTuple):
+    """The programs to compare with, and whether to use the smallest sizes."""
+
+    flux: str
+    fluxion: str
+    accasim: str
+    is_smoke: bool
+
+    def size(self, full: int, smallest: int = 1) -> int:
+        """The number of rounds, jobs or brokers."""
+        return smallest if self.is_smoke else full
 
 
 class Row(NamedTuple):
@@ -39,89 +61,144 @@ class Row(NamedTuple):
 
     def cells(self) -> list[str]:
         """The text of each column."""
-        ratio = f"{self.ours / self.theirs:.3g}"
+        ratio = f"{self.ours / self.theirs:#.3g}"
         return [self.what, format_seconds(self.ours), f"{self.beside}: {format_seconds(self.theirs)}", ratio]
 
 
 def format_seconds(seconds: float) -> str:
     """Three significant digits, in seconds or milliseconds."""
-    return f"{seconds:.3g} s" if seconds >= 0.9995 else f"{seconds * 1000:.3g} ms"
+    value, unit = (seconds, "s") if seconds >= 0.9995 else (seconds * 1000, "ms")
+    return f"{value:.{max(0, 2 - math.floor(math.log10(value)))}f} {unit}"
 
 
-def plugin_rows(flux: str) -> Iterator[Row]:
-    """The cost of the plugin and of its fixture."""
-    with tempfile.TemporaryDirectory() as name:
-        directory = Path(name)
-        used, unused = plugin.time_unused(directory, 41)
-        yield Row("pytest, if no test uses the plugin", used, "without the plugin", unused)
-        for what, scope in (("its own instance", "function"), ("a reused instance", "session")):
-            measure = partial(plugin.each_test, directory)
-            ours = measure(100, "--flux-broker=embedded", f"--flux-scope={scope}")
-            theirs = measure(10, "--flux-broker=system", f"--flux-scope={scope}", path=os.path.dirname(flux))
-            yield Row(f"a test with {what}", statistics.median(ours), "flux-core", statistics.median(theirs))
+def unused_rows(setup: Setup) -> Iterator[Row]:
+    """The cost of the plugin. It is smaller than the noise of one run, so it needs many rounds."""
+    with tempfile.TemporaryDirectory() as directory:
+        loaded, without = plugin.time_unused(Path(directory), setup.size(101))
+    what = f"pytest, if no test uses the plugin ({(loaded - without) * 1000:+.1f} ms)"
+    yield Row(what, loaded, "without the plugin", without)
 
 
-def start_rows(flux: str) -> Iterator[Row]:
+def fixture_rows(setup: Setup) -> Iterator[Row]:
+    """The cost of the fixture."""
+    for what, scope in (("its own instance", "function"), ("a reused instance", "session")):
+        with tempfile.TemporaryDirectory() as directory:
+            measure, option = partial(plugin.each_test, Path(directory)), f"--flux-scope={scope}"
+            ours = measure(setup.size(100, 2), "--flux-broker=embedded", option)
+            theirs = measure(setup.size(8, 2), "--flux-broker=system", option, path=os.path.dirname(setup.flux))
+        yield Row(f"a test with {what}", statistics.median(ours), "flux-core", statistics.median(theirs))
+
+
+def start_rows(setup: Setup) -> Iterator[Row]:
     """The cost of starting and stopping an instance."""
-    start = [FLUX_START, "--broker=embedded"]
-    ours, theirs, _ = pairs.compare([*start, "-s1", "true"], [flux, "start", "-s1", "true"], 5)
+    one, many = ("-s1", "true"), (f"-s{setup.size(256, 2)}", "true")
+    ours, theirs, _ = pairs.compare([*FLUX_START, *one], [setup.flux, "start", *one], setup.size(3))
     yield Row("``flux-start -s1 true``", ours, "flux-core", theirs)
-    bare = [flux, "start", "-Sbroker.rc1_path=", "-Sbroker.rc3_path="]
-    for size, rounds in ((1, 11), (256, 1)):
-        ours, theirs, _ = pairs.compare([*start, f"-s{size}", "true"], [*bare, f"-s{size}", "true"], rounds)
-        yield Row(f"``flux-start -s{size} true``", ours, "flux-core without services", theirs)
+    bare = (setup.flux, "start", "-Sbroker.rc1_path=", "-Sbroker.rc3_path=")
+    ours, theirs, _ = pairs.compare([*FLUX_START, *one], [*bare, *one], setup.size(11))
+    yield Row("``flux-start -s1 true``", ours, "flux-core without services", theirs)
+    ours, theirs = pairs.run([*FLUX_START, *many]), pairs.run([*bare, *many])
+    yield Row(f"``flux-start {many[0]} true``", ours, "flux-core without services", theirs)
 
 
-def command_rows(flux: str) -> Iterator[Row]:
+def command_rows(setup: Setup) -> Iterator[Row]:
     """The commands that tools poll with: one that flux-core writes in C, and one that it writes in Python."""
-    with pytest_flux.start(broker="embedded") as embedded, pytest_flux.start(broker=flux) as real:
+    with pytest_flux.start(broker="embedded") as embedded, pytest_flux.start(broker=setup.flux) as real:
         lines = zip(commands.COMMANDS, commands.command_lines(embedded), commands.command_lines(real), strict=True)
         for name, (our_argv, our_environ), (their_argv, their_environ) in lines:
             if name.startswith(("job status", "jobs")):
-                ours, theirs, _ = pairs.compare(our_argv, their_argv, 21, our_environ, their_environ)
+                ours, theirs, _ = pairs.compare(our_argv, their_argv, setup.size(21), our_environ, their_environ)
                 yield Row(f"``flux {name.format(job='ID')}``", ours, "flux-core", theirs)
 
 
-def throughput_rows(flux: str) -> Iterator[Row]:
-    """Jobs, keys and output, on both engines."""
-    sides = (
-        scale.Side("here", (FLUX_START, "--broker=embedded"), sys.executable),
-        scale.Side("real", (flux, "start"), sys.executable),
-    )
-    for what, key, count, to_seconds in (
-        ("1,000 jobs of ``true``", "jobs", 1000, lambda rate: 1000 / rate),
-        ("put a key into a KVS directory of 10,000", "puts-10k", 10_000, lambda ms: ms / 1000),
-        ("put and get a value of 16 MiB", "value-16", 16, float),
-        ("64 MiB of output from two ranks", "output", 64, float),
+def coverage_rows(setup: Setup) -> Iterator[Row]:
+    """A command whose coverage is measured."""
+    with tempfile.TemporaryDirectory() as directory, pytest_flux.start(broker="embedded") as flux:
+        settings = Path(directory, "coveragerc")
+        settings.write_text(f"[run]\npatch = subprocess\nsource = {directory}\ndata_file = {directory}/data\n")
+        argv, environ = commands.command_lines(flux)[0]
+        covered = {**environ, "COVERAGE_PROCESS_START": str(settings)}
+        ours, theirs, _ = pairs.compare(argv, argv, setup.size(11), covered, environ)
+    yield Row(f"``flux {commands.COMMANDS[0]}`` under coverage", ours, "without coverage", theirs)
+
+
+def measure_engines(setup: Setup, key: str, count: int) -> list[float]:
+    """The first figure of a row of ``benchmarks.scale``, for the embedded broker and for flux-core."""
+    figures = []
+    for name, start in (("here", FLUX_START), ("real", (setup.flux, "start"))):
+        text = scale.Side(name, start, sys.executable).measure(key, scale.ROWS[key], count, LIMIT / 3)
+        if not text[:1].isdigit():
+            raise RuntimeError(f"{start[0]} has no result for {key}: {text}")
+        figures.append(float(text.split()[0]))
+    return figures
+
+
+def job_rows(setup: Setup) -> Iterator[Row]:
+    """Short jobs."""
+    count = setup.size(1000, 4)
+    ours, theirs = measure_engines(setup, "jobs", count)
+    yield Row(f"{count:,} jobs of ``true``", count / ours, "flux-core", count / theirs)
+
+
+def data_rows(setup: Setup) -> Iterator[Row]:
+    """Keys, values and output."""
+    for what, key, count, unit in (
+        ("put a key into a KVS directory of {:,}", "puts-10k", setup.size(10_000, 20), 0.001),
+        ("put and get a value of {} MiB", "value-16", setup.size(16), 1),
+        ("{} MiB of output from two ranks", "output", setup.size(32), 1),
     ):
-        figures = (side.measure(key, scale.ROWS[key], count, None) for side in sides)
-        ours, theirs = (to_seconds(float(text.split()[0])) for text in figures)
-        yield Row(what, ours, "flux-core", theirs)
+        ours, theirs = measure_engines(setup, key, count)
+        yield Row(what.format(count), ours * unit, "flux-core", theirs * unit)
 
 
-def site_rows(flux: str, fluxion: str) -> Iterator[Row]:
+def tool_rows(setup: Setup) -> Iterator[Row]:
     """Tools on a modelled site."""
-    ours, theirs = submitting.example(flux, 5)
+    ours, theirs = submitting.example(setup.flux, setup.size(3))
     yield Row("the README's second example", ours, "flux-core, two empty batch jobs", theirs)
-    small, large = stand_ins.compare(stand_ins.run_in_batch_job, "manual", 5)
-    yield Row("a stand-in on 1,000 × 96 cores, in a batch job", large, "on one core", small)  # noqa: RUF001
-    sides = (("embedded", large_site.SMALL), ("embedded", large_site.LARGE), (fluxion, large_site.SMALL))
-    small, large, real = (large_site.measure(broker, nodes, 1000).seconds for broker, nodes in sides)
-    yield Row("1,000 queued jobs on 1,000 nodes", small, "Fluxion", real)
-    yield Row("1,000 queued jobs on 11,000 nodes", large, "on 1,000 nodes", small)
+    small, large = stand_ins.compare(stand_ins.run_in_batch_job, "manual", setup.size(3))
+    yield Row("a stand-in on 1,000 nodes of 96 cores, in a batch job", large, "on one core", small)
 
 
-def replay_rows(accasim: str) -> Iterator[Row]:
-    """Replays, beside another simulator and beside a shorter trace."""
-    jobs = list(replay.lublin(10_000))
+def site_rows(setup: Setup) -> Iterator[Row]:
+    """Queued jobs on a large site. Fluxion comes last, because it takes minutes."""
+    count = setup.size(1000, 2)
+    what = f"{count:,} queued jobs on {{:,}} nodes"
+    small, large = (large_site.measure("embedded", nodes, count) for nodes in (large_site.SMALL, large_site.LARGE))
+    yield Row(what.format(large_site.LARGE), large.seconds, f"on {large_site.SMALL:,} nodes", small.seconds)
+    real = large_site.measure(setup.fluxion, large_site.SMALL, count)
+    yield Row(what.format(large_site.SMALL), small.seconds, "Fluxion", real.seconds)
+
+
+def simulator_rows(setup: Setup) -> Iterator[Row]:
+    """Replays, beside another simulator."""
+    jobs = list(replay.lublin(setup.size(5000, 50)))
     for policy, their_policy in (("fcfs", "fcfs"), ("easy", "published")):
         ours = submitting.timed(partial(pytest_flux.replay, jobs, 128, policy=policy))
-        theirs = submitting.timed(partial(replay.simulate, accasim, their_policy, jobs, 128))
-        yield Row(f"replay 10,000 jobs with ``{policy}``", ours, "AccaSim", theirs)
-    jobs = replay.jobs_of_many_users(40_000)
+        theirs = submitting.timed(partial(replay.simulate, setup.accasim, their_policy, jobs, 128))
+        yield Row(f"replay {len(jobs):,} jobs with ``{policy}``", ours, "AccaSim", theirs)
+
+
+def replay_rows(setup: Setup) -> Iterator[Row]:
+    """Replays, beside shorter and simpler ones."""
+    count = setup.size(5000, 50)
+    jobs = replay.jobs_of_many_users(4 * count)
+    easy = partial(pytest_flux.replay, jobs[:count], 128, policy="easy")
+    # Each day, another node is down for an hour.
+    failures = [(day, 86_400.0 * day, 86_400.0 * day + 3600) for day in range(30)]
+    failing, plain = submitting.timed(partial(easy, failures=failures)), submitting.timed(easy)
+    yield Row(f"replay {count:,} jobs with ``failures``", failing, "without", plain)
     overloaded = partial(pytest_flux.replay, policy="easy", spacing=0.4, priority="fair-share")
-    few, many = (submitting.timed(partial(overloaded, jobs[:count], 128)) for count in (10_000, 40_000))
-    yield Row("replay 40,000 jobs with fair share, overloaded", many, "10,000 jobs", few)
+    few, many = (submitting.timed(partial(overloaded, part, 128)) for part in (jobs[:count], jobs))
+    yield Row(f"replay {len(jobs):,} jobs with fair share, overloaded", many, f"{count:,} jobs", few)
+
+
+MEASUREMENTS = {
+    function.__name__.removesuffix("_rows"): function
+    for function in (
+        *(unused_rows, fixture_rows, start_rows, command_rows, coverage_rows, job_rows, data_rows),
+        *(tool_rows, site_rows, simulator_rows, replay_rows),
+    )
+}
 
 
 def describe_machine(flux: str) -> str:
@@ -141,32 +218,52 @@ def render(rows: list[Row]) -> str:
     return "".join("  ".join(map(str.ljust, line, widths)).rstrip() + "\n" for line in lines)
 
 
-def main() -> None:
-    """Print each row as it is measured, and write the page at the end."""
+def write_page(machine: str, rows: list[Row]) -> None:
+    """Replace the text between the page's markers."""
+    text = PAGE.read_text(encoding="utf-8")
+    table = f"{BEGIN}\n{machine}\n\n{render(rows)}\n{END}"
+    PAGE.write_text(text[: text.index(BEGIN)] + table + text[text.index(END) + len(END) :], encoding="utf-8")
+
+
+def abandon(*_: object) -> None:
+    """Handle SIGALRM. Our client would take a TimeoutError for one of its own."""
+    raise RuntimeError(f"no result after {LIMIT} s")
+
+
+def main() -> int:
+    """Print each row as it is measured; 1 if a measurement has failed."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--flux", required=True, help="the flux command of a bare flux-core")
     parser.add_argument("--fluxion", required=True, help="the flux command of a Flux with Fluxion")
     parser.add_argument("--accasim", required=True, metavar="PYTHON", help="a Python that has accasim")
+    parser.add_argument("--only", nargs="+", choices=MEASUREMENTS, help="the measurements to make")
+    parser.add_argument("--smoke", action="store_true", help="use the smallest sizes, to check that everything runs")
     options = parser.parse_args()
+    setup = Setup(options.flux, options.fluxion, options.accasim, options.smoke)
+    machine = describe_machine(setup.flux)
     compileall.compile_dir(pytest_flux.__path__[0], quiet=1)
+    signal.signal(signal.SIGALRM, abandon)
     forkserver.keep()
-    rows = []
-    for group in (
-        plugin_rows(options.flux),
-        start_rows(options.flux),
-        command_rows(options.flux),
-        throughput_rows(options.flux),
-        site_rows(options.flux, options.fluxion),
-        replay_rows(options.accasim),
-    ):
-        for row in group:
-            print(*row.cells(), sep=" | ", flush=True)
-            rows.append(row)
+    rows, failed = [], []
+    for name in options.only or MEASUREMENTS:
+        started = time.monotonic()
+        signal.alarm(LIMIT)
+        try:
+            for row in MEASUREMENTS[name](setup):
+                print(*row.cells(), sep=" | ", flush=True)
+                rows.append(row)
+                if not options.only and not options.smoke:
+                    write_page(machine, rows)
+        except Exception:  # noqa: BLE001 - the other measurements are still wanted
+            traceback.print_exc()
+            failed.append(name)
+        signal.alarm(0)
+        print(f"({name} took {time.monotonic() - started:.0f} s)", flush=True)
     forkserver.close()
-    text = PAGE.read_text(encoding="utf-8")
-    table = f"{BEGIN}\n{describe_machine(options.flux)}\n\n{render(rows)}\n{END}"
-    PAGE.write_text(text.partition(BEGIN)[0] + table + text.partition(END)[2], encoding="utf-8")
+    if failed:
+        print("failed:", *failed, file=sys.stderr)
+    return int(bool(failed))
 
 
 if __name__ == "__main__":
-    main()
+    sys.exit(main())
