@@ -55,3 +55,17 @@ def test_groups_are_made_before_other_plugins_and_named_after_them(monkeypatch, 
         groups.other_plugins()
     expected = ["group", "other_plugins", "name_groups"] if is_grouped else ["other_plugins"]
     assert [call[0] for call in groups.mock_calls] == expected
+
+
+def test_the_hooks_of_xdist_and_pdb_reach_their_features(monkeypatch):
+    features, config = mock.Mock(**{"run.pool_if_any.return_value.held": []}), mock.Mock()
+    for name in ("flux_workers", "shared_instances", "run", "terminal"):
+        monkeypatch.setattr(late_hooks, name, getattr(features, name))
+    late_hooks.pytest_xdist_setupnodes(config, [])
+    late_hooks.pytest_handlecrashitem(mock.Mock())
+    late_hooks.pytest_configure_node(mock.Mock())
+    late_hooks.pytest_enter_pdb(config)
+    assert [call[0] for call in features.mock_calls] == [
+        *("flux_workers.start", "flux_workers.explain", "shared_instances.invite"),
+        *("run.pool_if_any", "terminal.show_in_debugger"),
+    ]

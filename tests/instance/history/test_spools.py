@@ -94,3 +94,7 @@ def test_only_output_beyond_the_limit_is_cut(monkeypatch):
     monkeypatch.setattr(job_spool, "MAX_OUTPUT", 4)
     texts = (job_archive.OUTPUT, "a\nb\n"), (job_archive.OUTPUT, "aa\nb\n"), ("R", "aa\nb\n")
     assert [job_spool.SpoolEncoder().appended(1, *each).count("\n") for each in texts] == [1, 2, 1]
+
+
+def test_the_variable_names_the_directory_for_instances_at_any_depth():
+    assert job_spool.find_directory({job_spool.VARIABLE: "/outermost"}, "local:///parent/local-0") == "/outermost"
