@@ -80,7 +80,7 @@ LENIENCIES = {
     ),
     "standard streams are pipes": (
         EINVAL,
-        "a command opens {path}, which fails on the sockets that flux-core gives tasks; use the descriptor (>&2)",
+        "a command opens {path}, which fails on the sockets that flux-core gives tasks; use the descriptor itself",
     ),
     "system.batch is not read": (
         ENOTSUP,

@@ -19,11 +19,13 @@ class ScriptedBroker:
     def __init__(self, monkeypatch):
         self.now = 10.0
         self.asleep = set()
+        self.load = 0.5
         self.held, self.served, self.refused, self.taken = [], [], [], []
         self.peers, self.routes = {}, {}
         self._timers = []
         for module in (clients, windows):
             monkeypatch.setattr(module, "is_runnable", lambda pid: pid not in self.asleep)
+        monkeypatch.setattr(windows, "os", SimpleNamespace(getloadavg=lambda: (self.load, 0, 0), cpu_count=lambda: 2))
         monkeypatch.setattr(clients, "has_proc", lambda: True)
         monkeypatch.setattr(clients, "has_exited", lambda pid: False)
         monkeypatch.setattr(clients, "parent_of", lambda pid: 1)

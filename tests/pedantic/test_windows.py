@@ -58,6 +58,19 @@ def test_duration(broker, step, busy, paused, pauses):
     assert not broker.races.holds_steps
 
 
+@pytest.mark.parametrize(
+    ("step", "load", "seconds"),
+    [(START, 2, 0.3), (START, 6, 0.9), (START, 99, 1.5), (SERVICES, 4, 2), (OUTPUT, 6, 0.5)],
+)
+def test_duration_on_an_overloaded_machine(broker, step, load, seconds):
+    broker.load = load
+    _hold(broker, step)
+    broker.advance(seconds - 0.01)
+    assert not broker.taken
+    broker.advance(0.02)
+    assert broker.taken == [step]
+
+
 @pytest.mark.parametrize("topic", [WATCH, "job-manager.wait", "clock.advance"])
 def test_a_window_closes_soon_after_all_waiters_are_asleep(broker, topic):
     broker.wait(topic, OTHER)

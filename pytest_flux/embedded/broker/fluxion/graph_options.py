@@ -35,6 +35,17 @@ def check_graph_options(options: Mapping[str, str], warn: Callable[[str], None])
         warn(f"Unknown resource reader ({reader})! Using default. Valid values: {', '.join(_READERS)}")
 
 
+def graph_params(options: Mapping[str, str]) -> dict[str, str | int | None]:
+    """The options that are in force, as Fluxion reports them. An unknown format has been replaced by the default."""
+    params: dict[str, str | int | None] = {key: options.get(key) for key in ("load-file", "load-allowlist")}
+    for key, valid in (("load-format", _READERS), ("match-format", _WRITERS)):
+        params[key] = options[key] if options.get(key) in valid else valid[0]
+    for key in ("reserve-vtx-vec", "update-interval"):
+        params[key] = int(text) if (text := options.get(key, "")).isdecimal() and len(text) <= 10 else 0
+    defaults = {"subsystems": "containment", "prune-filters": "ALL:core,ALL:node", "traverser": "simple"}
+    return params | {key: options.get(key, default) for key, default in defaults.items()}
+
+
 def report_ignored(module: str, options: Mapping[str, str]) -> None:
     """Report the options that have no effect. Pedantic mode raises FluxError for those that can change a decision."""
     for key, value in options.items():

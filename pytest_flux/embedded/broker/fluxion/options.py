@@ -133,17 +133,22 @@ def _queue_policy(values: Mapping[str, str], warn: Callable[[str], None]) -> Que
     for key, params in (("queue-params", queue_params), ("policy-params", policy_params)):
         for unknown in params.keys() - _PARAMETERS[key]:
             warn(f"{key}: {unknown} is ignored, as in Fluxion. Valid names: {', '.join(_PARAMETERS[key])}")
+    # Fluxion checks that a queue parameter is a number, but skips a policy parameter that is not.
+    depths = {key: text for key, text in policy_params.items() if text.lstrip("+-")[:1].isdigit()}
+    for key in _PARAMETERS["policy-params"]:
+        if key in policy_params.keys() - depths:
+            warn(f"policy-params: {key}={policy_params[key]} is ignored, as in Fluxion: expected an integer >= 1")
     max_depth = _depth(queue_params, "max-queue-depth", _MAX_QUEUE_DEPTH)
     depth = min(_depth(queue_params, "queue-depth", _QUEUE_DEPTH), max_depth)
     reservations = 0
     if name == "easy":
         reservations = 1
     elif name == "hybrid":
-        reservations = _depth(policy_params, "reservation-depth", _HYBRID_RESERVATIONS)
-        if reservations >= _depth(policy_params, "max-reservation-depth", _MAX_RESERVATIONS):
+        reservations = _depth(depths, "reservation-depth", _HYBRID_RESERVATIONS)
+        if reservations >= _depth(depths, "max-reservation-depth", _MAX_RESERVATIONS):
             reservations = _HYBRID_RESERVATIONS
     elif name == "conservative":
-        reservations = _depth(policy_params, "max-reservation-depth", _MAX_RESERVATIONS)
+        reservations = _depth(depths, "max-reservation-depth", _MAX_RESERVATIONS)
     elif name != "fcfs":
         warn(f"Unknown queuing policy ({name})! Using fcfs. Valid values: {', '.join(QUEUE_POLICIES)}")
         name = "fcfs"

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from pytest_flux.embedded.broker.core.service import ALL, Answer, Request, Service, method
+from pytest_flux.embedded.broker.fluxion.graph_options import graph_params
 from pytest_flux.embedded.broker.fluxion.options import QUEUE_POLICIES
 from pytest_flux.protocol.fluid import f58
 from pytest_flux.protocol.schedulers import FEASIBILITY, QMANAGER, RESOURCE
@@ -64,7 +65,7 @@ class ResourceService(_FluxionService):
     @method("params", roles=ALL)
     def params(self, request: Request) -> Answer:
         """→ ``{params}``: the options of the module. The match policy is ``policy``."""
-        options = {key: value for key, value in self._fluxion.options[self.name].items() if key != "match-policy"}
+        options = graph_params(self._fluxion.options[self.name])
         return {"params": {**options, "policy": self._fluxion.match_policy.name}}
 
 

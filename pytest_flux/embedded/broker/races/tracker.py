@@ -60,7 +60,7 @@ from pytest_flux.embedded.broker.races.steps import (
     SERVICES,
     START,
 )
-from pytest_flux.embedded.broker.races.windows import LIMIT, Windows
+from pytest_flux.embedded.broker.races.windows import LIMIT, Windows, slowdown
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -255,7 +255,7 @@ class Races:
 
     def _look(self, topic: str, job_id: int, *, waits: bool = False) -> None:
         if not waits:
-            self._polled_until = self._reactor.monotonic() + LIMIT
+            self._polled_until = self._reactor.monotonic() + LIMIT * slowdown()
             self._windows.look(_OF_JOBS, job_id)
             return
         self._windows.close(SCHEDULE)

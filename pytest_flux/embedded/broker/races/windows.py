@@ -9,14 +9,17 @@ and too long for correct code. So the clients decide. A window closes:
   eventlog does not say which event it wants, but if it goes back to sleep, it has not had that event yet.
 * when the latest client has paused (see ``clients``), if flux-core's own window is brief.
 * before a request that it would help (see ``catch_up``).
-* at its time limit, because a client may be waiting for something that we cannot see, such as a file.
+* at its time limit, because a client may be waiting for something that we cannot see, such as a file. On an
+  overloaded machine the racy command starts more slowly, so the limit grows with the load, as flux-core's windows do.
 
 The times are real, whatever the instance's clock: they are about the clients' processes.
 """
 
 from __future__ import annotations
 
-from pytest_flux.embedded.broker.races.steps import EVENTLOG, GROUPS, KVS, RELEASE, SCHEDULE, START
+import os
+
+from pytest_flux.embedded.broker.races.steps import EVENTLOG, GROUPS, KVS, OUTPUT, RELEASE, SCHEDULE, START
 from pytest_flux.system.process_table import is_runnable
 
 TYPE_CHECKING = False
@@ -32,9 +35,18 @@ LIMIT = 1.0
 _BRIEF = frozenset((SCHEDULE, START, RELEASE, EVENTLOG, KVS, GROUPS))
 """The windows that last at most a tenth of a second in flux-core."""
 BRIEF_LIMIT = 0.3
+_MAX_SLOWDOWN = 5.0
 
 _TICK = 0.005
 _QUIET_TICKS = 3
+
+
+def slowdown() -> float:
+    """How many times longer than on an idle machine a program takes to start, judging by the load average."""
+    try:
+        return min(max(os.getloadavg()[0] / (os.cpu_count() or 1), 1.0), _MAX_SLOWDOWN)
+    except OSError:
+        return 1.0
 
 
 class Window:
@@ -81,7 +93,8 @@ class Windows:
         window = self._open.get((kind, job_id))
         if window is None:
             now = self._reactor.monotonic()
-            deadline = now + (BRIEF_LIMIT if kind in _BRIEF else limit)
+            # flux-core batches output by a timer, which the load does not affect.
+            deadline = now + (BRIEF_LIMIT if kind in _BRIEF else limit) * (1 if kind == OUTPUT else slowdown())
             window = self._open[kind, job_id] = Window(now, deadline, {self._client.pid, *self._waiters()})
             self._plan_tick()
         return window

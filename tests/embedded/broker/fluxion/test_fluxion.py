@@ -120,6 +120,28 @@ def test_misspelled_queue_policy_is_not_shown_as_in_force(broker, table, policy)
         assert (params["queue-policy"], params["a"]["queue-policy"]) == (policy, policy)
 
 
+def test_params_of_the_resource_module(broker):
+    table = {
+        "match-format": "bogus",
+        "match-policy": "low",
+        "reserve-vtx-vec": 20,
+        "load-allowlist": "node,core,gpu",
+    }
+    with pytest_flux.start(broker=broker, conf={RESOURCE: table}) as flux:
+        assert flux.rpc(f"{RESOURCE}.params")["params"] == {
+            "load-file": None,
+            "load-format": "rv1exec",
+            "load-allowlist": "node,core,gpu",
+            "policy": "low",
+            "match-format": "rv1_nosched",
+            "subsystems": "containment",
+            "reserve-vtx-vec": 20,
+            "prune-filters": "ALL:core,ALL:node",
+            "update-interval": 0,
+            "traverser": "simple",
+        }
+
+
 def test_settings_that_need_a_resource_graph():
     with pytest.raises(
         pytest_flux.InstanceError, match=r"load-file=graph\.json: embedded brokers have no resource graph"

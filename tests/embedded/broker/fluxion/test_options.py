@@ -83,6 +83,7 @@ def test_queue_policy(load, said, text, expected):
         (RESOURCE, "load-format=xml", "Unknown resource reader (xml)! Using default"),
         (QMANAGER, "queue-policy=eazy", "Unknown queuing policy (eazy)! Using fcfs"),
         (QMANAGER, "queue-params=queue_depth=1", "queue_depth is ignored"),
+        (QMANAGER, "queue-policy=hybrid policy-params=reservation-depth=x", "reservation-depth=x is ignored"),
         (QMANAGER, "policy-params=queue-depth=1", "queue-depth is ignored"),
     ],
 )
@@ -115,6 +116,7 @@ def test_reported_and_rejected_in_pedantic_mode(load, said, monkeypatch, text):
         (QMANAGER, "queue-params==1", "expected NAME=VALUE"),
         (QMANAGER, "queue-params=queue-depth=0", "invalid queue-depth 0"),
         (QMANAGER, "queue-params=queue-depth=2147483648", "invalid queue-depth"),
+        (QMANAGER, "queue-policy=hybrid policy-params=reservation-depth=-1", "invalid reservation-depth -1"),
         (QMANAGER, "queue-policy-per-queue=easy", "expected 'QUEUE:VALUE"),
         (QMANAGER, "queue-policy-per-queue=default:easy", "Unknown queue"),
     ],
