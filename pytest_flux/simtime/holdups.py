@@ -20,6 +20,9 @@ if TYPE_CHECKING:
 _STUCK, _STUCK_BESIDE_OTHERS = 0.5, 10.0
 """Real seconds after which a wait that nothing can end fails. Members and other threads get longer to end it."""
 
+_FEWEST_JUMPS = 50
+"""Fewer short jumps are no polling: the program has been working between them."""
+
 _MOST_WINDOWS = 10
 """A crawling clock fails the test if it would need this many more timeouts to reach the next event."""
 
@@ -35,6 +38,7 @@ class Holdups:
         self._stuck_since: float | None = None
         # The real and the virtual time since which each jump has been short.
         self._crawling_since: tuple[float, int] | None = None
+        self._short_jumps = 0
 
     def note_progress(self) -> None:
         """Record that something is due or at work."""
@@ -44,7 +48,10 @@ class Holdups:
         """Record a jump to ``goal``, with the next event ``due``. Fail if the polls of members make time crawl."""
         driver, real = self._driver, time.monotonic()
         if goal - driver.now >= MICROSECONDS or goal == due or self._crawling_since is None:
-            self._crawling_since = real, driver.now
+            self._crawling_since, self._short_jumps = (real, driver.now), 0
+        self._short_jumps += 1
+        if self._short_jumps < _FEWEST_JUMPS:
+            return
         elapsed, passed = real - self._crawling_since[0], driver.now - self._crawling_since[1]
         is_hopeless = elapsed > self._timeout and due != math.inf and due - driver.now > _MOST_WINDOWS * passed
         if not is_hopeless and (self._has_explained or elapsed < NOTICE_AFTER):

@@ -219,6 +219,7 @@ class _Detached:
         self._mark = mark
         self._attempts = dict.fromkeys(process_table.process_ids(), self._ATTEMPTS)
         self.marked: set[int] = set()
+        self._of_jobs: set[int] = set()
         self._latest: list[bytes] = []
 
     def pids(self) -> list[int]:
@@ -227,12 +228,15 @@ class _Detached:
         if not latest or latest != self._latest:
             self._attempts = {pid: self._attempts.get(pid, 0) for pid in process_table.process_ids()}
             self.marked &= self._attempts.keys()
+            self._of_jobs &= self.marked
         self._latest = latest
         for pid in [pid for pid, attempts in self._attempts.items() if attempts < self._ATTEMPTS]:
             environment = process_table.environment_of(pid)
             self._attempts[pid] += 1
             if self._mark in environment:
                 self.marked.add(pid)
+                if b"\0FLUX_JOB_ID=" in b"\0" + environment:
+                    self._of_jobs.add(pid)
                 self._attempts[pid] = self._ATTEMPTS
         return [pid for pid in sorted(self.marked) if self._is_detached(pid)]
 
@@ -240,6 +244,9 @@ class _Detached:
         parent = process_table.parent_of(pid)
         if parent in self.marked or not parent:
             return False
+        if pid in self._of_jobs and parent != os.getpid():
+            # A broker adopts the orphans of its jobs, so they still descend from the test, but from no job shell.
+            return True
         while parent > 1 and parent != os.getpid():
             parent = process_table.parent_of(parent)
         return parent <= 1

@@ -487,3 +487,9 @@ def test_a_child_can_wait_for_its_alarm(flux):
     begin = time.time()
     output_of(script)
     assert time.time() - begin == HOUR
+
+
+@pytest.mark.slow
+def test_time_does_not_jump_over_an_orphan_of_a_job(flux, tmp_path):
+    job = flux.submit("( (/bin/sleep 0.5; touch done) & ); sleep 1h; test -e done", cwd=tmp_path)
+    assert job.wait() == 0

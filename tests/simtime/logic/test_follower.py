@@ -297,6 +297,8 @@ def test_the_end_of_the_block(driver, instance, leads, monkeypatch):
     assert begin(driver, None, is_done=lambda: False).is_over
     survivors._end_all()
     assert (late.is_over, waits[0].is_over) == (True, False)
+    start.side_effect = RuntimeError("can't create new thread at interpreter shutdown")
+    assert begin(driver, 60, driver.leader).is_over
     del threading.current_thread().join
 
 

@@ -273,6 +273,16 @@ def test_daemons_are_found_by_their_environment(block, monkeypatch):
     assert block.detached() == [worker, late]
 
 
+def test_orphans_of_jobs_are_found_although_a_broker_has_adopted_them(block, monkeypatch):
+    mark = os.fsencode(f"{following.VARIABLE}={block.board.directory}\0")
+    broker, orphan, other, child = pids = range(1 << 30, (1 << 30) + 4)
+    environments = {broker: b"", orphan: b"FLUX_JOB_ID=f2\0" + mark, other: mark, child: b"FLUX_JOB_ID=f2\0" + mark}
+    monkeypatch.setattr(process_table, "process_ids", lambda: list(pids))
+    monkeypatch.setattr(process_table, "parent_of", {broker: PID, orphan: broker, other: broker, child: PID}.get)
+    monkeypatch.setattr(process_table, "environment_of", environments.get)
+    assert block.detached() == [orphan]
+
+
 def test_a_table_that_is_being_created_declares_nothing(tmp_path):
     (tmp_path / "7").touch()
     assert [shared.read_declaration(str(tmp_path), pid) for pid in (7, 8)] == [None, None]

@@ -143,8 +143,9 @@ def test_an_idle_thread_is_named(driver, pace, holdups, monkeypatch):
         driver.leader.check()
 
 
-def crawl(driver, holdups, real, seconds, due):
-    holdups.note_jump(driver.now + S // 2, due, 7)
+def crawl(driver, holdups, real, seconds, due, polls=50):
+    for _ in range(polls):
+        holdups.note_jump(driver.now + S // 2, due, 7)
     driver.set_time(driver.now + S // 2)
     real.now += seconds
 
@@ -157,6 +158,13 @@ def test_polls_that_make_time_crawl(driver, holdups, real, capsys, due, fails):
         crawl(driver, holdups, real, seconds, 100 * S + due)
         assert capsys.readouterr().err.count("in 10 real seconds because process 7") == lines
     assert ("only 1 s in 61 real" in str(driver.leader.error)) == fails
+
+
+def test_work_between_a_few_short_sleeps_is_no_crawl(driver, holdups, real):
+    for polls in (1, 48, 1):
+        assert driver.leader.error is None
+        crawl(driver, holdups, real, 100, 3600 * S, polls)
+    assert isinstance(driver.leader.error, ClockError)
 
 
 @pytest.mark.parametrize(("jump", "due"), [(S, 3600 * S), (1, S // 2 + 1)])

@@ -14,7 +14,12 @@ import pytest
 from pytest_flux.embedded.broker.clock import leader, nested, outliving, passive, sleepers, start
 from pytest_flux.embedded.broker.clock.leader import Advance, LeadingTimekeeper, Look
 from pytest_flux.embedded.broker.clock.listener import ClockListener
-from pytest_flux.embedded.broker.clock.service import ClockService, NestedClockService
+from pytest_flux.embedded.broker.clock.service import (
+    ClockFollowService,
+    ClockService,
+    NestedClockService,
+    make_timekeeper,
+)
 from pytest_flux.embedded.broker.clock.timekeeper import Report, Timekeeper, Workload, merge
 from pytest_flux.embedded.broker.overlay.peers import HEARTBEAT
 from pytest_flux.protocol.errors import FluxError
@@ -33,7 +38,7 @@ class Attributes(dict):
     set = correct = dict.__setitem__
 
 
-def request(topic="", **fields):
+def request(topic="", /, **fields):
     made = mock.Mock(topic=topic, **{"json.return_value": fields})
     made.field = lambda name, _kind, *default: fields.get(name, *default)
     return made
@@ -555,6 +560,7 @@ def test_holds(broker, service):
     for hold in holds:
         service.hold_time(hold)
     service.abandoned(holds[2])
+    assert list(broker.keeper.passive_holds._until_submission) == holds[:1]
     service.advance(advance := request(seconds=9))
     assert (broker.run(), broker.keeper.passive_holds.are_pending) == (5, False)
     assert [hold.respond.called for hold in holds] == [True, True, False]
@@ -584,6 +590,53 @@ def test_the_limits_of_requests_are_inclusive(broker, service):
     assert (broker.run(), made.respond.called) == (start.LAST_DATE, True)
     with pytest.raises(Exception, match="lists of process ids"):
         service.look(request(passive=["7"]))
+
+
+def test_a_client_drives_the_clock_until_it_leaves(broker, service):
+    broker.timer(5)
+    service.drive(driver := request("clock.drive"))
+    service.mode(request(mode="auto"))
+    assert (broker.run(), answer_to(driver)["now"]) == (0, START)
+    service.abandoned(driver)
+    assert broker.run() == 5
+
+
+def test_a_request_is_sent_at_its_time(broker, service):
+    service.at(made := request("clock.at", time=START + 5, topic="job-manager.raise", payload={}))
+    for goal, count in ((4, 0), (5, 1)):
+        broker.advance(goal)
+        assert (broker.router.request.call_count, made in service.held) == (count, not count)
+
+
+def test_the_end_of_a_block_is_reported(broker, service, block):
+    assert service.dismiss(request()) == {"has_jobs": True}
+    service.strays(request(pids=[2]))
+    assert broker.advance(1).error.called
+
+
+def test_the_service_of_every_rank(broker):
+    rank = Broker(Timekeeper)
+    service, state = ClockFollowService(rank.router, mock.Mock(), rank.keeper), {"start": START * S, "mode": "auto"}
+    service.set(request(moment=S, **state))
+    assert rank.run() == 1
+    service.settle(made := request(moment=2 * S, **state))
+    assert (rank.run(), answer_to(made)) == (2, Report(roots=[], clients=[], ignored=[])._asdict())
+    service.changed(request())
+    assert rank.sent("changed")
+
+
+@pytest.mark.parametrize(
+    ("mode", "rank", "services"),
+    [("shared", 0, [NestedClockService]), ("shared", 1, []), ("auto", 1, []), ("auto", 0, [ClockService])],
+)
+def test_each_broker_gets_its_kind_of_timekeeper(broker, mode, rank, services):
+    broker.router.rank, log = rank, mock.Mock()
+    attributes = Attributes({"clock.mode": mode, "rundir": "/no/such/directory"})
+    keeper, found = make_timekeeper(broker, broker.router, broker.overlay, attributes, log, Broker().keeper._workload)
+    assert list(map(type, found)) == [ClockFollowService, *services]
+    # There is no outer clock to join, and no directory for a socket.
+    assert keeper.clock.is_running == (services == [NestedClockService])
+    assert log.write.called == (services == [ClockService])
 
 
 def test_one_client_at_a_time_borrows_the_clock(broker, service):
