@@ -9,6 +9,7 @@ import pytest
 
 import pytest_flux
 from pytest_flux import FluxError, faults
+from pytest_flux.client.jobs import Jobs
 
 LARGE = """
 [[resource.config]]
@@ -166,11 +167,18 @@ def test_fill_does_not_wait_for_a_stopped_queue(start):
     assert (free_cores(site), jobs[-1].state) == (2, "SCHED")
 
 
-@pytest.mark.slow
-def test_fill_reports_jobs_that_do_not_start(start):
-    site = start(timeout=1)
+def test_fill_reports_jobs_that_do_not_start(start, monkeypatch):
+    site = start()
     site.other_users.submit("1h", nodes=1, exclusive=True).wait("RUN")
     site.other_users.submit("3h", nodes=3, exclusive=True, urgency="expedite")
+    wait_event = Jobs.wait_event
+
+    # A short timeout of the instance would also apply to its start and to every request.
+    def time_out(jobs, jobid, _, **how):
+        wait_event(jobs, jobid, "priority", **how)
+        raise TimeoutError
+
+    monkeypatch.setattr(Jobs, "wait_event", time_out)
     with pytest.raises(RuntimeError, match=r"did not start: .* behind job"):
         site.other_users.fill()
 

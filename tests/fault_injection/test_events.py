@@ -232,6 +232,7 @@ def test_a_polling_test_sees_the_fault_in_time():
         assert states == ["SCHED"] * 3 + ["FAILED"] * 2
 
 
+@pytest.mark.slow
 def test_advance_returns_after_the_faults_of_its_last_event():
     with pytest_flux.start(broker="embedded", clock="manual") as flux:
         jobs = [flux.submit_mock("1h", nodes=1, exclusive=True) for _ in range(20)]

@@ -10,6 +10,7 @@ from pytest_flux.faults import drain, kill, lose
 SITE = {"broker": "embedded", "clock": "manual", "conf": {"fake-resources": {"nnodes": 4}}}
 
 
+@pytest.mark.slow
 def test_inner_jobs_and_jobs_of_other_instances_are_rejected(tmp_path):
     with pytest_flux.start(**SITE) as flux, pytest_flux.start(**SITE) as other:
         own, foreign = flux.submit_mock("2h"), other.submit_mock("2h")
