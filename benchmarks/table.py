@@ -160,13 +160,14 @@ def tool_rows(setup: Setup) -> Iterator[Row]:
 
 
 def site_rows(setup: Setup) -> Iterator[Row]:
-    """Queued jobs on a large site. Fluxion comes last, because it takes minutes."""
+    """Queued jobs on a large site. Fluxion gets fewer, because a thousand would take it five minutes."""
     count = setup.size(1000, 2)
-    what = f"{count:,} queued jobs on {{:,}} nodes"
     small, large = (large_site.measure("embedded", nodes, count) for nodes in (large_site.SMALL, large_site.LARGE))
-    yield Row(what.format(large_site.LARGE), large.seconds, f"on {large_site.SMALL:,} nodes", small.seconds)
-    real = large_site.measure(setup.fluxion, large_site.SMALL, count)
-    yield Row(what.format(large_site.SMALL), small.seconds, "Fluxion", real.seconds)
+    what = f"{count:,} queued jobs on {large_site.LARGE:,} nodes"
+    yield Row(what, large.seconds, f"on {large_site.SMALL:,} nodes", small.seconds)
+    count = setup.size(300, 2)
+    ours, theirs = (large_site.measure(broker, large_site.SMALL, count) for broker in ("embedded", setup.fluxion))
+    yield Row(f"{count:,} queued jobs on {large_site.SMALL:,} nodes", ours.seconds, "Fluxion", theirs.seconds)
 
 
 def simulator_rows(setup: Setup) -> Iterator[Row]:

@@ -56,7 +56,8 @@ _TYPES = frozenset((REQUEST, RESPONSE, EVENT, CONTROL))
 _STORED_FLAGS = FLAG_NORESPONSE | FLAG_UPSTREAM | FLAG_PRIVATE | FLAG_STREAMING | FLAG_USER1
 _LONG_PART = 255
 _LARGE = 1 << 16
-_SHORT_SIZES = [bytes([size]) for size in range(_LONG_PART)]
+_SHORT_SIZES = dict(enumerate(struct.unpack(f"{_LONG_PART}c", bytes(range(_LONG_PART)))))
+_PROTO_SIZE = _SHORT_SIZES[_PROTO.size]
 
 
 def encode_text(text: str | None) -> bytes | None:
@@ -192,30 +193,33 @@ class Message:
 
     def pieces(self) -> list[bytes]:
         """The bytes of :meth:`encode` in several pieces, so that a large payload is not copied."""
+        # Every message passes here, so this avoids a second loop over the parts, and function calls.
         flags = self.flags
-        parts: list[bytes] = []
+        out: list[bytes] = []
         if self.routes is not None:
             flags |= FLAG_ROUTE
-            parts.extend(route.encode() for route in reversed(self.routes))
-            parts.append(b"")
+            for route in self.routes[::-1]:
+                part = route.encode()
+                out += _SHORT_SIZES.get(len(part)) or _long_size(part), part
+            out.append(b"\0")
         if self.topic is not None:
             flags |= FLAG_TOPIC
-            parts.append(self.topic.encode("utf-8", "surrogatepass"))
+            part = self.topic.encode("utf-8", "surrogatepass")
+            out += _SHORT_SIZES.get(len(part)) or _long_size(part), part
         if self.payload is not None:
             flags |= FLAG_PAYLOAD
-            parts.append(self.payload)
+            out += _SHORT_SIZES.get(len(self.payload)) or _long_size(self.payload), self.payload
         proto = _PROTO.pack(_MAGIC, _VERSION, self.type, flags, self.userid, self.rolemask, self.aux1, self.aux2)
-        parts.append(proto)
-        out: list[bytes] = []
-        for part in parts:
-            size = len(part)
-            out.append(_SHORT_SIZES[size] if size < _LONG_PART else b"\xff" + size.to_bytes(4, "big"))
-            out.append(part)
+        out += _PROTO_SIZE, proto
         return out
 
     def __repr__(self) -> str:
         kind = {REQUEST: "request", RESPONSE: "response", EVENT: "event", CONTROL: "control"}[self.type]
         return f"<{kind} {self.topic} aux=({self.aux1}, {self.aux2}) routes={self.routes} payload={self.payload!r}>"
+
+
+def _long_size(part: bytes) -> bytes:
+    return b"\xff" + len(part).to_bytes(4, "big")
 
 
 def _text(payload: bytes) -> bytes | memoryview:
@@ -230,22 +234,22 @@ def _text(payload: bytes) -> bytes | memoryview:
 
 def _split(data: bytes | memoryview) -> list[bytes]:
     parts: list[bytes] = []
-    position, end = 0, len(data)
+    position, end, room = 0, len(data), MAX_PARTS
     while position < end:
         size = data[position]
-        position += 1
+        start = position + 1
         if size == _LONG_PART:
-            if position + 4 > end:
-                raise ProtocolError("message part size is cut short", f"byte {position}")
-            size = int.from_bytes(data[position : position + 4], "big")
-            position += 4
-        if size > end - position:
-            raise ProtocolError(f"message part of {size} bytes runs past the end", f"byte {position}")
-        if len(parts) == MAX_PARTS:
+            if start + 4 > end:
+                raise ProtocolError("message part size is cut short", f"byte {start}")
+            size = int.from_bytes(data[start : start + 4], "big")
+            start += 4
+        position = start + size
+        if position > end:
+            raise ProtocolError(f"message part of {size} bytes runs past the end", f"byte {start}")
+        if not room:
             raise ProtocolError(f"message of more than {MAX_PARTS} parts")
-        part = data[position : position + size]
-        parts.append(part if isinstance(part, bytes) else bytes(part))
-        position += size
+        room -= 1
+        parts.append(data[start:position] if type(data) is bytes else bytes(data[start:position]))
     return parts
 
 
@@ -286,12 +290,12 @@ def decode_message(data: bytes | memoryview) -> Message:
 
 
 def _take_routes(parts: list[bytes]) -> tuple[int, list[str]]:
-    delimiter = parts.index(b"") if b"" in parts else len(parts)
-    routes = [part.decode() for part in parts[:delimiter]]
-    if delimiter == len(parts):
-        raise ProtocolError("message has routes without delimiter")
-    routes.reverse()
-    return delimiter + 1, routes
+    routes: list[str] = []
+    for part in parts:
+        if not part:
+            return len(routes) + 1, routes[::-1]
+        routes.append(part.decode())
+    raise ProtocolError("message has routes without delimiter")
 
 
 MAX_MESSAGE = 256 * 1024 * 1024
@@ -303,12 +307,17 @@ MAX_PAYLOAD = MAX_MESSAGE - (1 << 20)
 
 _FRAME_MAGIC = struct.pack("=I", 0xFFEE0012)
 _FRAME_HEADER = 8
+_HEADER = struct.Struct(">4sI")
 
 
 def encode_frame(message: Message) -> bytes:
     """The message with its stream header."""
     pieces = message.pieces()
-    return b"".join([_FRAME_MAGIC, sum(map(len, pieces)).to_bytes(4, "big"), *pieces])
+    if message.payload is None or len(message.payload) < _LARGE:
+        # Copying a small message twice is faster than adding up the sizes of its pieces.
+        body = b"".join(pieces)
+        return _HEADER.pack(_FRAME_MAGIC, len(body)) + body
+    return b"".join([_HEADER.pack(_FRAME_MAGIC, sum(map(len, pieces))), *pieces])
 
 
 class FrameDecoder:
@@ -332,9 +341,9 @@ class FrameDecoder:
         messages: list[Message] = []
         start, end = 0, len(buffer)
         while end - start >= _FRAME_HEADER:
-            if buffer[start : start + 4] != _FRAME_MAGIC:
-                raise ProtocolError("stream magic is wrong", bytes(buffer[start : start + 4]).hex())
-            size = int.from_bytes(buffer[start + 4 : start + _FRAME_HEADER], "big")
+            magic, size = _HEADER.unpack_from(buffer, start)
+            if magic != _FRAME_MAGIC:
+                raise ProtocolError("stream magic is wrong", magic.hex())
             if size > self._limit:
                 raise ProtocolError(f"message of {size} bytes is over the limit of {self._limit}")
             if end - start < _FRAME_HEADER + size:
