@@ -126,7 +126,7 @@ def measure_engines(setup: Setup, key: str, count: int) -> list[float]:
     """The first figure of a row of ``benchmarks.scale``, for the embedded broker and for flux-core."""
     figures = []
     for name, start in (("here", FLUX_START), ("real", (setup.flux, "start"))):
-        text = scale.Side(name, start, sys.executable).measure(key, scale.ROWS[key], count, LIMIT / 3)
+        text = scale.Side(name, start, sys.executable).measure(key, scale.ROWS[key], count, LIMIT * 2 / 3)
         if not text[:1].isdigit():
             raise RuntimeError(f"{start[0]} has no result for {key}: {text}")
         figures.append(float(text.split()[0]))
@@ -135,7 +135,7 @@ def measure_engines(setup: Setup, key: str, count: int) -> list[float]:
 
 def job_rows(setup: Setup) -> Iterator[Row]:
     """Short jobs."""
-    count = setup.size(1000, 4)
+    count = setup.size(500, 4)
     ours, theirs = measure_engines(setup, "jobs", count)
     yield Row(f"{count:,} jobs of ``true``", count / ours, "flux-core", count / theirs)
 

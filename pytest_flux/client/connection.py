@@ -475,11 +475,10 @@ class Rpc(Call):
             return self._last
         if self.abandoned:
             raise ValueError(f"the request {self.topic} was abandoned")
-        self._connection.wait_for(
-            self.is_ready,
-            self.timeout if timeout is None else timeout,
-            f"no response to {self.topic} from {_describe_nodeid(self.nodeid)}",
-        )
+        seconds = self.timeout if timeout is None else optional_seconds(timeout)
+        if not self.responses:
+            complaint = f"no response to {self.topic} from {_describe_nodeid(self.nodeid)}"
+            self._connection.wait_for(self.is_ready, seconds, complaint)
         self._last = self.responses.popleft()
         return self._last
 

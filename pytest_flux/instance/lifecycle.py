@@ -409,7 +409,7 @@ class Lifecycle:
         if key in self._clients and self._clients[key].interrupted:
             self._clients.pop(key).close()
         if key not in self._clients:
-            waiting.rundirs.add(os.path.dirname(self.uri.removeprefix("local://")))
+            waiting.add_rundir(os.path.dirname(self.uri.removeprefix("local://")))
             self._clients[key] = connect(self.uri, self.settings.timeout, as_owner=as_owner)
         client = self._clients[key]
         # Update the time limit: tests that share an instance may have different ones.

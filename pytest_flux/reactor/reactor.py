@@ -163,13 +163,15 @@ class Reactor:
 
         If a callback is unregistered before its turn, None replaces it in the result.
         """
-        if timeout is not None:
+        if timeout:
             # Round up: a loop that wakes too early would spin until the timer is due. epoll takes seconds, poll
             # milliseconds.
             timeout = math.ceil(timeout * 1000)
             if epoll is not None:
                 timeout /= 1000
         ready = self._poll.poll(timeout)
+        if not ready:
+            return []
         return [(fd, self._callbacks[fd], events) for fd, events in ready if fd in self._callbacks]
 
     def stop(self) -> None:

@@ -113,10 +113,11 @@ def restore_clocks() -> None:
 def rebind(new: dict[int, Any]) -> None:
     """In all modules of the tested code, replace the objects whose ids are the keys of ``new``."""
     for module in list(sys.modules.values()):
+        if is_real(getattr(module, "__name__", None) or ""):
+            continue
         names = getattr(module, "__dict__", {})
         # This test runs in C, and skips nearly all modules.
-        is_user = not new.keys().isdisjoint(map(id, list(names.values())))
-        if is_user and not is_real(getattr(module, "__name__", None) or ""):
+        if not new.keys().isdisjoint(map(id, list(names.values()))):
             for name, value in list(names.items()):
                 if id(value) in new:
                     setattr(module, name, new[id(value)])

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from _thread import _local
 
-from pytest_flux.system.unpatched import select, time
+from pytest_flux.system.unpatched import os, select, time
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -81,3 +81,10 @@ instance_state: Callable[[str], object] = _ignore
 def followed_time() -> _Time:
     """Return a ``time`` module with the instance's time if this process follows it, and real time otherwise."""
     return clocks
+
+
+def add_rundir(rundir: str) -> None:
+    """Add to ``rundirs``, and forget the instances that are gone: with a second entry, each wait costs more."""
+    if rundir not in rundirs:
+        rundirs.difference_update([each for each in list(rundirs) if not os.path.isdir(each)])
+        rundirs.add(rundir)

@@ -10,6 +10,7 @@ The shapes were compared with recordings of flux-core: ``overlay.topology`` of i
 from __future__ import annotations
 
 import re
+from bisect import bisect_right
 from collections.abc import Mapping, Sequence
 
 TYPE_CHECKING = False
@@ -118,9 +119,6 @@ class Topology:
             return None
         place = self._places[target]
         if self._places[here] < place < self._places[here] + self._subtree[here]:
-            # Import this only here, because small instances never need it.
-            from bisect import bisect_right
-
             return self._children[here][bisect_right(self._first[here], place) - 1]
         return self._parents[here]
 

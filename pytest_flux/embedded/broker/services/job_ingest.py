@@ -233,6 +233,8 @@ class JobIngestService(Service):
         Sharing saves two thirds of the memory of a waiting job.
         """
         latest = self._latest_environment
+        if environment == latest and list(environment) == list(latest):
+            return latest.copy()
         self._latest_environment = {
             sys.intern(name): latest[name] if isinstance(value, str) and latest.get(name) == value else value
             for name, value in environment.items()
