@@ -8,7 +8,7 @@ from contextlib import suppress
 from pytest_flux.simtime import board as shared
 from pytest_flux.simtime.errors import ClockError
 from pytest_flux.simtime.member import CHECK, WAKE_ALL, WAKE_FIRST
-from pytest_flux.system import activity, following, process_table, real_sleep
+from pytest_flux.system import activity, clock_socket, following, process_table, real_sleep
 from pytest_flux.system.activity import WAITING, WORKING, Activity
 from pytest_flux.system.sockets import AF_UNIX, SOCK_STREAM, accept, is_served, socket
 from pytest_flux.system.unpatched import os, shutil, time
@@ -36,7 +36,7 @@ class Members:
         self._listener.setblocking(False)
         self._connections: dict[int, socket] = {}
         self._declared: dict[int, shared.Declaration] = {}
-        self._detached = _Detached(os.fsencode(f"{following.VARIABLE}={directory}\0"))
+        self._detached = _Detached(directory)
         self._checked: object = None
         self.last_woken = 0
         self.survivors: list[int] = []
@@ -206,7 +206,7 @@ def _runs_python(pid: int) -> bool:
 
 
 class _Detached:
-    """Finds processes by ``mark``, a variable in their environment.
+    """Finds the processes that were invited to ``directory``, by their environment.
 
     A daemon has left the tree of the test's processes long before its interpreter joins the clock, and time must not
     jump in between. Only new processes are examined.
@@ -215,11 +215,12 @@ class _Detached:
     _ATTEMPTS = 5
     """The environment of a process cannot be read while it executes a program, so we try again at later looks."""
 
-    def __init__(self, mark: bytes) -> None:
-        self._mark = mark
+    def __init__(self, directory: str) -> None:
+        self._mark = os.fsencode(f"{following.VARIABLE}={directory}\0")
+        self._clock = os.fsencode(f"{clock_socket.VARIABLE}={os.path.splitext(directory)[0]}\0")
         self._attempts = dict.fromkeys(process_table.process_ids(), self._ATTEMPTS)
         self.marked: set[int] = set()
-        self._of_jobs: set[int] = set()
+        self._of_instance: set[int] = set()
         self._latest: list[bytes] = []
 
     def pids(self) -> list[int]:
@@ -228,15 +229,15 @@ class _Detached:
         if not latest or latest != self._latest:
             self._attempts = {pid: self._attempts.get(pid, 0) for pid in process_table.process_ids()}
             self.marked &= self._attempts.keys()
-            self._of_jobs &= self.marked
+            self._of_instance &= self.marked
         self._latest = latest
         for pid in [pid for pid, attempts in self._attempts.items() if attempts < self._ATTEMPTS]:
             environment = process_table.environment_of(pid)
             self._attempts[pid] += 1
             if self._mark in environment:
                 self.marked.add(pid)
-                if b"\0FLUX_JOB_ID=" in b"\0" + environment:
-                    self._of_jobs.add(pid)
+                if self._clock in environment:
+                    self._of_instance.add(pid)
                 self._attempts[pid] = self._ATTEMPTS
         return [pid for pid in sorted(self.marked) if self._is_detached(pid)]
 
@@ -244,8 +245,8 @@ class _Detached:
         parent = process_table.parent_of(pid)
         if parent in self.marked or not parent:
             return False
-        if pid in self._of_jobs and parent != os.getpid():
-            # A broker adopts the orphans of its jobs, so they still descend from the test, but from no job shell.
+        if pid in self._of_instance and parent != os.getpid():
+            # The instance adopts the orphans of its programs, so they descend from the test but from no job shell.
             return True
         while parent > 1 and parent != os.getpid():
             parent = process_table.parent_of(parent)

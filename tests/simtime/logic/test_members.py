@@ -276,7 +276,8 @@ def test_daemons_are_found_by_their_environment(block, monkeypatch):
 def test_orphans_of_jobs_are_found_although_a_broker_has_adopted_them(block, monkeypatch):
     mark = os.fsencode(f"{following.VARIABLE}={block.board.directory}\0")
     broker, orphan, other, child = pids = range(1 << 30, (1 << 30) + 4)
-    environments = {broker: b"", orphan: b"FLUX_JOB_ID=f2\0" + mark, other: mark, child: b"FLUX_JOB_ID=f2\0" + mark}
+    clock = os.fsencode(f"PYTEST_FLUX_CLOCK={block.board.directory.removesuffix('.d')}\0")
+    environments = {broker: b"", orphan: clock + mark, other: mark, child: clock + mark}
     monkeypatch.setattr(process_table, "process_ids", lambda: list(pids))
     monkeypatch.setattr(process_table, "parent_of", {broker: PID, orphan: broker, other: broker, child: PID}.get)
     monkeypatch.setattr(process_table, "environment_of", environments.get)

@@ -176,6 +176,13 @@ def test_time_jumps_beside_a_thread_that_only_another_can_wake(driver, mover, re
     assert (driver.now, wait.is_over) == (now * S, bool(now))
 
 
+def test_a_thread_that_has_sent_a_request_since_the_last_round_is_working(driver, mover, real, seen):
+    for _ in range(9):
+        driver.before_request(None, "kvs.lookup")
+        move(mover, real, 1)
+    assert not mover.pace.is_flowing
+
+
 def test_time_stands_still_in_a_debugger(driver, mover, real, seen, monkeypatch):
     monkeypatch.setattr(mover_module, "is_in_debugger", mock.Mock(side_effect=[False, True, False]))
     for _ in range(3):
