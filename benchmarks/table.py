@@ -61,7 +61,7 @@ class Row(NamedTuple):
 
     def cells(self) -> list[str]:
         """The text of each column."""
-        ratio = f"{self.ours / self.theirs:#.3g}"
+        ratio = f"{self.ours / self.theirs:#.3g}".rstrip(".")
         return [self.what, format_seconds(self.ours), f"{self.beside}: {format_seconds(self.theirs)}", ratio]
 
 
