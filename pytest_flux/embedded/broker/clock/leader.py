@@ -595,7 +595,8 @@ class LeadingTimekeeper(Timekeeper):
         if not programs and not self._is_busy:
             return Activity()
         report = merge([self._own_report(), *self._reports])
-        roots = [*programs, *report.roots]
+        # The last waiting process is named, and that should be a task rather than its shell.
+        roots = [*report.roots, *programs]
         activity = self._watch.look(
             [*roots, *self._sleepers.watched_outside(roots)],
             {*report.clients, *self._sleepers.pids},

@@ -237,7 +237,7 @@ def test_looks_cover_all_processes(broker, monkeypatch):
     channels = [broker.sleep(None, watch=True, pid=pid) for pid in (7, 8, 9)]
     vars(broker.work).update(roots=[3], clients=[4], spares=[5])
     assert broker.look(programs=[2])["activity"] == Activity()._asdict()
-    broker.keeper._watch.look.assert_called_once_with([2, 3, 7], {4, 7, 8, 9}, {5}, ())
+    broker.keeper._watch.look.assert_called_once_with([3, 2, 7], {4, 7, 8, 9}, {5}, ())
     broker.work.helpers = {"housekeeping"}
     for real, activity in ((5, STARTING), (1.5, STARTING), (0.5, Activity())):
         broker.run(real)
