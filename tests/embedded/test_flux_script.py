@@ -36,6 +36,7 @@ class Tree:
         for name in ("protocol", "reactor", "system"):
             shutil.copytree(PACKAGE / name, package / name, ignore=shutil.ignore_patterns("__pycache__"))
         shutil.copy(PACKAGE / "embedded" / "flux_script.py", package / "embedded")
+        shutil.copy(PACKAGE / "_moved.py", package)
         for name in ("", "embedded", "embedded/commands"):
             (package / name / "__init__.py").touch()
         (package / "embedded" / "commands" / "flux.py").write_text(MAIN)

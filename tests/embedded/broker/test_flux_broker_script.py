@@ -32,6 +32,7 @@ def install(library: Path) -> Path:
     (embedded / "libexec").mkdir()
     for name in ("protocol", "reactor", "system"):
         shutil.copytree(PACKAGE / name, embedded.parent / name, ignore=shutil.ignore_patterns("__pycache__"))
+    shutil.copy(PACKAGE / "_moved.py", embedded.parent)
     for package in (embedded.parent, embedded, embedded / "broker"):
         (package / "__init__.py").touch()
     (embedded / "broker" / "main.py").write_text(MAIN)
