@@ -27,6 +27,7 @@ from pytest_flux.simtime import (
     thread_patches,
     threads,
     time_patches,
+    trio_patches,
 )
 from pytest_flux.simtime.current import active_follower, followers, here
 from pytest_flux.simtime.member import Member
@@ -310,3 +311,10 @@ def test_what_threads_are_doing(driver, monkeypatch):
     assert not threads.has_active_stranger([SimpleNamespace(ident=1)])
     del strangers[0]
     assert not threads.has_active_stranger([])
+
+
+def test_trio_keeps_its_workers_for_threads_that_do_not_follow():
+    module = mock.Mock()
+    [(_, _, start)] = trio_patches._thread_cache_places(module)
+    start("cache", "work", "deliver")
+    module.ThreadCache.start_thread_soon.assert_called_once_with("cache", "work", "deliver", None)
