@@ -8,7 +8,6 @@ interpreters join that have none of our dependencies.
 from __future__ import annotations
 
 import gc
-import sys
 import time
 from types import BuiltinFunctionType
 
@@ -81,7 +80,10 @@ def _set_method(owner: type, name: str, method: object) -> None:
     # Types written in C reject setattr(). Replacing the class by a subclass, as freezegun does, would break pickles,
     # checks of exact types and C extensions.
     gc.get_referents(vars(owner))[0][name] = method
-    (getattr(sys, "_clear_internal_caches", None) or sys._clear_type_cache)()
+    # Python caches the lookups of attributes. This setter accepts any type, and marks it as modified.
+    abstract_methods = vars(type)["__abstractmethods__"]
+    abstract_methods.__set__(owner, frozenset())
+    abstract_methods.__delete__(owner)
 
 
 def _datetime_places(module: Any) -> Iterator[Place]:  # noqa: ANN401

@@ -6,7 +6,6 @@ import datetime
 import math
 import os
 import pickle
-import runpy
 import subprocess
 import sys
 import threading
@@ -128,9 +127,10 @@ def test_which_programs_join(monkeypatch, tmp_path, argv, directory, function):
     monkeypatch.setattr(joining, "join", calls.join)
     monkeypatch.setattr(following, "report_stray", calls.report_stray)
     os.environ.update({following.VARIABLE: directory, "FLUX_JOB_ID": "f2"})
+    monkeypatch.setitem(sys.modules, "as_sitecustomize", mock.Mock())
     before = sys.modules.pop("sitecustomize", None)
     try:
-        runpy.run_path(str(script), run_name="as_sitecustomize")
+        exec(script.read_text(), {"__name__": "as_sitecustomize", "__file__": str(script)})
         assert sys.modules.pop("sitecustomize").is_users
     finally:
         sys.modules.update({"sitecustomize": before} if before else {})
