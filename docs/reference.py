@@ -58,8 +58,7 @@ The embedded broker
 
 When Flux is not installed, tests run on the embedded broker, which is written in Python. It runs on one host and
 speaks flux-core's protocols, so flux-core's tools, its Python bindings and MPI programs work with it. Driven by the
-commands of flux-core 0.88, it passes all but {lost} of the {tests:,} tests in {files} files of flux-core's own
-suite.
+commands of flux-core 0.88, it passes {passed:,} of the {tests:,} tests in {files} files of flux-core's own suite.
 
 This page groups the known differences by their effect on a test (the classification is model-labelled). A difference
 is *lenient* if the embedded broker is more forgiving than flux-core, and *strict* if it is less so. Differences
@@ -125,7 +124,7 @@ def _embedded() -> str:
     return EMBEDDED.format(
         files=known["FILES"],
         tests=known["TESTS"],
-        lost=sum(len(each.lost_tests()) for each in differences),
+        passed=known["PASSED"],
         undetected=table("undetected"),
         lenient=table("lenient"),
         ignored="".join(

@@ -85,7 +85,7 @@ _HONOURED = {
 }
 """Values that are defaults, or that describe what embedded brokers do anyway."""
 
-_STREAM_PREFIXES = ("/dev/std", "/dev/fd/", "/proc/self/fd/")
+_STREAM_PREFIXES = ("/dev/std", "/dev/fd/", "/proc/self/fd/", "/proc/$$/fd/")
 
 
 def check_start(get_attribute: Callable[[str], str | None], config: Mapping[str, Any]) -> None:

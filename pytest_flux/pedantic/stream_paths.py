@@ -26,6 +26,7 @@ _TOKEN = re.compile(
 )
 _QUOTED = re.compile(r"""'([^']*)'|"((?:\\.|[^"\\])*)"|\\(.)""", re.DOTALL)
 
+_SUBSTITUTION = re.compile(r"(?<!\\)\$\(([^()]*)\)")
 _DUPLICATED = {"0": 0, "1": 1, "2": 2}
 _COMPOUND = frozenset(("{", "}", "while", "until", "for", "done", "if", "fi", "case", "esac"))
 
@@ -82,7 +83,7 @@ def opened_by_script(script: str) -> Iterator[str]:
 
 
 def _opened_by_text(text: str, *, is_shell: bool) -> Iterator[str]:
-    text = text[:_LONGEST]
+    text = text[:_LONGEST].replace("/proc/$$/", "/proc/self/")
     if not re.search(_PATH, text):
         return
     yield from _opened_by_shell(text) if is_shell else _LITERAL.findall(text)
@@ -111,6 +112,8 @@ def _opened_by_shell(text: str) -> list[str]:
             redirection = ""
         elif token.lastgroup == "word":
             words.append(_unquote(token[0]))
+            # The standard output of a substitution is a pipe.
+            found += (path for path in _opened_by_substitutions(token[0]) if STREAM_PATHS[path] not in {1, *replaced})
         elif token.lastgroup == "separator":
             replaced |= _redirected_by(redirection) if redirection else {1} if token[0] == "|" else set()
             if words == ["exec"]:
@@ -121,6 +124,13 @@ def _opened_by_shell(text: str) -> list[str]:
             words, redirection, separator = [], "", token[0]
             replaced = lasting | {"|": {0}, "$(": {1}}.get(separator, set())
     return [path for path in found if STREAM_PATHS[path] not in in_doubt]
+
+
+def _opened_by_substitutions(word: str) -> Iterator[str]:
+    """The paths that ``"$(...)"`` opens. Without the quotes, it would not be part of a word."""
+    for _, double_quoted, _ in _QUOTED.findall(word):
+        for command in _SUBSTITUTION.findall(double_quoted):
+            yield from _opened_by_shell(command)
 
 
 def _redirected_by(operator: str) -> set[int]:

@@ -14,6 +14,8 @@ from pytest_flux.protocol.idset import decode_idset
 
 FILES, TESTS = 163, 5_524
 """The size of flux-core 0.88's own test suite. Each script in its ``issues`` directory counts as a file."""
+PASSED = 5_247
+"""The tests that embedded brokers passed at the last measurement, counting for no file more than flux-core did."""
 
 LENIENT = "lenient"
 """A test can pass here and fail on flux-core. Reported by default (``pytest_flux.pedantic``), gone when pedantic."""
@@ -175,7 +177,7 @@ DIFFERENCES = {
         " t3001 1-3,5-7",
     ),
     "tasks end with their shell": Difference(
-        LENIENT, "Killing a job shell kills its tasks.", "They keep running.", lost="t2406 37; t2612 4"
+        LENIENT, "Killing a job shell kills its tasks.", "They keep running.", lost="t2406 21,37; t2612 4"
     ),
     "signals reach what a task has left": Difference(
         LENIENT, "Signals reach the background processes of an exited task.", "They do not; cancellation takes 25 s."
@@ -370,11 +372,17 @@ DIFFERENCES = {
     ),
     "standard streams are pipes": Difference(
         LENIENT,
-        "Tasks can open `/dev/stderr`. (This is reported only if a command or batch script mentions the path.)",
+        "Tasks can open `/dev/stderr`. (This is reported only if a command or batch script opens the literal path,"
+        " not one from a variable or its default.)",
         "Opening it fails.",
     ),
     "files of a job can be standard streams": Difference(
         LENIENT, "A job with `--output=/dev/stdout` or `--input=/dev/stdin` runs.", "The job fails."
+    ),
+    "jobs start in no virtual time": Difference(
+        UNDETECTED,
+        "On a virtual clock, starting a job or a nested instance takes no time, so a limit of 1 ms can suffice.",
+        "The start counts against the time limit, and the job times out.",
     ),
     "jobs are scheduled at once": Difference(RACE, "A job has R as soon as it is submitted."),
     "eventlogs are committed at once": Difference(
