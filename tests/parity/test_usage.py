@@ -38,4 +38,5 @@ def test_sysmon(instance: pytest_flux.FluxInstance) -> None:
 def test_oom(instance: pytest_flux.FluxInstance) -> None:
     script = "until grep -qx 700 /proc/$$/oom_score_adj; do :; done"
     instance.submit(script, shell_options={"oom": {"adjust": 700}}).result().check()
+    instance.submit(["true"], shell_options={"oom": {"adjust": "high"}}).result().check()
     assert "object item(s) left unpacked: adjusts" in messages(instance, "true", oom={"adjusts": 1})

@@ -51,13 +51,17 @@ def oom_adjustment(options: dict[str, Any]) -> int | None:
     """The value of the option ``oom.adjust``. The kernel first kills tasks with a high value. Raises ShellFailure."""
     if "oom" not in options:
         return None
+    value = options["oom"]
+    if isinstance(value, dict) and type(value.get("adjust", 0)) is not int:
+        # flux-core reads any other value as 0.
+        value = {**value, "adjust": 0}
     try:
-        unpack(options["oom"], {"adjust": int})
+        unpack(value, {"adjust": int})
     except ProtocolError as error:
         raise plugin_failure(
             "oom", (ERROR, f"shell_getopt: unpack error: {error}", ""), reason="shell_init"
         ) from None
-    adjustment: int | None = options["oom"].get("adjust")
+    adjustment: int | None = value.get("adjust")
     return adjustment
 
 
