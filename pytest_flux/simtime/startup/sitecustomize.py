@@ -11,14 +11,19 @@ import sys
 
 _HERE = os.path.dirname(os.path.abspath(__file__))
 _PACKAGE = os.path.dirname(os.path.dirname(_HERE))
+_INTERNAL = ("cli.", "embedded.", "launcher.", "system.", "traces.parallel")
+"""Each of our own ``python -c`` programs imports from one of these. A user's program imports the public names."""
 
 
 def _is_own_program():
     """Whether this is `flux`, a broker or one of their helpers. They stay in real time, and must start fast."""
     arguments = sys.orig_argv[1:]
     while arguments and arguments[0].startswith("-"):
-        if arguments.pop(0) in ("-c", "-m"):
-            return bool(arguments) and "pytest_flux." in arguments[0]
+        option = arguments.pop(0)
+        if option == "-m":
+            return bool(arguments) and arguments[0].startswith("pytest_flux.")
+        if option == "-c":
+            return bool(arguments) and any("from pytest_flux." + name in arguments[0] for name in _INTERNAL)
     name = os.path.basename(arguments[0]) if arguments else ""
     is_helper = bool(arguments) and arguments[0].startswith(_PACKAGE + os.sep) and name != "py-runner"
     return is_helper or name in ("flux", "flux-start", "flux-broker")

@@ -109,6 +109,8 @@ def test_children_of_multiprocessing_are_invited(followed, block):
         ("-u tool.py", "/", "join"),
         ("-c", "/", "join"),
         ("", "/", "join"),
+        ("-c import pytest_flux; pytest_flux.start()", "/", "join"),
+        ("-c from pytest_flux.embedded.commands.flux import main", "/", None),
         ("-m tool", "/", "join"),
         ("-m pytest_flux.launcher", "/", None),
         ("-u /bin/flux", "/", None),
