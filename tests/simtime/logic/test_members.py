@@ -110,7 +110,11 @@ def test_the_agent_obeys(member, message, is_done, expected):
     assert (fields[shared.HOLDER], member.leader.asked) == (0 if is_done else PID, message != WAKE_FIRST)
 
 
-@pytest.mark.parametrize(("holder", "is_idle", "now"), [(PID, True, 1), (PID, False, 0), (1, True, 0)])
+@pytest.mark.parametrize(
+    ("holder", "is_idle", "now"),
+    [(PID, True, 1), (PID, False, 0), (1, True, 0)],
+    ids=["holder", "withdrawn", "other"],
+)
 def test_only_the_holder_jumps_locally(member, monkeypatch, holder, is_idle, now):
     monkeypatch.setattr(activity, "is_idle_thread", lambda *_: is_idle)
     monkeypatch.setattr(following, "move_instance", move := mock.Mock())
