@@ -129,6 +129,22 @@ def test_signals_are_passed_on(flux: Commands) -> None:
         assert process.returncode == 5
 
 
+@pytest.mark.slow
+def test_signals_for_a_pending_job_do_not_end_attach(flux: Commands) -> None:
+    job = flux.id("submit", "--urgency=hold", "true")
+    with flux.popen("job", "attach", "--show-events", job) as process:
+        assert process.stderr is not None
+        try:
+            # The signal handlers are installed before the first event is shown.
+            assert b"job.submit" in process.stderr.readline()
+            for signum in (signal.SIGTERM, signal.SIGHUP, signal.SIGUSR1):
+                process.send_signal(signum)
+                assert b"flux-job: kill: job is not running\n" in process.stderr
+        finally:
+            flux("cancel", job)
+        assert process.wait(WAIT) == 1
+
+
 def test_two_interrupts_cancel(flux: Commands) -> None:
     with flux.popen("run", "sh", "-c", "echo ready; exec sleep 60") as process:
         assert process.stdout is not None
