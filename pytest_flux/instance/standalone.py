@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import atexit
+import contextlib
 from typing import TYPE_CHECKING
 
+from pytest_flux import pedantic
 from pytest_flux.instance.flux_instance import FluxInstance
 from pytest_flux.instance.lifecycle import Lifecycle
 from pytest_flux.instance.settings import Settings, update, with_size
 from pytest_flux.launcher import forkserver
+from pytest_flux.system import notices
 from pytest_flux.system.unpatched import os
 
 if TYPE_CHECKING:
@@ -20,13 +23,25 @@ if TYPE_CHECKING:
 class StandaloneLifecycle(Lifecycle):
     """An instance that is stopped when the program exits, if it is still running."""
 
+    # How far the log has been searched for leniencies.
+    _scanned = 0
+
     def begin(self) -> None:
         """Start the instance without waiting for it. Raises InstanceError."""
+        self._scanned = 0
         _running.add(self)
         super().begin()
 
+    def report_leniencies(self) -> None:
+        """Under pytest, list the new leniencies in the log with the current test."""
+        if notices.listeners:
+            start, self._scanned = self._scanned, self.output.position()
+            for text in pedantic.find_reports(self.output.text(start, self._scanned)):
+                notices.notify("lenient", text)
+
     def _end(self) -> str | None:
         kept = super()._end()
+        self.report_leniencies()
         _running.discard(self)
         if not _running:
             forkserver.close_unless_kept()
@@ -36,6 +51,16 @@ class StandaloneLifecycle(Lifecycle):
 _running: set[StandaloneLifecycle] = set()
 # Forget the instances in a forked child: they belong to the parent.
 os.register_at_fork(after_in_child=_running.clear)
+
+
+def _report_running() -> None:
+    for lifecycle in list(_running):
+        # Another thread may be closing the log. That thread then reports the rest.
+        with contextlib.suppress(OSError, ValueError):
+            lifecycle.report_leniencies()
+
+
+notices.sources.append(_report_running)
 
 
 @atexit.register

@@ -48,6 +48,8 @@ def innermost_config() -> pytest.Config | None:
 
 def take_notices(config: pytest.Config) -> list[tuple[str, str]]:
     """The section and text of each notice since the last call."""
+    for source in notices.sources:
+        source()
     received = config.stash[_NOTICES]
     taken = list(received)
     for notice in taken:

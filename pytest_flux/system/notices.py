@@ -7,6 +7,9 @@ from collections.abc import Callable
 listeners: list[Callable[[str, str], None]] = []
 """The last listener receives the notices. The plugin adds one for each pytest run."""
 
+sources: list[Callable[[], None]] = []
+"""The plugin calls these at the end of each test, so that they can send the notices that they have not sent yet."""
+
 
 def notify(section: str, text: str) -> None:
     """List ``text`` with the current test, in a section of ``plugin/summary.py``. Ignored outside pytest."""

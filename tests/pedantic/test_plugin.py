@@ -78,3 +78,33 @@ def test_attached_instance_must_be_pedantic(run):
 def test_setting_is_a_bool():
     with pytest.raises(pytest_flux.SettingsError, match="pedantic='yes': expected True or False"):
         pytest_flux.Settings(pedantic="yes")
+
+
+@pytest.mark.slow
+def test_instances_from_start_are_reported(pytester):
+    pytester.makepyfile(
+        test_own="""
+        import pytest, pytest_flux
+
+        COMMAND = "flux run sh -c 'echo x >/dev/stderr'"
+
+        @pytest.fixture(scope="module")
+        def own():
+            with pytest_flux.start(broker="embedded") as flux:
+                yield flux
+
+        def test_stopped():
+            with pytest_flux.start(broker="embedded") as flux:
+                flux.run(COMMAND, check=True)
+
+        def test_still_running(own):
+            own.run(COMMAND, check=True)
+
+        def test_innocent(own):
+            pass
+        """
+    )
+    result = pytester.runpytest_subprocess()
+    result.assert_outcomes(passed=3)
+    listed = [line.partition(": ")[0] for line in result.outlines if "/dev/stderr" in line]
+    assert listed == ["test_own.py::test_stopped", "test_own.py::test_still_running"]
