@@ -81,7 +81,8 @@ def read_options(module: str, config: Mapping[str, Any], arguments: Mapping[str,
         raise ProtocolError(f"expected a table, got {table!r}")
     options = {**{key: _as_text(value) for key, value in table.items()}, **arguments}
     for key in options:
-        if key not in _KEYS[module]:
+        # Fluxion accepts the names of its queues only as an argument, not in its table.
+        if key not in _KEYS[module] and (module != QMANAGER or key != "queues" or key in table):
             raise ProtocolError(f"Unknown option ({key}). Valid options: {', '.join(_KEYS[module])}")
     return options
 
@@ -111,14 +112,15 @@ def queue_policies(
     options: Mapping[str, str], config: Mapping[str, Any], warn: Callable[[str], None]
 ) -> dict[str, QueuePolicy]:
     """Read the options of qmanager, and return the policy of each queue, sorted by name. Raises ProtocolError."""
-    queues = sorted(config.get("queues") or [DEFAULT_QUEUE])
+    named = options.get("queues", "").split() or config.get("queues")
+    queues = sorted(named or [DEFAULT_QUEUE])
     chosen = {queue: {key: options.get(key, "") for key in _QUEUE_KEYS} for queue in queues}
     for key in _QUEUE_KEYS:
         for entry in options.get(f"{key}-per-queue", "").split():
             queue, colon, value = entry.partition(":")
             if not colon:
                 raise ProtocolError(f"{key}-per-queue: expected 'QUEUE:VALUE QUEUE:VALUE ...', got {entry!r}")
-            if queue not in chosen or not config.get("queues"):
+            if queue not in chosen or not named:
                 raise ProtocolError(f"{key}-per-queue: Unknown queue ({queue}). It must be in the table [queues]")
             if key == "queue-policy" and value not in QUEUE_POLICIES:
                 warn(f"Unknown queuing policy ({value}) for queue ({queue})! Using that of the other queues")

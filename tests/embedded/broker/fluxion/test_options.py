@@ -127,6 +127,14 @@ def test_rejected(load, name, text, words):
     assert raised.value.errnum == errno.EINVAL
 
 
+def test_queues_as_an_argument(said):
+    modules = reloaded(QMANAGER, {"queues": "b a", "queue-policy-per-queue": "b:easy"})
+    policies = start(said, {}, modules).queue_policies
+    assert [(name, policy.name) for name, policy in policies.items()] == [("a", "fcfs"), ("b", "easy")]
+    with pytest.raises(FluxError, match=r"Unknown option \(queues\)"):
+        start(said, {QMANAGER: {"queues": "a"}})
+
+
 def test_custom_match_policy(said):
     def policy(text):
         return start(said, {RESOURCE: {"match-policy": text}}).match_policy[1:]
