@@ -27,7 +27,7 @@ PROGRAMS = ("bash", "flux-imp", "perl", "python3.9", "run-parts", "sh", "env", "
 
 @pytest.fixture
 def is_kept(tmp_path, monkeypatch):
-    for name in (*PROGRAMS, "here"):
+    for name in (*PROGRAMS, "flock", "here"):
         (tmp_path / name).touch(0o755)
     monkeypatch.setenv("PATH", str(tmp_path))
 
@@ -55,6 +55,8 @@ def is_kept(tmp_path, monkeypatch):
         "perl -I lib -Iextra SCRIPT",
         "flux python SCRIPT",
         "run-parts SCRIPT",
+        "flock -x -w 5 lock SCRIPT",
+        "flock lock -c 'SCRIPT argument'",
         "env -u B A=1 sh SCRIPT",
         "sudo -u root timeout -k 1 30 nice -n 5 SCRIPT",
     ],
@@ -70,6 +72,8 @@ def test_script_must_be_installed(is_kept, line):
         "touch SCRIPT",
         "sh",
         "env",
+        "flock 9",
+        "flock lock -c 'echo done'",
         "sh here",
         "sh -c 'echo done >SCRIPT'",
         "sh -c 'test -x SCRIPT && SCRIPT'",

@@ -23,6 +23,7 @@ _INTERPRETERS = {
 _WRAPPERS = {
     **dict.fromkeys(("exec", "nohup", "setsid"), ()),
     "env": ("-u", "--unset", "-C", "--chdir"),
+    "flock": ("-w", "--wait", "--timeout", "-E", "--conflict-exit-code"),
     "ionice": ("-c", "-n"),
     "nice": ("-n", "--adjustment"),
     "stdbuf": ("-i", "-o", "-e"),
@@ -52,8 +53,10 @@ def _has_operand(command: Sequence[str], levels: int) -> bool:
         name, arguments = "python", arguments[1:]
     if name in _WRAPPERS:
         operands = _without_assignments(_split_options(arguments, _WRAPPERS[name])[1])
-        # The first operand of timeout is the duration.
-        operands = operands[1:] if name == "timeout" else operands
+        # The first operand of timeout is the duration, and that of flock is the lock file.
+        operands = operands[1:] if name in ("timeout", "flock") else operands
+        if name == "flock" and operands and operands[0] in ("-c", "--command"):
+            return _has_operand(["sh", "-c", *operands[1:]], levels)
         return not operands or not levels or _is_runnable(operands, levels - 1)
     if name not in _INTERPRETERS:
         return True
