@@ -70,6 +70,9 @@ def terminal_options(options: dict[str, Any]) -> TerminalOptions | None:
     if unknown:
         text = f"{len(unknown)} object item(s) left unpacked: {', '.join(unknown)}"
         raise ShellFailure(f"invalid shell pty option: {text}", component="pty")
+    for name in ("capture", "interactive"):
+        if type(value.get(name, 0)) is not int:
+            raise ShellFailure(f"invalid shell pty option: {name}={value[name]!r} is not an integer", component="pty")
     interactive = bool(value.get("interactive", 0))
     ranks = value.get("ranks", 0 if interactive else "all")
     try:

@@ -178,7 +178,7 @@ def test_terminals_without_clients(flux: Flux) -> None:
     set_option(jobspec, "pty", {"ranks": "1"})
     output = flux.jobs.output(flux.jobs.submit(jobspec), 30)
     assert output.stdout == b"tty\r\n"
-    for value in ({"ranks": "x"}, {"nosuch": 1}):
+    for value in ({"ranks": "x"}, {"nosuch": 1}, {"interactive": "x"}, {"capture": True}):
         set_option(jobspec, "pty", value)
         result = flux.jobs.result(flux.jobs.submit(jobspec), 30)
         assert "invalid shell pty option" in result.values["exception_note"]
