@@ -26,6 +26,7 @@ from __future__ import annotations
 
 from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.system import process_table, real_sleep
+from pytest_flux.system.orphans import find_orphans
 from pytest_flux.system.unpatched import os, time
 
 TYPE_CHECKING = False
@@ -47,7 +48,8 @@ QUIET = 0.03
 _STARTUP_CPU = 0.5
 """A process that has used more CPU seconds than this without blocking is computing, not merely starting."""
 
-_PASSIVE_FUNCTIONS = (b"do_wait", b"pipe_read", b"pipe_write", b"pipe_wait", b"_accept")
+_FIFO_FUNCTIONS = (b"wait_for_partner", b"fifo_open")
+_PASSIVE_FUNCTIONS = (b"do_wait", b"pipe_read", b"pipe_write", b"pipe_wait", b"_accept", *_FIFO_FUNCTIONS)
 """Parts of the names of kernel functions that have no timeout."""
 
 _NETWORK_FUNCTIONS = (b"sk_wait_data", b"wait_woken", b"skb_wait_for_more_packets")
@@ -106,6 +108,11 @@ class ProcessWatch:
         if (starting := self._find_starting()) is not None:
             return starting
         tree = _read_tree(roots, self._still)
+        for shell in [pid for pid, process in tree.items() if not process.children and pid not in ignored]:
+            if orphans := find_orphans(shell):
+                # The shell only waits for these to close the job's output.
+                tree |= _read_tree([pid for pid in orphans if pid not in tree], self._still)
+                passive = [*passive, shell]
         relevant = {pid: process for pid, process in tree.items() if pid not in ignored}
         previous, self._cpu = self._cpu, {pid: process.cpu for pid, process in relevant.items()}
         running = [pid for pid, process in relevant.items() if RUNNING in process.states]
