@@ -11,7 +11,7 @@ from pytest_flux.simtime.pace import NOTICE_AFTER, Pace, describe, name_process,
 from pytest_flux.simtime.threads import describe_threads, has_active_stranger
 from pytest_flux.simtime.wait import MICROSECONDS
 from pytest_flux.system.activity import WAITING, Activity
-from pytest_flux.system.unpatched import time
+from pytest_flux.system.unpatched import os, time
 
 if TYPE_CHECKING:
     from pytest_flux.simtime.driver import Driver
@@ -68,6 +68,8 @@ class Holdups:
 
     def note_flow(self, activity: Activity, running: list[FollowedThread], ahead: float) -> None:
         """Record that ``activity`` holds the clock to real time, ``ahead`` seconds before the next event."""
+        if ahead == math.inf and activity.pid and self._may_wait_for_ever():
+            ahead = sys.float_info.max
         is_hopeless = self._pace.is_hopeless(activity, self._timeout, ahead)
         if not is_hopeless and (self._has_explained or self._pace.duration < NOTICE_AFTER):
             return
@@ -81,6 +83,12 @@ class Holdups:
         else:
             self._has_explained = True
             print(f"pytest-flux: the clock runs in real time because {cause}", file=sys.stderr)
+
+    def _may_wait_for_ever(self) -> bool:
+        """Whether nothing limits the wait for a tool. At a terminal, the tool may be waiting for its user."""
+        driver = self._driver
+        has_real_timeout = any(wait.has_real_timeout for wait in driver.open_waits())
+        return driver.members is not None and not has_real_timeout and not os.isatty(0)
 
     def note_nothing_due(self) -> None:
         """Record that everything rests and nothing is due. Raise NothingDue in the test if that lasts."""

@@ -135,6 +135,20 @@ def test_an_idle_process_is_named_once_and_then_fails_the_test(driver, pace, hol
     assert pace.idle == 0
 
 
+@pytest.mark.parametrize("excuse", [None, "no members", "terminal", "real timeout"])
+def test_an_idle_process_fails_the_test_although_nothing_is_due(driver, pace, holdups, monkeypatch, excuse):
+    monkeypatch.setattr(holdups_module, "os", SimpleNamespace(isatty=lambda _: excuse == "terminal"))
+    errors = []
+    holdups._driver = SimpleNamespace(
+        members=None if excuse == "no members" else object(),
+        open_waits=lambda: [SimpleNamespace(has_real_timeout=excuse == "real timeout")],
+        fail=errors.append,
+    )
+    pace.idle = pace.duration = 60
+    holdups.note_flow(IDLE, [], math.inf)
+    assert [type(error) for error in errors] == ([] if excuse else [ClockError])
+
+
 def test_an_idle_thread_is_named(driver, pace, holdups, monkeypatch):
     monkeypatch.setattr(holdups_module, "describe_threads", lambda _: "thread 'poller' is waiting")
     pace.idle = 60
