@@ -111,6 +111,47 @@ def _alarm_places(signal: Any) -> Iterator[Place]:  # noqa: ANN401
     yield signal, "getitimer", Builtin(getitimer, get_timer)
 
 
+def _signal_wait_places(signal: Any) -> Iterator[Place]:  # noqa: ANN401
+    """``sigtimedwait`` waits without a timeout, and an alarm ends the wait with a signal for this thread alone."""
+    if not hasattr(signal, "sigtimedwait") or not hasattr(signal, "SIGRTMAX"):
+        return
+    original, expired = signal.sigtimedwait, signal.SIGRTMAX
+
+    def wait_followed(signals: Any, timeout: Any, /) -> Any:  # noqa: ANN401
+        followed, signals = current(), set(signals)
+        is_wait = isinstance(timeout, (int, float)) and 0 < timeout < math.inf
+        if followed is None or not is_wait or expired in signals or is_real(caller(2)):
+            return original(signals, timeout)
+        ident, lock, waiters = threading.get_ident(), threading.Lock(), 1
+
+        def ring() -> None:
+            with lock:
+                if waiters:
+                    signal.pthread_kill(ident, expired)
+
+        alarm = _Alarm(followed[0], ring, timeout, 0.0)
+        was_blocked = expired in signal.pthread_sigmask(signal.SIG_BLOCK, [expired])
+        try:
+            alarm.start()
+            found = signal.sigwaitinfo({*signals, expired})
+        finally:
+            with lock:
+                waiters = 0
+            alarm.canceled.set()
+            # The alarm may have rung just after another signal.
+            original([expired], 0)
+            if not was_blocked:
+                signal.pthread_sigmask(signal.SIG_UNBLOCK, [expired])
+        return original(signals, 0) if found.si_signo == expired else found
+
+    yield signal, "sigtimedwait", Builtin(original, wait_followed)
+
+
+def _signal_places(signal: Any) -> Iterator[Place]:  # noqa: ANN401
+    yield from _alarm_places(signal)
+    yield from _signal_wait_places(signal)
+
+
 class _Handler:
     def __init__(self, function: Callable[..., Any]) -> None:
         self.function = function
@@ -137,4 +178,4 @@ def _handler_places(signal: Any) -> Iterator[Place]:  # noqa: ANN401
     yield signal, "getsignal", Builtin(find, lambda number: _unwrap(find(number)))
 
 
-SIGNAL_PLACES: Places = {"signal": _alarm_places, "_signal": _handler_places}
+SIGNAL_PLACES: Places = {"signal": _signal_places, "_signal": _handler_places}

@@ -72,11 +72,11 @@ def _run_stat(arguments: list[str], converter: Converter) -> NoReturn:
     sys.exit(status)
 
 
-def _age_test(letter: str, unit: str, value: str, converter: Converter) -> list[str]:
+def _age_test(letter: str, unit: str, value: str, origin: int, converter: Converter) -> list[str]:
     """The equivalent of a test such as ``-mmin +10``. find rounds ages up to minutes, but down to days."""
 
     def is_younger_than(count: float) -> list[str]:
-        return [f"-newer{letter}t", _as_date(converter.to_real(converter.now - int(count * _UNITS[unit])))]
+        return [f"-newer{letter}t", _as_date(converter.to_real(origin - int(count * _UNITS[unit])))]
 
     count = abs(float(value))
     upper = count + (unit == "time")
@@ -88,12 +88,17 @@ def _age_test(letter: str, unit: str, value: str, converter: Converter) -> list[
 
 
 def _run_find(arguments: list[str], converter: Converter) -> NoReturn:
-    words, rest = [], list(arguments)
+    words, rest, origin = [], list(arguments), converter.now
     while rest:
         word = rest.pop(0)
         match = re.fullmatch("-([acm])(min|time)", word)
         if match and rest and re.fullmatch(r"[-+]?\d+(\.\d+)?", rest[0]):
-            words += _age_test(match[1], match[2], rest.pop(0), converter)
+            words += _age_test(match[1], match[2], rest.pop(0), origin, converter)
+        elif word == "-daystart":
+            # The tests that follow measure ages from the end of today.
+            today, seconds = time.localtime(converter.now // _SECOND), converter.now // _SECOND
+            origin = (seconds - today.tm_hour * 3600 - today.tm_min * 60 - today.tm_sec) * _SECOND + _UNITS["time"]
+            words.append(word)
         elif re.fullmatch("-newer[acm]t", word) and rest:
             words += [word, _as_date(converter.to_real(parse_date(rest.pop(0), converter.now)))]
         elif word == "-printf" and rest:

@@ -1,0 +1,61 @@
+"""Programs that wait for a signal or a FIFO do not hold the clock."""
+
+from __future__ import annotations
+
+import sys
+
+import pytest
+
+from pytest_flux import flux_instance
+from tests.simtime.test_members import output_of
+
+pytest.importorskip("time_machine")
+
+pytestmark = [pytest.mark.slow, pytest.mark.skipif(sys.platform != "linux", reason="needs /proc and GNU find")]
+
+instance = flux_instance(broker="embedded", clock="manual", scope="module")
+
+
+@pytest.fixture
+def flux(instance):
+    with instance.environ(), instance.clock.follow(processes=True):
+        yield instance
+
+
+SIGNALS = """
+import os, signal, subprocess, time
+signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGUSR1])
+start = time.time()
+sender = subprocess.Popen(f"sleep 30h; kill -USR1 {os.getpid()}", shell=True)
+for _ in range(2):
+    found = signal.sigtimedwait([signal.SIGUSR1], 20 * 3600)
+    print(found and found.si_pid == sender.pid, round((time.time() - start) / 3600))
+print(signal.SIGRTMAX in signal.pthread_sigmask(signal.SIG_BLOCK, []))
+sender.wait()
+"""
+
+
+def test_sigtimedwait_ends_with_its_timeout_or_a_signal(flux):
+    assert output_of(SIGNALS) == ["None", "20", "True", "30", "False"]
+
+
+FIFO = """
+import os, subprocess, sys
+os.mkfifo(sys.argv[1])
+with subprocess.Popen(["sh", "-c", 'sleep 10h; echo done >"$0"', sys.argv[1]]), open(sys.argv[1]) as fifo:
+    print(fifo.read())
+"""
+
+
+def test_time_jumps_while_a_program_opens_a_fifo(flux, tmp_path):
+    assert output_of(FIFO, tmp_path / "fifo") == ["done"]
+
+
+def test_find_counts_days_from_midnight(flux, tmp_path):
+    # The file is written at 18:00, and is 60 hours old at 06:00 on the third day after that.
+    script = """
+    sleep $((86400 - $(date +%s) % 86400 + 18 * 3600)); touch a; sleep 60h
+    for days in 2 3 4; do find a -daystart -mtime $days -printf "$days "; done
+    find a -mtime 2 -daystart -print
+    """
+    assert flux.run(f"export TZ=UTC; {script}", cwd=tmp_path).stdout == "3 a\n"
