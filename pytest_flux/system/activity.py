@@ -107,8 +107,9 @@ class ProcessWatch:
         """
         if (starting := self._find_starting()) is not None:
             return starting
+        roots = list(roots)
         tree = _read_tree(roots, self._still)
-        for shell in [pid for pid, process in tree.items() if not process.children and pid not in ignored]:
+        for shell in [pid for pid in roots if pid in tree and not tree[pid].children and pid not in ignored]:
             if orphans := find_orphans(shell):
                 # The shell only waits for these to close the job's output.
                 tree |= _read_tree([pid for pid in orphans if pid not in tree], self._still)
