@@ -195,6 +195,9 @@ class Follower(Timeline):
 
     def _end_wait(self, thread: FollowedThread, wait: Wait, outer: Wait | None) -> None:
         is_change = not wait.is_over or outer is not None
+        if is_change:
+            # Count first. Otherwise the mover could miss this wait's deadline, see no change, and jump past it.
+            self.changes += 1
         wait.is_over, thread.wait = True, outer
         if is_change:
             self.note_change()

@@ -9,9 +9,12 @@ from __future__ import annotations
 
 import math
 import sys
+import threading
 
 from pytest_flux.simtime.current import before_request, current
-from pytest_flux.system.unpatched import select
+from pytest_flux.system.process_table import is_runnable
+from pytest_flux.system.unpatched import os, select, time
+from pytest_flux.system.waiting import real_time
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -19,6 +22,26 @@ if TYPE_CHECKING:
     from typing import Any
 
     from pytest_flux.simtime.replacements import Place, Places
+
+_PATIENCE = 1.0
+"""Real seconds to wait for libzmq's threads. They may never rest, if another process keeps sending."""
+
+
+def _let_libzmq_finish() -> None:
+    """Wait until libzmq's threads have made their connections and delivered their messages.
+
+    They do not follow the clock, so it would jump over their work. In other processes the instance sees them run.
+    """
+    followed = current()
+    if followed is None or not followed[0].is_test:
+        return
+    pid, end = os.getpid(), time.monotonic() + _PATIENCE
+    # A thread of libzmq has no name until it first runs, so take all threads that Python has not started.
+    known = {thread.native_id for thread in threading.enumerate()}
+    with real_time:
+        # Look twice, because a thread may wake one that we have just looked at, and then rest.
+        while any(is_runnable(pid, known) for _ in range(2)) and time.monotonic() < end:
+            time.sleep(0.0001)
 
 
 def _zmq_places(zmq: Any) -> Iterator[Place]:  # noqa: ANN401
@@ -53,9 +76,12 @@ def _zmq_places(zmq: Any) -> Iterator[Place]:  # noqa: ANN401
     def send_followed(self: Any, data: Any, flags: int = 0, *arguments: Any, **keywords: Any) -> Any:  # noqa: ANN401
         if current() is not None:
             before_request("")
-        return attempt(
+        result = attempt(
             self, lambda new: send(self, data, new, *arguments, **keywords), flags, zmq.SNDTIMEO, zmq.POLLOUT
         )
+        if not flags & zmq.SNDMORE:
+            _let_libzmq_finish()
+        return result
 
     yield zmq.Socket, "recv", receive_followed
     yield zmq.Socket, "send", send_followed
@@ -82,6 +108,7 @@ def _make_poll(zmq: Any, original: Callable[..., Any]) -> Callable[..., Any]:  #
             ready = original(sockets, 0)
             if ready or follower.now >= deadline:
                 return ready
+            _let_libzmq_finish()
             wait = None if deadline == math.inf else (deadline - follower.now) / 1000
             follower.wait_for_input(thread, poll, wait, descriptors, is_real=False)
         return original(sockets, timeout)

@@ -12,7 +12,7 @@ from pytest_flux.system.unpatched import open, os
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable
+    from collections.abc import Callable, Container, Iterable
 
 _HAS_PROC = sys.platform.startswith("linux")
 
@@ -46,10 +46,10 @@ def children_finder() -> Callable[[int], list[int]]:
     return _listed_children if has_list else _children_by_parents()
 
 
-def is_runnable(pid: int) -> bool:
-    """Whether any thread of a process is using or waiting for a CPU. Always False without /proc."""
+def is_runnable(pid: int, ignored: Container[int | None] = ()) -> bool:
+    """Whether a thread of a process, except ``ignored``, is using or waiting for a CPU. False without /proc."""
     try:
-        threads = os.listdir(f"/proc/{pid}/task")
+        threads = [thread for thread in os.listdir(f"/proc/{pid}/task") if int(thread) not in ignored]
     except OSError:
         return False
     return any(read_status(f"{pid}/task/{thread}")[:1] in ([b"R"], [b"D"]) for thread in threads)

@@ -337,3 +337,13 @@ def test_a_forked_process_closes_the_socket_of_the_test(driver, block):
     driver.forget()
     with socket.socket(socket.AF_UNIX) as client, pytest.raises(ConnectionRefusedError):
         client.connect(block._path)
+
+
+def test_a_wait_that_ends_early_counts_as_a_change_before_it_disappears(driver, monkeypatch):
+    wait = begin(driver, 1)
+    before, seen = driver.progress(), []
+    monkeypatch.setattr(
+        driver, "note_change", lambda: seen.append((driver.open_waits(), driver.progress() != before))
+    )
+    driver._end_wait(driver.leader, wait, None)
+    assert seen == [([], True)]

@@ -295,3 +295,13 @@ def test_whose_clocks_stay_real():
 )
 def test_guards_against_hangs(argv, expected):
     assert (io_patches._is_guard(argv.split()), io_patches._is_guard(argv)) == (expected, False)
+
+
+def test_a_zmq_message_is_delivered_before_time_may_move(followed, monkeypatch):
+    zmq = pytest.importorskip("zmq")
+    looks = mock.Mock(side_effect=[True, False, True, False, False])
+    with zmq.Context() as context, context.socket(zmq.PUB) as socket:
+        monkeypatch.setattr("pytest_flux.simtime.zmq_patches.is_runnable", looks)
+        monkeypatch.setattr("pytest_flux.simtime.zmq_patches._PATIENCE", 60)
+        socket.send(b"news")
+    assert looks.call_count == 5
