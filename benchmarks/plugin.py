@@ -16,6 +16,7 @@ import sys
 import tempfile
 import time
 from collections.abc import Iterator
+from importlib.metadata import entry_points
 from pathlib import Path
 from typing import NamedTuple
 
@@ -109,7 +110,9 @@ def time_unused(directory: Path, rounds: int) -> tuple[float, float]:
     """
     (directory / "conftest.py").write_text("")
     (directory / "test_it.py").write_text(_UNUSED)
-    pairs = [(run_pytest(directory), run_pytest(directory, "-p", "no:flux")) for _ in range(rounds)]
+    # Other plugins would add noise, and import modules for which we would otherwise pay.
+    alone = [f"-pno:{plugin.name}" for plugin in entry_points(group="pytest11") if plugin.name != "flux"]
+    pairs = [(run_pytest(directory, *alone), run_pytest(directory, *alone, "-pno:flux")) for _ in range(rounds)]
     without = statistics.median(theirs for _, theirs in pairs)
     return without + statistics.median(ours - theirs for ours, theirs in pairs), without
 
