@@ -98,7 +98,11 @@ class Members:
 
     def is_last_woken_running(self) -> bool:
         """Whether the member that was woken last is still at work. Finding that out is much cheaper than a look."""
-        return process_table.is_runnable(self.last_woken)
+        if process_table.is_runnable(self.last_woken):
+            return True
+        # A look would only delay the answer that it is waiting for.
+        declared = shared.read_declaration(self._directory, self.last_woken)
+        return declared is not None and declared.is_busy
 
     def read(self, pids: list[int]) -> None:
         """Read the declarations, which the other methods use."""

@@ -160,6 +160,13 @@ class Mover:
         # A program that has only just blocked is probably waiting for a response, which a look would delay.
         return has_news or self._was_runnable or (was_runnable and bool(programs))
 
+    def _has_just_finished(self, activity: Activity) -> bool:
+        """Whether a look only found that the member has run. If so, the next look need not wait."""
+        members = self._members
+        if members is None or activity.state != WORKING or not self.pace.is_early:
+            return False
+        return 0 < activity.pid == members.last_woken and not members.is_last_woken_running()
+
     def _look_at_threads(self, running: list[FollowedThread], progress: object) -> Activity:
         driver = self._driver
         (now, requests, before), self._last_look = self._last_look, (driver.now, driver.requests, progress)
@@ -237,7 +244,7 @@ class Mover:
             return pace.SHORTEST_PAUSE
         self.pace.note(activity)
         if not self.pace.is_flowing:
-            return self.pace.pause
+            return 0.0 if self._has_just_finished(activity) else self.pace.pause
         driver.end_local_jumps()
         self.slowest = activity
         deadline = min(driver.next_deadline(), self._next_of_members(), self._horizon)

@@ -291,3 +291,12 @@ def test_orphans_of_jobs_are_found_although_a_broker_has_adopted_them(block, mon
 def test_a_table_that_is_being_created_declares_nothing(tmp_path):
     (tmp_path / "7").touch()
     assert [shared.read_declaration(str(tmp_path), pid) for pid in (7, 8)] == [None, None]
+
+
+@pytest.mark.parametrize("is_busy", [True, False])
+def test_a_member_that_awaits_a_prompt_answer_counts_as_running(block, join, monkeypatch, is_busy):
+    monkeypatch.setattr(process_table, "is_runnable", lambda _: False)
+    assert not block.is_last_woken_running()
+    join(8, S, is_busy=is_busy)
+    block.last_woken = 8
+    assert block.is_last_woken_running() is is_busy

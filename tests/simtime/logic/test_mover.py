@@ -310,3 +310,9 @@ def test_threads_outside_our_waits(real, seen, state, has_programs, has_threads,
     assert look(0).state == (WORKING if state == UNKNOWN else expected)
     assert look(9).state == expected
     assert watch.working().cpu == (3 if state == RUNNING else 0)
+
+
+@pytest.mark.parametrize(("pid", "is_running", "pauses"), [(7, False, False), (7, True, True), (8, False, True)])
+def test_the_rest_of_a_member_is_confirmed_at_once(mover, members, pid, is_running, pauses):
+    members.is_last_woken_running.return_value = is_running
+    assert (mover._flow(math.inf, Activity(WORKING, pid), []) > 0) is pauses
