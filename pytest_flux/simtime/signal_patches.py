@@ -16,7 +16,7 @@ import threading
 from pytest_flux.simtime.current import Builtin, active_follower, before_effect, caller, current, is_real
 from pytest_flux.simtime.member import Member
 from pytest_flux.simtime.time_patches import rebind
-from pytest_flux.system import following
+from pytest_flux.system import following, optional_features
 from pytest_flux.system.unpatched import os
 
 TYPE_CHECKING = False
@@ -113,7 +113,7 @@ def _alarm_places(signal: Any) -> Iterator[Place]:  # noqa: ANN401
 
 def _signal_wait_places(signal: Any) -> Iterator[Place]:  # noqa: ANN401
     """``sigtimedwait`` waits without a timeout, and an alarm ends the wait with a signal for this thread alone."""
-    if not hasattr(signal, "sigtimedwait") or not hasattr(signal, "SIGRTMAX"):
+    if not optional_features.has_timed_signal_waits():
         return
     original, expired = signal.sigtimedwait, signal.SIGRTMAX
 

@@ -209,3 +209,8 @@ def read_umask() -> int:
         umask = os.umask(0o022)
         os.umask(umask)
         return umask
+
+
+def has_timed_signal_waits() -> bool:
+    """Whether the system has ``sigtimedwait`` and real-time signals. macOS has neither."""
+    return hasattr(signal, "sigtimedwait") and hasattr(signal, "SIGRTMAX")
