@@ -26,6 +26,9 @@ if TYPE_CHECKING:
 _PATIENCE = 1.0
 """Real seconds to wait for libzmq's threads. They may never rest, if another process keeps sending."""
 
+_RECONNECT = 0.3
+"""Real seconds within which a socket tries to connect again. By default, libzmq waits between 0.1 and 0.2."""
+
 
 def _let_libzmq_finish() -> None:
     """Wait until libzmq's threads have made their connections and delivered their messages.
@@ -47,7 +50,7 @@ def _let_libzmq_finish() -> None:
 def _zmq_places(zmq: Any) -> Iterator[Place]:  # noqa: ANN401
     polling: Any = sys.modules.get("zmq.sugar.poll")
     yield polling, "zmq_poll", _make_poll(zmq, polling.zmq_poll)
-    receive, send = zmq.Socket.recv, zmq.Socket.send
+    bind, receive, send = zmq.Socket.bind, zmq.Socket.recv, zmq.Socket.send
 
     def attempt(socket: Any, call: Callable[[int], Any], flags: int, option: int, event: int) -> Any:  # noqa: ANN401
         """Do a blocking call. Trying before we wait lets immediate errors, such as EFSM, come through."""
@@ -83,6 +86,17 @@ def _zmq_places(zmq: Any) -> Iterator[Place]:  # noqa: ANN401
             _let_libzmq_finish()
         return result
 
+    def bind_followed(self: Any, addr: Any) -> Any:  # noqa: ANN401
+        result = bind(self, addr)
+        # A peer may have tried this address too early. Its next attempt is on a real timer, which we cannot see.
+        is_known = not str(addr).startswith("inproc:") and not str(addr).endswith(("*", ":0"))
+        if is_known and current() is not None:
+            with real_time:
+                time.sleep(_RECONNECT)
+            _let_libzmq_finish()
+        return result
+
+    yield zmq.Socket, "bind", bind_followed
     yield zmq.Socket, "recv", receive_followed
     yield zmq.Socket, "send", send_followed
 

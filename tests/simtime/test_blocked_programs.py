@@ -1,4 +1,4 @@
-"""Programs that wait for a signal or a FIFO do not hold the clock."""
+"""Programs that wait for a signal, a FIFO or a zmq peer neither hold the clock nor miss what they wait for."""
 
 from __future__ import annotations
 
@@ -59,3 +59,22 @@ def test_find_counts_days_from_midnight(flux, tmp_path):
     find a -mtime 2 -daystart -print
     """
     assert flux.run(f"export TZ=UTC; {script}", cwd=tmp_path).stdout == "3 a\n"
+
+
+CONNECT_FIRST = """
+import os, sys, threading, time, zmq
+os.chdir(sys.argv[1])
+with zmq.Context() as context, context.socket(zmq.PULL) as pull, context.socket(zmq.PUSH) as push:
+    pull.connect("ipc://news")
+    time.sleep(60)
+    push.bind("ipc://news")
+    sender = threading.Thread(target=push.send, args=(b"error",))
+    sender.start()
+    print(pull.poll(3_600_000))
+    sender.join()
+"""
+
+
+def test_a_zmq_socket_that_connects_before_its_peer_binds(flux, tmp_path):
+    pytest.importorskip("zmq")
+    assert output_of(CONNECT_FIRST, tmp_path) == ["1"]
