@@ -74,7 +74,7 @@ def format_seconds(seconds: float) -> str:
 def unused_rows(setup: Setup) -> Iterator[Row]:
     """The cost of the plugin. It is smaller than the noise of one run, so it needs many rounds."""
     with tempfile.TemporaryDirectory() as directory:
-        loaded, without = plugin.time_unused(Path(directory), setup.size(201))
+        loaded, without = plugin.time_unused(Path(directory), setup.size(101))
     what = f"pytest, if no test uses the plugin ({(loaded - without) * 1000:+.1f} ms)"
     yield Row(what, loaded, "without the plugin", without)
 
