@@ -70,7 +70,7 @@ def test_the_limit_outlives_the_instance():
 
 
 def test_signals_are_passed_on(instance):
-    command = ["timeout", "1h", "sh", "-c", "trap 'exit 7' TERM; echo; sleep inf & wait"]
+    command = ["timeout", "1h", "sh", "-c", "trap 'exit 7' TERM; (echo; exec sleep inf) & wait"]
     with subprocess.Popen(command, env=instance.env, stdout=subprocess.PIPE) as child:
         child.stdout.readline()
         child.terminate()

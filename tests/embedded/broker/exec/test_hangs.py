@@ -33,7 +33,9 @@ def test_a_shell_that_cannot_write(runner: Runner, tmp_path: Path) -> None:
     runner.instance.rpc("config.load", {"exec": {"shell-exit-timeout": "0.2s"}})
     try:
         options = {"output": {"stdout": {"path": str(tmp_path / "{{node.id}}")}}}
-        ended = runner.run("head", "-c", "200000", "/dev/zero", options=options, tasks=2, nodes=2)
+        # Write only after the shell has collected the task: once it is blocked, it cannot report the task's exit.
+        script = "(while kill -0 $$ 2>/dev/null; do sleep 0.01; done; head -c 200000 /dev/zero) &"
+        ended = runner.run("sh", "-c", script, options=options, tasks=2, nodes=2)
     finally:
         runner.instance.rpc("config.load", {})
         os.close(reader)
