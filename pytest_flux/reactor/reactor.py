@@ -105,6 +105,7 @@ class Reactor:
         self._children: dict[int, tuple[StatusCallback, StatusCallback | None]] = {}
         self._previous: dict[int, object] = {}
         self._wakeup: tuple[int, int] | None = None
+        self._is_signalled = False
         self._running = False
         self._failure: Exception | None = None
 
@@ -114,6 +115,8 @@ class Reactor:
         while self._running:
             ready = self._wait(self._timeout())
             for fd, callbacks, events in ready:
+                if self._is_signalled:
+                    self._read_signals()
                 for index, other in ((0, _WRITE), (1, _READ)):
                     callback = callbacks[index]
                     if events & ~other and callback is not None and not self.call(callback):
@@ -311,7 +314,11 @@ class Reactor:
         return (_READ if callbacks[0] else 0) | (_WRITE if callbacks[1] else 0)
 
     def on_signal(self, signum: int, callback: Callable[[int], None]) -> None:
-        """Call back, from the loop, when the process receives ``signum``. Main thread only."""
+        """Call back, from the loop, when the process receives ``signum``. Main thread only.
+
+        A signal other than SIGCHLD goes ahead of descriptors that are ready. Clients in our process group get the
+        same signal, and their reaction to it must not overtake ours.
+        """
         if self._wakeup is None:
             self._wakeup = os.pipe()
             for fd in self._wakeup:
@@ -319,12 +326,16 @@ class Reactor:
             self.on_readable(self._wakeup[0], self._read_signals)
             signal.set_wakeup_fd(self._wakeup[1], warn_on_full_buffer=False)
         if signum not in self._previous:
-            # Use a handler that does nothing instead of SIG_IGN, which children would inherit.
-            self._previous[signum] = _signal.signal(signum, lambda *_: None)
+            self._previous[signum] = _signal.signal(signum, self._note_signal)
         self._signals[signum] = callback
+
+    def _note_signal(self, signum: int, _frame: object) -> None:
+        if signum != signal.SIGCHLD:
+            self._is_signalled = True
 
     def _read_signals(self) -> None:
         assert self._wakeup is not None
+        self._is_signalled = False
         try:
             received = os.read(self._wakeup[0], 4096)
         except BlockingIOError:

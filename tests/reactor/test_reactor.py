@@ -133,6 +133,25 @@ def test_signal_wakes_the_loop(reactor: Reactor) -> None:
     assert seen == [signal.SIGUSR1]
 
 
+def test_signal_goes_ahead_of_descriptors_that_were_ready_before_it(reactor: Reactor) -> None:
+    seen = []
+
+    def readable() -> None:
+        seen.append("readable")
+        if len(seen) == 1:
+            signal.raise_signal(signal.SIGUSR1)
+        reactor.stop()
+
+    reactor.on_signal(signal.SIGUSR1, lambda _: seen.append("signal"))
+    first, second = socket.socketpair()
+    with first, second:
+        for end in (first, second):
+            end.send(b"x")
+            reactor.on_readable(end.fileno(), readable)
+        reactor.run()
+    assert seen == ["readable", "signal", "readable"]
+
+
 def test_child_is_reaped(reactor: Reactor) -> None:
     seen = []
 
