@@ -65,7 +65,9 @@ def kill_descendants() -> bool:
     We cannot kill processes of other users (set-uid programs), nor processes that hang in the kernel.
     """
     deadline = time.monotonic() + _KILL_LIMIT
-    _kill_job_shells()
+    # If a shell of flux-core is just starting when its broker dies, it creates its job's directory in TMPDIR instead
+    # of the rundir. Nobody would remove that directory.
+    kill_job_shells()
     while time.monotonic() < deadline:
         # Repeat: a process may fork after we have listed it. The new process is orphaned, and becomes our child.
         signal_descendants(signal.SIGKILL)
@@ -75,12 +77,8 @@ def kill_descendants() -> bool:
     return False
 
 
-def _kill_job_shells() -> None:
-    """Kill the shells of flux-core's jobs. Call this before killing their broker.
-
-    If a shell is just starting when its broker dies, it creates its job's directory in TMPDIR instead of the rundir.
-    Nobody would remove that directory.
-    """
+def kill_job_shells() -> None:
+    """Kill the shells of all jobs, which ends these jobs even if a process still holds their output open."""
     from pytest_flux.system.process_table import descendants, name_of
 
     _signal([pid for pid in descendants() if name_of(pid) == "flux-shell"], signal.SIGKILL)

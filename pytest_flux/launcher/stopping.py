@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Collection
 
-from pytest_flux.launcher.descendants import kill_jobs
+from pytest_flux.launcher.descendants import kill_job_shells, kill_jobs
 from pytest_flux.launcher.stderr import report
 from pytest_flux.reactor.clock import Timer
 from pytest_flux.reactor.reactor import Reactor
@@ -39,6 +39,8 @@ if TYPE_CHECKING:
 _DEFAULT_PATIENCE = 20.0
 # If jobs still run _JOB_GRACE seconds after the signal, their processes are killed every _JOB_INTERVAL seconds.
 _JOB_GRACE, _JOB_INTERVAL = 3.5, 0.1
+# That misses processes without a job's environment, such as those of a batch script. So the shells are killed next.
+_SHELL_GRACE = 4.5
 # The signal that stops the instance is also sent to ranks that still run this many seconds after the end of rank 0.
 _FOLLOW_GRACE = 1.0
 # A real rank 0 may ignore a signal while it starts. So its state is requested every _INTERVAL seconds until it runs
@@ -65,6 +67,7 @@ class Stopping:
         self._rundir = rundir
         self._timer: Timer | None = None
         self._job_timer: Timer | None = None
+        self._shell_timer: Timer | None = None
         self._query: BrokerQuery | None = None
         self._is_starting = False
         self._state = ""
@@ -98,6 +101,7 @@ class Stopping:
             # Kill jobs after a while: they may trap SIGTERM, keep forking, or hold output pipes outside of their
             # process group.
             self._job_timer = self._reactor.call_later(_JOB_GRACE, self._kill_jobs)
+            self._shell_timer = self._reactor.call_later(_SHELL_GRACE, kill_job_shells)
         if self._is_starting:
             self._ask("state-machine.get", self._repeat)
 
@@ -116,9 +120,10 @@ class Stopping:
 
     def close(self) -> None:
         """Cancel timers and requests."""
-        if self._job_timer is not None:
-            self._job_timer.cancel()
-            self._job_timer = None
+        for timer in (self._job_timer, self._shell_timer):
+            if timer is not None:
+                timer.cancel()
+        self._job_timer = self._shell_timer = None
         self._cancel_query()
 
     def _cancel_query(self) -> None:
