@@ -83,7 +83,7 @@ class Member(Follower):
         real = ended or time.monotonic_ns()
         self.monotonic.release(now, real)
         self._end = (now, real + continued.leads["monotonic"])
-        if ended and "FLUX_JOB_ID" in os.environ:
+        if ended and following.job_path(os.environ):
             continued.date_offset = now * 1000 - self._end[1]
         self._is_over = True
         if not self.board.fields[shared.ENDED]:

@@ -8,7 +8,8 @@ from contextlib import suppress
 from pytest_flux.simtime import board as shared
 from pytest_flux.simtime.errors import ClockError
 from pytest_flux.simtime.member import CHECK, WAKE_ALL, WAKE_FIRST
-from pytest_flux.system import activity, clock_socket, following, process_table, real_sleep
+from pytest_flux.simtime.outsiders import Outsiders
+from pytest_flux.system import activity, following, process_table
 from pytest_flux.system.activity import WAITING, WORKING, Activity
 from pytest_flux.system.sockets import AF_UNIX, SOCK_STREAM, accept, is_served, socket
 from pytest_flux.system.unpatched import os, shutil, time
@@ -36,7 +37,7 @@ class Members:
         self._listener.setblocking(False)
         self._connections: dict[int, socket] = {}
         self._declared: dict[int, shared.Declaration] = {}
-        self._detached = _Detached(directory)
+        self._outsiders = Outsiders(directory)
         self._checked: object = None
         self.last_woken = 0
         self.survivors: list[int] = []
@@ -85,7 +86,7 @@ class Members:
 
     def detached(self) -> list[int]:
         """Programs that were started in the block, but are no descendants of the test: daemons, for example."""
-        return self._detached.pids()
+        return self._outsiders.detached()
 
     @property
     def may_jump_locally(self) -> bool:
@@ -128,18 +129,11 @@ class Members:
                     self._reading[thread] = (cpu, since if cpu == before else time.monotonic())
         if any(time.monotonic() - since < _NETWORK_PATIENCE for _, since in self._reading.values()):
             return Activity(WORKING)
-        return found if found.state == WAITING else self._find_real_timeout()
+        return found if found.state == WAITING else self._outsiders.classify(self._declared)
 
-    def _find_real_timeout(self) -> Activity:
-        """Find a program that cannot join and has a timeout, such as a shell in ``read -t``.
-
-        The broker takes it for resting if one of its descendants waits on the clock. Python programs are either
-        members or our own commands.
-        """
-        for pid in sorted(self._detached.marked - self._declared.keys()):
-            if real_sleep.has_timeout(pid, pid) and not _runs_python(pid):
-                return Activity(WAITING, pid)
-        return Activity()
+    def warn_of_alarms(self) -> None:
+        """Called before time jumps: see Outsiders."""
+        self._outsiders.warn_of_alarms(self._declared)
 
     def _deadlines(self) -> list[tuple[float, int]]:
         timed = [(each.deadline, pid) for pid, each in self._declared.items() if each.deadline != math.inf]
@@ -200,58 +194,3 @@ class Members:
                 # The process has executed another Python program.
                 self._connections[pid].close()
             self._connections[pid] = connection
-
-
-def _runs_python(pid: int) -> bool:
-    try:
-        return os.path.basename(os.readlink(f"/proc/{pid}/exe")).startswith("python")
-    except OSError:
-        return False
-
-
-class _Detached:
-    """Finds the processes that were invited to ``directory``, by their environment.
-
-    A daemon has left the tree of the test's processes long before its interpreter joins the clock, and time must not
-    jump in between. Only new processes are examined.
-    """
-
-    _ATTEMPTS = 5
-    """The environment of a process cannot be read while it executes a program, so we try again at later looks."""
-
-    def __init__(self, directory: str) -> None:
-        self._mark = os.fsencode(f"{following.VARIABLE}={directory}\0")
-        self._clock = os.fsencode(f"{clock_socket.VARIABLE}={os.path.splitext(directory)[0]}\0")
-        self._attempts = dict.fromkeys(process_table.process_ids(), self._ATTEMPTS)
-        self.marked: set[int] = set()
-        self._of_instance: set[int] = set()
-        self._latest: list[bytes] = []
-
-    def pids(self) -> list[int]:
-        # The last field is the id of the latest process.
-        latest = process_table.read_file(".", "loadavg").split()[-1:]
-        if not latest or latest != self._latest:
-            self._attempts = {pid: self._attempts.get(pid, 0) for pid in process_table.process_ids()}
-            self.marked &= self._attempts.keys()
-            self._of_instance &= self.marked
-        self._latest = latest
-        for pid in [pid for pid, attempts in self._attempts.items() if attempts < self._ATTEMPTS]:
-            environment = process_table.environment_of(pid)
-            self._attempts[pid] += 1
-            if self._mark in environment:
-                self.marked.add(pid)
-                if self._clock in environment:
-                    self._of_instance.add(pid)
-                self._attempts[pid] = self._ATTEMPTS
-        return [pid for pid in sorted(self.marked) if self._is_detached(pid)]
-
-    def _is_detached(self, pid: int) -> bool:
-        parent = process_table.parent_of(pid)
-        if parent in self.marked or not parent:
-            return False
-        if pid in self._of_instance and parent != os.getpid():
-            # The instance adopts the orphans of its programs, so they descend from the test but from no job shell.
-            return True
-        while parent > 1 and parent != os.getpid():
-            parent = process_table.parent_of(parent)
-        return parent <= 1

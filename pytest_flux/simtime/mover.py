@@ -212,6 +212,8 @@ class Mover:
         self._holdups.note_progress()
         if self._members is not None:
             self._holdups.note_jump(goal, due, self._members.last_woken)
+            if goal - driver.now >= MICROSECONDS:
+                self._members.warn_of_alarms()
         self._has_moved = True
         with driver.moving:
             if goal > driver.now:

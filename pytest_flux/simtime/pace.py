@@ -118,9 +118,19 @@ def suggest_remedy(activity: Activity, *, has_members: bool) -> str:
         return "start the thread before the block, or give it a wait that follows the clock (see docs/clock.rst)"
     if not has_members and os.fsencode(f"{following.VARIABLE}=") in process_table.environment_of(activity.pid):
         return "it has outlived its follow(processes=True) block, so wait for it inside that block"
-    if not has_members and "python" in os.path.basename(_arguments_of(activity.pid)[0]):
+    is_python = "python" in os.path.basename(_arguments_of(activity.pid)[0])
+    if is_python and not has_members:
         return "start it and wait for it inside one `with clock.follow(processes=True)` block"
-    return "start it outside the instance before following the clock, or move time regardless with clock.advance()"
+    # Only members tell us which of their threads is waiting.
+    if is_python and not activity.thread:
+        return (
+            "it has not joined the clock, so start it and its job inside this block, with CPython 3.10 or later, "
+            "without -S, and with the PYTHONPATH that it inherits"
+        )
+    return (
+        "replace it with a stand-in, start it outside the instance before following the clock, "
+        "or move time regardless with clock.advance()"
+    )
 
 
 def _arguments_of(pid: int) -> list[str]:

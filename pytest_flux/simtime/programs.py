@@ -40,7 +40,7 @@ class Programs:
         return any(map(process_table.has_exited, list(self.read)))
 
     def recheck(self, pid: int) -> bool:
-        """Look at a process that the broker has found waiting. Return whether it is only blocked on a lock.
+        """Look at a process that the broker has found waiting. Return whether it only waits for a lock or a file.
 
         Many systems only let a process's ancestors see whether its wait for a lock has a timeout. That matters for
         the idle workers of a process pool.

@@ -160,7 +160,16 @@ class ProcessWatch:
 def is_passive(pid: int) -> bool:
     """Whether all threads of a process are known to be blocked until another thread or process acts."""
     found = _read_from_proc(pid) if process_table.has_proc() else None
-    return found is not None and found[0] == {PASSIVE}
+    if found is None or found[0] != {BLOCKED}:
+        return found is not None and found[0] == {PASSIVE}
+    return all(_waits_for_file(pid, thread) for thread in process_table.threads_of(pid))
+
+
+def _waits_for_file(pid: int, thread_id: int) -> bool:
+    """Whether a thread waits, without a timeout, for a file's lock (``flock``) or for its change (``tail -f``)."""
+    if b"lock_inode_wait" in process_table.read_file(f"{pid}/task/{thread_id}", "wchan"):
+        return not real_sleep.expects_alarm(pid)
+    return real_sleep.has_timeout(pid, thread_id) is False and "anon_inode:inotify" in process_table.open_files(pid)
 
 
 def is_idle_thread(pid: int, thread_id: int) -> bool:
@@ -235,10 +244,7 @@ def _has_slept(pid: int, before: _Process) -> bool:
 
 
 def _read_from_proc(pid: int) -> tuple[set[str], float] | None:
-    try:
-        threads = [read_thread(pid, int(name)) for name in os.listdir(f"/proc/{pid}/task")]
-    except OSError:
-        return None
+    threads = [read_thread(pid, thread) for thread in process_table.threads_of(pid)]
     alive = [thread for thread in threads if thread is not None]
     return ({state for state, _ in alive}, sum(cpu for _, cpu in alive)) if alive else None
 

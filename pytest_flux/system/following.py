@@ -16,6 +16,9 @@ if TYPE_CHECKING:
 
 VARIABLE = "PYTEST_FLUX_FOLLOW"
 
+JOB_PATH = "PYTEST_FLUX_JOB_PATH"
+"""Under a clock, a batch script has this variable in place of FLUX_JOB_ID_PATH, which its broker removes."""
+
 _STARTUP = os.path.join(os.path.dirname(os.path.dirname(os.path.abspath(__file__))), "simtime", "startup")
 _SUFFIX = ".d"
 
@@ -50,6 +53,11 @@ def job_key(job: str) -> str:
     return job.lstrip("fƒ")
 
 
+def job_path(environ: Mapping[str, str]) -> str:
+    """The ids of the job to which an environment belongs and of the jobs around it; empty outside jobs."""
+    return environ.get("FLUX_JOB_ID_PATH") or environ.get(JOB_PATH, "")
+
+
 def has_outlived(environ: Mapping[str, str], directory: str) -> bool:
     """Whether an environment belongs to a job in that list, or to a job inside one."""
     try:
@@ -57,7 +65,7 @@ def has_outlived(environ: Mapping[str, str], directory: str) -> bool:
             keys = set(file.read().split())
     except OSError:
         return False
-    return not keys.isdisjoint(map(job_key, environ.get("FLUX_JOB_ID_PATH", "").split("/")))
+    return not keys.isdisjoint(map(job_key, job_path(environ).split("/")))
 
 
 def invite(environ: MutableMapping[str, str], directory: str) -> None:
@@ -76,9 +84,13 @@ def uninvite(environ: MutableMapping[str, str]) -> None:
 
 
 def update(environ: MutableMapping[str, str], clock_socket: str | None) -> None:
-    """Let the programs of an instance join its clock if processes follow it now, and no other clock."""
-    if clock_socket is not None and os.path.isdir(directory_of(clock_socket)):
-        invite(environ, directory_of(clock_socket))
+    """Let the programs of an instance join its clock if processes follow it now, and no other clock.
+
+    The programs of a job that has outlived the block are invited too, so that they report themselves.
+    """
+    directory = "" if clock_socket is None else directory_of(clock_socket)
+    if directory and (os.path.isdir(directory) or has_outlived(environ, directory)):
+        invite(environ, directory)
     else:
         uninvite(environ)
 

@@ -6,14 +6,8 @@ so they no longer descend from the job's shell.
 
 from __future__ import annotations
 
-from contextlib import suppress
-
 from pytest_flux.system import process_table
-from pytest_flux.system.unpatched import os
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Iterable
+from pytest_flux.system.process_table import open_files
 
 
 def find_orphans(shell: int) -> list[int]:
@@ -21,17 +15,6 @@ def find_orphans(shell: int) -> list[int]:
     if not process_table.has_proc() or process_table.name_of(shell) != "flux-shell":
         return []
     broker = process_table.parent_of(shell)
-    try:
-        outputs = _pipes_of(broker, os.listdir(f"/proc/{broker}/fd")) - _pipes_of(broker, "012")
-    except OSError:
-        return []
-    writers = [pid for pid in process_table.children_finder()(broker) if _pipes_of(pid, "12") & outputs]
+    outputs = {file for file in open_files(broker) - open_files(broker, "012") if file.startswith("pipe:")}
+    writers = [pid for pid in process_table.children_finder()(broker) if open_files(pid, "12") & outputs]
     return [pid for pid in writers if b"\0FLUX_JOB_ID=" in b"\0" + process_table.environment_of(pid)]
-
-
-def _pipes_of(pid: int, descriptors: Iterable[str]) -> set[str]:
-    files = []
-    for descriptor in descriptors:
-        with suppress(OSError):
-            files.append(os.readlink(f"/proc/{pid}/fd/{descriptor}"))
-    return {file for file in files if file.startswith("pipe:")}

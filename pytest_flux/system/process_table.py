@@ -46,12 +46,33 @@ def children_finder() -> Callable[[int], list[int]]:
     return _listed_children if has_list else _children_by_parents()
 
 
+def threads_of(pid: int) -> list[int]:
+    """The thread ids of a process; none if it has ended, or without /proc."""
+    try:
+        return [int(name) for name in os.listdir(f"/proc/{pid}/task")]
+    except OSError:
+        return []
+
+
+def open_files(pid: int, descriptors: Iterable[str] | None = None) -> set[str]:
+    """What /proc shows for some or all descriptors of a process, such as ``pipe:[7]``; nothing without /proc."""
+    try:
+        names = os.listdir(f"/proc/{pid}/fd") if descriptors is None else descriptors
+    except OSError:
+        return set()
+    return {_read_link(f"/proc/{pid}/fd/{name}") for name in names} - {""}
+
+
+def _read_link(path: str) -> str:
+    try:
+        return os.readlink(path)
+    except OSError:
+        return ""
+
+
 def is_runnable(pid: int, ignored: Container[int | None] = ()) -> bool:
     """Whether a thread of a process, except ``ignored``, is using or waiting for a CPU. False without /proc."""
-    try:
-        threads = [thread for thread in os.listdir(f"/proc/{pid}/task") if int(thread) not in ignored]
-    except OSError:
-        return False
+    threads = [thread for thread in threads_of(pid) if thread not in ignored]
     return any(read_status(f"{pid}/task/{thread}")[:1] in ([b"R"], [b"D"]) for thread in threads)
 
 

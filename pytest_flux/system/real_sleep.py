@@ -8,7 +8,7 @@ from __future__ import annotations
 import struct
 
 from pytest_flux.system import process_table
-from pytest_flux.system.unpatched import os, time
+from pytest_flux.system.unpatched import os, signal, time
 
 _CALLS = {"x86_64": (230, 270), "aarch64": (115, 72), "riscv64": (115, 72), "ppc64le": (248, 280)}
 """The numbers of clock_nanosleep, and of pselect6, with which Python 3.10 sleeps."""
@@ -50,6 +50,14 @@ def has_timeout(pid: int, thread_id: int) -> bool | None:
         return None
     timeout = int(call[1 + abs(index)], 0)
     return timeout != 0 if index > 0 else not timeout & (1 << 31)
+
+
+def expects_alarm(pid: int) -> bool:
+    """Whether a process has a handler for SIGALRM. Linux does not show whether an alarm is pending."""
+    fields = process_table.read_status(pid)
+    caught = int(fields[31]) if len(fields) > 31 else 0
+    # A program that also catches SIGVTALRM, such as bash with a trap for EXIT, simply catches all fatal signals.
+    return bool(caught >> (signal.SIGALRM - 1) & 1) and not caught >> (signal.SIGVTALRM - 1) & 1
 
 
 def _read_seconds(pid: int, address: int) -> float | None:

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import shlex
 import time
 
 import pytest
 
-from pytest_flux import ClockError, flux_instance
+from pytest_flux import ClockError, flux_instance, start
 from tests.simtime.test_members import HOUR, python
 
 pytest.importorskip("time_machine")
@@ -32,6 +33,17 @@ def test_the_clock_does_not_move_while_a_python_task_runs_in_real_time(instance)
     assert (clock.advance(1) - before).total_seconds() == 1
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("wrapper", ["", "flux alloc -n1"], ids=["script", "script in a script"])
+def test_the_clock_does_not_move_while_python_in_a_batch_script_runs_in_real_time(instance, tmp_path, wrapper):
+    with instance.clock.follow(processes=True):
+        instance.run(["flux", "batch", "-n1"], input=f"#!/bin/sh\n{wrapper} {shlex.join(SLEEPER)}", cwd=tmp_path)
+        time.sleep(600)
+    with pytest.raises(ClockError, match=r"has outlived .* inside the block, or cancel it"):
+        instance.clock.advance("1h")
+    instance.cancel_all()
+
+
 def test_a_script_with_a_stand_in_stays_on_the_clock(instance):
     instance.program("solver", takes="1h")
     with instance.clock.follow(processes=True):
@@ -40,6 +52,15 @@ def test_a_script_with_a_stand_in_stays_on_the_clock(instance):
         begin = time.time()
     instance.wait_all()
     assert [int(word) - begin - 3600 for word in job.output().stdout.split()] == [pytest.approx(0, abs=30), HOUR]
+
+
+@pytest.mark.slow
+def test_date_in_a_batch_script_stays_on_the_clock(instance, tmp_path):
+    with instance.clock.follow(processes=True):
+        instance.run("flux batch -n1 --output=out", input="#!/bin/sh\nsleep 1h; date +%Y", cwd=tmp_path, check=True)
+        time.sleep(60)
+    instance.wait_all()
+    assert (tmp_path / "out").read_text() == "2000\n"
 
 
 @pytest.mark.slow
@@ -72,3 +93,29 @@ def test_a_job_that_starts_python_after_a_jump_fails_the_test(pytester):
     result = pytester.runpytest_subprocess()
     assert result.ret == 1
     result.stdout.fnmatch_lines(["*a limit of pytest-flux*ended job *: it has outlived its follow(processes=True)*"])
+
+
+@pytest.mark.slow
+def test_a_batch_script_that_starts_python_after_a_jump_fails_the_test(pytester):
+    script = f"#!/bin/sh\nsleep 1h\n{shlex.join(SLEEPER)}"
+    pytester.makepyfile(f"""
+        import time, pytest
+        @pytest.mark.flux(broker="embedded", clock="manual")
+        def test_late(flux_instance):
+            with flux_instance.clock.follow(processes=True):
+                flux_instance.run("flux batch -n1", input={script!r}, check=True)
+                time.sleep(60)
+            flux_instance.wait_all()
+    """)
+    result = pytester.runpytest_subprocess()
+    assert result.ret == 1
+    result.stdout.fnmatch_lines(["*a limit of pytest-flux*ended job *: it has outlived its follow(processes=True)*"])
+
+
+@pytest.mark.slow
+def test_the_instance_stops_although_a_process_of_a_batch_script_holds_its_output(tmp_path):
+    with start(broker="embedded", clock="manual") as flux, flux.clock.follow(processes=True):
+        # `timeout` leaves the script's process group, so the signals that end the job miss it.
+        flux.run("flux batch -n1", input="#!/bin/sh\ntimeout 2h sleep 1h & wait", cwd=tmp_path, check=True)
+        time.sleep(60)
+        assert flux.jobs[0].state == "RUN"

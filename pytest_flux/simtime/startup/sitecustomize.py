@@ -1,6 +1,7 @@
 """Join the virtual clock of a test (pytest-flux), and then run the ``sitecustomize`` that this file hides, if any.
 
-``follow(processes=True)`` puts this directory on PYTHONPATH. Any Python may run this file, so it uses old syntax.
+``follow(processes=True)`` puts this directory on PYTHONPATH. Where the package is installed,
+``pytest_flux_clock.pth`` adds it if it is missing. Any Python may run this file, so it uses old syntax.
 """
 
 # ruff: noqa: ANN001, ANN202, TID251
@@ -39,8 +40,9 @@ def _join(directory):
         package = sys.modules["pytest_flux"] = type(sys)("pytest_flux")
         vars(package).update(__spec__=spec, __loader__=spec.loader, __file__=spec.origin, __path__=[_PACKAGE])
         spec.loader.exec_module(package)
-        # If this process is pytest, it would warn that it has come too late to rewrite the plugin's assertions.
-        package.__doc__ = (package.__doc__ or "") + "PYTEST_DONT_REWRITE"
+    # If this process is pytest, it would warn that it has come too late to rewrite the plugin's assertions.
+    package = sys.modules["pytest_flux"]
+    package.__doc__ = (package.__doc__ or "") + "PYTEST_DONT_REWRITE"
     from pytest_flux.system.python_path import prefer_installed
 
     # PYTHONPATH may contain modules with the names of standard modules.
@@ -72,7 +74,8 @@ sys.path[:] = [place for place in sys.path if os.path.abspath(place) != _HERE]
 try:
     _directory = os.environ.get("PYTEST_FLUX_FOLLOW", "")
     _can_join = sys.version_info >= (3, 10) and sys.implementation.name == "cpython"
-    _is_invited = os.path.isdir(_directory) or (_directory and "FLUX_JOB_ID" in os.environ)
+    _is_in_job = "FLUX_JOB_ID" in os.environ or "FLUX_ENCLOSING_ID" in os.environ
+    _is_invited = os.path.isdir(_directory) or (_directory and _is_in_job)
     if _can_join and not _is_own_program() and _is_invited:
         _join(_directory)
 finally:

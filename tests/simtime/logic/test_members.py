@@ -130,7 +130,7 @@ def test_only_the_holder_jumps_locally(member, monkeypatch, holder, is_idle, now
 
 def test_a_member_that_leaves_lets_the_instance_catch_up(member, monkeypatch, leads):
     monkeypatch.setattr(following, "move_instance", move := mock.Mock())
-    monkeypatch.setenv("FLUX_JOB_ID", "f1")
+    monkeypatch.setenv("FLUX_JOB_ID_PATH", "/f1")
     member.board.fields[shared.AHEAD] = 3600 * S
     member.leave()
     assert (member.is_over, declared(member), move.call_count, continued.date_offset) == (True, None, 1, None)
@@ -143,7 +143,7 @@ def test_a_member_that_cannot_start_its_agent_leaves(member, monkeypatch):
 
 
 def test_after_the_block_waits_end_in_real_time(member, block, real, monkeypatch):
-    monkeypatch.setenv("FLUX_JOB_ID", "f1")
+    monkeypatch.setenv("FLUX_JOB_ID_PATH", "/f1")
     for module in ("member", "monotonic"):
         monkeypatch.setattr(f"pytest_flux.simtime.{module}.time", real)
     start, member.board.fields[shared.NOW] = real.now, 50 * S
@@ -235,12 +235,25 @@ def test_threads_of_members_outside_our_waits(block, join, real, monkeypatch, st
         real.now += 0.125
 
 
-@pytest.mark.skipif(not os.path.exists("/proc/self/exe"), reason="needs /proc")
-def test_a_real_timeout_holds_the_clock_unless_python_has_it(block, monkeypatch):
-    block._detached.marked = {PID, 1 << 30}
-    for timed, state in ((PID, RESTING), (1 << 30, WAITING)):
-        monkeypatch.setattr(real_sleep, "has_timeout", lambda pid, _, timed=timed: pid == timed)
-        assert block.classify().state == state
+@pytest.mark.parametrize(
+    ("name", "command", "state"),
+    [
+        ("bash", b"bash\0tool.sh\0", WAITING),
+        ("python", b"python\0-S\0tool.py\0", WAITING),
+        ("flux", b"python\0bin/flux\0", RESTING),
+        ("solver", b"python\0-IS\0bin/solver\0", RESTING),
+        ("python", b"python\0-c\0from pytest_flux.cli import main\0", RESTING),
+    ],
+)
+def test_a_real_timeout_holds_the_clock_unless_it_is_ours(block, monkeypatch, name, command, state):
+    block._outsiders._invited = {1 << 30}
+    monkeypatch.setattr(process_table, "threads_of", lambda _: [7, 8])
+    monkeypatch.setattr(process_table, "name_of", lambda _: name)
+    monkeypatch.setattr(process_table, "read_file", lambda _, file: command if file == "cmdline" else b"")
+    assert block._outsiders.classify([]).state == RESTING
+    monkeypatch.setattr(real_sleep, "has_timeout", lambda _, thread: thread == 8)
+    assert block._outsiders.classify([]).state == state
+    assert block._outsiders.classify([1 << 30]).state == RESTING
 
 
 @pytest.mark.parametrize(

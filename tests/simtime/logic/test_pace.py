@@ -112,7 +112,8 @@ def test_remedies(process):
     assert "processes=True" in suggest_remedy(IDLE, has_members=False)
     process.environment = b"PYTEST_FLUX_FOLLOW=/x\0"
     assert "has outlived" in suggest_remedy(IDLE, has_members=False)
-    assert "clock.advance()" in suggest_remedy(IDLE, has_members=True)
+    assert "has not joined" in suggest_remedy(IDLE, has_members=True)
+    assert "clock.advance()" in suggest_remedy(IDLE._replace(thread=8), has_members=True)
     process.environment, process.command = b"", b"redis\0"
     assert "clock.advance()" in suggest_remedy(IDLE, has_members=False)
 

@@ -16,7 +16,7 @@ from pytest_flux.embedded.flux_script import write_flux_script
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.options import Options
 from pytest_flux.protocol.stdlog import LOG_DEBUG, LOG_ERR, LOG_INFO
-from pytest_flux.system import fake_node
+from pytest_flux.system import clock_socket, fake_node, following
 from pytest_flux.system.directories import temporary_parent
 from pytest_flux.system.sockets import gethostname
 
@@ -115,6 +115,8 @@ def inherit(attributes: Attributes) -> None:
     if is_job:
         attributes.set("parent-kvs-namespace", namespace)
     attributes.set("jobid-path", path if is_job and path else "/")
+    if is_job and path and clock_socket.VARIABLE in os.environ:
+        os.environ[following.JOB_PATH] = path
 
 
 def create_directories(attributes: Attributes, rank: int, log: BrokerLog, cleanup: Cleanups) -> None:

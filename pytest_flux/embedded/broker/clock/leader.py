@@ -230,8 +230,8 @@ class LeadingTimekeeper(Timekeeper):
 
     def note_stray(self, pid: int) -> None:
         """Record that a Python process no longer follows the clock."""
-        id_path = (b"\0" + environment_of(pid)).partition(b"\0FLUX_JOB_ID_PATH=")[2].partition(b"\0")[0]
-        self._outliving.note_stray(id_path.decode(errors="replace"))
+        variables = environment_of(pid).decode(errors="replace").split("\0")
+        self._outliving.note_stray(following.job_path(dict(each.partition("=")[::2] for each in variables)))
         self._reactor.stir()
 
     def _end_job(self, job: int, reason: str) -> None:

@@ -1,0 +1,142 @@
+"""Under follow(processes=True), the clock never silently jumps past a timeout that it can see."""
+
+from __future__ import annotations
+
+import os
+import shlex
+import shutil
+import signal
+import subprocess
+import sys
+import time
+import warnings
+
+import pytest
+
+from pytest_flux import ClockError, start
+from pytest_flux.system import process_table, real_sleep
+
+pytest.importorskip("time_machine")
+
+pytestmark = [pytest.mark.slow, pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")]
+
+DRIVER = """
+import subprocess, sys
+try:
+    subprocess.run(["sleep", "1h"], timeout=600, capture_output=True)
+except subprocess.TimeoutExpired:
+    sys.exit(3)
+"""
+
+
+@pytest.fixture
+def flux(tmp_path, monkeypatch):
+    (tmp_path / "driver.py").write_text(DRIVER)
+    monkeypatch.chdir(tmp_path)
+    with start(broker="embedded", clock="manual") as flux, flux.environ():
+        yield flux
+
+
+@pytest.fixture
+def impatient(flux, monkeypatch):
+    """Any process that holds the clock fails the test at once."""
+    with subprocess.Popen([sys.executable, "-c", "import select; select.select([0], [], [])"], stdin=-1) as child:
+        while real_sleep.has_timeout(child.pid, child.pid) is None:
+            if not process_table.read_file(child.pid, "syscall") or os.uname().machine != "x86_64":
+                pytest.skip("cannot see the system calls of other processes")
+            time.sleep(0.01)
+    monkeypatch.setattr("pytest_flux.simtime.pace.Pace.is_hopeless", lambda pace, *_: pace.idle > 1)
+    return flux
+
+
+@pytest.mark.parametrize("python", ["PYTHONPATH=$PWD/lib {}", "env -u PYTHONPATH {}", "{} -I", "{} -E"])
+def test_python_joins_without_our_pythonpath(flux, python):
+    with flux.clock.follow(processes=True):
+        job = flux.submit(f"{python.format(shlex.quote(sys.executable))} driver.py", cwd=os.getcwd())
+        flux.wait_all()
+    assert (job.result().exit_code, job.runtime.total_seconds()) == (3, pytest.approx(600, abs=60))
+
+
+def test_pytest_does_not_warn_if_it_joins_without_our_pythonpath(flux, tmp_path):
+    (tmp_path / "test_date.py").write_text("import time\ndef test_date(): assert time.gmtime().tm_year == 2000")
+    with flux.clock.follow(processes=True):
+        result = flux.run([sys.executable, "-I", "-m", "pytest", "test_date.py"], check=True)
+    assert "PytestAssertRewriteWarning" not in result.stdout + result.stderr
+
+
+def test_python_that_cannot_join_holds_the_clock(impatient):
+    with impatient.clock.follow(processes=True), pytest.raises(ClockError, match=r"-S driver.py.*has not joined"):
+        subprocess.run([sys.executable, "-S", "driver.py"], check=False)
+
+
+def test_python_of_an_earlier_job_holds_the_clock(impatient, tmp_path):
+    os.mkfifo("started")
+    impatient.submit(f"echo > started; exec {shlex.quote(sys.executable)} driver.py", cwd=tmp_path)
+    (tmp_path / "started").read_text()
+    with impatient.clock.follow(processes=True), pytest.raises(ClockError, match=r"driver.py.*inside this block"):
+        time.sleep(7200)
+
+
+DAEMON = """
+import os, time
+if pid := os.fork():
+    print(pid)
+else:
+    os.close(1)
+    time.sleep(600)
+"""
+
+
+def test_a_daemon_of_an_earlier_block_holds_the_clock(impatient):
+    with impatient.clock.follow(processes=True):
+        pid = int(subprocess.check_output([sys.executable, "-c", DAEMON]))
+    try:
+        with (
+            impatient.clock.follow(processes=True),
+            pytest.raises(ClockError, match=f"process {pid} .*has not joined"),
+        ):
+            time.sleep(7200)
+    finally:
+        os.kill(pid, signal.SIGKILL)
+
+
+@pytest.mark.parametrize(
+    "command",
+    ["/usr/bin/timeout 600 sleep 1h; true", "perl -e '$SIG{ALRM} = sub { exit 3 }; alarm 600; system q(sleep 1h)'"],
+    ids=["timeout", "perl"],
+)
+def test_a_jump_past_an_alarm_is_reported(flux, command):
+    if not shutil.which(command.split()[0]):
+        pytest.skip(f"needs {command.split()[0]}")
+    with pytest.warns(UserWarning, match="has a handler for SIGALRM") as caught, flux.clock.follow(processes=True):
+        subprocess.run(command, shell=True, check=True)
+    assert sum("SIGALRM" in str(each.message) for each in caught) == 1
+
+
+@pytest.mark.parametrize(
+    "command", [["/usr/bin/timeout", "600", "sleep", "1h"], ["bash", "-c", "trap : EXIT; sleep 1h"]]
+)
+def test_guards_and_traps_are_not_reported(flux, command):
+    with warnings.catch_warnings(record=True) as caught, flux.clock.follow(processes=True):
+        warnings.simplefilter("always", UserWarning)
+        subprocess.run(command, check=True)
+    assert [str(each.message) for each in caught if "SIGALRM" in str(each.message)] == []
+
+
+@pytest.mark.parametrize(
+    "script",
+    ["flock lock sleep 1h & flock lock sleep 1h; wait", "touch log; tail -f log & sleep 2h; kill $!"],
+    ids=["flock", "tail"],
+)
+def test_time_jumps_while_a_program_waits_for_a_file(flux, impatient, script, monkeypatch):
+    monkeypatch.setattr("pytest_flux.simtime.pace.Pace.is_hopeless", lambda pace, *_: pace.idle > 20)
+    with flux.clock.follow(processes=True):
+        begin = time.time()
+        subprocess.run(["bash", "-c", script], check=True)
+        assert time.time() - begin == pytest.approx(7200, abs=60)
+
+
+def test_a_wait_for_a_lock_with_a_timeout_holds_the_clock(impatient):
+    script = "exec 3>lock; flock 3; (sleep 1h &); exec flock -w 600 lock true"
+    with impatient.clock.follow(processes=True), pytest.raises(ClockError, match="flock -w 600"):
+        subprocess.run(["bash", "-c", script], check=False)
