@@ -16,9 +16,9 @@ from typing import Any
 
 import pytest
 
-from pytest_flux.plugin import current, hooks, options, tracebacks
+from pytest_flux.plugin import current, hooks, options
 from pytest_flux.plugin.fixtures import flux_executor, flux_instance, flux_instance_async, flux_instance_factory
-from pytest_flux.system import own_modules, shadowing
+from pytest_flux.system import safeguards
 
 __all__ = ["flux_executor", "flux_instance", "flux_instance_async", "flux_instance_factory"]
 
@@ -27,20 +27,32 @@ __tracebackhide__ = True
 
 
 def __dir__() -> list[str]:
-    # pytest examines every name twice, in search of hooks and fixtures.
-    return [name for name in globals() if name.startswith(("pytest_", "flux_"))]
+    # pytest examines every name in search of hooks and fixtures. It finds the other hooks in _Hooks.
+    return [*__all__, "pytest_addoption"]
+
+
+class _Hooks:
+    """The other hooks of this module. pluggy registers an object's attributes much faster than a module's."""
+
+    def __init__(self) -> None:
+        vars(self).update({name: hook for name, hook in globals().items() if name.startswith("pytest_")})
+        del vars(self)["pytest_addoption"]
+
+    def __dir__(self) -> list[str]:
+        return list(vars(self))
 
 
 def pytest_addoption(parser: pytest.Parser, pluginmanager: pytest.PytestPluginManager) -> None:
-    """Add the command line options and ini settings, and the hooks that a conftest may implement."""
+    """Add the command line options and ini settings, the hooks that a conftest may implement, and our own hooks."""
     pluginmanager.add_hookspecs(hooks)
     options.add_options(parser)
+    pluginmanager.register(_Hooks(), "flux-hooks")
 
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_load_initial_conftests(early_config: pytest.Config) -> None:
     """Make our imports, and `import flux`, work before the first conftest is imported."""
-    shadowing.import_unshadowed(own_modules.names_in_pytest())
+    safeguards.import_if_shadowed()
     if options.wants_bindings(early_config):
         from pytest_flux.plugin import run
 
@@ -219,7 +231,10 @@ def pytest_runtest_teardown(item: pytest.Item) -> Generator[None, object, object
 def pytest_make_collect_report() -> Generator[None, pytest.CollectReport, pytest.CollectReport]:
     """Add advice to the error of a test module that cannot import flux."""
     report = yield
-    tracebacks.explain_import(report)
+    if report.failed:
+        from pytest_flux.plugin import tracebacks
+
+        tracebacks.explain_import(report)
     return report
 
 
@@ -228,12 +243,15 @@ def pytest_runtest_makereport(
     item: pytest.Item, call: pytest.CallInfo[None]
 ) -> Generator[None, pytest.TestReport, pytest.TestReport]:
     """Add logs and facts to a report."""
-    tracebacks.skip_without_bindings(call)
-    if call.excinfo is not None:
+    if call.excinfo is not None and current.may_use_flux(item.config):
+        from pytest_flux.plugin import tracebacks
+
+        tracebacks.skip_without_bindings(call)
         tracebacks.hide(call.excinfo)
-    report = yield
-    if call.excinfo is not None:
+        report = yield
         tracebacks.simplify(report, call.excinfo)
+    else:
+        report = yield
     if current.is_active(item.config):
         from pytest_flux.plugin import run
 

@@ -10,7 +10,8 @@ from weakref import WeakKeyDictionary
 
 import pytest
 
-from pytest_flux.system import notices, unpatched
+import pytest_flux.system
+from pytest_flux.system import notices
 
 _ITEM: pytest.StashKey[pytest.Item | None] = pytest.StashKey()
 _NEXT: pytest.StashKey[pytest.Item | None] = pytest.StashKey()
@@ -67,6 +68,12 @@ def activate(config: pytest.Config) -> None:
 def is_active(config: pytest.Config) -> bool:
     """Whether the run has one of our settings or workers of pytest-xdist, or a test has requested an instance."""
     return config.stash.get(_IS_ACTIVE, False)
+
+
+def may_use_flux(config: pytest.Config) -> bool:
+    """Whether the plugin is active, or a test has imported a part of our package that the plugin does not load."""
+    # A package keeps its attributes even if a test removes the modules from sys.modules.
+    return is_active(config) or "protocol" in vars(pytest_flux) or "unpatched" in vars(pytest_flux.system)
 
 
 def is_forked(config: pytest.Config) -> bool:
@@ -157,9 +164,11 @@ def add_finalizer(config: pytest.Config, finalizer: Callable[[], None]) -> None:
 
 def surroundings() -> tuple[dict[str, str], str]:
     """What an instance inherits from the process that starts it: the environment and the working directory."""
+    from pytest_flux.system.unpatched import os
+
     # Leave out PYTEST_CURRENT_TEST, which pytest changes for each test.
-    environ = {name: value for name, value in unpatched.os.environ.items() if name != "PYTEST_CURRENT_TEST"}
+    environ = {name: value for name, value in os.environ.items() if name != "PYTEST_CURRENT_TEST"}
     try:
-        return environ, unpatched.os.getcwd()
+        return environ, os.getcwd()
     except FileNotFoundError:
         return environ, ""

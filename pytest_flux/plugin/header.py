@@ -30,9 +30,10 @@ def _may_have_flux() -> bool:
 def _find_and_describe(config: pytest.Config) -> str:
     from pytest_flux.launcher.engine import find_engine
     from pytest_flux.launcher.spec import LaunchError
+    from pytest_flux.plugin import given_settings
     from pytest_flux.system.unpatched import os
 
-    broker = options.shape_of(config).get("broker", "auto")
+    broker = given_settings.shape_of(config).get("broker", "auto")
     uri = options.value_of(config, "uri")
     if uri or options.value_of(config, "attach"):
         return f"flux: the instance at {uri or os.environ.get('FLUX_URI', '(FLUX_URI is not set)')}"

@@ -11,6 +11,11 @@ if TYPE_CHECKING:
     from pytest_flux.instance.settings import Settings
 
 
+def __dir__() -> list[str]:
+    # pytest examines every name in search of hooks, in every run.
+    return [name for name in globals() if name.startswith("pytest_")]
+
+
 @pytest.hookspec(firstresult=True)
 def pytest_flux_settings(config: pytest.Config, settings: Settings, nodeid: str) -> Settings | None:
     """Called before an instance starts. Return modified settings (``dataclasses.replace``), or None.

@@ -186,41 +186,6 @@ def _ini(config: pytest.Config, setting: _Setting) -> Any:  # noqa: ANN401 - str
         return getattr(raw, "value", raw)
 
 
-def pairs(config: pytest.Config, name: str) -> dict[str, tuple[str, str]]:
-    """The values given for ``attr`` or ``conf``, by name, each with its origin.
-
-    The command line overrides ini settings.
-    """
-    texts = [(text, "ini") for text in config.getini(f"flux_{name}")]
-    texts += [(text, "command line") for text in config.getoption(f"flux_{name}") or ()]
-    result = {}
-    for text, place in texts:
-        key, equals, value = text.partition("=")
-        if not equals or not key.strip():
-            raise pytest.UsageError(f"--flux-{name}, flux_{name}: {text!r}: expected NAME=VALUE")
-        result[key.strip()] = value.strip(), place
-    return result
-
-
-def conf_of(config: pytest.Config) -> dict[str, Any]:
-    """The broker configuration from ``flux_conf``. Values are JSON; anything else is text."""
-    import json
-
-    table: dict[str, Any] = {}
-    for key, (value, _) in pairs(config, "conf").items():
-        *parents, last = key.split(".")
-        inner = table
-        for parent in parents:
-            inner = inner.setdefault(parent, {})
-            if not isinstance(inner, dict):
-                raise pytest.UsageError(f"--flux-conf, flux_conf: {key!r}: {parent!r} is a value, not a table")
-        try:
-            inner[last] = json.loads(value)
-        except ValueError:
-            inner[last] = value
-    return table
-
-
 def value_of(config: pytest.Config, name: str) -> Any:  # noqa: ANN401 - by the setting's type
     """The value of the setting ``name``, which must be one of those in the table RUN."""
     return next(origin(config, setting)[0] for setting in RUN if setting.name == name)
@@ -240,24 +205,3 @@ def wants_bindings(config: pytest.Config) -> bool:
     setting = next(setting for setting in RUN if setting.name == "bindings")
     given = config.known_args_namespace.flux_bindings
     return bool(setting.convert(given or config.getini("flux_bindings") or False))
-
-
-def shape_of(config: pytest.Config) -> dict[str, Any]:
-    """The settings of instances that options and ini files set, under the names of Settings."""
-    said = {setting.name: origin(config, setting) for setting in SHAPE}
-    shape = {name: value for name, (value, place) in said.items() if place != "default"}
-    if "cluster" in shape:
-        is_ini = said["cluster"][1] == "ini"
-        base = config.inipath.parent if is_ini and config.inipath else config.invocation_params.dir
-        shape["cluster"] = str(base / shape["cluster"])
-    attributes = {name: value for name, (value, _) in pairs(config, "attr").items()}
-    tables = {"attrs": attributes, "conf": conf_of(config)}
-    return {**shape, **{name: table for name, table in tables.items() if table}}
-
-
-def show(config: pytest.Config) -> str:
-    """All settings with their origins, one on each line."""
-    rows = [(f"flux_{setting.name}", *origin(config, setting)) for setting in (*SHAPE, *RUN)]
-    rows += [(f"flux_{name}[{key}]", *given) for name in PAIRS for key, given in pairs(config, name).items()]
-    width = max(len(f"{name} = {value}") for name, value, _ in rows)
-    return "\n".join(f"{f'{name} = {value}':<{width}}  ({place})" for name, value, place in rows)

@@ -13,7 +13,7 @@ import pytest
 
 from pytest_flux.instance import settings as instance_settings
 from pytest_flux.instance.settings import NAMES, Settings, SettingsError, update
-from pytest_flux.plugin import options
+from pytest_flux.plugin import given_settings
 from pytest_flux.plugin.cluster import find_cluster
 from pytest_flux.plugin.tracebacks import is_plain
 
@@ -207,7 +207,7 @@ def of_run(config: pytest.Config) -> Settings:
     settings = config.stash.get(_RUN, None)
     if settings is None:
         try:
-            settings = config.stash[_RUN] = update(Settings(), options.shape_of(config), "settings")
+            settings = config.stash[_RUN] = update(Settings(), given_settings.shape_of(config), "settings")
         except SettingsError as error:
             raise usage(error) from None
     return settings

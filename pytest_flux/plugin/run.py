@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from pytest_flux.plugin import current, failure_report, options, threads
+from pytest_flux.plugin import current, failure_report, given_settings, options, threads
 from pytest_flux.plugin.bad_days import attempt
 from pytest_flux.plugin.current import is_forked, surroundings
 from pytest_flux.plugin.tracebacks import is_plain
@@ -99,7 +99,7 @@ def _check(config: pytest.Config) -> None:
         options.origin(config, setting)
     threads.check_threads(config)
     flux_workers.check(config)
-    if options.shape_of(config):
+    if given_settings.shape_of(config):
         from pytest_flux.plugin import resolve_settings
 
         resolve_settings.of_run(config)
@@ -107,7 +107,7 @@ def _check(config: pytest.Config) -> None:
 
 def check_instances(config: pytest.Config) -> None:
     """Raise UsageError if every test with an instance would fail because of the options."""
-    is_given = any(options.value_of(config, name) for name in ("uri", "attach")) or options.shape_of(config)
+    is_given = any(options.value_of(config, name) for name in ("uri", "attach")) or given_settings.shape_of(config)
     # Skip the check in workers of pytest-xdist, because the controller makes it.
     if is_given and not hasattr(config, "workerinput"):
         from pytest_flux.plugin.fixture_setup import check_run
@@ -139,7 +139,7 @@ def command(config: pytest.Config) -> int | None:
         from pytest_flux.plugin import resolve_settings
 
         resolve_settings.of_run(config)
-        print(options.show(config))
+        print(given_settings.show(config))
         return 0
     if config.getoption("flux_sweep"):
         from pytest_flux.plugin.sweep import sweep

@@ -74,7 +74,7 @@ _NO_BINDINGS = ("No module named 'flux'", "libflux-core.so")
 
 
 def explain_import(report: pytest.CollectReport) -> None:
-    """If a test module failed to import flux, add advice to its report."""
-    if report.failed and any(text in str(report.longrepr) for text in _NO_BINDINGS):
+    """Add advice to the failed report of a test module, if the module could not import flux."""
+    if any(text in str(report.longrepr) for text in _NO_BINDINGS):
         way = "--flux-bindings lets modules import it without an instance (pip install 'pytest-flux[bindings]')"
         report.sections.append(("flux: import flux", way))

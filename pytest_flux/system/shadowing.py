@@ -13,7 +13,8 @@ if TYPE_CHECKING:
 
     _T = TypeVar("_T")
 
-_LIBRARY = os.path.dirname(os.__file__)
+# This module may be imported while a test has patched os.path.
+_LIBRARY = os.__file__.rpartition("/")[0]
 
 
 def import_standard(name: str) -> ModuleType:
@@ -21,39 +22,10 @@ def import_standard(name: str) -> ModuleType:
 
     Later imports by the user's code still find the user's module.
     """
-    return sys.modules[name] if _is_loaded_from_library(name) else _without_users({name}, lambda: __import__(name))
+    return sys.modules[name] if _is_loaded_from_library(name) else without_users({name}, lambda: __import__(name))
 
 
-def import_unshadowed(names: Iterable[str]) -> None:
-    """Import modules of ours now, if the user's project has modules with names of the standard library.
-
-    If our modules were imported later, they would get the project's modules instead of the standard ones. If the
-    project has no such modules, nothing is imported, because most runs need few of our modules.
-    """
-    shadowed = _shadowed()
-    if shadowed:
-        _without_users(shadowed, lambda: [__import__(name) for name in names])
-
-
-def _shadowed() -> set[str]:
-    """Names of the standard library that Python would import from PYTHONPATH or the current directory."""
-    found = set()
-    for place in sys.path[: sys.path.index(_LIBRARY)] if _LIBRARY in sys.path else ():
-        place = place or os.curdir
-        try:
-            entries = os.listdir(place)
-        except OSError:
-            # This place is no directory: it may be the zip file of the standard library.
-            continue
-        for entry in entries:
-            name = entry.removesuffix(".py")
-            if name in sys.stdlib_module_names and (name != entry or os.path.isfile(f"{place}/{name}/__init__.py")):
-                found.add(name)
-    # Many projects have a package `test`. It hides only Python's own tests, which we do not import.
-    return found - {"test"}
-
-
-def _without_users(names: Iterable[str], load: Callable[[], _T]) -> _T:
+def without_users(names: Iterable[str], load: Callable[[], _T]) -> _T:
     """Call ``load``. During this call, imports of ``names`` find the standard library, not the user's modules."""
     hidden = {name: sys.modules.get(name) for name in names if not _is_loaded_from_library(name)}
     path = list(sys.path)

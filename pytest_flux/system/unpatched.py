@@ -8,9 +8,9 @@ that can run inside pytest therefore imports these modules from here, and uses t
 pytest protects its own timing with ``from time import time``. That is not enough here, for two reasons. freezegun,
 pyfakefs and pytest-subprocess search ``sys.modules`` for references to the originals, and replace those too. And
 functions written in Python, such as ``shutil.rmtree``, look up ``os`` each time they run. So when the plugin is
-loaded, we save the contents of each module, and on first use we build copies of the modules from them. The copies are
-not in ``sys.modules``, and their functions refer only to other copies. Constants, exceptions and ``os.environ`` are
-shared with the originals.
+loaded, ``safeguards.py`` saves the contents of each module, and on first use we build copies from them. The copies
+are not in ``sys.modules``, and their functions refer only to other copies. Constants, exceptions and ``os.environ``
+are shared with the originals.
 
 Do not keep a function of a copy in a global variable (``sleep = time.sleep``): those libraries would find it there.
 Sockets come from ``sockets.py``. Our own tests inject failures by patching the copies.
@@ -39,34 +39,22 @@ if TYPE_CHECKING:
     from types import ModuleType
     from typing import Any
 
+    from pytest_flux.system.safeguards import Snapshot
+
 __all__ = ["_thread", "fcntl", "open", "os", "select", "shutil", "signal", "subprocess", "tempfile", "time"]
 
-_MODULES = [name for name in __all__ if name != "open"]
-_USED_BY_MODULES = ["builtins", "genericpath", "io", "posixpath"]
 _CLOCKS = ["time", "time_ns", "monotonic", "monotonic_ns"]
+_built: list[dict[str, ModuleType]] = []
 
 
-class _Snapshot:
-    """The contents of the modules at one moment. Saving them is much cheaper than building the copies."""
-
-    def __init__(self) -> None:
-        from pytest_flux.system.shadowing import import_standard
-
-        self.originals = {name: import_standard(name) for name in _MODULES + _USED_BY_MODULES}
-        # gevent may have run before pytest loaded its plugins. It remembers what it replaced.
-        before_gevent = getattr(sys.modules.get("gevent.monkey"), "saved", {})
-        self.contents = {name: vars(each) | before_gevent.get(name, {}) for name, each in self.originals.items()}
-        self.popen = dict(vars(self.contents["subprocess"]["Popen"]))
-        self._built: list[dict[str, ModuleType]] = []
-
-    def copies(self) -> dict[str, ModuleType]:
-        """The copy of each module, by name. If two threads build them at the same time, both get the first result."""
-        if not self._built:
-            self._built.append(_copy_modules(self))
-        return self._built[0]
+def _copies(snapshot: Snapshot) -> dict[str, ModuleType]:
+    """The copy of each module, by name. If two threads build them at the same time, both get the first result."""
+    if not _built:
+        _built.append(_copy_modules(snapshot))
+    return _built[0]
 
 
-def _copy_modules(snapshot: _Snapshot) -> dict[str, ModuleType]:
+def _copy_modules(snapshot: Snapshot) -> dict[str, ModuleType]:
     """Build a copy of each module. Tests may have patched the originals by now."""
     from types import FunctionType, ModuleType
 
@@ -157,17 +145,14 @@ def _follow_tempdir(original: ModuleType, copy: ModuleType, is_directory: Callab
 
 if not TYPE_CHECKING:
     if "pytest" in sys.modules:
-        from pytest_flux.system.own_modules import OwnModules
-
-        sys.meta_path.insert(0, OwnModules())
-        _snapshot = _Snapshot()
+        from pytest_flux.system.safeguards import SNAPSHOT
 
         def _get_module(name: str) -> ModuleType:
-            return globals().setdefault(name, _snapshot.copies()[name])
+            return globals().setdefault(name, _copies(SNAPSHOT)[name])
 
         def open(*arguments: object, **options: object) -> object:
             """Call the built-in function. pyfakefs would replace a direct reference to it."""
-            return _snapshot.copies()["builtins"].open(*arguments, **options)
+            return _copies(SNAPSHOT)["builtins"].open(*arguments, **options)
 
     else:
         open = builtins.open
@@ -176,6 +161,6 @@ if not TYPE_CHECKING:
             return __import__(name)
 
     def __getattr__(name: str) -> ModuleType:
-        if name not in _MODULES:
+        if name not in __all__:
             raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
         return _get_module(name)

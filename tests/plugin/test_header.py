@@ -14,6 +14,7 @@ def describe(monkeypatch, tmp_path):
     """Return the header. A search for the engine finds a flux-core in ``tmp_path``."""
     engine = mock.Mock(kind="system", broker="/flux-broker", prefix=lambda _: str(tmp_path))
     monkeypatch.setattr("pytest_flux.launcher.engine.find_engine", lambda *_, **__: engine)
+    monkeypatch.setattr("pytest_flux.plugin.given_settings.shape_of", lambda _: {})
     (tmp_path / "lib64/pkgconfig").mkdir(parents=True)
     (tmp_path / "lib64/pkgconfig/flux-core.pc").write_text("Name: flux-core\nVersion: 1.2\n")
 

@@ -2,16 +2,21 @@
 
 from __future__ import annotations
 
+import ast
 import os
 import sys
+from importlib import import_module
+from pathlib import Path
 
 import pytest
 
+import pytest_flux
+
 LOADED = {
-    *("plugin", "plugin.current", "plugin.fixtures", "plugin.hooks", "plugin.options", "plugin.tracebacks"),
-    *("system", "system.notices", "system.own_modules", "system.shadowing", "system.unpatched"),
+    *("plugin", "plugin.current", "plugin.fixtures", "plugin.hooks", "plugin.options"),
+    *("system", "system.notices", "system.safeguards"),
 }
-"""Each module adds about 0.2 ms to every pytest run, whose budget is 5 ms (``python -m benchmarks.plugin``)."""
+"""Each module adds about 0.2 ms to every pytest run, whose budget is 5 ms (``python -m benchmarks.unused``)."""
 
 UNRELATED = """
 import pytest
@@ -33,7 +38,6 @@ import sys, pytest
 
 code = pytest.main(["-p", "no:cacheprovider"])
 print("loaded:", *(name.removeprefix("pytest_flux.") for name in sys.modules if name.startswith("pytest_flux.")))
-print("copied:", "os" in vars(sys.modules["pytest_flux.system.unpatched"]))
 """
 
 
@@ -54,8 +58,7 @@ def test_what_an_unused_plugin_imports(pytester, monkeypatch):
     result = pytester.run(sys.executable, "-c", MAIN)
     result.assert_outcomes(passed=1, failed=1, skipped=1)
     assert "flux: embedded broker" in result.outlines
-    assert set(result.outlines[-2].split()[1:]) == {*LOADED, "plugin.header"}
-    assert result.outlines[-1] == "copied: False"
+    assert set(result.outlines[-1].split()[1:]) == {*LOADED, "plugin.header"}
 
 
 @pytest.mark.parametrize("variable", ["PATH", "FLUX_EXEC_PATH", "FLUX_EXEC_PATH_PREPEND"])
@@ -112,6 +115,24 @@ def test_an_instance_of_the_library_is_reported(run):
     """)
     result.assert_outcomes(passed=1, warnings=0)
     result.stdout.fnmatch_lines(["*planned faults that never happened*", "test_it.py::test_it: kill(job=1*"])
+
+
+def test_an_error_of_the_library_is_shown_without_our_frames(run):
+    result = run("import pytest_flux\ndef test_it(): pytest_flux.start(size=0)")
+    result.assert_outcomes(failed=1)
+    result.stdout.fnmatch_lines(["E *SettingsError*size*"])
+    result.stdout.no_fnmatch_line("*pytest_flux/*.py:*")
+
+
+def test_type_checkers_see_the_names_that_are_imported_on_first_use():
+    *imports, listed = ast.parse(Path(pytest_flux.__file__).with_suffix(".pyi").read_text()).body
+    declared = {
+        alias.asname or alias.name: getattr(import_module(line.module), alias.name)
+        for line in imports
+        for alias in line.names
+    }
+    assert declared == {name: getattr(pytest_flux, name) for name in dir(pytest_flux)}
+    assert ast.literal_eval(listed.value) == pytest_flux.__all__
 
 
 def test_an_invalid_marker_is_rejected(run):

@@ -26,7 +26,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from pytest_flux.plugin import options
+from pytest_flux.plugin import given_settings, options
 from pytest_flux.plugin.bad_days import attempt
 from pytest_flux.plugin.bad_days.attempt import Attempt
 from pytest_flux.plugin.bad_days.rerun import Recording, Rerunner
@@ -49,7 +49,7 @@ _MOST_STEPS = 200
 
 def register(config: pytest.Config) -> None:
     """Check the options, and add the plugin that runs tests on days with faults. Raises UsageError."""
-    broker = options.shape_of(config).get("broker", "auto")
+    broker = given_settings.shape_of(config).get("broker", "auto")
     if broker not in attempt.EMBEDDED:
         text = "a real Flux has no virtual clock; use --flux-broker=embedded"
         raise pytest.UsageError(f"--flux-bad-days, --flux-broker={broker}: {text}")

@@ -1,0 +1,83 @@
+# The public names, for type checkers and editors. `__init__.py` imports each one on first use.
+
+from pytest_flux._version import __version__ as __version__
+from pytest_flux.client.aio import AsyncFlux
+from pytest_flux.client.connection import Connection, Rpc
+from pytest_flux.client.handle import Flux
+from pytest_flux.client.job_follow import JobFailed, JobOutput, JobResult
+from pytest_flux.client.jobs import Jobs
+from pytest_flux.client.kvs import Kvs
+from pytest_flux.faults import bad_day, bad_days
+from pytest_flux.instance.async_instance import AsyncFluxInstance, AsyncJob
+from pytest_flux.instance.brokers import BrokerHandle
+from pytest_flux.instance.errors import BindingsError, InstanceError, ProgramFailed, ProgramTimeout
+from pytest_flux.instance.events import Events
+from pytest_flux.instance.flux_instance import FluxInstance
+from pytest_flux.instance.history.details import Dependency
+from pytest_flux.instance.history.summary import Summary
+from pytest_flux.instance.job import Job, JobList, JobLookupError, JobTimeout
+from pytest_flux.instance.other_users.users import OtherUsers
+from pytest_flux.instance.programs.program import Call, Program
+from pytest_flux.instance.settings import Settings, SettingsError
+from pytest_flux.instance.standalone import start
+from pytest_flux.instance.submission import SubmitKeywords
+from pytest_flux.plugin.declarations import define as flux_instance
+from pytest_flux.plugin.declarations import mark
+from pytest_flux.plugin.fixture_setup import FluxInstanceFactory
+from pytest_flux.postmortem.dump import Dump, DumpJob, DumpKvs, open_dump
+from pytest_flux.protocol.errors import FluxError, ProtocolError
+from pytest_flux.simtime.clock import ClockError, InstanceClock
+from pytest_flux.traces.api import replay
+from pytest_flux.traces.job import ReplayedJob, TraceJob
+from pytest_flux.traces.result import Replay
+
+__all__ = [
+    "AsyncFlux",
+    "AsyncFluxInstance",
+    "AsyncJob",
+    "BindingsError",
+    "BrokerHandle",
+    "Call",
+    "ClockError",
+    "Connection",
+    "Dependency",
+    "Dump",
+    "DumpJob",
+    "DumpKvs",
+    "Events",
+    "Flux",
+    "FluxError",
+    "FluxInstance",
+    "FluxInstanceFactory",
+    "InstanceClock",
+    "InstanceError",
+    "Job",
+    "JobFailed",
+    "JobList",
+    "JobLookupError",
+    "JobOutput",
+    "JobResult",
+    "JobTimeout",
+    "Jobs",
+    "Kvs",
+    "OtherUsers",
+    "Program",
+    "ProgramFailed",
+    "ProgramTimeout",
+    "ProtocolError",
+    "Replay",
+    "ReplayedJob",
+    "Rpc",
+    "Settings",
+    "SettingsError",
+    "SubmitKeywords",
+    "Summary",
+    "TraceJob",
+    "bad_day",
+    "bad_days",
+    "flux_instance",
+    "mark",
+    "open_dump",
+    "replay",
+    "start",
+]

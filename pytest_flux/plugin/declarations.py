@@ -1,0 +1,71 @@
+"""``pytest_flux.flux_instance()`` and ``pytest_flux.mark()``, with which test modules declare their instances."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Generator
+from typing import TYPE_CHECKING, Any
+
+import pytest
+
+from pytest_flux.plugin import options
+from pytest_flux.plugin.fixtures import provide_instance
+from pytest_flux.plugin.tracebacks import is_plain
+
+if TYPE_CHECKING:
+    from typing_extensions import Unpack
+
+    from pytest_flux.instance.flux_instance import FluxInstance
+    from pytest_flux.instance.settings import FixtureKeywords, MarkerKeywords
+
+__tracebackhide__ = is_plain
+
+
+def define(
+    size: int | list[int] | Callable[[Any], int] | None = None,
+    /,
+    *,
+    scope: str = "function",
+    shared: bool = False,
+    autouse: bool = False,
+    name: str | None = None,
+    **given: Unpack[FixtureKeywords],
+) -> Callable[..., Generator[FluxInstance, None, None]]:
+    """Create a custom instance fixture, as in ``four = pytest_flux.flux_instance(size=4, scope="module")``.
+
+    See :class:`Settings` for the keywords. Passing a list parametrizes the fixture. A function is called with
+    pytest's ``request`` to compute the value. With ``shared=True``, the scope is ``session`` and all pytest-xdist
+    workers use the same instance. Raises UsageError for an invalid keyword.
+    """
+    from pytest_flux.plugin import resolve_settings
+
+    keywords = resolve_settings.with_size(size, given)
+    resolve_settings.check(keywords, "pytest_flux.flux_instance()", ("scope", "shared", "autouse", "name"))
+    axes = resolve_settings.axes_of(keywords)
+    variants = resolve_settings.variants(keywords)
+    params = variants if axes else None
+    ids = [resolve_settings.identify(variant, axes) for variant in variants] if axes else None
+    if scope not in options.SCOPES:
+        raise pytest.UsageError(f"flux: scope={scope!r}: valid values: {', '.join(options.SCOPES)}")
+
+    # In a test class, pytest warns about fixtures that are not static methods, and does not recognize a static method
+    # as a generator. So this function is not a generator.
+    def provide(*_: object, request: pytest.FixtureRequest) -> FluxInstance:
+        steps = provide_instance(request, {} if axes else dict(keywords), shared=shared)
+        instance = next(steps)
+        request.addfinalizer(lambda: next(steps, None))
+        return instance
+
+    provide.__doc__ = "A Flux instance."
+    how: Any = {"scope": "session" if shared else scope, "params": params, "ids": ids}
+    decorate: Any = pytest.fixture(**how, autouse=autouse, name=name)
+    fixture: Callable[..., Generator[FluxInstance, None, None]] = decorate(staticmethod(provide))
+    return fixture
+
+
+def mark(size: int | list[int] | None = None, /, **given: Unpack[MarkerKeywords]) -> pytest.MarkDecorator:
+    """A typed equivalent of ``pytest.mark.flux``, as in ``@pytest_flux.mark(size=4)``.
+
+    The keywords are the instance settings. Passing a list parametrizes the test. With ``fresh=True``, the test gets a
+    private instance regardless of ``--flux-scope``.
+    """
+    return pytest.mark.flux(**given) if size is None else pytest.mark.flux(size, **given)

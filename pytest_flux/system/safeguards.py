@@ -1,0 +1,133 @@
+"""Safeguards against the patches of tests. Importing this module installs them, so only do that inside pytest.
+
+The contents of some standard modules are saved, so that ``unpatched.py`` can build its copies when it is first used.
+
+Most of our modules are imported on first use, when the test's patches are already in place. That causes two problems.
+pytest's import hook, which rewrites the assertions of plugins, reads and writes files through the patched functions.
+And pyfakefs and ``mock.patch.dict(sys.modules)`` afterwards remove every module that the test has imported; a second
+import would create a second ``JobTimeout``, and a second list of running instances. So our modules
+have their own finder.
+"""
+
+from __future__ import annotations
+
+import os  # noqa: TID251 - only used before tests run
+import posix
+import sys
+from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
+from types import ModuleType
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Sequence
+
+_LIBRARY = os.path.dirname(os.__file__)
+_EXPORTED_BY_UNPATCHED = "_thread fcntl os select shutil signal subprocess tempfile time".split()
+_USED_BY_THOSE = "builtins genericpath io posixpath".split()
+
+
+class Snapshot:
+    """The contents of the standard modules at one moment. Saving them is much cheaper than building copies."""
+
+    def __init__(self) -> None:
+        self.originals = {name: _standard_module(name) for name in _EXPORTED_BY_UNPATCHED + _USED_BY_THOSE}
+        # gevent may have run before pytest loaded its plugins. It remembers what it replaced.
+        before_gevent = getattr(sys.modules.get("gevent.monkey"), "saved", {})
+        self.contents = {name: vars(each) | before_gevent.get(name, {}) for name, each in self.originals.items()}
+        self.popen = dict(vars(self.contents["subprocess"]["Popen"]))
+
+
+def _standard_module(name: str) -> ModuleType:
+    """Like ``shadowing.import_standard``, which is rarely needed because pytest has imported these modules."""
+    module = sys.modules.get(name)
+    if module is not None and (getattr(module, "__file__", None) or _LIBRARY).startswith(_LIBRARY):
+        return module
+    from pytest_flux.system.shadowing import import_standard
+
+    return import_standard(name)
+
+
+class OwnModules:
+    """A finder and loader that executes each of our modules once, and bypasses pytest's import hook."""
+
+    def find_spec(self, name: str, path: Sequence[str] | None = None, target: object = None) -> ModuleSpec | None:
+        """Return a spec if ``name`` is one of our modules."""
+        if not name.startswith("pytest_flux."):
+            return None
+        if target is None and _imported_before(name) is not None:
+            return ModuleSpec(name, self)  # type: ignore[arg-type]
+        return _find_source_file(name, path) or PathFinder.find_spec(name, path)
+
+    def create_module(self, spec: ModuleSpec) -> None:
+        """Let Python create a placeholder."""
+
+    def exec_module(self, module: ModuleType) -> None:
+        """Replace the placeholder. The import system returns whatever ``sys.modules`` holds afterwards."""
+        sys.modules[module.__name__] = _imported_before(module.__name__) or module
+
+
+def _find_source_file(name: str, path: Sequence[str] | None) -> ModuleSpec | None:
+    """Find a plain module with one system call. PathFinder needs several, and lists the directory."""
+    # Tests patch os, not posix.
+    if not path or not posix.access(file := f"{path[0]}/{name.rpartition('.')[2]}.py", posix.F_OK):
+        return None
+    spec = ModuleSpec(name, SourceFileLoader(name, file), origin=file)
+    spec.has_location = True
+    return spec
+
+
+def _imported_before(name: str) -> ModuleType | None:
+    """Return a module that was removed from ``sys.modules``. Its package still refers to it."""
+    package, _, child = name.rpartition(".")
+    module = vars(sys.modules[package]).get(child)
+    return module if isinstance(module, ModuleType) and module.__name__ == name else None
+
+
+_IN_PYTEST = "protocol system reactor client report simtime launcher traces fault_injection instance plugin".split()
+
+
+def import_if_shadowed() -> None:
+    """Import our modules now, if the user's project has modules with names of the standard library.
+
+    If our modules were imported later, they would get the project's modules instead of the standard ones. If the
+    project has no such modules, nothing is imported, because most runs need few of our modules.
+    """
+    if shadowed := _shadowed_names():
+        from pytest_flux.system.shadowing import without_users
+
+        without_users(shadowed, lambda: [__import__(name) for name in _names_in_pytest()])
+
+
+def _shadowed_names() -> set[str]:
+    """Names of the standard library that Python would import from PYTHONPATH or the current directory."""
+    found = set()
+    for place in sys.path[: sys.path.index(_LIBRARY)] if _LIBRARY in sys.path else ():
+        place = place or os.curdir
+        try:
+            entries = os.listdir(place)
+        except OSError:
+            # This place is no directory: it may be the zip file of the standard library.
+            continue
+        for entry in entries:
+            name = entry.removesuffix(".py")
+            if name in sys.stdlib_module_names and (name != entry or os.path.isfile(f"{place}/{name}/__init__.py")):
+                found.add(name)
+    # Many projects have a package `test`. It hides only Python's own tests, which we do not import.
+    return found - {"test"}
+
+
+def _names_in_pytest() -> Iterator[str]:
+    """The names of our modules that may run in pytest's process."""
+    import pkgutil
+
+    yield "pytest_flux.faults"
+    (root,) = sys.modules["pytest_flux"].__path__
+    for folder in _IN_PYTEST:
+        for module in pkgutil.walk_packages([f"{root}/{folder}"], f"pytest_flux.{folder}."):
+            # Hypothesis is optional, and slow to import.
+            if module.name != "pytest_flux.fault_injection.strategies":
+                yield module.name
+
+
+sys.meta_path.insert(0, OwnModules())
+SNAPSHOT = Snapshot()
