@@ -16,9 +16,10 @@ import sys
 import tempfile
 import time
 from collections.abc import Iterator
-from importlib.metadata import entry_points
 from pathlib import Path
 from typing import NamedTuple
+
+from benchmarks import unused
 
 _CONFTEST = """
 import json, time, pytest
@@ -35,7 +36,6 @@ def pytest_sessionfinish():
     with open("took.json", "w") as file:
         json.dump(took, file)
 """
-_UNUSED = "def test(): pass\n"
 _USED = """
 import pytest
 
@@ -103,20 +103,6 @@ def each_test(directory: Path, tests: int, *arguments: str, path: str | None = N
     return list(took.values())[1:]
 
 
-def time_unused(directory: Path, rounds: int) -> tuple[float, float]:
-    """Seconds for one test that has nothing to do with Flux, with the plugin and without.
-
-    The two differ by the median difference of the pairs, which varies less than the difference of the medians.
-    """
-    (directory / "conftest.py").write_text("")
-    (directory / "test_it.py").write_text(_UNUSED)
-    # Other plugins would add noise, and import modules for which we would otherwise pay.
-    alone = [f"-pno:{plugin.name}" for plugin in entry_points(group="pytest11") if plugin.name != "flux"]
-    pairs = [(run_pytest(directory, *alone), run_pytest(directory, *alone, "-pno:flux")) for _ in range(rounds)]
-    without = statistics.median(theirs for _, theirs in pairs)
-    return without + statistics.median(ours - theirs for ours, theirs in pairs), without
-
-
 def gain_of_wide_scope(directory: Path, rounds: int, *arguments: str, path: str | None = None) -> float:
     """The time of a suite whose tests share instances, pytest's own start included, in that of one where none do."""
     (directory / "conftest.py").write_text("")
@@ -130,8 +116,7 @@ def gain_of_wide_scope(directory: Path, rounds: int, *arguments: str, path: str 
 
 def rows(directory: Path, flux: str | None, tests: int, rounds: int) -> Iterator[Row]:
     """All measurements."""
-    loaded, without = time_unused(directory, rounds)
-    yield Row("pytest with the plugin unused, more than without", loaded - without, 0.005, "s")
+    yield Row("pytest with the plugin unused, more than without", unused.loading(rounds).median, unused.BUDGET, "s")
     embedded = "--flux-broker=embedded"
     fresh = statistics.median(each_test(directory, tests, embedded))
     yield Row("a test with a fresh embedded instance", fresh, 0.060, "s")

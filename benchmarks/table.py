@@ -28,7 +28,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 import pytest_flux
-from benchmarks import commands, large_site, pairs, plugin, replay, scale, stand_ins, submitting
+from benchmarks import commands, large_site, pairs, plugin, replay, scale, stand_ins, submitting, unused
 from pytest_flux.launcher import forkserver
 
 PAGE = Path(__file__).parent.parent / "docs" / "speed.rst"
@@ -73,10 +73,11 @@ def format_seconds(seconds: float) -> str:
 
 def unused_rows(setup: Setup) -> Iterator[Row]:
     """The cost of the plugin. It is smaller than the noise of one run, so it needs many rounds."""
-    with tempfile.TemporaryDirectory() as directory:
-        loaded, without = plugin.time_unused(Path(directory), setup.size(101))
-    what = f"pytest, if no test uses the plugin ({(loaded - without) * 1000:+.1f} ms)"
-    yield Row(what, loaded, "without the plugin", without)
+    for what, beside, cost in (
+        ("pytest, if no test uses the plugin", "``-p no:flux``", unused.loading(setup.size(unused.LOADING_PAIRS))),
+        ("pytest's scan of our wheel's files", "not installed", unused.scanning(setup.size(unused.SCANNING_PAIRS))),
+    ):
+        yield Row(f"{what}: {cost}", cost.without + cost.median, beside, cost.without)
 
 
 def fixture_rows(setup: Setup) -> Iterator[Row]:
