@@ -15,7 +15,7 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from importlib.metadata import entry_points
 from importlib.util import cache_from_source
 from pathlib import Path
@@ -24,22 +24,27 @@ from typing import NamedTuple
 import pytest_flux
 
 BUDGET = 0.005
-LOADING_PAIRS = 110
-SCANNING_PAIRS = 24
+LOADING_PAIRS = 300
+SCANNING_PAIRS = 60
 
-# Two thirds of a run, and so most of its noise, come before pytest looks for plugins, on both sides alike.
-_MAIN = """
-import runpy, time, pytest
-print(time.monotonic(), flush=True)
-runpy.run_module("pytest", run_name="__main__", alter_sys=True)
+# The noise of a whole run is ten times the budget. Most of a run comes before pytest looks for plugins, on both sides
+# alike, so this program does that part once, and forks for each run.
+_SERVER = """
+import os, sys, time, pytest
+from _pytest.config import default_plugins
+for name in default_plugins:
+    __import__("_pytest." + name)
+for line in sys.stdin:
+    site, *options = line.rstrip("\\n").split("\\0")
+    started = time.monotonic()
+    if not (child := os.fork()):
+        os.dup2(os.open(os.devnull, os.O_WRONLY), 1)
+        sys.path.append(site)
+        sys.exit(pytest.main(options))
+    if os.waitpid(child, 0)[1]:
+        sys.exit("pytest has failed")
+    print(time.monotonic() - started, flush=True)
 """
-
-
-class Run(NamedTuple):
-    """Seconds until the process has exited: from its start, and from the end of ``import pytest``."""
-
-    whole: float
-    after_import: float
 
 
 class Cost(NamedTuple):
@@ -61,39 +66,39 @@ def confidence_interval(values: Sequence[float]) -> tuple[float, float]:
     return ordered[outside], ordered[-1 - outside]
 
 
-def compare(ours: Callable[[], Run], theirs: Callable[[], Run], count: int) -> Cost:
-    """Run ``count`` pairs in alternating order, after one that writes the bytecode caches."""
-    ours()
-    theirs()
-    pairs = [(ours(), theirs()) if number % 2 else (theirs(), ours())[::-1] for number in range(count)]
-    differences = [with_cost.after_import - without.after_import for with_cost, without in pairs]
-    whole = statistics.median(without.whole for _, without in pairs)
-    return Cost(statistics.median(differences), *confidence_interval(differences), whole)
+def compare(directory: str, ours: tuple[str, str], theirs: tuple[str, str], count: int) -> Cost:
+    """Run an empty test in ``count`` pairs, in alternating order.
 
-
-def prepare_run(directory: str, blocked: str, **variables: str) -> Callable[[], Run]:
-    """A function that runs an empty test with ``-p no:BLOCKED``, and raises CalledProcessError if that fails."""
+    Each side has a directory to add to ``sys.path``, and the name of a plugin to block.
+    """
     Path(directory, "test_it.py").write_text("def test(): pass\n")
     # Other plugins would add noise, and import modules for which we would otherwise pay.
     others = [plugin.name for plugin in entry_points(group="pytest11") if plugin.name != "flux"]
-    options = [f"-pno:{name}" for name in (*others, "cacheprovider", blocked)]
-    command = [sys.executable, "-c", _MAIN, "-q", *options, "test_it.py"]
-    environ = {**os.environ, "PYTHONDONTWRITEBYTECODE": "", **variables}
+    options = ["-q", *(f"-pno:{name}" for name in (*others, "cacheprovider")), "test_it.py"]
+    how = {"cwd": directory, "env": {**os.environ, "PYTHONDONTWRITEBYTECODE": ""}, "stdout": subprocess.PIPE}
+    with subprocess.Popen([sys.executable, "-c", _SERVER], stdin=subprocess.PIPE, text=True, **how) as server:
 
-    def run() -> Run:
+        def run(site: str, blocked: str) -> float:
+            print(site, f"-pno:{blocked}", *options, sep="\0", file=server.stdin, flush=True)
+            return float(server.stdout.readline())
+
+        # The first pair writes the bytecode caches.
+        numbers = range(count + 1)
+        pairs = [(run(*ours), run(*theirs)) if each % 2 else (run(*theirs), run(*ours))[::-1] for each in numbers]
+    differences = [with_cost - without for with_cost, without in pairs[1:]]
+    wholes = []
+    for _ in range(min(count, 9)):
         started = time.monotonic()
-        output = subprocess.run(command, cwd=directory, env=environ, check=True, capture_output=True).stdout
-        ended = time.monotonic()
-        return Run(ended - started, ended - float(output.split()[0]))
-
-    return run
+        subprocess.run([sys.executable, "-m", "pytest", "-pno:flux", *options], check=True, **how)
+        wholes.append(time.monotonic() - started)
+    return Cost(statistics.median(differences), *confidence_interval(differences), statistics.median(wholes))
 
 
 def loading(count: int) -> Cost:
     """The cost of the plugin, against ``-p no:flux``."""
     with tempfile.TemporaryDirectory() as directory:
         # Block a name on our side too, so that both sides parse as many options.
-        return compare(prepare_run(directory, "nothing"), prepare_run(directory, "flux"), count)
+        return compare(directory, (directory, "nothing"), (directory, "flux"), count)
 
 
 def scanning(count: int) -> Cost:
@@ -102,8 +107,7 @@ def scanning(count: int) -> Cost:
         installed, empty = Path(directory, "installed"), Path(directory, "empty")
         empty.mkdir()
         _write_distribution(installed)
-        ours, theirs = (prepare_run(directory, "flux", PYTHONPATH=str(site)) for site in (installed, empty))
-        return compare(ours, theirs, count)
+        return compare(directory, (str(installed), "flux"), (str(empty), "flux"), count)
 
 
 def _write_distribution(site: Path) -> None:
