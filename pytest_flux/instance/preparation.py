@@ -10,6 +10,7 @@ from pytest_flux.instance.settings import Settings
 from pytest_flux.launcher.engine import Engine, find_engine
 from pytest_flux.launcher.spec import LaunchError, LaunchSpec
 from pytest_flux.protocol.record import NamedTuple
+from pytest_flux.system import following
 from pytest_flux.system.directories import KEPT_STATE, make_socket_directory
 from pytest_flux.system.sockets import gethostname
 from pytest_flux.system.unpatched import open, os, shutil, subprocess
@@ -58,6 +59,8 @@ def prepare(settings: Settings, environ: Mapping[str, str], *, keep: bool, trace
     environ = dict(environ)
     # Inside environ(), this variable would put our rundir into that of the other instance, which may stop first.
     environ.pop("FLUX_START_URI", None)
+    # Inside follow(processes=True), this instance would share the clock of the other one.
+    following.uninvite(environ)
     if trace:
         spec = spec._replace(verbose=2)
     if settings.personality == "system" or (settings.rundir is None and (keep or settings.personality == "job")):

@@ -32,7 +32,7 @@ STRETCHES = 8  # Whether the block has ``stretch=True``.
 ANSWERS_LATE = 9  # Whether a fault delays the instance's answers.
 _FIELDS = 10
 
-_HEADER = struct.Struct("5q")
+_HEADER = struct.Struct("6q")
 _MOST_THREADS = 500
 _TABLE_SIZE = _HEADER.size + 8 * _MOST_THREADS
 
@@ -66,7 +66,7 @@ class Declaration:
     """What a member has declared about its threads."""
 
     def __init__(self, data: bytes) -> None:
-        deadline, waits, is_polled, is_busy, count = _HEADER.unpack_from(data)
+        deadline, waits, is_polled, is_busy, has_socket_timeouts, count = _HEADER.unpack_from(data)
         self.deadline: float = math.inf if deadline in (0, NEVER) else deadline
         """The earliest deadline of its threads."""
         self.waits: int = waits
@@ -75,12 +75,17 @@ class Declaration:
         """Whether a thread only notices the end of its wait if the member is asked to check."""
         self.is_busy = bool(is_busy)
         """Whether a thread is starting, or expects a prompt answer from a broker."""
+        self.has_socket_timeouts = bool(has_socket_timeouts)
+        """Whether it has set SO_RCVTIMEO or SO_SNDTIMEO, so that a blocking call may have a real timeout."""
         self.running: Sequence[int] = struct.unpack_from(f"{count}q", data, _HEADER.size)
         """The ids of the followed threads that are not in one of our waits."""
 
 
 class Table:
     """The file in which this process declares its waits. Raises OSError."""
+
+    has_socket_timeouts = False
+    """Set on the class, because a forked process inherits the sockets."""
 
     def __init__(self, directory: str) -> None:
         self._path = f"{directory}/{os.getpid()}"
@@ -89,7 +94,15 @@ class Table:
     def declare(self, deadline: float, waits: int, running: list[int], *, is_polled: bool, is_busy: bool) -> None:
         """See :class:`Declaration`."""
         del running[_MOST_THREADS:]
-        values = (int(min(deadline, NEVER)), waits, is_polled, is_busy, len(running), *running)
+        values = (
+            int(min(deadline, NEVER)),
+            waits,
+            is_polled,
+            is_busy,
+            self.has_socket_timeouts,
+            len(running),
+            *running,
+        )
         data = struct.pack(f"{len(values)}q", *values)
         self._memory[: len(data)] = data
 

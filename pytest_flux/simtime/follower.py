@@ -11,7 +11,7 @@ import math
 from pytest_flux.simtime import board as shared
 from pytest_flux.simtime.effects import Effects
 from pytest_flux.simtime.timeline import Timeline
-from pytest_flux.simtime.wait import Bell, FollowedThread, Wait
+from pytest_flux.simtime.wait import FollowedThread, Wait
 from pytest_flux.system.unpatched import select
 
 TYPE_CHECKING = False
@@ -129,7 +129,7 @@ class Follower(Timeline):
         if ready or (timeout is not None and timeout <= 0):
             return ready
         wait, outer = Wait(math.inf if timeout is None or is_real else self.after(timeout / 1000)), thread.wait
-        bell = thread.spare_bells.pop() if thread.spare_bells else Bell()
+        bell = thread.take_bell()
         wait.bell, wait.descriptors = bell, descriptors or (bell.descriptor,)
         wait.has_real_timeout = is_real and timeout is not None
         poll.register(bell.descriptor, select.POLLIN)

@@ -9,6 +9,7 @@ test has died, and the agent lets the rest of each timeout pass in real time.
 from __future__ import annotations
 
 import _signal  # type: ignore[import-not-found]
+import errno
 import math
 from _thread import start_new_thread
 
@@ -16,7 +17,7 @@ from pytest_flux.simtime import board as shared
 from pytest_flux.simtime.collector import paused_collector
 from pytest_flux.simtime.follower import Follower
 from pytest_flux.simtime.monotonic import continued
-from pytest_flux.simtime.wait import MICROSECONDS, FollowedThread, Wait
+from pytest_flux.simtime.wait import MICROSECONDS, FollowedThread, PrivateSocket, Wait
 from pytest_flux.system import activity, following
 from pytest_flux.system.sockets import AF_UNIX, SOCK_STREAM, socket
 from pytest_flux.system.unpatched import os, time
@@ -28,6 +29,7 @@ if TYPE_CHECKING:
 # The messages of the driver. Each also makes the member check the waits that have no descriptor.
 WAKE_FIRST, WAKE_ALL, CHECK = b"1", b"a", b"c"
 
+_CLOSED = (errno.EBADF, errno.ENOTSOCK)
 _POLL_INTERVAL = 0.02
 _LONGEST_SLEEP = 86400
 _LONGEST_KILL = 120 * MICROSECONDS
@@ -48,7 +50,7 @@ class Member(Follower):
         self._table = shared.Table(directory)
         self._waits = 0
         self._has_agent = self._is_being_killed = False
-        self._connection: socket | None = None
+        self._connection: PrivateSocket | None = None
         # The time and the monotonic nanoseconds at which the process returned to real time.
         self._end = (0, 0)
         # The threads that the driver has found blocked outside our waits, when it last woke this process.
@@ -180,19 +182,32 @@ class Member(Follower):
             _signal.pthread_sigmask(_signal.SIG_SETMASK, mask)
 
     def _serve(self) -> None:
-        self._connection = connection = socket(AF_UNIX, SOCK_STREAM)
-        try:
-            connection.connect(following.driver_socket(self.board.directory))
-            connection.sendall(b"%d" % self._pid)
-            while messages := connection.recv(256):
-                with paused_collector:
-                    self._obey(messages)
-        except OSError:
+        while not self._listen():
+            # The program has closed our socket. The driver repeats any message that we have missed.
             pass
-        connection.close()
         if not self._is_over:
             self._release()
         self._finish_waits_in_real_time()
+
+    def _listen(self) -> bool:
+        """Connect to the driver, and obey it. Return whether it is gone, or cannot be reached."""
+        try:
+            self._connection = connection = PrivateSocket(socket(AF_UNIX, SOCK_STREAM))
+        except OSError as error:
+            return error.errno not in _CLOSED
+        try:
+            connection.socket.connect(following.driver_socket(self.board.directory))
+            connection.socket.sendall(b"%d" % self._pid)
+            while connection.is_intact:
+                if not (messages := connection.socket.recv(256)):
+                    return True
+                with paused_collector:
+                    self._obey(messages)
+        except OSError:
+            return connection.is_intact
+        finally:
+            connection.close()
+        return False
 
     def _obey(self, messages: bytes) -> None:
         if WAKE_FIRST in messages:

@@ -120,9 +120,10 @@ class Members:
                 state, cpu = activity.read_thread(pid, thread) or (activity.UNKNOWN, 0.0)
                 if state == activity.RUNNING:
                     return Activity(WORKING, pid)
-                if state in (activity.UNKNOWN, activity.PASSIVE):
+                has_timeout = declared.has_socket_timeouts and activity.waits_on_socket(pid, thread)
+                if state in (activity.UNKNOWN, activity.PASSIVE) and not has_timeout:
                     continue
-                if not activity.is_idle_thread(pid, thread):
+                if has_timeout or not activity.is_idle_thread(pid, thread):
                     found = Activity(WAITING, pid, thread=thread)
                 elif activity.reads_from_network(pid, thread):
                     before, since = reading.get(thread, (-1.0, 0.0))

@@ -128,7 +128,8 @@ def _find_lineage() -> set[int]:
 
 def _is_own_program(pid: int) -> bool:
     """Whether a process is a command, a broker or a stand-in of ours. Their real timers only guard against hangs."""
-    if process_table.name_of(pid) in ("flux", "flux-start", "flux-broker", "flux-shell"):
-        return True
     option, _, rest = process_table.read_file(pid, "cmdline").partition(b"\0")[2].partition(b"\0")
+    name = process_table.name_of(pid)
+    if name in ("flux", "flux-start", "flux-shell") or name.startswith("flux-broker"):
+        return True
     return option == b"-IS" or (option in (b"-c", b"-I", b"-m") and b"pytest_flux." in rest)

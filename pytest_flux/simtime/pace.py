@@ -118,7 +118,10 @@ def suggest_remedy(activity: Activity, *, has_members: bool) -> str:
         return "start the thread before the block, or give it a wait that follows the clock (see docs/clock.rst)"
     if not has_members and os.fsencode(f"{following.VARIABLE}=") in process_table.environment_of(activity.pid):
         return "it has outlived its follow(processes=True) block, so wait for it inside that block"
-    is_python = "python" in os.path.basename(_arguments_of(activity.pid)[0])
+    arguments = _arguments_of(activity.pid)
+    is_python = "python" in os.path.basename(arguments[0])
+    if arguments[1:2] == ["-IS"] and b"PYTEST_FLUX_CLOCK=" not in process_table.environment_of(activity.pid):
+        return "it cannot find the clock, so keep PYTEST_FLUX_CLOCK in its environment"
     if is_python and not has_members:
         return "start it and wait for it inside one `with clock.follow(processes=True)` block"
     # Only members tell us which of their threads is waiting.

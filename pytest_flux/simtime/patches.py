@@ -8,6 +8,7 @@ current thread is followed. A wait that we do not replace takes real time (``pac
 from __future__ import annotations
 
 import sys
+import warnings
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from typing import TYPE_CHECKING, Any
@@ -143,6 +144,12 @@ def follow(flux: Flux, now: int, timeout: float) -> Iterator[None]:
         yield
 
 
+_GUESSED = (
+    "the virtual time of a file had to be guessed, and may be too late: a program such as tar or unzip has cut its "
+    "real time to whole seconds, and the clock has jumped in that second; for GNU tar, set TAR_OPTIONS=--format=posix"
+)
+
+
 @contextmanager
 def invite_processes(driver: Driver, directory: str, timeout: float) -> Iterator[None]:
     """Inside :func:`follow`, let new processes join the clock at ``directory``."""
@@ -165,6 +172,8 @@ def invite_processes(driver: Driver, directory: str, timeout: float) -> Iterator
         following.invite(os.environ, directory)
         stack.callback(following.uninvite, os.environ)
         yield
+        if os.path.exists(following.guessed_stamps(directory)):
+            warnings.warn(_GUESSED, stacklevel=1)
 
 
 def _dismiss(members: Members, uri: str, timeout: float) -> None:

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import sys
 
-from pytest_flux.simtime.current import Builtin, before_effect, caller, current, is_real
+from pytest_flux.simtime.board import Table
+from pytest_flux.simtime.current import Builtin, active_follower, before_effect, caller, current, is_real
 from pytest_flux.simtime.io_patches import wait_for_descriptors
 from pytest_flux.simtime.monotonic import continued
 from pytest_flux.system import optional_features
@@ -51,6 +52,16 @@ def _replace_times(original: Callable[[], Any]) -> Builtin:
 def _socket_places(module: Any) -> Iterator[Place]:  # noqa: ANN401
     for name in ("connect", "connect_ex", "send", "sendall", "sendto", "sendmsg"):
         yield module.socket, name, _with_effect(getattr(module.socket, name))
+    set_option = module.socket.setsockopt
+
+    def set_option_followed(self: Any, level: int, option: int, /, *value: Any) -> None:  # noqa: ANN401
+        set_option(self, level, option, *value)
+        if level == module.SOL_SOCKET and option in (module.SO_RCVTIMEO, module.SO_SNDTIMEO) and any(value[0]):
+            Table.has_socket_timeouts = True
+            if (follower := active_follower()) is not None:
+                follower.note_change()
+
+    yield module.socket, "setsockopt", set_option_followed
 
 
 def _is_wait(timeout: object) -> bool:

@@ -5,10 +5,11 @@ from __future__ import annotations
 import math
 import threading
 from _thread import allocate_lock
+from contextlib import suppress
 
 from pytest_flux.system import waiting
 from pytest_flux.system.sockets import MSG_DONTWAIT, socket, socketpair
-from pytest_flux.system.unpatched import select
+from pytest_flux.system.unpatched import os, select
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -17,17 +18,49 @@ if TYPE_CHECKING:
 MICROSECONDS = 1_000_000
 
 
+class PrivateSocket:
+    """A socket of ours in a user's process. A daemon may close all descriptors, and then reuse their numbers."""
+
+    def __init__(self, owned: socket) -> None:
+        self.socket = owned
+        self._identity = self._identify()
+
+    def _identify(self) -> tuple[int, int] | None:
+        try:
+            found = os.fstat(self.socket.fileno())
+        except OSError:
+            return None
+        return found.st_dev, found.st_ino
+
+    @property
+    def is_intact(self) -> bool:
+        """Whether the descriptor is still ours."""
+        return self._identity is not None and self._identity == self._identify()
+
+    def close(self) -> None:
+        """Close the descriptor, if it is still ours."""
+        is_intact, descriptor = self.is_intact, self.socket.detach()
+        if is_intact:
+            with suppress(OSError):
+                os.close(descriptor)
+
+
 class Bell:
     """Interrupts a wait for descriptors. It is not a pipe, because ``effects.py`` counts calls of write()."""
 
     def __init__(self) -> None:
-        self._ends: tuple[socket, socket] = socketpair()
-        self.descriptor = self._ends[0].fileno()
+        self._ends = [PrivateSocket(end) for end in socketpair()]
+        self.descriptor = self._ends[0].socket.fileno()
+
+    @property
+    def is_intact(self) -> bool:
+        """See PrivateSocket."""
+        return self._ends[0].is_intact and self._ends[1].is_intact
 
     def ring(self) -> None:
         """Make the descriptor readable."""
         try:
-            self._ends[1].send(b"x")
+            self._ends[1].socket.send(b"x")
         except OSError:
             # The thread has exited in the meantime.
             return
@@ -35,7 +68,7 @@ class Bell:
     def silence(self) -> None:
         """Undo :meth:`ring`."""
         try:
-            self._ends[0].recv(64, MSG_DONTWAIT)
+            self._ends[0].socket.recv(64, MSG_DONTWAIT)
         except BlockingIOError:
             return
 
@@ -126,6 +159,14 @@ class FollowedThread:
     def is_in_our_code(self) -> bool:
         """Whether the thread is starting, or is doing work of ours during which time must not move."""
         return not self.ident or self.is_asking or bool(self._real_time.get("depth"))
+
+    def take_bell(self) -> Bell:
+        """A bell for one wait. Afterwards, append it to ``spare_bells``."""
+        while self.spare_bells:
+            if (bell := self.spare_bells.pop()).is_intact:
+                return bell
+            bell.close()
+        return Bell()
 
     def check(self) -> None:
         """Raise the error with which the thread was woken."""

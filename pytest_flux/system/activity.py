@@ -162,6 +162,9 @@ def is_passive(pid: int) -> bool:
     found = _read_from_proc(pid) if process_table.has_proc() else None
     if found is None or found[0] != {BLOCKED}:
         return found is not None and found[0] == {PASSIVE}
+    if process_table.name_of(pid) == "flux-shell":
+        tasks = process_table.children_finder()(pid)
+        return bool(tasks) and all(map(process_table.is_suspended, tasks))
     return all(_waits_for_file(pid, thread) for thread in process_table.threads_of(pid))
 
 
@@ -188,6 +191,14 @@ def reads_from_network(pid: int, thread_id: int) -> bool:
     """Whether a thread is blocked reading from a network socket."""
     function = process_table.read_file(f"{pid}/task/{thread_id}", "wchan")
     return any(name in function for name in _NETWORK_FUNCTIONS)
+
+
+def waits_on_socket(pid: int, thread_id: int) -> bool:
+    """Whether a thread is blocked in a call that the timeouts of a socket apply to."""
+    function = process_table.read_file(f"{pid}/task/{thread_id}", "wchan")
+    return any(
+        name in function for name in (*_NETWORK_FUNCTIONS, b"unix_", b"_accept", b"sock_alloc_send", b"sk_stream")
+    )
 
 
 def describe_wait(pid: int, thread_id: int) -> str:

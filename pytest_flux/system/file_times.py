@@ -2,8 +2,8 @@
 
 Tools compare these times with the clock, for example to find a stale heartbeat file. The kernel stamps files with the
 real time, so the test (or, outside a block, the broker) logs when each virtual moment ended, and readers translate.
- Stamps on disk stay real, even if a
-program sets them, so that `make` sees the right order. The log lasts as long as the instance.
+Stamps on disk stay real, even if a program sets them, so that `make` sees the right order. The log lasts as long as
+the instance.
 
 All times are in nanoseconds since the epoch.
 """
@@ -27,8 +27,9 @@ _COARSE = 5
 """Linux's CLOCK_REALTIME_COARSE, with which files are stamped. It is a few milliseconds behind."""
 
 _MILLISECOND = 1_000_000
+_SECOND = 1000 * _MILLISECOND
 _TICK = 10 * _MILLISECOND
-_YEAR = 365 * 86400 * 1000 * _MILLISECOND
+_YEAR = 365 * 86400 * _SECOND
 _MOST_ORIGINALS = 10_000
 
 _GAP = _MILLISECOND // 10
@@ -44,6 +45,7 @@ class FileTimes:
     def __init__(self, directory: str) -> None:
         self._path = following.file_log(directory)
         self._future_path = following.future_stamps(directory)
+        self._guess_path = following.guessed_stamps(directory)
         self._size = 0
         # The times that were in the future when a program set them, and that we have yet to see pass.
         self._futures: set[int] = set()
@@ -77,9 +79,12 @@ class FileTimes:
         ends = self._ends
         if not ends or stamp in self._pins:
             return self._pins.get(stamp, stamp)
-        if ends[0] < stamp <= real:
-            index = bisect_left(ends, stamp)
-            moment = self._start_of(index, now) + (stamp - ends[index - 1]) // _SHRINK
+        if self.is_ambiguous(stamp, now, real):
+            # Take the end of the second, so that a new file never seems old, and leave a mark for the test's warning.
+            moment = self._look_up(min(stamp + _SECOND - 1, real), now)
+            _append_to(self._guess_path, b"")
+        elif ends[0] < stamp <= real:
+            moment = self._look_up(stamp, now)
         elif abs(stamp - now) < abs(stamp - real):
             # A program such as `touch -d` has set this stamp to a virtual time.
             return stamp
@@ -90,6 +95,18 @@ class FileTimes:
             self._originals.clear()
         self._originals[moment] = stamp
         return moment
+
+    def _look_up(self, stamp: int, now: int) -> int:
+        index = bisect_left(self._ends, stamp)
+        if not index:
+            return stamp + self._starts[0] - self._ends[0]
+        return self._start_of(index, now) + (stamp - self._ends[index - 1]) // _SHRINK
+
+    def is_ambiguous(self, stamp: int, now: int, real: int) -> bool:
+        """Whether a stamp is a whole second, as those of tar are, and the clock has jumped in that second."""
+        if stamp % _SECOND or not self._ends or not self._ends[0] - _SECOND < stamp <= real:
+            return False
+        return self._look_up(min(stamp + _SECOND - 1, real), now) - self._look_up(stamp, now) > 2 * _SECOND
 
     def is_recent(self, stamp: int) -> bool:
         """Whether a file was written after the start of the log."""

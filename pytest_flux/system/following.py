@@ -43,6 +43,11 @@ def future_stamps(directory: str) -> str:
     return f"{directory.removesuffix(_SUFFIX)}.future"
 
 
+def guessed_stamps(directory: str) -> str:
+    """The file that exists if a process has had to guess the time of a file in this block (``file_times.py``)."""
+    return f"{directory}/guessed"
+
+
 def job_list(directory: str) -> str:
     """The list of the jobs that were active when the last block ended (``embedded/broker/clock/outliving.py``)."""
     return f"{directory.removesuffix(_SUFFIX)}.jobs"
@@ -93,6 +98,12 @@ def update(environ: MutableMapping[str, str], clock_socket: str | None) -> None:
         invite(environ, directory)
     else:
         uninvite(environ)
+
+
+def is_followed(environ: Mapping[str, str]) -> bool:
+    """Whether an environment belongs to an instance whose clock processes follow now."""
+    directory = environ.get(VARIABLE, "")
+    return directory == directory_of(environ.get("PYTEST_FLUX_CLOCK", "")) and os.path.isdir(directory)
 
 
 def lacks(environ: Mapping[str, str], directory: str) -> bool:

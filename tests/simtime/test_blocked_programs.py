@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import signal
 import sys
+import time
 
 import pytest
 
@@ -78,3 +80,33 @@ with zmq.Context() as context, context.socket(zmq.PULL) as pull, context.socket(
 def test_a_zmq_socket_that_connects_before_its_peer_binds(flux, tmp_path):
     pytest.importorskip("zmq")
     assert output_of(CONNECT_FIRST, tmp_path) == ["1"]
+
+
+CLOSING = """
+import os, select, time
+def wait():
+    reader, writer = os.pipe()
+    select.select([reader], [], [], 1800)
+    time.sleep(1800)
+start = time.time()
+for count in range(4):
+    wait()
+    os.closerange(3, 256)
+    files = [os.open("files", os.O_WRONLY | os.O_CREAT) for _ in range(8 * (count % 2))]
+wait()
+print(round((time.time() - start) / 3600), sum(os.fstat(file).st_size for file in files))
+"""
+
+
+def test_a_program_that_closes_all_descriptors_stays_on_the_clock(flux, tmp_path):
+    assert output_of(CLOSING, cwd=tmp_path) == ["5", "0"]
+
+
+def test_time_jumps_while_a_job_is_suspended(flux):
+    job = flux.submit(["sleep", "1h"])
+    time.sleep(600)
+    job.kill(signal.SIGSTOP)
+    time.sleep(7200)
+    assert job.state == "RUN"
+    job.kill(signal.SIGCONT)
+    assert job.wait() == "COMPLETED"

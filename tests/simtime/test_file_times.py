@@ -6,10 +6,13 @@ import os
 import shutil
 import sys
 import time
+import warnings
+from pathlib import Path
 
 import pytest
 
 from pytest_flux import flux_instance, start
+from pytest_flux.system import following
 from tests.simtime.test_members import HOUR, output_of
 
 pytest.importorskip("time_machine")
@@ -138,3 +141,19 @@ def test_dates_in_the_arguments_and_the_output_of_commands(tmp_path):
         "2000-01-01 06",
         "2000-01-01 00",
     ]
+
+
+@gnu
+@pytest.mark.slow
+def test_a_new_file_from_an_archive_is_not_old(instance, tmp_path):
+    # Whether the clock has jumped in the second of the stamp, and so whether there is a warning, is chance.
+    script = "sleep 3d; echo x > a; tar cf archive a; rm a; tar xf archive\n"
+    script += "find . -maxdepth 1 -name a -mtime -1 -o -name b"
+    with warnings.catch_warnings(), instance.clock.follow(processes=True):
+        warnings.filterwarnings("ignore", "the virtual time of a file had to be guessed")
+        assert instance.run(script, cwd=tmp_path).stdout == "./a\n"
+
+
+def test_a_guessed_time_is_reported(instance):
+    with pytest.warns(UserWarning, match="had to be guessed"), instance.clock.follow(processes=True):
+        Path(following.guessed_stamps(os.environ[following.VARIABLE])).touch()

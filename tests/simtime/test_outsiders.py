@@ -11,10 +11,12 @@ import sys
 import time
 import warnings
 
+import psutil
 import pytest
 
 from pytest_flux import ClockError, start
 from pytest_flux.system import process_table, real_sleep
+from tests.leaks import wait_for_end
 
 pytest.importorskip("time_machine")
 
@@ -140,3 +142,48 @@ def test_a_wait_for_a_lock_with_a_timeout_holds_the_clock(impatient):
     script = "exec 3>lock; flock 3; (sleep 1h &); exec flock -w 600 lock true"
     with impatient.clock.follow(processes=True), pytest.raises(ClockError, match="flock -w 600"):
         subprocess.run(["bash", "-c", script], check=False)
+
+
+@pytest.mark.parametrize("launcher", ["flux start", "flux start -s2", "flux run flux start"])
+def test_an_instance_that_a_tool_starts_shares_the_clock(flux, launcher):
+    with flux.clock.follow(processes=True):
+        begin = time.time()
+        result = flux.run(f"{launcher} flux run {shlex.quote(sys.executable)} driver.py")
+        assert (result.returncode, time.time() - begin) == (3, pytest.approx(600, abs=90))
+
+
+def test_an_instance_that_the_test_starts_has_its_own_time(flux):
+    with flux.clock.follow(processes=True), start(broker="embedded") as other:
+        assert float(other.rpc("attr.get", {"name": "broker.starttime"})["value"]) > 1.7e9
+
+
+SOCKET_TIMEOUT = """
+import socket, struct, subprocess
+ours, theirs = socket.socketpair()
+ours.setsockopt(socket.SOL_SOCKET, socket.SO_RCVTIMEO, struct.pack("ll", 600, 0))
+subprocess.Popen(["sleep", "1h"], stdout=theirs)
+ours.recv(9)
+"""
+
+
+def test_a_timeout_in_a_socket_option_holds_the_clock(impatient):
+    with impatient.clock.follow(processes=True), pytest.raises(ClockError, match="input from a socket"):
+        subprocess.run([sys.executable, "-c", SOCKET_TIMEOUT], check=False)
+
+
+def test_sleep_without_the_environment_of_the_instance_says_so(impatient):
+    with impatient.clock.follow(processes=True), pytest.raises(ClockError, match="keep PYTEST_FLUX_CLOCK"):
+        subprocess.run(
+            ["env", "-i", f"PATH={os.environ['PATH']}", f"PYTEST_FLUX_PYTHON={sys.executable}", "sleep", "1h"],
+            check=False,
+        )
+
+
+def test_a_daemon_is_killed_when_the_instance_stops():
+    with start(broker="embedded", clock="manual") as flux, flux.clock.follow(processes=True):
+        pid = int(flux.run("(sleep 1h; sleep 1h) >/dev/null 2>&1 & echo $!").stdout)
+        daemon = psutil.Process(pid)
+        if daemon.ppid() != 1:
+            daemon.kill()
+            pytest.skip("a subreaper adopts our orphans")
+    assert wait_for_end([daemon], 30) == []

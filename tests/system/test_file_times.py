@@ -12,7 +12,7 @@ from pytest_flux.system.file_times import FileTimes
 
 MS, SECOND, HOUR = 10**6, 10**9, 3600 * 10**9
 YEAR = 365 * 24 * HOUR
-REAL_START, START = 10**18, 5 * 10**17
+REAL_START, START = 10**18 + SECOND // 2, 5 * 10**17
 REAL, NOW = REAL_START + 30 * SECOND, START + 2 * HOUR
 
 
@@ -44,6 +44,16 @@ def reader(tmp_path, monkeypatch):
 )
 def test_both_directions(reader, stamp, moment):
     assert (reader().to_virtual(stamp, NOW, REAL), reader().to_real(moment, NOW, REAL)) == (moment, stamp)
+
+
+@pytest.mark.parametrize(
+    ("seconds", "moment", "is_guessed"),
+    [(-3, START - 3500 * MS, False), (5, START + 4500_000, False), (10, START + HOUR + 499_999, True)],
+)
+def test_a_stamp_in_whole_seconds(reader, tmp_path, seconds, moment, is_guessed):
+    (tmp_path / "clock.d").mkdir()
+    assert reader().to_virtual(10**18 + seconds * SECOND, NOW, REAL) == moment
+    assert (tmp_path / "clock.d" / "guessed").exists() == is_guessed
 
 
 def test_the_present_and_the_future(reader):

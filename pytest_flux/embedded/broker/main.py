@@ -39,7 +39,7 @@ from pytest_flux.protocol.stdlog import LOG_CRIT, LOG_ERR, LOG_INFO
 from pytest_flux.protocol.taskmap import Taskmap, decode_taskmap
 from pytest_flux.reactor.clock import Clock
 from pytest_flux.reactor.reactor import Reactor
-from pytest_flux.system import clock_socket
+from pytest_flux.system import clock_socket, following
 from pytest_flux.system.current_process import open_standard_descriptors
 from pytest_flux.system.initial_program import initial_program, is_interactive
 from pytest_flux.system.limits import raise_open_files
@@ -140,7 +140,9 @@ def main(argv: Sequence[str] | None = None, lifeline: Lifeline | None = None) ->
 def _make_clock(attributes: Attributes) -> Clock:
     """Make the clock that the broker attributes ask for. Raises ValueError if they are invalid."""
     has_own = any(name in attributes for name in ("clock.mode", "clock.start"))
-    if not has_own and clock_socket.VARIABLE in os.environ and "FLUX_JOB_ID" in os.environ:
+    # A tool that follows the clock may run `flux start` outside a job, as Parsl does.
+    is_inside = "FLUX_JOB_ID" in os.environ or following.is_followed(os.environ)
+    if not has_own and clock_socket.VARIABLE in os.environ and is_inside:
         from pytest_flux.embedded.broker.clock.start import make_shared_clock
 
         if (shared := make_shared_clock(attributes)) is not None:

@@ -29,6 +29,10 @@ class Converter:
         """See FileTimes."""
         return self._times.to_real(moment, self.now, self._real)
 
+    def is_ambiguous(self, stamp: int) -> bool:
+        """See FileTimes."""
+        return self._times.is_ambiguous(stamp, self.now, self._real)
+
     def make_stamp(self, moment: int, paths: list[str]) -> int:
         """The stamp that ``paths`` are about to get for ``moment``."""
         stamp = self._times.make_stamp(moment, self.now, self._real)

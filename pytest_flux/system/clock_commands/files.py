@@ -7,6 +7,7 @@ import re
 import sys
 from contextlib import suppress
 
+from pytest_flux.system import following
 from pytest_flux.system.clock_commands.common import find_real_command, run_real_command
 from pytest_flux.system.clock_commands.converter import Converter
 from pytest_flux.system.clock_commands.date import parse_date
@@ -22,6 +23,9 @@ _UNITS = {"min": 60 * _SECOND, "time": 86400 * _SECOND}
 _STAT_TIME = r"%(-?\d*)(\.\d*)?([%XYZxyz])"
 _FIND_TIME = r"%(-?\d*(?:\.\d+)?)(%|[act]|[ACT].)"
 _TOUCH_TIMES = ("-d", "--date", "-r", "--reference", "-t")
+_ACTION = "-(f?print[0f]?|f?ls|(exec|ok)(dir)?|delete)"
+_GLOBAL = ("-depth", "-maxdepth", "-mindepth", "-mount", "-xdev")
+_TOUCH = 'true 2>/dev/null >>"$0" || true'
 _MARK = "\x1f"
 """Encloses a real time in the output of ``find``."""
 
@@ -72,11 +76,30 @@ def _run_stat(arguments: list[str], converter: Converter) -> NoReturn:
     sys.exit(status)
 
 
+def _newer_test(letter: str, moment: int, converter: Converter) -> list[str]:
+    """The equivalent of ``-newermt``. A stamp in whole seconds is treated as in ``FileTimes.to_virtual``."""
+    name, stamp = f"-newer{letter}t", converter.to_real(moment)
+    second = stamp - stamp % _SECOND
+    if not converter.is_ambiguous(second):
+        return [name, _as_date(stamp)]
+    has_that_stamp = [name, _as_date(second - 1), "!", name, _as_date(second)]
+    path = following.guessed_stamps(os.environ[following.VARIABLE])
+    return ["(", name, _as_date(stamp), "-o", *has_that_stamp, "-exec", "/bin/sh", "-c", _TOUCH, path, ";", ")"]
+
+
+def _with_default_action(words: list[str]) -> list[str]:
+    """Add the ``-print`` that find leaves out because of our ``-exec``."""
+    # Options such as -maxdepth belong in front of the parenthesis.
+    tests = (index for index, word in enumerate(words) if re.fullmatch("[(!]|-[a-z].*", word) and word not in _GLOBAL)
+    start = next(tests)
+    return [*words[:start], "(", *words[start:], ")", "-print"]
+
+
 def _age_test(letter: str, unit: str, value: str, origin: int, converter: Converter) -> list[str]:
     """The equivalent of a test such as ``-mmin +10``. find rounds ages up to minutes, but down to days."""
 
     def is_younger_than(count: float) -> list[str]:
-        return [f"-newer{letter}t", _as_date(converter.to_real(origin - int(count * _UNITS[unit])))]
+        return _newer_test(letter, origin - int(count * _UNITS[unit]), converter)
 
     count = abs(float(value))
     upper = count + (unit == "time")
@@ -100,11 +123,13 @@ def _run_find(arguments: list[str], converter: Converter) -> NoReturn:
             origin = (seconds - today.tm_hour * 3600 - today.tm_min * 60 - today.tm_sec) * _SECOND + _UNITS["time"]
             words.append(word)
         elif re.fullmatch("-newer[acm]t", word) and rest:
-            words += [word, _as_date(converter.to_real(parse_date(rest.pop(0), converter.now)))]
+            words += _newer_test(word[-2], parse_date(rest.pop(0), converter.now), converter)
         elif word == "-printf" and rest:
             words += [word, re.sub(_FIND_TIME, _mark_time, rest.pop(0))]
         else:
             words.append(word)
+    if _TOUCH in words and not any(re.fullmatch(_ACTION, word) for word in arguments):
+        words = _with_default_action(words)
     if not any(_MARK in word for word in words):
         run_real_command("find", words)
 

@@ -41,6 +41,7 @@ from pytest_flux.reactor.virtual_clock import MICROSECONDS, VirtualClock
 from pytest_flux.system import clock_socket, following
 from pytest_flux.system.activity import RESTING, WORKING, Activity, ProcessWatch
 from pytest_flux.system.file_ages import FileAges
+from pytest_flux.system.orphans import kill_daemons
 from pytest_flux.system.process_table import environment_of, has_exited
 
 TYPE_CHECKING = False
@@ -140,6 +141,7 @@ class LeadingTimekeeper(Timekeeper):
         self.passive_holds = PassiveHolds(clock, reactor, workload.has_jobs)
         self._outliving = OutlivingJobs(reactor, workload.live_jobs, self._end_job)
         self._directory = ""
+        self._has_had_members = False
         self._file_ages: FileAges | None = None
         self._has_news = True
         self._is_settled = False
@@ -176,6 +178,8 @@ class LeadingTimekeeper(Timekeeper):
         self._outliving.close()
         if self._file_ages is not None:
             self._file_ages.close()
+        if self._has_had_members:
+            kill_daemons(self._directory)
 
     def _serve(self, channel: Channel, request: dict[str, Any]) -> None:
         if "sleep" in request:
@@ -225,7 +229,7 @@ class LeadingTimekeeper(Timekeeper):
         """Record that the block is about to end. Return whether any job outlives it."""
         if self._file_ages is None:
             return False
-        self._file_ages.is_needed = True
+        self._file_ages.is_needed = self._has_had_members = True
         return self._outliving.note_end_of_block(self._directory)
 
     def note_stray(self, pid: int) -> None:

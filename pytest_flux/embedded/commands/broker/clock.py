@@ -81,9 +81,7 @@ def _sleep_if_followed(seconds: float) -> bool:
     """If processes follow the clock, let their driver move it, so that they miss no deadline. False if none do."""
     from pytest_flux.system import clock_socket, following
 
-    if not 0 < seconds < 1e11 or not os.path.isdir(os.environ.get(following.VARIABLE, "")):
-        return False
-    if following.directory_of(os.environ.get(clock_socket.VARIABLE, "")) != os.environ[following.VARIABLE]:
+    if not 0 < seconds < 1e11 or not following.is_followed(os.environ):
         return False
     clock_socket.sleep_on_clock(seconds)
     return True
