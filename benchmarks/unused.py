@@ -24,16 +24,20 @@ from typing import NamedTuple
 import pytest_flux
 
 BUDGET = 0.005
-LOADING_PAIRS = 300
+LOADING_PAIRS = 500
 SCANNING_PAIRS = 60
 
 # The noise of a whole run is ten times the budget. Most of a run comes before pytest looks for plugins, on both sides
 # alike, so this program does that part once, and forks for each run.
 _SERVER = """
-import os, sys, time, pytest
+import gc, importlib.metadata, os, sys, time, pytest
 from _pytest.config import default_plugins
 for name in default_plugins:
     __import__("_pytest." + name)
+gc.freeze()
+# Scanning the files of other distributions would only add noise.
+find = importlib.metadata.distributions
+importlib.metadata.distributions = lambda: [*find(name="pytest-flux"), *find(name="listing")]
 for line in sys.stdin:
     site, *options = line.rstrip("\\n").split("\\0")
     started = time.monotonic()
