@@ -96,9 +96,28 @@ class Follower(Timeline):
         is_idle_poll: bool = False,
     ) -> None:
         """Wait for ``seconds``, or until ``is_done()`` is true. That function may be called in any thread."""
-        wait = Wait(self.after(seconds))
+        deadline = self.after(seconds)
+        if is_done is None and not is_idle_poll and self._skip_sleep(thread, deadline):
+            return
+        wait = Wait(deadline)
         wait.is_done = is_done
         self.wait(thread, wait, is_idle_poll=is_idle_poll)
+
+    def _skip_sleep(self, thread: FollowedThread, deadline: float) -> bool:
+        """A shortcut for the local jump of a single thread in a single process, which may poll a million times."""
+        changes = self.changes
+        is_alone = self.board is None and len(self.threads) == 1 and thread.wait is None
+        if not is_alone or self._stretcher.stretches_all or self.failure is not None or thread.error is not None:
+            return False
+        moment = int(deadline) if deadline < self._local_limit() else 0
+        if moment <= self._now or changes != self.changes:
+            return False
+        self.changes += 1
+        self._now = moment
+        self._stretcher.note_event(moment)
+        thread.clock_reads = thread.asked = 0
+        thread.was_idle_poll = False
+        return True
 
     def wait(self, thread: FollowedThread, wait: Wait, *, is_idle_poll: bool = False) -> None:
         """Block the current thread until a wait without descriptors is over."""

@@ -14,6 +14,7 @@ from pytest_flux.simtime.errors import clock_error
 from pytest_flux.simtime.programs import Programs
 from pytest_flux.simtime.wait import MICROSECONDS
 from pytest_flux.system.activity import RESTING, WAITING, WORKING, Activity
+from pytest_flux.system.unpatched import os
 from pytest_flux.system.waiting import real_time
 
 if TYPE_CHECKING:
@@ -47,7 +48,8 @@ class Lookout:
         if self.members is not None:
             programs = [*programs, *self.members.detached(), *joined]
         passive = [*self.programs.passive(), *joined]
-        state = self._ask({"to": goal / MICROSECONDS, "programs": programs, "passive": passive, "first": is_deadline})
+        request = {"to": goal / MICROSECONDS, "programs": programs, "passive": passive, "first": is_deadline}
+        state = self._ask(request if self.members is None else {**request, "driver": os.getpid()})
         self.reached = round(state["now"] * MICROSECONDS)
         self.is_busy = state["busy"] or bool(programs)
         due = math.inf if state["next"] is None else round(state["next"] * MICROSECONDS)
@@ -57,7 +59,7 @@ class Lookout:
         if self.members is not None:
             self.members.board.fields[shared.REACHED] = self.reached
             self.members.read(joined)
-            return due, self.members.classify() if activity.state == RESTING else activity
+            return due, self.members.classify(state.get("inferred", ())) if activity.state == RESTING else activity
         return due, Activity(WAITING) if activity.state == RESTING and self.programs.has_orphans else activity
 
     def _ask(self, payload: dict[str, Any]) -> dict[str, Any]:

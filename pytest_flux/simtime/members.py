@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+from collections.abc import Collection
 from contextlib import suppress
 
 from pytest_flux.simtime import board as shared
@@ -110,8 +111,8 @@ class Members:
         found = {pid: shared.read_declaration(self._directory, pid) for pid in pids}
         self._declared = {pid: each for pid, each in found.items() if each is not None}
 
-    def classify(self) -> Activity:
-        """Look at the threads that are not in one of our waits. The members must be blocked."""
+    def classify(self, inferred: Collection[int] = ()) -> Activity:
+        """Look at the threads that are not in one of our waits. The members and ``inferred`` must be blocked."""
         reading, self._reading, found = self._reading, {}, Activity()
         for pid, declared in self._declared.items():
             if declared.is_busy:
@@ -130,11 +131,11 @@ class Members:
                     self._reading[thread] = (cpu, since if cpu == before else time.monotonic())
         if any(time.monotonic() - since < _NETWORK_PATIENCE for _, since in self._reading.values()):
             return Activity(WORKING)
-        return found if found.state == WAITING else self._outsiders.classify(self._declared)
+        return found if found.state == WAITING else self._outsiders.classify(self._declared, inferred)
 
-    def warn_of_alarms(self) -> None:
+    def warn_of_real_clocks(self) -> None:
         """Called before time jumps: see Outsiders."""
-        self._outsiders.warn_of_alarms(self._declared)
+        self._outsiders.warn_of_real_clocks()
 
     def _deadlines(self) -> list[tuple[float, int]]:
         timed = [(each.deadline, pid) for pid, each in self._declared.items() if each.deadline != math.inf]

@@ -213,7 +213,7 @@ class Mover:
         if self._members is not None:
             self._holdups.note_jump(goal, due, self._members.last_woken)
             if goal - driver.now >= MICROSECONDS:
-                self._members.warn_of_alarms()
+                self._members.warn_of_real_clocks()
         self._has_moved = True
         with driver.moving:
             if goal > driver.now:

@@ -128,7 +128,7 @@ def suggest_remedy(activity: Activity, *, has_members: bool) -> str:
     if is_python and not activity.thread:
         return (
             "it has not joined the clock, so start it and its job inside this block, with CPython 3.10 or later, "
-            "without -S, and with the PYTHONPATH that it inherits"
+            "without -S, and with the environment that it inherits"
         )
     return (
         "replace it with a stand-in, start it outside the instance before following the clock, "

@@ -96,6 +96,8 @@ class ProcessWatch:
         self._running: list[int] = []
         # The last tree, if nothing in it had changed. A change can give other processes new children.
         self._still: dict[int, _Process] = {}
+        self.non_clients: list[int] = []
+        """The processes that the last look has only inferred to be resting."""
 
     def look(
         self, roots: Iterable[int], clients: Collection[int], ignored: Collection[int], passive: Collection[int] = ()
@@ -143,6 +145,7 @@ class ProcessWatch:
         if unknown:
             # The caller will now wake processes, and we could not tell them from blocked ones before they have run.
             self._quiet_since = None
+        self.non_clients = [pid for pid in relevant if pid not in clients]
         return Activity()
 
     def _find_starting(self) -> Activity | None:

@@ -187,3 +187,23 @@ def test_a_daemon_is_killed_when_the_instance_stops():
             daemon.kill()
             pytest.skip("a subreaper adopts our orphans")
     assert wait_for_end([daemon], 30) == []
+
+
+def test_timeout_without_the_environment_of_the_instance_is_reported(impatient):
+    impatient.program("solver", takes="1h")
+    command = f'env -i PATH="$PATH" PYTEST_FLUX_PYTHON={shlex.quote(sys.executable)} timeout 10m solver; true'
+    with impatient.clock.follow(processes=True), pytest.raises(ClockError, match="keep PYTEST_FLUX_CLOCK"):
+        impatient.run(command)
+
+
+def test_python_without_the_environment_of_the_instance_is_reported(flux):
+    flux.program("solver", takes="1h")
+    command = f'env -i PATH="$PATH" {shlex.quote(sys.executable)} -c "import os; os.system(\'solver\')"; true'
+    with pytest.warns(UserWarning, match="sees the real time"), flux.clock.follow(processes=True):
+        flux.run(command)
+
+
+def test_a_task_can_drive_the_clock(flux):
+    begin = flux.clock.now()
+    assert flux.run("flux run flux clock follow sleep 2h").returncode == 0
+    assert (flux.clock.now() - begin).total_seconds() == pytest.approx(7200, abs=60)

@@ -347,3 +347,14 @@ def test_a_wait_that_ends_early_counts_as_a_change_before_it_disappears(driver, 
     )
     driver._end_wait(driver.leader, wait, None)
     assert seen == [([], True)]
+
+
+def test_a_single_thread_sleeps_without_a_wait_until_something_else_is_due(driver, monkeypatch):
+    monkeypatch.setattr(driver, "wait", wait := mock.Mock())
+    driver.due = 3 * S
+    for _ in range(3):
+        driver.sleep(driver.leader, 1)
+    assert (driver.now, wait.call_count) == (2 * S, 1)
+    driver.add()
+    driver.sleep(driver.leader, 0.5)
+    assert (driver.now, wait.call_count) == (2 * S, 2)

@@ -246,14 +246,14 @@ def test_threads_of_members_outside_our_waits(block, join, real, monkeypatch, st
     ],
 )
 def test_a_real_timeout_holds_the_clock_unless_it_is_ours(block, monkeypatch, name, command, state):
-    block._outsiders._invited = {1 << 30}
+    pid = 1 << 30
     monkeypatch.setattr(process_table, "threads_of", lambda _: [7, 8])
     monkeypatch.setattr(process_table, "name_of", lambda _: name)
     monkeypatch.setattr(process_table, "read_file", lambda _, file: command if file == "cmdline" else b"")
-    assert block._outsiders.classify([]).state == RESTING
+    assert block._outsiders.classify([], [pid]).state == RESTING
     monkeypatch.setattr(real_sleep, "has_timeout", lambda _, thread: thread == 8)
-    assert block._outsiders.classify([]).state == state
-    assert block._outsiders.classify([1 << 30]).state == RESTING
+    assert block._outsiders.classify([], [pid]).state == state
+    assert block._outsiders.classify([pid], [pid]).state == RESTING
 
 
 @pytest.mark.parametrize(

@@ -80,6 +80,8 @@ class Look(NamedTuple):
     passive: Sequence[int]
     """Programs that are resting whenever they are blocked, although we cannot tell."""
     is_first: bool
+    driver: int = 0
+    """The process of a client that other processes follow. It may itself be the task of a job."""
 
 
 class Advance:
@@ -582,9 +584,11 @@ class LeadingTimekeeper(Timekeeper):
                 due = self._guard_moment = now + 1
             answer = {**self.describe(), "next": self._seconds(due), "stepped": advance.has_stepped}
             if advance.look is not None:
-                activity = self._look(advance.look.programs, advance.look.passive)
+                self._watch.non_clients = []
+                activity = self._look(advance.look.programs, advance.look.passive, advance.look.driver)
                 self._was_resting = activity.state == RESTING
                 answer["activity"] = activity._asdict()
+                answer["inferred"] = self._watch.non_clients if advance.look.driver else []
             advance.request.respond(answer)
             advance.answered(advance.request)
             self._reactor.stir()
@@ -594,17 +598,18 @@ class LeadingTimekeeper(Timekeeper):
 
     # -- processes
 
-    def _look(self, programs: Sequence[int] = (), passive: Sequence[int] = ()) -> Activity:
+    def _look(self, programs: Sequence[int] = (), passive: Sequence[int] = (), driver: int = 0) -> Activity:
         """Look at all processes. The last survey must have begun after the previous look."""
         if not programs and not self._is_busy:
             return Activity()
         report = merge([self._own_report(), *self._reports])
         # The last waiting process is named, and that should be a task rather than its shell.
         roots = [*report.roots, *programs]
+        drivers = [driver] if driver else []
         activity = self._watch.look(
             [*roots, *self._sleepers.watched_outside(roots)],
-            {*report.clients, *self._sleepers.pids},
-            set(report.ignored),
+            {*report.clients, *self._sleepers.pids, *drivers},
+            {*report.ignored, *drivers},
             passive,
         )
         if report.unsettled or (activity.state == RESTING and self._has_unnoticed_exit(report.roots)):
