@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 _TIMES = {7: "st_atime", 8: "st_mtime", 9: "st_ctime"}
 """The times of a ``stat_result``, by their indexes."""
 
-_WALKERS = ("os", "shutil", "glob", "pathlib")
+_WALKERS = ("os", "glob", "pathlib")
 """Modules that scan directories without looking at times."""
 
 

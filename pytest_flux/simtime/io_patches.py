@@ -87,10 +87,23 @@ def wait_for_descriptors(awaited: dict[int, int], seconds: float | None) -> None
     _wait_for_input(poll, None if seconds is None else seconds * 1000, awaited)
 
 
+def reject_overflow(seconds: float | None, *, is_poll: bool) -> None:
+    """Raise OverflowError for a timeout that the real call rejects. poll() takes milliseconds as a C int."""
+    if seconds is None or seconds <= ((2**31 - 1) / 1000 if is_poll else 2**63 / 1e9):
+        return
+    from traceback import walk_stack
+
+    # The timeout of FluxInstance.run() is the test's, and may well be a virtual year.
+    modules = {frame.f_globals.get("__name__") for frame, _ in walk_stack(None)}
+    if "pytest_flux.instance.flux_instance" not in modules:
+        raise OverflowError("timeout is too large")
+
+
 def _replace_select(original: Callable[..., Any]) -> Callable[..., Any]:
     def select_followed(self: Any, timeout: float | None = None) -> Any:  # noqa: ANN401
         if current() is None or (timeout is not None and timeout <= 0):
             return original(self, timeout)
+        reject_overflow(timeout, is_poll=type(self).__name__.lower().endswith("pollselector"))
         if hasattr(self, "fileno"):
             awaited = {self.fileno(): select.POLLIN}
         else:

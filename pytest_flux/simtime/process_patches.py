@@ -6,7 +6,7 @@ import sys
 
 from pytest_flux.simtime.board import Table
 from pytest_flux.simtime.current import Builtin, active_follower, before_effect, caller, current, is_real
-from pytest_flux.simtime.io_patches import wait_for_descriptors
+from pytest_flux.simtime.io_patches import reject_overflow, wait_for_descriptors
 from pytest_flux.simtime.monotonic import continued
 from pytest_flux.system import optional_features
 from pytest_flux.system.unpatched import select
@@ -75,6 +75,7 @@ def _select_places(module: Any) -> Iterator[Place]:  # noqa: ANN401
     def select_followed(readers: Any, writers: Any, others: Any, timeout: Any = None, /) -> Any:  # noqa: ANN401
         if not _is_wait(timeout) or is_real(caller(2)):
             return original(readers, writers, others, timeout)
+        reject_overflow(timeout, is_poll=False)
         lists = list(readers), list(writers), list(others)
         if not any(original(*lists, 0)):
             awaited: dict[int, int] = {}
@@ -118,7 +119,9 @@ class _Poll:
         timeout = None if timeout is None or timeout < 0 else timeout
         if not _is_wait(timeout):
             return self._poll.poll(timeout)
-        wait_for_descriptors(dict(self._awaited), None if timeout is None else timeout / 1000)
+        seconds = None if timeout is None else timeout / 1000
+        reject_overflow(seconds, is_poll=True)
+        wait_for_descriptors(dict(self._awaited), seconds)
         return self._poll.poll(0)
 
 
@@ -149,6 +152,7 @@ class _Epoll:
         timeout = None if timeout is None or timeout < 0 else timeout
         if not _is_wait(timeout):
             return self._epoll.poll(timeout, maxevents)
+        reject_overflow(timeout, is_poll=True)
         wait_for_descriptors({self._epoll.fileno(): select.POLLIN}, timeout)
         return self._epoll.poll(0, maxevents)
 

@@ -50,6 +50,8 @@ class _Waiter:
 
     def acquire(self, blocking: bool = True, timeout: float = -1) -> bool:
         """See threading.Lock."""
+        if timeout > threading.TIMEOUT_MAX:
+            raise OverflowError("timeout value is too large")
         if self._is_locked and blocking:
             self._wait = Wait(self._follower.after(None if timeout < 0 else timeout))
             # Another thread may have released the lock before it could see the wait.

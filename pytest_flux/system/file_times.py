@@ -91,6 +91,9 @@ class FileTimes:
         else:
             # An older file keeps the age that it had at the start, and a stamp in the future keeps its distance.
             moment = stamp + (self._starts[0] - ends[0] if stamp <= real else now - real)
+            if stamp % _SECOND == 0:
+                # Undo what tar has cut off.
+                moment += -moment % _SECOND
         if len(self._originals) > _MOST_ORIGINALS:
             self._originals.clear()
         self._originals[moment] = stamp
@@ -132,6 +135,9 @@ class FileTimes:
     def make_stamp(self, moment: int, now: int, real: int) -> int:
         """The stamp to write for ``moment``. A date far from the clock's, as in an archive, is written as it is."""
         if moment not in self._originals and not (self._starts or [now])[0] - _YEAR < moment < now + _YEAR:
+            if self.is_recent(moment) and moment <= real:
+                # This is the real stamp of another file. Pinning it would change the time of that file too.
+                return moment
             stamp = moment
         else:
             stamp = self.to_real(moment, now, real)

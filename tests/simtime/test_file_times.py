@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from pytest_flux import flux_instance, start
-from pytest_flux.system import following
+from pytest_flux.system import following, unpatched
 from tests.simtime.test_members import HOUR, output_of
 
 pytest.importorskip("time_machine")
@@ -157,3 +157,29 @@ def test_a_new_file_from_an_archive_is_not_old(instance, tmp_path):
 def test_a_guessed_time_is_reported(instance):
     with pytest.warns(UserWarning, match="had to be guessed"), instance.clock.follow(processes=True):
         Path(following.guessed_stamps(os.environ[following.VARIABLE])).touch()
+
+
+def test_copytree_keeps_the_times(flux, tmp_path):
+    (tmp_path / "a").mkdir()
+    (tmp_path / "a" / "file").touch()
+    time.sleep(3600)
+    shutil.copytree(tmp_path / "a", tmp_path / "b")
+    assert [time.time() - os.path.getmtime(tmp_path / name / "file") for name in "ab"] == [HOUR, HOUR]
+
+
+def test_a_real_stamp_that_is_copied_does_not_change_the_original(flux, tmp_path):
+    original, copy = paths = [tmp_path / "original", tmp_path / "copy"]
+    time.sleep(1)
+    for path in paths:
+        path.touch()
+    time.sleep(3600)
+    os.utime(copy, ns=(unpatched.os.stat(original).st_mtime_ns,) * 2)
+    assert [time.time() - os.path.getmtime(path) for path in paths] == [HOUR, HOUR]
+
+
+@gnu
+@pytest.mark.slow
+def test_the_birth_of_a_file(flux, tmp_path):
+    birth, change = map(int, flux.run("sleep 1h; touch a; stat -c '%W %Y' a", cwd=tmp_path).stdout.split())
+    # Some file systems do not record it.
+    assert birth in (0, pytest.approx(change, abs=30))

@@ -48,7 +48,7 @@ def test_both_directions(reader, stamp, moment):
 
 @pytest.mark.parametrize(
     ("seconds", "moment", "is_guessed"),
-    [(-3, START - 3500 * MS, False), (5, START + 4500_000, False), (10, START + HOUR + 499_999, True)],
+    [(-3, START - 3 * SECOND, False), (5, START + 4500_000, False), (10, START + HOUR + 499_999, True)],
 )
 def test_a_stamp_in_whole_seconds(reader, tmp_path, seconds, moment, is_guessed):
     (tmp_path / "clock.d").mkdir()

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 _SECOND = 1_000_000_000
 _UNITS = {"min": 60 * _SECOND, "time": 86400 * _SECOND}
 
-_STAT_TIME = r"%(-?\d*)(\.\d*)?([%XYZxyz])"
+_STAT_TIME = r"%(-?\d*)(\.\d*)?([%WXYZwxyz])"
 _FIND_TIME = r"%(-?\d*(?:\.\d+)?)(%|[act]|[ACT].)"
 _TOUCH_TIMES = ("-d", "--date", "-r", "--reference", "-t")
 _ACTION = "-(f?print[0f]?|f?ls|(exec|ok)(dir)?|delete)"
@@ -41,6 +41,13 @@ def _as_date(stamp: int) -> str:
     return f"@{stamp // _SECOND}.{stamp % _SECOND:09}"
 
 
+def _read_birth_time(path: str, *, follows_links: bool) -> int:
+    """The stamp of a file's creation, which Python does not show on Linux; 0 if it is unknown."""
+    command = ["stat", *["-L"] * follows_links, "--format=%.9W", "--", path]
+    done = subprocess.run(command, executable=find_real_command("stat"), capture_output=True, check=False)
+    return int(re.sub(rb"\D", b"", done.stdout) or 0)
+
+
 def _fill_in_times(form: str, path: str, converter: Converter, *, follows_links: bool) -> str:
     """Replace the times in a format of ``stat``."""
     try:
@@ -48,10 +55,12 @@ def _fill_in_times(form: str, path: str, converter: Converter, *, follows_links:
     except OSError:
         return form
     stamps = {"x": found.st_atime_ns, "y": found.st_mtime_ns, "z": found.st_ctime_ns}
+    if any(match[3] in "Ww" for match in re.finditer(_STAT_TIME, form)):
+        stamps["w"] = _read_birth_time(path, follows_links=follows_links)
 
     def fill_in(match: re.Match[str]) -> str:
         width, digits, code = match.groups()
-        if code == "%":
+        if code == "%" or (code in "Ww" and not stamps["w"]):
             return match[0]
         seconds, fraction = divmod(converter.to_virtual(stamps[code.lower()]), _SECOND)
         if code.islower():

@@ -253,7 +253,7 @@ def test_the_times_of_files(followed, block, tmp_path):
             [entry] = entries
         assert (entry.stat().st_mtime, ours.stat(path)[7], os.fspath(entry)) == (7.5, 5, str(path))
     assert (isinstance(entry, os.DirEntry), os.stat(path).st_mtime != 7.5) == (True, True)
-    for module in ("shutil", "pluggy"):
+    for module in ("glob", "pluggy"):
         with eval("scan(path)", {"__name__": module, "scan": ours.scandir, "path": tmp_path}) as entries:
             assert type(next(entries)) is os.DirEntry
     with waiting.real_time:
