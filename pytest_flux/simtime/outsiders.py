@@ -20,7 +20,7 @@ _ATTEMPTS = 5
 _COMMANDS = {"flux", "flux-start", "flux-broker", "flux-shell"}
 
 _HAS_ALARM = (
-    "has a handler for SIGALRM; its alarms are in real time, so it may miss a timeout; "
+    "has a handler for SIGALRM; if it sets an alarm, that is in real time, so it may miss a timeout; "
     "use the `timeout` command on PATH instead, with the environment of the instance"
 )
 _HAS_NOT_JOINED = (

@@ -53,7 +53,8 @@ _PASSIVE_FUNCTIONS = (b"do_wait", b"pipe_read", b"pipe_write", b"pipe_wait", b"_
 """Parts of the names of kernel functions that have no timeout."""
 
 _NETWORK_FUNCTIONS = (b"sk_wait_data", b"wait_woken", b"skb_wait_for_more_packets")
-_IDLE_FUNCTIONS = (*_NETWORK_FUNCTIONS, b"unix_stream", b"futex", b"lock_inode_wait", b"sigsuspend", b"sys_pause")
+_LOCK_FUNCTIONS = (b"lock_inode_wait", b"fcntl_setlk", b"lock_file_wait")
+_IDLE_FUNCTIONS = (*_NETWORK_FUNCTIONS, *_LOCK_FUNCTIONS, b"unix_stream", b"futex", b"sigsuspend", b"sys_pause")
 """The same for Python programs. The timeout of a futex is hidden from us only if the process is no descendant."""
 
 _AWAITED = {
@@ -62,6 +63,7 @@ _AWAITED = {
     b"poll": "input or a timeout in real time",
     b"select": "input or a timeout in real time",
     b"sig": "a signal",
+    **dict.fromkeys(_LOCK_FUNCTIONS, "the lock of a file"),
     **dict.fromkeys((*_NETWORK_FUNCTIONS, b"unix_stream"), "input from a socket or terminal"),
 }
 
@@ -173,7 +175,8 @@ def is_passive(pid: int) -> bool:
 
 def _waits_for_file(pid: int, thread_id: int) -> bool:
     """Whether a thread waits, without a timeout, for a file's lock (``flock``) or for its change (``tail -f``)."""
-    if b"lock_inode_wait" in process_table.read_file(f"{pid}/task/{thread_id}", "wchan"):
+    function = process_table.read_file(f"{pid}/task/{thread_id}", "wchan")
+    if any(name in function for name in _LOCK_FUNCTIONS):
         return not real_sleep.expects_alarm(pid)
     return real_sleep.has_timeout(pid, thread_id) is False and "anon_inode:inotify" in process_table.open_files(pid)
 

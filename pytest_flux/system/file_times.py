@@ -133,8 +133,12 @@ class FileTimes:
         return ends[index] + (moment - last) * _GAP // max(following_start - last, 1)
 
     def make_stamp(self, moment: int, now: int, real: int) -> int:
-        """The stamp to write for ``moment``. A date far from the clock's, as in an archive, is written as it is."""
-        if moment not in self._originals and not (self._starts or [now])[0] - _YEAR < moment < now + _YEAR:
+        """The stamp to write for ``moment``.
+
+        A date in the distant past, or nearer to the real date than to the clock's, as in an archive, stays as it is.
+        """
+        latest = max(now + _YEAR, (now + real) // 2)
+        if moment not in self._originals and not (self._starts or [now])[0] - _YEAR < moment < latest:
             if self.is_recent(moment) and moment <= real:
                 # This is the real stamp of another file. Pinning it would change the time of that file too.
                 return moment

@@ -110,3 +110,20 @@ def test_time_jumps_while_a_job_is_suspended(flux):
     assert job.state == "RUN"
     job.kill(signal.SIGCONT)
     assert job.wait() == "COMPLETED"
+
+
+LOCKING = """
+import fcntl, os, sys, time
+start, child = time.time(), os.fork()
+with open("lock", "w") as file:
+    getattr(fcntl, sys.argv[1])(file, fcntl.LOCK_EX)
+    time.sleep(3600)
+if child:
+    os.wait()
+    print(round((time.time() - start) / 3600))
+"""
+
+
+@pytest.mark.parametrize("function", ["flock", "lockf"])
+def test_time_jumps_while_a_process_waits_for_the_lock_of_a_file(flux, tmp_path, function):
+    assert output_of(LOCKING, function, cwd=tmp_path) == ["2"]

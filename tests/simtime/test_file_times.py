@@ -183,3 +183,10 @@ def test_the_birth_of_a_file(flux, tmp_path):
     birth, change = map(int, flux.run("sleep 1h; touch a; stat -c '%W %Y' a", cwd=tmp_path).stdout.split())
     # Some file systems do not record it.
     assert birth in (0, pytest.approx(change, abs=30))
+
+
+@gnu
+@pytest.mark.slow
+def test_ages_at_their_limits(flux, tmp_path):
+    script = "touch -d '+2 years' future; touch new; sleep 2d; find new -mtime +1; find future -newer new"
+    assert flux.run(script, cwd=tmp_path).stdout.split() == ["new", "future"]

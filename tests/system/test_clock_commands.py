@@ -95,7 +95,7 @@ def passed_on(monkeypatch, tmp_path):
         name, *arguments = line.split()
         with pytest.raises(SystemExit):
             files.main(name, arguments)
-        return " ".join(real.call_args.args[1]).replace(".000000000", "")
+        return " ".join(real.call_args.args[1]).replace(".000000000", "").replace(".100000000", "")
 
     return passed_on
 

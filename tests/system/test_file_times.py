@@ -101,7 +101,13 @@ def test_others_read_a_stamp_back_exactly(reader):
 
 @pytest.mark.parametrize(
     ("moment", "is_kept"),
-    [(START - YEAR, True), (START - YEAR + 1, False), (NOW + YEAR - 1, False), (NOW + YEAR, True)],
+    [
+        (START - YEAR, True),
+        (START - YEAR + 1, False),
+        (NOW + 2 * YEAR, False),
+        ((NOW + REAL) // 2 - 1, False),
+        ((NOW + REAL) // 2, True),
+    ],
 )
 def test_a_distant_date_is_written_as_it_is(reader, moment, is_kept):
     assert (reader().make_stamp(moment, NOW, REAL) == moment) == is_kept

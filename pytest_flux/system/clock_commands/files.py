@@ -18,6 +18,9 @@ if TYPE_CHECKING:
     from typing import NoReturn
 
 _SECOND = 1_000_000_000
+_AHEAD = _SECOND // 10
+"""Files are slightly ahead of the clock. After ``sleep 2d``, they must still be a full two days old."""
+
 _UNITS = {"min": 60 * _SECOND, "time": 86400 * _SECOND}
 
 _STAT_TIME = r"%(-?\d*)(\.\d*)?([%WXYZwxyz])"
@@ -120,7 +123,7 @@ def _age_test(letter: str, unit: str, value: str, origin: int, converter: Conver
 
 
 def _run_find(arguments: list[str], converter: Converter) -> NoReturn:
-    words, rest, origin = [], list(arguments), converter.now
+    words, rest, origin = [], list(arguments), converter.now + _AHEAD
     while rest:
         word = rest.pop(0)
         match = re.fullmatch("-([acm])(min|time)", word)
