@@ -43,7 +43,7 @@ class Members:
         self.last_woken = 0
         self.survivors: list[int] = []
         """The process ids of the members at :meth:`close`."""
-        # For threads that read from the network: their CPU time, and since when it has been the same.
+        # For threads in a network read or an unknown wait: their CPU time, and since when it has been the same.
         self._reading: dict[int, tuple[float, float]] = {}
 
     def close(self) -> None:
@@ -118,15 +118,17 @@ class Members:
             if declared.is_busy:
                 return Activity(WORKING, pid)
             for thread in declared.running:
-                state, cpu = activity.read_thread(pid, thread) or (activity.UNKNOWN, 0.0)
+                state, cpu = activity.read_thread(pid, thread) or (activity.PASSIVE, 0.0)
                 if state == activity.RUNNING:
                     return Activity(WORKING, pid)
                 has_timeout = declared.has_socket_timeouts and activity.waits_on_socket(pid, thread)
-                if state in (activity.UNKNOWN, activity.PASSIVE) and not has_timeout:
+                if state == activity.PASSIVE and not has_timeout:
                     continue
-                if has_timeout or not activity.is_idle_thread(pid, thread):
+                # Linux does not show why a thread is blocked while it is falling asleep or waking up.
+                is_unknown = state == activity.UNKNOWN
+                if has_timeout or not (is_unknown or activity.is_idle_thread(pid, thread)):
                     found = Activity(WAITING, pid, thread=thread)
-                elif activity.reads_from_network(pid, thread):
+                elif is_unknown or activity.reads_from_network(pid, thread):
                     before, since = reading.get(thread, (-1.0, 0.0))
                     self._reading[thread] = (cpu, since if cpu == before else time.monotonic())
         if any(time.monotonic() - since < _NETWORK_PATIENCE for _, since in self._reading.values()):

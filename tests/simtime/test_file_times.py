@@ -190,3 +190,13 @@ def test_the_birth_of_a_file(flux, tmp_path):
 def test_ages_at_their_limits(flux, tmp_path):
     script = "touch -d '+2 years' future; touch new; sleep 2d; find new -mtime +1; find future -newer new"
     assert flux.run(script, cwd=tmp_path).stdout.split() == ["new", "future"]
+
+
+@gnu
+@pytest.mark.slow
+def test_find_knows_a_virtual_time_from_an_archive(flux, tmp_path):
+    # tar sets the stamp that tarfile has recorded in the same way.
+    (tmp_path / "a").touch()
+    unpatched.os.utime(tmp_path / "a", (time.time() - 7200,) * 2)
+    script = "for age in +100 -100 +140 -140; do find a -mmin $age -printf '%f'$age' '; done"
+    assert flux.run(script, cwd=tmp_path).stdout.split() == ["a+100", "a-140"]

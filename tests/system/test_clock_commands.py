@@ -84,7 +84,7 @@ def passed_on(monkeypatch, tmp_path):
     monkeypatch.chdir(tmp_path)
     clock = SimpleNamespace(now=NOW * SECOND + 100 * SECOND, make_stamp=lambda moment, _: moment)
     clock.to_virtual, clock.to_real = (lambda stamp: stamp + 100 * SECOND), (lambda moment: moment - 100 * SECOND)
-    clock.is_ambiguous = lambda _: False
+    clock.is_ambiguous, clock.last_virtual_stamp = (lambda _: False), None
     real = mock.Mock(side_effect=SystemExit)
     monkeypatch.setattr(files, "Converter", lambda: clock)
     monkeypatch.setattr(files, "parse_date", lambda text, now: now + 5 * SECOND)

@@ -8,6 +8,7 @@ from pytest_flux.system.file_times import FileTimes
 from pytest_flux.system.unpatched import os, time
 
 _TIMEOUT = 30.0
+_YEAR = 365 * 86400 * 10**9
 
 
 class Converter:
@@ -28,6 +29,11 @@ class Converter:
     def to_real(self, moment: int) -> int:
         """See FileTimes."""
         return self._times.to_real(moment, self.now, self._real)
+
+    @property
+    def last_virtual_stamp(self) -> int | None:
+        """Stamps up to this one are virtual times already, as from an archive. None if we cannot tell them apart."""
+        return (self.now + self._real) // 2 if self._real - self.now > _YEAR else None
 
     def is_ambiguous(self, stamp: int) -> bool:
         """See FileTimes."""

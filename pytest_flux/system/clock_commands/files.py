@@ -89,14 +89,15 @@ def _run_stat(arguments: list[str], converter: Converter) -> NoReturn:
 
 
 def _newer_test(letter: str, moment: int, converter: Converter) -> list[str]:
-    """The equivalent of ``-newermt``. A stamp in whole seconds is treated as in ``FileTimes.to_virtual``."""
+    """The equivalent of ``-newermt``, for each kind of stamp that ``FileTimes.to_virtual`` knows."""
     name, stamp = f"-newer{letter}t", converter.to_real(moment)
-    second = stamp - stamp % _SECOND
-    if not converter.is_ambiguous(second):
-        return [name, _as_date(stamp)]
-    has_that_stamp = [name, _as_date(second - 1), "!", name, _as_date(second)]
-    path = following.guessed_stamps(os.environ[following.VARIABLE])
-    return ["(", name, _as_date(stamp), "-o", *has_that_stamp, "-exec", "/bin/sh", "-c", _TOUCH, path, ";", ")"]
+    second, alternatives = stamp - stamp % _SECOND, []
+    if (last := converter.last_virtual_stamp) is not None and moment < last < stamp:
+        alternatives += ["-o", name, _as_date(moment), "!", name, _as_date(last)]
+    if converter.is_ambiguous(second):
+        mark = ["-exec", "/bin/sh", "-c", _TOUCH, following.guessed_stamps(os.environ[following.VARIABLE]), ";"]
+        alternatives += ["-o", name, _as_date(second - 1), "!", name, _as_date(second), *mark]
+    return ["(", name, _as_date(stamp), *alternatives, ")"] if alternatives else [name, _as_date(stamp)]
 
 
 def _with_default_action(words: list[str]) -> list[str]:

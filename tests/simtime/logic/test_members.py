@@ -219,7 +219,7 @@ def test_members_that_have_exited_are_forgotten(driver, instance, block, join, m
     [
         (RUNNING, True, False, [WORKING] * 3),
         (PASSIVE, False, False, [RESTING] * 3),
-        (UNKNOWN, False, False, [RESTING] * 3),
+        (UNKNOWN, False, False, [WORKING, RESTING, WORKING]),
         ("blocked", False, False, [WAITING] * 3),
         ("blocked", True, False, [RESTING] * 3),
         ("blocked", True, True, [WORKING, RESTING, WORKING]),
