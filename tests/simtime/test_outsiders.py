@@ -191,7 +191,8 @@ def test_a_daemon_is_killed_when_the_instance_stops():
 
 def test_timeout_without_the_environment_of_the_instance_is_reported(impatient):
     impatient.program("solver", takes="1h")
-    command = f'env -i PATH="$PATH" PYTEST_FLUX_PYTHON={shlex.quote(sys.executable)} timeout 10m solver; true'
+    # Without its environment, `timeout` is only killed after the error if it is our own child.
+    command = f'exec env -i PATH="$PATH" PYTEST_FLUX_PYTHON={shlex.quote(sys.executable)} timeout 10m solver'
     with impatient.clock.follow(processes=True), pytest.raises(ClockError, match="keep PYTEST_FLUX_CLOCK"):
         impatient.run(command)
 
