@@ -66,7 +66,7 @@ def kill_descendants() -> bool:
     """
     deadline = time.monotonic() + _KILL_LIMIT
     # If a shell of flux-core is just starting when its broker dies, it creates its job's directory in TMPDIR instead
-    # of the rundir. Nobody would remove that directory.
+    # of the rundir. That directory would be left behind.
     kill_job_shells()
     while time.monotonic() < deadline:
         # Repeat: a process may fork after we have listed it. The new process is orphaned, and becomes our child.

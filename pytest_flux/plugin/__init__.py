@@ -27,26 +27,14 @@ __tracebackhide__ = True
 
 
 def __dir__() -> list[str]:
-    # pytest examines every name in search of hooks and fixtures. It finds the other hooks in _Hooks.
-    return [*__all__, "pytest_addoption"]
-
-
-class _Hooks:
-    """The other hooks of this module. pluggy registers an object's attributes much faster than a module's."""
-
-    def __init__(self) -> None:
-        vars(self).update({name: hook for name, hook in globals().items() if name.startswith("pytest_")})
-        del vars(self)["pytest_addoption"]
-
-    def __dir__(self) -> list[str]:
-        return list(vars(self))
+    # pytest examines every name twice, in search of hooks and fixtures.
+    return [name for name in globals() if name.startswith(("pytest_", "flux_"))]
 
 
 def pytest_addoption(parser: pytest.Parser, pluginmanager: pytest.PytestPluginManager) -> None:
-    """Add the command line options and ini settings, the hooks that a conftest may implement, and our own hooks."""
+    """Add the command line options and ini settings, and the hooks that a conftest may implement."""
     pluginmanager.add_hookspecs(hooks)
     options.add_options(parser)
-    pluginmanager.register(_Hooks(), "flux-hooks")
 
 
 @pytest.hookimpl(tryfirst=True)

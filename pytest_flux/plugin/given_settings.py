@@ -35,10 +35,10 @@ def _pairs(config: pytest.Config, name: str) -> dict[str, tuple[str, str]]:
 
     The command line overrides ini settings.
     """
-    texts = [(text, "ini") for text in config.getini(f"flux_{name}")]
-    texts += [(text, "command line") for text in config.getoption(f"flux_{name}") or ()]
+    entries = [(text, "ini") for text in config.getini(f"flux_{name}")]
+    entries += [(text, "command line") for text in config.getoption(f"flux_{name}") or ()]
     result = {}
-    for text, place in texts:
+    for text, place in entries:
         key, equals, value = text.partition("=")
         if not equals or not key.strip():
             raise pytest.UsageError(f"--flux-{name}, flux_{name}: {text!r}: expected NAME=VALUE")
