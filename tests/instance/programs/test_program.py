@@ -8,6 +8,7 @@ import shutil
 import signal
 import subprocess
 import threading
+import time
 
 import pytest
 
@@ -88,7 +89,10 @@ def test_takes_virtual_time(tmp_path):
     with pytest_flux.start(broker="embedded", clock="manual") as flux:
         flux.program("solver", takes=["2h", "5h", "1d"], writes={"result": ""})
         job = flux.submit(["solver"], cwd=tmp_path)
-        flux.clock.advance("119m")
+        # Unlike advance(), follow() does not jump while the stand-in waits for the test to answer its call.
+        with flux.clock.follow():
+            time.sleep(60)
+        flux.clock.advance("118m")
         assert (job.state, list(tmp_path.iterdir())) == ("RUN", [])
         flux.submit(["solver"], time_limit="3h")
         assert [job.status for job in flux.wait_all()] == ["COMPLETED", "TIMEOUT"]
