@@ -218,7 +218,7 @@ class Driver(Follower):
 
     def look(self, goal: int = 0, *, is_event: bool = False, is_deadline: bool = False) -> tuple[float, Activity]:
         """As ``Lookout.look``, but to our time if that is later. ``is_event``: something happens at the goal."""
-        due, activity = self.lookout.look(max(goal, self.now), self.list_programs(), is_deadline=is_deadline)
+        due, activity = self.lookout.look(max(goal, self.now), self.list_programs, is_deadline=is_deadline)
         self.set_time(self.lookout.reached)
         if is_event:
             self._stretcher.note_event(self.now)

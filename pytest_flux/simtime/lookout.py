@@ -5,7 +5,7 @@ from __future__ import annotations
 import errno
 import math
 import threading
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any
 
@@ -39,17 +39,19 @@ class Lookout:
         # Held while a fault ends the instance; None if there is no such fault.
         self._ending: threading.Lock | None = None
 
-    def look(self, goal: int, programs: list[int], *, is_deadline: bool) -> tuple[float, Activity]:
-        """Move the instance to ``goal``. Return its next timer, and the activity of its processes and ``programs``.
+    def look(self, goal: int, list_programs: Callable[[], list[int]], *, is_deadline: bool) -> tuple[float, Activity]:
+        """Move the instance to ``goal``. Return its next timer, and the activity of its processes and the programs.
 
         ``is_deadline`` means that a thread wakes at the goal. The instance stops early if a fault happens on the way.
         """
-        joined = [] if self.members is None else self.members.pids()
+        # This comes first: a member that blocks later may have started a program that the lists lack.
+        blocked = {} if self.members is None else self.members.find_blocked()
+        programs, joined = list_programs(), [] if self.members is None else self.members.pids()
         if self.members is not None:
             programs = [*programs, *self.members.detached(), *joined]
         passive = [*self.programs.passive(), *joined]
         request = {"to": goal / MICROSECONDS, "programs": programs, "passive": passive, "first": is_deadline}
-        state = self._ask(request if self.members is None else {**request, "driver": os.getpid()})
+        state = self._ask(request if self.members is None else {**request, **blocked, "driver": os.getpid()})
         self.reached = round(state["now"] * MICROSECONDS)
         self.is_busy = state["busy"] or bool(programs)
         due = math.inf if state["next"] is None else round(state["next"] * MICROSECONDS)

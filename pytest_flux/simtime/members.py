@@ -106,6 +106,11 @@ class Members:
         declared = shared.read_declaration(self._directory, self.last_woken)
         return declared is not None and declared.is_busy
 
+    def find_blocked(self) -> dict[str, float]:
+        """The arguments ``blocked`` and ``cpu`` of a look, if the member that was woken last is blocked again."""
+        cpu = activity.blocked_cpu(self.last_woken)
+        return {} if cpu is None else {"blocked": self.last_woken, "cpu": cpu}
+
     def read(self, pids: list[int]) -> None:
         """Read the declarations, which the other methods use."""
         found = {pid: shared.read_declaration(self._directory, pid) for pid in pids}

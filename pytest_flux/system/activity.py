@@ -96,8 +96,9 @@ class ProcessWatch:
         self._cpu_when_blocked: dict[int, float] = {}
         self._quiet_since: float | None = None
         self._running: list[int] = []
-        # The last tree, if nothing in it had changed. A change can give other processes new children.
-        self._still: dict[int, _Process] = {}
+        self._last: dict[int, _Process] = {}
+        # Whether nothing in the last tree had changed. A change can give other processes new children.
+        self._was_still = False
         self.non_clients: list[int] = []
         """The processes that the last look has only inferred to be resting."""
 
@@ -112,11 +113,11 @@ class ProcessWatch:
         if (starting := self._find_starting()) is not None:
             return starting
         roots = list(roots)
-        tree = _read_tree(roots, self._still)
+        tree = self._read_tree(roots, ignored)
         for shell in [pid for pid in roots if pid in tree and not tree[pid].children and pid not in ignored]:
             if orphans := find_orphans(shell):
                 # The shell only waits for these to close the job's output.
-                tree |= _read_tree([pid for pid in orphans if pid not in tree], self._still)
+                tree |= self._read_tree([pid for pid in orphans if pid not in tree], ignored)
                 passive = [*passive, shell]
         relevant = {pid: process for pid, process in tree.items() if pid not in ignored}
         previous, self._cpu = self._cpu, {pid: process.cpu for pid, process in relevant.items()}
@@ -124,7 +125,7 @@ class ProcessWatch:
         self._running = list(running)
         changed = {*running, *(pid for pid, cpu in self._cpu.items() if previous.get(pid) != cpu)}
         has_lost = not previous.keys() <= relevant.keys()
-        self._still = {} if changed or has_lost else relevant
+        self._last, self._was_still = relevant, not (changed or has_lost)
         if changed or has_lost or self._quiet_since is None:
             self._quiet_since = time.monotonic()
         unknown = [pid for pid, process in relevant.items() if UNKNOWN in process.states]
@@ -150,6 +151,34 @@ class ProcessWatch:
         self.non_clients = [pid for pid in relevant if pid not in clients]
         return Activity()
 
+    def note_blocked(self, pid: int, cpu: float) -> None:
+        """Record the result of :func:`blocked_cpu`, which counts as the previous look at this process."""
+        if self._cpu.get(pid, cpu) != cpu:
+            self._cpu[pid], self._was_still, self._quiet_since = cpu, False, None
+
+    def _read_tree(self, roots: Iterable[int], ignored: Collection[int]) -> dict[int, _Process]:
+        """Read the live processes among ``roots`` and their descendants, parents before their children.
+
+        A look costs little more than the files that it reads, so those that cannot have changed are not read again.
+        """
+        children_of = process_table.children_finder()
+        read = _read_from_proc if process_table.has_proc() else _read_from_psutil
+        tree: dict[int, _Process] = {}
+        pending = list(roots)
+        for pid in pending:
+            if pid in tree:
+                continue
+            if pid in ignored:
+                tree[pid] = _Process(set(), 0.0, children_of(pid))
+            elif (last := self._last.get(pid)) is not None and _has_slept(pid, last):
+                tree[pid] = last if self._was_still else _Process(last.states, last.cpu, children_of(pid))
+            elif (found := read(pid)) is not None:
+                tree[pid] = _Process(*found, children_of(pid))
+            else:
+                continue
+            pending += tree[pid].children
+        return tree
+
     def _find_starting(self) -> Activity | None:
         """Check whether a process of the last look is still starting. That is much cheaper than reading the tree."""
         while self._running:
@@ -160,6 +189,12 @@ class ProcessWatch:
                 return Activity(WORKING, pid, is_starting=True, cpu=spent)
             self._running.pop()
         return None
+
+
+def blocked_cpu(pid: int) -> float | None:
+    """The CPU seconds of a process, if all its threads are known to be blocked."""
+    found = _read_from_proc(pid)
+    return found[1] if found is not None and found[0].isdisjoint((RUNNING, UNKNOWN)) else None
 
 
 def is_passive(pid: int) -> bool:
@@ -227,31 +262,9 @@ def _find_waiting(tree: dict[int, _Process], relevant: Collection[int], clients:
     return 0
 
 
-def _read_tree(roots: Iterable[int], known: dict[int, _Process]) -> dict[int, _Process]:
-    """Read the live processes among ``roots`` and their descendants, parents before their children.
-
-    The ``known`` processes are read again only if they have been woken.
-    """
-    children_of = process_table.children_finder()
-    read = _read_from_proc if process_table.has_proc() else _read_from_psutil
-    tree: dict[int, _Process] = {}
-    pending = list(roots)
-    for pid in pending:
-        if pid in tree:
-            continue
-        if pid in known and _has_slept(pid, known[pid]):
-            tree[pid] = known[pid]
-        elif (found := read(pid)) is not None:
-            tree[pid] = _Process(*found, children_of(pid))
-        else:
-            continue
-        pending += tree[pid].children
-    return tree
-
-
 def _has_slept(pid: int, before: _Process) -> bool:
     """Whether a process with one thread is blocked, and has not run since it was read."""
-    if UNKNOWN in before.states:
+    if not before.states.isdisjoint((RUNNING, UNKNOWN)):
         return False
     fields = process_table.read_status(pid)
     if fields[:1] != [b"S"] or fields[17] != b"1":

@@ -82,6 +82,8 @@ class Look(NamedTuple):
     is_first: bool
     driver: int = 0
     """The process of a client that other processes follow. It may itself be the task of a job."""
+    blocked: tuple[int, float] | None = None
+    """A process that the client has just seen blocked, and its CPU seconds at that moment."""
 
 
 class Advance:
@@ -335,7 +337,7 @@ class LeadingTimekeeper(Timekeeper):
         # A client jumps just after a look has found everything resting. The survey after the jump is enough then.
         is_jump = advance.look is not None and self._was_resting and (advance.goal or 0) > self.clock.state[0]
         self._was_resting = False
-        if has_programs or (self._is_busy and not is_jump):
+        if (has_programs or self._is_busy) and not is_jump:
             self._look_again()
         self._reactor.stir()
 
@@ -584,11 +586,7 @@ class LeadingTimekeeper(Timekeeper):
                 due = self._guard_moment = now + 1
             answer = {**self.describe(), "next": self._seconds(due), "stepped": advance.has_stepped}
             if advance.look is not None:
-                self._watch.non_clients = []
-                activity = self._look(advance.look.programs, advance.look.passive, advance.look.driver)
-                self._was_resting = activity.state == RESTING
-                answer["activity"] = activity._asdict()
-                answer["inferred"] = self._watch.non_clients if advance.look.driver else []
+                answer |= self._describe_processes(advance.look)
             advance.request.respond(answer)
             advance.answered(advance.request)
             self._reactor.stir()
@@ -597,6 +595,14 @@ class LeadingTimekeeper(Timekeeper):
         return None if moment is None else (moment + self.clock.start) / MICROSECONDS
 
     # -- processes
+
+    def _describe_processes(self, look: Look) -> dict[str, Any]:
+        self._watch.non_clients = []
+        if look.blocked is not None:
+            self._watch.note_blocked(*look.blocked)
+        activity = self._look(look.programs, look.passive, look.driver)
+        self._was_resting = activity.state == RESTING
+        return {"activity": activity._asdict(), "inferred": self._watch.non_clients if look.driver else []}
 
     def _look(self, programs: Sequence[int] = (), passive: Sequence[int] = (), driver: int = 0) -> Activity:
         """Look at all processes. The last survey must have begun after the previous look."""

@@ -112,18 +112,21 @@ class ClockService(Service):
 
     @method("look", waits=True)
     def look(self, request: Request) -> Later:
-        """``{to?, first?, programs?, passive?, driver?}`` → ``{now, next, activity, inferred}``: move and look.
+        """``{to?, first?, programs?, passive?, driver?, blocked?, cpu?}`` → ``{now, next, activity, inferred}``.
 
-        ``activity`` covers the processes of the instance and the client's ``programs`` (see system/activity.py). The
-        clock does not move if ``to`` is in the past, and stops early if a client holds it on the way. With ``first``,
+        Move the clock, then look at the processes of the instance and the client's ``programs`` (system/activity.py).
+        The clock does not move if ``to`` is past, and stops early if a client holds it on the way. With ``first``,
         processes whose sleep ends at ``to`` are only woken by the next request, so that the client can act first, as
         it would on a cluster, where a process takes a moment to start. A client that other processes follow passes
         its process id as ``driver``, and gets those of the resting processes that do not wait on the instance.
+        If it has just seen the process ``blocked`` with the CPU seconds ``cpu``, that saves a second look.
         """
         to = request.field("to", float, None)
         programs, passive = _process_ids(request, "programs"), _process_ids(request, "passive")
         goal = None if to is None else round(min(max(to, 0.0), _LAST_TIMER) * MICROSECONDS) - self._keeper.clock.start
-        look = Look(programs, passive, request.field("first", bool, False), request.field("driver", int, 0))
+        is_first, driver = request.field("first", bool, False), request.field("driver", int, 0)
+        blocked = (pid, request.field("cpu", float)) if (pid := request.field("blocked", int, 0)) else None
+        look = Look(programs, passive, is_first, driver, blocked)
         self._keeper.add(Advance(request, self.release, goal, look=look))
         return self.hold(request)
 
