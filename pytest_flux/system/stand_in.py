@@ -23,6 +23,7 @@ RANKS_SUFFIX = ".ranks"
 ANSWER, WAIT, RESUME = b"a", b"w", b"r"
 """The first byte of a message from the test. For the last two, see ``instance/programs/waits.py``."""
 
+_CLOCK_VARIABLE = ("PYTEST_FLUX_CLOCK", b"PYTEST_FLUX_CLOCK")
 _MAX_DESCRIPTORS = 16
 _LONGEST_REAL_SLEEP = 86400.0
 _ORPHAN_RECHECK = 0.2
@@ -68,8 +69,9 @@ def _initial_environ() -> _Environ:
 
 def _ask(address: str, argv: list[str], environ: _Environ) -> _Answer:
     stdin = [] if sys.stdin is None else [(_socket.SOL_SOCKET, _socket.SCM_RIGHTS, bytes(4))]
-    connection = _socket.socket(_socket.AF_UNIX)
+    connection, clock = _socket.socket(_socket.AF_UNIX), _socket.socket(_socket.AF_UNIX)
     try:
+        _announce_call(clock, environ)
         connection.connect(address)
         connection.sendmsg([b"\0"], stdin)
         connection.sendall(marshal.dumps((argv, posix.getcwd(), environ, posix.getpid())))
@@ -82,6 +84,14 @@ def _ask(address: str, argv: list[str], environ: _Environ) -> _Answer:
         return marshal.loads(b"".join(iter(lambda: connection.recv(1 << 16), b"")))  # type: ignore[no-any-return]
     finally:
         connection.close()
+        clock.close()
+
+
+def _announce_call(clock: _socket.socket, environ: _Environ) -> None:
+    """Keep ``advance()`` from jumping before our sleep has begun, for as long as ``clock`` is open."""
+    path = next((value for name, value in environ.items() if name in _CLOCK_VARIABLE), "")
+    if path and not clock.connect_ex(path):
+        clock.sendall(b'{"calling": %d}\n' % posix.getpid())
 
 
 def _wait_with_function(test: _socket.socket, descriptors: list[int]) -> None:

@@ -13,7 +13,7 @@ import psutil
 import pytest
 
 from pytest_flux.system import process_table
-from pytest_flux.system.activity import RESTING, WAITING, WORKING, ProcessWatch
+from pytest_flux.system.activity import RESTING, WAITING, WORKING, ProcessWatch, blocked_cpu
 
 
 @pytest.fixture(params=["proc", "macos"])
@@ -88,3 +88,23 @@ def test_a_resting_process_that_starts_a_child_is_read_again(system):
             time.sleep(0.005)
         activity = settle(root, [client], watch)
         assert (activity.state, psutil.Process(activity.pid).name()) == (WAITING, "sleep")
+
+
+@pytest.mark.skipif(not all(map(os.path.exists, ["/proc/self/wchan", "/proc/self/schedstat"])), reason="needs /proc")
+@pytest.mark.parametrize(("runs_again", "state"), [(False, RESTING), (True, WORKING)])
+def test_a_process_that_was_seen_blocked_needs_only_one_more_look(runs_again, state):
+    def let_it_answer():
+        process.stdin.write(b"x")
+        process.stdout.read(1)
+        while (cpu := blocked_cpu(process.pid)) is None or cpu != blocked_cpu(process.pid):
+            time.sleep(0.005)
+        return cpu
+
+    with subprocess.Popen(["cat"], stdin=subprocess.PIPE, stdout=subprocess.PIPE, bufsize=0) as process:
+        watch = ProcessWatch()
+        let_it_answer()
+        assert settle(process.pid, [process.pid], watch).state == RESTING
+        watch.note_blocked(process.pid, let_it_answer())
+        if runs_again:
+            let_it_answer()
+        assert watch.look([process.pid], [process.pid], ()).state == state

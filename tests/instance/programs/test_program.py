@@ -85,14 +85,25 @@ def test_a_forked_stand_in_behaves_like_an_executed_one(tmp_path):
             assert (killed.wait(), killed.output().stdout) == (128 + signal.Signals[f"SIG{name}"], b"")
 
 
+@pytest.mark.parametrize("command", [["solver"], ["sh", "-c", "solver; true"]])
+def test_advance_waits_until_the_test_has_answered_a_call(command):
+    def answer_slowly(call):
+        time.sleep(0.2)
+        return {"takes": "1h"}
+
+    with pytest_flux.start(broker="embedded", clock="manual") as flux:
+        flux.program("solver", answer_slowly)
+        job = flux.submit(command)
+        flux.clock.advance("30m")
+        flux.wait_all()
+        assert job.runtime.total_seconds() == pytest.approx(3600, abs=60)
+
+
 def test_takes_virtual_time(tmp_path):
     with pytest_flux.start(broker="embedded", clock="manual") as flux:
         flux.program("solver", takes=["2h", "5h", "1d"], writes={"result": ""})
         job = flux.submit(["solver"], cwd=tmp_path)
-        # Unlike advance(), follow() does not jump while the stand-in waits for the test to answer its call.
-        with flux.clock.follow():
-            time.sleep(60)
-        flux.clock.advance("118m")
+        flux.clock.advance("119m")
         assert (job.state, list(tmp_path.iterdir())) == ("RUN", [])
         flux.submit(["solver"], time_limit="3h")
         assert [job.status for job in flux.wait_all()] == ["COMPLETED", "TIMEOUT"]

@@ -301,6 +301,14 @@ def test_orphans_of_jobs_are_found_although_a_broker_has_adopted_them(block, mon
     assert block.detached() == [orphan]
 
 
+@pytest.mark.parametrize(("cpu", "expected"), [(0.5, (8, 0.5)), (None, (None, None))])
+def test_a_look_names_the_woken_member_if_it_is_blocked_again(driver, instance, block, monkeypatch, cpu, expected):
+    monkeypatch.setattr(activity, "blocked_cpu", {8: cpu}.get)
+    block.last_woken = 8
+    driver.look()
+    assert (instance.looks[0].get("blocked"), instance.looks[0].get("cpu")) == expected
+
+
 def test_a_table_that_is_being_created_declares_nothing(tmp_path):
     (tmp_path / "7").touch()
     assert [shared.read_declaration(str(tmp_path), pid) for pid in (7, 8)] == [None, None]

@@ -6,7 +6,7 @@ way of moving time differently:
 
 ``clock.advance``
     moves time whatever processes do. It only waits briefly for those that are still starting, so that a ``sleep``
-    in a job that was just submitted begins before the jump.
+    in a job that was just submitted begins before the jump, and for helpers (``helpers.py``).
 ``clock.look``
     never waits for processes, but reports what they do. The client sets the pace (``simtime/pace.py``).
 the mode ``auto``
@@ -26,6 +26,7 @@ import os
 from collections import deque
 from collections.abc import Callable, Sequence
 
+from pytest_flux.embedded.broker.clock.helpers import Helpers
 from pytest_flux.embedded.broker.clock.listener import Channel, ClockListener
 from pytest_flux.embedded.broker.clock.nested import NestedInstance
 from pytest_flux.embedded.broker.clock.outliving import OutlivingJobs
@@ -42,7 +43,7 @@ from pytest_flux.system import clock_socket, following
 from pytest_flux.system.activity import RESTING, WORKING, Activity, ProcessWatch
 from pytest_flux.system.file_ages import FileAges
 from pytest_flux.system.orphans import kill_daemons
-from pytest_flux.system.process_table import environment_of, has_exited
+from pytest_flux.system.process_table import environment_of
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -58,7 +59,7 @@ if TYPE_CHECKING:
     from pytest_flux.reactor.reactor import Reactor
 
 _PATIENCE = 2.0
-"""Real seconds that the clock waits for a helper, and that a queued request waits for all brokers to be idle."""
+"""Real seconds that a queued request waits for all brokers to be idle."""
 
 _STARTUP_PATIENCE = 10.0
 """Real seconds that ``advance`` waits for processes that are starting."""
@@ -132,8 +133,7 @@ class LeadingTimekeeper(Timekeeper):
         self._requests: deque[Message] = deque()
         self._is_passing = False
         self._timeout: Timer | None = None
-        self._slow: set[object] = set()
-        self._patience: Timer | None = None
+        self._helpers = Helpers(reactor, workload.helpers)
         # Requests of clients that have stopped time.
         self._stops: set[Request] = set()
         # Requests of clients that want to stop time, with the arguments of :meth:`guard`.
@@ -161,8 +161,6 @@ class LeadingTimekeeper(Timekeeper):
         self._was_resting = False
         self._next_look: Timer | None = None
         self._active_since: float | None = None
-        # The real times at which processes that a broker still lists were first found dead.
-        self._exits: dict[int, float] = {}
 
     # -- sleeping processes and nested instances
 
@@ -191,6 +189,8 @@ class LeadingTimekeeper(Timekeeper):
             self._sleepers.add(
                 channel, int(request["pid"]), request["sleep"], or_real=request["or_real"], watch=watch
             )
+        elif "calling" in request:
+            self._helpers.add_caller(channel, int(request["calling"]))
         elif "alarm" in request:
             self._sleepers.set_alarm(int(request["pid"]), float(request["alarm"]))
             channel.send(True)
@@ -618,20 +618,9 @@ class LeadingTimekeeper(Timekeeper):
             {*report.ignored, *drivers},
             passive,
         )
-        if report.unsettled or (activity.state == RESTING and self._has_unnoticed_exit(report.roots)):
+        if report.unsettled or (activity.state == RESTING and self._helpers.has_unnoticed_exit(report.roots)):
             return activity._replace(state=WORKING, is_starting=True)
         return activity
-
-    def _has_unnoticed_exit(self, roots: Sequence[int]) -> bool:
-        """Whether a helper has exited, and its broker has yet to notice.
-
-        A dead process looks like one that rests, but housekeeping still holds its node. The wait is limited, because
-        a broker also lists a dead process for as long as one of its children keeps the output open.
-        """
-        now = self._reactor.monotonic()
-        dead = [pid for pid in roots if has_exited(pid)] if self._workload.helpers() else []
-        self._exits = {pid: self._exits.get(pid, now) for pid in dead}
-        return any(now - since < _PATIENCE for since in self._exits.values())
 
     def _look_later(self) -> None:
         now = self._reactor.monotonic()
@@ -653,7 +642,7 @@ class LeadingTimekeeper(Timekeeper):
         activity = self._look()
         if not activity.is_starting:
             self._active_since = None
-            if not self._waits_for_helpers(are_resting=activity.state == RESTING):
+            if not self._helpers.hold_time(set(self._sleepers.pids), are_resting=activity.state == RESTING):
                 return False
             # The helper may begin to sleep on the clock.
             self._next_look = self._reactor.call_later(_LONGEST_PAUSE, self._look_again)
@@ -662,23 +651,3 @@ class LeadingTimekeeper(Timekeeper):
             return False
         self._look_later()
         return True
-
-    def _waits_for_helpers(self, *, are_resting: bool) -> bool:
-        """Wait for the commands of cron and housekeeping, because later events depend on them.
-
-        A command may never finish, so the wait for each one is limited.
-        """
-        helpers = self._workload.helpers()
-        self._slow &= helpers
-        waits = not are_resting and bool(helpers - self._slow)
-        if waits and self._patience is None:
-            self._patience = self._reactor.call_later(_PATIENCE, self._give_up)
-        elif not waits and self._patience is not None:
-            self._patience.cancel()
-            self._patience = None
-        return waits
-
-    def _give_up(self) -> None:
-        self._patience = None
-        self._slow = self._workload.helpers()
-        self._reactor.stir()

@@ -11,7 +11,7 @@ from unittest import mock
 
 import pytest
 
-from pytest_flux.embedded.broker.clock import leader, nested, outliving, passive, sleepers, start
+from pytest_flux.embedded.broker.clock import helpers, leader, nested, outliving, passive, sleepers, start
 from pytest_flux.embedded.broker.clock.leader import Advance, LeadingTimekeeper, Look
 from pytest_flux.embedded.broker.clock.listener import ClockListener
 from pytest_flux.embedded.broker.clock.service import (
@@ -218,21 +218,28 @@ def test_time_moves_after_a_survey_without_messages(broker):
     assert not broker.keeper.describe()["busy"]
 
 
+@pytest.mark.parametrize("programs", [(), (2,)])
 @pytest.mark.parametrize("goal", [0, 9])
-def test_a_look_at_processes_needs_a_survey_but_the_jump_after_it_only_one(broker, goal):
+def test_a_look_at_processes_needs_a_survey_but_the_jump_after_it_only_one(broker, goal, programs):
     broker.overlay.online.append(1)
-    broker.work.busy = True
-    broker.advance(look=Look((), (), False))
+    broker.work.busy = not programs
+    broker.advance(look=Look(programs, (), False))
     broker.report()
-    made = broker.advance(goal, look=Look((), (), False))
+    made = broker.advance(goal, look=Look(programs, (), False))
     assert answer_to(made) is None
     broker.report()
     assert answer_to(made)["now"] == START + goal
 
 
+def test_a_look_begins_with_what_the_client_has_seen(broker):
+    broker.advance(look=Look((7,), (), False, blocked=(7, 0.25)))
+    assert [call[0] for call in broker.keeper._watch.method_calls] == ["note_blocked", "look"]
+    broker.keeper._watch.note_blocked.assert_called_once_with(7, 0.25)
+
+
 def test_looks_cover_all_processes(broker, monkeypatch):
     monkeypatch.setattr(sleepers, "parent_of", {7: 1, 8: 7, 9: 3, 1: 0, 3: 0}.get)
-    monkeypatch.setattr(leader, "has_exited", lambda pid: pid == 3)
+    monkeypatch.setattr(helpers, "has_exited", lambda pid: pid == 3)
     assert (broker.look()["activity"], broker.keeper._watch.look.called) == (Activity()._asdict(), False)
     channels = [broker.sleep(None, watch=True, pid=pid) for pid in (7, 8, 9)]
     vars(broker.work).update(roots=[3], clients=[4], spares=[5])
@@ -259,6 +266,20 @@ def test_advance_waits_a_while_for_new_processes_and_helpers(broker, activity, p
     assert waited == pytest.approx(patience, abs=0.25)
     broker.activity = Activity(WAITING)
     assert broker.advance(6).respond.called == (patience != 10 and patience != 0)
+
+
+@pytest.mark.parametrize(("then", "real"), [("answered", 0.1), ("sleeps", 0.1), ("hangs", 1)])
+def test_advance_waits_for_a_stand_in_that_asks_the_test(broker, then, real):
+    broker.activity = Activity(WAITING)
+    broker.change(busy=True)
+    channel = broker.connect(calling=7)
+    broker.advance(1)
+    assert broker.run(0.75) == broker.run(0.75) == 0
+    if then == "answered":
+        channel.on_close()
+    elif then == "sleeps":
+        broker.sleep(None, pid=7)
+    assert broker.run(real) == 1
 
 
 def test_a_helper_that_has_finished_does_not_use_up_the_patience_for_the_next(broker):
