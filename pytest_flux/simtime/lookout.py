@@ -61,7 +61,7 @@ class Lookout:
         if self.members is not None:
             self.members.board.fields[shared.REACHED] = self.reached
             self.members.read(joined)
-            return due, self.members.classify(state.get("inferred", ())) if activity.state == RESTING else activity
+            return due, self.members.classify(state["inferred"]) if activity.state == RESTING else activity
         return due, Activity(WAITING) if activity.state == RESTING and self.programs.has_orphans else activity
 
     def _ask(self, payload: dict[str, Any]) -> dict[str, Any]:
@@ -75,7 +75,7 @@ class Lookout:
                     raise
                 with self._ending:
                     activity = {"state": WAITING if payload["programs"] else RESTING}
-                    return {"now": payload["to"], "next": None, "busy": False, "activity": activity}
+                    return {"now": payload["to"], "next": None, "busy": False, "activity": activity, "inferred": []}
 
     @contextmanager
     def outlive(self) -> Iterator[None]:

@@ -10,8 +10,9 @@ import warnings
 from collections.abc import Collection
 
 from pytest_flux.simtime.pace import name_process
-from pytest_flux.system import activity, clock_socket, following, process_table, real_sleep
+from pytest_flux.system import activity, process_table, real_sleep
 from pytest_flux.system.activity import WAITING, WORKING, Activity
+from pytest_flux.system.orphans import environment_marks
 from pytest_flux.system.unpatched import os
 
 _ATTEMPTS = 5
@@ -33,8 +34,7 @@ class Outsiders:
     """Watches the programs that the broker sees, and those whose environment invites them to ``directory``."""
 
     def __init__(self, directory: str) -> None:
-        self._mark = os.fsencode(f"{following.VARIABLE}={directory}\0")
-        self._clock = os.fsencode(f"{clock_socket.VARIABLE}={os.path.splitext(directory)[0]}\0")
+        self._mark, self._clock = environment_marks(directory)
         # Started in the block, with an invitation.
         self._invited: set[int] = set()
         # Those of them that have the environment of the instance, too.

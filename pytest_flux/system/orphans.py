@@ -23,13 +23,19 @@ def find_orphans(shell: int) -> list[int]:
     return [pid for pid in writers if b"\0FLUX_JOB_ID=" in b"\0" + process_table.environment_of(pid)]
 
 
+def environment_marks(directory: str) -> tuple[bytes, bytes]:
+    """The entries of an environment that invite to the block at ``directory``, and that lead to its instance."""
+    path = os.path.splitext(directory)[0]
+    return os.fsencode(f"{following.VARIABLE}={directory}\0"), os.fsencode(f"{clock_socket.VARIABLE}={path}\0")
+
+
 def kill_daemons(directory: str) -> None:
     """Kill the orphans that tools have left after following the clock at ``directory``, and their descendants.
 
     Only those with the instance's environment count: a fixture may start a server of its own inside a block.
     """
-    invited = process_table.with_environment([os.fsencode(f"{following.VARIABLE}={directory}\0")])
-    clock = os.fsencode(f"{clock_socket.VARIABLE}={os.path.splitext(directory)[0]}\0")
+    invitation, clock = environment_marks(directory)
+    invited = process_table.with_environment([invitation])
     found = [
         pid for pid in invited if process_table.parent_of(pid) == 1 and clock in process_table.environment_of(pid)
     ]

@@ -49,7 +49,8 @@ class Instance:
         self.on_look()
         self.now = max(self.now, min(payload.get("to", 0), self.barrier))
         due = min((timer for timer in self.timers if timer > self.now), default=None)
-        return {"now": self.now, "next": due, "busy": self.is_busy, "activity": self.activity._asdict()}
+        processes = {"busy": self.is_busy, "activity": self.activity._asdict(), "inferred": []}
+        return {"now": self.now, "next": due, **processes}
 
     def rpc(self, _topic, payload, nodeid):
         return SimpleNamespace(get=lambda: self.look(payload))
