@@ -122,7 +122,12 @@ def read_declaration(directory: str, pid: int) -> Declaration | None:
     except FileNotFoundError:
         return None
     try:
-        data = os.read(descriptor, _TABLE_SIZE)
+        return read_table(descriptor)
     finally:
         os.close(descriptor)
+
+
+def read_table(descriptor: int) -> Declaration | None:
+    """As :func:`read_declaration`, for a table that is open."""
+    data = os.pread(descriptor, _TABLE_SIZE, 0)
     return Declaration(data) if len(data) == _TABLE_SIZE else None

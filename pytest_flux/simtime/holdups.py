@@ -77,7 +77,8 @@ class Holdups:
         cause = describe_threads(running) if is_thread else describe(activity)
         if is_hopeless:
             self._pace.reset()
-            remedy = suggest_remedy(activity, has_members=self._driver.members is not None)
+            has_members, has_ended = self._driver.members is not None, self._driver.lookout.has_ended
+            remedy = suggest_remedy(activity, has_members=has_members, has_ended=has_ended)
             text = f"the clock has run in real time for {self._timeout:g} s because {cause}; {remedy}"
             self._driver.fail(ClockError(text))
         else:
@@ -88,7 +89,8 @@ class Holdups:
         """Whether nothing limits the wait for a tool. At a terminal, the tool may be waiting for its user."""
         driver = self._driver
         has_real_timeout = any(wait.has_real_timeout for wait in driver.open_waits())
-        return driver.members is not None and not has_real_timeout and not os.isatty(0)
+        is_tool = driver.members is not None or driver.lookout.has_ended
+        return is_tool and not has_real_timeout and not os.isatty(0)
 
     def note_nothing_due(self) -> None:
         """Record that everything rests and nothing is due. Raise NothingDue in the test if that lasts."""

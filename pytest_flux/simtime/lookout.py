@@ -13,7 +13,7 @@ from pytest_flux.simtime import board as shared
 from pytest_flux.simtime.errors import clock_error
 from pytest_flux.simtime.programs import Programs
 from pytest_flux.simtime.wait import MICROSECONDS
-from pytest_flux.system.activity import RESTING, WAITING, WORKING, Activity
+from pytest_flux.system.activity import RESTING, WAITING, WORKING, Activity, ProcessWatch
 from pytest_flux.system.unpatched import os
 from pytest_flux.system.waiting import real_time
 
@@ -38,6 +38,7 @@ class Lookout:
         self._flux = flux
         # Held while a fault ends the instance; None if there is no such fault.
         self._ending: threading.Lock | None = None
+        self._watch: ProcessWatch | None = None
 
     def look(self, goal: int, list_programs: Callable[[], list[int]], *, is_deadline: bool) -> tuple[float, Activity]:
         """Move the instance to ``goal``. Return its next timer, and the activity of its processes and the programs.
@@ -74,12 +75,29 @@ class Lookout:
                 if self._ending is None:
                     raise
                 with self._ending:
-                    activity = {"state": WAITING if payload["programs"] else RESTING}
-                    return {"now": payload["to"], "next": None, "busy": False, "activity": activity, "inferred": []}
+                    return self._look_without_instance(payload)
+
+    def _look_without_instance(self, payload: dict[str, Any]) -> dict[str, Any]:
+        watch = self._watch = self._watch or ProcessWatch()
+        activity = watch.look(payload["programs"], (), (), payload["passive"])._asdict()
+        return {
+            "now": payload["to"],
+            "next": None,
+            "busy": False,
+            "activity": activity,
+            "inferred": watch.non_clients,
+        }
+
+    @property
+    def has_ended(self) -> bool:
+        """Whether a fault has ended the instance, so that we look at the programs ourselves."""
+        return self._watch is not None
 
     @contextmanager
     def outlive(self) -> Iterator[None]:
         """Stop time during a with statement that ends the instance. Afterwards, time moves without the instance."""
         self._ending = threading.Lock()
         with self._ending:
+            if self.members is not None:
+                self.members.keep_tables()
             yield

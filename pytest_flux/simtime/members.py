@@ -38,6 +38,7 @@ class Members:
         self._listener.setblocking(False)
         self._connections: dict[int, socket] = {}
         self._declared: dict[int, shared.Declaration] = {}
+        self._kept: dict[int, int] = {}
         self._outsiders = Outsiders(directory)
         self._checked: object = None
         self.last_woken = 0
@@ -57,6 +58,16 @@ class Members:
         """Close the sockets. A forked process does that, so that members notice if the test dies."""
         for connection in (self._listener, *self._connections.values()):
             connection.close()
+        while self._kept:
+            os.close(self._kept.popitem()[1])
+
+    def keep_tables(self) -> None:
+        """Open the tables of the members, because the instance is about to end and remove their directory."""
+        kept = {}
+        for name in filter(str.isdigit, os.listdir(self._directory)):
+            with suppress(FileNotFoundError):
+                kept[int(name)] = os.open(f"{self._directory}/{name}", os.O_RDONLY)
+        self._kept = kept
 
     def _remove_files(self) -> None:
         with suppress(FileNotFoundError):
@@ -69,6 +80,10 @@ class Members:
 
     def pids(self) -> list[int]:
         """The process ids of the members."""
+        if self._kept:
+            # A process can no longer connect to us, and without a connection we cannot wake it.
+            self._accept_agents()
+            return [pid for pid in sorted(self._kept.keys() & self._connections) if _is_open(self._connections[pid])]
         try:
             names = os.listdir(self._directory)
         except FileNotFoundError:
@@ -103,7 +118,7 @@ class Members:
         if process_table.is_runnable(self.last_woken):
             return True
         # A look would only delay the answer that it is waiting for.
-        declared = shared.read_declaration(self._directory, self.last_woken)
+        declared = self._read_declaration(self.last_woken)
         return declared is not None and declared.is_busy
 
     def find_blocked(self) -> dict[str, float]:
@@ -113,8 +128,12 @@ class Members:
 
     def read(self, pids: list[int]) -> None:
         """Read the declarations, which the other methods use."""
-        found = {pid: shared.read_declaration(self._directory, pid) for pid in pids}
+        found = {pid: self._read_declaration(pid) for pid in pids}
         self._declared = {pid: each for pid, each in found.items() if each is not None}
+
+    def _read_declaration(self, pid: int) -> shared.Declaration | None:
+        kept = self._kept.get(pid)
+        return shared.read_declaration(self._directory, pid) if kept is None else shared.read_table(kept)
 
     def classify(self, inferred: Collection[int] = ()) -> Activity:
         """Look at the threads that are not in one of our waits. The members and ``inferred`` must be blocked."""
@@ -203,3 +222,11 @@ class Members:
                 # The process has executed another Python program.
                 self._connections[pid].close()
             self._connections[pid] = connection
+
+
+def _is_open(connection: socket) -> bool:
+    """Whether an agent is still there. It sends nothing after its process id, so there is only an end to read."""
+    try:
+        return bool(connection.recv(1))
+    except OSError as error:
+        return isinstance(error, BlockingIOError)

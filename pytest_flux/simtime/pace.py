@@ -112,10 +112,20 @@ def describe(activity: Activity) -> str:
     return f"{subject} is waiting for {describe_wait(activity.pid, activity.thread or activity.pid)}"
 
 
-def suggest_remedy(activity: Activity, *, has_members: bool) -> str:
+def suggest_remedy(activity: Activity, *, has_members: bool, has_ended: bool = False) -> str:
     """Say what to do about the idle process or thread that keeps time from jumping."""
     if not activity.pid:
         return "start the thread before the block, or give it a wait that follows the clock (see docs/clock.rst)"
+    if has_ended:
+        return (
+            "the instance has ended, so `sleep`, stand-ins and new processes wait in real time; "
+            "let the tool exit when it loses the instance, or stop it"
+        )
+    # Only members tell us which of their threads is waiting.
+    if activity.thread:
+        return (
+            "give it a wait that follows the clock (see docs/clock.rst), or move time regardless with clock.advance()"
+        )
     if not has_members and os.fsencode(f"{following.VARIABLE}=") in process_table.environment_of(activity.pid):
         return "it has outlived its follow(processes=True) block, so wait for it inside that block"
     arguments = _arguments_of(activity.pid)
@@ -124,8 +134,7 @@ def suggest_remedy(activity: Activity, *, has_members: bool) -> str:
         return "it cannot find the clock, so keep PYTEST_FLUX_CLOCK in its environment"
     if is_python and not has_members:
         return "start it and wait for it inside one `with clock.follow(processes=True)` block"
-    # Only members tell us which of their threads is waiting.
-    if is_python and not activity.thread:
+    if is_python:
         return (
             "it has not joined the clock, so start it and its job inside this block, with CPython 3.10 or later, "
             "without -S, and with the environment that it inherits"
@@ -138,7 +147,9 @@ def suggest_remedy(activity: Activity, *, has_members: bool) -> str:
 
 def _arguments_of(pid: int) -> list[str]:
     arguments = os.fsdecode(process_table.read_file(pid, "cmdline")).rstrip("\0").split("\0")
-    return arguments if arguments[0] else [process_table.name_of(pid)]
+    # Brokers, shells and stand-ins that our fork server has started still have its arguments.
+    is_forked = any('sys.modules["pytest_flux"]' in argument for argument in arguments[2:3])
+    return arguments if arguments[0] and not is_forked else [process_table.name_of(pid)]
 
 
 def _command_of(pid: int) -> str:

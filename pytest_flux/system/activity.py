@@ -26,7 +26,7 @@ from __future__ import annotations
 
 from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.system import process_table, real_sleep
-from pytest_flux.system.orphans import find_orphans
+from pytest_flux.system.job_pipes import awaits_job_input, find_orphans
 from pytest_flux.system.unpatched import os, time
 
 TYPE_CHECKING = False
@@ -141,6 +141,10 @@ class ProcessWatch:
         if running:
             return Activity(WORKING, running[0], is_starting, max(spent))
         waiting = _find_waiting(tree, relevant.keys() - set(passive), {*clients, *passive})
+        # If nothing else here waits on the instance, the input may well come from a program that we do not watch.
+        while waiting and not relevant.keys().isdisjoint(clients) and awaits_job_input(waiting):
+            passive = [*passive, waiting]
+            waiting = _find_waiting(tree, relevant.keys() - set(passive), {*clients, *passive})
         if waiting:
             return Activity(WAITING, waiting, is_starting)
         if changed or has_lost or is_unsure:
@@ -150,6 +154,11 @@ class ProcessWatch:
             self._quiet_since = None
         self.non_clients = [pid for pid in relevant if pid not in clients]
         return Activity()
+
+    def is_suspended(self, pid: int) -> bool:
+        """Whether a process of the last look was stopped by a signal."""
+        last = self._last.get(pid)
+        return last is not None and last.states in ({PASSIVE}, {UNKNOWN}) and process_table.is_suspended(pid)
 
     def note_blocked(self, pid: int, cpu: float) -> None:
         """Record the result of :func:`blocked_cpu`, which counts as the previous look at this process."""
@@ -204,7 +213,7 @@ def is_passive(pid: int) -> bool:
         return found is not None and found[0] == {PASSIVE}
     if process_table.name_of(pid) == "flux-shell":
         tasks = process_table.children_finder()(pid)
-        return bool(tasks) and all(map(process_table.is_suspended, tasks))
+        return bool(tasks) and (all(map(process_table.is_suspended, tasks)) or awaits_job_input(pid))
     return all(_waits_for_file(pid, thread) for thread in process_table.threads_of(pid))
 
 

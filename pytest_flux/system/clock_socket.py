@@ -62,10 +62,10 @@ def start_alarm(seconds: float, *, or_real: bool, watch: bool = False) -> socket
     return _send(alarm_request(seconds, os.getpid(), or_real=or_real, watch=watch))
 
 
-def alarm_request(seconds: float, pid: int, *, or_real: bool, watch: bool = False) -> bytes:
-    """Return the message with which the process ``pid`` begins to sleep."""
+def alarm_request(seconds: float, pid: int, *, or_real: bool, watch: bool = False, works: bool = False) -> bytes:
+    """Return the message with which the process ``pid`` begins to sleep. See ``Sleepers.add`` for the flags."""
     length = "null" if seconds >= _FOREVER else repr(float(seconds))
-    flags = f'"or_real": {or_real}, "watch": {watch}'.lower()
+    flags = f'"or_real": {or_real}, "watch": {watch}, "works": {works}'.lower()
     return f'{{"sleep": {length}, "pid": {pid}, {flags}}}\n'.encode()
 
 

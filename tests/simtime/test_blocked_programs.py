@@ -53,6 +53,24 @@ def test_time_jumps_while_a_program_opens_a_fifo(flux, tmp_path):
     assert output_of(FIFO, tmp_path / "fifo") == ["done"]
 
 
+@pytest.mark.parametrize("consumer", ["cat", "sh -c 'cat | cat'"])
+def test_time_jumps_while_a_task_waits_for_its_input(flux, consumer):
+    begin = time.time()
+    assert flux.run(f"(sleep 1h; echo late) | flux run {consumer}", check=True).stdout == "late\n"
+    assert time.time() - begin == pytest.approx(3600, abs=60)
+
+
+def test_a_task_that_waits_for_input_reaches_its_time_limit(flux):
+    assert flux.submit(["cat"], time_limit="1h").wait().status == "TIMEOUT"
+
+
+def test_a_pipeline_into_a_job_inside_a_batch_job(instance, tmp_path):
+    script = "#!/bin/sh\n(sleep 1h; echo late) | flux run cat"
+    instance.run("flux batch -n1 --output=out", input=script, cwd=tmp_path, check=True)
+    instance.wait_all()
+    assert (tmp_path / "out").read_text() == "late\n"
+
+
 def test_find_counts_days_from_midnight(flux, tmp_path):
     # The file is written at 18:00, and is 60 hours old at 06:00 on the third day after that.
     script = """

@@ -32,6 +32,7 @@ class Launch:
         self.plan: Plan | None = None
         self._leader: int | None = None
         self._input: Input | None = None
+        self._is_being_killed: bool | None = None
 
     def offer_input(self, rank: int, stdin: Input) -> bool:
         """Make a task's input that of the call, unless a lower rank has come or a function has read another one."""
@@ -39,6 +40,14 @@ class Launch:
             return False
         self._input, self.call._read_stdin = stdin, stdin.read
         return True
+
+    def is_being_killed(self) -> bool:
+        """Whether Flux was ending the job when this was first asked, so that a signal handler runs. Hold ``lock``."""
+        if self._is_being_killed is None:
+            self._is_being_killed = False
+            with suppress(OSError):
+                self._is_being_killed = self.call.job is not None and self.call.job.state == "CLEANUP"
+        return self._is_being_killed
 
     def outcome_of(self, rank: int) -> Outcome:
         """Return what a task does. Hold ``lock``."""

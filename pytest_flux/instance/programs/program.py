@@ -30,6 +30,9 @@ if TYPE_CHECKING:
 
 __all__ = ["Call", "Program"]
 
+_LONGEST_KILL = 120
+"""More seconds than a job gets between SIGTERM and SIGKILL."""
+
 
 class _Lifecycle(Protocol):
     settings: Settings
@@ -158,10 +161,12 @@ class Program(Hinting):
                     with sharing_waits(request, self._clock):
                         launch.plan = self._make_plan(launch)
                 outcome = launch.outcome_of(rank)
+                # The clock stands still while a job is killed, so a program that its handler starts needs real time.
+                or_real = bool(self._clock) and 0 < outcome.takes <= _LONGEST_KILL and launch.is_being_killed()
         finally:
             stdin.release(is_recorded=is_recorded)
             self._lifecycle.close_connection()
-        alarm = clock_socket.alarm_request(outcome.takes, request.pid, or_real=False)
+        alarm = clock_socket.alarm_request(outcome.takes, request.pid, or_real=or_real, works=True)
         return (self._clock, alarm, *outcome[:-1], dict(outcome.writes))
 
     def _join_launch(self, request: Request) -> tuple[Launch, int]:

@@ -9,6 +9,7 @@ import pytest
 
 from pytest_flux import ClockError
 from pytest_flux.faults import NothingDue
+from pytest_flux.launcher import forkserver
 from pytest_flux.simtime import holdups as holdups_module
 from pytest_flux.simtime import pace as pace_module
 from pytest_flux.simtime.holdups import Holdups
@@ -102,6 +103,8 @@ def test_descriptions(process):
     assert describe(IDLE).endswith("is waiting for input in 7")
     assert describe(IDLE._replace(thread=8)).endswith("input in 8")
     assert name_process(0) == "a thread or process"
+    process.command = b"python\0-c\0" + forkserver._PROGRAM.encode()
+    assert name_process(7) == "process 7 (zombie)"
     for command, name in ((b"", "zombie"), (b"x" * 60, "x" * 60), (b"x" * 61, "x" * 57 + "...")):
         process.command = command
         assert name_process(7) == f"process 7 ({name})"
@@ -113,7 +116,8 @@ def test_remedies(process):
     process.environment = b"PYTEST_FLUX_FOLLOW=/x\0"
     assert "has outlived" in suggest_remedy(IDLE, has_members=False)
     assert "has not joined" in suggest_remedy(IDLE, has_members=True)
-    assert "clock.advance()" in suggest_remedy(IDLE._replace(thread=8), has_members=True)
+    assert "a wait that follows the clock" in suggest_remedy(IDLE._replace(thread=8), has_members=True)
+    assert "the instance has ended" in suggest_remedy(IDLE, has_members=True, has_ended=True)
     process.environment, process.command = b"", b"redis\0"
     assert "clock.advance()" in suggest_remedy(IDLE, has_members=False)
 
@@ -144,6 +148,7 @@ def test_an_idle_process_fails_the_test_although_nothing_is_due(driver, pace, ho
         members=None if excuse == "no members" else object(),
         open_waits=lambda: [SimpleNamespace(has_real_timeout=excuse == "real timeout")],
         fail=errors.append,
+        lookout=driver.lookout,
     )
     pace.idle = pace.duration = 60
     holdups.note_flow(IDLE, [], math.inf)

@@ -185,10 +185,8 @@ class LeadingTimekeeper(Timekeeper):
 
     def _serve(self, channel: Channel, request: dict[str, Any]) -> None:
         if "sleep" in request:
-            watch = bool(request.get("watch"))
-            self._sleepers.add(
-                channel, int(request["pid"]), request["sleep"], or_real=request["or_real"], watch=watch
-            )
+            flags = {name: bool(request.get(name)) for name in ("or_real", "watch", "works")}
+            self._sleepers.add(channel, int(request["pid"]), request["sleep"], **flags)
         elif "calling" in request:
             self._helpers.add_caller(channel, int(request["calling"]))
         elif "alarm" in request:
@@ -579,15 +577,15 @@ class LeadingTimekeeper(Timekeeper):
             self._step(goal)
         elif advance.look is not None or not self._stop_for_guards():
             self._advances.popleft()
-            due = now if self._sleepers.are_due else due
+            # The look may pause or resume a sleep, so it comes before the next timer.
+            processes = {} if advance.look is None else self._describe_processes(advance.look)
+            due = now if self._sleepers.are_due else self._next()
             if advance.look is not None and due != now and self._due_guards():
                 # The client must not jump over the guard, but a look also happens while its threads still run. So
                 # stop only when it asks to move on.
                 due = self._guard_moment = now + 1
-            answer = {**self.describe(), "next": self._seconds(due), "stepped": advance.has_stepped}
-            if advance.look is not None:
-                answer |= self._describe_processes(advance.look)
-            advance.request.respond(answer)
+            state = {**self.describe(), "next": self._seconds(due), "stepped": advance.has_stepped}
+            advance.request.respond(state | processes)
             advance.answered(advance.request)
             self._reactor.stir()
 
@@ -606,8 +604,11 @@ class LeadingTimekeeper(Timekeeper):
 
     def _look(self, programs: Sequence[int] = (), passive: Sequence[int] = (), driver: int = 0) -> Activity:
         """Look at all processes. The last survey must have begun after the previous look."""
-        if not programs and not self._is_busy:
-            return Activity()
+        activity = self._classify(programs, passive, driver) if programs or self._is_busy else Activity()
+        self._sleepers.pause_suspended(self._watch.is_suspended)
+        return activity
+
+    def _classify(self, programs: Sequence[int], passive: Sequence[int], driver: int) -> Activity:
         report = merge([self._own_report(), *self._reports])
         # The last waiting process is named, and that should be a task rather than its shell.
         roots = [*report.roots, *programs]

@@ -4,7 +4,7 @@ The client side is ``system/clock_socket.py``. Each message is a line of JSON, a
 
 ``{"now": true}``
     The answer is the time, in microseconds since the epoch.
-``{"sleep": SECONDS, "pid": PID, "or_real": BOOLEAN, "watch": BOOLEAN}``
+``{"sleep": SECONDS, "pid": PID, "or_real": BOOLEAN, "watch": BOOLEAN, "works": BOOLEAN}``
     The answer is sent when the time has passed. SECONDS is null for a sleep without end. See ``sleepers.py``.
 ``{"calling": PID}``
     A stand-in is asking the test what to do, until it closes the connection. There is no answer. See ``helpers.py``.

@@ -13,7 +13,7 @@ from pytest_flux.system.process_table import parent_of, start_time
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from pytest_flux.embedded.broker.clock.listener import Channel
-    from pytest_flux.reactor.clock import Timer
+    from pytest_flux.reactor.clock import Clock, Timer
     from pytest_flux.reactor.reactor import Reactor
 
 _RECHECK = 0.1
@@ -25,6 +25,26 @@ class _Sleep(NamedTuple):
     timers: dict[str, Timer]
 
 
+class _Work:
+    """The virtual timer of a stand-in, which pauses while the process is suspended."""
+
+    def __init__(self, clock: Clock, seconds: float, timers: dict[str, Timer], expire: Callable[[], None]) -> None:
+        self._clock = clock
+        self._timers = timers
+        self._expire = expire
+        self._left = seconds
+        self._since: float | None = clock.monotonic()
+
+    def set_paused(self, *, is_paused: bool) -> None:
+        now = self._clock.monotonic()
+        if is_paused and self._since is not None:
+            self._left, self._since = max(self._left - (now - self._since), 0.0), None
+            self._timers.pop("virtual").cancel()
+        elif not is_paused and self._since is None:
+            self._since = now
+            self._timers["virtual"] = self._clock.call_later(self._left, self._expire)
+
+
 class Sleepers:
     """The sleeping processes and their timers. ``is_stuck`` tells whether nobody is going to move the clock."""
 
@@ -34,6 +54,7 @@ class Sleepers:
         self._sleeps: dict[Channel, _Sleep] = {}
         # For each process that is watched: its id, and those of its ancestors.
         self._watched: dict[Channel, tuple[int, set[int]]] = {}
+        self._work: dict[Channel, _Work] = {}
         self._alarms: dict[int, Timer] = {}
         self._due: list[Callable[[], None]] = []
         # The number of sleeps so far.
@@ -58,7 +79,7 @@ class Sleepers:
     @property
     def has_deadline(self) -> bool:
         """Whether any process sleeps for a finite time."""
-        return any(sleep.timers for sleep in self._sleeps.values())
+        return bool(self._work) or any(sleep.timers for sleep in self._sleeps.values())
 
     @property
     def are_due(self) -> bool:
@@ -83,13 +104,20 @@ class Sleepers:
         if seconds > 0:
             self._alarms[pid] = self._reactor.clock.call_later(seconds, expire)
 
+    def pause_suspended(self, is_suspended: Callable[[int], bool]) -> None:
+        """Called after each look at the processes. A solver makes no progress while it is suspended."""
+        for channel, work in self._work.items():
+            work.set_paused(is_paused=is_suspended(self._sleeps[channel].pid))
+
     def wake_due(self) -> None:
         """Wake the processes whose time has passed."""
         due, self._due = self._due, []
         for wake in due:
             wake()
 
-    def add(self, channel: Channel, pid: int, seconds: float | None, *, or_real: bool, watch: bool) -> None:
+    def add(
+        self, channel: Channel, pid: int, seconds: float | None, *, or_real: bool, watch: bool, works: bool
+    ) -> None:
         """Answer on ``channel`` after ``seconds``; never if that is None.
 
         With ``or_real``, the sleep also ends after that much real time if the clock is stuck. So a job that runs
@@ -97,19 +125,24 @@ class Sleepers:
         being killed.
 
         ``watch`` is for ``timeout``, whose command may work although it belongs to no job. The process stays watched
-        after the answer, until it closes the channel.
+        after the answer, until it closes the channel. ``works`` is for stand-ins: see :meth:`pause_suspended`.
         """
         timers: dict[str, Timer] = {}
         self.count += 1
 
         def forget() -> None:
             self._sleeps.pop(channel, None)
+            self._work.pop(channel, None)
             for timer in timers.values():
                 timer.cancel()
 
         def wake() -> None:
             forget()
             channel.send(True)
+
+        def expire() -> None:
+            self._work.pop(channel, None)
+            self._due.append(wake)
 
         def overdue() -> None:
             if self._is_stuck():
@@ -118,7 +151,9 @@ class Sleepers:
                 timers["real"] = self._reactor.call_later(_RECHECK, overdue)
 
         if seconds is not None:
-            timers["virtual"] = self._reactor.clock.call_later(seconds, lambda: self._due.append(wake))
+            timers["virtual"] = self._reactor.clock.call_later(seconds, expire)
+            if works:
+                self._work[channel] = _Work(self._reactor.clock, seconds, timers, expire)
             if or_real:
                 timers["real"] = self._reactor.call_later(seconds, overdue)
         self._sleeps[channel] = _Sleep(pid, timers)

@@ -1,0 +1,47 @@
+"""What the pipes between a broker and its tasks tell us about a job shell that only waits (Linux)."""
+
+from __future__ import annotations
+
+from pytest_flux.system import process_table
+from pytest_flux.system.process_table import open_files
+
+
+def find_orphans(shell: int) -> list[int]:
+    """The orphans of jobs whose output the broker of ``shell`` reads; none if that process is no job shell.
+
+    A job runs until its output is closed. The broker reads that output, and it adopts the processes that a task
+    leaves, so they no longer descend from the job's shell.
+    """
+    if not _is_shell(shell):
+        return []
+    broker = process_table.parent_of(shell)
+    pipes = _pipes_of(broker)
+    writers = [pid for pid in process_table.children_finder()(broker) if open_files(pid, "12") & pipes]
+    return [pid for pid in writers if b"\0FLUX_JOB_ID=" in b"\0" + process_table.environment_of(pid)]
+
+
+def awaits_job_input(shell: int) -> bool:
+    """Whether ``shell`` is a job shell below which a process waits for the job's input, and so for the instance."""
+    if not _is_shell(shell):
+        return False
+    children_of = process_table.children_finder()
+    pipes, below = _pipes_of(process_table.parent_of(shell)), children_of(shell)
+    for pid in below:
+        if b"pipe_read" in process_table.read_file(pid, "wchan") and _file_in_use(pid) & pipes:
+            return True
+        below += children_of(pid)
+    return False
+
+
+def _file_in_use(pid: int) -> set[str]:
+    """The file that a process is blocked on. We assume its standard input if we may not see the system call."""
+    descriptor = process_table.read_file(pid, "syscall").split()[1:2] or [b"0"]
+    return open_files(pid, [str(int(descriptor[0], 16))])
+
+
+def _is_shell(pid: int) -> bool:
+    return process_table.has_proc() and process_table.name_of(pid) == "flux-shell"
+
+
+def _pipes_of(broker: int) -> set[str]:
+    return {file for file in open_files(broker) - open_files(broker, "012") if file.startswith("pipe:")}
