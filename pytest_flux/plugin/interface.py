@@ -118,11 +118,11 @@ def add_options(parser: pytest.Parser) -> None:
         if setting.default is False:
             add_option(option, dest=dest, action="store_true", default=None, help=text)
         else:
-            add_option(option, dest=dest, metavar=setting.metavar, help=text)
+            add_option(option, dest=dest, metavar=setting.metavar, default=None, help=text)
         parser.addini(dest, text, type=types.get(type(setting.default)), default=None)
     for name, (metavar, text) in PAIRS.items():
         option, dest = f"--flux-{name}", f"flux_{name}"
-        add_option(option, dest=dest, action="append", metavar=metavar, help=f"{text}; repeatable")
+        add_option(option, dest=dest, action="append", metavar=metavar, default=None, help=f"{text}; repeatable")
         parser.addini(dest, f"{text}, one per line", type="linelist")
     for name, text in COMMANDS.items():
         add_option(f"--flux-{name.replace('_', '-')}", dest=f"flux_{name}", action="store_true", help=text)

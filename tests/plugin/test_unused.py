@@ -106,7 +106,8 @@ def test_unregistering_the_plugin_removes_its_hooks(run, pytester, hook, has_hea
     pytester.makeconftest(f"def {hook}.unregister(name='flux')")
     result = run("""
         def test_it(pytestconfig):
-            hooks = [each for hook in vars(pytestconfig.hook).values() for each in hook.get_hookimpls()]
+            callers = vars(pytestconfig.pluginmanager.hook).values()
+            hooks = [each for hook in callers for each in hook.get_hookimpls()]
             assert [each for each in hooks if each.function.__module__.startswith("pytest_flux")] == []
     """)
     result.assert_outcomes(passed=1)
