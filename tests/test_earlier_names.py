@@ -5,7 +5,6 @@ from __future__ import annotations
 import importlib
 import inspect
 import os
-import pkgutil
 import subprocess
 import sys
 from collections.abc import Callable, Iterator
@@ -28,7 +27,6 @@ import sys
 sys.path.insert(0, {parent!r})
 import pytest_flux
 import os
-import pkgutil
 if sys.argv[1:2] == ["start"]:
     os.environ.setdefault("FLUX_EXEC_PATH", {package!r} + "/libexec")
 from pytest_flux.cli.flux import main
@@ -75,20 +73,6 @@ def test_documented_import_paths_still_work(path):
     assert found.__name__ == name
     # The same object as in its new home, not one from a second copy of the module.
     assert getattr(sys.modules[found.__module__], name) is found
-
-
-@pytest.mark.parametrize(
-    ("earlier", "now"),
-    [
-        ("system.own_modules:OwnModules", "_safeguards:OwnModules"),
-        *((f"plugin.fixtures:{name}", f"plugin.declarations:{name}") for name in ("define", "mark")),
-        ("plugin.fixtures:flux_instance", "plugin:flux_instance"),
-        *((f"plugin.options:{name}", f"plugin.given_settings:{name}") for name in ("shape_of", "show", "pairs")),
-        *((f"plugin.options:{name}", f"plugin.interface:{name}") for name in ("SHAPE", "RUN", "add_options")),
-    ],
-)
-def test_names_that_have_moved_inside_the_plugin(earlier, now):
-    assert pkgutil.resolve_name(f"pytest_flux.{earlier}") is pkgutil.resolve_name(f"pytest_flux.{now}")
 
 
 def _parameters(text: str) -> Iterator[inspect.Parameter]:

@@ -373,9 +373,9 @@ def test_toml_with_types(run: Run, pytester: pytest.Pytester) -> None:
 
 def test_values_of_any_type_are_converted() -> None:
     """What TOML files have, and what ini files of older versions of pytest have."""
-    from pytest_flux.plugin import interface, options
+    from pytest_flux.plugin import options
 
-    settings = {setting.name: setting for setting in (*interface.SHAPE, *interface.RUN)}
+    settings = {setting.name: setting for setting in (*options.SHAPE, *options.RUN)}
     for name, values, expected in (
         ("size", (2, "2"), 2),
         ("strict", (True, "true", "1", "on"), True),
@@ -384,11 +384,11 @@ def test_values_of_any_type_are_converted() -> None:
         ("broker", ("embedded",), "embedded"),
     ):
         for value in values:
-            converted = options.convert(settings[name], value)
+            converted = settings[name].convert(value)
             assert (converted, type(converted)) == (expected, type(expected))
     for name, wrong in (("size", [1]), ("strict", 3), ("timeout", {})):
         with pytest.raises(pytest.UsageError, match=f"flux_{name}: "):
-            options.convert(settings[name], wrong)
+            settings[name].convert(wrong)
 
 
 @pytest.mark.slow

@@ -19,9 +19,9 @@ from types import ModuleType
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
+    from collections.abc import Iterator, Sequence
 
-_LIBRARY = os.__file__.rpartition("/")[0]
+_LIBRARY = os.path.dirname(os.__file__)
 _EXPORTED_BY_UNPATCHED = "_thread fcntl os select shutil signal subprocess tempfile time".split()
 _USED_BY_THOSE = "builtins genericpath io posixpath".split()
 
@@ -56,14 +56,7 @@ class OwnModules:
             return None
         if target is None and _imported_before(name) is not None:
             return ModuleSpec(name, self)  # type: ignore[arg-type]
-        # PathFinder needs several system calls for each module, and lists the directory. Tests patch os, not posix.
-        base = f"{path[0]}/{name.rpartition('.')[2]}" if path else ""
-        for file, locations in ((f"{base}.py", None), (f"{base}/__init__.py", [base])):
-            if base and posix.access(file, posix.F_OK):
-                spec = ModuleSpec(name, SourceFileLoader(name, file), origin=file)
-                spec.submodule_search_locations, spec.has_location = locations, True
-                return spec
-        return PathFinder.find_spec(name, path)
+        return _find_source_file(name, path) or PathFinder.find_spec(name, path)
 
     def create_module(self, spec: ModuleSpec) -> None:
         """Let Python create a placeholder."""
@@ -73,6 +66,16 @@ class OwnModules:
         sys.modules[module.__name__] = _imported_before(module.__name__) or module
 
 
+def _find_source_file(name: str, path: Sequence[str] | None) -> ModuleSpec | None:
+    """Find a plain module with one system call. PathFinder needs several, and lists the directory."""
+    # Tests patch os, not posix.
+    if not path or not posix.access(file := f"{path[0]}/{name.rpartition('.')[2]}.py", posix.F_OK):
+        return None
+    spec = ModuleSpec(name, SourceFileLoader(name, file), origin=file)
+    spec.has_location = True
+    return spec
+
+
 def _imported_before(name: str) -> ModuleType | None:
     """Return a module that was removed from ``sys.modules``. Its package still refers to it."""
     package, _, child = name.rpartition(".")
@@ -80,7 +83,22 @@ def _imported_before(name: str) -> ModuleType | None:
     return module if isinstance(module, ModuleType) and module.__name__ == name else None
 
 
-def shadowed_names() -> set[str]:
+_IN_PYTEST = "protocol system reactor client report simtime launcher traces fault_injection instance plugin".split()
+
+
+def import_if_shadowed() -> None:
+    """Import our modules now, if the user's project has modules with names of the standard library.
+
+    If our modules were imported later, they would get the project's modules instead of the standard ones. If the
+    project has no such modules, nothing is imported, because most runs need few of our modules.
+    """
+    if shadowed := _shadowed_names():
+        from pytest_flux.system.shadowing import without_users
+
+        without_users(shadowed, lambda: [__import__(name) for name in _names_in_pytest()])
+
+
+def _shadowed_names() -> set[str]:
     """Names of the standard library that Python would import from PYTHONPATH or the current directory."""
     found = set()
     for place in sys.path[: sys.path.index(_LIBRARY)] if _LIBRARY in sys.path else ():
@@ -98,8 +116,18 @@ def shadowed_names() -> set[str]:
     return found - {"test"}
 
 
+def _names_in_pytest() -> Iterator[str]:
+    """The names of our modules that may run in pytest's process."""
+    import pkgutil
+
+    yield "pytest_flux.faults"
+    (root,) = sys.modules["pytest_flux"].__path__
+    for folder in _IN_PYTEST:
+        for module in pkgutil.walk_packages([f"{root}/{folder}"], f"pytest_flux.{folder}."):
+            # Hypothesis is optional, and slow to import.
+            if module.name != "pytest_flux.fault_injection.strategies":
+                yield module.name
+
+
 sys.meta_path.insert(0, OwnModules())
 SNAPSHOT = Snapshot()
-
-listeners: list[Callable[[str, str], None]] = []
-"""The listeners of ``system/notices.py``. They are here so that an unused plugin need not import that module."""
