@@ -5,6 +5,7 @@ from __future__ import annotations
 import importlib
 import inspect
 import os
+import pkgutil
 import subprocess
 import sys
 from collections.abc import Callable, Iterator
@@ -73,6 +74,20 @@ def test_documented_import_paths_still_work(path):
     assert found.__name__ == name
     # The same object as in its new home, not one from a second copy of the module.
     assert getattr(sys.modules[found.__module__], name) is found
+
+
+@pytest.mark.parametrize(
+    ("earlier", "now", "names"),
+    [
+        ("system.own_modules", "system.safeguards", "OwnModules"),
+        ("plugin.fixtures", "plugin.declarations", "define mark"),
+        ("plugin.options", "plugin.given_settings", "conf_of pairs shape_of show"),
+    ],
+)
+def test_names_that_have_moved_inside_the_plugin(earlier, now, names):
+    old, new = (pkgutil.resolve_name(f"pytest_flux.{module}") for module in (earlier, now))
+    assert [getattr(old, name) for name in names.split()] == [getattr(new, name) for name in names.split()]
+    assert not hasattr(old, "unknown")
 
 
 def _parameters(text: str) -> Iterator[inspect.Parameter]:

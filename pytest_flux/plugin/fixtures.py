@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Generator
+from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -86,3 +87,10 @@ def _pool_of(config: pytest.Config) -> Pool:
     from pytest_flux.plugin import run
 
     return run.pool_of(config)
+
+
+def __getattr__(name: str) -> object:
+    # These names were defined here in earlier releases.
+    if name not in ("define", "mark"):
+        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+    return getattr(import_module("pytest_flux.plugin.declarations"), name)

@@ -17,20 +17,20 @@ def shape_of(config: pytest.Config) -> dict[str, Any]:
         is_ini = said["cluster"][1] == "ini"
         base = config.inipath.parent if is_ini and config.inipath else config.invocation_params.dir
         shape["cluster"] = str(base / shape["cluster"])
-    attributes = {name: value for name, (value, _) in _pairs(config, "attr").items()}
-    tables = {"attrs": attributes, "conf": _conf_of(config)}
+    attributes = {name: value for name, (value, _) in pairs(config, "attr").items()}
+    tables = {"attrs": attributes, "conf": conf_of(config)}
     return {**shape, **{name: table for name, table in tables.items() if table}}
 
 
 def show(config: pytest.Config) -> str:
     """All settings with their origins, one on each line."""
     rows = [(f"flux_{setting.name}", *origin(config, setting)) for setting in (*SHAPE, *RUN)]
-    rows += [(f"flux_{name}[{key}]", *given) for name in PAIRS for key, given in _pairs(config, name).items()]
+    rows += [(f"flux_{name}[{key}]", *given) for name in PAIRS for key, given in pairs(config, name).items()]
     width = max(len(f"{name} = {value}") for name, value, _ in rows)
     return "\n".join(f"{f'{name} = {value}':<{width}}  ({place})" for name, value, place in rows)
 
 
-def _pairs(config: pytest.Config, name: str) -> dict[str, tuple[str, str]]:
+def pairs(config: pytest.Config, name: str) -> dict[str, tuple[str, str]]:
     """The values given for ``attr`` or ``conf``, by name, each with its origin.
 
     The command line overrides ini settings.
@@ -46,12 +46,12 @@ def _pairs(config: pytest.Config, name: str) -> dict[str, tuple[str, str]]:
     return result
 
 
-def _conf_of(config: pytest.Config) -> dict[str, Any]:
+def conf_of(config: pytest.Config) -> dict[str, Any]:
     """The broker configuration from ``flux_conf``. Values are JSON; anything else is text."""
     import json
 
     table: dict[str, Any] = {}
-    for key, (value, _) in _pairs(config, "conf").items():
+    for key, (value, _) in pairs(config, "conf").items():
         *parents, last = key.split(".")
         inner = table
         for parent in parents:

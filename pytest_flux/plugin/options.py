@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -137,17 +138,18 @@ def add_options(parser: pytest.Parser) -> None:
     group = parser.getgroup("flux", "Flux instances")
     # addoption() first compares the option with all others of the group, which doubles the time of this function.
     add_option = getattr(group, "_addoption", group.addoption)
+    # If a test module loads the plugin, pytest 7 only sets the options that have an explicit default.
     for setting in (*SHAPE, *RUN):
         text = f"{setting.text} (default: {setting.default})" if setting.default else setting.text
         option, dest = f"--flux-{setting.name.replace('_', '-')}", f"flux_{setting.name}"
         if setting.default is False:
             add_option(option, dest=dest, action="store_true", default=None, help=text)
         else:
-            add_option(option, dest=dest, metavar=setting.metavar, help=text)
+            add_option(option, dest=dest, default=None, metavar=setting.metavar, help=text)
         parser.addini(dest, text, type=_ini_type(setting), default=None)
     for name, (metavar, text) in PAIRS.items():
         option, dest = f"--flux-{name}", f"flux_{name}"
-        add_option(option, dest=dest, action="append", metavar=metavar, help=f"{text}; repeatable")
+        add_option(option, dest=dest, action="append", default=None, metavar=metavar, help=f"{text}; repeatable")
         parser.addini(dest, f"{text}, one per line", type="linelist")
     for name, text in COMMANDS.items():
         add_option(f"--flux-{name.replace('_', '-')}", dest=f"flux_{name}", action="store_true", help=text)
@@ -205,3 +207,10 @@ def wants_bindings(config: pytest.Config) -> bool:
     setting = next(setting for setting in RUN if setting.name == "bindings")
     given = config.known_args_namespace.flux_bindings
     return bool(setting.convert(given or config.getini("flux_bindings") or False))
+
+
+def __getattr__(name: str) -> object:
+    # These names were defined here in earlier releases.
+    if name not in ("conf_of", "pairs", "shape_of", "show"):
+        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+    return getattr(import_module("pytest_flux.plugin.given_settings"), name)
