@@ -45,6 +45,7 @@ IN_REAL_TIME = {
     "embedded.broker.services.rexec": "the clean-up at the end",
     "embedded.broker.lifecycle.state_machine": "warnings about a missing quorum, and the clean-up at the end",
     "embedded.broker.clock.leader": "processes and ranks that may never become idle",
+    "embedded.broker.clock.helpers": "commands and stand-ins that may never finish",
     "embedded.broker.clock.passive": "planned faults in an instance to which nobody submits a job",
     "embedded.broker.clock.outliving": "a job in real time that the test may be about to cancel",
     "embedded.broker.clock.listener": "a lack of descriptors",
