@@ -34,9 +34,10 @@ if not found:
     sys.path.insert(0, parent)
     import pytest_flux
     sys.path.append(sys.path.pop(0))
-from pytest_flux.system.python_path import DirectFinder, prefer_installed
-prefer_installed()
+from pytest_flux.system.direct_import import DirectFinder
 sys.meta_path.insert(0, DirectFinder)
+from pytest_flux.system.python_path import prefer_installed
+prefer_installed()
 {preamble}from pytest_flux.embedded.commands.flux import main
 sys.exit(main())
 """

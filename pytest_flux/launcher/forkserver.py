@@ -53,7 +53,8 @@ if TYPE_CHECKING:
     from pytest_flux.system.current_process import Surroundings
 
 _PROGRAM = """\
-import sys
+import gc, sys
+gc.disable()
 if not getattr(sys.flags, "safe_path", False):
     del sys.path[0]
 sys.path += [place for place in {path!r} if place not in sys.path]
@@ -61,6 +62,8 @@ from importlib.util import module_from_spec, spec_from_file_location
 spec = spec_from_file_location("pytest_flux", {package!r} + "/__init__.py", submodule_search_locations=[{package!r}])
 sys.modules["pytest_flux"] = package = module_from_spec(spec)
 spec.loader.exec_module(package)
+from pytest_flux.system.direct_import import DirectFinder
+sys.meta_path.insert(0, DirectFinder)
 from pytest_flux.launcher.forkserver import serve
 serve({fd}, {guardian!r})
 """
@@ -395,8 +398,9 @@ def _preload() -> None:
         # Ignore the error: the session that needs the module reports it.
         pass
     ctypes.CDLL(None)
-    gc.collect()
+    # The program has disabled the collector, because imports create many objects and little garbage.
     gc.freeze()
+    gc.enable()
 
 
 def _run(

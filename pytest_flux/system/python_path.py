@@ -20,13 +20,12 @@ from __future__ import annotations
 import sys
 
 from pytest_flux.protocol.release import FOLLOWED
+from pytest_flux.system.direct_import import DirectFinder  # noqa: F401 - earlier `flux` scripts import it from here
 from pytest_flux.system.unpatched import os
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Mapping, Sequence
-    from importlib.machinery import ModuleSpec
-    from typing import Any
+    from collections.abc import Mapping
 
 FLUX_PYTHON = FOLLOWED
 """The version of `flux-python` that ``flux-start --install-bindings`` installs."""
@@ -73,27 +72,6 @@ def prefer_installed() -> None:
         here = os.sep
     users = {os.path.normpath(os.path.join(here, place)) for place in ("", *_others(os.environ))}
     sys.path.sort(key=lambda place: not place or place in users)
-
-
-class DirectFinder:
-    """Finds our modules without the general search, which is a large part of the run time of a `flux` command.
-
-    Packages, and anything but plain source files, are left to Python's own finders.
-    """
-
-    @staticmethod
-    def find_spec(name: str, path: Sequence[str] | None = None, target: object = None) -> ModuleSpec | None:
-        """Return a spec if ``name`` is one of our source files."""
-        if not path or not name.startswith("pytest_flux."):
-            return None
-        file = f"{path[0]}/{name.rpartition('.')[2]}.py"
-        # Take the classes from this module's own spec: importing importlib.machinery would undo the saving.
-        own: Any = __spec__
-        if type(own.loader).__name__ != "SourceFileLoader" or not os.access(file, os.F_OK):
-            return None
-        spec: ModuleSpec = type(own)(name, type(own.loader)(name, file), origin=file)
-        spec.has_location = True
-        return spec
 
 
 def _others(environ: Mapping[str, str]) -> list[str]:
