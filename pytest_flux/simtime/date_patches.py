@@ -11,9 +11,9 @@ import gc
 import time
 from types import BuiltinFunctionType
 
-from pytest_flux.simtime.current import Builtin, active_follower, caller, current, is_real
+from pytest_flux.simtime.current import Builtin, active_follower, caller, is_real
 from pytest_flux.simtime.monotonic import continued
-from pytest_flux.simtime.time_patches import rebind
+from pytest_flux.simtime.time_patches import rebind, replace_gettime
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -35,16 +35,16 @@ def _seconds() -> float:
 
 
 def _replace_function(name: str, original: Callable[..., Any]) -> Builtin:
+    read_date = _nanoseconds if name.endswith("_ns") else _seconds
+    if name.startswith("clock_gettime"):
+        return replace_gettime(original, read_date)
+
     def call(*arguments: Any) -> Any:  # noqa: ANN401
         if is_real(caller(2)):
             return original(*arguments)
-        if name.startswith(("time", "clock_gettime")):
-            if arguments == (() if name.startswith("time") else (time.CLOCK_REALTIME,)):
-                return _nanoseconds() if name.endswith("_ns") else _seconds()
-            if arguments == (time.CLOCK_MONOTONIC,) and name.startswith("clock") and (followed := current()):
-                clocks, now = followed[0].monotonic, followed[0].now
-                return clocks.nanoseconds(now) if name.endswith("_ns") else clocks.seconds(now)
-        elif name in ("gmtime", "localtime", "ctime"):
+        if name.startswith("time"):
+            return original(*arguments) if arguments else read_date()
+        if name in ("gmtime", "localtime", "ctime"):
             arguments = (_seconds(),) if arguments in ((), (None,)) else arguments
         elif len(arguments) == (name == "strftime"):
             arguments = (*arguments, _real_localtime(_seconds()))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import sys
 import time
 from types import BuiltinFunctionType
@@ -20,6 +21,12 @@ if TYPE_CHECKING:
     from pytest_flux.simtime.replacements import Places
 
 _CLOCKS = ("monotonic", "monotonic_ns", "perf_counter", "perf_counter_ns")
+
+_WALL_IDS, _MONOTONIC_IDS = [time.CLOCK_REALTIME], [time.CLOCK_MONOTONIC]
+if sys.platform == "linux":
+    # 5 and 6 are the coarse clocks, and 11 is CLOCK_TAI. Python does not always have names for them.
+    _WALL_IDS += [5, 11]
+    _MONOTONIC_IDS += [6, time.CLOCK_MONOTONIC_RAW, time.CLOCK_BOOTTIME]
 
 _FORGETFUL = ("threading", "queue", "subprocess", "concurrent", "multiprocessing")
 """Modules that keep a deadline only during one call."""
@@ -70,23 +77,36 @@ def _replace_clock(name: str, original: Callable[[], float]) -> Builtin:
     return Builtin(original, read)
 
 
-def _replace_gettime(original: Callable[[int], float]) -> Builtin:
-    """Replace ``clock_gettime`` or ``clock_gettime_ns`` for CLOCK_MONOTONIC."""
+def replace_gettime(original: Callable[[int], float], read_date: Callable[[], float]) -> Builtin:
+    """Replace ``clock_gettime`` or ``clock_gettime_ns``. ``read_date`` returns the wall clock in the same unit."""
     is_integer = original.__name__.endswith("_ns")
+    second = 1_000_000_000 if is_integer else 1
+    # Each clock has its own origin. Whole seconds keep the length of a sleep exact.
+    offsets = {time.CLOCK_MONOTONIC: 0}
 
     def read(clock: int, /) -> float:
-        followed = current()
-        if followed is None or clock != time.CLOCK_MONOTONIC or is_real(caller(2)):
+        if is_real(caller(2)):
             return original(clock)
+        if clock in _WALL_IDS:
+            return read_date()
+        if clock not in _MONOTONIC_IDS or (followed := current()) is None:
+            return original(clock)
+        if clock not in offsets:
+            offsets[clock] = math.ceil((original(clock) - original(time.CLOCK_MONOTONIC)) / second) * second
         monotonic, now = followed[0].monotonic, followed[0].now
-        return monotonic.nanoseconds(now) if is_integer else monotonic.seconds(now)
+        return offsets[clock] + (monotonic.nanoseconds(now) if is_integer else monotonic.seconds(now))
 
     return Builtin(original, read)
 
 
+def _replace_in_test(original: Callable[[int], float]) -> Builtin:
+    # time-machine has already replaced CLOCK_REALTIME.
+    return replace_gettime(original, lambda: original(time.CLOCK_REALTIME))
+
+
 GETTIME_PLACES: Places = {
     "time": lambda module: [
-        (module, name, _replace_gettime(getattr(module, name))) for name in ("clock_gettime", "clock_gettime_ns")
+        (module, name, _replace_in_test(getattr(module, name))) for name in ("clock_gettime", "clock_gettime_ns")
     ]
 }
 

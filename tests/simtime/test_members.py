@@ -326,6 +326,14 @@ def test_clock_gettime(flux):
     assert time.clock_gettime_ns(time.CLOCK_MONOTONIC) / 1e9 - begin == HOUR
 
 
+@pytest.mark.skipif(sys.platform != "linux", reason="the numbers are those of Linux")
+@pytest.mark.parametrize("read", ["clock_gettime({})", "clock_gettime_ns({}) / 1e9"])
+def test_the_raw_and_coarse_clocks(flux, read):
+    clocks = f"[time.{read.format('clock')} for clock in (4, 5, 6, 7, 11)]"
+    script = f"import time; begin = {clocks}; time.sleep(3600); print(*map(float.__sub__, {clocks}, begin))"
+    assert [float(word) for word in output_of(script)] == [HOUR] * 5
+
+
 @pytest.mark.slow
 def test_an_auto_clock_jumps_to_a_fault_beside_an_endless_job():
     with start(broker="embedded", clock="auto") as flux:
