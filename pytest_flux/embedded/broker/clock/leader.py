@@ -11,11 +11,6 @@ way of moving time differently:
     never waits for processes, but reports what they do. The client sets the pace (``simtime/pace.py``).
 the mode ``auto``
     jumps by itself if all processes wait on the clock. Otherwise the clock runs in real time.
-
-**Order of requests.** If a test submits two jobs, the second may arrive before the first has been scheduled, and the
-order of events would depend on the speed of the machine. So while time stands still, requests to the job manager are
-queued, and each is processed once the previous one has had all its effects. Requests are not queued while processes
-run, because a task may have to submit a job before it can react to a signal.
 """
 
 from __future__ import annotations
@@ -31,6 +26,7 @@ from pytest_flux.embedded.broker.clock.listener import Channel, ClockListener
 from pytest_flux.embedded.broker.clock.nested import NestedInstance
 from pytest_flux.embedded.broker.clock.outliving import OutlivingJobs
 from pytest_flux.embedded.broker.clock.passive import PassiveHolds
+from pytest_flux.embedded.broker.clock.request_queue import RequestQueue
 from pytest_flux.embedded.broker.clock.sleepers import Sleepers
 from pytest_flux.embedded.broker.clock.start import MODES
 from pytest_flux.embedded.broker.clock.timekeeper import Report, Timekeeper, Workload, earliest, merge
@@ -58,9 +54,6 @@ if TYPE_CHECKING:
     from pytest_flux.reactor.clock import Timer
     from pytest_flux.reactor.reactor import Reactor
 
-_PATIENCE = 2.0
-"""Real seconds that a queued request waits for all brokers to be idle."""
-
 _STARTUP_PATIENCE = 10.0
 """Real seconds that ``advance`` waits for processes that are starting."""
 
@@ -68,7 +61,7 @@ _SHORTEST_PAUSE, _LONGEST_PAUSE = 0.001, 0.05
 """Real seconds between two looks at the processes. The pause grows while they stay active."""
 
 _ORDERED = ("job-ingest", "job-manager")
-"""The services whose requests are processed one by one while time stands still."""
+"""The services whose requests are processed one by one while time stands still (``request_queue.py``)."""
 
 _CHANGING = (*_ORDERED, "resource", "sched")
 """The services whose requests may change what a client sees of the instance."""
@@ -130,9 +123,7 @@ class LeadingTimekeeper(Timekeeper):
         super().__init__(clock, reactor, router, overlay, attributes, with_watched)
         self._advances: deque[Advance] = deque()
         self._calls: list[Callable[[], None]] = []
-        self._requests: deque[Message] = deque()
-        self._is_passing = False
-        self._timeout: Timer | None = None
+        self._requests = RequestQueue(reactor, router)
         self._helpers = Helpers(reactor, workload.helpers)
         # Requests of clients that have stopped time.
         self._stops: set[Request] = set()
@@ -260,7 +251,7 @@ class LeadingTimekeeper(Timekeeper):
         """Change the mode. FluxError EINVAL for an unknown mode."""
         if mode not in MODES:
             raise FluxError(errno.EINVAL, f"invalid clock mode {mode!r}: expected {' or '.join(MODES)}")
-        self._take_requests()
+        self._requests.pass_all()
         self._attributes.set("clock.mode", mode)
         if self._is_on:
             # Stop the clock only in the state "run": a clock that stands still would delay the shutdown.
@@ -283,42 +274,18 @@ class LeadingTimekeeper(Timekeeper):
         self._has_news = self._has_news or service in _CHANGING
         if message.topic == "job-ingest.submit":
             self.passive_holds.note_submission()
-        if is_own or self._is_passing or not self._is_on or service not in _ORDERED:
+        if is_own or self._requests.is_passing or not self._is_on or service not in _ORDERED:
             return False
         if self._is_auto or self._is_busy:
-            self._take_requests()
+            self._requests.pass_all()
             return False
-        self._requests.append(message)
-        if len(self._requests) == 1:
-            self._wait_for_rest()
-        self._reactor.stir()
+        self._requests.add(message)
         return True
-
-    def _wait_for_rest(self) -> None:
-        # A suspended rank never becomes idle, so the queued requests are processed anyway after a while.
-        self._timeout = self._reactor.call_later(_PATIENCE, self._take_requests)
-
-    def _take_requests(self) -> None:
-        while self._requests:
-            self._take_request()
-
-    def _take_request(self) -> None:
-        if self._timeout is not None:
-            self._timeout.cancel()
-        message = self._requests.popleft()
-        if self._requests:
-            self._wait_for_rest()
-        self._is_passing = True
-        try:
-            self._router.request(message)
-        finally:
-            self._is_passing = False
-        self._reactor.stir()
 
     # -- requests of clients
 
     def _release(self) -> None:
-        self._take_requests()
+        self._requests.pass_all()
         while self._advances:
             advance = self._advances.popleft()
             advance.request.error(errno.ECANCELED, "time cannot be moved because the instance is shutting down")
@@ -475,7 +442,7 @@ class LeadingTimekeeper(Timekeeper):
         elif self._has_children and not (self._is_settled and self._moves == self._settled_moves):
             self._begin_survey()
         elif self._requests:
-            self._take_request()
+            self._requests.pass_next()
         elif self._calls:
             if not self._workload.unsettled():
                 self._make_calls()
