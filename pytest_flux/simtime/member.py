@@ -19,6 +19,7 @@ from pytest_flux.simtime.follower import Follower
 from pytest_flux.simtime.monotonic import continued
 from pytest_flux.simtime.wait import MICROSECONDS, FollowedThread, PrivateSocket, Wait
 from pytest_flux.system import activity, following
+from pytest_flux.system.following import LONGEST_KILL
 from pytest_flux.system.sockets import AF_UNIX, SOCK_STREAM, socket
 from pytest_flux.system.unpatched import os, time
 
@@ -32,7 +33,6 @@ WAKE_FIRST, WAKE_ALL, CHECK = b"1", b"a", b"c"
 _CLOSED = (errno.EBADF, errno.ENOTSOCK)
 _POLL_INTERVAL = 0.02
 _LONGEST_SLEEP = 86400
-_LONGEST_KILL = 120 * MICROSECONDS
 
 
 class Member(Follower):
@@ -156,7 +156,7 @@ class Member(Follower):
         while True:
             time.sleep(_POLL_INTERVAL)
             moment = begin + (time.monotonic_ns() - real) // 1000
-            if self.is_over or fields[shared.NOW] != seen or moment - begin > _LONGEST_KILL:
+            if self.is_over or fields[shared.NOW] != seen or moment - begin > LONGEST_KILL * MICROSECONDS:
                 break
             if (deadline := self.next_deadline()) <= moment:
                 fields[shared.AHEAD] = max(self.now, int(deadline))

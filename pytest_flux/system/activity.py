@@ -26,7 +26,7 @@ from __future__ import annotations
 
 from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.system import process_table, real_sleep
-from pytest_flux.system.job_pipes import awaits_job_input, find_orphans
+from pytest_flux.system.job_pipes import awaits_job_input, find_orphans, is_shell
 from pytest_flux.system.unpatched import os, time
 
 TYPE_CHECKING = False
@@ -211,7 +211,7 @@ def is_passive(pid: int) -> bool:
     found = _read_from_proc(pid) if process_table.has_proc() else None
     if found is None or found[0] != {BLOCKED}:
         return found is not None and found[0] == {PASSIVE}
-    if process_table.name_of(pid) == "flux-shell":
+    if is_shell(pid):
         tasks = process_table.children_finder()(pid)
         return bool(tasks) and (all(map(process_table.is_suspended, tasks)) or awaits_job_input(pid))
     return all(_waits_for_file(pid, thread) for thread in process_table.threads_of(pid))

@@ -12,7 +12,7 @@ def find_orphans(shell: int) -> list[int]:
     A job runs until its output is closed. The broker reads that output, and it adopts the processes that a task
     leaves, so they no longer descend from the job's shell.
     """
-    if not _is_shell(shell):
+    if not is_shell(shell):
         return []
     broker = process_table.parent_of(shell)
     pipes = _pipes_of(broker)
@@ -22,7 +22,7 @@ def find_orphans(shell: int) -> list[int]:
 
 def awaits_job_input(shell: int) -> bool:
     """Whether ``shell`` is a job shell below which a process waits for the job's input, and so for the instance."""
-    if not _is_shell(shell):
+    if not is_shell(shell):
         return False
     children_of = process_table.children_finder()
     pipes, below = _pipes_of(process_table.parent_of(shell)), children_of(shell)
@@ -39,7 +39,8 @@ def _file_in_use(pid: int) -> set[str]:
     return open_files(pid, [str(int(descriptor[0], 16))])
 
 
-def _is_shell(pid: int) -> bool:
+def is_shell(pid: int) -> bool:
+    """Whether a process is a job shell."""
     return process_table.has_proc() and process_table.name_of(pid) == "flux-shell"
 
 

@@ -21,6 +21,7 @@ from pytest_flux.instance.programs.stdin import Input
 from pytest_flux.instance.programs.waits import sharing_waits
 from pytest_flux.system import clock_socket, stand_in
 from pytest_flux.system.directories import make_socket_directory
+from pytest_flux.system.following import LONGEST_KILL
 from pytest_flux.system.unpatched import _thread, os, shutil, tempfile
 
 if TYPE_CHECKING:
@@ -29,9 +30,6 @@ if TYPE_CHECKING:
     from pytest_flux.instance.settings import Settings
 
 __all__ = ["Call", "Program"]
-
-_LONGEST_KILL = 120
-"""More seconds than a job gets between SIGTERM and SIGKILL."""
 
 
 class _Lifecycle(Protocol):
@@ -162,7 +160,7 @@ class Program(Hinting):
                         launch.plan = self._make_plan(launch)
                 outcome = launch.outcome_of(rank)
                 # The clock stands still while a job is killed, so a program that its handler starts needs real time.
-                or_real = bool(self._clock) and 0 < outcome.takes <= _LONGEST_KILL and launch.is_being_killed()
+                or_real = bool(self._clock) and 0 < outcome.takes <= LONGEST_KILL and launch.is_being_killed()
         finally:
             stdin.release(is_recorded=is_recorded)
             self._lifecycle.close_connection()

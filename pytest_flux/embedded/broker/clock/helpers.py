@@ -43,8 +43,9 @@ class Helpers:
 
     def hold_time(self, sleeping: Collection[int], *, are_resting: bool) -> bool:
         """Whether to wait for a helper. ``sleeping`` are the processes that wait on the clock."""
-        self._slow &= self._list()
-        awaited = self._commands() | {channel for channel, pid in self._callers.items() if pid not in sleeping}
+        commands = self._commands()
+        self._slow &= {*commands, *self._callers}
+        awaited = commands | {channel for channel, pid in self._callers.items() if pid not in sleeping}
         waits = not are_resting and bool(awaited - self._slow)
         if waits and self._patience is None:
             self._patience = self._reactor.call_later(_PATIENCE, self._give_up)
@@ -53,12 +54,9 @@ class Helpers:
             self._patience = None
         return waits
 
-    def _list(self) -> set[object]:
-        return {*self._commands(), *self._callers}
-
     def _give_up(self) -> None:
         self._patience = None
-        self._slow = self._list()
+        self._slow = {*self._commands(), *self._callers}
         self._reactor.stir()
 
     def has_unnoticed_exit(self, roots: Sequence[int]) -> bool:
