@@ -24,9 +24,9 @@ _CLOCKS = ("monotonic", "monotonic_ns", "perf_counter", "perf_counter_ns")
 
 _WALL_IDS, _MONOTONIC_IDS = [time.CLOCK_REALTIME], [time.CLOCK_MONOTONIC]
 if sys.platform == "linux":
-    # 5 and 6 are the coarse clocks, and 11 is CLOCK_TAI. Python does not always have names for them.
-    _WALL_IDS += [5, 11]
-    _MONOTONIC_IDS += [6, time.CLOCK_MONOTONIC_RAW, time.CLOCK_BOOTTIME]
+    # The numbers are part of the kernel's ABI, whereas Python's names for them depend on how it was built.
+    _WALL_IDS += [5, 11]  # CLOCK_REALTIME_COARSE, CLOCK_TAI
+    _MONOTONIC_IDS += [4, 6, 7]  # CLOCK_MONOTONIC_RAW, CLOCK_MONOTONIC_COARSE, CLOCK_BOOTTIME
 
 _FORGETFUL = ("threading", "queue", "subprocess", "concurrent", "multiprocessing")
 """Modules that keep a deadline only during one call."""
