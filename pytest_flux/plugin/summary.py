@@ -17,6 +17,7 @@ SECTIONS = {
     "owner": ("flux: needs owner rights, which users of this site lack (try --flux-role=guest)", "{nodeid}: {text}"),
     "leaks": ("flux: state leaked by tests (restored)", "{nodeid}: {text}"),
     "missed_faults": ("flux: planned faults that never happened", "{nodeid}: {text}"),
+    "missed_waits": ("flux: the clock stopped waiting for the test's threads and programs", "{nodeid}: {text}"),
     "output_files": ("flux: output() left out output that went to a file", "{nodeid}: {text}"),
     "dumps": ("flux: dumps", "{nodeid}:\n  {text}"),
     "kept": ("flux: kept", "{nodeid}: {text}"),

@@ -20,6 +20,7 @@ from pytest_flux.system.unpatched import os
 if TYPE_CHECKING:
     from pytest_flux.client import Flux, Rpc
     from pytest_flux.simtime.driver import Driver
+    from pytest_flux.simtime.turns import Turns
 
 __all__ = ["ClockError", "Delay", "InstanceClock", "follow_waits", "holdup_of", "seconds_of"]
 
@@ -68,13 +69,19 @@ class InstanceClock:
 
     def advance(self, delay: Delay) -> datetime:
         """Move the clock forward by seconds, a duration such as ``"8h"`` or a timedelta, and return the new time."""
-        return self._see(self._ask("advance", {"seconds": self._let_members_act(seconds_of(delay))}))
+        seconds = seconds_of(delay)
+        if (turns := self._turns()) is not None and turns.are_needed:
+            return self._advance_in_turns(turns, round(self._ask("now")["now"] + seconds, 6))
+        return self._see(self._ask("advance", {"seconds": self._let_members_act(seconds)}))
 
     def advance_to(self, moment: datetime) -> datetime:
         """Move the clock to ``moment``, which must have a time zone. Raises ClockError if it is in the past."""
         goal, driver = _timestamp(moment), self._driver()
-        if driver is not None and driver.members is not None and goal * 1e6 > driver.now:
-            return self.advance(round(goal - driver.now / 1e6, 6))
+        if driver is not None and goal * 1e6 > driver.now:
+            if driver.members is not None:
+                return self.advance(round(goal - driver.now / 1e6, 6))
+            if (turns := self._turns()) is not None and turns.are_needed:
+                return self._advance_in_turns(turns, goal)
         return self._see(self._ask("advance", {"to": goal}))
 
     def next_event(self) -> datetime | None:
@@ -95,7 +102,7 @@ class InstanceClock:
         """
         seconds = math.inf if limit is None else seconds_of(limit)
         self._stepper = stepper = self._following_stepper(seconds) or InstanceStepper(
-            lambda payload: self._ask("look", payload), seconds, self._timeout
+            lambda payload: self._ask("look", payload), seconds, self._timeout, self._turns()
         )
         while not is_true(predicate(), "run_until()"):
             reason = stepper.step()
@@ -139,6 +146,30 @@ class InstanceClock:
 
         followed = current()
         return None if followed is None else FollowingStepper(driver, movers[0], followed[1], seconds, self._timeout)
+
+    def _turns(self) -> Turns | None:
+        """The turns of other threads and programs, if this thread has entered ``follow()`` without ``processes``."""
+        driver = self._driver()
+        if driver is None or driver.members is not None:
+            return None
+        from pytest_flux.simtime.current import current
+        from pytest_flux.simtime.patches import movers
+        from pytest_flux.simtime.turns import Turns
+
+        return Turns(driver, movers[0], self._timeout) if current() == (driver, driver.leader) else None
+
+    def _advance_in_turns(self, turns: Turns, goal: float) -> datetime:
+        stop = -math.inf
+        while True:
+            while turns.take(goal):
+                pass
+            if stop == goal:
+                return self.now()
+            # Either nothing more is due, or something is busy. We move the clock regardless.
+            state = self._ask("next")
+            due = state["next"] if turns.are_needed and state["next"] is not None else math.inf
+            stop = min(goal, due, turns.next_deadline())
+            self._see(self._ask("advance", {"seconds": max(round(stop - state["now"], 6), 0)}))
 
     def _let_members_act(self, seconds: float) -> float:
         """Let ``seconds`` pass, stopping at each deadline of a process that follows the clock. Return what is left.

@@ -10,6 +10,7 @@ import math
 
 from pytest_flux.simtime import board as shared
 from pytest_flux.simtime.effects import Effects
+from pytest_flux.simtime.errors import ClockError
 from pytest_flux.simtime.timeline import Timeline
 from pytest_flux.simtime.wait import FollowedThread, Wait
 from pytest_flux.system.unpatched import select
@@ -232,6 +233,9 @@ class Follower(Timeline):
         """Prepare the instance for a request; ``thread`` is None if the current thread is not followed."""
         is_reading = topic in _READING and not self.is_answered_late
         if thread is not None:
+            if isinstance(thread.error, ClockError):
+                # A thread that polls without a pause has no other wait.
+                thread.check()
             thread.asked += 1
             thread.patience = _PROMPT if is_reading else _LONG
         if is_reading:

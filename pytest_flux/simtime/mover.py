@@ -15,6 +15,7 @@ from __future__ import annotations
 
 import math
 import threading
+from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from pytest_flux.simtime import pace
@@ -38,6 +39,17 @@ def _most_active(*activities: Activity) -> Activity:
     return max(activities, key=lambda each: (RESTING, WAITING, WORKING).index(each.state))
 
 
+@dataclass
+class Turn:
+    """A step in which time only jumps, and only to something that is due. The caller does the rest (``turns.py``)."""
+
+    patience: float
+    """Real seconds after which the step ends if time would have to flow."""
+    reach: int
+    """Microseconds by which a woken thread may move time by itself."""
+    was_held: bool = False
+
+
 class Mover:
     """The thread that moves time. See ``Holdups`` for ``timeout``."""
 
@@ -55,6 +67,7 @@ class Mover:
         # The wait and the limit of :meth:`step`, and whether time has moved or a member has acted since it began.
         self._step: Wait | None = None
         self._horizon = math.inf
+        self._turn: Turn | None = None
         self._has_moved = False
         self._thread: threading.Thread | None = None
 
@@ -76,15 +89,22 @@ class Mover:
         self._looked_at = time.time_ns()
         self._end_moment(math.inf)
 
-    def step(self, thread: FollowedThread, horizon: float) -> None:
-        """Wait until time has moved, but not beyond ``horizon``, and everything that is due then has happened."""
+    def step(self, thread: FollowedThread, horizon: float, turn: Turn | None = None) -> bool:
+        """Wait until time has moved, but not beyond ``horizon``, and everything that is due then has happened.
+
+        Return whether there was a jump.
+        """
         self._driver.end_local_jumps()
-        self._horizon, self._has_moved = horizon, False
+        if turn is not None:
+            self.pace.reset()
+        self._horizon, self._has_moved, self._turn = horizon, False, turn
         self._step = wait = Wait(math.inf)
         try:
             self._driver.wait(thread, wait)
         finally:
-            self._step, self._horizon = None, math.inf
+            self._step, self._horizon, self._turn = None, math.inf, None
+            self._driver.end_local_jumps()
+        return self._has_moved
 
     def _end_moment(self, goal: float) -> None:
         """Called before time moves to ``goal``."""
@@ -141,7 +161,8 @@ class Mover:
             # Until we know the state of the instance, threads must not jump locally.
             requests, due, driver.due = driver.requests, driver.due, -math.inf
             processes = Activity()
-            if due <= driver.now or self._members is not None or any(thread.asked for thread in driver.threads[:]):
+            must_ask = due <= driver.now or self._members is not None or self._turn is not None
+            if must_ask or any(thread.asked for thread in driver.threads[:]):
                 due, processes = driver.look()
             if running and threads.state == processes.state == RESTING:
                 threads = self._look_at_threads(running, progress)
@@ -194,7 +215,7 @@ class Mover:
             self._members.end_local_jumps()
         deadline, has_running = driver.next_deadline(), driver.has_running
         if self._has_news(progress) or (self._members and self._members.check_polled_waits((progress, driver.now))):
-            if self._members is None:
+            if self._members is None and self._turn is None:
                 driver.allow_local_jumps(due, requests)
             self.pace.note(Activity(WORKING))
             return self.pace.pause
@@ -202,12 +223,12 @@ class Mover:
             thread.asked = 0
         goal = min(due, deadline, self._next_of_members())
         self.pace.reset()
-        if self._step is not None and goal > driver.now and (self._has_moved or driver.now >= self._horizon):
+        if self._step is not None and self._is_step_over(goal):
             driver.wake(self._step)
             return pace.LONGEST_PAUSE
         goal = min(goal, self._horizon)
         if goal == math.inf:
-            self._holdups.note_nothing_due()
+            self._holdups.note_nothing_due(is_stepping=self._step is not None)
             return pace.LONGEST_PAUSE
         self._holdups.note_progress()
         if self._members is not None:
@@ -215,6 +236,9 @@ class Mover:
             if goal - driver.now >= MICROSECONDS:
                 self._members.warn_of_real_clocks()
         self._has_moved = True
+        if self._turn is not None and goal == due:
+            # The caller may be waiting for this event.
+            self._turn.reach = 0
         with driver.moving:
             if goal > driver.now:
                 self._prepare_move(int(goal))
@@ -223,11 +247,18 @@ class Mover:
                     return 0.0
             return self._wake_next(due, requests, progress, has_running=has_running)
 
+    def _is_step_over(self, goal: float) -> bool:
+        if goal <= self._driver.now:
+            return False
+        is_out_of_turn = self._turn is not None and (goal > self._horizon or goal == math.inf)
+        return is_out_of_turn or self._has_moved or self._driver.now >= self._horizon
+
     def _wake_next(self, due: float, requests: int, progress: object, *, has_running: bool) -> float:
         driver = self._driver
         has_news = self._has_news(progress)
         if self._members is None or (not has_news and driver.next_deadline() <= driver.now):
-            driver.allow_local_jumps(min(due, self._next_of_members(), self._horizon), requests)
+            reach = math.inf if (turn := self._turn) is None else driver.now + turn.reach
+            driver.allow_local_jumps(min(due, self._next_of_members(), self._horizon, reach), requests)
             if not has_news and not driver.wake_due(most=1):
                 return 0.0
             return pace.SHORTEST_PAUSE if has_running else pace.LONGEST_PAUSE
@@ -248,6 +279,8 @@ class Mover:
         if not self.pace.is_flowing:
             return 0.0 if self._has_just_finished(activity) else self.pace.pause
         driver.end_local_jumps()
+        if (turn := self._turn) is not None:
+            return self._hold(turn)
         self.slowest = activity
         deadline = min(driver.next_deadline(), self._next_of_members(), self._horizon)
         now, limit = driver.now, min(due, deadline)
@@ -264,3 +297,14 @@ class Mover:
         self._last_look = (driver.now, *self._last_look[1:])
         self._holdups.note_flow(activity, running, ((deadline if due == math.inf else due) - goal) / MICROSECONDS)
         return pace.SHORTEST_PAUSE if goal >= limit else self.pace.pause
+
+    def _hold(self, turn: Turn) -> float:
+        """Instead of letting time flow, wake the threads that are due, or else end the turn."""
+        if self._driver.wake_due(most=None):
+            self._has_moved = True
+            self.pace.reset()
+        elif self.pace.duration > turn.patience and (step := self._step) is not None:
+            turn.was_held = True
+            self.pace.reset()
+            self._driver.wake(step)
+        return self.pace.pause

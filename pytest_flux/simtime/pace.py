@@ -153,5 +153,6 @@ def _arguments_of(pid: int) -> list[str]:
 
 
 def _command_of(pid: int) -> str:
-    command = " ".join(" ".join(map(os.path.basename, _arguments_of(pid))).split())
+    words = [os.path.basename(word) if word.startswith("/") else word for word in _arguments_of(pid)]
+    command = " ".join(" ".join(words).split())
     return command if len(command) <= 60 else f"{command[:57]}..."

@@ -17,6 +17,7 @@ from pytest_flux.client.control_connection import connect
 from pytest_flux.simtime import joining
 from pytest_flux.simtime.current import active_follower, current, followers, here
 from pytest_flux.simtime.driver import Driver
+from pytest_flux.simtime.interruption import allow_interruption
 from pytest_flux.simtime.lookout import Lookout
 from pytest_flux.simtime.members import Members
 from pytest_flux.simtime.mover import Mover
@@ -141,6 +142,7 @@ def follow(flux: Flux, now: int, timeout: float) -> Iterator[None]:
         mover.start()
         stack.callback(mover.stop)
         followers[:], here.followed = [driver], (driver, driver.leader)
+        stack.enter_context(allow_interruption())
         yield
 
 

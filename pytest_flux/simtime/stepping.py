@@ -19,6 +19,7 @@ from pytest_flux.system.unpatched import time
 if TYPE_CHECKING:
     from pytest_flux.simtime.driver import Driver
     from pytest_flux.simtime.mover import Mover
+    from pytest_flux.simtime.turns import Turns
     from pytest_flux.simtime.wait import FollowedThread
 
 NOTHING_DUE, TOO_LATE = "nothing more is due", "the limit has passed"
@@ -27,7 +28,14 @@ NOTHING_DUE, TOO_LATE = "nothing more is due", "the limit has passed"
 class InstanceStepper:
     """Moves the clock with ``look``, which sends ``clock.look``, by at most ``seconds`` in all."""
 
-    def __init__(self, look: Callable[[dict[str, Any]], dict[str, Any]], seconds: float, timeout: float) -> None:
+    def __init__(
+        self,
+        look: Callable[[dict[str, Any]], dict[str, Any]],
+        seconds: float,
+        timeout: float,
+        turns: Turns | None = None,
+    ) -> None:
+        self._turns = turns
         self._look = look
         self._timeout = timeout
         self._pace = Pace()
@@ -51,8 +59,12 @@ class InstanceStepper:
 
     def step(self) -> str:
         """Move to the next event, or as far as the processes allow."""
+        if self._take_turn():
+            return ""
         state, pace = self._state, self._pace
         found, due = Activity(**state["activity"]), math.inf if state["next"] is None else state["next"]
+        if self._turns is not None:
+            due = min(due, max(self._turns.next_deadline(), state["now"]))
         goal, reason = state["now"], ""
         if found.state != RESTING or self._wakes_before(due):
             if found.state == WAITING:
@@ -79,6 +91,17 @@ class InstanceStepper:
         self._state = self._look({"to": goal, "passive": passive})
         self._passive = passive
         return reason
+
+    def _take_turn(self) -> bool:
+        """Let the test's threads and programs act before a jump, or if one is due. Return whether that was a step."""
+        turns, is_resting = self._turns, self._state["activity"]["state"] == RESTING
+        if turns is None or not turns.are_needed or not (is_resting or turns.next_deadline() <= self._state["now"]):
+            return False
+        has_moved = turns.take(self._last)
+        self._state = self._look({"passive": self._passive})
+        if has_moved and is_resting:
+            self._pace.reset()
+        return has_moved
 
     def _wakes_before(self, due: float) -> bool:
         """Whether a process that the last look took for resting would wake before the next event."""

@@ -148,6 +148,7 @@ def test_an_idle_process_fails_the_test_although_nothing_is_due(driver, pace, ho
         members=None if excuse == "no members" else object(),
         open_waits=lambda: [SimpleNamespace(has_real_timeout=excuse == "real timeout")],
         fail=errors.append,
+        leader=driver.leader,
         lookout=driver.lookout,
     )
     pace.idle = pace.duration = 60

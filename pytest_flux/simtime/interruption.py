@@ -1,0 +1,48 @@
+"""Raise an error in a test that is outside our waits, for example in ``recv()``. Only a signal reaches it there."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import TYPE_CHECKING
+
+from pytest_flux.simtime.current import current
+from pytest_flux.system.unpatched import signal
+
+if TYPE_CHECKING:
+    from types import FrameType
+
+    from pytest_flux.simtime.wait import FollowedThread
+
+# Hardly any program uses this signal, and it is ignored by default, so one that arrives late does no harm.
+_SIGNAL = signal.SIGURG
+
+
+@contextmanager
+def allow_interruption() -> Iterator[None]:
+    """Make :func:`interrupt_thread` work during a with statement, unless the test has a use for the signal."""
+    is_possible = (
+        threading.current_thread() is threading.main_thread() and signal.getsignal(_SIGNAL) == signal.SIG_DFL
+    )
+    if is_possible:
+        signal.signal(_SIGNAL, _raise_error)
+    try:
+        yield
+    finally:
+        if is_possible and signal.getsignal(_SIGNAL) is _raise_error:
+            signal.signal(_SIGNAL, signal.SIG_DFL)
+
+
+def interrupt_thread(thread: FollowedThread) -> None:
+    """Make a thread raise its pending error now, instead of in its next wait."""
+    if thread.error is not None and signal.getsignal(_SIGNAL) is _raise_error:
+        signal.pthread_kill(thread.ident, _SIGNAL)
+
+
+def _raise_error(number: int, frame: FrameType | None) -> None:
+    # An exception in the middle of a request would leave the connection with half a message.
+    while frame is not None and not str(frame.f_globals.get("__name__")).startswith("pytest_flux.client"):
+        frame = frame.f_back
+    if frame is None and (followed := current()) is not None and followed[1].wait is None:
+        followed[1].check()
