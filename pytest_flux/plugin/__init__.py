@@ -40,7 +40,10 @@ def pytest_addoption(parser: pytest.Parser, pluginmanager: pytest.PytestPluginMa
 @pytest.hookimpl(tryfirst=True)
 def pytest_load_initial_conftests(early_config: pytest.Config) -> None:
     """Make our imports, and `import flux`, work before the first conftest is imported."""
-    safeguards.import_if_shadowed()
+    if shadowed := safeguards.shadowed_names():
+        from pytest_flux.plugin import preload
+
+        preload.import_ours(shadowed)
     if options.wants_bindings(early_config):
         from pytest_flux.plugin import run
 

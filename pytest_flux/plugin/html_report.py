@@ -30,7 +30,7 @@ from urllib.parse import quote
 
 import pytest
 
-from pytest_flux import __version__
+from pytest_flux._version import __version__
 from pytest_flux.instance.attached import AttachedLifecycle
 from pytest_flux.instance.log import LAUNCHER, by_writer
 from pytest_flux.instance.settings import describe

@@ -19,7 +19,7 @@ from types import ModuleType
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Sequence
+    from collections.abc import Sequence
 
 _LIBRARY = os.path.dirname(os.__file__)
 _EXPORTED_BY_UNPATCHED = "_thread fcntl os select shutil signal subprocess tempfile time".split()
@@ -83,22 +83,7 @@ def _imported_before(name: str) -> ModuleType | None:
     return module if isinstance(module, ModuleType) and module.__name__ == name else None
 
 
-_IN_PYTEST = "protocol system reactor client report simtime launcher traces fault_injection instance plugin".split()
-
-
-def import_if_shadowed() -> None:
-    """Import our modules now, if the user's project has modules with names of the standard library.
-
-    If our modules were imported later, they would get the project's modules instead of the standard ones. If the
-    project has no such modules, nothing is imported, because most runs need few of our modules.
-    """
-    if shadowed := _shadowed_names():
-        from pytest_flux.system.shadowing import without_users
-
-        without_users(shadowed, lambda: [__import__(name) for name in _names_in_pytest()])
-
-
-def _shadowed_names() -> set[str]:
+def shadowed_names() -> set[str]:
     """Names of the standard library that Python would import from PYTHONPATH or the current directory."""
     found = set()
     for place in sys.path[: sys.path.index(_LIBRARY)] if _LIBRARY in sys.path else ():
@@ -114,19 +99,6 @@ def _shadowed_names() -> set[str]:
                 found.add(name)
     # Many projects have a package `test`. It hides only Python's own tests, which we do not import.
     return found - {"test"}
-
-
-def _names_in_pytest() -> Iterator[str]:
-    """The names of our modules that may run in pytest's process."""
-    import pkgutil
-
-    yield "pytest_flux.faults"
-    (root,) = sys.modules["pytest_flux"].__path__
-    for folder in _IN_PYTEST:
-        for module in pkgutil.walk_packages([f"{root}/{folder}"], f"pytest_flux.{folder}."):
-            # Hypothesis is optional, and slow to import.
-            if module.name != "pytest_flux.fault_injection.strategies":
-                yield module.name
 
 
 sys.meta_path.insert(0, OwnModules())

@@ -1,0 +1,91 @@
+"""The public names of the package. Their modules are imported on first use, because `flux-start` must start fast.
+
+The imports for type checkers are in ``__init__.pyi``. The errors that tests most often see have ``pytest_flux`` in
+``__module__``, although they are defined elsewhere: pytest prints that name before an error, and has little room.
+"""
+
+PLACES = {
+    "AsyncFlux": "client.aio",
+    "AsyncFluxInstance": "instance.async_instance",
+    "AsyncJob": "instance.async_instance",
+    "BindingsError": "instance.errors",
+    "BrokerHandle": "instance.brokers",
+    "Call": "instance.programs.program",
+    "ClockError": "simtime.clock",
+    "Connection": "client.connection",
+    "Dependency": "instance.history.details",
+    "Dump": "postmortem.dump",
+    "DumpJob": "postmortem.dump",
+    "DumpKvs": "postmortem.dump",
+    "Events": "instance.events",
+    "Flux": "client.handle",
+    "FluxError": "protocol.errors",
+    "FluxInstance": "instance.flux_instance",
+    "FluxInstanceFactory": "plugin.fixture_setup",
+    "InstanceClock": "simtime.clock",
+    "InstanceError": "instance.errors",
+    "Job": "instance.job",
+    "JobFailed": "client.job_follow",
+    "JobList": "instance.job",
+    "JobLookupError": "instance.job",
+    "JobOutput": "client.job_follow",
+    "JobResult": "client.job_follow",
+    "JobTimeout": "instance.job",
+    "Jobs": "client.jobs",
+    "Kvs": "client.kvs",
+    "OtherUsers": "instance.other_users.users",
+    "Program": "instance.programs.program",
+    "ProgramFailed": "instance.errors",
+    "ProgramTimeout": "instance.errors",
+    "ProtocolError": "protocol.errors",
+    "Replay": "traces.result",
+    "ReplayedJob": "traces.job",
+    "Rpc": "client.connection",
+    "Settings": "instance.settings",
+    "SettingsError": "instance.settings",
+    "SubmitKeywords": "instance.submission",
+    "Summary": "instance.history.summary",
+    "TraceJob": "traces.job",
+    "__version__": "_version",
+    "bad_day": "faults",
+    "bad_days": "faults",
+    "flux_instance": "plugin.declarations:define",
+    "mark": "plugin.declarations",
+    "open_dump": "postmortem.dump",
+    "replay": "traces.api",
+    "start": "instance.standalone",
+}
+"""The module of each public name, and its name there if that differs."""
+
+_PUBLIC = [name for name in PLACES if name != "__version__"]
+
+_OTHER_NAMES = {
+    "'start'": "run launch instance cluster connect broker",
+    "'JobFailed'": "JobError JobException JobFailure",
+    "'flux_instance'": "fixture factory define",
+}
+"""For some public names, wrong names that people may try instead."""
+
+
+def find_name(name: str) -> object:
+    """Return an attribute of the package. Raises AttributeError."""
+    if name == "__all__":
+        return _PUBLIC
+    if name not in PLACES:
+        raise AttributeError(f"module 'pytest_flux' has no attribute {name!r}{_hint(name)}")
+    from importlib import import_module
+
+    module, _, attribute = PLACES[name].partition(":")
+    return getattr(import_module(f"pytest_flux.{module}"), attribute or name)
+
+
+def _hint(name: str) -> str:
+    from pytest_flux.system.unpatched import os
+
+    # `from pytest_flux import SUBMODULE` looks here first, and must not pay for importing the hints.
+    path = os.path.join(os.path.dirname(__file__), name)
+    if os.path.isdir(path) or os.path.isfile(f"{path}.py"):
+        return ""
+    from pytest_flux.client.hints import nearest
+
+    return f": {nearest(name, _PUBLIC, _OTHER_NAMES)}"
