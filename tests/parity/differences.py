@@ -14,7 +14,7 @@ from pytest_flux.protocol.idset import decode_idset
 
 FILES, TESTS = 163, 5_524
 """The size of flux-core 0.88's own test suite. Each script in its ``issues`` directory counts as a file."""
-PASSED = 5_247
+PASSED = 5_244
 """The tests that embedded brokers passed at the last measurement, counting for no file more than flux-core did."""
 
 LENIENT = "lenient"
