@@ -181,6 +181,7 @@ class AsyncFlux:
         self._socket = await self._loop.in_thread(lambda: connect(self.uri))
         self._socket.setblocking(False)
         try:
+            waiting.before_request(waiting.GREETING)
             await self._wait_for(lambda: self._core.ready)
         except BaseException:
             self.abort()

@@ -241,6 +241,7 @@ class Connection:
         self._poll = select.poll()
         self._poll.register(self._socket, select.POLLIN)
         try:
+            waiting.before_request(waiting.GREETING)
             self.wait_for(lambda: self._core.ready, timeout, "no greeting")
         except BaseException:
             self.close()

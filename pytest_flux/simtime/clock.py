@@ -148,7 +148,7 @@ class InstanceClock:
         return None if followed is None else FollowingStepper(driver, movers[0], followed[1], seconds, self._timeout)
 
     def _turns(self) -> Turns | None:
-        """The turns of other threads and programs, if this thread has entered ``follow()`` without ``processes``."""
+        """The turns of other threads and programs, if this thread follows the clock without ``processes``."""
         driver = self._driver()
         if driver is None or driver.members is not None:
             return None
@@ -156,7 +156,8 @@ class InstanceClock:
         from pytest_flux.simtime.patches import movers
         from pytest_flux.simtime.turns import Turns
 
-        return Turns(driver, movers[0], self._timeout) if current() == (driver, driver.leader) else None
+        followed = current()
+        return None if followed is None else Turns(driver, movers[0], followed[1], self._timeout)
 
     def _advance_in_turns(self, turns: Turns, goal: float) -> datetime:
         stop = -math.inf

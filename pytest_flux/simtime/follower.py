@@ -14,6 +14,7 @@ from pytest_flux.simtime.errors import ClockError
 from pytest_flux.simtime.timeline import Timeline
 from pytest_flux.simtime.wait import FollowedThread, Wait
 from pytest_flux.system.unpatched import select
+from pytest_flux.system.waiting import GREETING
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -29,7 +30,7 @@ _READING = frozenset(
     {
         *("attr.get", "attr.list", "clock.now", "config.get", "job-info.lookup", "job-list.job-stats"),
         *("job-list.list", "job-list.list-id", "job-manager.queue-list", "job-manager.queue-status", "kvs.getroot"),
-        *("kvs.lookup", "kvs.lookup-plus", "resource.status", "sched.resource-status"),
+        *("kvs.lookup", "kvs.lookup-plus", "resource.status", "sched.resource-status", GREETING),
     }
 )
 """Requests that only read, and so cannot change when the next timer of the instance is due."""
@@ -143,8 +144,10 @@ class Follower(Timeline):
     ) -> list[tuple[int, int]]:
         """See system/waiting.py."""
         ready = self._wait_for_answer(thread, poll) if thread.asked and timeout != 0 else poll.poll(0)
+        may_get_more = not thread.asked and any(each in descriptors for each in thread.answering)
+        is_answer = may_get_more or bool(thread.asked)
         if ready:
-            self._note_input(thread)
+            self._note_input(thread, ready if is_answer else [])
             thread.asked = max(thread.asked - 1, 0)
         if ready or (timeout is not None and timeout <= 0):
             return ready
@@ -153,7 +156,10 @@ class Follower(Timeline):
         wait.bell, wait.descriptors = bell, descriptors or (bell.descriptor,)
         wait.has_real_timeout = is_real and timeout is not None
         poll.register(bell.descriptor, select.POLLIN)
+        thread.answering = ()
         try:
+            # Time must not move before a look has shown that the instance has nothing more to send.
+            thread.asked += may_get_more
             self._begin_wait(thread, wait, is_idle_poll=is_idle_poll)
             while not wait.is_over:
                 found = poll.poll(timeout if is_real else None)
@@ -164,16 +170,18 @@ class Follower(Timeline):
                 bell.silence()
         finally:
             self._end_wait(thread, wait, outer)
+            thread.asked = max(thread.asked - may_get_more, 0)
             poll.unregister(bell.descriptor)
             bell.silence()
             thread.spare_bells.append(bell)
         if ready:
-            self._note_input(thread)
+            self._note_input(thread, ready if is_answer else [])
         self._see_moved_time()
         thread.check()
         return ready
 
-    def _note_input(self, thread: FollowedThread) -> None:
+    def _note_input(self, thread: FollowedThread, answers: list[tuple[int, int]]) -> None:
+        thread.answering = [descriptor for descriptor, _ in answers]
         # The next poll is not idle: FluxExecutor, for example, must notice that its last job has finished.
         thread.silent_polls, thread.was_idle_poll = 0, False
 

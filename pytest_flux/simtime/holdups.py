@@ -92,6 +92,8 @@ class Holdups:
             self._pace.reset()
             has_members, has_ended = self._driver.members is not None, self._driver.lookout.has_ended
             remedy = suggest_remedy(activity, has_members=has_members, has_ended=has_ended)
+            if is_thread and running == [self._driver.leader]:
+                remedy = "use a wait that follows the clock, such as those of `selectors` (see docs/clock.rst)"
             text = f"the clock has run in real time for {self._timeout:g} s because {cause}; {remedy}"
             self._fail(text)
         else:

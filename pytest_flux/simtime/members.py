@@ -10,14 +10,11 @@ from pytest_flux.simtime import board as shared
 from pytest_flux.simtime.errors import ClockError
 from pytest_flux.simtime.member import CHECK, WAKE_ALL, WAKE_FIRST
 from pytest_flux.simtime.outsiders import Outsiders
+from pytest_flux.simtime.pace import NETWORK_PATIENCE
 from pytest_flux.system import activity, following, process_table
 from pytest_flux.system.activity import WAITING, WORKING, Activity
 from pytest_flux.system.sockets import AF_UNIX, SOCK_STREAM, accept, is_served, socket
 from pytest_flux.system.unpatched import os, shutil, time
-
-_NETWORK_PATIENCE = 0.1
-"""Real seconds after which a thread that reads from the network counts as idle. A server that we do not watch, such
-as the database of a fixture, gets this long to answer."""
 
 
 class Members:
@@ -155,7 +152,7 @@ class Members:
                 elif is_unknown or activity.reads_from_network(pid, thread):
                     before, since = reading.get(thread, (-1.0, 0.0))
                     self._reading[thread] = (cpu, since if cpu == before else time.monotonic())
-        if any(time.monotonic() - since < _NETWORK_PATIENCE for _, since in self._reading.values()):
+        if any(time.monotonic() - since < NETWORK_PATIENCE for _, since in self._reading.values()):
             return Activity(WORKING)
         return found if found.state == WAITING else self._outsiders.classify(self._declared, inferred)
 

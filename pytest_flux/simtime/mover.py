@@ -69,6 +69,8 @@ class Mover:
         self._horizon = math.inf
         self._turn: Turn | None = None
         self._has_moved = False
+        self._stepping = threading.Lock()
+        self._beside: list[Wait] = []
         self._thread: threading.Thread | None = None
 
     def start(self) -> None:
@@ -86,25 +88,42 @@ class Mover:
         self._driver.ring_mover()
         with real_time:
             _join(self._thread)
+        if (step := self._step) is not None:
+            self._driver.wake(step)
         self._looked_at = time.time_ns()
         self._end_moment(math.inf)
 
     def step(self, thread: FollowedThread, horizon: float, turn: Turn | None = None) -> bool:
         """Wait until time has moved, but not beyond ``horizon``, and everything that is due then has happened.
 
-        Return whether there was a jump.
+        Return whether there may have been a jump. If another thread is taking a step, wait for that one instead.
         """
+        driver, beside = self._driver, Wait(horizon)
+        self._beside.append(beside)
+        try:
+            if self._stepping.acquire(blocking=False):
+                return self._take_step(thread, horizon, turn)
+            driver.wait(thread, beside)
+            return driver.now < horizon
+        finally:
+            self._beside.remove(beside)
+
+    def _take_step(self, thread: FollowedThread, horizon: float, turn: Turn | None) -> bool:
         self._driver.end_local_jumps()
         if turn is not None:
             self.pace.reset()
         self._horizon, self._has_moved, self._turn = horizon, False, turn
         self._step = wait = Wait(math.inf)
         try:
-            self._driver.wait(thread, wait)
+            if not self._is_stopping:
+                self._driver.wait(thread, wait)
+            return self._has_moved
         finally:
             self._step, self._horizon, self._turn = None, math.inf, None
             self._driver.end_local_jumps()
-        return self._has_moved
+            self._stepping.release()
+            for other in self._beside[:]:
+                self._driver.wake(other)
 
     def _end_moment(self, goal: float) -> None:
         """Called before time moves to ``goal``."""
@@ -200,7 +219,12 @@ class Mover:
         if progress != before:
             return self._watch.working()
         has_programs = self._members is not None or bool(driver.list_programs())
-        return self._watch.look(running, has_programs=has_programs, has_threads=len(driver.threads) > 1)
+        return self._watch.look(
+            running,
+            has_programs=has_programs,
+            has_threads=len(driver.threads) > 1,
+            has_members=self._members is not None,
+        )
 
     def _has_news(self, progress: object) -> bool:
         return any(wait.has_input() for wait in self._driver.open_waits()) or progress != self._driver.progress()
@@ -295,8 +319,16 @@ class Mover:
             if self._step is not None:
                 driver.wake(self._step)
         self._last_look = (driver.now, *self._last_look[1:])
-        self._holdups.note_flow(activity, running, ((deadline if due == math.inf else due) - goal) / MICROSECONDS)
+        self._holdups.note_flow(activity, running, (self._awaited(due, deadline) - goal) / MICROSECONDS)
         return pace.SHORTEST_PAUSE if goal >= limit else self.pace.pause
+
+    def _awaited(self, due: float, deadline: float) -> float:
+        """The moment for which the test is probably waiting. The next deadline may be only a poll."""
+        if due != math.inf:
+            return due
+        own = math.inf if (wait := self._driver.leader.open_wait) is None else wait.deadline
+        is_poll = deadline - self._driver.now < self.pace.idle * MICROSECONDS
+        return min(own, self._horizon) if is_poll else deadline
 
     def _hold(self, turn: Turn) -> float:
         """Instead of letting time flow, wake the threads that are due, or else end the turn."""

@@ -75,7 +75,8 @@ class Outsiders:
                 warnings.warn(f"the clock jumps while {name_process(pid)} {problem}", stacklevel=1)
 
     def _state_of(self, pid: int, thread: int) -> str:
-        if real_sleep.has_timeout(pid, thread):
+        # A resting process that runs again has probably been woken by a short timeout.
+        if real_sleep.has_timeout(pid, thread, if_running=None if pid in self._survivors else True):
             return activity.TIMED
         found = activity.read_thread(pid, thread) if pid in self._survivors else None
         return activity.UNKNOWN if found is None else found[0]

@@ -26,6 +26,10 @@ _WORKING_LIMIT = 20.0
 _EARLY = 0.2
 """Real seconds within which most commands finish."""
 
+NETWORK_PATIENCE = 0.1
+"""Real seconds after which a thread that reads from the network counts as idle. A server that we do not watch, such
+as the database of a fixture, gets this long to answer."""
+
 NOTICE_AFTER = 10.0
 """Seconds of real pace after which we tell the user why time does not jump."""
 

@@ -155,6 +155,8 @@ class FollowingStepper:
             self._mover.step(self._thread, self._last)
         except NothingDue:
             return NOTHING_DUE
+        if self._driver.is_over:
+            return "the follow() block has ended"
         if self._mover.pace.duration > self._timeout:
             return f"the clock has run in real time for {self._timeout:g} s because {self.holdup}"
         return TOO_LATE if self._driver.now >= self._last else ""

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 
 from pytest_flux.simtime.collector import paused_collector
 from pytest_flux.simtime.current import is_real
+from pytest_flux.simtime.pace import NETWORK_PATIENCE
 from pytest_flux.system import activity, process_table
 from pytest_flux.system.activity import WAITING, WORKING, Activity
 from pytest_flux.system.unpatched import os, time
@@ -39,11 +40,14 @@ class ThreadWatch:
         self._active_at = time.monotonic()
         return Activity(WORKING, cpu=time.process_time() - self._cpu_at_start)
 
-    def look(self, threads: Collection[FollowedThread], *, has_programs: bool, has_threads: bool) -> Activity:
+    def look(
+        self, threads: Collection[FollowedThread], *, has_programs: bool, has_threads: bool, has_members: bool = False
+    ) -> Activity:
         """Classify ``threads``.
 
         A thread that is blocked on a lock, a pipe or a child is resting only if we watch something that could wake
-        it: a program that the test has started, or another followed thread.
+        it: a program that the test has started, or another followed thread. With members, so is a thread that
+        reads from a socket without a timeout, as it would be in a member.
         """
         found = [_read(thread) for thread in threads]
         states = {state for state, _ in found}
@@ -55,6 +59,14 @@ class ThreadWatch:
                 return self.working()
             if time.monotonic() - self._active_at < activity.QUIET:
                 return Activity(WORKING)
+        if (
+            has_members
+            and activity.BLOCKED in states
+            and all(activity.is_idle_thread(os.getpid(), each.native_id) for each in threads)
+        ):
+            if time.monotonic() - self._active_at < NETWORK_PATIENCE and previous == self._cpu:
+                return Activity(WORKING)
+            states = {activity.PASSIVE}
         is_passive = (has_programs and states <= {activity.PASSIVE, activity.UNKNOWN}) or (
             has_threads and states == {activity.PASSIVE}
         )

@@ -18,6 +18,7 @@ from pytest_flux.system.unpatched import time
 if TYPE_CHECKING:
     from pytest_flux.simtime.driver import Driver
     from pytest_flux.simtime.mover import Mover
+    from pytest_flux.simtime.wait import FollowedThread
 
 _PATIENCE = 1.0
 """Real seconds that we wait for a thread or process that waits for something other than the clock, the first time."""
@@ -29,22 +30,27 @@ _EXACT_TURNS, _REACH = 200, 60 * MICROSECONDS
 class Turns:
     """The turns during one call. They may use a quarter of its ``timeout``. Times are in seconds since the epoch."""
 
-    def __init__(self, driver: Driver, mover: Mover, timeout: float) -> None:
+    def __init__(self, driver: Driver, mover: Mover, thread: FollowedThread, timeout: float) -> None:
         self._driver = driver
         self._mover = mover
+        self._thread = thread
         self._budget = timeout / 4
         self._spent = 0.0
         self._count = 0
         self._patience = _PATIENCE
 
     @property
+    def _are_possible(self) -> bool:
+        return self._spent <= self._budget and not self._driver.is_over
+
+    @property
     def are_needed(self) -> bool:
         """Whether there are threads or programs, and time for them."""
-        return self._spent <= self._budget and (len(self._driver.threads) > 1 or bool(self._driver.programs.pids()))
+        return self._are_possible and (len(self._driver.threads) > 1 or bool(self._driver.programs.pids()))
 
     def next_deadline(self) -> float:
         """When the next thread needs its turn."""
-        return self._driver.next_deadline() / MICROSECONDS if self._spent <= self._budget else math.inf
+        return self._driver.next_deadline() / MICROSECONDS if self._are_possible else math.inf
 
     def take(self, last: float) -> bool:
         """Let the mover jump to the next event or deadline, unless that is after ``last``. Return whether it has."""
@@ -53,7 +59,7 @@ class Turns:
         self._count += 1
         started, turn = time.monotonic(), Turn(self._patience, _REACH if self._count > _EXACT_TURNS else 0)
         horizon = last if last == math.inf else round(last * MICROSECONDS)
-        has_moved = self._mover.step(self._driver.leader, horizon, turn)
+        has_moved = self._mover.step(self._thread, horizon, turn)
         if turn.was_held:
             self._patience = 0.0
         self._spent += time.monotonic() - started

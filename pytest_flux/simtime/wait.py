@@ -135,6 +135,8 @@ class FollowedThread:
         self.asked = 0
         self.patience = 0
         self.is_asking = False
+        self.answering: Collection[int] = ()
+        """The descriptors on which an answer has just arrived. More of it may follow."""
         # The number of times that the thread has read a monotonic clock since its last wait.
         self.clock_reads = 0
         self.error: BaseException | None = None

@@ -42,9 +42,11 @@ def seconds_left(pid: int) -> float | None:
     return seconds - (time.monotonic() if arguments[0] == _MONOTONIC else time.time())
 
 
-def has_timeout(pid: int, thread_id: int) -> bool | None:
+def has_timeout(pid: int, thread_id: int, *, if_running: bool | None = None) -> bool | None:
     """Whether a thread's wait for input or for a signal has a timeout; None if we see no such wait."""
     call = process_table.read_file(f"{pid}/task/{thread_id}", "syscall").split()
+    if call == [b"running"]:
+        return if_running
     index = _WAITS.get(os.uname().machine, {}).get(int(call[0])) if len(call) >= 7 else None
     if index is None:
         return None

@@ -62,6 +62,9 @@ sleep: Callable[[float], None] = _sleep
 before_request: Callable[[str], None] = _ignore
 """Clients call this with the topic before they send a request. It is empty if the request has no topic."""
 
+GREETING = "(greeting)"
+"""The topic that clients pass before they wait for the broker to accept a new connection."""
+
 wait_for_input: Callable[..., list[tuple[int, int]]] = _poll
 """``wait_for_input(poll, timeout, descriptors, is_real=False)``: as ``poll.poll(timeout)``, in milliseconds.
 

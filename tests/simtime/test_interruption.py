@@ -4,6 +4,9 @@ from __future__ import annotations
 
 import signal
 import socket
+import subprocess
+import threading
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
@@ -57,3 +60,19 @@ def test_the_handler_of_the_test_stays(clock):
             assert signal.getsignal(signal.SIGURG) is print
     finally:
         assert signal.signal(signal.SIGURG, previous) is print
+
+
+def test_a_poll_does_not_hide_how_long_the_test_waits(clock):
+    def poll():
+        while not stop.wait(1):
+            pass
+
+    stop = threading.Event()
+    with clock.follow(), ThreadPoolExecutor() as pool, subprocess.Popen(["/bin/sleep", "500"]) as idle:
+        pool.submit(poll)
+        try:
+            with pytest.raises(ClockError, match="sleep 500"):
+                stop.wait(50)
+        finally:
+            stop.set()
+            idle.kill()

@@ -20,7 +20,7 @@ pytest.importorskip("time_machine")
 
 pytestmark = pytest.mark.slow
 
-instance = flux_instance(broker="embedded", clock="manual", scope="module")
+instance = flux_instance(broker="embedded", clock="manual")
 
 MOVES = {
     "advance": lambda flux, _: flux.clock.advance("2h"),
@@ -121,3 +121,37 @@ def test_endless_polls_are_skipped_and_reported(monkeypatch):
         begin = flux.clock.now()
         assert flux.clock.advance("365d") - begin == timedelta(days=365)
     assert sections == ["missed_waits"]
+
+
+@each_move
+def test_another_thread_moves_the_clock(flux, move):
+    with ThreadPoolExecutor() as pool:
+        moving = pool.submit(MOVES[move], flux, job := flux.submit_mock("1h"))
+        time.sleep(600)
+        assert (job.state, moving.done()) == ("RUN", False)
+        moving.result()
+    assert job.status == "COMPLETED"
+
+
+@pytest.mark.parametrize("processes", [False, True])
+def test_several_threads_move_the_clock(flux, processes):
+    def run_job(seconds):
+        MOVES["run_until"](flux, flux.submit_mock(seconds))
+        return round(time.time() - begin)
+
+    def advance(seconds):
+        return round(flux.clock.advance(seconds).timestamp() - begin)
+
+    with flux.clock.follow(processes=processes), ThreadPoolExecutor() as pool:
+        begin = time.time()
+        futures = [pool.submit(run_job, 3600), pool.submit(advance, 600), pool.submit(advance, 5000)]
+        assert [future.result() for future in futures] == [3600, 600, 5000]
+
+
+def test_a_thread_that_moves_the_clock_outlives_the_block(instance):
+    with ThreadPoolExecutor() as pool:
+        with instance.clock.follow():
+            job, waiting = instance.submit_mock("1h"), pool.submit(instance.wait_all)
+            time.sleep(600)
+        waiting.result(60)
+    assert job.status == "COMPLETED"

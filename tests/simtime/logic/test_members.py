@@ -251,7 +251,7 @@ def test_a_real_timeout_holds_the_clock_unless_it_is_ours(block, monkeypatch, na
     monkeypatch.setattr(process_table, "name_of", lambda _: name)
     monkeypatch.setattr(process_table, "read_file", lambda _, file: command if file == "cmdline" else b"")
     assert block._outsiders.classify([], [pid]).state == RESTING
-    monkeypatch.setattr(real_sleep, "has_timeout", lambda _, thread: thread == 8)
+    monkeypatch.setattr(real_sleep, "has_timeout", lambda _, thread, **__: thread == 8)
     assert block._outsiders.classify([], [pid]).state == state
     assert block._outsiders.classify([pid], [pid]).state == RESTING
 
@@ -321,3 +321,9 @@ def test_a_member_that_awaits_a_prompt_answer_counts_as_running(block, join, mon
     join(8, S, is_busy=is_busy)
     block.last_woken = 8
     assert block.is_last_woken_running() is is_busy
+
+
+def test_a_program_between_two_real_timeouts_holds_the_clock(block, monkeypatch):
+    monkeypatch.setattr(process_table, "threads_of", lambda _: [7])
+    monkeypatch.setattr(process_table, "read_file", lambda _, file: b"running\n" if file == "syscall" else b"")
+    assert block._outsiders.classify([], [1 << 30]).state == WAITING
