@@ -47,6 +47,7 @@ IN_REAL_TIME = {
     "embedded.broker.clock.leader": "processes that may never become idle",
     "embedded.broker.clock.request_queue": "ranks that may never become idle",
     "embedded.broker.clock.helpers": "commands and stand-ins that may never finish",
+    "embedded.broker.clock.scripts": "detached scripts that may never block",
     "embedded.broker.clock.passive": "planned faults in an instance to which nobody submits a job",
     "embedded.broker.clock.outliving": "a job in real time that the test may be about to cancel",
     "embedded.broker.clock.listener": "a lack of descriptors",

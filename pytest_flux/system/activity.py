@@ -155,6 +155,10 @@ class ProcessWatch:
         self.non_clients = [pid for pid in relevant if pid not in clients]
         return Activity()
 
+    def has_seen(self, pid: int) -> bool:
+        """Whether a process was part of the last look."""
+        return pid in self._last
+
     def is_suspended(self, pid: int) -> bool:
         """Whether a process of the last look was stopped by a signal."""
         last = self._last.get(pid)

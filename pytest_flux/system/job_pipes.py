@@ -9,15 +9,26 @@ from pytest_flux.system.process_table import open_files
 def find_orphans(shell: int) -> list[int]:
     """The orphans of jobs whose output the broker of ``shell`` reads; none if that process is no job shell.
 
-    A job runs until its output is closed. The broker reads that output, and it adopts the processes that a task
-    leaves, so they no longer descend from the job's shell.
+    A job runs until its output is closed. The broker reads that output. The processes that a task leaves are
+    adopted by that broker or, in a nested instance, by one of its ancestors.
     """
     if not is_shell(shell):
         return []
     broker = process_table.parent_of(shell)
     pipes = _pipes_of(broker)
-    writers = [pid for pid in process_table.children_finder()(broker) if open_files(pid, "12") & pipes]
+    children_of, adopter, writers = process_table.children_finder(), broker, []
+    while adopter == broker or process_table.name_of(adopter).startswith("flux-"):
+        # A shell keeps a copy of the output that it redirects, so any descriptor may hold it open.
+        others = [pid for pid in children_of(adopter) if not process_table.name_of(pid).startswith("flux-")]
+        writers += [pid for pid in others if open_files(pid) & pipes or _has_pmi_socket(pid)]
+        adopter = process_table.parent_of(adopter)
     return [pid for pid in writers if b"\0FLUX_JOB_ID=" in b"\0" + process_table.environment_of(pid)]
+
+
+def _has_pmi_socket(pid: int) -> bool:
+    """Whether a process still has the PMI socket of a task. That keeps the job running, as its output does."""
+    number = (b"\0" + process_table.environment_of(pid)).partition(b"\0PMI_FD=")[2].partition(b"\0")[0]
+    return number.isdigit() and any(file.startswith("socket:") for file in open_files(pid, [number.decode()]))
 
 
 def awaits_job_input(shell: int) -> bool:

@@ -501,3 +501,8 @@ def test_a_child_can_wait_for_its_alarm(flux):
 def test_time_does_not_jump_over_an_orphan_of_a_job(flux, tmp_path):
     job = flux.submit("( (/bin/sleep 0.5; touch done) & ); sleep 1h; test -e done", cwd=tmp_path)
     assert job.wait() == 0
+
+
+def test_dates_as_strings(flux):
+    assert time.ctime() == time.ctime(None) == time.asctime() == time.ctime(flux.clock.now().timestamp())
+    assert time.asctime(time.gmtime(0)) == "Thu Jan  1 00:00:00 1970"

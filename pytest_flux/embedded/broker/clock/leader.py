@@ -27,6 +27,7 @@ from pytest_flux.embedded.broker.clock.nested import NestedInstance
 from pytest_flux.embedded.broker.clock.outliving import OutlivingJobs
 from pytest_flux.embedded.broker.clock.passive import PassiveHolds
 from pytest_flux.embedded.broker.clock.request_queue import RequestQueue
+from pytest_flux.embedded.broker.clock.scripts import WokenScripts
 from pytest_flux.embedded.broker.clock.sleepers import Sleepers
 from pytest_flux.embedded.broker.clock.start import MODES
 from pytest_flux.embedded.broker.clock.timekeeper import Report, Timekeeper, Workload, earliest, merge
@@ -119,7 +120,9 @@ class LeadingTimekeeper(Timekeeper):
         workload: Workload,
     ) -> None:
         # The command of a `timeout` counts as work, wherever it runs.
-        with_watched = workload._replace(busy=lambda: workload.busy() or self._sleepers.are_watched)
+        with_watched = workload._replace(
+            busy=lambda: workload.busy() or self._sleepers.are_watched or bool(self._scripts)
+        )
         super().__init__(clock, reactor, router, overlay, attributes, with_watched)
         self._advances: deque[Advance] = deque()
         self._calls: list[Callable[[], None]] = []
@@ -142,13 +145,14 @@ class LeadingTimekeeper(Timekeeper):
         self._is_settled = False
         self._settled_moves = 0
         self._listener: ClockListener | None = None
-        self._sleepers = Sleepers(reactor, self._is_stuck)
+        self._watch = ProcessWatch()
+        self._scripts = WokenScripts(reactor, self._watch.has_seen)
+        self._sleepers = Sleepers(reactor, self._is_stuck, self._scripts.note_waking)
         self._delays_sleepers = False
         # In surveys, nested instances are children with negative numbers.
         self._nested: dict[int, NestedInstance] = {}
         self._events_of_exited = 0
         self._numbers = itertools.count(-1, -1)
-        self._watch = ProcessWatch()
         self._was_resting = False
         self._next_look: Timer | None = None
         self._active_since: float | None = None
@@ -466,7 +470,9 @@ class LeadingTimekeeper(Timekeeper):
         like, so it must not reach its time limit immediately. A planned fault is a reason.
         """
         has_timer = self._sleepers.has_deadline or any(each.has_timer for each in self._nested.values())
-        is_wanted = (has_timer or self.passive_holds.are_pending) and not self._outliving.refusal()
+        is_wanted = (
+            has_timer or bool(self._scripts) or self.passive_holds.are_pending
+        ) and not self._outliving.refusal()
         return is_wanted and self._next_look is None and not self._calls
 
     def _move_by_itself(self) -> None:
@@ -586,7 +592,13 @@ class LeadingTimekeeper(Timekeeper):
             {*report.ignored, *drivers},
             passive,
         )
-        if report.unsettled or (activity.state == RESTING and self._helpers.has_unnoticed_exit(report.roots)):
+        # A script only starts to work once its sleep has been ended.
+        has_script = not self._sleepers.are_due and self._scripts.are_working(report.clients)
+        if (
+            report.unsettled
+            or has_script
+            or (activity.state == RESTING and self._helpers.has_unnoticed_exit(report.roots))
+        ):
             return activity._replace(state=WORKING, is_starting=True)
         return activity
 

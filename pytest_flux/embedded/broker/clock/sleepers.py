@@ -48,7 +48,10 @@ class _Work:
 class Sleepers:
     """The sleeping processes and their timers. ``is_stuck`` tells whether nobody is going to move the clock."""
 
-    def __init__(self, reactor: Reactor, is_stuck: Callable[[], bool]) -> None:
+    def __init__(
+        self, reactor: Reactor, is_stuck: Callable[[], bool], on_waking: Callable[[int], None] | None = None
+    ) -> None:
+        self._on_waking = on_waking
         self._reactor = reactor
         self._is_stuck = is_stuck
         self._sleeps: dict[Channel, _Sleep] = {}
@@ -143,6 +146,8 @@ class Sleepers:
         def expire() -> None:
             self._work.pop(channel, None)
             self._due.append(wake)
+            if self._on_waking is not None:
+                self._on_waking(pid)
 
         def overdue() -> None:
             if self._is_stuck():
