@@ -319,16 +319,16 @@ class Mover:
             if self._step is not None:
                 driver.wake(self._step)
         self._last_look = (driver.now, *self._last_look[1:])
+        self.pace.deadlines += goal >= deadline
         self._holdups.note_flow(activity, running, (self._awaited(due, deadline) - goal) / MICROSECONDS)
         return pace.SHORTEST_PAUSE if goal >= limit else self.pace.pause
 
     def _awaited(self, due: float, deadline: float) -> float:
-        """The moment for which the test is probably waiting. The next deadline may be only a poll."""
+        """The moment for which the test is probably waiting. Deadlines that keep passing are only polls."""
         if due != math.inf:
             return due
         own = math.inf if (wait := self._driver.leader.open_wait) is None else wait.deadline
-        is_poll = deadline - self._driver.now < self.pace.idle * MICROSECONDS
-        return min(own, self._horizon) if is_poll else deadline
+        return min(own, self._horizon) if self.pace.deadlines > 2 else deadline
 
     def _hold(self, turn: Turn) -> float:
         """Instead of letting time flow, wake the threads that are due, or else end the turn."""

@@ -47,6 +47,8 @@ class Pace:
         self.is_flowing = False
         self.duration = 0.0
         """Real seconds since the first look."""
+        self.deadlines = 0
+        """How many deadlines have passed while time was flowing."""
         self._last_look: float | None = None
         self._was_waiting = False
         self._waited = self.idle = 0.0

@@ -66,7 +66,7 @@ class Turns:
         if self._spent > self._budget:
             notices.notify(
                 "missed_waits",
-                f"they had delayed advance(), run_until() or wait_all() for {self._budget:g} s; "
+                f"they had delayed advance(), run_until() or wait_all() for {round(self._budget, 1):g} s; "
                 "wait with time.sleep() or job.wait() instead, or raise the timeout",
             )
         return has_moved
