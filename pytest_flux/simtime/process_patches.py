@@ -189,4 +189,7 @@ PROCESS_PLACES: Places = {
     "socket": _socket_places,
     "select": _select_places,
     "multiprocessing.synchronize": _semaphore_places,
+    # The default back end of joblib has a copy of that module.
+    "loky.backend.synchronize": _semaphore_places,
+    "joblib.externals.loky.backend.synchronize": _semaphore_places,
 }

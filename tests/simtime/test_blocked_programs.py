@@ -5,6 +5,7 @@ from __future__ import annotations
 import signal
 import sys
 import time
+from importlib.util import find_spec
 
 import pytest
 
@@ -145,3 +146,17 @@ if child:
 @pytest.mark.parametrize("function", ["flock", "lockf"])
 def test_time_jumps_while_a_process_waits_for_the_lock_of_a_file(flux, tmp_path, function):
     assert output_of(LOCKING, function, cwd=tmp_path) == ["2"]
+
+
+JOBLIB = """
+import joblib, time
+start = time.time()
+joblib.Parallel(3)(joblib.delayed(time.sleep)(seconds) for seconds in (1, 1))
+time.sleep(600)
+print(round((time.time() - start) / 60))
+"""
+
+
+@pytest.mark.skipif(find_spec("joblib") is None, reason="joblib is not installed")
+def test_the_idle_workers_of_joblib(flux):
+    assert output_of(JOBLIB) == ["10"]
