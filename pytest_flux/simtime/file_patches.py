@@ -53,7 +53,8 @@ def _translate(result: Any) -> Any:  # noqa: ANN401
 def _replace_stat(original: Callable[..., Any]) -> Builtin:
     def stat(*arguments: Any, **keywords: Any) -> Any:  # noqa: ANN401
         result = original(*arguments, **keywords)
-        return result if is_real(caller(2)) else _translate(result)
+        # realpath() examines each component of a path. getmtime() and its relatives are in another module.
+        return result if is_real(user := caller(2)) or user == "posixpath" else _translate(result)
 
     return Builtin(original, stat)
 

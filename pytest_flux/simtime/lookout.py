@@ -53,17 +53,25 @@ class Lookout:
         passive = [*self.programs.passive(), *joined]
         request = {"to": goal / MICROSECONDS, "programs": programs, "passive": passive, "first": is_deadline}
         state = self._ask(request if self.members is None else {**request, **blocked, "driver": os.getpid()})
-        self.reached = round(state["now"] * MICROSECONDS)
         self.is_busy = state["busy"] or bool(programs)
-        due = math.inf if state["next"] is None else round(state["next"] * MICROSECONDS)
+        due = self._note_time(state)
         activity = Activity(**state["activity"])
         if activity.state == WAITING and self.programs.recheck(activity.pid):
             activity = Activity(WORKING)
         if self.members is not None:
-            self.members.board.fields[shared.REACHED] = self.reached
             self.members.read(joined)
             return due, self.members.classify(state["inferred"]) if activity.state == RESTING else activity
         return due, Activity(WAITING) if activity.state == RESTING and self.programs.has_orphans else activity
+
+    def move_quietly(self, goal: int) -> float:
+        """Move the instance to ``goal`` without a look at the processes, and return its next timer."""
+        return self._note_time(self._ask({"to": goal / MICROSECONDS, "quiet": True, "programs": [], "passive": []}))
+
+    def _note_time(self, state: dict[str, Any]) -> float:
+        self.reached = round(state["now"] * MICROSECONDS)
+        if self.members is not None:
+            self.members.board.fields[shared.REACHED] = self.reached
+        return math.inf if state["next"] is None else round(state["next"] * MICROSECONDS)
 
     def _ask(self, payload: dict[str, Any]) -> dict[str, Any]:
         with real_time:

@@ -266,10 +266,21 @@ class Mover:
         with driver.moving:
             if goal > driver.now:
                 self._prepare_move(int(goal))
-                due, processes = driver.look(int(goal), is_event=goal == due, is_deadline=goal == deadline)
-                if processes.state != RESTING:
+                due, is_resting = self._reach(int(goal), due, is_deadline=goal == deadline)
+                if not is_resting:
                     return 0.0
             return self._wake_next(due, requests, progress, has_running=has_running)
+
+    def _reach(self, goal: int, due: float, *, is_deadline: bool) -> tuple[float, bool]:
+        """Move the instance. Return its next timer, and whether everything is still resting."""
+        driver, lookout = self._driver, self._driver.lookout
+        if driver.members is None or goal == due or lookout.has_ended:
+            due, processes = driver.look(goal, is_event=goal == due, is_deadline=is_deadline)
+            return due, processes.state == RESTING
+        # No timer expires, so only a fault could wake a process. With members, a look precedes the next jump anyway.
+        is_same = lookout.move_quietly(goal) == due
+        driver.set_time(lookout.reached)
+        return due, is_same and lookout.reached == goal
 
     def _is_step_over(self, goal: float) -> bool:
         if goal <= self._driver.now:

@@ -184,7 +184,9 @@ class ProcessWatch:
             if pid in ignored:
                 tree[pid] = _Process(set(), 0.0, children_of(pid))
             elif (last := self._last.get(pid)) is not None and _has_slept(pid, last):
-                tree[pid] = last if self._was_still else _Process(last.states, last.cpu, children_of(pid))
+                if not self._was_still:
+                    last = _Process(last.states, last.cpu, process_table.children_of_single_thread(pid, children_of))
+                tree[pid] = last
             elif (found := read(pid)) is not None:
                 tree[pid] = _Process(*found, children_of(pid))
             else:

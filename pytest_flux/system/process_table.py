@@ -76,6 +76,13 @@ def is_runnable(pid: int, ignored: Container[int | None] = ()) -> bool:
     return any(read_status(f"{pid}/task/{thread}")[:1] in ([b"R"], [b"D"]) for thread in threads)
 
 
+def children_of_single_thread(pid: int, children_of: Callable[[int], list[int]]) -> list[int]:
+    """As ``children_of(pid)``, but without listing the threads of a process that is known to have only one."""
+    if children_of is not _listed_children:
+        return children_of(pid)
+    return [*map(int, read_file(pid, f"task/{pid}/children").split())]
+
+
 def _listed_children(pid: int) -> list[int]:
     children: list[int] = []
     try:
@@ -223,6 +230,9 @@ def read_file(pid: int | str, name: str) -> bytes:
             data = b""
             while more := os.read(descriptor, 4096):
                 data += more
+                if len(more) < 1024:
+                    # The kernel fills most of a page if there is more to come.
+                    break
             return data
         finally:
             os.close(descriptor)

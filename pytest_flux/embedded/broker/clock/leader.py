@@ -79,6 +79,7 @@ class Look(NamedTuple):
     """The process of a client that other processes follow. It may itself be the task of a job."""
     blocked: tuple[int, float] | None = None
     """A process that the client has just seen blocked, and its CPU seconds at that moment."""
+    skips_processes: bool = False
 
 
 class Advance:
@@ -403,16 +404,28 @@ class LeadingTimekeeper(Timekeeper):
         super()._child_changed(child)
 
     def _begin_survey(self) -> None:
-        moves = self._moves
+        moves, moment = self._moves, self.clock.state[0]
         self._is_settled = True
 
         def surveyed(report: Report) -> None:
             # If a change was reported during the survey, another survey is needed.
             self._is_settled = self._is_settled and not report.moved
             self._settled_moves = moves
-            self._at_rest()
+            if report.moved and self._is_quiet_goal(moment):
+                # All brokers know the time, and only heartbeats are under way. They settle while the client works.
+                self._fulfil(self._advances[0])
+                self._begin_survey()
+            else:
+                self._at_rest()
 
         self.survey(surveyed)
+
+    def _is_quiet_goal(self, moment: int) -> bool:
+        """Whether the only thing to do is to tell a client that time has reached ``moment`` without an event."""
+        if not self._advances or self._has_news or self._calls or self._requests or self._stops:
+            return False
+        advance = self._advances[0]
+        return advance.goal == moment and advance.look is not None and advance.look.skips_processes
 
     @property
     def _has_children(self) -> bool:
@@ -568,6 +581,8 @@ class LeadingTimekeeper(Timekeeper):
     # -- processes
 
     def _describe_processes(self, look: Look) -> dict[str, Any]:
+        if look.skips_processes:
+            return {}
         self._watch.non_clients = []
         if look.blocked is not None:
             self._watch.note_blocked(*look.blocked)

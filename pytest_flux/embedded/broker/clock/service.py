@@ -120,13 +120,14 @@ class ClockService(Service):
         it would on a cluster, where a process takes a moment to start. A client that other processes follow passes
         its process id as ``driver``, and gets those of the resting processes that do not wait on the instance.
         If it has just seen the process ``blocked`` with the CPU seconds ``cpu``, that saves a second look.
+        With ``quiet``, only the clock moves, and the answer does not describe the processes.
         """
         to = request.field("to", float, None)
         programs, passive = _process_ids(request, "programs"), _process_ids(request, "passive")
         goal = None if to is None else round(min(max(to, 0.0), _LAST_TIMER) * MICROSECONDS) - self._keeper.clock.start
         is_first, driver = request.field("first", bool, False), request.field("driver", int, 0)
         blocked = (pid, request.field("cpu", float)) if (pid := request.field("blocked", int, 0)) else None
-        look = Look(programs, passive, is_first, driver, blocked)
+        look = Look(programs, passive, is_first, driver, blocked, request.field("quiet", bool, False))
         self._keeper.add(Advance(request, self.release, goal, look=look))
         return self.hold(request)
 
