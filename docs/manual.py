@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest_flux
 from pytest_flux import plugin
 from pytest_flux.embedded.commands import completion, manual
-from pytest_flux.plugin import options
+from pytest_flux.plugin import interface
 
 ABOUT = """\
 The plugin provides Flux instances to tests. A test that requests the flux_instance fixture gets its own instance,
@@ -67,13 +67,15 @@ def _settings() -> list[str]:
 
 def _options() -> list[tuple[str, str]]:
     found = []
-    for setting in (*options.SHAPE, *options.RUN):
+    for setting in (*interface.SHAPE, *interface.RUN):
         option = f"--flux-{setting.name.replace('_', '-')}"
         default = f" (default: {setting.default})" if setting.default else ""
         found.append((f"{option}={setting.metavar}" if setting.metavar else option, f"{setting.text}{default}."))
-    found += [(f"--flux-{name}={metavar}", f"{text}; repeatable.") for name, (metavar, text) in options.PAIRS.items()]
-    found += [(f"--flux-{name.replace('_', '-')}", f"{text}.") for name, text in options.COMMANDS.items()]
-    return [*found, ("--flux-sweep[=all]", f"{options.SWEEP}.")]
+    found += [
+        (f"--flux-{name}={metavar}", f"{text}; repeatable.") for name, (metavar, text) in interface.PAIRS.items()
+    ]
+    found += [(f"--flux-{name.replace('_', '-')}", f"{text}.") for name, text in interface.COMMANDS.items()]
+    return [*found, ("--flux-sweep[=all]", f"{interface.SWEEP}.")]
 
 
 def _bold(text: str) -> str:

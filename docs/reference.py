@@ -21,7 +21,7 @@ from pytest_flux.embedded.broker.core.service import Service
 from pytest_flux.embedded.commands import LACKING
 from pytest_flux.embedded.commands.manual import flux_topic
 from pytest_flux.pedantic import ignored
-from pytest_flux.plugin import hooks, options
+from pytest_flux.plugin import interface
 
 DOCS = Path(__file__).parent
 DIFFERENCES = DOCS.parent / "tests/parity/differences.py"
@@ -216,26 +216,26 @@ def _settings() -> Iterator[str]:
     yield f"{_text(pytest_flux.Settings)}\n"
     yield _heading("Markers", "-")
     yield f"{_text(pytest_flux.mark)}\n"
-    marker, text = options.FAULTS_MARKER.split(": ", 1)
+    marker, text = interface.FAULTS_MARKER.split(": ", 1)
     yield f"``pytest.mark.{marker}``\n    {text}\n"
     yield _heading("Options", "-")
     yield "Each option ``--flux-NAME`` can also be set as ``flux_NAME`` in the ini file. The exceptions are"
     yield "``--flux-show-config`` and ``--flux-sweep``, which perform an action instead of running tests.\n"
-    for setting in (*options.SHAPE, *options.RUN):
+    for setting in (*interface.SHAPE, *interface.RUN):
         option = f"--flux-{setting.name.replace('_', '-')}"
         default = f" (default: {setting.default})" if setting.default else ""
         yield f"``{option}={setting.metavar}``" if setting.metavar else f"``{option}``"
         yield f"    {setting.text}{default}\n"
-    for name, (metavar, text) in options.PAIRS.items():
+    for name, (metavar, text) in interface.PAIRS.items():
         yield f"``--flux-{name}={metavar}``\n    {text}; repeatable (one per line in the ini file)\n"
-    for name, text in options.COMMANDS.items():
+    for name, text in interface.COMMANDS.items():
         yield f"``--flux-{name.replace('_', '-')}``\n    {text}\n"
-    yield f"``--flux-sweep[=all]``\n    {options.SWEEP}\n"
+    yield f"``--flux-sweep[=all]``\n    {interface.SWEEP}\n"
 
 
 def _hooks() -> Iterator[str]:
     yield _heading("Hooks", "-")
-    for name, hook in vars(hooks).items():
+    for name, hook in vars(interface).items():
         if name.startswith("pytest_flux_"):
             yield _entry(f"{name}({', '.join(inspect.signature(hook).parameters)})", hook)
 

@@ -1,19 +1,17 @@
 """Flux instances for pytest: the `flux start` launcher, a pytest plugin and an embedded broker."""
 
-# Every pytest run loads this file through pytest's import hook, which compiles it anew if the installation is
-# read-only. So the public names are in _names.py.
+# Every pytest run loads this file through pytest's import hook, which is slow. So the public names are in _names.py.
 
 import sys
 
-if "pytest" in sys.modules:
-    from importlib.machinery import PathFinder
+_SAFEGUARDS = "pytest_flux._safeguards"
 
-    # pytest's import hook takes three times as long as a plain import. Bypass it until our own finder is installed.
-    sys.meta_path.insert(0, PathFinder)
-    try:
-        import pytest_flux.system.safeguards as _safeguards  # noqa: F401 - must run before tests patch anything
-    finally:
-        sys.meta_path.remove(PathFinder)
+if "pytest" in sys.modules and _SAFEGUARDS not in sys.modules:
+    from importlib.machinery import SourceFileLoader
+
+    # This module must run before tests patch anything. An import statement would use pytest's hook again.
+    _safeguards = sys.modules[_SAFEGUARDS] = type(sys)(_SAFEGUARDS)
+    SourceFileLoader(_SAFEGUARDS, f"{__path__[0]}/_safeguards.py").exec_module(_safeguards)
 
 
 def __getattr__(name: str) -> object:

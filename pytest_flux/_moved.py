@@ -21,6 +21,8 @@ MOVED = {
     "pytest_flux.protocol.lz4": "pytest_flux.storage.lz4",
     "pytest_flux.protocol.trace": "pytest_flux.traces.formats",
     "pytest_flux.reactor.processes": "pytest_flux.system.process_table",
+    "pytest_flux.system.own_modules": "pytest_flux._safeguards",
+    "pytest_flux.system.safeguards": "pytest_flux._safeguards",
 }
 """The current name of each module, by its earlier name."""
 
@@ -33,6 +35,12 @@ MOVED_TO_LIFECYCLE = frozenset(
     }
 )
 """Earlier attributes of FluxInstance, which it forwards to its Lifecycle."""
+
+MOVED_FROM_OPTIONS = {
+    **dict.fromkeys(("conf_of", "pairs", "shape_of", "show"), "given_settings"),
+    **dict.fromkeys("COMMANDS FAULTS_MARKER KEPT MARKER PAIRS SCOPES SHAPE SWEEP add_options".split(), "interface"),
+}
+"""Earlier names of ``plugin/options.py``, each with the module of ``plugin/`` that has it now."""
 
 
 class MovedModules:

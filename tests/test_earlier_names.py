@@ -80,6 +80,9 @@ def test_documented_import_paths_still_work(path):
     ("earlier", "now", "names"),
     [
         ("system.own_modules", "system.safeguards", "OwnModules"),
+        ("system.safeguards", "_safeguards", "OwnModules"),
+        ("plugin.fixtures", "plugin", "flux_instance"),
+        ("plugin.options", "plugin.interface", "RUN SHAPE add_options"),
         ("plugin.fixtures", "plugin.declarations", "define mark"),
         ("plugin.options", "plugin.given_settings", "conf_of pairs shape_of show"),
     ],

@@ -11,49 +11,82 @@ PYTEST_DONT_REWRITE
 from __future__ import annotations
 
 import sys
-from collections.abc import Generator
-from typing import Any
 
 import pytest
 
-from pytest_flux.plugin import current, hooks, options
-from pytest_flux.plugin.fixtures import flux_executor, flux_instance, flux_instance_async, flux_instance_factory
-from pytest_flux.system import safeguards
+from pytest_flux import _safeguards
+from pytest_flux.plugin import interface
+from pytest_flux.plugin.interface import state_of
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Generator
+    from typing import Any
+
+    from pytest_flux.instance.async_instance import AsyncFluxInstance
+    from pytest_flux.instance.flux_instance import FluxInstance
+    from pytest_flux.plugin.fixture_setup import FluxInstanceFactory
 
 __all__ = ["flux_executor", "flux_instance", "flux_instance_async", "flux_instance_factory"]
 
 # Exceptions of tests and fixtures pass through the wrappers below. Keep these frames out of their tracebacks.
 __tracebackhide__ = True
 
+_PACKAGE = sys.modules["pytest_flux"]
+_configs: list[pytest.Config] = []
+"""The sessions in this process, for hooks that do not receive theirs. pytester runs one inside another."""
+
 
 def __dir__() -> list[str]:
-    # pytest examines every name twice, in search of hooks and fixtures.
-    return [name for name in globals() if name.startswith(("pytest_", "flux_"))]
+    # pytest examines every name twice, in search of hooks and fixtures. It finds the other hooks in _Namespace.
+    return [*__all__, "pytest_addoption"]
+
+
+class _Namespace:
+    """The hooks of a module. pluggy reads them three times as fast from an object as from the module itself."""
+
+    def __init__(self, names: dict[str, object]) -> None:
+        vars(self).update({name: each for name, each in names.items() if name.startswith("pytest_")})
+        vars(self).pop("pytest_addoption", None)
+
+    def __dir__(self) -> list[str]:
+        return list(vars(self))
 
 
 def pytest_addoption(parser: pytest.Parser, pluginmanager: pytest.PytestPluginManager) -> None:
-    """Add the command line options and ini settings, and the hooks that a conftest may implement."""
-    pluginmanager.add_hookspecs(hooks)
-    options.add_options(parser)
+    """Add the options and ini settings, the hooks that a conftest may implement, and our other hooks."""
+    interface.add_options(parser)
+    pluginmanager.add_hookspecs(_Namespace(vars(interface)))  # type: ignore[arg-type]
+    pluginmanager.register(_Namespace(globals()), "flux-hooks")
+
+
+def _is_unregistered(config: pytest.Config) -> bool:
+    """Whether a conftest has unregistered this module. If so, unregister its other hooks too."""
+    manager = config.pluginmanager
+    if manager.has_plugin("flux") or manager.is_registered(_PACKAGE.plugin):
+        return False
+    manager.unregister(name="flux-hooks")
+    return True
 
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_load_initial_conftests(early_config: pytest.Config) -> None:
     """Make our imports, and `import flux`, work before the first conftest is imported."""
-    if shadowed := safeguards.shadowed_names():
+    if shadowed := _safeguards.shadowed_names():
         from pytest_flux.plugin import preload
 
         preload.import_ours(shadowed)
-    if options.wants_bindings(early_config):
-        from pytest_flux.plugin import run
+    if early_config.known_args_namespace.flux_bindings or interface.is_given(early_config, "flux_bindings"):
+        from pytest_flux.plugin import options, run
 
-        run.enable_bindings()
+        if options.wants_bindings(early_config):
+            run.enable_bindings()
 
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_cmdline_main(config: pytest.Config) -> int | None:
     """Carry out ``--flux-show-config`` and ``--flux-sweep``, which run no tests."""
-    if not config.getoption("flux_show_config") and not config.getoption("flux_sweep"):
+    if not (config.option.flux_show_config or config.option.flux_sweep) or _is_unregistered(config):
         return None
     from pytest_flux.plugin import run
 
@@ -63,50 +96,60 @@ def pytest_cmdline_main(config: pytest.Config) -> int | None:
 @pytest.hookimpl(tryfirst=True)
 def pytest_configure(config: pytest.Config) -> None:
     """Add the markers, and check the options."""
-    current.begin_session(config)
-    for marker in (options.MARKER, options.FAULTS_MARKER):
-        config.addinivalue_line("markers", marker)
-    if options.is_any_given(config) or _has_workers(config):
-        from pytest_flux.plugin import run
+    if _is_unregistered(config):
+        return
+    state = state_of(config)
+    _configs.append(config)
+    _safeguards.listeners.append(state.receive_notice)
+    config.add_cleanup(lambda: _configs.remove(config))
+    config.add_cleanup(lambda: _safeguards.listeners.remove(state.receive_notice))
+    config.addinivalue_line("markers", interface.MARKER)
+    config.addinivalue_line("markers", interface.FAULTS_MARKER)
+    if _must_activate(config):
+        from pytest_flux.plugin import current, run
 
         current.activate(config)
         run.configure(config)
 
 
-def _has_workers(config: pytest.Config) -> bool:
-    """Whether this process is the controller or a worker of pytest-xdist."""
-    return bool(config.getoption("numprocesses", None) or config.getoption("tx", None)) or hasattr(
-        config, "workerinput"
-    )
+def _must_activate(config: pytest.Config) -> bool:
+    """Whether the run has one of our settings, or this process is the controller or a worker of pytest-xdist."""
+    given = vars(config.option)
+    is_xdist = given.get("numprocesses") or given.get("tx") or hasattr(config, "workerinput")
+    return bool(is_xdist) or interface.is_any_given(config)
 
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_internalerror(excinfo: pytest.ExceptionInfo[BaseException]) -> None:
     """Explain the error of a plugin that cannot start a thread."""
-    if isinstance(excinfo.value, RuntimeError) and (config := current.innermost_config()):
+    if isinstance(excinfo.value, RuntimeError) and _configs:
         from pytest_flux.plugin import threads
 
-        threads.check_threads(config)
+        threads.check_threads(_configs[-1])
 
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_sessionstart(session: pytest.Session) -> None:
     """Check the options about instances after all plugins were loaded, because a plugin may provide the engine."""
     config = session.config
+    if _is_unregistered(config):
+        return
     # Other plugins may have set options since pytest_configure.
     if config.getoption("xmlpath", None):
         from pytest_flux.plugin import junit
 
         config.pluginmanager.register(junit.JUnitSections(config), "flux-junit")
-    if options.is_any_given(config) or _has_workers(config):
-        from pytest_flux.plugin import run
+    if _must_activate(config):
+        from pytest_flux.plugin import current, run
 
         current.activate(config)
         run.check_instances(config)
 
 
-def pytest_report_header(config: pytest.Config) -> str:
+def pytest_report_header(config: pytest.Config) -> str | None:
     """Name the engine in the header."""
+    if _is_unregistered(config):
+        return None
     from pytest_flux.plugin import header
 
     return header.describe_engine(config)
@@ -135,7 +178,7 @@ def pytest_runtestloop(session: pytest.Session) -> Generator[None, object, objec
     try:
         return (yield)
     finally:
-        if current.is_active(session.config):
+        if state_of(session.config).is_active:
             from pytest_flux.plugin import run
 
             run.finish_loop(session.config)
@@ -144,20 +187,23 @@ def pytest_runtestloop(session: pytest.Session) -> Generator[None, object, objec
 @pytest.hookimpl(wrapper=True, tryfirst=True)
 def pytest_runtest_protocol(item: pytest.Item, nextitem: pytest.Item | None) -> Generator[None, object, object]:
     """Record which test is running."""
-    current.set_item(item.config, item)
-    current.set_next_item(item, nextitem)
+    if _is_unregistered(item.config):
+        return (yield)
+    state = state_of(item.config)
+    state.item, state.next_item, state.is_teardown = item, nextitem, False
     try:
         return (yield)
     finally:
-        current.set_item(item.config, None)
+        state.item, state.is_teardown = None, False
 
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_runtest_setup(item: pytest.Item) -> None:
     """Prepare instances of wide scope before anything else is set up for the test."""
+    state = state_of(item.config)
     # Plugins may run a test several times.
-    current.set_item(item.config, item)
-    if current.is_active(item.config):
+    state.item, state.is_teardown = item, False
+    if state.is_active:
         from pytest_flux.plugin import run
 
         run.before(item)
@@ -168,13 +214,18 @@ def pytest_fixture_setup(
     fixturedef: pytest.FixtureDef[Any], request: pytest.FixtureRequest
 ) -> Generator[None, object, object]:
     """If a fixture of wide scope changes a shared instance, keep the changes for all tests that use the fixture."""
-    if request.scope != "function" and current.is_active(request.config):
+    state = state_of(request.config)
+    if request.scope != "function" and state.is_active:
         from pytest_flux.plugin import run
 
         run.clear(request)
-    with current.setting_up(request, fixturedef):
+    state.definitions[request] = fixturedef
+    state.requests.append(request)
+    try:
         value = yield
-    if request.scope != "function" and current.is_active(request.config):
+    finally:
+        state.requests.remove(request)
+    if request.scope != "function" and state.is_active:
         from pytest_flux.plugin import run
 
         # The fixture's changes become the baseline for its tests.
@@ -185,14 +236,18 @@ def pytest_fixture_setup(
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_call(item: pytest.Item) -> Generator[None, object, object]:
     """While the test runs, start instances for the next tests, and cause the faults of its marker."""
-    if current.is_active(item.config) or item.get_closest_marker("flux_faults"):
+    state = state_of(item.config)
+    if state.is_active or item.get_closest_marker("flux_faults"):
         from pytest_flux.plugin import planned_faults, run
 
         run.prestart(item)
         planned_faults.plan(item, run.instances_of(item))
-    with current.calling(item.config):
+    state.is_called = True
+    try:
         result = yield
-    if current.is_active(item.config):
+    finally:
+        state.is_called = False
+    if state.is_active:
         from pytest_flux.plugin import planned_faults, run
 
         planned_faults.check(item, run.instances_of(item))
@@ -202,16 +257,17 @@ def pytest_runtest_call(item: pytest.Item) -> Generator[None, object, object]:
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_teardown(item: pytest.Item) -> Generator[None, object, object]:
     """After the fixtures of the test are torn down, check what the test has left behind."""
-    current.begin_teardown(item.config)
+    state = state_of(item.config)
+    state.is_teardown = True
     try:
         result = yield
     except BaseException:
-        if current.is_active(item.config):
+        if state.is_active:
             from pytest_flux.plugin import run
 
             run.after_failure(item)
         raise
-    if current.is_active(item.config):
+    if state.is_active:
         from pytest_flux.plugin import run
 
         run.after(item, failed=False)
@@ -234,7 +290,8 @@ def pytest_runtest_makereport(
     item: pytest.Item, call: pytest.CallInfo[None]
 ) -> Generator[None, pytest.TestReport, pytest.TestReport]:
     """Add logs and facts to a report."""
-    if call.excinfo is not None and current.may_use_flux(item.config):
+    state = state_of(item.config)
+    if call.excinfo is not None and (state.is_active or _is_library_loaded()):
         from pytest_flux.plugin import tracebacks
 
         tracebacks.skip_without_bindings(call)
@@ -243,25 +300,31 @@ def pytest_runtest_makereport(
         tracebacks.simplify(report, call.excinfo)
     else:
         report = yield
-    if current.is_active(item.config):
+    if state.is_active:
         from pytest_flux.plugin import run
 
         run.complete_report(item, report)
     # The teardown report is the only one that every test has.
-    if report.when == "teardown" and (received := current.take_notices(item.config)):
-        from pytest_flux.plugin import summary
+    if report.when == "teardown" and _is_library_loaded():
+        from pytest_flux.plugin import current, summary
 
-        for section, text in received:
+        for section, text in current.take_notices(item.config):
             summary.add(report, section, [text])
     return report
 
 
+def _is_library_loaded() -> bool:
+    """Whether anybody has imported a part of our package that an unused plugin does not load."""
+    # A package keeps its attributes even if a test removes the modules from sys.modules.
+    return "system" in vars(_PACKAGE) or "protocol" in vars(_PACKAGE)
+
+
 def pytest_runtest_logreport(report: pytest.TestReport) -> None:
     """Collect the entries for the terminal summary. The report may come from another process."""
-    if any(name.startswith("flux_") for name in vars(report)) and (config := current.innermost_config()):
+    if "has_flux_entries" in vars(report) and _configs:
         from pytest_flux.plugin import summary
 
-        summary.collect(config, report)
+        summary.collect(_configs[-1], report)
 
 
 @pytest.hookimpl(optionalhook=True, tryfirst=True)
@@ -284,7 +347,65 @@ def pytest_assertrepr_compare(op: str, left: object, right: object) -> list[str]
 
 def pytest_unconfigure(config: pytest.Config) -> None:
     """Stop everything that is still running. Tests that call ``pytest_flux.start()`` may have a fork server."""
-    if current.is_active(config) or "pytest_flux.launcher.forkserver" in sys.modules:
+    if state_of(config).is_active or "pytest_flux.launcher.forkserver" in sys.modules:
         from pytest_flux.plugin import run
 
         run.close(config)
+
+
+def _configured_scope(fixture_name: str, config: pytest.Config) -> Any:  # noqa: ANN401 - a literal of pytest's
+    if not interface.is_given(config, "flux_shared", "flux_scope"):
+        return "function"
+    from pytest_flux.plugin import options
+
+    shared = options.value_of(config, "shared")
+    return "session" if shared else options.value_of(config, "scope")
+
+
+@pytest.fixture(scope=_configured_scope)
+def flux_instance(request: pytest.FixtureRequest) -> Generator[FluxInstance, None, None]:
+    """A running Flux instance. By default, each test gets a new one.
+
+    Configure it with ``@pytest.mark.flux(...)`` on the test, class or module, or with options such as
+    ``--flux-size``. Passing a list parametrizes the test. With ``--flux-scope``, tests reuse the instance, and its
+    state is restored after each one.
+    """
+    from pytest_flux.plugin import options, run
+
+    yield from run.provide_instance(request, {}, shared=options.value_of(request.config, "shared"))
+
+
+@pytest.fixture
+def flux_executor(flux_instance: FluxInstance) -> Generator[Any, None, None]:
+    """A ``flux.job.FluxExecutor`` connected to ``flux_instance``. Its jobs are cancelled after the test.
+
+    Skips the test if `flux` cannot be imported.
+    """
+    from pytest_flux.instance.executor import open_executor
+
+    with open_executor(flux_instance) as executor:
+        yield executor
+
+
+@pytest.fixture
+def flux_instance_async(flux_instance: FluxInstance) -> Generator[AsyncFluxInstance, None, None]:
+    """The async counterpart of ``flux_instance``, for asyncio, anyio and trio tests."""
+    from pytest_flux.instance.async_instance import AsyncFluxInstance
+
+    awaited = AsyncFluxInstance(flux_instance)
+    yield awaited
+    awaited.close()
+
+
+@pytest.fixture(scope="session")
+def flux_instance_factory(request: pytest.FixtureRequest) -> FluxInstanceFactory:
+    """A function that starts instances, such as ``flux_instance_factory(4)``.
+
+    It can be used in tests and in fixtures of any scope. Each instance is stopped when its caller is torn down.
+    """
+    from pytest_flux.plugin import run
+
+    pool = run.pool_of(request.config)
+    from pytest_flux.plugin.fixture_setup import FluxInstanceFactory
+
+    return FluxInstanceFactory(pool, request.config)

@@ -7,8 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from pytest_flux.plugin import options
-from pytest_flux.plugin.fixtures import provide_instance
+from pytest_flux.plugin.interface import SCOPES
 from pytest_flux.plugin.tracebacks import is_plain
 
 if TYPE_CHECKING:
@@ -44,13 +43,15 @@ def define(
     variants = resolve_settings.variants(keywords)
     params = variants if axes else None
     ids = [resolve_settings.identify(variant, axes) for variant in variants] if axes else None
-    if scope not in options.SCOPES:
-        raise pytest.UsageError(f"flux: scope={scope!r}: valid values: {', '.join(options.SCOPES)}")
+    if scope not in SCOPES:
+        raise pytest.UsageError(f"flux: scope={scope!r}: valid values: {', '.join(SCOPES)}")
 
     # In a test class, pytest warns about fixtures that are not static methods, and does not recognize a static method
     # as a generator. So this function is not a generator.
     def provide(*_: object, request: pytest.FixtureRequest) -> FluxInstance:
-        steps = provide_instance(request, {} if axes else dict(keywords), shared=shared)
+        from pytest_flux.plugin import run
+
+        steps = run.provide_instance(request, {} if axes else dict(keywords), shared=shared)
         instance = next(steps)
         request.addfinalizer(lambda: next(steps, None))
         return instance

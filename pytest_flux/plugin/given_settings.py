@@ -6,7 +6,8 @@ from typing import Any
 
 import pytest
 
-from pytest_flux.plugin.options import PAIRS, RUN, SHAPE, origin
+from pytest_flux.plugin.interface import PAIRS, RUN, SHAPE
+from pytest_flux.plugin.options import origin
 
 
 def shape_of(config: pytest.Config) -> dict[str, Any]:

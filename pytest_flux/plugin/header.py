@@ -6,14 +6,14 @@ import posix
 
 import pytest
 
-from pytest_flux.plugin import current, options
+from pytest_flux.plugin.interface import state_of
 
 _PC_FILES = ("lib/pkgconfig", "lib64/pkgconfig", "share/pkgconfig")
 
 
 def describe_engine(config: pytest.Config) -> str:
     """Return the header line that names the default engine. With ``-v``, it includes the broker's path."""
-    if not current.is_active(config) and config.getoption("verbose") <= 0 and not _may_have_flux():
+    if not state_of(config).is_active and config.getoption("verbose") <= 0 and not _may_have_flux():
         return "flux: embedded broker"
     return _find_and_describe(config)
 
@@ -30,7 +30,7 @@ def _may_have_flux() -> bool:
 def _find_and_describe(config: pytest.Config) -> str:
     from pytest_flux.launcher.engine import find_engine
     from pytest_flux.launcher.spec import LaunchError
-    from pytest_flux.plugin import given_settings
+    from pytest_flux.plugin import given_settings, options
     from pytest_flux.system.unpatched import os
 
     broker = given_settings.shape_of(config).get("broker", "auto")

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from pytest_flux.plugin import current, failure_report, given_settings, options, threads
+from pytest_flux.plugin import current, failure_report, given_settings, interface, options, threads
 from pytest_flux.plugin.bad_days import attempt
 from pytest_flux.plugin.current import is_forked, surroundings
 from pytest_flux.plugin.tracebacks import is_plain
@@ -16,7 +16,7 @@ from pytest_flux.plugin.xdist import flux_workers, shared_instances
 from pytest_flux.system.unpatched import os
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Generator, Iterator
 
     from pytest_flux.instance.flux_instance import FluxInstance
     from pytest_flux.instance.settings import Settings
@@ -42,6 +42,16 @@ def pool_of(config: pytest.Config) -> Pool:
 
         pool = config.stash[_POOL] = Pool(config, failure_report.note_end)
     return pool
+
+
+def provide_instance(
+    request: pytest.FixtureRequest, given: dict[str, Any], *, shared: bool
+) -> Generator[FluxInstance, None, None]:
+    """The setup and teardown of an instance fixture."""
+    pool = pool_of(request.config)
+    from pytest_flux.plugin.fixture_setup import provide
+
+    return provide(pool, request, given, shared=shared)
 
 
 def _activate(config: pytest.Config) -> None:
@@ -95,7 +105,7 @@ def configure(config: pytest.Config) -> None:
 
 def _check(config: pytest.Config) -> None:
     """Raise UsageError for an invalid option or ini setting, before any test runs."""
-    for setting in options.RUN:
+    for setting in interface.RUN:
         options.origin(config, setting)
     threads.check_threads(config)
     flux_workers.check(config)

@@ -31,6 +31,7 @@ _MOST_REPEATS = 5
 def add(report: pytest.TestReport, section: str, texts: Iterable[str]) -> None:
     """Add entries for the test of ``report`` to one of the SECTIONS."""
     vars(report).setdefault(f"flux_{section}", []).extend(texts)
+    vars(report)["has_flux_entries"] = True
 
 
 def collect(config: pytest.Config, report: pytest.TestReport) -> None:

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Callable
 
 listeners: list[Callable[[str, str], None]] = []
 """The last listener receives the notices. The plugin adds one for each pytest run."""
+if "pytest" in sys.modules:
+    from pytest_flux._safeguards import listeners
 
 sources: list[Callable[[], None]] = []
 """The plugin calls these at the end of each test, so that they can send the notices that they have not sent yet."""

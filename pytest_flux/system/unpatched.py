@@ -8,7 +8,7 @@ that can run inside pytest therefore imports these modules from here, and uses t
 pytest protects its own timing with ``from time import time``. That is not enough here, for two reasons. freezegun,
 pyfakefs and pytest-subprocess search ``sys.modules`` for references to the originals, and replace those too. And
 functions written in Python, such as ``shutil.rmtree``, look up ``os`` each time they run. So when the plugin is
-loaded, ``safeguards.py`` saves the contents of each module, and on first use we build copies from them. The copies
+loaded, ``_safeguards.py`` saves the contents of each module, and on first use we build copies from them. The copies
 are not in ``sys.modules``, and their functions refer only to other copies. Constants, exceptions and ``os.environ``
 are shared with the originals.
 
@@ -39,7 +39,7 @@ if TYPE_CHECKING:
     from types import ModuleType
     from typing import Any
 
-    from pytest_flux.system.safeguards import Snapshot
+    from pytest_flux._safeguards import Snapshot
 
 __all__ = ["_thread", "fcntl", "open", "os", "select", "shutil", "signal", "subprocess", "tempfile", "time"]
 
@@ -145,7 +145,7 @@ def _follow_tempdir(original: ModuleType, copy: ModuleType, is_directory: Callab
 
 if not TYPE_CHECKING:
     if "pytest" in sys.modules:
-        from pytest_flux.system.safeguards import SNAPSHOT
+        from pytest_flux._safeguards import SNAPSHOT
 
         def _get_module(name: str) -> ModuleType:
             return globals().setdefault(name, _copies(SNAPSHOT)[name])

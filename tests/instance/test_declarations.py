@@ -10,7 +10,7 @@ from pytest_flux.instance import PERSONALITIES
 from pytest_flux.instance.settings import NAMES, FixtureKeywords, MarkerKeywords, Settings, SettingsKeywords
 from pytest_flux.launcher import flux_start
 from pytest_flux.launcher.spec import LaunchSpec
-from pytest_flux.plugin import options
+from pytest_flux.plugin import interface
 from pytest_flux.protocol.options import OptionParser
 from pytest_flux.protocol.schedulers import SCHEDULERS
 
@@ -31,7 +31,7 @@ PLACES = {
     "instance/settings.py:MarkerKeywords": MarkerKeywords.__annotations__,
     "instance/settings.py:FixtureKeywords": FixtureKeywords.__annotations__,
     "the docstring of instance/settings.py:Settings": quoted(Settings.__doc__ or ""),
-    "plugin/options.py:SHAPE": re.findall(r"(\w+)=", options.MARKER),
+    "plugin/interface.py:SHAPE": re.findall(r"(\w+)=", interface.MARKER),
     "docs/reference.rst (run python docs/reference.py)": quoted((DOCS / "reference.rst").read_text(encoding="utf-8")),
     "launcher/spec.py:LaunchSpec": {*LaunchSpec._fields, *NOT_FOR_THE_LAUNCHER},
     "launcher/flux_start.py:OPTIONS": {*OPTIONS, *NOT_FOR_THE_LAUNCHER},
@@ -46,12 +46,12 @@ def test_every_setting_is_declared(place: str) -> None:
 
 
 def test_options_have_the_defaults_of_the_settings() -> None:
-    for option in options.SHAPE:
+    for option in interface.SHAPE:
         assert (getattr(Settings(), option.name) or None) == (option.default or None), option.name
 
 
 def test_options_have_the_choices_of_the_settings() -> None:
-    assert (options.PERSONALITIES, options.SCHEDULERS) == (PERSONALITIES, SCHEDULERS)
+    assert (interface.PERSONALITIES, interface.SCHEDULERS) == (PERSONALITIES, SCHEDULERS)
 
 
 @pytest.mark.parametrize("name", FOR_THE_LAUNCHER)

@@ -22,8 +22,8 @@ def describe(monkeypatch, tmp_path):
         monkeypatch.setattr(
             header, "posix", mock.Mock(environ=environ or {b"PATH": b"/a"}, access=lambda path, _: path == b"/b/flux")
         )
-        monkeypatch.setattr(header, "current", mock.Mock(is_active=lambda _: is_active))
-        monkeypatch.setattr(header, "options", mock.Mock(value_of=lambda _, name: values.get(name)))
+        monkeypatch.setattr(header, "state_of", lambda _: mock.Mock(is_active=is_active))
+        monkeypatch.setattr("pytest_flux.plugin.options.value_of", lambda _, name: values.get(name))
         return header.describe_engine(mock.Mock(getoption=lambda _: verbose))
 
     return describe

@@ -373,9 +373,9 @@ def test_toml_with_types(run: Run, pytester: pytest.Pytester) -> None:
 
 def test_values_of_any_type_are_converted() -> None:
     """What TOML files have, and what ini files of older versions of pytest have."""
-    from pytest_flux.plugin import options
+    from pytest_flux.plugin import interface, options
 
-    settings = {setting.name: setting for setting in (*options.SHAPE, *options.RUN)}
+    settings = {setting.name: setting for setting in (*interface.SHAPE, *interface.RUN)}
     for name, values, expected in (
         ("size", (2, "2"), 2),
         ("strict", (True, "true", "1", "on"), True),
@@ -384,11 +384,11 @@ def test_values_of_any_type_are_converted() -> None:
         ("broker", ("embedded",), "embedded"),
     ):
         for value in values:
-            converted = settings[name].convert(value)
+            converted = options.convert(settings[name], value)
             assert (converted, type(converted)) == (expected, type(expected))
     for name, wrong in (("size", [1]), ("strict", 3), ("timeout", {})):
         with pytest.raises(pytest.UsageError, match=f"flux_{name}: "):
-            settings[name].convert(wrong)
+            options.convert(settings[name], wrong)
 
 
 @pytest.mark.slow

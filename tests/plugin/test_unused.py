@@ -12,11 +12,8 @@ import pytest
 
 import pytest_flux
 
-LOADED = {
-    *("plugin", "plugin.current", "plugin.fixtures", "plugin.hooks", "plugin.options"),
-    *("system", "system.notices", "system.safeguards"),
-}
-"""Each module adds about 0.2 ms to every pytest run, whose budget is 5 ms (``python -m benchmarks.unused``)."""
+LOADED = {"_safeguards", "plugin", "plugin.interface"}
+"""Each module adds about 0.15 ms to every pytest run, whose budget is 5 ms (``python -m benchmarks.unused``)."""
 
 UNRELATED = """
 import pytest
@@ -70,6 +67,99 @@ def test_the_header_names_an_installed_flux(run, pytester, monkeypatch, variable
     monkeypatch.setenv("PATH", os.devnull)
     monkeypatch.setenv(variable, str(pytester.path / ("bin" if variable == "PATH" else "libexec/flux/cmd")))
     assert "flux: flux-core of unknown version" in run("").outlines
+
+
+@pytest.mark.parametrize(
+    ("arguments", "ini", "conftest", "is_active"),
+    [
+        ((), "", "", False),
+        (("-o", "xfail_strict=true"), "xfail_strict = true", "", False),
+        (("--flux-strict",), "", "", True),
+        (("--flux-attr=a=b",), "", "", True),
+        (("-o", "flux_strict=true"), "", "", True),
+        ((), "flux_strict = true", "", True),
+        ((), "flux_attr = a=b", "", True),
+        ((), "", "config.option.flux_strict = True", True),
+        ((), "", "config.addinivalue_line('flux_attr', 'a=b')", True),
+    ],
+)
+def test_a_setting_from_anywhere_activates_the_plugin(run, pytester, arguments, ini, conftest, is_active):
+    pytester.makeini(f"[pytest]\n{ini}")
+    pytester.makeconftest(f"def pytest_configure(config): {conftest or 'pass'}")
+    source = f"""
+        def test_it(pytestconfig):
+            assert pytestconfig.pluginmanager.has_plugin("pytest_flux.plugin.late_hooks") is {is_active}
+    """
+    run(source, *arguments).assert_outcomes(passed=1)
+
+
+@pytest.mark.parametrize(
+    ("hook", "has_header"),
+    [
+        ("pytest_addoption(pluginmanager): pluginmanager", False),
+        ("pytest_configure(config): config.pluginmanager", False),
+        ("pytest_sessionstart(session): session.config.pluginmanager", False),
+        ("pytest_collection_finish(session): session.config.pluginmanager", True),
+    ],
+)
+def test_unregistering_the_plugin_removes_its_hooks(run, pytester, hook, has_header):
+    pytester.makeconftest(f"def {hook}.unregister(name='flux')")
+    result = run("""
+        def test_it(pytestconfig):
+            callers = vars(pytestconfig.pluginmanager.hook).values()
+            hooks = [each for hook in callers for each in hook.get_hookimpls()]
+            assert [each for each in hooks if each.function.__module__.startswith("pytest_flux")] == []
+    """)
+    result.assert_outcomes(passed=1)
+    assert any(line.startswith("flux: ") for line in result.outlines) == has_header
+
+
+@pytest.mark.parametrize("place", ["conftest", "test_it"])
+def test_the_plugin_is_loaded_by_its_module_name(run, pytester, place):
+    line = "pytest_plugins = ['pytest_flux.plugin']"
+    pytester.makeconftest(line if place == "conftest" else "")
+    source = f"""
+        import pytest
+        {line if place == "test_it" else ""}
+
+        @pytest.mark.flux(broker="embedded", size=[1])
+        def test_it(flux_instance):
+            assert flux_instance.submit(["false"]).wait() == 0
+    """
+    result = run(source, "-p", "no:flux")
+    result.assert_outcomes(failed=1)
+    result.stdout.fnmatch_lines(["*- flux: job * (flux_instance) -*"])
+
+
+def test_the_wrappers_of_a_conftest_see_our_sections(run, pytester):
+    pytester.makeconftest("""
+        import pytest
+
+        @pytest.hookimpl(wrapper=True)
+        def pytest_runtest_makereport():
+            report = yield
+            print("\\nseen:", *(title for title, _ in report.sections))
+            return report
+    """)
+    result = run("""
+        import pytest
+
+        @pytest.mark.flux(broker="embedded")
+        def test_it(flux_instance):
+            assert flux_instance.submit(["false"]).wait() == 0
+    """)
+    result.stdout.fnmatch_lines(["seen: flux: job *"])
+
+
+def test_a_notice_of_a_module_that_the_test_imports(pytester):
+    pytester.makepyfile("""
+        def test_it():
+            from pytest_flux.system import notices
+
+            notices.notify("kept", "something")
+    """)
+    result = pytester.run(sys.executable, "-c", MAIN)
+    result.stdout.fnmatch_lines(["*= flux: kept =*", "*::test_it: something"])
 
 
 def test_the_first_instance_is_requested_by_name(run):

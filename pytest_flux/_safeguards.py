@@ -19,9 +19,9 @@ from types import ModuleType
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Callable, Sequence
 
-_LIBRARY = os.path.dirname(os.__file__)
+_LIBRARY = os.__file__.rpartition("/")[0]
 _EXPORTED_BY_UNPATCHED = "_thread fcntl os select shutil signal subprocess tempfile time".split()
 _USED_BY_THOSE = "builtins genericpath io posixpath".split()
 
@@ -56,7 +56,14 @@ class OwnModules:
             return None
         if target is None and _imported_before(name) is not None:
             return ModuleSpec(name, self)  # type: ignore[arg-type]
-        return _find_source_file(name, path) or PathFinder.find_spec(name, path)
+        # PathFinder needs several system calls for each module, and lists the directory. Tests patch os, not posix.
+        base = f"{path[0]}/{name.rpartition('.')[2]}" if path else ""
+        for file, locations in ((f"{base}.py", None), (f"{base}/__init__.py", [base])):
+            if base and posix.access(file, posix.F_OK):
+                spec = ModuleSpec(name, SourceFileLoader(name, file), origin=file)
+                spec.submodule_search_locations, spec.has_location = locations, True
+                return spec
+        return PathFinder.find_spec(name, path)
 
     def create_module(self, spec: ModuleSpec) -> None:
         """Let Python create a placeholder."""
@@ -64,16 +71,6 @@ class OwnModules:
     def exec_module(self, module: ModuleType) -> None:
         """Replace the placeholder. The import system returns whatever ``sys.modules`` holds afterwards."""
         sys.modules[module.__name__] = _imported_before(module.__name__) or module
-
-
-def _find_source_file(name: str, path: Sequence[str] | None) -> ModuleSpec | None:
-    """Find a plain module with one system call. PathFinder needs several, and lists the directory."""
-    # Tests patch os, not posix.
-    if not path or not posix.access(file := f"{path[0]}/{name.rpartition('.')[2]}.py", posix.F_OK):
-        return None
-    spec = ModuleSpec(name, SourceFileLoader(name, file), origin=file)
-    spec.has_location = True
-    return spec
 
 
 def _imported_before(name: str) -> ModuleType | None:
@@ -103,3 +100,6 @@ def shadowed_names() -> set[str]:
 
 sys.meta_path.insert(0, OwnModules())
 SNAPSHOT = Snapshot()
+
+listeners: list[Callable[[str, str], None]] = []
+"""The listeners of ``system/notices.py``. They are here so that an unused plugin need not import that module."""
