@@ -34,7 +34,7 @@ from pytest_flux.launcher import forkserver
 PAGE = Path(__file__).parent.parent / "docs" / "speed.rst"
 BEGIN, END = ".. benchmarks.table writes from here\n", ".. to here\n"
 FLUX_START = (os.path.join(os.path.dirname(sys.executable), "flux-start"), "--broker=embedded")
-LIMIT = 300
+LIMIT = 600
 """Seconds after which a measurement is abandoned."""
 
 

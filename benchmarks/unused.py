@@ -1,6 +1,6 @@
 """What pytest-flux adds to a pytest run of one empty test.
 
-Run as ``python -m benchmarks.unused`` on an idle machine; it takes under two minutes. Loading the
+Run as ``python -m benchmarks.unused`` on an idle machine; it takes about four minutes. Loading the
 plugin is measured against ``-p no:flux``. That option does not stop pytest from scanning the list of each plugin's
 installed files, so the scan is measured separately. An editable installation lists few files, and a wheel all.
 """
@@ -24,7 +24,7 @@ from typing import NamedTuple
 import pytest_flux
 
 BUDGET = 0.005
-LOADING_PAIRS = 500
+LOADING_PAIRS = 1000
 SCANNING_PAIRS = 60
 
 # The noise of a whole run is ten times the budget. Most of a run comes before pytest looks for plugins, on both sides
