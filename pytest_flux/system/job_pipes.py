@@ -12,9 +12,9 @@ def find_orphans(shell: int) -> list[int]:
     A job runs until its output is closed. The broker reads that output. The processes that a task leaves are
     adopted by that broker or, in a nested instance, by one of its ancestors.
     """
-    if not is_shell(shell):
+    # The shell may exit at any moment, and then has no parent.
+    if not is_shell(shell) or not (broker := process_table.parent_of(shell)):
         return []
-    broker = process_table.parent_of(shell)
     pipes = _pipes_of(broker)
     children_of, adopter, writers = process_table.children_finder(), broker, []
     while adopter == broker or process_table.name_of(adopter).startswith("flux-"):

@@ -10,6 +10,7 @@ import time
 import pytest
 
 from pytest_flux import flux_instance
+from pytest_flux.system import job_pipes
 
 pytest.importorskip("time_machine")
 
@@ -43,3 +44,8 @@ def test_a_process_that_keeps_its_job_running(flux, prefix, redirection):
     with flux.clock.follow():
         flux.run(f"{prefix} flux run sh -c 'sleep 1h {redirection} & sleep 10m'", check=True)
     assert flux.jobs[0].runtime.total_seconds() == pytest.approx(3600, abs=20)
+
+
+def test_a_shell_that_exits_during_the_look_has_no_orphans(monkeypatch):
+    monkeypatch.setattr(job_pipes, "is_shell", lambda _: True)
+    assert job_pipes.find_orphans(1 << 30) == []
