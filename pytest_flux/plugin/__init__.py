@@ -46,18 +46,21 @@ class _Namespace:
     """The hooks of a module. pluggy reads them three times as fast from an object as from the module itself."""
 
     def __init__(self, names: dict[str, object]) -> None:
-        vars(self).update({name: each for name, each in names.items() if name.startswith("pytest_")})
-        vars(self).pop("pytest_addoption", None)
+        self.listed = [name for name in names if name.startswith("pytest_") and name != "pytest_addoption"]
+        for name in self.listed:
+            setattr(self, name, names[name])
 
     def __dir__(self) -> list[str]:
-        return list(vars(self))
+        return self.listed
 
 
 def pytest_addoption(parser: pytest.Parser, pluginmanager: pytest.PytestPluginManager) -> None:
     """Add the options and ini settings, the hooks that a conftest may implement, and our other hooks."""
     interface.add_options(parser)
     pluginmanager.add_hookspecs(_Namespace(vars(interface)))  # type: ignore[arg-type]
-    pluginmanager.register(_Namespace(globals()), "flux-hooks")
+    pluginmanager.register(hooks := _Namespace(globals()), "flux-hooks")
+    # Otherwise pytest would examine each hook again, in search of fixtures.
+    hooks.listed.clear()
 
 
 def _is_unregistered(config: pytest.Config) -> bool:
