@@ -1,4 +1,7 @@
-"""Flux instances for pytest: the `flux start` launcher, a pytest plugin and an embedded broker."""
+"""Flux instances for pytest: the `flux start` launcher, a pytest plugin and an embedded broker.
+
+PYTEST_DONT_REWRITE
+"""
 
 # Every pytest run loads this file through pytest's import hook, which is slow. So the public names are in _names.py.
 

@@ -151,6 +151,14 @@ def test_the_wrappers_of_a_conftest_see_our_sections(run, pytester):
     result.stdout.fnmatch_lines(["seen: flux: job *"])
 
 
+def test_a_program_imports_the_package_before_it_runs_pytest(pytester):
+    pytester.makepyfile("def test_it(): pass")
+    # pytest does this itself unless our installation is editable.
+    pytester.makeconftest("import pytest; pytest.register_assert_rewrite('pytest_flux')")
+    program = "import pytest_flux, pytest; pytest.main(['-W', 'error::pytest.PytestAssertRewriteWarning'])"
+    pytester.run(sys.executable, "-c", program).assert_outcomes(passed=1)
+
+
 def test_a_notice_of_a_module_that_the_test_imports(pytester):
     pytester.makepyfile("""
         def test_it():
