@@ -20,7 +20,9 @@ from pytest_flux.system.unpatched import os
 if TYPE_CHECKING:
     from pytest_flux.client import Flux, Rpc
     from pytest_flux.simtime.driver import Driver
+    from pytest_flux.simtime.mover import Mover
     from pytest_flux.simtime.turns import Turns
+    from pytest_flux.simtime.wait import FollowedThread
 
 __all__ = ["ClockError", "Delay", "InstanceClock", "follow_waits", "holdup_of", "seconds_of"]
 
@@ -137,27 +139,27 @@ class InstanceClock:
         patches = sys.modules.get("pytest_flux.simtime.patches")
         return None if patches is None or patches.driver_of() is None else patches.driver_of(self._connect().uri)
 
-    def _following_stepper(self, seconds: float) -> FollowingStepper | None:
+    def _following(self, *, processes: bool) -> tuple[Driver, Mover, FollowedThread] | None:
+        """The parts of this thread's ``follow()`` block, if it is in one with this value of ``processes``."""
         driver = self._driver()
-        if driver is None or driver.members is None:
+        if driver is None or (driver.members is not None) != processes:
             return None
         from pytest_flux.simtime.current import current
         from pytest_flux.simtime.patches import movers
 
         followed = current()
-        return None if followed is None else FollowingStepper(driver, movers[0], followed[1], seconds, self._timeout)
+        return None if followed is None else (driver, movers[0], followed[1])
+
+    def _following_stepper(self, seconds: float) -> FollowingStepper | None:
+        parts = self._following(processes=True)
+        return None if parts is None else FollowingStepper(*parts, seconds, self._timeout)
 
     def _turns(self) -> Turns | None:
-        """The turns of other threads and programs, if this thread follows the clock without ``processes``."""
-        driver = self._driver()
-        if driver is None or driver.members is not None:
+        if (parts := self._following(processes=False)) is None:
             return None
-        from pytest_flux.simtime.current import current
-        from pytest_flux.simtime.patches import movers
         from pytest_flux.simtime.turns import Turns
 
-        followed = current()
-        return None if followed is None else Turns(driver, movers[0], followed[1], self._timeout)
+        return Turns(*parts, self._timeout)
 
     def _advance_in_turns(self, turns: Turns, goal: float) -> datetime:
         stop = -math.inf
