@@ -1,8 +1,8 @@
 """Replacements for the wall clocks of a process that has joined the clock.
 
-The test uses time-machine for this, because its modules may hold the original functions anywhere. A member is patched
-before its program starts, so it needs no such help. That also keeps it fast, as time-machine imports pytest, and lets
-interpreters join that have none of our dependencies.
+The test mostly uses time-machine for this, because its modules may hold the original functions anywhere. A member is
+patched before its program starts, so it needs no such help. That also keeps it fast, as time-machine imports pytest,
+and lets interpreters join that have none of our dependencies.
 """
 
 from __future__ import annotations
@@ -14,6 +14,7 @@ from types import BuiltinFunctionType
 from pytest_flux.simtime.current import Builtin, active_follower, caller, is_real
 from pytest_flux.simtime.monotonic import continued
 from pytest_flux.simtime.time_patches import rebind, replace_gettime
+from pytest_flux.system import unpatched
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -21,8 +22,6 @@ if TYPE_CHECKING:
     from typing import Any
 
     from pytest_flux.simtime.replacements import Place, Places
-
-_real_localtime = time.localtime
 
 
 def _nanoseconds() -> int:
@@ -34,8 +33,10 @@ def _seconds() -> float:
     return _nanoseconds() / 1_000_000_000
 
 
-def _replace_function(name: str, original: Callable[..., Any]) -> Builtin:
-    read_date = _nanoseconds if name.endswith("_ns") else _seconds
+def _replace_function(
+    name: str, original: Callable[..., Any], nanoseconds: Callable[[], int] = _nanoseconds
+) -> Builtin:
+    read_date = nanoseconds if name.endswith("_ns") else lambda: nanoseconds() / 1_000_000_000
     if name.startswith("clock_gettime"):
         return replace_gettime(original, read_date)
 
@@ -45,9 +46,9 @@ def _replace_function(name: str, original: Callable[..., Any]) -> Builtin:
         if name.startswith("time"):
             return original(*arguments) if arguments else read_date()
         if name in ("gmtime", "localtime", "ctime"):
-            arguments = (_seconds(),) if arguments in ((), (None,)) else arguments
+            arguments = (read_date(),) if arguments in ((), (None,)) else arguments
         elif len(arguments) == (name == "strftime"):
-            arguments = (*arguments, _real_localtime(_seconds()))
+            arguments = (*arguments, unpatched.time.localtime(read_date()))
         return original(*arguments)
 
     return Builtin(original, call)
@@ -68,6 +69,19 @@ def replace_dates() -> None:
     rebind({id(each.__wrapped__): each for each in _functions.values()})
     for owner, name, _, replacement in _methods:
         _set_method(owner, name, replacement)
+
+
+def complete_time_machine() -> Callable[[], None]:
+    """In the test, replace the clocks that time-machine leaves alone. Return a function that restores them."""
+    found = {name: getattr(time, name) for name in ("clock_gettime", "clock_gettime_ns", "ctime", "asctime")}
+    # Leave alone the test's own mocks, and the replacements of an enclosing block.
+    new = [
+        _replace_function(name, function, time.time_ns)
+        for name, function in found.items()
+        if isinstance(function, BuiltinFunctionType)
+    ]
+    rebind({id(each.__wrapped__): each for each in new})
+    return lambda: rebind({id(each): each.__wrapped__ for each in new})
 
 
 def _restore_dates() -> None:

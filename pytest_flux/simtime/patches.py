@@ -16,13 +16,14 @@ from typing import TYPE_CHECKING, Any
 from pytest_flux.client.control_connection import connect
 from pytest_flux.simtime import joining
 from pytest_flux.simtime.current import active_follower, current, followers, here
+from pytest_flux.simtime.date_patches import complete_time_machine
 from pytest_flux.simtime.driver import Driver
 from pytest_flux.simtime.interruption import allow_interruption
 from pytest_flux.simtime.lookout import Lookout
 from pytest_flux.simtime.members import Members
 from pytest_flux.simtime.mover import Mover
 from pytest_flux.simtime.replacements import Replacements
-from pytest_flux.simtime.time_patches import GETTIME_PLACES, replace_clocks, restore_clocks
+from pytest_flux.simtime.time_patches import replace_clocks, restore_clocks
 from pytest_flux.system import following, waiting
 from pytest_flux.system.unpatched import os
 
@@ -107,12 +108,11 @@ def follow_dates() -> Iterator[None]:
         # Other processes move the time, too, so it must be read rather than set.
         traveller.time_ns = read_clock
         # time-machine must find the originals when it starts and stops.
-        replacements = Replacements(GETTIME_PLACES)
-        replacements.apply()
+        restore = complete_time_machine()
         try:
             yield
         finally:
-            replacements.undo()
+            restore()
 
 
 @contextmanager

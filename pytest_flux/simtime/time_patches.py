@@ -15,10 +15,8 @@ from pytest_flux.system.acting_for import acting_for
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
+    from collections.abc import Callable
     from typing import Any
-
-    from pytest_flux.simtime.replacements import Place, Places
 
 _CLOCKS = ("monotonic", "monotonic_ns", "perf_counter", "perf_counter_ns")
 
@@ -98,29 +96,6 @@ def replace_gettime(original: Callable[[int], float], read_date: Callable[[], fl
 
     return Builtin(original, read)
 
-
-def _replace_in_test(original: Callable[[int], float]) -> Builtin:
-    # time-machine has already replaced CLOCK_REALTIME.
-    return replace_gettime(original, lambda: original(time.CLOCK_REALTIME))
-
-
-def _replace_default(original: Callable[..., str], read: Callable[[], object]) -> Builtin:
-    """Replace ``ctime`` or ``asctime``, which read the clock in C if they get no argument."""
-    defaults = [(), (None,)] if original.__name__ == "ctime" else [()]
-    return Builtin(original, lambda *arguments: original(read()) if arguments in defaults else original(*arguments))
-
-
-def _gettime_places(module: Any) -> Iterator[Place]:  # noqa: ANN401
-    for name in ("clock_gettime", "clock_gettime_ns"):
-        yield module, name, _replace_in_test(getattr(module, name))
-    for name, read in (("ctime", module.time), ("asctime", module.localtime)):
-        # Leave the test's own mocks alone.
-        if isinstance(original := getattr(module, name), BuiltinFunctionType):
-            yield module, name, _replace_default(original, read)
-
-
-GETTIME_PLACES: Places = {"time": _gettime_places}
-"""The wall clocks that time-machine leaves alone."""
 
 _replacements: dict[str, Builtin] = {}
 

@@ -503,6 +503,23 @@ def test_time_does_not_jump_over_an_orphan_of_a_job(flux, tmp_path):
     assert job.wait() == 0
 
 
+def test_clocks_that_were_imported_by_name_before_the_block(instance, monkeypatch):
+    monkeypatch.setitem(sys.modules, "tool", tool := type(sys)("tool"))
+    exec("from time import asctime, clock_gettime, clock_gettime_ns, ctime", vars(tool))
+    before = dict(vars(tool))
+    with instance.clock.follow():
+        with instance.clock.follow():
+            seconds, nanoseconds = (
+                tool.clock_gettime(time.CLOCK_MONOTONIC),
+                tool.clock_gettime_ns(time.CLOCK_MONOTONIC),
+            )
+        time.sleep(3600)
+        assert tool.clock_gettime(time.CLOCK_MONOTONIC) - seconds == pytest.approx(3600)
+        assert tool.clock_gettime_ns(time.CLOCK_MONOTONIC) - nanoseconds == pytest.approx(3600e9)
+        assert tool.ctime() == tool.asctime() == time.ctime(instance.clock.now().timestamp())
+    assert all(vars(tool)[name] is each for name, each in before.items())
+
+
 def test_dates_as_strings(flux):
     assert time.ctime() == time.ctime(None) == time.asctime() == time.ctime(flux.clock.now().timestamp())
     assert time.asctime(time.gmtime(0)) == "Thu Jan  1 00:00:00 1970"

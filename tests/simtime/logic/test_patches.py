@@ -27,7 +27,7 @@ from pytest_flux.simtime.file_patches import _absolute_path, note_file_change
 from pytest_flux.simtime.member import Member
 from pytest_flux.simtime.monotonic import continued
 from pytest_flux.simtime.replacements import Replacements
-from pytest_flux.simtime.time_patches import GETTIME_PLACES, replace_clocks, restore_clocks
+from pytest_flux.simtime.time_patches import replace_clocks, restore_clocks
 from pytest_flux.system import following, waiting
 from tests.simtime.logic.fakes import S
 
@@ -45,11 +45,13 @@ def followed(driver, monkeypatch):
     monkeypatch.setattr(driver, "end_local_jumps", mock.Mock())
     monkeypatch.setattr(driver, "ring_mover", move)
     monkeypatch.setattr(here, "followed", (driver, driver.leader))
-    replacements = Replacements(*joining.WAIT_PLACES, *joining.SHARING_PLACES, GETTIME_PLACES)
+    replacements = Replacements(*joining.WAIT_PLACES, *joining.SHARING_PLACES)
     followers.append(driver)
     replace_clocks()
     replacements.apply()
+    restore_dates = date_patches.complete_time_machine()
     yield driver
+    restore_dates()
     followers.clear()
     replacements.undo()
     restore_clocks()
