@@ -123,11 +123,6 @@ def check_options(options: dict[str, Any], size: int, shell: int = 0) -> list[Me
         raise ShellFailure("hwloc.xmlfile: this option needs flux-core: embedded brokers do not have hwloc")
     if options.get("mpi") == "spectrum":
         raise ShellFailure("mpi=spectrum: this option needs flux-core: embedded brokers do not have its MPI plugins")
-    for name in ("verbose", "nosetpgrp"):
-        value = options.get(name, 0)
-        if not isinstance(value, int):
-            text = f"shell_getopt: unpack error: Expected integer, got {kind_of(value)}"
-            raise ShellFailure(f"failed to parse attributes.system.shell.{name}", messages=[(ERROR, text, "")])
     _check_input(options)
     output_limit(options)
     seconds = nested(options, "output", "batch-timeout")

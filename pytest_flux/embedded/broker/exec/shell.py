@@ -25,6 +25,7 @@ from pytest_flux.embedded.broker.exec.messages import (
     TaskExit,
     TasksDone,
 )
+from pytest_flux.embedded.broker.exec.option_types import check_types
 from pytest_flux.embedded.broker.exec.options import (
     DEBUG,
     ERROR,
@@ -146,6 +147,8 @@ class Shell:
             self.output = self._setup.output
             for message in options.check_options(self.options, len(self._resources), shell):
                 self.output.log(*message)
+            # Second, because the checks above have flux-core's more specific messages.
+            check_types(self.options)
             if shell:
                 marks = options.output_marks(self.options)
                 self.credit = Credit(*marks, lambda count: self.report(CreditRequest(count)), self._broke)

@@ -20,7 +20,6 @@ from pytest_flux.embedded.broker.exec.options import (
     WARNING,
     Message,
     ShellFailure,
-    is_set,
     plugin_failure,
 )
 from pytest_flux.embedded.broker.exec.shell_process import ShellProcess
@@ -59,7 +58,8 @@ def stage_in_options(options: dict[str, Any], shell: int, tmpdir: str) -> tuple[
 
     Raises ShellFailure if the option is invalid.
     """
-    if not is_set(options, _PLUGIN):
+    # In flux-core, even the value 0 turns the option on.
+    if _PLUGIN not in options:
         return None, []
     table = options[_PLUGIN] if isinstance(options[_PLUGIN], dict) else {}
     messages: list[Message] = []

@@ -40,6 +40,8 @@ def _period(options: dict[str, Any]) -> float:
             "sysmon", (ERROR, f"option parse error: {error}", "sysmon"), reason="shell_init"
         ) from None
     try:
+        if isinstance(table.get("period"), float):
+            raise ProtocolError("flux-core reads only strings and integers")
         return parse_duration(str(table.get("period", _PERIOD)))
     except ProtocolError:
         raise plugin_failure(

@@ -26,6 +26,9 @@ def check_graph_options(options: Mapping[str, str], warn: Callable[[str], None])
         raise ProtocolError(f"subsystems={options['subsystems']}: {NEEDS_FLUXION}")
     if options.get("traverser", "simple") not in ("simple", "flexible"):
         raise ProtocolError(f"Unknown traverser policy ({options['traverser']})! Valid values: simple, flexible")
+    filters = options.get("prune-filters", "")
+    if filters.strip() and not all(part.strip() for pair in filters.split(",") for part in pair.partition(":")):
+        raise ProtocolError(f"prune-filters={filters}: expected pairs of resource types, such as ALL:core,ALL:gpu")
     reader, writer = options.get("load-format", _READERS[0]), options.get("match-format", _WRITERS[0])
     if writer in _WRITERS_WITHOUT_R:
         raise ProtocolError(f"match-format={writer} does not produce an R. Valid values: {', '.join(_WRITERS)}")

@@ -15,7 +15,7 @@ from tests.embedded.broker.exec.conftest import Runner
 @pytest.mark.parametrize(
     ("value", "shell", "expected"),
     [
-        (0, 0, None),
+        (0, 0, StageIn(("main",), None, "/t")),
         (1, 1, StageIn(("main",), None, "/t")),
         ({"names": "a,b", "pattern": "x/*"}, 0, StageIn(("a", "b"), "x/*", "/t")),
         ({"destination": "local:/d"}, 1, StageIn(("main",), None, "/d")),

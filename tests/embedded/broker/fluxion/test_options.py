@@ -108,6 +108,8 @@ def test_reported_and_rejected_in_pedantic_mode(load, said, monkeypatch, text):
         (RESOURCE, "load-file=graph.json", "no resource graph"),
         (RESOURCE, "subsystems=containment,power", "no resource graph"),
         (RESOURCE, "policy=locality", "no resource graph"),
+        (RESOURCE, "prune-filters=core", "expected pairs of resource types"),
+        (RESOURCE, "prune-filters=ALL:core,ALL:", "expected pairs of resource types"),
         (RESOURCE, "traverser=deep", "Unknown traverser policy"),
         (RESOURCE, "match-format=jgf", "does not produce an R"),
         (RESOURCE, "match-policy=policy=middle", "Unknown match policy"),

@@ -1,0 +1,56 @@
+"""The JSON types that flux-core's job shell demands of its options. Null is a value, and true is not an integer."""
+
+from __future__ import annotations
+
+from pytest_flux.embedded.broker.exec.options import ERROR, ShellFailure
+from pytest_flux.protocol.errors import ProtocolError
+from pytest_flux.protocol.json_value import unpack
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from typing import Any
+
+_STREAM = {"type": str, "path": str, "label": bool, "buffer": {"type": str}}
+_TYPES: dict[str, Any] = {
+    "hwloc": {"xmlfile": int, "restrict": int},
+    "input": {"batch-timeout": float, "limit": (int, str), "stdin": {"type": str, "path": str}},
+    "mpi": str,
+    "nosetpgrp": int,
+    "output": {
+        "batch-timeout": float,
+        "client": {"lwm": int, "hwm": int},
+        "limit": (int, str),
+        "mode": str,
+        "stderr": _STREAM,
+        "stdout": _STREAM,
+    },
+    "per-resource": {"type": str, "count": int},
+    "pmi-simple": dict,
+    "rexec-shutdown-timeout": str,
+    "signal": (int, dict),
+    "taskmap": {"scheme": str, "value": str},
+    "verbose": int,
+}
+"""For each option: its type, a pair of alternatives, or the types of its members."""
+
+
+def check_types(options: dict[str, Any]) -> None:
+    """Raise ShellFailure if an option has the wrong type."""
+    for name, value in options.items():
+        # A Lua script reads `mpi`, and takes these two values for a missing option.
+        if name in _TYPES and not (name == "mpi" and (value is None or value is False)):
+            _check(name, value, _TYPES[name])
+
+
+def _check(path: str, value: Any, expected: Any) -> None:  # noqa: ANN401 - JSON, and an entry of the table
+    if isinstance(expected, tuple):
+        expected = type(value) if type(value) in expected else expected[-1]
+    members = expected if isinstance(expected, dict) else {}
+    try:
+        unpack({path: value}, {path: dict if members else expected})
+    except ProtocolError as error:
+        reason = (ERROR, f"shell_getopt: unpack error: {error}", "")
+        raise ShellFailure(f"failed to parse attributes.system.shell.{path}", messages=[reason]) from None
+    for name in members:
+        if name in value:
+            _check(f"{path}.{name}", value[name], members[name])
