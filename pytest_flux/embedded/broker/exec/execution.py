@@ -27,6 +27,7 @@ from __future__ import annotations
 
 import os
 import signal
+from bisect import bisect_left
 from collections.abc import Callable, Mapping
 from enum import Enum, auto
 
@@ -569,7 +570,7 @@ class Execution:
         self._without_shell.discard(rank)
         if link is not None:
             link.cut()
-        shell, host = self._ranks.index(rank), self._host_of(rank)
+        shell, host = bisect_left(self._ranks, rank), self._host_of(rank)
         text = f"node failure on {host} (shell rank {shell})"
         if rank in self._critical:
             if rank != self._leader:

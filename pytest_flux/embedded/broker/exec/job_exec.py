@@ -6,6 +6,7 @@ import errno
 import os
 import signal
 from collections.abc import Callable, Mapping
+from functools import cached_property
 from math import inf
 
 from pytest_flux import pedantic
@@ -201,15 +202,17 @@ class MockExecution:
     def set_critical(self, shells: set[int]) -> None:
         """See Execution."""
 
+    @cached_property
+    def _ranks(self) -> dict[int, None]:
+        entries = self._work.resources["execution"]["R_lite"]
+        return dict.fromkeys(rank for entry in entries for rank in decode_idset(entry["rank"]))
+
     def lose(self, rank: int) -> None:
         """If the job uses the lost node ``rank``, end the job with the same status as a job with real tasks."""
-        ranks = [
-            each for entry in self._work.resources["execution"]["R_lite"] for each in decode_idset(entry["rank"])
-        ]
-        if rank in ranks and not self._is_over and self._is_ended_by("the loss of a node"):
+        if rank in self._ranks and not self._is_over and self._is_ended_by("the loss of a node"):
             # If the leading shell is lost, the job fails with exit code 1. If another shell is lost, the leading
             # shell ends the tasks with SIGTERM.
-            self._status_of_loss = 1 << 8 if rank == ranks[0] else (128 + signal.SIGTERM) << 8
+            self._status_of_loss = 1 << 8 if rank == next(iter(self._ranks)) else (128 + signal.SIGTERM) << 8
             self._work.callbacks.exception("exec", 0, f"node failure on {self._host_of(rank)} (rank {rank})")
 
     def _complete(self, status: int) -> None:

@@ -32,6 +32,9 @@ else:
 
 _NEVER = -1.0
 
+_MANY_NODES, _BATCH_SECONDS = 256, 0.5
+"""A release costs as much as the job has nodes left. While there are many, finished nodes are released in batches."""
+
 
 class Release(Protocol):
     """A function that releases resources after their housekeeping."""
@@ -50,6 +53,7 @@ class _Cleaning:
         self.command: NodeCommand
         self.begin = now
         self.timer: Timer | None = None
+        self.batch: Timer | None = None
         self.is_late = False
 
     @property
@@ -103,6 +107,7 @@ class Housekeeping:
             "FLUX_JOB_RANKS": encode_idset(cleaning.resources),
         }
         cleaning.command = NodeCommand(
+            self._clock,
             self._router,
             self._command,
             {**os.environ, **self._environ(), **variables},
@@ -163,7 +168,10 @@ class Housekeeping:
             signum = os.WTERMSIG(status)
             self._complain(cleaning, rank, error or (signum and signal.strsignal(signum)) or "nonzero exit code")
         if not cleaning.pending or self._release_after == 0 or cleaning.is_late:
-            self._release(cleaning)
+            if len(cleaning.pending) <= _MANY_NODES:
+                self._release(cleaning)
+            elif cleaning.batch is None:
+                cleaning.batch = self._clock.call_later(_BATCH_SECONDS, lambda: self._release(cleaning))
         elif cleaning.timer is None and self._release_after > 0:
             cleaning.timer = self._clock.call_later(self._release_after, lambda: self._expired(cleaning))
 
@@ -173,6 +181,9 @@ class Housekeeping:
 
     def _release(self, cleaning: _Cleaning) -> None:
         """Release the resources of the ranks on which the program has ended."""
+        if cleaning.batch is not None:
+            cleaning.batch.cancel()
+            cleaning.batch = None
         if cleaning.job.id not in self._running:
             return
         clean = cleaning.resources.without(cleaning.pending)

@@ -7,6 +7,7 @@ import os
 from collections import deque
 from functools import partial
 
+from pytest_flux import pedantic
 from pytest_flux.protocol.ioencode import decode_io
 from pytest_flux.protocol.rexec import FLAGS_OUTPUT
 from pytest_flux.system.fake_node import node_environ
@@ -17,9 +18,13 @@ if TYPE_CHECKING:
 
     from pytest_flux.embedded.broker.core.router import Router
     from pytest_flux.protocol.message import Message
+    from pytest_flux.reactor.clock import Clock
 
 _MAX_FAKE_NODES = 64
 """All fake nodes share this machine, so a command runs on at most this many at a time. The others wait their turn."""
+
+_SLOW = 5.0
+"""If a command runs for this many seconds on a node, the delay of the waiting nodes is reported."""
 
 _MAX_LINE = 4096
 _LAUNCH_ERROR = "error launching process: "
@@ -36,6 +41,7 @@ class NodeCommand:
 
     def __init__(
         self,
+        clock: Clock,
         router: Router,
         command: list[str],
         environ: Mapping[str, str],
@@ -45,26 +51,36 @@ class NodeCommand:
     ) -> None:
         self.hosts = hosts
         self.active = set(hosts)
+        self._clock = clock
         self._router = router
         self._command = command
         self._environ = environ
         self._output = output
         self._finished = finished
         self._waiting = deque(hosts)
+        self._start_times: dict[int, float] = {}
+        self._has_reported = False
         self._pids: dict[int, int] = {}
         self._statuses: dict[int, int] = {}
         self._early_signals: dict[int, int] = {}
         self._partial_lines: dict[tuple[int, str], bytes] = {}
 
+    def runtimes(self) -> dict[int, float]:
+        """For each rank that is running the command, the seconds since it started."""
+        now = self._clock.time()
+        return {rank: now - start for rank, start in self._start_times.items()}
+
     def start(self) -> None:
         """Start the command."""
+        now = self._clock.time()
         for _ in range(_MAX_FAKE_NODES if self._router.has_fake_nodes else len(self._waiting)):
-            self._start_next()
+            self._start_next(now)
 
-    def _start_next(self) -> None:
+    def _start_next(self, now: float) -> None:
         if not self._waiting:
             return
         rank = self._waiting.popleft()
+        self._start_times[rank] = now
         environ = dict(self._environ)
         if self._router.has_fake_nodes:
             environ |= node_environ(self.hosts[rank], rank, environ)
@@ -107,7 +123,15 @@ class NodeCommand:
 
     def _finish(self, rank: int, message: Message) -> None:
         self.active.discard(rank)
-        self._start_next()
+        now = self._clock.time()
+        runtime = now - self._start_times.pop(rank)
+        if runtime >= _SLOW and self._waiting and not self._has_reported and pedantic.report is not None:
+            self._has_reported = True
+            pedantic.report(
+                f"the prolog, epilog or housekeeping command {self._command[0]} ran on {_MAX_FAKE_NODES} fake nodes"
+                " at a time; flux-core runs it on all nodes of a job together, and finishes sooner"
+            )
+        self._start_next(now)
         if message.errnum == errno.ENODATA:
             self._finished(rank, self._statuses.pop(rank, 0), None)
             return

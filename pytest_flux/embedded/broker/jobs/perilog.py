@@ -48,6 +48,8 @@ class _Run:
         self.state = "running"
         self.status = 0
         self.failed: set[int] = set()
+        self.excused: set[int] = set()
+        """Fake nodes that had time left when the script timed out elsewhere. They are not drained."""
         self.is_abandoned = False
         self.timer: Timer | None = None
         self.deadline: float | None = None
@@ -111,6 +113,7 @@ class Perilog:
         variables = {"FLUX_JOB_ID": run.name, "FLUX_JOB_RANKS": resources.ranks, "FLUX_JOB_USERID": str(job.userid)}
         hosts = {rank: node.hostname for rank, node in resources.nodes.items()}
         run.command = NodeCommand(
+            self._clock,
             self._router,
             script.command,
             {**os.environ, **self._environ(), **variables},
@@ -119,8 +122,17 @@ class Perilog:
             lambda rank, status, error: self._finished(run, rank, status, error),
         )
         if script.timeout:
-            self._arm(run, script.timeout, lambda: self._stop(run, "timeout"))
+            self._arm(run, script.timeout, lambda: self._check_timeout(run))
         run.command.start()
+
+    def _check_timeout(self, run: _Run) -> None:
+        # The time that a fake node has waited for its turn does not count.
+        left = {rank: round(run.script.timeout - each, 3) for rank, each in run.command.runtimes().items()}
+        if (soonest := min(left.values(), default=0)) > 0:
+            self._arm(run, soonest, lambda: self._check_timeout(run))
+        else:
+            run.excused = run.command.active - {rank for rank, seconds in left.items() if seconds <= 0}
+            self._stop(run, "timeout")
 
     def _arm(self, run: _Run, seconds: float, function: Callable[[], None]) -> None:
         if run.timer is not None:
@@ -165,6 +177,7 @@ class Perilog:
         """Drain ranks, and then post the result of the script."""
         if run.timer is not None:
             run.timer.cancel()
+        ranks = ranks - run.excused
         if not ranks:
             self._complete(run, ranks)
             return

@@ -183,3 +183,44 @@ def test_prolog_and_housekeeping_run_once_for_each_node(tmp_path: Path) -> None:
         instance.client.jobs.urgency(second.id, 16)
         assert second.wait() == 0
         assert sorted((tmp_path / "housekeeping").read_text().split()) == hosts
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("slow", "result"), [("none", "COMPLETED"), ("gpu1", "FAILED"), ("gpu100", "FAILED")])
+def test_the_timeout_of_a_prolog_starts_with_the_turn_of_each_node(tmp_path, slow, result):
+    command = ["sh", "-c", f"if [ $HOSTNAME = {slow} ]; then exec sleep 1000; else exec sleep 600; fi"]
+    manager = {
+        "plugins": [{"load": "perilog.so"}],
+        "prolog": {"command": command, "per-rank": True, "timeout": "15m"},
+    }
+    with start(tmp_path, conf={"job-manager": manager}, clock="manual") as instance:
+        job = instance.submit_mock(1, queue="gpu", nodes=100)
+        instance.wait_all()
+        assert job.wait() == result
+        assert instance.log.count("ran on 64 fake nodes at a time") == 1
+        drained = instance.run("flux resource drain -no {nodelist}", check=True).stdout.split()
+        assert drained == ([] if slow == "none" else [slow])
+
+
+def start_plain(tmp_path, nodes, **settings):
+    (tmp_path / "site.toml").write_text(f'[[resource.config]]\nhosts = "n[0-{nodes - 1}]"\ncores = "0"\n')
+    return pytest_flux.start(broker="embedded", cluster=tmp_path / "site.toml", clock="manual", **settings)
+
+
+@pytest.mark.slow
+def test_housekeeping_releases_a_node_while_many_others_are_busy(tmp_path):
+    table = {"command": ["sh", "-c", "case $HOSTNAME in n[1-9]|n??) exec sleep 600; esac"], "release-after": "0s"}
+    with start_plain(tmp_path, 300, conf={"job-manager": {"housekeeping": table}}) as instance:
+        instance.submit_mock(1, nodes=300)
+        job = instance.submit_mock("1h")
+        instance.clock.run_until(lambda: job.state == "RUN", limit="5m")
+        assert list(job.ranks) == [0]
+
+
+@pytest.mark.slow
+def test_a_large_job_loses_all_its_nodes(tmp_path):
+    with start_plain(tmp_path, 60_001, timeout=30) as instance:
+        instance.faults.add(lose(rank="1-60000", at="5m"))
+        job = instance.submit_mock("1h", nodes=60_000)
+        instance.wait_all()
+        assert job.status == "FAILED"
