@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import errno
 import stat
-import sys
 
 from pytest_flux.system.unpatched import os
 
@@ -17,7 +16,7 @@ if TYPE_CHECKING:
 
 #: The longest path of a run directory: with ``/local-9999`` and a NUL it fills sockaddr_un.sun_path. flux-core's
 #: brokers have the same limit.
-MAX_RUNDIR = (104 if sys.platform == "darwin" else 108) - len("/local-9999") - 1
+MAX_RUNDIR = (104 if os.uname().sysname == "Darwin" else 108) - len("/local-9999") - 1
 
 KEPT_STATE = "state"
 """The name of the statedir inside a directory that ``--flux-keep`` has kept."""

@@ -64,7 +64,7 @@ def wake_with_parent() -> None:
 
 
 def _prctl(option: int, value: int | bytes) -> bool:
-    if not sys.platform.startswith("linux"):
+    if os.uname().sysname != "Linux":
         return False
     try:
         # Import only the C part of ctypes: importing ctypes itself takes 3 ms of CPU.

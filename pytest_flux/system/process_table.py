@@ -6,15 +6,14 @@ On Linux, psutil reads the same files, but importing it takes longer than a shor
 
 from __future__ import annotations
 
-import sys
-
 from pytest_flux.system.unpatched import open, os
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable, Container, Iterable
 
-_HAS_PROC = sys.platform.startswith("linux")
+# Tests patch sys.platform, and this module may be imported while they do.
+_HAS_PROC = os.uname().sysname == "Linux"
 
 own_servers: set[int] = set()
 """Children that this package has started for its own purposes. Virtual time does not wait for them."""

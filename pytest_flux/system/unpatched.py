@@ -99,6 +99,9 @@ def _close_gaps(copies: dict[str, ModuleType]) -> None:
     for name in _CLOCKS:
         vars(copies["time"])[name] = _escape_time_machine(name, getattr(copies["time"], name))
     vars(copies["subprocess"])["_time"] = copies["time"].monotonic
+    # Tests patch sys.platform, and shutil.which() would then look for the file extensions of Windows.
+    system = vars(copies["shutil"])["sys"] = type(sys)("sys")
+    vars(system).update(platform=copies["os"].uname().sysname.lower(), __getattr__=lambda name: getattr(sys, name))
     # tempfile's own source of names is an object that calls the real os.getpid().
     vars(copies["tempfile"])["_get_candidate_names"] = lambda: iter(lambda: copies["os"].urandom(4).hex(), None)
     vars(copies["select"])["poll"] = _yield_to_greenlets(copies["select"].poll)

@@ -52,6 +52,10 @@ PATCHES = {
             with mock.patch("builtins.open", mock.mock_open()):
                 yield
     """,
+    "sys": """
+        with mock.patch("sys.platform", "win32"):
+            yield
+    """,
     "socket": """
         import socket
         socket.setdefaulttimeout(30)

@@ -132,10 +132,11 @@ def test_processors(lacking: str) -> None:
 @pytest.mark.skipif(sys.platform != "linux", reason="psutil stands in for /proc")
 def test_processes_are_found_without_proc() -> None:
     """As on macOS, by psutil, which reads /proc here."""
-    lacking = "import psutil, sys; platform, sys.platform = sys.platform, 'darwin'"
+    lacking = "import os, psutil; os.uname = lambda: os.uname_result(['Darwin'] * 5)"
     code = """
-import subprocess
+import subprocess, sys
 from pytest_flux.system import process_table as processes
+assert processes.has_proc() == ('psutil' not in sys.modules)
 environ = {"PATH": os.environ["PATH"], "MARK": "of-this"}
 child = subprocess.Popen(["sh", "-c", "sleep 60 & echo; wait"], env=environ, stdout=subprocess.PIPE)
 child.stdout.readline()
