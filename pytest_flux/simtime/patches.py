@@ -23,6 +23,7 @@ from pytest_flux.simtime.lookout import Lookout
 from pytest_flux.simtime.members import Members
 from pytest_flux.simtime.mover import Mover
 from pytest_flux.simtime.replacements import Replacements
+from pytest_flux.simtime.saved_clocks import find_holders, replace_saved
 from pytest_flux.simtime.time_patches import replace_clocks, restore_clocks
 from pytest_flux.system import following, waiting
 from pytest_flux.system.unpatched import os
@@ -197,10 +198,13 @@ def _replace_waits() -> Iterator[None]:
         *joining.WAIT_PLACES,
         {waiting.__name__: lambda module: [(module, "instance_state", _instance_state)]},
     )
+    holders: list[object] = []
     try:
-        replace_clocks()
+        clocks = replace_clocks()
+        holders = find_holders([each.__wrapped__ for each in clocks])
+        replace_saved(holders, {id(each.__wrapped__): each for each in clocks})
         replacements.apply()
         yield
     finally:
         replacements.undo()
-        restore_clocks()
+        replace_saved(holders, restore_clocks())

@@ -12,6 +12,7 @@ from pytest_flux.simtime.monotonic import continued
 from pytest_flux.simtime.stretch import EXECUTOR
 from pytest_flux.system import waiting
 from pytest_flux.system.acting_for import acting_for
+from pytest_flux.system.unpatched import os
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -21,7 +22,7 @@ if TYPE_CHECKING:
 _CLOCKS = ("monotonic", "monotonic_ns", "perf_counter", "perf_counter_ns")
 
 _WALL_IDS, _MONOTONIC_IDS = [time.CLOCK_REALTIME], [time.CLOCK_MONOTONIC]
-if sys.platform == "linux":
+if os.uname().sysname == "Linux":
     # The numbers are part of the kernel's ABI, whereas Python's names for them depend on how it was built.
     _WALL_IDS += [5, 11]  # CLOCK_REALTIME_COARSE, CLOCK_TAI
     _MONOTONIC_IDS += [4, 6, 7]  # CLOCK_MONOTONIC_RAW, CLOCK_MONOTONIC_COARSE, CLOCK_BOOTTIME
@@ -100,21 +101,29 @@ def replace_gettime(original: Callable[[int], float], read_date: Callable[[], fl
 _replacements: dict[str, Builtin] = {}
 
 
-def replace_clocks() -> None:
-    """Replace the functions wherever tested code may have imported them. Leave the test's own mocks alone."""
+def replace_clocks() -> list[Builtin]:
+    """Replace the functions wherever tested code may have imported them. Leave the test's own mocks alone.
+
+    Return the replacements of the clocks.
+    """
     for name in ("sleep", *_CLOCKS):
         found = getattr(time, name)
         if isinstance(found, BuiltinFunctionType) and name not in _replacements:
             _replacements[name] = _replace_sleep(found) if name == "sleep" else _replace_clock(name, found)
     rebind({id(each.__wrapped__): each for each in _replacements.values()})
     waiting.clocks = time
+    return [each for name, each in _replacements.items() if name != "sleep"]
 
 
-def restore_clocks() -> None:
-    """Restore ``sleep``, and also the monotonic clocks unless they are ahead of the system's (``monotonic.py``)."""
+def restore_clocks() -> dict[int, Any]:
+    """Restore ``sleep``, and also the monotonic clocks unless they are ahead of the system's (``monotonic.py``).
+
+    Return the restored functions by the ids of their replacements.
+    """
     waiting.clocks = continued
     unused = [each for name, each in _replacements.items() if not continued.leads.get(name.removesuffix("_ns"))]
-    rebind({id(each): each.__wrapped__ for each in unused})
+    rebind(originals := {id(each): each.__wrapped__ for each in unused})
+    return originals
 
 
 def rebind(new: dict[int, Any]) -> None:

@@ -1,0 +1,63 @@
+"""Clocks that the tested code has saved before a follow() block."""
+
+from __future__ import annotations
+
+import sched
+import time
+from dataclasses import dataclass, field
+
+import pytest
+
+from pytest_flux.simtime.saved_clocks import find_holders, replace_saved
+from pytest_flux.system import unpatched
+
+
+def savers(clock):
+    """Functions that return a reference to ``clock`` which was saved in a different way."""
+
+    @dataclass(frozen=True)
+    class Tool:
+        own: object
+        shared = clock
+
+    tool = Tool(clock)
+    return [lambda saved=clock: saved, lambda *, saved=clock: saved, lambda: tool.own, lambda: Tool.shared]
+
+
+@pytest.mark.flux(broker="embedded", clock="manual")
+def test_saved_clocks_follow_and_a_local_variable_does_not(flux_instance):
+    pytest.importorskip("time_machine")
+    real = unpatched.time.perf_counter
+
+    @dataclass
+    class Lease:
+        start: float = field(default_factory=real)
+
+    saved = savers(real)
+
+    def read_all():
+        return [*(get()() for get in saved), Lease().start]
+
+    with flux_instance.clock.follow():
+        before, really = read_all(), real()
+        time.sleep(3600)
+        assert read_all() == pytest.approx([each + 3600 for each in before], abs=1)
+        assert real() - really < 600
+        assert unpatched.time.perf_counter is real
+        # Its clock is virtual and its sleep is real.
+        scheduler = sched.scheduler()
+        scheduler.enter(0.05, 1, before.clear)
+        scheduler.run()
+        assert before == []
+    assert read_all() == pytest.approx([time.perf_counter()] * 5, abs=600)
+
+
+@pytest.mark.parametrize("count", [1, 100])
+def test_the_originals_are_restored(count):
+    clock, other = time.thread_time, object()
+    saved = [get for _ in range(count) for get in savers(clock)]
+    holders = find_holders([clock])
+    replace_saved(holders, {id(clock): other})
+    during = {get() for get in saved}
+    replace_saved(holders, {id(other): clock})
+    assert (during, {get() for get in saved}) == ({other}, {clock})
