@@ -381,7 +381,8 @@ DIFFERENCES = {
     ),
     "jobs start in no virtual time": Difference(
         UNDETECTED,
-        "On a virtual clock, starting a job or a nested instance takes no time, so a limit of 1 ms can suffice.",
+        "On a virtual clock, starting a job or a nested instance takes no time, so a limit of 1 ms can suffice. "
+        "On the real clock, one second can suffice for a nested instance.",
         "The start counts against the time limit, and the job times out.",
     ),
     "jobs are scheduled at once": Difference(RACE, "A job has R as soon as it is submitted."),
