@@ -10,6 +10,8 @@ from __future__ import annotations
 import gc
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
+from itertools import compress, repeat
+from operator import is_not
 from types import FunctionType, ModuleType
 from typing import Any
 
@@ -22,8 +24,18 @@ def find_holders(clocks: list[object]) -> list[object]:
     # Each search visits the whole heap, so leave out the namespaces of modules and of our replacements.
     containers = [each for each in found if type(each) is tuple or (type(each) is dict and "__name__" not in each)]
     found += _referrers(containers) if containers else []
-    found += [each for each in gc.get_objects() if type(each) is FunctionType and _has_factories(each)]
+    constructors = [vars(each).get("__init__") for each in _all_classes()]
+    found += [each for each in constructors if type(each) is FunctionType and _has_factories(each)]
     return [each for each in found if _is_tested(each)]
+
+
+def _all_classes() -> list[type]:
+    classes: list[type] = [object]
+    for parent in classes:
+        # A class with several bases is listed below one of them only.
+        children: list[type] = type.__subclasses__(parent)
+        classes += [each for each in children if each.__base__ is parent]
+    return classes
 
 
 def _has_factories(function: FunctionType) -> bool:
@@ -36,7 +48,10 @@ def _referrers(objects: list[Any]) -> list[object]:
     if len(objects) < 200:
         return gc.get_referrers(*objects)
     ids = set(map(id, objects))
-    return [each for each in gc.get_objects() if not ids.isdisjoint(map(id, gc.get_referents(each)))]
+    # Drop the tuples without running Python code: another thread cannot finish building one that we refer to.
+    heap = gc.get_objects()
+    heap = list(compress(heap, map(is_not, map(type, heap), repeat(tuple))))
+    return [each for each in heap if not ids.isdisjoint(map(id, gc.get_referents(each)))]
 
 
 def _is_tested(holder: Any) -> bool:  # noqa: ANN401
