@@ -31,7 +31,7 @@ class Driver(Follower):
     is_test = True
 
     def __init__(self, lookout: Lookout) -> None:
-        super().__init__(lookout.reached, time.monotonic_ns() + max(continued.leads.values()), stretch=False)
+        super().__init__(lookout.reached, time.monotonic_ns() + continued.leads["monotonic"], stretch=False)
         self.lookout, self.programs = lookout, lookout.programs
         self.due = -math.inf
         """When anything but our threads is next due; -inf if we must ask."""

@@ -19,6 +19,9 @@ CLOCKS = ("monotonic", "perf_counter")
 _TICKS = 1 << 24
 """Ticks per second. Floats represent whole ticks exactly for 17 years."""
 
+_EXACT = 1_953_125
+"""The smallest number of nanoseconds that is a whole number of ticks."""
+
 
 class ContinuedClocks:
     """The clocks outside virtual time. This has the methods of the module ``time`` that Flux's bindings use."""
@@ -66,6 +69,9 @@ class MonotonicClocks:
 
     def __init__(self, start: int, now: int) -> None:
         self._nanoseconds, self._ticks, self._seen = start, -(-start * _TICKS // 1_000_000_000), now
+        base = continued.leads["monotonic"]
+        self.offsets = {name: -((base - lead) // _EXACT) * _EXACT for name, lead in continued.leads.items()}
+        """Nanoseconds to add for each clock, so that it continues from its own lead."""
         self.remembered: set[str] = set()
         """The clocks whose values some code may keep."""
 
@@ -95,4 +101,4 @@ class MonotonicClocks:
         # The margin covers the rounding of floats.
         last = max(int(self.seconds(now) * 1e9) + 1000, self._nanoseconds)
         for name in clocks:
-            continued.leads[name] = max(continued.leads[name], last - real)
+            continued.leads[name] = max(continued.leads[name], last + self.offsets[name] - real)

@@ -26,7 +26,7 @@ def find_holders(clocks: list[object]) -> list[object]:
     found += _referrers(containers) if containers else []
     constructors = [vars(each).get("__init__") for each in _all_classes()]
     found += [each for each in constructors if type(each) is FunctionType and _has_factories(each)]
-    return [each for each in found if _is_tested(each)]
+    return [each for each in found if type(each) is staticmethod or _is_tested(each)]
 
 
 def _all_classes() -> list[type]:
@@ -39,8 +39,8 @@ def _all_classes() -> list[type]:
 
 
 def _has_factories(function: FunctionType) -> bool:
-    """Whether this may be the constructor of a dataclass, which keeps its default factories in its closure."""
-    return function.__name__ == "__init__" and function.__code__.co_filename == "<string>"
+    """Whether this is a generated constructor. Factories are in its closure (dataclasses) or globals (attrs)."""
+    return function.__name__ == "__init__" and function.__code__.co_filename.startswith(("<string>", "<attrs "))
 
 
 def _referrers(objects: list[Any]) -> list[object]:
@@ -63,11 +63,13 @@ def _is_tested(holder: Any) -> bool:  # noqa: ANN401
     )
 
 
-def replace_saved(holders: list[object], new: Mapping[int, object]) -> None:
+def replace_saved(holders: list[object], new: Mapping[int, Any]) -> None:
     """In ``holders``, replace the objects whose ids are the keys of ``new``."""
     for holder in holders:
         if type(holder) is FunctionType:
             _replace_defaults(holder, new)
+        elif type(holder) is staticmethod:
+            staticmethod.__init__(holder, new.get(id(holder.__func__), holder.__func__))
         # Bypass __setattr__, which a frozen dataclass uses to reject changes.
         assign: Any = type.__setattr__ if issubclass(type(holder), type) else object.__setattr__
         with suppress(AttributeError, TypeError):
@@ -81,6 +83,7 @@ def _replace_defaults(function: FunctionType, new: Mapping[int, object]) -> None
     if keywords := function.__kwdefaults__:
         keywords.update(_changes(keywords, new))
     if _has_factories(function):
+        function.__globals__.update(_changes(function.__globals__, new))
         # Reading an empty cell raises ValueError.
         for cell in function.__closure__ or ():
             with suppress(ValueError):

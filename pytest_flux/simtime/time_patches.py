@@ -71,7 +71,9 @@ def _replace_clock(name: str, original: Callable[[], float]) -> Builtin:
         thread.clock_reads += 1
         if thread.clock_reads % _SPINNING == 0:
             follower.monotonic.tick()
-        return (follower.monotonic.nanoseconds if is_integer else follower.monotonic.seconds)(follower.now)
+        clocks, now = follower.monotonic, follower.now
+        offset = clocks.offsets[clock]
+        return clocks.nanoseconds(now) + offset if is_integer else clocks.seconds(now) + offset / 1e9
 
     return Builtin(original, read)
 

@@ -19,9 +19,16 @@ def savers(clock):
     class Tool:
         own: object
         shared = clock
+        static = staticmethod(clock)
 
     tool = Tool(clock)
-    return [lambda saved=clock: saved, lambda *, saved=clock: saved, lambda: tool.own, lambda: Tool.shared]
+    return [
+        lambda saved=clock: saved,
+        lambda *, saved=clock: saved,
+        lambda: tool.own,
+        lambda: Tool.shared,
+        lambda: Tool.static,
+    ]
 
 
 @pytest.mark.flux(broker="embedded", clock="manual")
@@ -33,10 +40,12 @@ def test_saved_clocks_follow_and_a_local_variable_does_not(flux_instance):
     class Lease:
         start: float = field(default_factory=real)
 
+    attrs = pytest.importorskip("attrs")
+    entry = attrs.make_class("Entry", {"start": attrs.field(factory=real)})
     saved = savers(real)
 
     def read_all():
-        return [*(get()() for get in saved), Lease().start]
+        return [*(get()() for get in saved), Lease().start, entry().start]
 
     with flux_instance.clock.follow():
         before, really = read_all(), real()
@@ -49,7 +58,7 @@ def test_saved_clocks_follow_and_a_local_variable_does_not(flux_instance):
         scheduler.enter(0.05, 1, before.clear)
         scheduler.run()
         assert before == []
-    assert read_all() == pytest.approx([time.perf_counter()] * 5, abs=600)
+    assert read_all() == pytest.approx([time.perf_counter()] * 7, abs=600)
 
 
 @pytest.mark.parametrize("count", [1, 100])
@@ -61,3 +70,17 @@ def test_the_originals_are_restored(count):
     during = {get() for get in saved}
     replace_saved(holders, {id(other): clock})
     assert (during, {get() for get in saved}) == ({other}, {clock})
+
+
+@pytest.mark.flux(broker="embedded", clock="manual")
+@pytest.mark.parametrize("name", ["monotonic", "perf_counter"])
+def test_a_clock_does_not_jump_to_the_lead_of_the_other(flux_instance, name):
+    pytest.importorskip("time_machine")
+    with flux_instance.clock.follow():
+        time.sleep(36_000 + len(name) * 1000)
+        getattr(time, name)()
+    before = time.monotonic(), time.perf_counter()
+    with flux_instance.clock.follow():
+        during = time.monotonic(), time.perf_counter()
+    for first, second, third in zip(before, during, (time.monotonic(), time.perf_counter()), strict=True):
+        assert first <= second <= third < first + 600
