@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import errno
 import math
-from collections import OrderedDict
+from collections import OrderedDict, deque
 
 from pytest_flux.embedded.broker.jobs.job import JOBID_ANY
 from pytest_flux.protocol.duration import parse_timestamp
@@ -68,6 +68,7 @@ class Dependencies:
         self._events = events
         self._jobtap = jobtap
         self._waiting: dict[int, list[_After]] = {}
+        self._ended: deque[Job] = deque()
         self._timers: dict[int, list[Timer]] = {}
         # For each user id and job name: the jobs that wait as singletons, by id, in the order of submission.
         self._singletons: dict[tuple[int, str], OrderedDict[int, Job]] = {}
@@ -242,8 +243,20 @@ class Dependencies:
             for timer in self._timers.pop(job.id, []):
                 timer.cancel()
         if job.state == INACTIVE:
-            self._finish(job)
-            self._count_down(job)
+            self._handle_end(job)
+
+    def _handle_end(self, job: Job) -> None:
+        # One job's end can end a chain of thousands. Only the outermost call works, so that the stack stays flat.
+        self._ended.append(job)
+        if len(self._ended) > 1:
+            return
+        try:
+            while self._ended:
+                self._finish(self._ended[0])
+                self._count_down(self._ended[0])
+                self._ended.popleft()
+        finally:
+            self._ended.clear()
 
     def forget(self, job: Job) -> None:
         """Drop all dependencies of a job that was refused."""
