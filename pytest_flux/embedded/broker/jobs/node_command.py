@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 import os
+import signal
 from collections import deque
 from functools import partial
 
@@ -26,7 +27,11 @@ _MAX_FAKE_NODES = 64
 _SLOW = 5.0
 """If a command runs for this many seconds on a node, the delay of the waiting nodes is reported."""
 
+_FATAL = (signal.SIGHUP, signal.SIGINT, signal.SIGKILL, signal.SIGTERM)
+"""A node that gets one of these signals while it waits for its turn does not run the command."""
+
 _MAX_LINE = 4096
+_UNREACHABLE = os.strerror(errno.EHOSTUNREACH)
 _LAUNCH_ERROR = "error launching process: "
 _LAUNCH_CODES = {errno.EPERM: 126, errno.EACCES: 126, errno.ENOENT: 127, errno.EHOSTUNREACH: 0}
 """Exit codes for a command that could not run. A lost node is not the command's fault."""
@@ -59,10 +64,10 @@ class NodeCommand:
         self._finished = finished
         self._waiting = deque(hosts)
         self._start_times: dict[int, float] = {}
-        self._has_reported = False
+        self._has_reported = self._is_starting = False
         self._pids: dict[int, int] = {}
         self._statuses: dict[int, int] = {}
-        self._early_signals: dict[int, int] = {}
+        self._signals: dict[int, int] = {}
         self._partial_lines: dict[tuple[int, str], bytes] = {}
 
     def runtimes(self) -> dict[int, float]:
@@ -72,15 +77,28 @@ class NodeCommand:
 
     def start(self) -> None:
         """Start the command."""
-        now = self._clock.time()
-        for _ in range(_MAX_FAKE_NODES if self._router.has_fake_nodes else len(self._waiting)):
-            self._start_next(now)
+        self._router.on_unreachable.append(self._drop_unreachable)
+        self._start_waiting()
 
-    def _start_next(self, now: float) -> None:
-        if not self._waiting:
+    def _start_waiting(self) -> None:
+        # Responses can arrive before rpc() returns, and must not start the next node recursively.
+        if self._is_starting:
             return
-        rank = self._waiting.popleft()
-        self._start_times[rank] = now
+        self._is_starting, now = True, self._clock.time()
+        most = _MAX_FAKE_NODES if self._router.has_fake_nodes else len(self.hosts)
+        while self._waiting and len(self._start_times) < most:
+            rank = self._waiting.popleft()
+            if rank in self._router.unreachable:
+                self._finish(rank, 0, _UNREACHABLE)
+            elif self._signals.get(rank) in _FATAL:
+                self._finish(rank, self._signals.pop(rank), None)
+            elif rank in self.active:
+                self._start_times[rank] = now
+                self._launch(rank)
+                self._deliver_signal(rank)
+        self._is_starting = False
+
+    def _launch(self, rank: int) -> None:
         environ = dict(self._environ)
         if self._router.has_fake_nodes:
             environ |= node_environ(self.hosts[rank], rank, environ)
@@ -92,23 +110,31 @@ class NodeCommand:
     def kill(self, signum: int, ranks: Container[int] | None = None) -> None:
         """Send a signal to the command on some or all ranks. A process that has not started yet gets it later."""
         for rank in sorted(self.active):
-            if ranks is not None and rank not in ranks:
-                continue
-            if rank in self._pids:
-                request = {"pid": self._pids[rank], "signum": signum}
-                self._router.rpc("rexec.kill", request, nodeid=self._router.broker_of(rank))
-            else:
-                self._early_signals[rank] = signum
+            if ranks is None or rank in ranks:
+                self._signals[rank] = signum
+                self._deliver_signal(rank)
+
+    def _deliver_signal(self, rank: int) -> None:
+        if rank in self._pids and rank in self._signals:
+            request = {"pid": self._pids[rank], "signum": self._signals.pop(rank)}
+            self._router.rpc("rexec.kill", request, nodeid=self._router.broker_of(rank))
+
+    def _drop_unreachable(self) -> None:
+        lost = self.active & self._router.unreachable
+        self.kill(signal.SIGKILL, lost)
+        for rank in sorted(lost):
+            self._finish(rank, 0, _UNREACHABLE)
 
     def _follow(self, rank: int, message: Message) -> None:
         if message.errnum:
-            self._finish(rank, message)
+            self._finish(rank, *self._outcome(rank, message))
             return
         response = message.json()
         if response["type"] == "started":
             self._pids[rank] = response["pid"]
-            if rank in self._early_signals:
-                self.kill(self._early_signals.pop(rank), [rank])
+            # Until rpc() has returned, our own rexec service does not know the process.
+            if not self._is_starting:
+                self._deliver_signal(rank)
         elif response["type"] == "output":
             io = decode_io(response["io"])
             *lines, rest = (self._partial_lines.pop((rank, io.stream), b"") + io.data).split(b"\n")
@@ -121,21 +147,27 @@ class NodeCommand:
         elif response["type"] == "finished":
             self._statuses[rank] = response["status"]
 
-    def _finish(self, rank: int, message: Message) -> None:
-        self.active.discard(rank)
+    def _finish(self, rank: int, status: int, error: str | None) -> None:
+        if rank not in self.active:
+            return
+        self.active.remove(rank)
+        if not self.active:
+            self._router.on_unreachable.remove(self._drop_unreachable)
         now = self._clock.time()
-        runtime = now - self._start_times.pop(rank)
+        runtime = now - self._start_times.pop(rank, now)
         if runtime >= _SLOW and self._waiting and not self._has_reported and pedantic.report is not None:
             self._has_reported = True
             pedantic.report(
                 f"the prolog, epilog or housekeeping command {self._command[0]} ran on {_MAX_FAKE_NODES} fake nodes"
                 " at a time; flux-core runs it on all nodes of a job together, and finishes sooner"
             )
-        self._start_next(now)
+        self._finished(rank, status, error)
+        self._start_waiting()
+
+    def _outcome(self, rank: int, message: Message) -> tuple[int, str | None]:
         if message.errnum == errno.ENODATA:
-            self._finished(rank, self._statuses.pop(rank, 0), None)
-            return
+            return self._statuses.pop(rank, 0), None
         reason = message.text() or os.strerror(message.errnum)
         if rank not in self._pids and not reason.startswith(_LAUNCH_ERROR):
             reason = _LAUNCH_ERROR + reason
-        self._finished(rank, _LAUNCH_CODES.get(message.errnum, 1) << 8, reason)
+        return _LAUNCH_CODES.get(message.errnum, 1) << 8, reason

@@ -157,9 +157,11 @@ class ResourceService(Service):
         """
         ranks = request.field("ranks", str, None) or str(request.field("rank", int))
         on = request.field("on", bool)
-        self._inventory.power(set(decode_idset(ranks)), on=on)
+        self._inventory.power(switched := set(decode_idset(ranks)), on=on)
 
         def done(_: Message) -> None:
+            # This ends prologs, so job-exec must already know of the loss when their jobs start.
+            self.router.power(switched, on=on)
             self.release(request)
             request.respond()
 

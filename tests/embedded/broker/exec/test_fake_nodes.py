@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import signal
 import subprocess
 from collections.abc import Iterator
 from pathlib import Path
@@ -224,3 +225,46 @@ def test_a_large_job_loses_all_its_nodes(tmp_path):
         job = instance.submit_mock("1h", nodes=60_000)
         instance.wait_all()
         assert job.status == "FAILED"
+
+
+def prolog(*command):
+    return {"job-manager": {"plugins": [{"load": "perilog.so"}], "prolog": {"command": [*command], "per-rank": True}}}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("nodes", [1, 2000])
+def test_nodes_are_lost_during_the_prolog(tmp_path, nodes):
+    with start_plain(tmp_path, nodes + 1, conf=prolog("sleep", "600")) as instance:
+        instance.faults.add(lose(rank=f"1-{nodes}" if nodes > 1 else 1, at="1m", lasts="1m"))
+        job = instance.submit_mock(1, nodes=nodes, requires="not rank:0")
+        instance.wait_all()
+        assert job.status == "FAILED"
+
+
+@pytest.mark.slow
+def test_a_cancellation_reaches_the_prolog_of_all_nodes(tmp_path):
+    with start_plain(tmp_path, 2000, conf=prolog("sleep", "600")) as instance:
+        job = instance.submit_mock(1, nodes=2000)
+        job.wait_event("prolog-start")
+        job.cancel()
+        instance.wait_all()
+        assert (job.status, instance.rpc("resource.status")["drain"]) == ("CANCELED", {})
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", ["TERM", "USR1"])
+def test_a_signal_reaches_the_housekeeping_of_all_nodes(tmp_path, name):
+    with start_plain(tmp_path, 70, conf={"job-manager": {"housekeeping": {"command": ["sleep", "600"]}}}) as instance:
+        first, second = (instance.submit_mock(1, nodes=70) for _ in range(2))
+        instance.clock.run_until(lambda: first.state == "INACTIVE")
+        instance.run(f"flux housekeeping kill --all -s {getattr(signal, 'SIG' + name):d}", check=True)
+        instance.clock.run_until(lambda: second.state == "RUN", limit="5m")
+
+
+@pytest.mark.slow
+def test_a_prolog_that_cannot_start_on_many_nodes(tmp_path):
+    with start_plain(tmp_path, 2000) as instance:
+        instance.run("flux jobtap load perilog.so", check=True)
+        instance.rpc("config.load", instance.rpc("config.get") | prolog("/nonexistent"))
+        assert instance.submit_mock(1, nodes=2000).wait() == "FAILED"
+        assert list(instance.rpc("resource.status")["drain"]) == ["0-1999"]
