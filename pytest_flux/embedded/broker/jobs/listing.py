@@ -217,13 +217,15 @@ def compile_match(
     means_all: Callable[[int], bool] = lambda _: False,
     max_comparisons: int = 0,
     parents: Mapping[str, str | None] = MappingProxyType({}),
+    nnodes: int = 0,
 ) -> Matcher:
     """Compile ``constraint`` to a function that tells whether a job matches it. The constraint ``{}`` matches all.
 
     ``means_all`` says if a user id stands for all users. ``parents`` has the parent of each virtual queue: a
     constraint that selects the parent also selects the jobs of its virtual queues. Raises ProtocolError, in
     flux-core's words, if the constraint is invalid. The returned function raises ProtocolError after
-    ``max_comparisons`` comparisons (``job-list.max_comparisons``); 0 means no limit.
+    ``max_comparisons`` comparisons (``job-list.max_comparisons``); 0 means no limit. An operator may name as many
+    hosts as the instance has nodes (``nnodes``), and at least _MAX_HOSTS.
     """
     finish = partial(_count, [max_comparisons]) if max_comparisons > 0 else _as_it_is
     makers: Makers = {
@@ -232,8 +234,8 @@ def compile_match(
         "queue": partial(_queue, parents),
         "states": _states,
         "results": _results,
-        "hostlist": _hostlist,
-        "ranks": _ranks,
+        "hostlist": partial(_hostlist, max(nnodes, _MAX_HOSTS)),
+        "ranks": partial(_ranks, max(nnodes, _MAX_HOSTS)),
     }
     return _compile(constraint, makers, finish, 0, Budget("operators in a constraint", MAX_CONSTRAINT_TERMS))
 
@@ -340,7 +342,7 @@ def _results(values: list[object]) -> Matcher:
     return lambda job: job.state == INACTIVE and bool(job.result & mask)
 
 
-def _hostlist(values: list[object]) -> Matcher:
+def _hostlist(most: int, values: list[object]) -> Matcher:
     ranges = []
     for value in values:
         if not isinstance(value, str):
@@ -349,7 +351,7 @@ def _hostlist(values: list[object]) -> Matcher:
             ranges += decode_host_ranges(value)
         except ProtocolError:
             raise ProtocolError("host value not in valid Hostlist format") from None
-    if sum(found.size for found in ranges) > _MAX_HOSTS:
+    if sum(found.size for found in ranges) > most:
         raise ProtocolError("too many hosts specified")
     wanted = frozenset(expand(ranges))
 
@@ -360,16 +362,16 @@ def _hostlist(values: list[object]) -> Matcher:
     return match
 
 
-def _ranks(values: list[object]) -> Matcher:
+def _ranks(most: int, values: list[object]) -> Matcher:
     wanted: set[int] = set()
     for value in values:
         if not isinstance(value, str):
             raise ProtocolError("ranks value must be a string")
         try:
-            wanted.update(decode_idset(value, limit=_MAX_HOSTS))
+            wanted.update(decode_idset(value, limit=most))
         except ProtocolError as error:
             raise ProtocolError(f"ranks value '{value[:80]}': {error}") from None
-    if len(wanted) > _MAX_HOSTS:
+    if len(wanted) > most:
         raise ProtocolError("too many ranks specified")
 
     def match(job: Job) -> bool:

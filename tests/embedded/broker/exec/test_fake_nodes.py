@@ -268,3 +268,11 @@ def test_a_prolog_that_cannot_start_on_many_nodes(tmp_path):
         instance.rpc("config.load", instance.rpc("config.get") | prolog("/nonexistent"))
         assert instance.submit_mock(1, nodes=2000).wait() == "FAILED"
         assert list(instance.rpc("resource.status")["drain"]) == ["0-1999"]
+
+
+def test_jobs_are_selected_by_as_many_hosts_as_the_site_has(tmp_path):
+    with start_plain(tmp_path, 2000) as instance:
+        instance.submit_mock("1h").wait("RUN")
+        for targets in ("n[0-1999]", "0-1999"):
+            assert instance.run(["flux", "jobs", "-no", "{nodelist}", "-i", targets], check=True).stdout == "n0\n"
+        assert "too many hosts" in instance.run(["flux", "jobs", "-i", "n[0-2000]"]).stderr
