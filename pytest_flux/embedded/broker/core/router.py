@@ -66,9 +66,9 @@ class Router:
         self.topology = topology
         self.size = topology.size
         self.has_fake_nodes = False
-        self.unreachable: set[int] = set()
-        """The fake nodes without a broker that are switched off."""
-        self.on_unreachable: list[Callable[[], None]] = []
+        self.powered_off: set[int] = set()
+        """The fake nodes that are switched off."""
+        self.on_power_off: list[Callable[[], None]] = []
         self.condensed_size = 0
         """This broker serves the requests for all ranks below this number (boot/condensed.py)."""
         # The user id of the instance owner, which is fictitious if our own user is a guest.
@@ -89,15 +89,6 @@ class Router:
     def broker_of(self, rank: int) -> int:
         """The broker that runs the processes of a rank: rank 0 for a fake node without a broker."""
         return 0 if self.has_fake_nodes and rank >= self.size else rank
-
-    def power(self, ranks: set[int], *, on: bool) -> None:
-        """Record that fake nodes were switched on or off."""
-        if on:
-            self.unreachable -= ranks
-            return
-        self.unreachable |= {rank for rank in ranks if self.broker_of(rank) != rank}
-        for listener in self.on_unreachable[:]:
-            listener()
 
     # -- requests and responses
 

@@ -269,7 +269,6 @@ class JobExec:
         self._online: set[int] = set()
         self._watches = False
         self._has_mocks = False
-        self._powered_off: set[int] = set()
         self._limit = ProcessLimit() if attributes.has_fake_nodes else None
 
     def configure(self, config: Mapping[str, Any]) -> None:
@@ -326,7 +325,7 @@ class JobExec:
             if exception is not None:
                 execution.terminate(*exception)
             # A fake node may have failed since it was allocated, for example during the prolog.
-            for rank in self._powered_off:
+            for rank in self._router.powered_off:
                 execution.lose(rank)
         except Exception as error:  # noqa: BLE001
             # Unchecked jobspecs, schedulers and damaged stores can cause any kind of error. End only this job.
@@ -469,13 +468,16 @@ class JobExec:
 
     # -- lost nodes
 
-    def power(self, rank: int, *, on: bool) -> None:
-        """Switch a fake node on or off. Its jobs then lose it, as if its broker had died."""
+    def power(self, ranks: set[int], *, on: bool) -> None:
+        """Switch fake nodes on or off. Their jobs and scripts then lose them, as if their brokers had died."""
         if on:
-            self._powered_off.discard(rank)
-        else:
-            self._powered_off.add(rank)
+            self._router.powered_off -= ranks
+            return
+        self._router.powered_off |= ranks
+        for rank in sorted(ranks):
             self._lose(rank)
+        for listener in self._router.on_power_off[:]:
+            listener()
 
     def _lose(self, rank: int) -> None:
         for execution in list(self._executions.values()):

@@ -15,7 +15,7 @@ from pytest_flux.system.fake_node import node_environ
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Callable, Container, Mapping
+    from collections.abc import Callable, Mapping, Set
 
     from pytest_flux.embedded.broker.core.router import Router
     from pytest_flux.protocol.message import Message
@@ -42,6 +42,7 @@ class NodeCommand:
 
     ``output`` is called with the rank, the stream and each line. ``finished`` is called once for each rank with the
     wait status, and with the reason if the command could not be run. By then, the rank has left ``active``.
+    With ``per_rank=False``, the command runs beside the job manager, even if the fake node 0 is switched off.
     """
 
     def __init__(
@@ -53,11 +54,14 @@ class NodeCommand:
         hosts: Mapping[int, str],
         output: Callable[[int, str, str], None],
         finished: Callable[[int, int, str | None], None],
+        *,
+        per_rank: bool = True,
     ) -> None:
         self.hosts = hosts
         self.active = set(hosts)
         self._clock = clock
         self._router = router
+        self._unreachable = router.powered_off if per_rank else set()
         self._command = command
         self._environ = environ
         self._output = output
@@ -77,7 +81,7 @@ class NodeCommand:
 
     def start(self) -> None:
         """Start the command."""
-        self._router.on_unreachable.append(self._drop_unreachable)
+        self._router.on_power_off.append(self._drop_unreachable)
         self._start_waiting()
 
     def _start_waiting(self) -> None:
@@ -88,7 +92,7 @@ class NodeCommand:
         most = _MAX_FAKE_NODES if self._router.has_fake_nodes else len(self.hosts)
         while self._waiting and len(self._start_times) < most:
             rank = self._waiting.popleft()
-            if rank in self._router.unreachable:
+            if rank in self._unreachable:
                 self._finish(rank, 0, _UNREACHABLE)
             elif self._signals.get(rank) in _FATAL:
                 self._finish(rank, self._signals.pop(rank), None)
@@ -107,12 +111,18 @@ class NodeCommand:
         nodeid = self._router.broker_of(rank)
         self._router.rpc("rexec.exec", request, partial(self._follow, rank), nodeid=nodeid, streaming=True)
 
-    def kill(self, signum: int, ranks: Container[int] | None = None) -> None:
+    def kill(self, signum: int, ranks: Set[int] | None = None) -> None:
         """Send a signal to the command on some or all ranks. A process that has not started yet gets it later."""
-        for rank in sorted(self.active):
-            if ranks is None or rank in ranks:
-                self._signals[rank] = signum
-                self._deliver_signal(rank)
+        for rank in sorted(self.active if ranks is None else self.active & ranks):
+            self._signals[rank] = signum
+            self._deliver_signal(rank)
+
+    def abandon(self, ranks: set[int]) -> None:
+        """Stop waiting for these ranks. Their processes are only killed if other fake nodes need their turn."""
+        if self._waiting:
+            self.kill(signal.SIGKILL, ranks)
+        for rank in sorted(ranks):
+            self._finish(rank, 0, None)
 
     def _deliver_signal(self, rank: int) -> None:
         if rank in self._pids and rank in self._signals:
@@ -120,7 +130,7 @@ class NodeCommand:
             self._router.rpc("rexec.kill", request, nodeid=self._router.broker_of(rank))
 
     def _drop_unreachable(self) -> None:
-        lost = self.active & self._router.unreachable
+        lost = self.active & self._unreachable
         self.kill(signal.SIGKILL, lost)
         for rank in sorted(lost):
             self._finish(rank, 0, _UNREACHABLE)
@@ -152,7 +162,7 @@ class NodeCommand:
             return
         self.active.remove(rank)
         if not self.active:
-            self._router.on_unreachable.remove(self._drop_unreachable)
+            self._router.on_power_off.remove(self._drop_unreachable)
         now = self._clock.time()
         runtime = now - self._start_times.pop(rank, now)
         if runtime >= _SLOW and self._waiting and not self._has_reported and pedantic.report is not None:

@@ -34,6 +34,8 @@ if TYPE_CHECKING:
     from pytest_flux.reactor.clock import Clock, Timer
 
 NOTHING = PerilogConfig(None, None, [])
+_TOLERANCE = 0.0005
+"""Because of rounding, a timer can fire this many seconds before the deadline that it was set for."""
 
 
 class _Run:
@@ -48,9 +50,10 @@ class _Run:
         self.state = "running"
         self.status = 0
         self.failed: set[int] = set()
-        self.excused: set[int] = set()
-        """Fake nodes that had time left when the script timed out elsewhere. They are not drained."""
-        self.is_abandoned = False
+        self.terminated: dict[int, float] = {}
+        """For each active rank that was sent SIGTERM, the time of the signal."""
+        self.abandoned: set[int] = set()
+        """The ranks on which the script outlasted its ``kill-timeout``."""
         self.timer: Timer | None = None
         self.deadline: float | None = None
 
@@ -99,7 +102,8 @@ class Perilog:
         elif name == "exception" and event["context"]["severity"] == 0:
             run = self._runs.get(job.id)
             if run is not None and run.is_awaited and run.script.cancel_on_exception and run.command.active:
-                self._stop(run, "canceled")
+                self._terminate(run, run.command.active - run.terminated.keys(), "canceled")
+                self._check_timeouts(run)
 
     def _post(self, job: Job, name: str, what: str, **context: int) -> None:
         self._events.post(job, f"{name}-{what}", {"description": f"job-manager.{name}", **context})
@@ -120,24 +124,29 @@ class Perilog:
             hosts if script.per_rank else {0: hosts.get(0) or gethostname()},
             lambda rank, stream, line: self._output(run, rank, stream, line),
             lambda rank, status, error: self._finished(run, rank, status, error),
+            per_rank=script.per_rank,
         )
-        if script.timeout:
-            self._arm(run, script.timeout, lambda: self._check_timeout(run))
         run.command.start()
+        self._check_timeouts(run)
 
-    def _check_timeout(self, run: _Run) -> None:
-        # The time that a fake node has waited for its turn does not count.
-        left = {rank: round(run.script.timeout - each, 3) for rank, each in run.command.runtimes().items()}
-        if (soonest := min(left.values(), default=0)) > 0:
-            self._arm(run, soonest, lambda: self._check_timeout(run))
-        else:
-            run.excused = run.command.active - {rank for rank, seconds in left.items() if seconds <= 0}
-            self._stop(run, "timeout")
-
-    def _arm(self, run: _Run, seconds: float, function: Callable[[], None]) -> None:
+    def _check_timeouts(self, run: _Run) -> None:
+        """Act on each node's ``timeout`` and ``kill-timeout``. Waiting for its turn does not count."""
+        script, now = run.script, self._clock.time()
+        runtimes = run.command.runtimes() if script.timeout else {}
+        left = {rank: script.timeout - each for rank, each in runtimes.items() if rank not in run.terminated}
+        if late := {rank for rank, seconds in left.items() if seconds < _TOLERANCE}:
+            self._terminate(run, late, "timeout")
+        left |= {rank: since + script.kill_timeout - now for rank, since in run.terminated.items()}
+        # Nodes that are still waiting cannot time out sooner than this.
+        waits = [script.timeout] if script.timeout and len(left) < len(run.command.active) else []
+        if stuck := {rank for rank in run.terminated if left[rank] < _TOLERANCE}:
+            self._abandon(run, stuck)
+        waits += [seconds for rank, seconds in left.items() if rank in run.command.active]
         if run.timer is not None:
             run.timer.cancel()
-        run.timer, run.deadline = self._clock.call_later(seconds, function), self._clock.time() + seconds
+        if waits and run.command.active:
+            run.deadline = now + min(waits)
+            run.timer = self._clock.call_later(min(waits), lambda: self._check_timeouts(run))
 
     def _output(self, run: _Run, rank: int, stream: str, line: str) -> None:
         if not any(pattern.search(line) for pattern in self.config.log_ignore):
@@ -147,37 +156,34 @@ class Perilog:
         where = f"{run.command.hosts[rank]} (rank {rank})"
         self._log.write(level, f"{run.name}: {run.script.name}: {where}: {text}", "job-manager")
 
-    def _stop(self, run: _Run, state: str) -> None:
-        """Send SIGTERM, and give up on the script if it is still running after its ``kill-timeout``."""
-        if run.state == "running":
-            self._arm(run, run.script.kill_timeout, lambda: self._abandon(run))
-            run.command.kill(signal.SIGTERM)
-        if run.state != "canceled":
-            run.state = state
+    def _terminate(self, run: _Run, ranks: set[int], state: str) -> None:
+        run.state = state
+        run.terminated |= dict.fromkeys(ranks, self._clock.time())
+        run.command.kill(signal.SIGTERM, ranks)
 
-    def _abandon(self, run: _Run) -> None:
-        text = f"{run.name}: timed out waiting for SIGTERM to terminate {run.script.name}"
-        self._log.write(LOG_ERR, text, "job-manager")
-        run.is_abandoned = True
-        self._drain(run, set(run.command.active))
+    def _abandon(self, run: _Run, ranks: set[int]) -> None:
+        if not run.abandoned:
+            text = f"{run.name}: timed out waiting for SIGTERM to terminate {run.script.name}"
+            self._log.write(LOG_ERR, text, "job-manager")
+        run.abandoned |= ranks
+        run.command.abandon(ranks)
 
     def _finished(self, run: _Run, rank: int, status: int, error: str | None) -> None:
-        if run.is_abandoned:
-            return
+        run.terminated.pop(rank, None)
         if error is not None:
             self._tell(run, rank, error)
         if status or error is not None:
             run.failed.add(rank)
-        run.status = max(run.status, status)
+        if rank not in run.abandoned:
+            run.status = max(run.status, status)
         if not run.command.active:
             drains = run.script.per_rank and run.status and run.state != "canceled"
-            self._drain(run, run.failed if drains else set())
+            self._drain(run, run.abandoned or (run.failed if drains else set()))
 
     def _drain(self, run: _Run, ranks: set[int]) -> None:
         """Drain ranks, and then post the result of the script."""
         if run.timer is not None:
             run.timer.cancel()
-        ranks = ranks - run.excused
         if not ranks:
             self._complete(run, ranks)
             return
@@ -199,7 +205,7 @@ class Perilog:
             self._start(job, epilog, is_awaited=is_awaited)
         if not run.is_awaited:
             return
-        if run.is_abandoned or (run.status and run.state != "canceled"):
+        if run.abandoned or (run.status and run.state != "canceled"):
             self._raise(job, name, _describe_failure(run, drained))
         self._post(job, name, "finish", status=run.status)
 
@@ -235,7 +241,7 @@ def _describe_script(script: Script | None) -> dict[str, object]:
 def _describe_failure(run: _Run, drained: set[int]) -> str:
     """The note of the exception."""
     code = os.WEXITSTATUS(run.status)
-    if run.is_abandoned:
+    if run.abandoned:
         how = "canceled then timed out"
     elif run.state == "timeout":
         how = "timed out"

@@ -99,8 +99,7 @@ class JobExecService(Service):
     @method("fake-power")
     def fake_power(self, request: Request) -> Answer:
         """``{ranks, on}``: the part of ``resource.fake-power`` that concerns running jobs."""
-        for rank in decode_idset(request.field("ranks", str)):
-            self._exec.power(rank, on=request.field("on", bool))
+        self._exec.power(set(decode_idset(request.field("ranks", str))), on=request.field("on", bool))
         return None
 
     @method("stats-get")

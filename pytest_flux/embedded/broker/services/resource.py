@@ -101,7 +101,7 @@ class ResourceService(Service):
             raise FluxError(error.errno or errno.EIO, f"{path}: {error.strerror}") from None
         except ProtocolError as error:
             raise FluxError(errno.EINVAL, str(error)) from None
-        size = self.router.size
+        size = self.router.condensed_size or self.router.size
         if max(resources, default=-1) >= size and not force:
             text = f"resource object contains ranks execeeding size={size} (override with -f))"
             raise FluxError(errno.EINVAL, text)
@@ -139,7 +139,7 @@ class ResourceService(Service):
     def monitor_waitup(self, request: Request) -> Answer | Later:
         """``{up}`` → an empty response, sent once exactly ``up`` ranks are online."""
         up = request.field("up", int)
-        if not 0 <= up <= self.router.size:
+        if not 0 <= up <= (self.router.condensed_size or self.router.size):
             raise FluxError(errno.EPROTO, "up value is out of range")
         return None if up == len(self._inventory.online) else self.hold(request)
 
@@ -157,11 +157,9 @@ class ResourceService(Service):
         """
         ranks = request.field("ranks", str, None) or str(request.field("rank", int))
         on = request.field("on", bool)
-        self._inventory.power(switched := set(decode_idset(ranks)), on=on)
+        self._inventory.power(set(decode_idset(ranks)), on=on)
 
         def done(_: Message) -> None:
-            # This ends prologs, so job-exec must already know of the loss when their jobs start.
-            self.router.power(switched, on=on)
             self.release(request)
             request.respond()
 

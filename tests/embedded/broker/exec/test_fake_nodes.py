@@ -227,8 +227,39 @@ def test_a_large_job_loses_all_its_nodes(tmp_path):
         assert job.status == "FAILED"
 
 
-def prolog(*command):
-    return {"job-manager": {"plugins": [{"load": "perilog.so"}], "prolog": {"command": [*command], "per-rank": True}}}
+def prolog(*command, **settings):
+    table = {"command": [*command], "per-rank": True} | {
+        key.replace("_", "-"): each for key, each in settings.items()
+    }
+    return {"job-manager": {"plugins": [{"load": "perilog.so"}], "prolog": table}}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("script", "drained"),
+    [
+        ("exec sleep 9999", "0-139"),
+        ("trap '' TERM; exec sleep 9999", "0-139"),
+        ("case $HOSTNAME in n0|n139) exec sleep 9999; esac; exec sleep 40", "0,139"),
+        ("case $HOSTNAME in n0) exec sleep 9999;; n139) exit 1; esac; exec sleep 40", "0,139"),
+        ("trap '' TERM; case $HOSTNAME in n0|n70) exec sleep 9999; esac; exec sleep 40", "0,70"),
+    ],
+)
+def test_a_timeout_drains_the_same_nodes_as_if_all_ran_together(tmp_path, script, drained):
+    with start_plain(tmp_path, 140, conf=prolog("sh", "-c", script, timeout="1m", kill_timeout=300.0)) as instance:
+        job = instance.submit_mock(1, nodes=140)
+        instance.clock.run_until(lambda: job.state == "INACTIVE", limit="20m")
+        assert (job.status, list(instance.rpc("resource.status")["drain"])) == ("FAILED", [drained])
+
+
+@pytest.mark.parametrize(("per_rank", "rank", "status"), [(True, 0, "FAILED"), (False, 1, "COMPLETED")])
+def test_the_node_with_the_broker_is_lost_during_the_prolog(tmp_path, per_rank, rank, status):
+    with start_plain(tmp_path, 2, conf=prolog("sleep", "600", per_rank=per_rank)) as instance:
+        instance.faults.add(lose(rank=0, at="1m", lasts="1m"))
+        job = instance.submit_mock(1, requires=f"rank:{rank}")
+        instance.wait_all()
+        start, end = (job.wait_event(f"prolog-{name}")["timestamp"] for name in ("start", "finish"))
+        assert (job.status, round((end - start) / 60)) == (status, 1 if per_rank else 10)
 
 
 @pytest.mark.slow
@@ -276,3 +307,9 @@ def test_jobs_are_selected_by_as_many_hosts_as_the_site_has(tmp_path):
         for targets in ("n[0-1999]", "0-1999"):
             assert instance.run(["flux", "jobs", "-no", "{nodelist}", "-i", targets], check=True).stdout == "n0\n"
         assert "too many hosts" in instance.run(["flux", "jobs", "-i", "n[0-2000]"]).stderr
+
+
+def test_a_nested_instance_selects_jobs_by_all_its_hosts(tmp_path):
+    script = "flux run true && flux jobs -ano {nodelist} -i n[0-1999]"
+    with start_plain(tmp_path, 2000) as instance:
+        assert instance.run(["flux", "alloc", "-N2000", "sh", "-c", script], check=True).stdout == "n0\n"
