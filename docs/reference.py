@@ -21,7 +21,7 @@ from pytest_flux.embedded.broker.core.service import Service
 from pytest_flux.embedded.commands import LACKING
 from pytest_flux.embedded.commands.manual import flux_topic
 from pytest_flux.pedantic import ignored
-from pytest_flux.plugin import interface
+from pytest_flux.plugin import essentials, interface
 
 DOCS = Path(__file__).parent
 DIFFERENCES = DOCS.parent / "tests/parity/differences.py"
@@ -216,7 +216,7 @@ def _settings() -> Iterator[str]:
     yield f"{_text(pytest_flux.Settings)}\n"
     yield _heading("Markers", "-")
     yield f"{_text(pytest_flux.mark)}\n"
-    marker, text = interface.FAULTS_MARKER.split(": ", 1)
+    marker, text = essentials.FAULTS_MARKER.split(": ", 1)
     yield f"``pytest.mark.{marker}``\n    {text}\n"
     yield _heading("Options", "-")
     yield "Each option ``--flux-NAME`` can also be set as ``flux_NAME`` in the ini file. The exceptions are"
@@ -235,7 +235,7 @@ def _settings() -> Iterator[str]:
 
 def _hooks() -> Iterator[str]:
     yield _heading("Hooks", "-")
-    for name, hook in vars(interface).items():
+    for name, hook in vars(essentials).items():
         if name.startswith("pytest_flux_"):
             yield _entry(f"{name}({', '.join(inspect.signature(hook).parameters)})", hook)
 

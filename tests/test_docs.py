@@ -20,7 +20,7 @@ import pytest_flux
 from pytest_flux.instance.settings import NAMES
 from pytest_flux.instance.submission import _OTHER, _SAME
 from pytest_flux.launcher.flux_start import OPTIONS
-from pytest_flux.plugin.interface import MARKER
+from pytest_flux.plugin.essentials import MARKER
 from pytest_flux.plugin.resolve_settings import FRESH
 from pytest_flux.protocol.release import FOLLOWED
 

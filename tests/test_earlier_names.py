@@ -83,6 +83,8 @@ def test_documented_import_paths_still_work(path):
         ("system.safeguards", "_safeguards", "OwnModules"),
         ("plugin.fixtures", "plugin", "flux_instance"),
         ("plugin.options", "plugin.interface", "RUN SHAPE add_options"),
+        ("plugin.options", "plugin.essentials", "MARKER FAULTS_MARKER"),
+        ("plugin.interface", "plugin.essentials", "MARKER state_of pytest_flux_settings"),
         ("plugin.fixtures", "plugin.declarations", "define mark"),
         ("plugin.options", "plugin.given_settings", "conf_of pairs shape_of show"),
     ],

@@ -15,8 +15,8 @@ import sys
 import pytest
 
 from pytest_flux import _safeguards
-from pytest_flux.plugin import interface
-from pytest_flux.plugin.interface import state_of
+from pytest_flux.plugin import essentials
+from pytest_flux.plugin.essentials import state_of
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -45,22 +45,33 @@ def __dir__() -> list[str]:
 class _Namespace:
     """The hooks of a module. pluggy reads them three times as fast from an object as from the module itself."""
 
-    def __init__(self, names: dict[str, object]) -> None:
+    def __init__(self, names: dict[str, object], manager: pytest.PytestPluginManager) -> None:
+        self.manager = manager
         self.listed = [name for name in names if name.startswith("pytest_") and name != "pytest_addoption"]
         for name in self.listed:
             setattr(self, name, names[name])
 
     def __dir__(self) -> list[str]:
-        return self.listed
+        # After the registration, pytest would examine each hook again, in search of fixtures.
+        registered = [each.plugin for each in self.manager.hook.pytest_runtestloop.get_hookimpls()]
+        return [] if self in registered else self.listed
 
 
 def pytest_addoption(parser: pytest.Parser, pluginmanager: pytest.PytestPluginManager) -> None:
     """Add the options and ini settings, the hooks that a conftest may implement, and our other hooks."""
+    config = pluginmanager.get_plugin("pytestconfig")
+    if config is not None and essentials.can_reserve_options(parser, config):
+        essentials.reserve_options(parser, config)
+    else:
+        _declare_options(parser)
+    pluginmanager.add_hookspecs(_Namespace(vars(essentials), pluginmanager))  # type: ignore[arg-type]
+    pluginmanager.register(_Namespace(globals(), pluginmanager), "flux-hooks")
+
+
+def _declare_options(parser: pytest.Parser) -> None:
+    from pytest_flux.plugin import interface
+
     interface.add_options(parser)
-    pluginmanager.add_hookspecs(_Namespace(vars(interface)))  # type: ignore[arg-type]
-    pluginmanager.register(hooks := _Namespace(globals()), "flux-hooks")
-    # Otherwise pytest would examine each hook again, in search of fixtures.
-    hooks.listed.clear()
 
 
 def _is_unregistered(config: pytest.Config) -> bool:
@@ -72,18 +83,25 @@ def _is_unregistered(config: pytest.Config) -> bool:
     return True
 
 
-@pytest.hookimpl(tryfirst=True)
-def pytest_load_initial_conftests(early_config: pytest.Config) -> None:
+@pytest.hookimpl(wrapper=True, trylast=True)
+def pytest_load_initial_conftests(
+    early_config: pytest.Config, parser: pytest.Parser, args: list[str]
+) -> Generator[None, object, object]:
     """Make our imports, and `import flux`, work before the first conftest is imported."""
     if shadowed := _safeguards.shadowed_names():
         from pytest_flux.plugin import preload
 
         preload.import_ours(shadowed)
-    if early_config.known_args_namespace.flux_bindings or interface.is_given(early_config, "flux_bindings"):
+    if early_config.known_args_namespace.flux_bindings or essentials.is_given(early_config, "flux_bindings"):
         from pytest_flux.plugin import options, run
 
         if options.wants_bindings(early_config):
             run.enable_bindings()
+    result = yield
+    # Other plugins can add arguments in this hook.
+    if essentials.may_use_options(args):
+        _declare_options(parser)
+    return result
 
 
 @pytest.hookimpl(tryfirst=True)
@@ -106,8 +124,8 @@ def pytest_configure(config: pytest.Config) -> None:
     _safeguards.listeners.append(state.receive_notice)
     config.add_cleanup(lambda: _configs.remove(config))
     config.add_cleanup(lambda: _safeguards.listeners.remove(state.receive_notice))
-    config.addinivalue_line("markers", interface.MARKER)
-    config.addinivalue_line("markers", interface.FAULTS_MARKER)
+    config.addinivalue_line("markers", essentials.MARKER)
+    config.addinivalue_line("markers", essentials.FAULTS_MARKER)
     if _must_activate(config):
         from pytest_flux.plugin import current, run
 
@@ -119,7 +137,7 @@ def _must_activate(config: pytest.Config) -> bool:
     """Whether the run has one of our settings, or this process is the controller or a worker of pytest-xdist."""
     given = vars(config.option)
     is_xdist = given.get("numprocesses") or given.get("tx") or hasattr(config, "workerinput")
-    return bool(is_xdist) or interface.is_any_given(config)
+    return bool(is_xdist) or essentials.is_any_given(config)
 
 
 @pytest.hookimpl(tryfirst=True)
@@ -357,7 +375,7 @@ def pytest_unconfigure(config: pytest.Config) -> None:
 
 
 def _configured_scope(fixture_name: str, config: pytest.Config) -> Any:  # noqa: ANN401 - a literal of pytest's
-    if not interface.is_given(config, "flux_shared", "flux_scope"):
+    if not essentials.is_given(config, "flux_shared", "flux_scope"):
         return "function"
     from pytest_flux.plugin import options
 

@@ -7,7 +7,7 @@ from collections.abc import Callable
 
 import pytest
 
-from pytest_flux.plugin.interface import state_of
+from pytest_flux.plugin.essentials import state_of
 from pytest_flux.system import notices
 
 

@@ -6,7 +6,7 @@ import posix
 
 import pytest
 
-from pytest_flux.plugin.interface import state_of
+from pytest_flux.plugin.essentials import state_of
 
 _PC_FILES = ("lib/pkgconfig", "lib64/pkgconfig", "share/pkgconfig")
 

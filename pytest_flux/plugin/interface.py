@@ -1,45 +1,28 @@
-"""What every run declares: the options, the markers, the hooks for conftests, and the state of a session.
-
-They share this module because each import adds to the cost of the unused plugin. ``options.py`` reads
-the values of the options, and ``current.py`` reads the state.
-"""
+"""The options and ini settings. A run that uses none of them only reserves their names, in ``essentials.py``."""
 
 from __future__ import annotations
 
-import posix
-from weakref import WeakKeyDictionary
+from typing import Any, NamedTuple
 
 import pytest
 
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from typing import Any
+from pytest_flux.plugin import essentials
 
-    from pytest_flux.instance.flux_instance import FluxInstance
-    from pytest_flux.instance.settings import Settings
-
-FAULTS_MARKER = (
-    "flux_faults(drain(rank=1, at='3m'), ..., kinds=[]): faults to inject while the test runs, and the kinds of"
-    " faults that --flux-bad-days may inject"
-)
 SCOPES = ("function", "class", "module", "package", "session")
-# Importing these two from their layers would slow down every run. tests/instance/test_declarations.py compares them.
+# Importing these two from their layers would slow down the start. tests/instance/test_declarations.py compares them.
 PERSONALITIES = ("full", "job", "minimal", "kvs", "system")
 SCHEDULERS = ("simple", "fluxion")
 KEPT = ("no", "failed", "all")
-UNSET: tuple[Any, ...] = (None, "", [])
 
 
-class Setting:
+class Setting(NamedTuple):
     """An option ``--flux-NAME`` together with its ini setting ``flux_NAME``."""
 
-    # Not a NamedTuple or a dataclass, whose creation would add a tenth to the cost of the unused plugin.
-    def __init__(self, name: str, metavar: str, default: object, text: str, choices: tuple[str, ...] = ()) -> None:
-        self.name = name
-        self.metavar = metavar
-        self.default = default
-        self.text = text
-        self.choices = choices
+    name: str
+    metavar: str
+    default: object
+    text: str
+    choices: tuple[str, ...] = ()
 
 
 SHAPE = (
@@ -57,12 +40,6 @@ SHAPE = (
     Setting("timeout", "SECONDS", 60.0, "timeout for startup, shutdown and other waits"),
 )
 """Settings of instances. Markers and calls override them."""
-
-_OTHER_KEYWORDS = ("rundir", "attrs", "conf", "hosts", "clock", "fresh")
-"""Keywords of the marker that have no row in SHAPE."""
-
-_KEYWORDS = ", ".join(f"{name}=" for name in (*(setting.name for setting in SHAPE), *_OTHER_KEYWORDS))
-MARKER = f"flux({_KEYWORDS}): configure flux_instance; a list parametrizes the test"
 
 RUN = (
     Setting("scope", "SCOPE", "function", "scope of the flux_instance fixture", SCOPES),
@@ -100,19 +77,19 @@ COMMANDS = {
 }
 SWEEP = "clean up after earlier runs and exit; all also removes directories saved by --flux-keep"
 
-_NAMES = [f"flux_{setting.name}" for setting in (*SHAPE, *RUN)]
-
 
 def add_options(parser: pytest.Parser) -> None:
-    """Declare ``--flux-NAME`` and the ini setting ``flux_NAME``."""
+    """Declare ``--flux-NAME`` and the ini setting ``flux_NAME``, unless that was done."""
     group = parser.getgroup("flux", "Flux instances")
-    # addoption() first compares the option with all others of the group, which doubles the time of this function.
-    add_option = getattr(group, "_addoption", group.addoption)
+    if any(option.dest == "flux_sweep" for option in group.options):
+        return
+    add_option = group.addoption
     # Since pytest 9, numbers and booleans in TOML files must be declared.
     types: dict[type, Any] = {bool: "bool"}
     if pytest.version_tuple >= (8, 4):
         types |= {int: "int", float: "float"}
-    for dest, setting in zip(_NAMES, (*SHAPE, *RUN), strict=True):
+    for setting in (*SHAPE, *RUN):
+        dest = f"flux_{setting.name}"
         text = f"{setting.text} (default: {setting.default})" if setting.default else setting.text
         option = f"--{dest.replace('_', '-')}"
         if setting.default is False:
@@ -129,83 +106,6 @@ def add_options(parser: pytest.Parser) -> None:
     add_option("--flux-sweep", dest="flux_sweep", nargs="?", const="leftovers", metavar="all", help=SWEEP)
 
 
-def is_given(config: pytest.Config, *names: str) -> bool:
-    """Whether the command line or an ini file has one of these settings, valid or not."""
-    try:
-        for name in names:
-            if getattr(config.option, name, None) is not None or config.getini(name) not in UNSET:
-                return True
-    except (TypeError, ValueError, pytest.UsageError):
-        return True
-    return False
-
-
-def is_any_given(config: pytest.Config) -> bool:
-    """Whether the command line or an ini file has any of our settings, valid or not."""
-    # getini() is slow, so first look at the raw settings. pytest 9 has renamed them.
-    raw = vars(config).get("_inicfg", vars(config).get("inicfg"))
-    if raw is None or config.option.override_ini or not raw.keys().isdisjoint(_NAMES):
-        return is_given(config, *_NAMES, "flux_attr", "flux_conf")
-    values = vars(config.option)
-    return any(values[name] is not None for name in _NAMES) or is_given(config, "flux_attr", "flux_conf")
-
-
-@pytest.hookspec(firstresult=True)
-def pytest_flux_settings(config: pytest.Config, settings: Settings, nodeid: str) -> Settings | None:
-    """Called before an instance starts. Return modified settings (``dataclasses.replace``), or None.
-
-    ``nodeid`` identifies the test, or the class, module or package for a fixture with a wider scope.
-    """
-
-
-@pytest.hookspec(firstresult=True)
-def pytest_flux_engine(config: pytest.Config, broker: str) -> str | None:
-    """Return the path of the broker for a custom ``broker=`` name, or None.
-
-    Not called for ``auto``, ``system``, ``embedded`` or paths.
-    """
-
-
-@pytest.hookspec
-def pytest_flux_instance_started(config: pytest.Config, instance: FluxInstance, nodeid: str) -> None:
-    """Called after an instance has started, before any test uses it."""
-
-
-@pytest.hookspec
-def pytest_flux_instance_failed(config: pytest.Config, settings: Settings, error: Exception, nodeid: str) -> None:
-    """Called when an instance fails to start. The error includes the logs."""
-
-
-@pytest.hookspec
-def pytest_flux_instance_stopped(
-    config: pytest.Config, instance: FluxInstance, error: Exception | None, nodeid: str
-) -> None:
-    """Called after an instance has stopped. ``error`` is None unless it exited with an error."""
-
-
-class State:
-    """What our hooks record in every session, because a test may need Flux at any moment."""
-
-    is_active = is_called = is_teardown = False
-    item: pytest.Item | None = None
-    next_item: pytest.Item | None = None
-
-    def __init__(self) -> None:
-        # Tests patch os, not posix. Using unpatched.os would make every run build the copies.
-        self.process = posix.getpid()
-        # The fixtures that are being set up, the innermost last.
-        self.requests: list[pytest.FixtureRequest] = []
-        self.definitions: WeakKeyDictionary[pytest.FixtureRequest, pytest.FixtureDef[object]] = WeakKeyDictionary()
-        self.notices: dict[tuple[str, str], None] = {}
-
-    def receive_notice(self, section: str, text: str) -> None:
-        """Keep a notice (``system/notices.py``) for the report of the current test."""
-        self.notices[section, text] = None
-
-
-_STATE: pytest.StashKey[State] = pytest.StashKey()
-
-
-def state_of(config: pytest.Config) -> State:
-    """The state of a session. It is created on first use."""
-    return config.stash.get(_STATE, None) or config.stash.setdefault(_STATE, State())
+def __getattr__(name: str) -> object:
+    # Earlier programs import the markers, the hook specifications and the state from here.
+    return getattr(essentials, name)

@@ -8,7 +8,8 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from pytest_flux._moved import MOVED_FROM_OPTIONS
-from pytest_flux.plugin.interface import RUN, UNSET, Setting
+from pytest_flux.plugin.essentials import UNSET
+from pytest_flux.plugin.interface import RUN, Setting
 
 if TYPE_CHECKING:
     from collections.abc import Callable
