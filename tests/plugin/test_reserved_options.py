@@ -71,7 +71,7 @@ def test_another_plugin_adds_an_option(pytester, order, is_loaded_by_conftest):
 
 def test_an_ini_setting_has_its_type(pytester, run_pytest):
     pytester.makepyfile("def test_it(pytestconfig): assert pytestconfig.getini('flux_strict') is False")
-    pytester.makeini("[pytest]\naddopts = -o flux_strict=no")
+    pytester.makeini("[pytest]\nflux_strict = no")
     run_pytest().assert_outcomes(passed=1)
 
 

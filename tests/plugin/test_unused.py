@@ -213,6 +213,7 @@ def test_the_first_instance_is_requested_by_a_wide_fixture(run):
 
 
 def test_an_instance_of_the_library_is_reported(run):
+    pytest.importorskip("time_machine")
     result = run("""
         from pytest_flux.faults import bad_day, kill
 
