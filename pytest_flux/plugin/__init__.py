@@ -83,10 +83,8 @@ def _is_unregistered(config: pytest.Config) -> bool:
     return True
 
 
-@pytest.hookimpl(wrapper=True, trylast=True)
-def pytest_load_initial_conftests(
-    early_config: pytest.Config, parser: pytest.Parser, args: list[str]
-) -> Generator[None, object, object]:
+@pytest.hookimpl(tryfirst=True)
+def pytest_load_initial_conftests(early_config: pytest.Config, parser: pytest.Parser) -> None:
     """Make our imports, and `import flux`, work before the first conftest is imported."""
     if shadowed := _safeguards.shadowed_names():
         from pytest_flux.plugin import preload
@@ -97,11 +95,10 @@ def pytest_load_initial_conftests(
 
         if options.wants_bindings(early_config):
             run.enable_bindings()
-    result = yield
-    # Other plugins can add arguments in this hook.
-    if essentials.may_use_options(args):
-        _declare_options(parser)
-    return result
+    # Other plugins can add arguments in this hook, before or after us.
+    for each in early_config.pluginmanager.hook.pytest_load_initial_conftests.get_hookimpls():
+        if not str(each.function.__module__).startswith(("_pytest.", __name__)):
+            _declare_options(parser)
 
 
 @pytest.hookimpl(tryfirst=True)
@@ -164,6 +161,7 @@ def pytest_sessionstart(session: pytest.Session) -> None:
         from pytest_flux.plugin import current, run
 
         current.activate(config)
+        run.configure(config)
         run.check_instances(config)
 
 

@@ -14,7 +14,6 @@ import pytest
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Sequence
     from typing import Any
 
     from pytest_flux.instance.flux_instance import FluxInstance
@@ -40,12 +39,6 @@ FAULTS_MARKER = (
 UNSET: tuple[Any, ...] = (None, "", [])
 
 
-def may_use_options(arguments: Sequence[object]) -> bool:
-    """Whether these arguments may contain or list our options. pytest reads more arguments from ``@file``."""
-    text = str(arguments)
-    return "--flux" in text or "@" in text or "--help" in text or "-h" in arguments
-
-
 def can_reserve_options(parser: pytest.Parser, config: pytest.Config) -> bool:
     """Whether the run neither sets nor lists our options, so that :func:`reserve_options` is enough."""
     # Not every version of pytest has these private attributes.
@@ -56,8 +49,9 @@ def can_reserve_options(parser: pytest.Parser, config: pytest.Config) -> bool:
         return False
     if config.known_args_namespace.help or "_ARGCOMPLETE" in os.environ:
         return False
-    arguments = [*config.invocation_params.args, *config.getini("addopts"), os.environ.get("PYTEST_ADDOPTS")]
-    return config._inicfg.keys().isdisjoint(SETTINGS) and not may_use_options(arguments)
+    arguments = str([*config.invocation_params.args, *config.getini("addopts"), os.environ.get("PYTEST_ADDOPTS")])
+    # pytest reads more arguments from @file.
+    return "--flux" not in arguments and "@" not in arguments and config._inicfg.keys().isdisjoint(SETTINGS)
 
 
 def reserve_options(parser: pytest.Parser, config: pytest.Config) -> None:

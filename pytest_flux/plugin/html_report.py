@@ -305,7 +305,8 @@ def register(config: pytest.Config, pool: Callable[[], Pool | None]) -> None:
         _check_place(given, os.path.dirname(path))
     from pytest_flux.plugin.sharing.pool import OBSERVER
 
-    config.pluginmanager.register(Recorder(config, path, pool), OBSERVER)
+    if not config.pluginmanager.has_plugin(OBSERVER):
+        config.pluginmanager.register(Recorder(config, path, pool), OBSERVER)
 
 
 def _check_place(given: str, directory: str) -> None:

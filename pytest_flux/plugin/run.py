@@ -96,8 +96,13 @@ def enable_bindings() -> None:
 
 
 def configure(config: pytest.Config) -> None:
-    """Check the options, and register the plugins that they ask for. Raises UsageError."""
+    """Check the options, and register the plugins that they ask for. Raises UsageError.
+
+    This is called again when the session starts, because conftests and other plugins may have set more options.
+    """
     _check(config)
+    if options.value_of(config, "bindings"):
+        enable_bindings()
     flux_workers.fix_basetemp(config)
     _record(config)
     _search(config)

@@ -43,6 +43,12 @@ def test_ini_and_conftest(run: Run, pytester: pytest.Pytester) -> None:
 
 
 @pytest.mark.usefixtures("flux_python")
+def test_a_conftest_sets_the_option(run, pytester):
+    pytester.makeconftest("def pytest_configure(config): config.option.flux_bindings = True")
+    run("import flux\ndef test(): assert flux.Flux").assert_outcomes(passed=1)
+
+
+@pytest.mark.usefixtures("flux_python")
 @pytest.mark.slow
 def test_workers_have_it_too(run: Run) -> None:
     source = "import flux\nimport pytest\n@pytest.mark.parametrize('n', range(2))\ndef test(n): assert flux.Flux"

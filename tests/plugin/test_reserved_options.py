@@ -35,6 +35,14 @@ def test_a_conftest_sets_an_option(pytester, run_pytest):
     run_pytest().assert_outcomes(passed=1)
 
 
+@pytest.mark.parametrize("argument", ["-v", "--flux-strict"])
+def test_a_conftest_asks_for_a_report(pytester, run_pytest, argument):
+    pytester.makeconftest("def pytest_configure(config): config.option.flux_report = 'report.html'")
+    pytester.makepyfile("def test_it(): pass")
+    run_pytest(argument).assert_outcomes(passed=1)
+    assert (pytester.path / "report.html").is_file()
+
+
 @pytest.mark.parametrize("source", ["command line", "ini", "override", "environment", "file"])
 def test_an_option_is_known_before_the_conftests_are_loaded(pytester, run_pytest, monkeypatch, source):
     if source == "file" and pytest.version_tuple < (8, 2):
@@ -52,7 +60,7 @@ def test_an_option_is_known_before_the_conftests_are_loaded(pytester, run_pytest
 
 
 @pytest.mark.parametrize("is_loaded_by_conftest", [False, True])
-@pytest.mark.parametrize("order", ["tryfirst", "trylast"])
+@pytest.mark.parametrize("order", ["tryfirst", "trylast", "tryfirst=True, hookwrapper"])
 def test_another_plugin_adds_an_option(pytester, order, is_loaded_by_conftest):
     pytester.makepyfile(
         SIZE_IS_3,
@@ -61,6 +69,7 @@ def test_another_plugin_adds_an_option(pytester, order, is_loaded_by_conftest):
 
             @pytest.hookimpl({order}=True)
             def pytest_load_initial_conftests(args):
+                {"yield" if "wrapper" in order else ""}
                 args += ["--flux-size", "3"]
         """,
     )

@@ -63,7 +63,8 @@ def register(config: pytest.Config) -> None:
     except ImportError as error:
         raise pytest.UsageError(f"--flux-bad-days: {error}") from None
     days = BadDays(options.value_of(config, "bad_days"), _kinds(options.value_of(config, "faults")))
-    config.pluginmanager.register(days, "flux-bad-days")
+    if not config.pluginmanager.has_plugin("flux-bad-days"):
+        config.pluginmanager.register(days, "flux-bad-days")
 
 
 def _kinds(names: str) -> list[type[Fault]]:
