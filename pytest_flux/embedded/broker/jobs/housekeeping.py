@@ -122,9 +122,12 @@ class Housekeeping:
     def kill(self, signum: int, job_id: int | None, ranks: Iterable[int] | None) -> None:
         """Send a signal to the running programs, optionally only those of one job or on some ranks."""
         chosen = None if ranks is None else frozenset(ranks)
-        for cleaning in self._running.values():
+        for cleaning in list(self._running.values()):
             if job_id in (None, cleaning.job.id):
                 cleaning.command.kill(signum, chosen)
+                if chosen is not None:
+                    # The other nodes go on, so the turn of these might never come.
+                    cleaning.command.drop_killed()
 
     def unclean(self) -> list[tuple[Job, ResourceSet]]:
         """The jobs that are in housekeeping, with the resources that they have already released."""

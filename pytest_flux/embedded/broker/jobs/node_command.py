@@ -32,6 +32,7 @@ _FATAL = (signal.SIGHUP, signal.SIGINT, signal.SIGKILL, signal.SIGTERM)
 
 _MAX_LINE = 4096
 _UNREACHABLE = os.strerror(errno.EHOSTUNREACH)
+_NOT_EXECUTABLE = (errno.EACCES, errno.ENOENT, errno.ENOEXEC, errno.ENOTDIR)
 _LAUNCH_ERROR = "error launching process: "
 _LAUNCH_CODES = {errno.EPERM: 126, errno.EACCES: 126, errno.ENOENT: 127, errno.EHOSTUNREACH: 0}
 """Exit codes for a command that could not run. A lost node is not the command's fault."""
@@ -70,6 +71,7 @@ class NodeCommand:
         self._start_times: dict[int, float] = {}
         self._has_reported = self._is_starting = False
         self._pids: dict[int, int] = {}
+        self._refusals: dict[int, Message] = {}
         self._statuses: dict[int, int] = {}
         self._signals: dict[int, int] = {}
         self._partial_lines: dict[tuple[int, str], bytes] = {}
@@ -103,12 +105,16 @@ class NodeCommand:
         self._is_starting = False
 
     def _launch(self, rank: int) -> None:
+        nodeid = self._router.broker_of(rank)
+        if nodeid in self._refusals:
+            # The fake nodes of a broker share its files. Thousands of failing attempts would block it for seconds.
+            self._follow(rank, self._refusals[nodeid])
+            return
         environ = dict(self._environ)
         if self._router.has_fake_nodes:
             environ |= node_environ(self.hosts[rank], rank, environ)
         command = {"cmdline": self._command, "env": environ, "opts": {}, "channels": []}
         request = {"cmd": command, "flags": FLAGS_OUTPUT, "local_flags": 0}
-        nodeid = self._router.broker_of(rank)
         self._router.rpc("rexec.exec", request, partial(self._follow, rank), nodeid=nodeid, streaming=True)
 
     def kill(self, signum: int, ranks: Set[int] | None = None) -> None:
@@ -116,6 +122,11 @@ class NodeCommand:
         for rank in sorted(self.active if ranks is None else self.active & ranks):
             self._signals[rank] = signum
             self._deliver_signal(rank)
+
+    def drop_killed(self) -> None:
+        """Finish the waiting nodes that got a fatal signal now, instead of in their turn."""
+        for rank in [rank for rank in self._waiting if self._signals.get(rank) in _FATAL]:
+            self._finish(rank, self._signals.pop(rank, 0), None)
 
     def abandon(self, ranks: set[int]) -> None:
         """Stop waiting for these ranks. Their processes are only killed if other fake nodes need their turn."""
@@ -136,6 +147,8 @@ class NodeCommand:
             self._finish(rank, 0, _UNREACHABLE)
 
     def _follow(self, rank: int, message: Message) -> None:
+        if message.errnum in _NOT_EXECUTABLE:
+            self._refusals[self._router.broker_of(rank)] = message
         if message.errnum:
             self._finish(rank, *self._outcome(rank, message))
             return
