@@ -59,7 +59,7 @@ def _lines(flux: Flux, jobid: int, job: dict[str, Any]) -> Iterator[str]:
     events = _quietly(lambda: decode_eventlog(values["eventlog"]), [])
     jobspec = _quietly(lambda: with_updates(json.loads(values["jobspec"]), events), {})
     name = job.get("name") or _quietly(lambda: name_of(jobspec), "?")
-    yield f"{name}: {_state(flux, job, jobspec) if job.get('state') else _logged_state(jobid, events)}"
+    yield f"{name}: {_state(flux, job, jobspec, events) if job.get('state') else _logged_state(jobid, events)}"
     yield from _quietly(lambda: [_command(jobspec)], [])
     for event in events:
         if event["name"] == "exception":
@@ -163,20 +163,20 @@ def _logged_state(jobid: int, events: list[Any]) -> str:
     return result.state if events else "unknown to job-list"
 
 
-def _state(flux: Flux, job: dict[str, Any], jobspec: Jobspec) -> str:
+def _state(flux: Flux, job: dict[str, Any], jobspec: Jobspec, events: list[Any]) -> str:
     if job["state"] == INACTIVE:
         status = job.get("waitstatus")
         return (
             f"{result_name(job['result']).lower()}, exit code {exit_code(status or 0) or int(not job.get('success'))}"
         )
-    why = _quietly(lambda: _reason(flux, job, jobspec), "")
+    why = _quietly(lambda: _reason(flux, job, jobspec, events), "")
     if _quietly(lambda: flux.rpc("attr.get", {"name": "clock.mode"}).get(_TIMEOUT)["value"], "") == "manual":
         why = f"{why}; " * bool(why) + STANDS_STILL
     name = state_name(job["state"])
     return f"{name}, {why}" if why else name
 
 
-def _reason(flux: Flux, job: dict[str, Any], jobspec: Jobspec) -> str:
+def _reason(flux: Flux, job: dict[str, Any], jobspec: Jobspec, events: list[Any]) -> str:
     state = job["state"]
     if state == DEPEND:
         dependencies = [_dependency(text) for text in job.get("dependencies", ())]
@@ -190,6 +190,9 @@ def _reason(flux: Flux, job: dict[str, Any], jobspec: Jobspec) -> str:
             return "held because its priority is 0"
         return pending_reason(flux, job["id"], jobspec, _TIMEOUT)
     where = f" on {ranks_text(job['ranks'])}" if job.get("ranks") else ""
+    names = [event["name"] for event in events]
+    if names.count("prolog-start") > names.count("prolog-finish"):
+        return f"waiting for its prolog{where}"
     return f"finished and being cleaned up{where}" if state == CLEANUP else f"running{where}"
 
 

@@ -154,3 +154,21 @@ def test_plugin_is_removed_and_loaded(instance: FluxInstance, configure: Configu
     assert "prolog-start" not in names(events_after_alloc(instance, instance.submit(["true"])))
     instance.rpc("job-manager.jobtap", {"load": "perilog.so"})
     assert "prolog-start" in names(events_after_alloc(instance, instance.submit(["true"])))
+
+
+@pytest.mark.parametrize(("ranks", "nodes", "status"), [("0-1", 2, 15), ("1", 1, 256)])
+def test_a_job_that_lost_a_node_in_its_prolog_never_starts(engine, monkeypatch, tmp_path, ranks, nodes, status):
+    monkeypatch.setenv("PATH", engine.environ()["PATH"])
+    os.mkfifo(gate := tmp_path / "gate")
+    manager = {"plugins": [{"load": "perilog.so"}], "prolog": script(f"cat {gate}", per_rank=False)}
+    with pytest_flux.start(2, broker=engine.name, conf={"job-manager": manager, **NO_WORKERS}) as instance:
+        job = instance.submit(["true"], nodes=nodes, requires=f"rank:{ranks}")
+        dependent = instance.submit(["true"], dependency=f"afterstart:{job.id}")
+        job.wait_event("prolog-start")
+        instance.brokers[1].kill()
+        instance.rpc("resource.monitor-waitup", {"up": 1})
+        gate.write_text("")
+        events = events_after_alloc(instance, job)
+        assert names(events) == "prolog-start prolog-finish exception finish free clean"
+        assert context(events, "exception")["note"].endswith("(rank 1)")
+        assert (context(events, "finish"), dependent.wait()) == ({"status": status}, "FAILED")

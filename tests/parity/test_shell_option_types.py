@@ -9,7 +9,7 @@ import pytest_flux
 WRONG = """
     verbose=true nosetpgrp=false hwloc=1 hwloc.restrict=true taskmap=cyclic signal=true pmi-simple=1 input=file
     input.stdin=file input.limit=null output=file output.stdout=file output.mode=1 output.stderr.buffer=none
-    per-resource=node mpi=1 sysmon.period=1.5 stage-in=0
+    per-resource=node mpi=1 sysmon.period=1.5 stage-in=0 userrc=0
 """.split()
 RIGHT = "verbose=1 hwloc.restrict=1 signal=0 mpi=false output.limit=1000 output.limit=1M sysmon.period=1".split()
 

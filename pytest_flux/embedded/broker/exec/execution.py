@@ -28,7 +28,7 @@ from __future__ import annotations
 import os
 import signal
 from bisect import bisect_left
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from enum import Enum, auto
 
 from pytest_flux.embedded.broker import races
@@ -237,14 +237,19 @@ class Execution:
             self._links[rank] = Link(self._router, self._shells, rank, self._work.job_id, self._report, self.lose)
         self._not_ready, self._not_running = set(ranks), set(ranks)
 
-    def begin(self) -> None:
-        """Start the shells."""
+    def begin(self, lost: Sequence[int] = ()) -> None:
+        """Start the shells, unless the job has ``lost`` nodes."""
         self._link_shells()
         self._guest.log("init")
         if self._mock_exception == "init":
             self._fail_to_start("mock init exception generated")
             return
         self._guest.log("starting")
+        if lost:
+            # flux-core posts no `start` event, and ends the shells of the other nodes with SIGTERM.
+            status = signal.SIGTERM if len(lost) < len(self._ranks) else 1 << 8
+            self._fail_to_start(f"node failure on {self._host_of(lost[0])} (rank {lost[0]})", status)
+            return
         self._enter(State.RECORDING)
         time_limit = max(self._expiration - self._resources.starttime, 0.0)
         self._work.callbacks.started(
@@ -259,11 +264,11 @@ class Execution:
     def _mock_exception(self) -> object:
         return self._test_option("mock_exception")
 
-    def _fail_to_start(self, note: str) -> None:
+    def _fail_to_start(self, note: str, status: int = 1 << 8) -> None:
         """Raise an exception and end the job before any shell is started."""
         self._enter(State.OVER)
         self._work.callbacks.exception("exec", 0, note)
-        self._work.callbacks.finished(1 << 8)
+        self._work.callbacks.finished(status)
         self._guest.log("done")
         self._guest.end(self._work.release)
 

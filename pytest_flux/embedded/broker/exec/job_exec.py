@@ -5,7 +5,7 @@ from __future__ import annotations
 import errno
 import os
 import signal
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from functools import cached_property
 from math import inf
 
@@ -109,8 +109,8 @@ class MockExecution:
         self._exception_status: int | None = None
         self._status_of_loss = 0
 
-    def begin(self) -> None:
-        """Start the timer."""
+    def begin(self, lost: Sequence[int] = ()) -> None:
+        """Start the timer, unless the job has ``lost`` nodes."""
         self._guest.log("init")
         test = self._test
         try:
@@ -132,7 +132,9 @@ class MockExecution:
             self._fail("mock initialization exception generated")
             return
         self._guest.log("starting")
-        if not self._test.get("override"):
+        if lost and self._is_ended_by("the loss of a node"):
+            self._fail_node(lost[0], signal.SIGTERM if len(lost) < len(self._ranks) else 1 << 8)
+        elif not self._test.get("override"):
             self._run()
         if self._test.get("mock_exception") == "run":
             self._work.callbacks.exception("exec", 0, "mock run exception generated")
@@ -212,8 +214,11 @@ class MockExecution:
         if rank in self._ranks and not self._is_over and self._is_ended_by("the loss of a node"):
             # If the leading shell is lost, the job fails with exit code 1. If another shell is lost, the leading
             # shell ends the tasks with SIGTERM.
-            self._status_of_loss = 1 << 8 if rank == next(iter(self._ranks)) else (128 + signal.SIGTERM) << 8
-            self._work.callbacks.exception("exec", 0, f"node failure on {self._host_of(rank)} (rank {rank})")
+            self._fail_node(rank, 1 << 8 if rank == next(iter(self._ranks)) else (128 + signal.SIGTERM) << 8)
+
+    def _fail_node(self, rank: int, status: int) -> None:
+        self._status_of_loss = status
+        self._work.callbacks.exception("exec", 0, f"node failure on {self._host_of(rank)} (rank {rank})")
 
     def _complete(self, status: int) -> None:
         if self._is_over:
@@ -256,7 +261,6 @@ class JobExec:
         self._attributes = attributes
         self._config = config
         self._kvs = kvs
-        self._groups = groups
         self._shells = shells
         self._log = log
         self._executions: dict[int, Execution | MockExecution] = {}
@@ -267,9 +271,10 @@ class JobExec:
         # the meantime, or None.
         self._beginning: dict[int, tuple[str, int | None] | None] = {}
         self._online: set[int] = set()
-        self._watches = False
+        self._lost_brokers: set[int] = set()
         self._has_mocks = False
         self._limit = ProcessLimit() if attributes.has_fake_nodes else None
+        groups.watch("broker.online", self._members_changed)
 
     def configure(self, config: Mapping[str, Any]) -> None:
         """Apply new settings to the next jobs, because the module job-exec was loaded again."""
@@ -294,7 +299,6 @@ class JobExec:
         if job.was_started:
             self._reattach(job, callbacks)
             return
-        self._watch()
         # Start the job in the next round of the reactor: the job manager is still processing an event, and the start
         # of a job posts further events. The job may be cancelled before the next round.
         self._beginning[job.id] = None
@@ -321,12 +325,9 @@ class JobExec:
                 self._real[job_id] = execution
                 if self._limit is not None and not execution.admit(self._limit):
                     return
-            execution.begin()
+            execution.begin(self._lost_ranks(resources))
             if exception is not None:
                 execution.terminate(*exception)
-            # A fake node may have failed since it was allocated, for example during the prolog.
-            for rank in self._router.powered_off:
-                execution.lose(rank)
         except Exception as error:  # noqa: BLE001
             # Unchecked jobspecs, schedulers and damaged stores can cause any kind of error. End only this job.
             self._fail(job_id, callbacks, error)
@@ -479,17 +480,18 @@ class JobExec:
         for listener in self._router.on_power_off[:]:
             listener()
 
+    def _lost_ranks(self, resources: dict[str, Any]) -> list[int]:
+        """The nodes of a job that have failed since they were allocated, for example during the prolog."""
+        off, lost = self._router.powered_off, self._lost_brokers
+        return [rank for rank in ResourceSet.decode(resources) if rank in off or rank in lost] if off or lost else []
+
     def _lose(self, rank: int) -> None:
         for execution in list(self._executions.values()):
             execution.lose(rank)
 
-    def _watch(self) -> None:
-        if not self._watches:
-            self._watches = True
-            self._groups.watch("broker.online", self._members_changed)
-
     def _members_changed(self, members: str) -> None:
         online = set(decode_idset(members))
+        self._lost_brokers = (self._lost_brokers | self._online) - online
         for rank in self._online - online:
             self._lose(rank)
         self._online = online

@@ -117,7 +117,8 @@ def check_options(options: dict[str, Any], size: int, shell: int = 0) -> list[Me
     ``size`` is the number of shells, ``shell`` the index of this one. Return the messages that this shell must log.
     """
     for name in _FLUX_SHELL_ONLY:
-        if is_set(options, name):
+        # A Lua script reads `userrc`, and 0 is true in Lua.
+        if is_set(options, name) or (name == "userrc" and type(options.get(name)) is int):
             raise ShellFailure(f"{name}: this option needs flux-core: embedded brokers have no job shell to extend")
     if is_set(options, "hwloc") and nested(options, "hwloc", "xmlfile") not in (None, 0):
         raise ShellFailure("hwloc.xmlfile: this option needs flux-core: embedded brokers do not have hwloc")

@@ -268,8 +268,9 @@ def test_nodes_are_lost_during_the_prolog(tmp_path, nodes):
     with start_plain(tmp_path, nodes + 1, conf=prolog("sleep", "600")) as instance:
         instance.faults.add(lose(rank=f"1-{nodes}" if nodes > 1 else 1, at="1m", lasts="1m"))
         job = instance.submit_mock(1, nodes=nodes, requires="not rank:0")
+        dependent = instance.submit_mock(1, dependency=f"afterstart:{job.id}")
         instance.wait_all()
-        assert job.status == "FAILED"
+        assert job.status == dependent.status == "FAILED"
 
 
 @pytest.mark.slow
@@ -277,6 +278,7 @@ def test_a_cancellation_reaches_the_prolog_of_all_nodes(tmp_path):
     with start_plain(tmp_path, 2000, conf=prolog("sleep", "600")) as instance:
         job = instance.submit_mock(1, nodes=2000)
         job.wait_event("prolog-start")
+        assert "RUN, waiting for its prolog on ranks 0-1999" in job.story()
         job.cancel()
         instance.wait_all()
         assert (job.status, instance.rpc("resource.status")["drain"]) == ("CANCELED", {})
@@ -290,6 +292,17 @@ def test_a_signal_reaches_the_housekeeping_of_all_nodes(tmp_path, name):
         instance.clock.run_until(lambda: first.state == "INACTIVE")
         instance.run(f"flux housekeeping kill --all -s {getattr(signal, 'SIG' + name):d}", check=True)
         instance.clock.run_until(lambda: second.state == "RUN", limit="5m")
+
+
+@pytest.mark.slow
+def test_killing_the_housekeeping_of_a_waiting_node_releases_it(tmp_path):
+    table = {"command": ["sleep", "600"], "release-after": "0s"}
+    with start_plain(tmp_path, 70, conf={"job-manager": {"housekeeping": table}}) as instance:
+        first, second = instance.submit_mock(1, nodes=70), instance.submit_mock("1h")
+        instance.clock.run_until(lambda: first.state == "INACTIVE")
+        instance.run("flux housekeeping kill -t 69", check=True)
+        instance.clock.run_until(lambda: second.state == "RUN", limit="5m")
+        assert list(second.ranks) == [69]
 
 
 @pytest.mark.slow
