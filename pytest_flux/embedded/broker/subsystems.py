@@ -20,6 +20,7 @@ from pytest_flux.embedded.broker.core import defaults
 from pytest_flux.embedded.broker.modules.table import Arguments, ModuleConfig, Modules
 from pytest_flux.protocol.blobref import DIGEST_SIZES
 from pytest_flux.protocol.errors import FluxError
+from pytest_flux.protocol.idset import encode_idset
 from pytest_flux.protocol.job_state import CLEANUP
 from pytest_flux.protocol.schedulers import FLUXION_MODULES, QMANAGER
 from pytest_flux.protocol.stdlog import LOG_DEBUG, LOG_ERR, LOG_INFO
@@ -82,6 +83,7 @@ class Subsystems:
         self._content: ContentStore | None = None
         self._kvs: Kvs | None = None
         self._start_log: StartLog | None = None
+        self._failed_ranks: set[int] = set()
         self._enclosing: Enclosing | None = None
         self._inventory: Inventory | None = None
         self._shells: Shells | None = None
@@ -183,11 +185,19 @@ class Subsystems:
 
             self._enclosing = find_enclosing(self._reactor, self._attributes, self._log)
             if self._enclosing is not None and self._attributes.condensed_size:
-                self._enclosing.watch_failures(self._power_off)
+                self._enclosing.watch_failures(self._note_failure)
         return self._enclosing
 
-    def _power_off(self, rank: int) -> None:
-        self._router.rpc("resource.fake-power", {"rank": rank, "on": False})
+    def _note_failure(self, rank: int) -> None:
+        # Thousands of nodes can fail together, and each request costs in proportion to the size of the instance.
+        if not self._failed_ranks:
+            self._reactor.call_soon(self._power_off)
+        self._failed_ranks.add(rank)
+
+    def _power_off(self) -> None:
+        ranks, self._failed_ranks = self._failed_ranks, set()
+        if ranks:
+            self._router.rpc("resource.fake-power", {"ranks": encode_idset(ranks), "on": False})
 
     def drop_lost_nodes(self) -> None:
         """In a condensed instance, kill the tasks of lost nodes now, before a signal can reach them.
@@ -195,8 +205,8 @@ class Subsystems:
         The loss of a critical node arrives as the signal that ends the instance. Dead nodes run no signal handlers.
         """
         if self._enclosing is not None and self._attributes.condensed_size:
-            for rank in self._enclosing.offline_ranks():
-                self._power_off(rank)
+            self._failed_ranks.update(self._enclosing.offline_ranks())
+            self._power_off()
 
     @property
     def inventory(self) -> Inventory:

@@ -103,7 +103,7 @@ class Router:
                 self._serve(service, message)
             else:
                 self._to_parent(message)
-        elif nodeid == self.rank or nodeid < self.condensed_size:
+        elif nodeid == self.rank or (nodeid < self.condensed_size and nodeid not in self.powered_off):
             if service is not None:
                 self._serve(service, message)
             else:

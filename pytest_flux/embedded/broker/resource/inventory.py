@@ -445,7 +445,9 @@ class Inventory:
         known.clear()
         known.update(now)
         if joined == "online":
-            self.lost = (self.lost | gone) - new - self._powered_off
+            # A fake node can boot again, but it never rejoins a nested instance.
+            may_return = set() if self._attributes.condensed_size else self._powered_off
+            self.lost = (self.lost | gone) - new - may_return
         for name, ranks in ((joined, new), (left, gone)):
             if ranks:
                 self.journal.post(name, {"idset": encode_idset(ranks)}, commit=False)

@@ -69,6 +69,7 @@ class RemoteProcess:
         local_flags: int = 0,
     ) -> None:
         self._owner = owner
+        self.nodeid = request.message.nodeid
         self.command = command
         self.flags = flags
         self.background = not request.message.is_streaming

@@ -55,6 +55,8 @@ class RexecService(Service):
         self._is_closing = False
         self._processes: list[RemoteProcess] = []
         self._done: Callable[[], None] | None = None
+        if router.condensed_size:
+            router.on_power_off.append(self._end_on_lost_nodes)
 
     def receive(self, message: Any) -> None:  # noqa: ANN401
         """Handle a request. In an instance with guests, rank 0 refuses requests from other ranks."""
@@ -255,6 +257,17 @@ class RexecService(Service):
                 process.leave()
             if process.waiter is not None and is_gone(process.waiter):
                 process.waiter = None
+
+    def _end_on_lost_nodes(self) -> None:
+        """In a condensed instance, act as if the brokers of the lost nodes had died."""
+        for process in [each for each in self._processes if each.nodeid and each.nodeid in self.router.powered_off]:
+            for request in (process.listener, process.waiter):
+                if request is not None:
+                    request.error(errno.EHOSTUNREACH)
+            if process.status is None:
+                self._end(process, signal.SIGKILL)
+            process.waiter = None
+            process.leave()
 
     def settle(self, process: RemoteProcess) -> None:
         """Forget a process that has ended, unless a client may still wait for it."""

@@ -326,3 +326,25 @@ def test_a_nested_instance_selects_jobs_by_all_its_hosts(tmp_path):
     script = "flux run true && flux jobs -ano {nodelist} -i n[0-1999]"
     with start_plain(tmp_path, 2000) as instance:
         assert instance.run(["flux", "alloc", "-N2000", "sh", "-c", script], check=True).stdout == "n0\n"
+
+
+AFTER_A_LOSS = """
+flux exec -n -r $LAST sleep 1h; echo running $?
+sleep 1h
+flux exec -n -r $LAST true; echo new $?
+flux exec -n -r 1 true; echo other $?
+echo missing $(($LAST + 1 - $(flux resource list -s all -no {nnodes})))
+flux run --requires=rank:$LAST true; echo required $?
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("nodes", "lost"), [(4, 2), (200, 2), (11_000, 5000)])
+def test_a_nested_instance_loses_nodes(tmp_path, nodes, lost):
+    with start_plain(tmp_path, nodes, scheduler="fluxion") as instance:
+        instance.faults.add(lose(rank=f"{nodes - lost}-{nodes - 1}", at="10m", lasts="1m"))
+        script = f"LAST={nodes - 1}{AFTER_A_LOSS}"
+        instance.run(["flux", "batch", f"-N{nodes}", "--error=errors", "--wrap", script], cwd=tmp_path, check=True)
+        (job,) = instance.wait_all()
+        lines = job.output(text=True, files=True).stdout.splitlines()
+        assert lines == ["running 68", "new 68", "other 0", f"missing {lost}", "required 1"]
