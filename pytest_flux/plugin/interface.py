@@ -1,8 +1,8 @@
-"""The options and ini settings. A run that uses none of them only reserves their names, in ``essentials.py``."""
+"""The options and ini settings. Even an unused plugin loads this module if ``essentials.py`` cannot reserve them."""
 
 from __future__ import annotations
 
-from typing import Any, NamedTuple
+from typing import Any
 
 import pytest
 
@@ -15,14 +15,16 @@ SCHEDULERS = ("simple", "fluxion")
 KEPT = ("no", "failed", "all")
 
 
-class Setting(NamedTuple):
+class Setting:
     """An option ``--flux-NAME`` together with its ini setting ``flux_NAME``."""
 
-    name: str
-    metavar: str
-    default: object
-    text: str
-    choices: tuple[str, ...] = ()
+    # Not a NamedTuple or a dataclass, whose creation would add a tenth to the cost of the unused plugin.
+    def __init__(self, name: str, metavar: str, default: object, text: str, choices: tuple[str, ...] = ()) -> None:
+        self.name = name
+        self.metavar = metavar
+        self.default = default
+        self.text = text
+        self.choices = choices
 
 
 SHAPE = (
@@ -83,7 +85,8 @@ def add_options(parser: pytest.Parser) -> None:
     group = parser.getgroup("flux", "Flux instances")
     if any(option.dest == "flux_sweep" for option in group.options):
         return
-    add_option = group.addoption
+    # addoption() first compares the option with all others of the group, which doubles the time of this function.
+    add_option = getattr(group, "_addoption", group.addoption)
     # Since pytest 9, numbers and booleans in TOML files must be declared.
     types: dict[type, Any] = {bool: "bool"}
     if pytest.version_tuple >= (8, 4):
