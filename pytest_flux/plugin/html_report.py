@@ -295,7 +295,7 @@ class Recorder:
         page.write(self._path, data)
 
 
-def register(config: pytest.Config, pool: Callable[[], Pool | None]) -> None:
+def register(config: pytest.Config, pool: Callable[[], Pool | None]) -> Recorder:
     """Register a Recorder for this run. Raises UsageError if the path is not usable."""
     given: str = options.value_of(config, "report")
     path = os.path.abspath(os.path.join(config.invocation_params.dir, os.path.expanduser(given)))
@@ -305,8 +305,9 @@ def register(config: pytest.Config, pool: Callable[[], Pool | None]) -> None:
         _check_place(given, os.path.dirname(path))
     from pytest_flux.plugin.sharing.pool import OBSERVER
 
-    if not config.pluginmanager.has_plugin(OBSERVER):
-        config.pluginmanager.register(Recorder(config, path, pool), OBSERVER)
+    recorder = Recorder(config, path, pool)
+    config.pluginmanager.register(recorder, OBSERVER)
+    return recorder
 
 
 def _check_place(given: str, directory: str) -> None:

@@ -24,6 +24,7 @@ if TYPE_CHECKING:
 
 __tracebackhide__ = is_plain
 _POOL = pytest.StashKey["Pool"]()
+_PLUGINS = pytest.StashKey[list[object]]()
 _SURROUNDINGS = pytest.StashKey[tuple[dict[str, str], str]]()
 # Instances of these scopes are started in advance, if one of the next _AHEAD tests needs them.
 _WIDE: dict[str, type[pytest.Collector]] = {"module": pytest.Module, "session": pytest.Session}
@@ -98,12 +99,16 @@ def enable_bindings() -> None:
 def configure(config: pytest.Config) -> None:
     """Check the options, and register the plugins that they ask for. Raises UsageError.
 
-    This is called again when the session starts, because conftests and other plugins may have set more options.
+    This is called again when the session starts, because conftests and other plugins may have changed options.
     """
     _check(config)
     if options.value_of(config, "bindings"):
         enable_bindings()
     flux_workers.fix_basetemp(config)
+    for plugin in config.stash.get(_PLUGINS, []):
+        if config.pluginmanager.is_registered(plugin):
+            config.pluginmanager.unregister(plugin)
+    config.stash[_PLUGINS] = []
     _record(config)
     _search(config)
 
@@ -135,7 +140,7 @@ def _record(config: pytest.Config) -> None:
     if options.value_of(config, "report"):
         from pytest_flux.plugin import html_report
 
-        html_report.register(config, lambda: pool_if_any(config))
+        config.stash[_PLUGINS].append(html_report.register(config, lambda: pool_if_any(config)))
 
 
 def _search(config: pytest.Config) -> None:
@@ -143,7 +148,7 @@ def _search(config: pytest.Config) -> None:
     if options.value_of(config, "bad_days"):
         from pytest_flux.plugin.bad_days import search as bad_days
 
-        bad_days.register(config)
+        config.stash[_PLUGINS].append(bad_days.register(config))
     elif config.getoption("flux_faults") is not None:
         raise pytest.UsageError("--flux-faults requires --flux-bad-days=N")
 

@@ -1,5 +1,7 @@
 """A run that mentions none of our options only reserves their names. Other code must not notice the difference."""
 
+import re
+
 import pytest
 
 from pytest_flux.plugin import essentials, interface
@@ -35,12 +37,22 @@ def test_a_conftest_sets_an_option(pytester, run_pytest):
     run_pytest().assert_outcomes(passed=1)
 
 
-@pytest.mark.parametrize("argument", ["-v", "--flux-strict"])
+@pytest.mark.parametrize("argument", ["-v", "--flux-strict", "--flux-report=other.html"])
 def test_a_conftest_asks_for_a_report(pytester, run_pytest, argument):
     pytester.makeconftest("def pytest_configure(config): config.option.flux_report = 'report.html'")
     pytester.makepyfile("def test_it(): pass")
     run_pytest(argument).assert_outcomes(passed=1)
-    assert (pytester.path / "report.html").is_file()
+    assert [path.name for path in pytester.path.glob("*.html")] == ["report.html"]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("given", "days"), [(0, 2), (5, 2), (5, 0)])
+def test_a_conftest_sets_the_number_of_bad_days(pytester, given, days):
+    pytester.makeconftest(f"def pytest_configure(config): config.option.flux_bad_days = {days}")
+    pytester.makepyfile("def test_it(flux_instance): flux_instance.submit_mock(0.01); flux_instance.wait_all()")
+    result = pytester.runpytest_subprocess("--flux-broker=embedded", f"--flux-bad-days={given}")
+    result.assert_outcomes(passed=1)
+    assert re.findall(r"on (\d+) days", result.stdout.str()) == ([str(days)] if days else [])
 
 
 @pytest.mark.parametrize("source", ["command line", "ini", "override", "environment", "file"])

@@ -47,7 +47,7 @@ _MOST_STEPS = 200
 """The maximum number of additional runs to find the smallest day on which a test fails."""
 
 
-def register(config: pytest.Config) -> None:
+def register(config: pytest.Config) -> BadDays:
     """Check the options, and add the plugin that runs tests on days with faults. Raises UsageError."""
     broker = given_settings.shape_of(config).get("broker", "auto")
     if broker not in attempt.EMBEDDED:
@@ -63,8 +63,8 @@ def register(config: pytest.Config) -> None:
     except ImportError as error:
         raise pytest.UsageError(f"--flux-bad-days: {error}") from None
     days = BadDays(options.value_of(config, "bad_days"), _kinds(options.value_of(config, "faults")))
-    if not config.pluginmanager.has_plugin("flux-bad-days"):
-        config.pluginmanager.register(days, "flux-bad-days")
+    config.pluginmanager.register(days, "flux-bad-days")
+    return days
 
 
 def _kinds(names: str) -> list[type[Fault]]:
