@@ -108,18 +108,16 @@ def _adjusted(
         asked = jobspec_counts(jobspec)
     except (ProtocolError, KeyError, TypeError, ValueError):
         return resources
-    if (
-        asked.nnodes < 2
-        or asked.exclusive
-        or isinstance(options.get("per-resource"), dict)
-        or slot_count(jobspec, resources) <= sum(counts)
-    ):
+    if asked.nnodes < 2 or asked.exclusive or isinstance(options.get("per-resource"), dict):
         return resources
+    slots = slot_count(jobspec, resources)
+    if slots <= sum(counts):
+        return resources
+    # A slot is a share of the allocation, which exceeds the request under a node-exclusive policy.
+    cores = sum(node.cores.bit_count() for node in resources.nodes.values()) // slots
+    gpus = sum(node.gpus.bit_count() for node in resources.nodes.values()) // slots
     nodes = {
-        rank: node._replace(
-            cores=lowest(node.cores, count * asked.cores_per_slot),
-            gpus=lowest(node.gpus, count * asked.gpus_per_slot),
-        )
+        rank: node._replace(cores=lowest(node.cores, count * cores), gpus=lowest(node.gpus, count * gpus))
         for (rank, node), count in zip(resources.nodes.items(), counts, strict=True)
     }
     return ResourceSet(nodes, nslots=resources.nslots, expiration=resources.expiration)
