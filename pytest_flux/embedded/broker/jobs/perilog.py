@@ -50,6 +50,7 @@ class _Run:
         self.state = "running"
         self.status = 0
         self.failed: set[int] = set()
+        self.canceled: set[int] = set()
         self.terminated: dict[int, float] = {}
         """For each active rank that was sent SIGTERM, the time of the signal."""
         self.abandoned: set[int] = set()
@@ -102,8 +103,14 @@ class Perilog:
         elif name == "exception" and event["context"]["severity"] == 0:
             run = self._runs.get(job.id)
             if run is not None and run.is_awaited and run.script.cancel_on_exception and run.command.active:
-                self._terminate(run, run.command.active - run.terminated.keys(), "canceled")
-                self._check_timeouts(run)
+                self._cancel(run)
+
+    def _cancel(self, run: _Run) -> None:
+        ranks = run.command.active - run.terminated.keys()
+        run.canceled |= ranks
+        # If fake nodes take turns, earlier ones may have timed out. flux-core would have drained those by now.
+        self._terminate(run, ranks, "timeout" if run.state == "timeout" and run.canceled else "canceled")
+        self._check_timeouts(run)
 
     def _post(self, job: Job, name: str, what: str, **context: int) -> None:
         self._events.post(job, f"{name}-{what}", {"description": f"job-manager.{name}", **context})
@@ -178,7 +185,7 @@ class Perilog:
             run.status = max(run.status, status)
         if not run.command.active:
             drains = run.script.per_rank and run.status and run.state != "canceled"
-            self._drain(run, run.abandoned or (run.failed if drains else set()))
+            self._drain(run, run.abandoned or (run.failed - run.canceled if drains else set()))
 
     def _drain(self, run: _Run, ranks: set[int]) -> None:
         """Drain ranks, and then post the result of the script."""
