@@ -218,6 +218,7 @@ class Broker:
             job_events=subsystems.count_job_events,
             has_jobs=subsystems.has_active_jobs,
             live_jobs=subsystems.live_jobs,
+            initial_program=lambda: next((pid for phase, _, pid in self.runat.running() if phase == "rc2"), 0),
         )
         self._timekeeper, services = make_timekeeper(
             self.reactor, self.router, self.overlay, self.attributes, self.log, workload
@@ -227,10 +228,7 @@ class Broker:
     def _configured_topology(self) -> Topology:
         tbon.configure(self.attributes, self.config)
         topology = tbon.topology(self.attributes, self._boot)
-        rank = self._boot.rank
-        self.attributes.set("tbon.descendants", str(topology.descendant_count(rank)))
-        self.attributes.set("tbon.level", str(topology.level(rank)))
-        self.attributes.set("tbon.maxlevel", str(topology.maxlevel))
+        tbon.describe(self.attributes, topology, self._boot.rank)
         return topology
 
     def _program_environ(self) -> dict[str, str]:
@@ -310,7 +308,6 @@ class Broker:
         if self.router.parent is not None:
             attributes.set("tbon.parent-endpoint", cards.parent_endpoint)
         attributes.setdefault("hostlist", cards.hostlist)
-        attributes.setdefault("broker.critical-ranks", encode_idset(topology.internal_ranks()))
         return cards.parent_endpoint
 
     def follow_config(self, post: Callable[[str], None]) -> None:

@@ -220,7 +220,7 @@ class Subsystems:
             if "noverify" in options:
                 config = {**config, "resource": {**config.get("resource", {}), "noverify": True}}
             self._inventory = Inventory(
-                self._attributes.condensed_size or self._router.size,
+                self._router.apparent_size,
                 self._attributes,
                 config,
                 self._log,

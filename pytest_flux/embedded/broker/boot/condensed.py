@@ -9,12 +9,8 @@ from __future__ import annotations
 import os
 
 from pytest_flux.embedded.broker.core.attributes import Attributes
-from pytest_flux.embedded.broker.core.topology import Topology
 from pytest_flux.protocol.hostlist import decode_hostlist
-from pytest_flux.protocol.idset import encode_idset
 from pytest_flux.system import fake_node
-
-_DEFAULT_TOPOLOGY = "kary:32"
 
 
 def describe_condensed(attributes: Attributes) -> None:
@@ -24,7 +20,3 @@ def describe_condensed(attributes: Attributes) -> None:
     attributes.set("size", str(size))
     attributes.setdefault("hostlist", hostlist)
     attributes.set("broker.mapping", f"[[0,{size},1,1]]")
-    attributes.correct("broker.quorum", "1")
-    # The enclosing instance ends this one if a critical node fails, and otherwise lets it continue.
-    topology = Topology(attributes.get("tbon.topo") or _DEFAULT_TOPOLOGY, size, None)
-    attributes.setdefault("broker.critical-ranks", encode_idset(topology.internal_ranks()))

@@ -9,6 +9,7 @@ from pytest_flux.embedded.broker.core.topology import Topology, custom_parents
 from pytest_flux.embedded.broker.overlay.parent_link import IPC
 from pytest_flux.protocol.duration import format_duration, parse_duration
 from pytest_flux.protocol.errors import FluxError, ProtocolError
+from pytest_flux.protocol.idset import encode_idset
 from pytest_flux.protocol.json_value import kind_of
 
 TYPE_CHECKING = False
@@ -70,6 +71,16 @@ def topology(attributes: Attributes, boot: Boot) -> Topology:
         return Topology(uri, boot.size, custom_parents(boot.hosts) if boot.hosts else None)
     except ValueError as error:
         raise ValueError(f"error creating '{uri}' topology: {error}") from None
+
+
+def describe(attributes: Attributes, tree: Topology, rank: int) -> None:
+    """Set the attributes that follow from the tree. A condensed instance shows the tree of all its nodes."""
+    if attributes.condensed_size:
+        tree = Topology(attributes.get("tbon.topo") or "", attributes.condensed_size, None)
+    attributes.set("tbon.descendants", str(tree.descendant_count(rank)))
+    attributes.set("tbon.level", str(tree.level(rank)))
+    attributes.set("tbon.maxlevel", str(tree.maxlevel))
+    attributes.setdefault("broker.critical-ranks", encode_idset(tree.internal_ranks()))
 
 
 def endpoint(boot: Boot, rank: int, rundir: str) -> str:

@@ -40,7 +40,7 @@ from pytest_flux.system import clock_socket, following
 from pytest_flux.system.activity import RESTING, WORKING, Activity, ProcessWatch
 from pytest_flux.system.file_ages import FileAges
 from pytest_flux.system.orphans import kill_daemons
-from pytest_flux.system.process_table import environment_of
+from pytest_flux.system.process_table import environment_of, has_exited
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -609,13 +609,14 @@ class LeadingTimekeeper(Timekeeper):
         )
         # A script only starts to work once its sleep has been ended.
         has_script = not self._sleepers.are_due and self._scripts.are_working(report.clients)
-        if (
-            report.unsettled
-            or has_script
-            or (activity.state == RESTING and self._helpers.has_unnoticed_exit(report.roots))
-        ):
+        if report.unsettled or has_script or (activity.state == RESTING and self._has_unnoticed_exit(report)):
             return activity._replace(state=WORKING, is_starting=True)
         return activity
+
+    def _has_unnoticed_exit(self, report: Report) -> bool:
+        # A short batch script can start and end between two looks. Its brokers then shut down, but looks ignore them.
+        scripts = (each.initial_program for each in self._reports if each.initial_program)
+        return any(map(has_exited, scripts)) or self._helpers.has_unnoticed_exit(report.roots)
 
     def _look_later(self) -> None:
         now = self._reactor.monotonic()

@@ -100,7 +100,9 @@ class NestedTimekeeper(Timekeeper):
     def _send_report(self, offset: int, report: Report) -> None:
         assert self._channel is not None
         due = None if report.due is None else report.due - offset
-        self._channel.send({"report": report._replace(due=due, job_events=self._workload.job_events())._asdict()})
+        work = self._workload
+        report = report._replace(due=due, job_events=work.job_events(), initial_program=work.initial_program())
+        self._channel.send({"report": report._asdict()})
 
     def _release(self) -> None:
         self._is_released = True

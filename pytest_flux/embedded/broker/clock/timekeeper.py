@@ -65,6 +65,8 @@ class Report(NamedTuple):
     ignored: Sequence[int] = ()
     job_events: int = 0
     """The number of job events in a nested instance. Only its rank 0 sets this, for the outermost instance."""
+    initial_program: int = 0
+    """The process id of a nested instance's initial program. Only its rank 0 sets this."""
 
 
 class Workload(NamedTuple):
@@ -88,6 +90,8 @@ class Workload(NamedTuple):
     """Whether any job is pending or running."""
     live_jobs: Callable[[], list[int]]
     """The ids of the jobs that have yet to reach the state CLEANUP."""
+    initial_program: Callable[[], int]
+    """The process id of the initial program, or 0."""
 
 
 class Timekeeper:
@@ -247,7 +251,7 @@ def merge(reports: Sequence[Report]) -> Report:
     """Combine the reports of several brokers."""
     if len(reports) == 1:
         return reports[0]
-    due, busy, moved, unsettled, *pids, _ = zip(*reports, strict=True)
+    due, busy, moved, unsettled, *pids, _, _ = zip(*reports, strict=True)
     roots, clients, ignored = ([pid for each in lists for pid in each] for lists in pids)
     return Report(earliest(*due), any(busy), any(moved), any(unsettled), roots, clients, ignored)
 

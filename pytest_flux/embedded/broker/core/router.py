@@ -86,6 +86,11 @@ class Router:
         self._matchtags = count(1)
         self._sequence = 0
 
+    @property
+    def apparent_size(self) -> int:
+        """The size that programs see. In a condensed instance, it exceeds the number of brokers."""
+        return self.condensed_size or self.size
+
     def broker_of(self, rank: int) -> int:
         """The broker that runs the processes of a rank: rank 0 for a fake node without a broker."""
         return 0 if self.has_fake_nodes and rank >= self.size else rank

@@ -470,15 +470,10 @@ class JobExec:
     # -- lost nodes
 
     def power(self, ranks: set[int], *, on: bool) -> None:
-        """Switch fake nodes on or off. Their jobs and scripts then lose them, as if their brokers had died."""
-        if on:
-            self._router.powered_off -= ranks
-            return
-        self._router.powered_off |= ranks
-        for rank in sorted(ranks):
-            self._lose(rank)
-        for listener in self._router.on_power_off[:]:
-            listener()
+        """Switch fake nodes on or off. Jobs lose a node that is switched off, as if its broker had died."""
+        if not on:
+            for rank in sorted(ranks):
+                self._lose(rank)
 
     def _lost_ranks(self, resources: dict[str, Any]) -> list[int]:
         """The nodes of a job that have failed since they were allocated, for example during the prolog."""

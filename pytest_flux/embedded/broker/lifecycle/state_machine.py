@@ -85,10 +85,10 @@ class Quorum:
         self._online: set[int] = set()
         self._warned = False
         self._told = -_QUIET
-        self.size = self._configured()
+        self.size = min(self._configured(), router.size)
 
     def _configured(self) -> int:
-        size = self._router.size
+        size = self._router.apparent_size
         value = self._attributes.setdefault("broker.quorum", str(size)) or ""
         # Older versions of flux-core accepted a set of ranks. As flux-core does, convert the two common sets to the
         # number of their ranks.
@@ -344,7 +344,8 @@ class StateMachine:
         if following == self.state:
             self._log(LOG_DEBUG, f"{event}: ignored in {self.state}")
             return
-        now = self._clock.monotonic()
+        # A virtual clock can be set back a little: see VirtualClock.follow.
+        now = max(self._clock.monotonic(), self.since)
         self._log(LOG_INFO, f"{event}: {self.state}->{following} {format_duration(now - self.since)}")
         self.state, self.since = following, now
         while self._timers:

@@ -196,7 +196,7 @@ class StateMachineService(Service):
     def get(self, request: Request) -> Answer:
         """→ ``{state, duration}``."""
         machine = self._machine
-        return {"state": machine.state, "duration": self._clock.monotonic() - machine.since}
+        return {"state": machine.state, "duration": max(self._clock.monotonic() - machine.since, 0.0)}
 
     @method("wait", roles=ALL, waits=True)
     def wait(self, request: Request) -> Answer | Later:

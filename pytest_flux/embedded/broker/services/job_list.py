@@ -73,7 +73,7 @@ class JobListService(Service):
             payload = request.json()
             chosen_by = payload["constraint"] if "constraint" in payload else _legacy(request)
             limit_of_all = self._config.get("job-list", {}).get("max_comparisons", 0)
-            size = self.router.condensed_size or self.router.size
+            size = self.router.apparent_size
             nnodes = self._config.get("fake-resources", {}).get("nnodes", size)
             match = compile_match(chosen_by, self._means_all, limit_of_all, self._queues.parents, nnodes)
         except ProtocolError as error:

@@ -101,7 +101,7 @@ class ResourceService(Service):
             raise FluxError(error.errno or errno.EIO, f"{path}: {error.strerror}") from None
         except ProtocolError as error:
             raise FluxError(errno.EINVAL, str(error)) from None
-        size = self.router.condensed_size or self.router.size
+        size = self.router.apparent_size
         if max(resources, default=-1) >= size and not force:
             text = f"resource object contains ranks execeeding size={size} (override with -f))"
             raise FluxError(errno.EINVAL, text)
@@ -139,7 +139,7 @@ class ResourceService(Service):
     def monitor_waitup(self, request: Request) -> Answer | Later:
         """``{up}`` → an empty response, sent once exactly ``up`` ranks are online."""
         up = request.field("up", int)
-        if not 0 <= up <= (self.router.condensed_size or self.router.size):
+        if not 0 <= up <= self.router.apparent_size:
             raise FluxError(errno.EPROTO, "up value is out of range")
         return None if up == len(self._inventory.online) else self.hold(request)
 
@@ -156,10 +156,16 @@ class ResourceService(Service):
         ENOENT if the instance has no ``[fake-resources]``, EINVAL if it has no such rank.
         """
         ranks = request.field("ranks", str, None) or str(request.field("rank", int))
-        on = request.field("on", bool)
-        self._inventory.power(set(decode_idset(ranks)), on=on)
+        on, nodes = request.field("on", bool), set(decode_idset(ranks))
+        self._inventory.power(nodes, on=on)
+        if on:
+            self.router.powered_off -= nodes
+        else:
+            self.router.powered_off |= nodes
 
         def done(_: Message) -> None:
+            for listener in () if on else self.router.on_power_off[:]:
+                listener()
             self.release(request)
             request.respond()
 

@@ -6,6 +6,7 @@ import errno
 import os
 import signal
 import socket
+import subprocess
 from types import SimpleNamespace
 from unittest import mock
 
@@ -59,7 +60,7 @@ class Broker:
         self.overlay = SimpleNamespace(online=[], tracers=[], on_change=[])
         self.attributes = Attributes({"clock.mode": "manual"})
         self.work = SimpleNamespace(busy=False, unsettled=False, helpers=set(), job_events=0, has_jobs=False)
-        vars(self.work).update(roots=[], spares=[], clients=[], live_jobs=[])
+        vars(self.work).update(roots=[], spares=[], clients=[], live_jobs=[], initial_program=0)
         workload = Workload(*(lambda name=name: getattr(self.work, name) for name in Workload._fields))
         self.keeper = kind(self.clock, self, self.router, self.overlay, self.attributes, workload)
         self.activity = Activity()
@@ -434,6 +435,23 @@ def test_a_nested_instance_takes_part_in_surveys(broker):
         assert broker.change() == now
     channel.on_close()
     assert (broker.change(), answer_to(made)["nested"], broker.keeper._count_events()) == (9, False, 3)
+
+
+@pytest.mark.parametrize("has_ended", [False, True])
+def test_a_batch_script_that_ends_just_after_a_survey_holds_the_clock(broker, has_ended):
+    channel, inner = broker.connect(join=True), Broker(nested.NestedTimekeeper)
+    inner.keeper._channel = mock.Mock(send=channel.on_message)
+    with subprocess.Popen(["cat"], stdin=subprocess.PIPE) as script:
+        inner.work.initial_program, broker.work.busy = script.pid, True
+        inner.timer(3600)
+        inner.change()
+        broker.keeper.set_mode("auto")
+        broker.run()
+        inner.keeper._receive(channel.send.call_args[0][0])
+        inner.run()
+        if has_ended:
+            script.communicate()
+        assert broker.change() == (0 if has_ended else 3600)
 
 
 def test_a_rank_reports_changes_to_its_parent(broker):

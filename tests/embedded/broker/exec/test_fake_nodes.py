@@ -348,3 +348,55 @@ def test_a_nested_instance_loses_nodes(tmp_path, nodes, lost):
         (job,) = instance.wait_all()
         lines = job.output(text=True, files=True).stdout.splitlines()
         assert lines == ["running 68", "new 68", "other 0", f"missing {lost}", "required 1"]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("nodes", "option", "values"),
+    [
+        (4, "--conf=tbon.topo=kary:2", "0-1 2 3 4"),
+        (200, "--conf=tbon.topo=kary:2", "0-99 7 199 200"),
+        (200, "--conf=tbon.topo=kary:0", "0 1 199 200"),
+        (200, "--broker-opts=-Stbon.fanout=100", "0-1 2 199 200"),
+        (200, "--broker-opts=-Sbroker.quorum=2", "0-6 2 199 2"),
+    ],
+)
+def test_a_nested_instance_has_the_configured_tree(tmp_path, nodes, option, values):
+    script = "echo broker.critical-ranks tbon.maxlevel tbon.descendants broker.quorum | xargs -n1 flux getattr"
+    with start_plain(tmp_path, nodes) as instance:
+        done = instance.run(["flux", "alloc", f"-N{nodes}", option, "sh", "-c", script], check=True)
+        assert done.stdout.split() == values.split()
+
+
+@pytest.mark.slow
+def test_a_cancellation_drains_only_the_nodes_whose_prolog_has_timed_out(tmp_path):
+    with start_plain(tmp_path, 140, conf=prolog("sleep", "9999", timeout="1m")) as instance:
+        job = instance.submit_mock(1, nodes=140)
+        instance.clock.advance("90s")
+        job.cancel()
+        instance.wait_all()
+        assert list(instance.rpc("resource.status")["drain"]) == ["0-63"]
+
+
+def test_a_lost_node_ends_its_housekeeping_without_job_exec(tmp_path):
+    with start_plain(tmp_path, 2, conf={"job-manager": {"housekeeping": {"command": ["sleep", "600"]}}}) as instance:
+        job = instance.submit_mock(1, requires="rank:1")
+        instance.clock.run_until(lambda: job.state == "INACTIVE")
+        instance.run("flux module remove job-exec", check=True)
+        assert instance.run("flux housekeeping list -no {ranks}", check=True).stdout.split() == ["1"]
+        instance.faults.add(lose(rank=1, lasts=None))
+        assert instance.run("flux housekeeping list -no {ranks}", check=True).stdout == ""
+
+
+@pytest.mark.parametrize(
+    ("options", "gpus"), [("", "0,1,2,3 0,1,2,3 0,1"), ("-g1 -o gpu-affinity=per-task", "0,1 2,3 0,1")]
+)
+def test_uneven_tasks_share_the_gpus_of_exclusive_nodes(tmp_path, options, gpus):
+    """The values are those of flux-core 0.88 with Fluxion 0.54."""
+    (site := tmp_path / "site.toml").write_text("""
+        resource.config = [{hosts = "n[0-1]", cores = "0-3", gpus = "0-3"}]
+        sched-fluxion-resource.match-policy = "lonodex"
+    """)
+    with pytest_flux.start(broker="embedded", cluster=site) as instance:
+        done = instance.run(f"flux run -l -N2 -n3 {options} printenv CUDA_VISIBLE_DEVICES", check=True)
+        assert [line.split()[1] for line in sorted(done.stdout.splitlines())] == gpus.split()

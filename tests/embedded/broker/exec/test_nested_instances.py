@@ -8,8 +8,10 @@ from unittest import mock
 import pytest
 
 from pytest_flux import FluxError
+from pytest_flux.embedded.broker.boot import tbon
 from pytest_flux.embedded.broker.boot.condensed import describe_condensed
 from pytest_flux.embedded.broker.core.attributes import Attributes
+from pytest_flux.embedded.broker.core.topology import Topology
 from pytest_flux.embedded.broker.exec import limit_report
 from pytest_flux.embedded.broker.exec.condensing import representatives
 from pytest_flux.embedded.broker.exec.placement import Placement
@@ -35,10 +37,11 @@ def test_only_the_brokers_of_one_instance_are_condensed(command, expected):
 def test_a_condensed_instance_describes_a_broker_on_each_node(monkeypatch, topology, critical):
     monkeypatch.setenv(fake_node.CONDENSED_HOSTS, "n[1-40]")
     attributes = Attributes()
-    attributes.set("tbon.topo", topology)
     describe_condensed(attributes)
-    names = "size", "hostlist", "broker.mapping", "broker.quorum", "broker.critical-ranks"
-    assert list(map(attributes.get, names)) == ["40", "n[1-40]", "[[0,40,1,1]]", "1", critical]
+    tbon.configure(attributes, {"tbon": {"topo": topology}} if topology else {})
+    tbon.describe(attributes, Topology("kary:2", 1), 0)
+    names = "size", "hostlist", "broker.mapping", "broker.critical-ranks"
+    assert list(map(attributes.get, names)) == ["40", "n[1-40]", "[[0,40,1,1]]", critical]
 
 
 def test_a_limit_is_reported_to_the_outermost_instance(monkeypatch, capfd):

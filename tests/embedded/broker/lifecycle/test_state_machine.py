@@ -322,3 +322,11 @@ def test_bad_times_are_refused_in_fluxs_words(tmp_path: Path, name: str) -> None
 def test_a_bad_quorum_is_refused(tmp_path: Path, quorum: str) -> None:
     with pytest.raises(ValueError, match=r"Error parsing broker\.quorum attribute"):
         Rig(tmp_path, settings={"broker.quorum": quorum})
+
+
+def test_a_clock_that_was_set_back_does_not_stop_the_broker(make):
+    rig = make()
+    rig.played.on_state["run"] = lambda: setattr(rig.machine, "since", rig.machine.since + 60)
+    rig.runat.push("rc2", ["true"], logged=False)
+    rig.run()
+    assert "rc2-success: run->cleanup 0s" in rig.texts()
