@@ -21,7 +21,9 @@ _LONGEST = 500
 def answer_report(request: Request) -> None:
     """Handle a request for ``pedantic.reporter.TOPIC``."""
     text = request.field("text", str)
-    if pedantic.is_enabled() or (text and not pedantic.allows(text)):
+    if request.field("forwarded", bool, False) and pedantic.report is not None:
+        pedantic.report(text)
+    elif pedantic.is_enabled() or (text and not pedantic.allows(text)):
         raise FluxError(errno.EINVAL)
 
 
@@ -53,7 +55,7 @@ class Reporter:
         is_fixture = "broker.rc2_none" in self._attributes and not self._attributes.get("parent-uri")
         if not is_fixture:
             self._seen.add(text)
-        if not is_fixture and ask(self._outer_uri, text):
+        if not is_fixture and ask(self._outer_uri, text, is_forwarded=True):
             return
         try:
             os.write(2, f"{pedantic.PREFIX}{text}\n".encode(errors="backslashreplace"))

@@ -76,6 +76,16 @@ def describe_affinity(
                 yield f"task {rank}: cpus: {encode_idset(cpus)}"
 
 
+def describe_fake_affinity(choice: Choice, node: Node, ranks: Sequence[int]) -> Iterator[str]:
+    """Like :func:`describe_affinity`, for a node with one processor per core. ShellFailure for an invalid map."""
+    cores = ids_of(node.cores)
+    if choice.option.startswith("map:"):
+        bound = cpu_map(choice.option[4:], len(ranks))
+    else:
+        bound = distribute_cores([Cpus({core}) for core in cores], len(ranks))
+    return describe_affinity(choice, Cpus(cores), bound, ranks)
+
+
 def bind_tasks(choice: Choice, node: Node, cores: Sequence[Cpus], ntasks: int) -> list[Cpus | None]:
     """The processors to which each task is bound; None for tasks that are not bound.
 

@@ -18,6 +18,7 @@ from pytest_flux.embedded.broker.exec.affinity import (
     affinity_complaints,
     bind_tasks,
     describe_affinity,
+    describe_fake_affinity,
     gpu_environ,
     processors,
 )
@@ -169,6 +170,9 @@ class TaskSetup:
         if self._attributes.has_fake_nodes or discovery.is_foreign():
             # The node's cores do not exist here, so its tasks are not bound.
             self.cpus = [None] * ntasks
+            if chosen.tells or chosen.option.startswith("map:"):
+                lines = describe_fake_affinity(chosen, self._node, self._placement.tasks(self._shell))
+                self._messages += [(NOTICE, line, "cpu-affinity") for line in lines]
             return
         try:
             self.cpus = bind_tasks(chosen, self._node, discovery.cores(), ntasks)
@@ -223,7 +227,7 @@ class TaskSetup:
             "FLUX_TASK_RANK": str(rank),
             **gpu_environ(self._options, self._node, index, self._local_size),
         }
-        if "CUDA_VISIBLE_DEVICES" in environ:
+        if self._options.get("gpu-affinity") != "off":
             environ.setdefault("CUDA_DEVICE_ORDER", "PCI_BUS_ID")
         expanded = self._options.get("env-expand")
         for name, value in expanded.items() if isinstance(expanded, dict) else ():

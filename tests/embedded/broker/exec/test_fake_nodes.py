@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import signal
 import subprocess
 from collections.abc import Iterator
@@ -400,3 +401,34 @@ def test_uneven_tasks_share_the_gpus_of_exclusive_nodes(tmp_path, options, gpus)
     with pytest_flux.start(broker="embedded", cluster=site) as instance:
         done = instance.run(f"flux run -l -N2 -n3 {options} printenv CUDA_VISIBLE_DEVICES", check=True)
         assert [line.split()[1] for line in sorted(done.stdout.splitlines())] == gpus.split()
+
+
+@pytest.mark.parametrize(
+    ("value", "status", "lines"),
+    [
+        ("map:1;0", 0, []),
+        ("map:1-0", 1, ["cpuset 1-0 contains no cores or is invalid"]),
+        ("verbose", 0, ["cpus: 0-3"]),
+        ("dry-run,per-task", 0, ["cpus: 0-3", "task 0: cpus: 0-1", "task 1: cpus: 2-3"]),
+        ("verbose,map:3;0", 0, ["cpus: 0-3", "task 0: cpus: 3", "task 1: cpus: 0"]),
+    ],
+)
+def test_cpu_affinity_is_checked_and_shown(value, status, lines):
+    with pytest_flux.start(broker="embedded", conf={"fake-resources": {"nnodes": 1}}) as instance:
+        done = instance.run(["flux", "run", "-n2", "-c2", f"-ocpu-affinity={value}", "true"])
+        assert (done.returncode, re.findall(r"cpu-affinity: (.*)", done.stderr)) == (status, lines)
+
+
+@pytest.mark.parametrize(("value", "order"), [("on", "PCI_BUS_ID\n"), ("off", "")])
+def test_only_gpu_affinity_sets_the_order_of_devices(site, value, order):
+    command = f"flux run --env=CUDA_VISIBLE_DEVICES=7 -o gpu-affinity={value} printenv CUDA_DEVICE_ORDER"
+    assert site.run(command).stdout == order
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("role", ["owner", "guest"])
+@pytest.mark.parametrize("pedantic", [False, True])
+def test_a_report_reaches_the_outermost_instance(pedantic, role):
+    with pytest_flux.start(broker="embedded", pedantic=pedantic, role=role) as instance:
+        done = instance.run("flux alloc -N1 flux alloc -N1 flux run -o pmi=pmix true", check=True)
+        assert (done.stderr, instance.log.count("option pmi=pmix")) == ("", 1)
