@@ -92,6 +92,11 @@ DIFFERENCES = {
     "groups are known at once": Difference(
         RACE, "Broker groups are updated before a join returns.", "Updated later."
     ),
+    "a short instance ends before --bg connects": Difference(
+        STRICT,
+        "`flux alloc --bg` may fail if its command fails immediately.",
+        "It succeeds once the instance has started.",
+    ),
     "no auxiliary channels": Difference(STRICT, "`rexec.exec` has no auxiliary channels.", lost="t0005-rexec 18-21"),
     "modules are built in": Difference(
         STRICT, "C modules need an installed flux-core and cannot run alongside a built-in module of the same name."

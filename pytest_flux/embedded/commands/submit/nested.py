@@ -41,6 +41,8 @@ if TYPE_CHECKING:
 
 _DUMP = "flux-{{jobid}}-dump.tgz"
 
+_EXIT_TIMEOUT = 5.0
+"""Seconds that ``--bg`` waits for the exit status of an instance that does not answer."""
 
 _NUMBERS = ("nslots", "cores-per-slot", "gpus-per-slot", "nodes", "add-brokers")
 
@@ -273,7 +275,12 @@ def _wait_until_ready(flux: Flux, jobid: int, request: Request) -> int:
             if event["name"] == "memo" and "uri" in event["context"]:
                 if verbose:
                     _log(name, event["timestamp"] - zero, "waiting for instance")
-                _wait_for_instance(event["context"]["uri"], name)
+                try:
+                    _wait_for_instance(event["context"]["uri"], name)
+                except CommandError:
+                    # Without flux-core's slow rc1, an instance can finish a short command before we connect.
+                    if not _finishes_successfully(flux, jobid):
+                        raise
                 if verbose:
                     _log(name, time.time() - zero, "ready")
                 print(name)
@@ -287,6 +294,13 @@ def _wait_until_ready(flux: Flux, jobid: int, request: Request) -> int:
     os.dup2(2, 1)
     attach(flux, jobid, request)
     raise CommandError(f"{name}: unexpectedly exited")
+
+
+def _finishes_successfully(flux: Flux, jobid: int) -> bool:
+    try:
+        return not flux.jobs.wait_event(jobid, "finish", timeout=_EXIT_TIMEOUT)["context"]["status"]
+    except (LookupError, TimeoutError):
+        return False
 
 
 def _wait_for_instance(uri: str, name: str) -> None:

@@ -432,3 +432,10 @@ def test_a_report_reaches_the_outermost_instance(pedantic, role):
     with pytest_flux.start(broker="embedded", pedantic=pedantic, role=role) as instance:
         done = instance.run("flux alloc -N1 flux alloc -N1 flux run -o pmi=pmix true", check=True)
         assert (done.stderr, instance.log.count("option pmi=pmix")) == ("", 1)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("options", "count"), [("", 8), ("--broker-opts=-Sbroker.rc1_path=false", 0)])
+def test_background_allocations_with_a_short_command(site, options, count):
+    done = site.run(f"seq 8 | xargs -P8 -I@ flux alloc -q gpu -N1 --bg {options} true")
+    assert len(done.stdout.split()) == count, done.stderr
