@@ -172,7 +172,9 @@ class TaskSetup:
             self.cpus = [None] * ntasks
             if chosen.tells or chosen.option.startswith("map:"):
                 lines = describe_fake_affinity(chosen, self._node, self._placement.tasks(self._shell))
-                self._messages += [(NOTICE, line, "cpu-affinity") for line in lines]
+                # A foreign topology has its own numbering of processors, so its map is only checked.
+                if self._attributes.has_fake_nodes:
+                    self._messages += [(NOTICE, line, "cpu-affinity") for line in lines]
             return
         try:
             self.cpus = bind_tasks(chosen, self._node, discovery.cores(), ntasks)
