@@ -77,7 +77,7 @@ def describe_affinity(
 
 
 def describe_fake_affinity(choice: Choice, node: Node, ranks: Sequence[int]) -> Iterator[str]:
-    """Like :func:`describe_affinity`, for a node with one processor per core. ShellFailure for an invalid map."""
+    """Like :func:`describe_affinity`, for a node with one CPU per core. Raises ShellFailure for an invalid map."""
     cores = ids_of(node.cores)
     if choice.option.startswith("map:"):
         bound = cpu_map(choice.option[4:], len(ranks))

@@ -470,7 +470,7 @@ class JobExec:
     # -- lost nodes
 
     def power(self, ranks: set[int], *, on: bool) -> None:
-        """Switch fake nodes on or off. Jobs lose a node that is switched off, as if its broker had died."""
+        """Tell running jobs about fake nodes that were switched off, as if their brokers had died."""
         if not on:
             for rank in sorted(ranks):
                 self._lose(rank)

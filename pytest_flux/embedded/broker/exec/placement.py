@@ -114,8 +114,7 @@ def _adjusted(
     if slots <= sum(counts):
         return resources
     # A slot is a share of the allocation, which exceeds the request under a node-exclusive policy.
-    cores = sum(node.cores.bit_count() for node in resources.nodes.values()) // slots
-    gpus = sum(node.gpus.bit_count() for node in resources.nodes.values()) // slots
+    cores, gpus = resources.count("core") // slots, resources.count("gpu") // slots
     nodes = {
         rank: node._replace(cores=lowest(node.cores, count * cores), gpus=lowest(node.gpus, count * gpus))
         for (rank, node), count in zip(resources.nodes.items(), counts, strict=True)

@@ -172,7 +172,7 @@ class TaskSetup:
             self.cpus = [None] * ntasks
             if chosen.tells or chosen.option.startswith("map:"):
                 lines = describe_fake_affinity(chosen, self._node, self._placement.tasks(self._shell))
-                # A foreign topology has its own numbering of processors, so its map is only checked.
+                # Another machine's topology may have several CPUs per core, so these lines could be wrong for it.
                 if self._attributes.has_fake_nodes:
                     self._messages += [(NOTICE, line, "cpu-affinity") for line in lines]
             return
