@@ -342,7 +342,9 @@ DIFFERENCES = {
         STRICT, "`flux job wait-event -p` rejects keys that are not eventlogs."
     ),
     "event logs come in few pieces": Difference(
-        LENIENT, "Watchers may survive an overwritten eventlog.", "They fail.", lost="t4612 1"
+        LENIENT,
+        "KVS watchers may survive an overwritten eventlog, and so may `job-info`'s if its content is unchanged.",
+        "They fail.",
     ),
     "system.batch is not read": Difference(
         LENIENT, "The jobspec attribute `system.batch` is ignored.", "The job shell reads it.", lost="t2613 4"

@@ -325,7 +325,7 @@ def test_difference_is_there(instance: FluxInstance, tmp_path: Path, name: str) 
 
 def test_every_lost_test_has_one_cause() -> None:
     lost = [test for difference in DIFFERENCES.values() for test in difference.lost_tests()]
-    assert len(lost) == len(set(lost)) == 279
+    assert len(lost) == len(set(lost)) == 278
 
 
 def test_checks_are_of_differences() -> None:

@@ -13,6 +13,7 @@ from pytest_flux.client.jobspec import from_command
 from pytest_flux.client.kvs import Kvs
 from pytest_flux.embedded.broker.kvs.tree import WAITCREATE, WATCH, WATCH_APPEND, WATCH_FULL, WATCH_INITIAL_SENTINEL
 from pytest_flux.protocol.errors import FluxError
+from pytest_flux.protocol.eventlog import encode_event, make_event
 from pytest_flux.protocol.fluid import kvs_key
 from pytest_flux.protocol.job_state import RUN
 from pytest_flux.protocol.treeobj import decode_treeobj
@@ -103,3 +104,41 @@ def test_a_key_that_is_awaited_is_looked_for_once_more(engine: Engine, monkeypat
         assert caught.value.errnum == errno.ENOENT
         Kvs(flux).put("late", "1")
         assert decode_treeobj(watches[0].get()["val"]).value() == b"1"
+
+
+@pytest.mark.parametrize(
+    ("path", "last_event"), [("eventlog", "start"), ("guest.exec.eventlog", "shell.start"), ("guest.output", "data")]
+)
+def test_overwriting_a_log_fails_its_watcher(engine, monkeypatch, tmp_path, path, last_event):
+    monkeypatch.setenv("PATH", engine.environ()["PATH"])
+    command = ["sh", "-c", 'echo hello; touch "$0"; exec sleep 1000', str(tmp_path / "started")]
+    with pytest_flux.start(size=1, broker=engine.name) as instance, Flux(instance.uri) as flux:
+        jobid = flux.jobs.submit(from_command(command, environment={"PATH": os.environ["PATH"]}))
+        # Wait without reading the KVS, so that an embedded broker stores all events so far in one blob.
+        eventually((tmp_path / "started").exists, "the task runs")
+        events = flux.jobs.watch(jobid, path, wait=True, timeout=WAIT)
+        assert last_event in (event["name"] for event in events)
+        if path == "eventlog":
+            kvs, key = Kvs(flux), kvs_key(jobid, path)
+        else:
+            kvs, key = Kvs(flux, namespace=f"job-{jobid}"), path.removeprefix("guest.")
+        kvs.put(key, kvs.get(key).replace(b":", b": ", 1))
+        with pytest.raises(FluxError) as caught:
+            list(events)
+        assert caught.value.errnum == errno.EINVAL
+
+
+def test_overwriting_the_only_blob_of_a_custom_log_goes_unnoticed(engine, monkeypatch):
+    monkeypatch.setenv("PATH", engine.environ()["PATH"])
+    first, replacement, second = (
+        encode_event(make_event(name, {"text": "x" * 100}, timestamp=1.0)) for name in "abc"
+    )
+    with pytest_flux.start(size=1, broker=engine.name) as instance, Flux(instance.uri) as flux:
+        jobid = flux.jobs.submit(from_command(["true"]), urgency=0)
+        key = kvs_key(jobid, "custom")
+        Kvs(flux).put(key, first)
+        events = flux.jobs.watch(jobid, "custom", timeout=WAIT)
+        assert next(events)["name"] == "a"
+        Kvs(flux).put(key, replacement)
+        Kvs(flux).append(key, second)
+        assert next(events)["name"] == "c"

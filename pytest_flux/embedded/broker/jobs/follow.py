@@ -32,6 +32,10 @@ if TYPE_CHECKING:
 WAIT_FOR_CREATION, INITIAL_SENTINEL = 1, 2
 """The flags of ``eventlog-watch``."""
 
+# flux-core stores these logs in many blobs, so overwriting one shortens its list of blobs, and its watchers fail. We
+# combine events, so a log may have only one blob to begin with: its watchers must compare blobs to notice.
+_COMBINED = ("eventlog", "guest.exec.eventlog", "guest.output")
+
 
 class Follower:
     """Sends one log of a job to one client. ``over`` is called after the last event.
@@ -72,7 +76,14 @@ class Follower:
     def _look(self, namespace: str, key: str, flags: int) -> None:
         self._namespace = namespace
         self._watch = Watch(
-            key, flags, self._kvs.credentials, self._tell, self._ended, is_open=self._is_open, first=self._parts
+            key,
+            flags,
+            self._kvs.credentials,
+            self._tell,
+            self._ended,
+            is_open=self._is_open,
+            first=self._parts,
+            compares=self.path in _COMBINED,
         )
         self._kvs.add_watch(namespace, self._watch)
 
@@ -264,7 +275,7 @@ class UpdateFollower:
         self._is_current = self._is_clean = False
         flags = WATCH | WATCH_APPEND | WATCH_INITIAL_SENTINEL
         key = kvs_key(job.id, "eventlog")
-        self._watch = Watch(key, flags, kvs.credentials, self._tell, self._end)
+        self._watch = Watch(key, flags, kvs.credentials, self._tell, self._end, compares=True)
 
     def begin(self) -> None:
         """Send the present value, then each updated value."""

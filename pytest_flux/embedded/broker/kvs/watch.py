@@ -16,6 +16,7 @@ if TYPE_CHECKING:
     from pytest_flux.embedded.broker.kvs.tree import Credentials, Lookup
 
 _MODIFIERS = tree.WATCH_FULL | tree.WATCH_UNIQ | tree.WATCH_APPEND | tree.WATCH_INITIAL_SENTINEL
+_OVERWRITTEN = "value of key watched with WATCH_APPEND overwritten"
 
 
 def check_flags(flags: int, *, is_streaming: bool) -> None:
@@ -39,13 +40,16 @@ class Watch:
     ``tell`` is called with each value, and with None after the initial values. ``end`` is called with the error that
     ends the watch, or None if it is complete. If a value is sent in parts, sending pauses while ``is_open`` returns
     False, until ``resume`` is called. ``first`` is the number of the first part to send. While ``waits`` is true, the
-    key may be missing.
+    key may be missing. As in flux-core, an overwritten value is noticed only if it has fewer parts than were sent,
+    unless ``compares`` is true: then the last part that was sent must also be unchanged.
     """
 
     __slots__ = (
+        "_compares",
         "_end",
         "_flags",
         "_is_open",
+        "_last_ref",
         "_previous",
         "_seen",
         "_tell",
@@ -67,6 +71,7 @@ class Watch:
         *,
         is_open: Callable[[], bool] = lambda: True,
         first: int = 0,
+        compares: bool = False,
     ) -> None:
         self.key = normalize_key(key)
         self.credentials = credentials
@@ -78,6 +83,8 @@ class Watch:
         self._is_open = is_open
         self._told = first > 0
         self.count = first
+        self._compares = compares
+        self._last_ref: str | None = None
         self._seen = -1
         self._previous: TreeObject | None = None
 
@@ -156,7 +163,7 @@ class Watch:
         if found.type == VAL and self.count and (again or not self._flags & tree.WATCH):
             return
         if self._told and found.type != VALREF:
-            raise FluxError(errno.EINVAL, "value of key watched with WATCH_APPEND overwritten")
+            raise FluxError(errno.EINVAL, _OVERWRITTEN)
         if found.type == VAL:
             self.count = 1
             self._say(found)
@@ -164,9 +171,12 @@ class Watch:
             refs = found.data
             if len(refs) < self.count:
                 raise FluxError(errno.EINVAL, "key watched with WATCH_APPEND shortened")
+            if self._compares and self._last_ref is not None and refs[self.count - 1] != self._last_ref:
+                raise FluxError(errno.EINVAL, _OVERWRITTEN)
             while self.count < len(refs) and self._is_open() and not self.finished:
+                ref = self._last_ref = refs[self.count]
                 self.count += 1
-                self._say(treeobj.val(where.tree.load(refs[self.count - 1])))
+                self._say(treeobj.val(where.tree.load(ref)))
         else:
             text = "cannot be watched with WATCH_APPEND" if self._flags & tree.WATCH_APPEND else "cannot be streamed"
             errnum = errno.EISDIR if found.type in (DIR, DIRREF) else errno.EINVAL
