@@ -16,7 +16,7 @@ from __future__ import annotations
 import asyncio
 import errno
 import sys
-from contextlib import aclosing
+from contextlib import aclosing, suppress
 from functools import partial
 
 from pytest_flux.client.connection import connect, default_uri, encode_payload
@@ -240,7 +240,9 @@ class AsyncFlux:
                 request = encode_payload({"matchtag": call.matchtag})
                 self._core.post(cancel or f"{topic.partition('.')[0]}.cancel", request, nodeid, self._own_rank)
                 self._core.abandon(call)
-                await self._flush()
+                # If the connection is closed, the stream has already ended.
+                with suppress(ConnectionError):
+                    await self._flush()
 
     async def subscribe(self, topic: str) -> None:
         """Subscribe to the events whose topic begins with ``topic``."""

@@ -510,14 +510,18 @@ class Rpc(Call):
 
         The default ``topic`` is ``<service>.cancel``. Some services use another one, for example
         ``job-info.eventlog-watch-cancel``. Others, such as ``groups``, cannot end a stream: it lasts until the
-        connection is closed.
+        connection is closed. If either side has closed the connection, the stream has ended, and this does nothing.
         """
         # Send nothing on an interrupted connection: this would raise an error that hides the exception of the signal
         # handler.
-        if not self.finished and not self._connection.interrupted:
-            service = self.topic.partition(".")[0]
-            payload = encode_json({"matchtag": self.matchtag})
-            self._connection.post(topic or f"{service}.cancel", payload, self.nodeid)
+        if self.finished or self._connection.interrupted or self._connection.fileno() < 0:
+            return
+        service = self.topic.partition(".")[0]
+        try:
+            self._connection.post(topic or f"{service}.cancel", {"matchtag": self.matchtag}, self.nodeid)
+        except ConnectionError:
+            # The next use of the connection reports that the broker is gone.
+            return
 
     def abandon(self) -> None:
         """Discard all current and future responses, without notifying the service."""
