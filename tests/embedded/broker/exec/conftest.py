@@ -10,6 +10,7 @@ from pytest_flux import flux_instance
 from pytest_flux.client.jobspec import from_command
 from pytest_flux.instance.flux_instance import FluxInstance
 from pytest_flux.protocol.eventlog import decode_event
+from tests.embedded.broker.exec.fake_sites import start
 
 DEADLINE = 60.0
 
@@ -83,3 +84,9 @@ instance = flux_instance(size=2, broker="embedded", scope="module")
 def runner(instance: FluxInstance) -> Runner:
     """Runs jobs in the shared instance."""
     return Runner(instance)
+
+
+@pytest.fixture
+def site(tmp_path):
+    with start(tmp_path) as instance:
+        yield instance
