@@ -343,7 +343,7 @@ DIFFERENCES = {
     ),
     "event logs come in few pieces": Difference(
         LENIENT,
-        "KVS watchers may survive an overwritten eventlog, and so may `job-info`'s if its content is unchanged.",
+        "Watchers may survive an overwritten eventlog if they read the KVS directly, or the content is unchanged.",
         "They fail.",
     ),
     "system.batch is not read": Difference(
