@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+import re
+import socket
 import subprocess
 import sys
 
 import pytest
+
+import pytest_flux
 
 pytestmark = pytest.mark.slow
 
@@ -68,3 +72,15 @@ def test_system_scripts(engine, tmp_path):
 def test_a_task_runs_two_pmi_programs_in_a_row(engine, tmp_path):
     script = "flux run -N2 sh -ec 'flux start flux getattr size; flux start flux getattr size'"
     assert _output(engine, tmp_path, script) == "2\n2\n"
+
+
+@pytest.mark.parametrize("command", ["submit true", "batch -n1 --wrap true", "alloc -n1 --bg", "getattr size"])
+def test_a_line_is_written_at_once_with_pythonunbuffered(engine, monkeypatch, tmp_path, command):
+    """Otherwise, the job ids of parallel commands that share a pipe run together."""
+    monkeypatch.setenv("PATH", engine.environ()["PATH"])
+    # Each write becomes one datagram.
+    reader, writer = socket.socketpair(type=socket.SOCK_DGRAM)
+    with reader, writer, pytest_flux.start(broker=engine.name) as instance:
+        environ = {**instance.env, "PYTHONUNBUFFERED": "1", "FLUX_URI_RESOLVE_LOCAL": "1"}
+        subprocess.run(["flux", *command.split()], env=environ, cwd=tmp_path, stdout=writer, check=True, timeout=60)
+        assert re.fullmatch(r"\w+\n", reader.recv(100, socket.MSG_DONTWAIT).decode())

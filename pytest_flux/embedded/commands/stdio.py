@@ -233,12 +233,13 @@ def _replace_outputs(kind: type[io.FileIO]) -> None:
         if is_ours:
             stream.flush()
             raw = kind(number, "w", closefd=False)
+            # With PYTHONUNBUFFERED, write bytes immediately, but text line by line. Otherwise, print() would write
+            # the newline separately, and the lines of commands that share a pipe would run together.
+            is_unbuffered = isinstance(stream.buffer, io.RawIOBase)
             replaced = io.TextIOWrapper(
-                # Like Python, use no buffer with PYTHONUNBUFFERED.
-                raw if stream.write_through else io.BufferedWriter(raw),
+                raw if is_unbuffered else io.BufferedWriter(raw),
                 encoding=stream.encoding,
                 errors=stream.errors,
-                line_buffering=stream.line_buffering,
-                write_through=stream.write_through,
+                line_buffering=is_unbuffered or stream.line_buffering,
             )
             setattr(sys, name, replaced)
