@@ -15,6 +15,7 @@ import pytest
 from pytest_flux.instance.ownership import MARKER, is_running
 from pytest_flux.plugin.sharing.registry import Store, kept_directory
 from pytest_flux.system.directories import check_private
+from pytest_flux.system.process_table import environment_of
 from pytest_flux.system.unpatched import open, os, shutil, tempfile
 
 _GRACE = 2.0
@@ -82,10 +83,11 @@ def _kill_processes(rundir: str) -> list[tuple[int, str]]:
     """Kill brokers and their children: the processes whose environment names this directory's control service."""
     import psutil
 
+    variable = os.fsencode(f"FLUX_START_URI=local://{rundir}/start")
     killed: dict[psutil.Process, str] = {}
     for process in psutil.process_iter():
         try:
-            if process.environ().get("FLUX_START_URI") == f"local://{rundir}/start" and process.pid != os.getpid():
+            if variable in environment_of(process.pid).split(b"\0") and process.pid != os.getpid():
                 killed[process] = process.name()
                 process.kill()
         except (psutil.Error, OSError):

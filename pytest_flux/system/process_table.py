@@ -6,7 +6,7 @@ On Linux, psutil reads the same files, but importing it takes longer than a shor
 
 from __future__ import annotations
 
-from pytest_flux.system.unpatched import open, os
+from pytest_flux.system.unpatched import open, os, time
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -14,6 +14,13 @@ if TYPE_CHECKING:
 
 # Tests patch sys.platform, and this module may be imported while they do.
 _HAS_PROC = os.uname().sysname == "Linux"
+
+# Indexes into the result of read_status(); see proc_pid_stat(5).
+_VSIZE, _START_CODE, _ENV_START, _ENV_END = 20, 23, 47, 48
+# An exec() takes about a millisecond, but can hang with its file system.
+_EXEC_ATTEMPTS, _EXEC_PAUSE = 500, 0.0005
+# Large enough to get an environment in one read: an exec() between two reads would truncate it.
+_ENVIRONMENT_CHUNK = 1 << 21
 
 own_servers: set[int] = set()
 """Children that this package has started for its own purposes. Virtual time does not wait for them."""
@@ -204,7 +211,7 @@ def has_exited(pid: int) -> bool:
 def environment_of(pid: int) -> bytes:
     """The environment of a process, each variable with a NUL at its end; empty if it cannot be read."""
     if _HAS_PROC:
-        return read_file(pid, "environ")
+        return _read_environment(pid)
     import psutil
 
     try:
@@ -212,6 +219,26 @@ def environment_of(pid: int) -> bytes:
     except (psutil.Error, OSError):
         return b""
     return b"".join(os.fsencode(f"{name}={value}\0") for name, value in variables.items())
+
+
+def _read_environment(pid: int) -> bytes:
+    """Read /proc/PID/environ. Linux shows it as empty while the process is in exec(), so retry in that case."""
+    for _ in range(_EXEC_ATTEMPTS):
+        try:
+            if data := _read(f"/proc/{pid}/environ", _ENVIRONMENT_CHUNK):
+                return data
+        except OSError:
+            break
+        fields = read_status(pid)
+        # Zombies and kernel threads have no memory.
+        if len(fields) <= _ENV_END or fields[_VSIZE] == b"0":
+            break
+        # exec() sets the address of the code after the environment. Some kernels, such as gVisor, never show it.
+        if fields[_START_CODE] == b"0" and read_status("self")[_START_CODE : _START_CODE + 1] != [b"0"]:
+            time.sleep(_EXEC_PAUSE)
+        elif fields[_ENV_START] == fields[_ENV_END]:
+            break
+    return b""
 
 
 def read_status(pid: int | str) -> list[bytes]:
@@ -222,18 +249,22 @@ def read_status(pid: int | str) -> list[bytes]:
 
 def read_file(pid: int | str, name: str) -> bytes:
     """The content of /proc/PID/NAME; empty if it cannot be read."""
-    # Virtual time reads thousands of these files per second, and a file object would double the cost.
     try:
-        descriptor = os.open(f"/proc/{pid}/{name}", os.O_RDONLY | os.O_CLOEXEC)
-        try:
-            data = b""
-            while more := os.read(descriptor, 4096):
-                data += more
-                if len(more) < 1024:
-                    # The kernel fills most of a page if there is more to come.
-                    break
-            return data
-        finally:
-            os.close(descriptor)
+        return _read(f"/proc/{pid}/{name}", 4096)
     except OSError:
         return b""
+
+
+def _read(path: str, chunk: int) -> bytes:
+    # Virtual time reads thousands of these files per second, and a file object would double the cost.
+    descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
+    try:
+        data = b""
+        while more := os.read(descriptor, chunk):
+            data += more
+            if len(more) < 1024:
+                # The kernel fills most of a page if there is more to come.
+                break
+        return data
+    finally:
+        os.close(descriptor)
