@@ -97,6 +97,11 @@ DIFFERENCES = {
         "`flux alloc --bg` may fail if its command fails immediately.",
         "It succeeds once the instance has started.",
     ),
+    "job statistics are not repeated": Difference(
+        STRICT,
+        "After its first response, a `job-list.job-stats` stream waits for the next change.",
+        "It can repeat that response if a job changed up to 0.2 s before the request.",
+    ),
     "no auxiliary channels": Difference(STRICT, "`rexec.exec` has no auxiliary channels.", lost="t0005-rexec 18-21"),
     "modules are built in": Difference(
         STRICT, "C modules need an installed flux-core and cannot run alongside a built-in module of the same name."
