@@ -161,7 +161,7 @@ def test_modules_name_files_that_exist() -> None:
 
 def test_description_of_the_package_has_no_links_to_files() -> None:
     text = runpy.run_path(str(DOCS / "description.py"))["describe"](README.read_text(encoding="utf-8"))
-    assert len(_links(README)) > 10
+    assert "docs/index.rst" in _links(README)
     assert re.findall(r"^\.\. _.*: (?!https:).*", text, re.MULTILINE) == []
 
 
