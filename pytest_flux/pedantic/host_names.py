@@ -1,0 +1,176 @@
+"""Give Python code the host name of its fake node, and resolve the names of all fake nodes to loopback.
+
+The replacements read the environment on each call, as the ``hostname`` command of fake nodes does, so the two always
+agree, and a reference that outlives ``environ()`` is harmless. ``system/site_environ.py`` sets the variables.
+
+The start-up module loads this file by its path into any Python from 3.8 on, so it imports nothing of the package.
+"""
+
+# ruff: noqa: ANN401, TID251 - this module patches the real modules, and passes their arguments on
+
+from __future__ import annotations
+
+import os
+import posix
+import socket
+import sys
+from contextlib import ExitStack
+from functools import lru_cache, wraps
+from importlib.machinery import PathFinder
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Callable
+    from importlib.machinery import ModuleSpec
+    from types import ModuleType
+    from typing import Any
+
+_HOST, _HOSTS_FILE = "PYTEST_FLUX_FAKE_HOST", "PYTEST_FLUX_HOSTS_FILE"
+_LOOPBACK = "127.0.0.1"
+_ZMQ = "zmq.sugar.socket"
+_REAL = sys.modules["_socket"]
+
+
+def install() -> ExitStack:
+    """Patch this process if its environment asks for that. Leaving the returned context removes the patches."""
+    stack = ExitStack()
+    if _HOSTS_FILE not in os.environ:
+        return stack
+    _forget_uname()
+    stack.callback(_forget_uname)
+    _replace_references(stack, posix.uname, uname)
+    for function in (gethostname, gethostbyname, gethostbyname_ex, gethostbyaddr):
+        _replace_references(stack, getattr(_REAL, function.__name__), function)
+    _replace(stack, _REAL, "getaddrinfo", _wrap_getaddrinfo(_REAL.getaddrinfo))
+    for name in ("bind", "connect", "connect_ex", "sendto"):
+        _replace(stack, socket.socket, name, _wrap_socket_method(getattr(socket.socket, name)))
+    if _ZMQ in sys.modules:
+        _patch_zmq(stack, sys.modules[_ZMQ])
+    else:
+        finder = _ZmqFinder(stack)
+        sys.meta_path.insert(0, finder)
+        stack.callback(sys.meta_path.remove, finder)
+    return stack
+
+
+def is_fake(host: object) -> bool:
+    """Whether this is the name of a fake node of the instance that the process belongs to."""
+    return isinstance(host, (str, bytes)) and os.fsdecode(host).lower() in _read_hosts(
+        os.environ.get(_HOSTS_FILE, "")
+    )
+
+
+@lru_cache(maxsize=1)
+def _read_hosts(path: str) -> set[str]:
+    try:
+        with open(path, encoding="utf-8") as file:
+            names = file.read().lower().split()
+    except OSError:
+        return set()
+    return {*names, *(name.partition(".")[0] for name in names)}
+
+
+def gethostname() -> str:
+    """Replaces ``socket.gethostname``."""
+    return str((_HOSTS_FILE in os.environ and os.environ.get(_HOST)) or _REAL.gethostname())
+
+
+def uname() -> os.uname_result:
+    """Replaces ``os.uname``, which ``platform.node`` calls."""
+    system, _, *rest = posix.uname()
+    return os.uname_result((system, gethostname(), *rest))
+
+
+def gethostbyname(host: str) -> Any:
+    """Replaces ``socket.gethostbyname``."""
+    return _LOOPBACK if is_fake(host) else _REAL.gethostbyname(host)
+
+
+def gethostbyname_ex(host: str) -> Any:
+    """Replaces ``socket.gethostbyname_ex``."""
+    return (host, [], [_LOOPBACK]) if is_fake(host) else _REAL.gethostbyname_ex(host)
+
+
+def gethostbyaddr(host: str) -> Any:
+    """Replaces ``socket.gethostbyaddr``, which ``socket.getfqdn`` calls."""
+    return (host, [], [_LOOPBACK]) if is_fake(host) else _REAL.gethostbyaddr(host)
+
+
+def _loopback(family: int) -> str:
+    return "::1" if family == socket.AF_INET6 else _LOOPBACK
+
+
+def _wrap_getaddrinfo(original: Callable[..., Any]) -> Callable[..., Any]:
+    def getaddrinfo(host: Any, port: Any, family: int = 0, *arguments: Any, **options: Any) -> Any:
+        if not is_fake(host):
+            return original(host, port, family, *arguments, **options)
+        found = original(_loopback(family), port, family, *arguments, **options)
+        return [(*kind, canonical and os.fsdecode(host), address) for *kind, canonical, address in found]
+
+    return getaddrinfo
+
+
+def _wrap_socket_method(original: Callable[..., Any]) -> Callable[..., Any]:
+    """Wrap a method whose last argument is an address, which it would resolve in C."""
+
+    @wraps(original)
+    def method(self: socket.socket, *arguments: Any) -> Any:
+        address = arguments[-1] if arguments else None
+        if isinstance(address, tuple) and address and is_fake(address[0]):
+            arguments = (*arguments[:-1], (_loopback(self.family), *address[1:]))
+        return original(self, *arguments)
+
+    return method
+
+
+def _patch_zmq(stack: ExitStack, module: ModuleType) -> None:
+    """Cover pyzmq, to which workflow tools pass their host name. It resolves names in C, and retries forever."""
+
+    def wrap(original: Callable[..., Any]) -> Callable[..., Any]:
+        def method(self: object, addr: Any) -> Any:
+            host, _, port = str(addr).partition("tcp://")[2].rpartition(":")
+            return original(self, f"tcp://{_LOOPBACK}:{port}" if is_fake(host) else addr)
+
+        return method
+
+    for name in ("connect", "disconnect"):
+        _replace(stack, module.Socket, name, wrap(getattr(module.Socket, name)))
+
+
+class _ZmqFinder:
+    """Patches pyzmq when it is imported."""
+
+    def __init__(self, stack: ExitStack) -> None:
+        self._stack = stack
+
+    def find_spec(self, name: str, path: Any, target: object = None) -> ModuleSpec | None:
+        spec = PathFinder.find_spec(name, path) if name == _ZMQ else None
+        if spec is None or spec.loader is None:
+            return None
+        execute = spec.loader.exec_module
+
+        def exec_module(module: ModuleType) -> None:
+            execute(module)
+            _patch_zmq(self._stack, module)
+
+        vars(spec.loader)["exec_module"] = exec_module
+        return spec
+
+
+def _replace_references(stack: ExitStack, original: Callable[..., Any], replacement: object) -> None:
+    """Replace a function in every module that has imported it. A test's own patch stays in place."""
+    for name, module in list(sys.modules.items()):
+        is_exempt = name in ("_socket", "posix") or name.startswith("pytest_flux.")
+        # Any access to a lazy module, which has another type, would load it.
+        if not is_exempt and type(module) is type(sys) and vars(module).get(original.__name__) is original:
+            _replace(stack, module, original.__name__, replacement)
+
+
+def _replace(stack: ExitStack, owner: object, name: str, replacement: object) -> None:
+    stack.callback(setattr, owner, name, getattr(owner, name))
+    setattr(owner, name, replacement)
+
+
+def _forget_uname() -> None:
+    if "platform" in sys.modules:
+        vars(sys.modules["platform"])["_uname_cache"] = None

@@ -1,0 +1,31 @@
+"""The variables with which every program of an instance, and every nested instance, sees the modelled site."""
+
+from __future__ import annotations
+
+from pytest_flux.system.unpatched import os
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Mapping, MutableMapping
+
+VERSION = "PYTEST_FLUX_SITE_VERSION"
+"""The version of flux-core that commands, bindings and brokers report."""
+
+HOSTS_FILE = "PYTEST_FLUX_HOSTS_FILE"
+"""A file with the names of all fake nodes. It turns on ``pedantic/host_names.py``."""
+
+RUNDIR_PREFIX = "flux-fake-"
+"""Marks the socket of an instance whose URI names a fake node, so that no client logs in to the host of that name."""
+
+_STARTUP = os.path.join(os.path.dirname(os.path.dirname(os.path.abspath(__file__))), "simtime", "startup")
+
+
+def inherit(environ: MutableMapping[str, str], broker: Mapping[str, str]) -> None:
+    """Give ``environ`` the site, if any, of the broker whose environment is ``broker``."""
+    for name in (VERSION, HOSTS_FILE):
+        environ.pop(name, None)
+        if name in broker:
+            environ[name] = broker[name]
+    path = environ.get("PYTHONPATH", "")
+    if HOSTS_FILE in environ and _STARTUP not in path.split(os.pathsep):
+        environ["PYTHONPATH"] = os.pathsep.join(filter(None, (_STARTUP, path)))
