@@ -42,9 +42,15 @@ _INTERVAL = 0.01
 # The time, in seconds, within which a broker that no longer answers must exit.
 _END_LIMIT = 5.0
 
+observers: list[Callable[[Lifecycle], None]] = []
+"""Called whenever an instance starts a new history of jobs."""
+
 
 class Lifecycle:
-    """An instance that this process starts and stops. FluxInstance documents the arguments."""
+    """An instance that this process starts and stops. FluxInstance documents the arguments.
+
+    ``environ`` replaces the environment of this process as the basis for that of the brokers.
+    """
 
     def __init__(
         self,
@@ -55,6 +61,7 @@ class Lifecycle:
         trace: bool = False,
         output: InstanceLog | None = None,
         lifeline: int | None = None,
+        environ: Mapping[str, str] | None = None,
     ) -> None:
         # In an ASCII locale, write job ids without the letter ƒ.
         write_ascii(not sys.getfilesystemencoding().startswith("utf"))
@@ -74,6 +81,7 @@ class Lifecycle:
         self._durable = durable
         self._trace = trace
         self._lifeline = lifeline
+        self._environ = environ
         # The length of the log at the moment when we began to stop the instance; None until then.
         self._stopped_at: int | None = None
         self._kind: str | None = None
@@ -97,7 +105,8 @@ class Lifecycle:
         if self.output.is_closed:
             # The instance has run before: begin a new log.
             self._reset(InstanceLog())
-        environ = {name: value for name, value in os.environ.items() if name not in ("FLUX_URI", SYSTEM_URI)}
+        inherited = os.environ if self._environ is None else self._environ
+        environ = {name: value for name, value in inherited.items() if name not in ("FLUX_URI", SYSTEM_URI)}
         log_out(environ)
         try:
             keep = self.keep or self._durable
@@ -166,6 +175,8 @@ class Lifecycle:
         self.history.begin(self.uri, self.engine(), exclusive=self.can_be_restored)
         if skip_existing:
             self.history.skip_existing(has_own_time=self.settings.clock is not None)
+        for observer in observers:
+            observer(self)
 
     def engine(self) -> str | None:
         """The kind of broker, or None if that is unknown."""

@@ -39,6 +39,7 @@ class FluxionScheduler:
         self._queues = Queues(queue_policies, allocated, denied, annotate)
         self.queues = self._queues.by_name
         self._match_policy = match_policy
+        self.match_policy_name = match_policy.name
         self._clock = clock
         self._planner: Planner | None = None
 

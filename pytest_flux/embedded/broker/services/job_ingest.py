@@ -13,6 +13,7 @@ from pytest_flux.embedded.broker.jobs.ingest_worker import IngestWorker
 from pytest_flux.embedded.broker.jobs.job import Job
 from pytest_flux.embedded.broker.jobs.pipeline import Pipeline
 from pytest_flux.embedded.broker.jobs.store import encode_value
+from pytest_flux.embedded.broker.jobs.submission_log import SubmissionLog
 from pytest_flux.pedantic.ignored import check_hosts, check_job
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.fluid import FluidGenerator, fluid_timestamp, nested_origin
@@ -70,6 +71,7 @@ class JobIngestService(Service):
         self._pipeline = Pipeline(manager.config, arguments, self._known_hosts)
         self._is_shut_down = False
         self._counts = {"requests": 0, "errors": 0}
+        self._submissions = SubmissionLog(manager, attributes)
         self._reactor = reactor
         self._workers: dict[tuple[str, ...], IngestWorker] = {}
         self._latest: tuple[dict[str, Any], bytes] = {}, b""
@@ -94,10 +96,14 @@ class JobIngestService(Service):
         self._counts["requests"] += 1
         try:
             self._submit(request)
-        except (FluxError, ProtocolError):
-            self._counts["errors"] += 1
+        except (FluxError, ProtocolError) as error:
+            self._note_rejection(request, error)
             raise
         return LATER
+
+    def _note_rejection(self, request: Request, error: FluxError | ProtocolError) -> None:
+        self._counts["errors"] += 1
+        self._submissions.record(request, error=str(error.strerror if isinstance(error, FluxError) else error))
 
     def _submit(self, request: Request) -> None:
         try:
@@ -162,7 +168,7 @@ class JobIngestService(Service):
             job["jobspec"] = answer.get("data", job["jobspec"])
             self._process(request, job, kinds, admit)
         except FluxError as error:
-            self._counts["errors"] += 1
+            self._note_rejection(request, error)
             request.error(error.errnum, error.text)
 
     def end(self) -> None:
@@ -215,6 +221,7 @@ class JobIngestService(Service):
         self._manager.submit(job, request.message.userid, urgency, flags)
         self._batch.put_of_job(job.id, "J", signed.encode())
         self._batch.put_of_job(job.id, "jobspec", encoded)
+        self._submissions.record(request, jobid=job.id)
         if races.active is not None:
             races.active.submitted(job.id)
 

@@ -1,0 +1,69 @@
+"""Record each submission, even a rejected one, for ``pytest --flux-verify``. verify/submissions.py is the reader."""
+
+from __future__ import annotations
+
+import json
+import os
+
+from pytest_flux import pedantic
+from pytest_flux.protocol import job_spool
+from pytest_flux.protocol.simulated_users import SIMULATED_USERIDS
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from typing import Any
+
+    from pytest_flux.embedded.broker.core.attributes import Attributes
+    from pytest_flux.embedded.broker.core.service import Request
+    from pytest_flux.embedded.broker.jobs.manager import JobManager
+    from pytest_flux.protocol.resource_set import ResourceSet
+
+
+class SubmissionLog:
+    """Appends to a file that the test's instance shares with all nested ones, if the plugin has created it."""
+
+    def __init__(self, manager: JobManager, attributes: Attributes) -> None:
+        self._manager = manager
+        self._attributes = attributes
+        parent = attributes.get("parent-uri")
+        directory = job_spool.find_directory(
+            os.environ if parent else {}, parent or attributes.get("local-uri") or ""
+        )
+        self._path = f"{directory}/{job_spool.SUBMISSIONS}"
+        self._encoded: tuple[ResourceSet | None, dict[str, Any] | None] = None, None
+
+    def record(self, request: Request, *, jobid: int | None = None, error: str = "") -> None:
+        """Record a request to ``job-ingest.submit``, with the id of its job or the reason for its rejection."""
+        if request.message.userid in SIMULATED_USERIDS or not os.access(self._path, os.W_OK):
+            return
+        entry = {
+            "request": request.message.text(),
+            "is_guest": not request.is_owner,
+            "jobid": jobid,
+            "error": error,
+            "parent": self._attributes.get("jobid"),
+            "site": self._describe_site(),
+        }
+        try:
+            # A single write keeps the lines of several instances apart.
+            with open(self._path, "ab", buffering=0) as file:
+                file.write(json.dumps(entry).encode() + b"\n")
+        except FileNotFoundError:
+            # The test has just ended.
+            pass
+
+    def _describe_site(self) -> dict[str, Any]:
+        """The fields of verify/site.py:Site. Tests may change them between two submissions."""
+        scheduler, config = self._manager.alloc.builtin, self._manager.config
+        resources = None if scheduler.pool is None else scheduler.pool.resources
+        if resources is not self._encoded[0]:
+            encoded = None if resources is None else resources.replace(starttime=0, expiration=0).encode()
+            self._encoded = resources, encoded
+        return {
+            "config": {name: config[name] for name in job_spool.ADMISSION_TABLES if name in config},
+            "resources": self._encoded[1],
+            "hostlist": self._attributes.get("hostlist"),
+            "match_policy": getattr(scheduler, "match_policy_name", None),
+            "is_pedantic": pedantic.is_enabled(),
+            "has_banks": self._manager.banks is not None,
+        }

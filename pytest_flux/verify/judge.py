@@ -1,0 +1,196 @@
+"""A private instance, embedded or real, that answers what an idle site would do with a job.
+
+The module job-exec is removed, so no job can run, and jobspecs need no change to make them harmless. All jobs are
+submitted held. Then each in turn is released, and canceled as soon as it has its resources.
+
+Every batch job of a test is a site of its own, and a real Flux takes seconds to start. So one instance serves all
+sites: it reloads its configuration, its resources and its scheduler.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from pytest_flux.client.releases import ask
+from pytest_flux.client.resources import Resources
+from pytest_flux.instance.lifecycle import Lifecycle
+from pytest_flux.instance.settings import Settings
+from pytest_flux.protocol.errors import FluxError
+from pytest_flux.protocol.fluid import parse_fluid
+from pytest_flux.protocol.job_state import URGENCY_DEFAULT, URGENCY_MAX, URGENCY_MIN
+from pytest_flux.protocol.jobspec import system_attributes
+from pytest_flux.protocol.resource_set import ResourceSet, children_text
+from pytest_flux.protocol.schedulers import FEASIBILITY, QMANAGER, RESOURCE
+from pytest_flux.system.unpatched import open
+
+if TYPE_CHECKING:
+    from pytest_flux.client.connection import Rpc
+    from pytest_flux.verify.site import Site
+    from pytest_flux.verify.submissions import Submission
+
+REJECTED, DENIED, ALLOCATED = "rejected", "accepted, but denied by the scheduler", "allocated"
+_REMOVED = ("job-exec", "job-list", QMANAGER, FEASIBILITY, RESOURCE, "sched-simple", "resource")
+
+
+class UnsupportedSite(Exception):
+    """The broker cannot model a site."""
+
+
+class Answer(NamedTuple):
+    """What became of a job. ``defaults`` are the system attributes that the instance has added or changed."""
+
+    outcome: str
+    defaults: dict[str, Any]
+    resources: str = ""
+    reason: str = ""
+
+    def __str__(self) -> str:
+        defaults = f"; defaults {json.dumps(self.defaults, sort_keys=True)}" if self.defaults else ""
+        return f"{self.outcome}: {self.resources or self.reason}{defaults}"
+
+
+class Judge:
+    """An instance of ``broker`` that starts on first use, in ``environ`` rather than in the environment of a test."""
+
+    def __init__(self, broker: str, environ: Mapping[str, str], timeout: float) -> None:
+        self._broker, self._environ, self._timeout = broker, environ, timeout
+        self._instance: Lifecycle | None = None
+        self._jobspecs: dict[int, dict[str, Any]] = {}
+
+    def close(self) -> None:
+        """Kill the instance."""
+        instance, self._instance = self._instance, None
+        if instance is not None:
+            instance.kill()
+
+    def load(self, site: Site, *, needs_hosts: bool) -> None:
+        """Model a site. Raises UnsupportedSite, InstanceError or OSError.
+
+        Only a restart can change the attribute ``hostlist``, which matters if jobs name hosts (``needs_hosts``).
+        """
+        is_embedded = self._broker == "embedded"
+        wanted = Settings(
+            broker=self._broker,
+            attrs={"hostlist": site.hostlist, "broker.module-nopanic": 1},
+            # Embedded brokers can load Fluxion's modules only if they were started with them.
+            scheduler="fluxion" if is_embedded else None,
+            pedantic=is_embedded and site.is_pedantic,
+            timeout=self._timeout,
+        )
+        present = wanted if self._instance is None else self._instance.settings
+        if present.pedantic != wanted.pedantic or (needs_hosts and present.attrs != wanted.attrs):
+            self.close()
+        instance = self._instance or self._start(wanted)
+        try:
+            self._configure(site, f"{instance.rundir}/R")
+        except FluxError as error:
+            raise UnsupportedSite(error.strerror) from None
+
+    def _start(self, settings: Settings) -> Lifecycle:
+        instance = self._instance = _Private(settings, environ=self._environ)
+        instance.start()
+        self._flux = instance.client
+        events = dict.fromkeys(("submit", "alloc", "exception", "clean"), 1)
+        self._journal = self._flux.rpc("job-manager.events-journal", {"allow": events}, streaming=True)
+        return instance
+
+    def _configure(self, site: Site, path: str) -> None:
+        flux, resources = self._flux, _without_gaps(ResourceSet.decode(site.resources))
+        loaded = {module["name"] for module in ask(flux, "module.list")["mods"]}
+        for name in _REMOVED:
+            if name in loaded:
+                ask(flux, "module.remove", {"name": name})
+        with open(path, "w", encoding="utf-8") as file:
+            json.dump(resources.encode(), file)
+        flux.rpc("config.load", {**site.config, "resource": {"path": path, "noverify": True}}).get()
+        # The queue policy stays fcfs, under which an idle instance either starts a job or denies it.
+        fluxion = {RESOURCE: [f"match-policy={site.match_policy}"], FEASIBILITY: [], QMANAGER: []}
+        modules = {"resource": ["monitor-force-up"], **(fluxion if site.match_policy else {"sched-simple": []})}
+        for name, arguments in modules.items():
+            try:
+                flux.rpc("module.load", {"path": name, "args": arguments, "exec": False}).get()
+            except FluxError as error:
+                raise UnsupportedSite(f"{name}: {error.strerror}") from None
+        flux.rpc("job-manager.queue-start", {"start": True, "all": True, "nocheckpoint": True}).get()
+        if len(Resources(flux).list().up) < len(resources):
+            raise UnsupportedSite("this release does not support fake nodes")
+
+    def answer(self, submissions: Sequence[Submission]) -> list[Answer]:
+        """Return what the idle site does with each submission. Raises OSError."""
+        # A dependency would keep a job from the scheduler, so it is judged separately.
+        requests = [
+            self._submit(each, each.without("dependencies") if "dependencies" in each.system else each.data)
+            for each in submissions
+        ]
+        return [self._answer(each, request) for each, request in zip(submissions, requests, strict=True)]
+
+    def _submit(self, submission: Submission, jobspec: bytes | dict[str, Any]) -> Rpc:
+        urgency = URGENCY_MIN if URGENCY_MIN <= submission.urgency <= URGENCY_MAX else submission.urgency
+        return self._flux.jobs.begin_submit(jobspec, urgency=urgency, flags=submission.flags)
+
+    def _answer(self, submission: Submission, request: Rpc) -> Answer:
+        try:
+            jobid = request.get()["id"]
+        except FluxError as error:
+            return Answer(REJECTED, {}, reason=str(error.strerror))
+        if "dependencies" in submission.system:
+            jobspec = submission.without(dependencies=_redirect(submission.system["dependencies"], jobid))
+            try:
+                self._remove(self._submit(submission, jobspec).get()["id"])
+            except FluxError as error:
+                self._remove(jobid)
+                return Answer(REJECTED, {}, reason=str(error.strerror))
+        self._flux.post("job-manager.urgency", {"id": jobid, "urgency": URGENCY_DEFAULT})
+        entry = self._wait(jobid, "alloc", "exception")
+        system = system_attributes(self._remove(jobid))
+        defaults = {name: value for name, value in system.items() if submission.system.get(name) != value}
+        if "R" in entry:
+            return Answer(ALLOCATED, defaults, _describe(ResourceSet.decode(entry["R"])))
+        return Answer(DENIED, defaults, reason=entry["events"][0]["context"].get("note", ""))
+
+    def _remove(self, jobid: int) -> dict[str, Any]:
+        """Cancel a job unless it has ended, wait until it holds no resources, and return its completed jobspec."""
+        self._flux.post("job-manager.raise", {"id": jobid, "type": "cancel", "severity": 0})
+        self._wait(jobid, "clean")
+        return self._jobspecs.pop(jobid)
+
+    def _wait(self, jobid: int, *names: str) -> dict[str, Any]:
+        """Return the entry of the journal that has one of these events of a job."""
+        while True:
+            entry = self._journal.get()
+            if "jobspec" in entry:
+                self._jobspecs[entry["id"]] = entry["jobspec"]
+            if entry["id"] == jobid and any(event["name"] in names for event in entry["events"]):
+                return entry
+
+
+class _Private(Lifecycle):
+    def record_jobs(self, *, skip_existing: bool = False) -> None:
+        """Do nothing: these jobs belong to no test."""
+
+
+def _without_gaps(resources: ResourceSet) -> ResourceSet:
+    """Renumber the ranks, because flux-core never marks a fake node as up if R has a gap before it."""
+    new = {rank: index for index, rank in enumerate(resources)}
+    properties = {name: frozenset(new[rank] for rank in ranks) for name, ranks in resources.properties.items()}
+    return ResourceSet(dict(enumerate(resources.nodes.values())), properties)
+
+
+def _redirect(dependencies: Any, jobid: int) -> Any:  # noqa: ANN401 - a rejected jobspec may contain any JSON
+    """Let the dependencies on jobs of the test refer to ``jobid``. Malformed ones stay as they are."""
+    if isinstance(dependencies, list):
+        return [_redirect(dependency, jobid) for dependency in dependencies]
+    with suppress(AttributeError, KeyError, TypeError, ValueError):
+        if dependencies["scheme"].startswith("after") and parse_fluid(dependencies["value"]):
+            return {**dependencies, "value": str(jobid)}
+    return dependencies
+
+
+def _describe(resources: ResourceSet) -> str:
+    return " ".join(
+        f"{resources.select(group.ranks).nodelist}/{children_text(group.cores, group.gpus)}"
+        for group in resources.groups
+    )
