@@ -3,15 +3,16 @@
 from __future__ import annotations
 
 import errno
+import sys
 
 from pytest_flux.launcher.spec import LaunchError
 from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.protocol.release import FOLLOWED, parse_release
-from pytest_flux.system.unpatched import os
+from pytest_flux.system.unpatched import open, os
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator, Mapping
+    from collections.abc import Iterable, Iterator, Mapping, Sequence
 
     from pytest_flux.protocol.release import Release
 
@@ -42,6 +43,15 @@ class Engine(NamedTuple):
         """Return ``environ`` with the engine's changes."""
         merged = {**environ, **self.environ}
         return {name: value for name, value in merged.items() if value is not None}
+
+    def command(self, wrap: Sequence[str]) -> list[str]:
+        """The start of a broker's command line, under the command ``wrap``.
+
+        The embedded broker is a script, which tools such as gdb cannot load. They get the interpreter as well.
+        """
+        if self.kind == "embedded" and wrap and not any(map(_runs_scripts, wrap)):
+            return [*wrap, sys.executable, self.broker]
+        return [*wrap, self.broker]
 
     def prefix(self, environ: Mapping[str, str]) -> str:
         """The prefix of the installed Flux; '' if it is unknown or the engine is embedded."""
@@ -109,6 +119,19 @@ def system_sockets(environ: Mapping[str, str]) -> list[str]:
                 _rundirs[command] = os.fsdecode(answer).strip()
             rundirs.append(_rundirs[command])
     return [f"{rundir}/local" for rundir in dict.fromkeys(rundirs) if rundir]
+
+
+def _runs_scripts(word: str) -> bool:
+    """Whether a word of a wrapper names a shell, Python, or a script that starts Python, such as `coverage`."""
+    from pytest_flux.system.unpatched import shutil
+
+    path = shutil.which(word, os.R_OK | os.X_OK)
+    if path is None:
+        return False
+    with open(path, "rb") as file:
+        start = file.read(4096)
+    name = os.path.basename(path).rstrip("0123456789.")
+    return name in ("python", "sh", "bash", "dash") or (start.startswith(b"#!") and b"python" in start)
 
 
 def _embedded() -> Engine:
