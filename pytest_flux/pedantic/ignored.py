@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from pytest_flux import pedantic
 from pytest_flux.protocol import schedulers
+from pytest_flux.system.login_shell import kept_directories
 from pytest_flux.system.unpatched import os
 
 TYPE_CHECKING = False
@@ -94,7 +95,7 @@ def check_start(get_attribute: Callable[[str], str | None], config: Mapping[str,
     has_rc1 = bool(get_attribute("broker.rc1_path"))
     for name, effect in VARIABLES.items():
         if not (has_rc1 and effect == _MODPROBE):
-            _check_setting(name, os.environ.get(name), effect)
+            _check_setting(name, _without_stand_ins(name, os.environ), effect)
     for name in ATTRIBUTES:
         check_attribute(name, get_attribute(name))
     check_config({name: table for name, table in config.items() if not (has_rc1 and name == "modules")}, {})
@@ -104,6 +105,12 @@ def check_start(get_attribute: Callable[[str], str | None], config: Mapping[str,
     shell = os.environ.get("SHELL", "")
     if shell.startswith("/") and not os.path.exists(shell):
         pedantic.check("a start without a shell", shell=shell)
+
+
+def _without_stand_ins(name: str, environ: Mapping[str, str]) -> str:
+    """The value of a variable, without the directories that stand-in programs add."""
+    ours = kept_directories(environ)
+    return ":".join(place for place in str(environ.get(name, "")).split(":") if place not in ours)
 
 
 def check_attribute(name: str, value: str | None) -> None:
@@ -227,7 +234,7 @@ def _check_shell_options(options: object) -> None:
 def _check_environment(environment: dict[str, Any]) -> None:
     name = "FLUX_SHELL_RC_PATH"
     if name in environment:
-        _check_setting(name, environment[name], _SHELL_RC)
+        _check_setting(name, _without_stand_ins(name, environment), _SHELL_RC)
     try:
         # This runs for every job, and joining is the fastest way to inspect all values.
         text = "".join(environment.values())
