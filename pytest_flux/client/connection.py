@@ -24,7 +24,7 @@ from pytest_flux.protocol.message import (
 )
 from pytest_flux.system import login_node, waiting
 from pytest_flux.system.acting_for import acting_for
-from pytest_flux.system.sockets import AF_UNIX, SOCK_STREAM, socket, socketpair
+from pytest_flux.system.sockets import AF_UNIX, SOCK_STREAM, gethostname, socket, socketpair
 from pytest_flux.system.unpatched import os, select, time
 
 TYPE_CHECKING = False
@@ -146,9 +146,11 @@ def _ssh_command(uri: str) -> list[str]:
 
 
 def _is_here(uri: str) -> bool:
-    """Whether to connect without ssh: the broker is on this host, and the user has not set ``FLUX_SSH``."""
+    """Whether to connect without ssh: the host is a fake node, or it is this one and ``FLUX_SSH`` is not set."""
+    from pytest_flux.system.site_environ import names_fake_node
+
     # Even if the socket is gone, as after a batch job: ssh would not find it either, and may ask for a password.
-    return SSH_VARIABLE not in os.environ and uri.startswith(f"{_SSH}{os.uname().nodename}/")
+    return names_fake_node(uri) or (SSH_VARIABLE not in os.environ and uri.startswith(f"{_SSH}{gethostname()}/"))
 
 
 def _connect_by_ssh(uri: str) -> socket:

@@ -47,7 +47,7 @@ def broker_argv(spec: LaunchSpec, engine: Engine, rank: int | None, rundir: str)
         from pytest_flux.launcher.cluster.excluded import without_excluded_nodes
 
         spec = without_excluded_nodes(spec)
-    argv = [*spec.wrap, engine.broker]
+    argv = engine.command(spec.wrap)
     argv += (f"-S{setting}" for setting in spec.setattrs)
     if spec.clock is not None:
         argv.append(f"-Sclock.mode={spec.clock}")
@@ -169,6 +169,10 @@ def announcement(spec: LaunchSpec, argv: list[str], rank: int | None) -> str:
     lines = ""
     if spec.config_path is not None and (spec.sysconfig or _recovers_system(spec)):
         lines = f"flux-start: Warning: overriding recovery/--sysconfig path with {spec.config_path}\n"
+    if spec.notes and not rank:
+        from pytest_flux.pedantic import PREFIX
+
+        lines += "".join(f"{PREFIX}{note}\n" for note in spec.notes)
     if spec.verbose >= 1:
         prefix = "" if rank is None else f"{rank}: "
         lines += f"flux-start: {prefix}{' '.join(argv)}\n"

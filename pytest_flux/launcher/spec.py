@@ -33,6 +33,7 @@ class LaunchSpec(NamedTuple):
     ``scheduler`` is one of SCHEDULERS; None leaves the choice to the broker.
     ``pedantic`` makes embedded brokers as unforgiving as flux-core; real brokers need no such option.
     ``role`` is one of ROLES. ``admits_guests`` says that the users of the modelled site are guests.
+    ``notes`` name the parts of the site's files that the instance does not use.
 
     ``test_options`` names the given options that need a ``size``, in Flux's order. Without a ``size``, these
     options are refused, even if they repeat a default. If the caller does not know which options were given,
@@ -67,6 +68,7 @@ class LaunchSpec(NamedTuple):
     scheduler: str | None = None
     role: str = "owner"
     admits_guests: bool = False
+    notes: tuple[str, ...] = ()
 
 
 def validate(spec: LaunchSpec) -> None:

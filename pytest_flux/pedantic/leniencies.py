@@ -8,12 +8,14 @@ from __future__ import annotations
 from errno import EBUSY, EEXIST, EINVAL, ENOENT, ENOSPC, ENOTSUP, EPIPE
 
 LENIENCIES = {
+    "Fluxion reads jobspecs strictly": (EINVAL, "a jobspec has {what}, for which Fluxion denies the job"),
     "ISO dates": (EINVAL, "flux-core misreads the date {date}; use a space instead of the T"),
     "J is read after a restart only": (
         ENOTSUP,
         "{key} was overwritten, which embedded brokers ignore; flux-core's job shell would read the new value",
     ),
     "a start without a shell": (ENOENT, "SHELL={shell} does not exist; flux-core needs it to run rc1"),
+    "bank queries need no format": (EINVAL, 'a request to flux-accounting lacks "format": "", and fails there'),
     "crontabs are read from files": (EINVAL, "`flux cron tab` was given {what}; flux-core {instead}"),
     "event logs come in few pieces": (
         ENOTSUP,
@@ -93,6 +95,10 @@ LENIENCIES = {
     "the reader of the output has left": (
         EPIPE,
         "`flux submit` or `flux bulksubmit` wrote to a pipe that its reader had closed; flux-core fails there",
+    ),
+    "the site's scripts are dropped": (
+        ENOTSUP,
+        "scripts of the site were dropped ({scripts}); there they delay each job, post events and hold its nodes",
     ),
     "there may be room again": (
         ENOSPC,

@@ -93,6 +93,18 @@ MAX_JSON = 1 << 27
 MAX_CONFIG_FILE = 64 << 20
 """Bytes of a file with a configuration or with resources."""
 
+MAX_SITE_BYTES = 16 << 20
+"""Bytes of all files of a site. An R that lists each of 16,384 nodes, more than any site has, takes 2 MiB."""
+
+MAX_SITE_TOML = 2 << 20
+"""Characters of a site's TOML, which is slow to parse: 128 for each of 16,384 nodes. Sites use ranges instead."""
+
+MAX_SITE_VALUES = 1 << 18
+"""Values in the files of a site: 16 for each of 16,384 nodes."""
+
+MAX_SITE_KEYS = 1 << 12
+"""Keys of one table in a site's configuration. Each is compared with the valid ones, to find misspellings."""
+
 MAX_CONFIG_DEPTH = 64
 """Levels of tables and arrays in the files of a site."""
 
@@ -101,6 +113,9 @@ MAX_SITE_DOCUMENTS = 1 << 10
 
 MAX_BANKS = 1 << 10
 """Banks of the user, queues with limits for banks, and names in one list of a bank."""
+
+MAX_SITE_BANKS = 1 << 14
+"""Banks, and projects, of all users of a site."""
 
 MAX_TEMPLATE = 1 << 20
 """Characters of a template (``{{id}}``) once its tags are filled in."""

@@ -8,6 +8,7 @@ from __future__ import annotations
 import errno
 import stat
 
+from pytest_flux.system.site_environ import HOSTS_FILE, RUNDIR_PREFIX
 from pytest_flux.system.unpatched import os
 
 TYPE_CHECKING = False
@@ -36,10 +37,14 @@ def temporary_parent(environ: Mapping[str, str]) -> str:
     removed when the job ends. If its path is too long for sockets, one of its parent directories may be short enough.
     """
     for place in _enclosing(environ):
-        if len(os.fsencode(place)) + len("/flux-XXXXXX") <= MAX_RUNDIR and _is_ours(place):
+        if len(os.fsencode(place)) + len(f"/{_prefix(environ)}XXXXXX") <= MAX_RUNDIR and _is_ours(place):
             return place
     # Return an absolute path: programs may change their working directory.
     return os.path.abspath(environ.get("TMPDIR") or "/tmp")
+
+
+def _prefix(environ: Mapping[str, str]) -> str:
+    return RUNDIR_PREFIX if HOSTS_FILE in environ else "flux-"
 
 
 def _enclosing(environ: Mapping[str, str]) -> Iterator[str]:
@@ -64,7 +69,7 @@ def make_temporary_directory(parent: str) -> str:
     """Make a new directory ``parent/flux-XXXXXX`` with mode 0700. Raises OSError, which names the path."""
     path = ""
     for _ in range(_ATTEMPTS):
-        path = f"{parent}/flux-" + "".join(_LETTERS[byte % len(_LETTERS)] for byte in os.urandom(6))
+        path = f"{parent}/{_prefix(os.environ)}" + "".join(_LETTERS[byte % len(_LETTERS)] for byte in os.urandom(6))
         try:
             make_directory(path)
         except FileExistsError:

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from pytest_flux.system.unpatched import os
+from pytest_flux.protocol.release import FOLLOWED
+from pytest_flux.system.unpatched import open, os
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -17,7 +18,27 @@ HOSTS_FILE = "PYTEST_FLUX_HOSTS_FILE"
 RUNDIR_PREFIX = "flux-fake-"
 """Marks the socket of an instance whose URI names a fake node, so that no client logs in to the host of that name."""
 
+UNLISTED_LOGIN = "login1"
+"""The host name of the login node if the site's files describe only compute nodes."""
+
 _STARTUP = os.path.join(os.path.dirname(os.path.dirname(os.path.abspath(__file__))), "simtime", "startup")
+
+
+def version() -> str:
+    """The version of flux-core to report."""
+    return os.environ.get(VERSION) or FOLLOWED
+
+
+def names_fake_node(uri: str) -> bool:
+    """Whether the host in ``ssh://HOST/PATH`` is a fake node, so that the socket is on this machine."""
+    if f"/{RUNDIR_PREFIX}" in uri:
+        return True
+    # Programs also combine a node's name with the path of another instance, as for the parent behind `flux proxy`.
+    try:
+        with open(os.environ[HOSTS_FILE], encoding="utf-8") as file:
+            return f"{uri.split('/')[2]}\n" in file
+    except (KeyError, OSError):
+        return False
 
 
 def inherit(environ: MutableMapping[str, str], broker: Mapping[str, str]) -> None:

@@ -12,7 +12,7 @@ import pytest
 
 from pytest_flux import FluxError
 from pytest_flux.client.jobspec import from_command
-from pytest_flux.embedded.broker.guests import accounting
+from pytest_flux.embedded.broker.guests import account_text, accounting
 from pytest_flux.embedded.broker.guests.bank_limits import Demand, Usage
 from pytest_flux.embedded.broker.guests.banks import Banks
 from pytest_flux.protocol import banks as tables
@@ -225,7 +225,7 @@ CONFIG = {"banks": {"b": {"default": True}, "a": {"active": False, "max_nodes": 
 def ask(name, config=CONFIG, **payload):
     service = accounting.AccountingService(mock.Mock(), mock.Mock(), config)
     payload = {"username": accounting._user_name(), "format": "", **payload}
-    return getattr(service, name)(SimpleNamespace(topic=f"accounting.{name}", json=lambda: payload))[name]
+    return service.answer(SimpleNamespace(topic=f"accounting.{name}", json=lambda: payload))[name]
 
 
 def test_the_forms_of_an_answer():
@@ -242,7 +242,7 @@ def test_the_forms_of_an_answer():
 @pytest.mark.parametrize(
     ("name", "payload", "words"),
     [
-        ("view_user", {"job_usage": True}, "no history"),
+        ("view_user", {"job_usage": True, "fields": "bank"}, "cannot be combined"),
         ("view_user", {"fields": "bank,colour"}, "invalid fields: colour"),
         ("view_user", {"fields": "bank," * 999 + "bank"}, "fields: 1000 exceeds"),
         ("view_user", {"format": None}, "AttributeError"),
@@ -250,11 +250,11 @@ def test_the_forms_of_an_answer():
         ("view_user", {"format": "{bank:31}"}, "width of field bank"),
         ("view_user", {"format": "{bank:30}" * 2}, "characters of output"),
         ("view_queue", {"queue": "x"}, "queue x not found"),
-        ("list_queues", {"config": {}}, "no results"),
+        ("list_queues", {"config": {"banks": {"a": {}}}}, "no results"),
     ],
 )
 def test_queries_that_fail(name, payload, words, monkeypatch):
-    monkeypatch.setattr(accounting, "MAX_FIELD_WIDTH", 30)
-    monkeypatch.setattr(accounting, "MAX_TEMPLATE", 100)
+    monkeypatch.setattr(account_text, "MAX_FIELD_WIDTH", 30)
+    monkeypatch.setattr(account_text, "MAX_TEMPLATE", 100)
     with pytest.raises(FluxError, match=words):
         ask(name, **payload)

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from pytest_flux.launcher.cluster import cluster_config, commands, files, nodes, with_cluster
+from pytest_flux.launcher.cluster import cluster_config, commands, nodes, with_cluster
 from pytest_flux.launcher.cluster.excluded import without_excluded_nodes
 from pytest_flux.launcher.cluster.site_only import without_site_only
 from pytest_flux.launcher.spec import LaunchError, LaunchSpec
@@ -153,9 +153,9 @@ def test_a_json_file_is_not_read_as_toml():
 
 
 def test_the_size_of_a_file_is_limited(monkeypatch):
-    monkeypatch.setattr(files, "MAX_CONFIG_FILE", len(NODES))
+    monkeypatch.setattr("pytest_flux.protocol.limits.MAX_SITE_BYTES", len(NODES))
     assert "resource" in cluster_config(save(NODES))
-    assert error_of(NODES + "\n") == f"a: the file is larger than the limit of {len(NODES)} bytes"
+    assert error_of(NODES + "\n").startswith(f"a: a site may have at most {len(NODES)} bytes")
 
 
 def test_the_hosts_of_all_bootstrap_entries_are_limited(monkeypatch):

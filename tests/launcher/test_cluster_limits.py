@@ -5,7 +5,7 @@ import json
 import pytest
 
 from pytest_flux.embedded.broker.resource.config import decode_config
-from pytest_flux.launcher.cluster import cluster_config, mistakes
+from pytest_flux.launcher.cluster import cluster_config, files, mistakes
 from pytest_flux.launcher.spec import LaunchError
 from pytest_flux.protocol import resource_set
 from pytest_flux.protocol.errors import ProtocolError
@@ -89,7 +89,7 @@ def test_line_of_a_mistake_after_a_long_array(read, monkeypatch):
 
 
 def test_slow_search_settles_for_the_file(read, monkeypatch):
-    monkeypatch.setattr(mistakes, "_SEARCH_SECONDS", 0)
+    monkeypatch.setattr(files, "_SEARCH_SECONDS", 0)
     with pytest.raises(LaunchError, match=r"^site0: error parsing .* invalid idset gpus='x'"):
         read(FEW + 'gpus = "x"')
     with pytest.raises(LaunchError, match=r"^site0: bootstrap\.hosts: expected an array"):

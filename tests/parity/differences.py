@@ -296,14 +296,31 @@ DIFFERENCES = {
     ),
     "the login node is this host": Difference(
         UNDETECTED,
-        "On a guest's login node, `socket.gethostname()` and `uname -n` return this machine's name.",
+        "On a fake node or login node, `uname -n` and C code see this machine's name. So do Python and `flux uri`, "
+        "except in pedantic mode.",
         "They agree with `hostname`.",
     ),
     "guests cannot use an installed Flux": Difference(
         STRICT, "On a guest's login node, an installed `flux` or libflux refuses to connect; jobs can use it."
     ),
-    "flux account has three subcommands": Difference(
-        STRICT, "`flux account` has only `view-user`, `list-queues` and `view-queue`, and knows only your own user."
+    "flux account knows only the site's files": Difference(
+        STRICT,
+        "`flux account` knows only your own user, and no jobs, priority factors or settings. Without the output of "
+        "`list-banks`, each bank has one share and the parent `root`.",
+    ),
+    "bank queries need no format": Difference(
+        LENIENT, "`accounting.list_banks`, `view_bank` and `list_users` work without the key `format`.", "They fail."
+    ),
+    "the site's scripts are dropped": Difference(
+        LENIENT,
+        "A site's prolog, epilog and housekeeping are dropped if they cannot run on this machine.",
+        "They delay each job, post events and hold its nodes.",
+    ),
+    "Fluxion reads jobspecs strictly": Difference(
+        LENIENT,
+        "With `scheduler=fluxion`, a job runs despite unknown keys in a resource or task, nested task attributes, "
+        "or `exclusive=false` in a slot.",
+        "Fluxion denies it.",
     ),
     "banks have no history": Difference(
         UNDETECTED,

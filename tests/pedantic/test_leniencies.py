@@ -58,7 +58,14 @@ mkfifo closed
 { read _ <closed; flux submit --watch seq 9999 && touch succeeded; } | { exec <&-; echo >closed; }
 test -e succeeded
 """
+_FLUXION = """
+flux run --dry-run true | sed 's/"type": *"core"/&, "note": "x"/' >jobspec
+flux-start -s1 --broker=embedded --scheduler=fluxion sh -c 'flux job status $(flux job submit jobspec)'
+"""
 CASES = {
+    "unknown key for Fluxion": Case(
+        "Fluxion reads jobspecs strictly", _FLUXION, "the key 'note' in a resource", fails_on_flux_core=False
+    ),
     "job cancel": Case("job cancel", "flux job cancel $(flux submit --urgency=0 true)", "use `flux cancel`"),
     "ISO date": Case(
         "ISO dates",
@@ -181,7 +188,7 @@ CASES = {
         fails_on_flux_core=False,
     ),
 }
-_OWN_INSTANCE = ("hosts", "required host", "SHELL")
+_OWN_INSTANCE = ("hosts", "required host", "SHELL", "unknown key for Fluxion")
 """These start an instance that is not a job, so it only inherits the mode through the environment."""
 _QUICK = ("job cancel", "number", "stderr of a task", "virtual queue")
 NAMES = [name if name in _QUICK else pytest.param(name, marks=pytest.mark.slow) for name in CASES]
@@ -263,7 +270,8 @@ def test_every_lenient_difference_is_detected_and_tested():
     lenient = {name for name, difference in DIFFERENCES.items() if difference.kind == LENIENT}
     assert lenient == LENIENCIES.keys()
     tested_above = {"recovery shows all jobs", "there may be room again"}
-    assert lenient == {case.difference for case in CASES.values()} | tested_above
+    tested_with_a_site = {"the site's scripts are dropped", "bank queries need no format"}
+    assert lenient == {case.difference for case in CASES.values()} | tested_above | tested_with_a_site
 
 
 def _flux_start(*arguments, **variables):

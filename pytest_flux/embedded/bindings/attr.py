@@ -13,7 +13,8 @@ from pytest_flux.embedded.bindings.rpc import call_json, get_attribute, response
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.hostlist import decode_hostlist, encode_hostlist
 from pytest_flux.protocol.idset import decode_idset, encode_idset
-from pytest_flux.protocol.release import FOLLOWED, parse_release
+from pytest_flux.protocol.release import parse_release
+from pytest_flux.system import site_environ
 from pytest_flux.system.unpatched import os
 
 
@@ -171,9 +172,6 @@ def _ranks_of(hosts: list[str], wanted: str, errp: Any) -> Any:
 
 # Configuration, version, and the symbols that MPI debuggers read.
 
-VERSION = parse_release(FOLLOWED)
-"""The version of flux-core whose C API this package follows."""
-
 
 def builtin(name: str) -> str | None:
     """The path that embedded instances use for a built-in setting of flux-core; None if there is no such setting."""
@@ -225,15 +223,16 @@ def flux_conf_builtin_get(key: Any, hint: int) -> Any:
 @function("-> char *")
 def flux_core_version_string() -> bytes:
     """The version of flux-core: flux_core_version(3)."""
-    return chars(".".join(map(str, VERSION)))
+    return chars(site_environ.version())
 
 
 @function("int *, int *, int * -> int")
 def flux_core_version(major: Any, minor: Any, patch: Any) -> int:
     """The version of flux-core, as one number: flux_core_version(3)."""
-    for target, value in zip((major, minor, patch), VERSION, strict=True):
+    release = parse_release(site_environ.version())
+    for target, value in zip((major, minor, patch), release, strict=True):
         put(target, value)
-    return VERSION[0] << 16 | VERSION[1] << 8 | VERSION[2]
+    return release[0] << 16 | release[1] << 8 | release[2]
 
 
 # -- functions that are not part of flux-core's API

@@ -12,7 +12,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 
 from pytest_flux import pedantic
-from pytest_flux.embedded.broker.boot import recovery
+from pytest_flux.embedded.broker.boot import recovery, site
 from pytest_flux.embedded.broker.boot.boot import BootError, bootstrap
 from pytest_flux.embedded.broker.boot.start_up import (
     Cleanups,
@@ -242,9 +242,11 @@ def _make(
     for name, value in defaults.ATTRIBUTES.items():
         attributes.setdefault(name, value)
     try:
+        site.apply_model(attributes, config)
         if config and boot.rank == 0:
             _check_tables(config, boot.size, log, is_new=_is_new(attributes))
         create_directories(attributes, boot.rank, log, cleanup)
+        site.publish_hosts(attributes, config)
         broker = Broker(reactor, attributes, config, log, boot, modules)
         attach(broker)
     except FluxError as error:

@@ -7,7 +7,7 @@ import sys
 
 from pytest_flux.embedded.commands.command import Command, CommandError, Context, naming
 from pytest_flux.protocol.options import Option
-from pytest_flux.protocol.release import FOLLOWED
+from pytest_flux.system import site_environ
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -52,8 +52,8 @@ def version(options: Options, context: Context) -> int:
     del options
     from pytest_flux._version import __version__
 
-    print(f"commands:    \t\t{FOLLOWED}")
-    print(f"libflux-core:\t\t{FOLLOWED}", flush=True)
+    print(f"commands:    \t\t{site_environ.version()}")
+    print(f"libflux-core:\t\t{site_environ.version()}", flush=True)
     uri = os.environ.get("FLUX_URI")
     if uri:
         with context.open() as flux, naming("flux_attr_get"):

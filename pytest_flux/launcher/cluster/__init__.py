@@ -16,8 +16,9 @@ from pytest_flux.launcher.cluster.banks import has_only_users, with_banks
 from pytest_flux.launcher.cluster.files import Site, read_site
 from pytest_flux.launcher.cluster.mistakes import check, check_queues
 from pytest_flux.launcher.cluster.nodes import with_fake_nodes
-from pytest_flux.launcher.cluster.site_only import without_site_only
+from pytest_flux.launcher.cluster.site_only import dropped_scripts, without_site_only
 from pytest_flux.protocol.schedulers import FLUXION_MODULES
+from pytest_flux.protocol.site_model import TABLE, find_changes
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -43,10 +44,20 @@ def _config_of(site: Site) -> dict[str, Any]:
     return config
 
 
+def _with_derived(site: Site, config: dict[str, Any], role: str) -> dict[str, Any]:
+    """Tell embedded brokers how ``config`` differs from the site's."""
+    model = dict(config.get(TABLE, {}))
+    if dropped := dropped_scripts(site.config, config):
+        model["dropped"] = dropped
+    if role == "guest":
+        model["changes"] = find_changes(site.config, config)
+    return {**config, TABLE: model} if model else config
+
+
 def with_cluster(spec: LaunchSpec, paths: Sequence[str]) -> LaunchSpec:
     """Make a launch spec model the site in these files or directories. Raises LaunchError."""
     site = read_site(paths)
-    config, spec = _config_of(site), with_access(spec, site)
+    config, spec = _with_derived(site, _config_of(site), spec.role), with_access(spec, site)
     conf = (f"{name}={json.dumps(table, separators=_COMPACT)}" for name, table in config.items())
     setattrs, entries = spec.setattrs, config.get("resource", {}).get("config")
     if entries and not any(setting.startswith(("hostlist=", "resource.config=")) for setting in setattrs + spec.conf):
@@ -56,5 +67,6 @@ def with_cluster(spec: LaunchSpec, paths: Sequence[str]) -> LaunchSpec:
         size=1 if spec.size is None else spec.size,
         conf=(*conf, *spec.conf),
         setattrs=setattrs,
+        notes=site.notes(),
         scheduler=spec.scheduler or ("fluxion" if config.keys() & FLUXION_MODULES else None),
     )

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from pytest_flux.launcher.cluster.mistakes import error_at
-from pytest_flux.protocol.banks import BANKS, QUEUES, BankError, decode_accounts
+from pytest_flux.protocol.banks import BANKS, QUEUES, RECORDS, BankError, decode_accounts
+from pytest_flux.protocol.site_model import TABLE
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -15,8 +16,9 @@ _MISSPELLED = {"bank": BANKS, "Banks": BANKS, "bank_queues": QUEUES, "bank-queue
 
 
 def has_only_users(site: Site) -> bool:
-    """Whether the files describe banks but no cluster. The instance then keeps its own nodes."""
-    return BANKS in site.config and site.config.keys() <= {BANKS, QUEUES, "access"} and site.resource_set is None
+    """Whether the files describe banks or a version, but no cluster. The instance then keeps its own nodes."""
+    tables = site.config.keys()
+    return bool(tables & {BANKS, TABLE}) and tables <= {*RECORDS, TABLE, "access"} and site.resource_set is None
 
 
 def with_banks(site: Site, config: dict[str, Any]) -> dict[str, Any]:

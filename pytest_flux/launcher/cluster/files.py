@@ -5,21 +5,24 @@ from __future__ import annotations
 import json
 import re
 from bisect import bisect_left
-from itertools import islice
+from itertools import takewhile
 
 from pytest_flux.embedded.broker.core.config import ConfigError, parse_toml
-from pytest_flux.launcher.cluster.account_rows import has_account_rows, tables_of_rows
+from pytest_flux.launcher.cluster.account_rows import tables_of_rows
+from pytest_flux.launcher.cluster.directory import list_directory
+from pytest_flux.launcher.cluster.size import SiteSize
 from pytest_flux.launcher.spec import LaunchError
 from pytest_flux.protocol.config_tables import overlaid
 from pytest_flux.protocol.errors import ProtocolError
-from pytest_flux.protocol.limits import MAX_CONFIG_DEPTH, MAX_CONFIG_FILE, MAX_SITE_DOCUMENTS
+from pytest_flux.protocol.limits import MAX_SITE_BYTES
 from pytest_flux.protocol.record import NamedTuple
+from pytest_flux.protocol.site_model import TABLE
 from pytest_flux.protocol.text import decode_text, find_look_alike
-from pytest_flux.system.unpatched import open, os
+from pytest_flux.system.unpatched import open, os, time
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator, Sequence
+    from collections.abc import Callable, Iterator, Sequence
     from typing import Any
 
 Key = tuple[str | int, ...]
@@ -27,6 +30,17 @@ Key = tuple[str | int, ...]
 
 _LONGEST_VALUE = 50
 """Lines that the search for a bad value reads beyond a cut."""
+
+_SEARCH_SECONDS = 0.4
+"""The CPU time after which a search for the place of a mistake gives up."""
+
+_MOST_NOTES = 50
+
+_GAP = re.compile(r"\s*(?:(?:#|//).*\s*){0,1000}")
+"""What may separate JSON values: people add comments to a capture."""
+
+_VERSION = re.compile(r"commands:[ \t]+(\S+).*(?:\s*\n[\w-]+:.*){0,20}")
+"""The output of `flux version`."""
 
 
 class Document(NamedTuple):
@@ -37,6 +51,7 @@ class Document(NamedTuple):
     text: str
     is_json: bool
     value: dict[str, Any]
+    notes: tuple[str, ...] = ()
 
     @property
     def is_resource_set(self) -> bool:
@@ -52,8 +67,11 @@ class Document(NamedTuple):
 class Site:
     """The merged configuration of a site, and its R if that was given separately."""
 
-    def __init__(self, name: str, documents: Sequence[Document]) -> None:
+    def __init__(self, name: str, documents: Sequence[Document], unused: Sequence[str] = ()) -> None:
         self.name = name
+        self._unused = {os.path.realpath(path): path for path in unused}
+        for document in documents:
+            self.mark_used(document.path)
         self.documents = [document for document in documents if not document.is_resource_set]
         self.config: dict[str, Any] = {}
         for document in self.documents:
@@ -62,6 +80,20 @@ class Site:
         if len(sets) > 1:
             raise LaunchError(f"{sets[1].path}:{sets[1].line}: expected one resource set, but {sets[0].path} has one")
         self.resource_set = sets[0] if sets else None
+
+    def mark_used(self, path: str) -> None:
+        """Record that a file was read."""
+        self._unused.pop(os.path.realpath(path), None)
+
+    def notes(self) -> tuple[str, ...]:
+        """A message for each file or value that has no effect."""
+        notes = [note for document in self.documents for note in document.notes]
+        notes += (
+            f"{path} is unused; if it describes the site, name it in cluster=" for path in self._unused.values()
+        )
+        if len(notes) > _MOST_NOTES:
+            notes[_MOST_NOTES:] = [f"{self.name}: {len(notes) - _MOST_NOTES} more files or limits are unused"]
+        return tuple(notes)
 
     def defining(self, key: Key) -> Document | None:
         """The document whose value for a key counts, which is the last one that has the key."""
@@ -80,86 +112,62 @@ def has_key(value: Any, key: Key) -> bool:  # noqa: ANN401 - JSON
 
 def read_site(paths: Sequence[str]) -> Site:
     """Read files and directories. Later files override earlier ones, as in a ``conf.d``. Raises LaunchError."""
-    files = [file for path in paths for file in (_files_in(path) if os.path.isdir(path) else [path])]
-    return Site(
-        ", ".join(paths), _collect_within_limits(document for file in files for document in read_documents(file))
-    )
+    size, documents, unused = SiteSize(), [], []
+    for path in paths:
+        files, others = list_directory(path) if os.path.isdir(path) else ([path], [])
+        unused += others
+        for file in files:
+            documents += read_documents(file, size)
+    return Site(", ".join(paths), documents, unused)
 
 
-def _collect_within_limits(documents: Iterable[Document]) -> list[Document]:
-    """Collect documents. Raises LaunchError if there are too many to merge, or one is too deep to copy."""
-    collected: list[Document] = []
-    for document in documents:
-        where = f"{document.path}:{document.line}"
-        if len(collected) == MAX_SITE_DOCUMENTS:
-            raise LaunchError(f"{where}: a site may have at most {MAX_SITE_DOCUMENTS} files and JSON values")
-        for name, value in document.value.items():
-            if _is_too_deep(value):
-                raise LaunchError(f"{where}: {name[:80]} has more than {MAX_CONFIG_DEPTH} levels of nesting")
-        collected.append(document)
-    return collected
-
-
-def _is_too_deep(value: object) -> bool:
-    level = [value]
-    for _ in range(MAX_CONFIG_DEPTH):
-        containers = [
-            item.values() if isinstance(item, dict) else item for item in level if isinstance(item, dict | list)
-        ]
-        level = [item for container in containers for item in container]
-        if not level:
-            break
-    return any(isinstance(item, dict | list) for item in level)
-
-
-def _files_in(directory: str) -> list[str]:
-    """The TOML files of a ``conf.d``, and saved banks; or else the saved output of commands: ``*.json`` and ``R``."""
-    try:
-        names = sorted(name for name in os.listdir(directory) if not name.startswith("."))
-    except OSError as error:
-        raise LaunchError(f"{directory}: {error.strerror}") from None
-    paths = [os.path.join(directory, name) for name in names]
-    banks = [path for path in paths if path.endswith(".json") and has_account_rows(path)]
-    if "conf.d" in names:
-        return banks + _files_in(os.path.join(directory, "conf.d"))
-    if chosen := [path for path in paths if path.endswith(".toml")]:
-        return banks + chosen
-    if chosen := [path for path in paths if path.endswith((".json", "/R"))]:
-        return chosen
-    raise LaunchError(f"{directory}: expected *.toml files, or *.json files with the output of flux config get")
-
-
-def read_documents(path: str) -> list[Document]:
+def read_documents(path: str, size: SiteSize | None = None) -> list[Document]:
     """Parse a file as TOML or as a series of JSON values, whatever its name. Raises LaunchError."""
+    size, documents = size or SiteSize(), []
     try:
         with open(path, "rb") as file:
-            data = file.read(MAX_CONFIG_FILE + 1)
-        if len(data) > MAX_CONFIG_FILE:
-            raise LaunchError(f"{path}: the file is larger than the limit of {MAX_CONFIG_FILE} bytes")
+            data = file.read(MAX_SITE_BYTES + 1)
+        size.add_bytes(path, len(data))
         text = decode_text(data, path)
     except OSError as error:
         raise LaunchError(f"{path}: {error.strerror}") from None
     except ProtocolError as error:
         raise LaunchError(str(error)) from None
-    if re.match(r"\s*(\[\s*)?\{", text) or path.endswith(".json"):
-        return list(islice(_json_documents(path, text), MAX_SITE_DOCUMENTS + 1))
+    is_json = path.endswith(".json") or bool(re.compile(r"(\[\s*)?\{|commands:").match(text, _skip_gap(text, 0)))
+    size.add_text(path, text, is_json=is_json)
+    for document in _json_documents(path, text) if is_json else [_toml_document(path, text)]:
+        is_config = not document.is_resource_set and not document.is_rows
+        size.add_document(f"{path}:{document.line}", document.value if is_config else {})
+        documents.append(document)
+    return documents
+
+
+def time_limit() -> Callable[[], bool]:
+    """Return a function that tells whether a search that starts now may continue."""
+    deadline = time.thread_time() + _SEARCH_SECONDS
+    return lambda: time.thread_time() < deadline
+
+
+def _toml_document(path: str, text: str) -> Document:
     try:
-        return [Document(path, 1, text, False, parse_toml(text, path))]
+        return Document(path, 1, text, False, parse_toml(text, path))
     except ConfigError as error:
         found = re.match(rf"{re.escape(path)}:(\d+):", str(error))
         if found:
             raise LaunchError(f"{error}{_quote_line(text, int(found[1]))}") from None
         line = _line_of_bad_value(text, path)
+        if line is None:
+            raise LaunchError(str(error)) from None
         raise LaunchError(f"{path}:{line}{str(error).removeprefix(path)}{_quote_line(text, line)}") from None
 
 
-def _line_of_bad_value(text: str, path: str) -> int:
-    """The first line of a value that is valid TOML but that Flux rejects, such as ``nan``."""
-    lines = text.split("\n")
+def _line_of_bad_value(text: str, path: str) -> int | None:
+    """The first line of a value that is valid TOML but that Flux rejects, such as ``nan``, if found in time."""
+    lines, has_time = text.split("\n"), time_limit()
 
     def is_included(count: int) -> bool:
         # A cut in the middle of a value is a syntax error, which has a line number. Read on to the value's end.
-        for end in range(count, min(count + _LONGEST_VALUE, len(lines)) + 1):
+        for end in takewhile(lambda _: has_time(), range(count, min(count + _LONGEST_VALUE, len(lines)) + 1)):
             try:
                 parse_toml("\n".join(lines[:end]), path)
                 return False
@@ -168,30 +176,43 @@ def _line_of_bad_value(text: str, path: str) -> int:
                     return True
         return True
 
-    return bisect_left(range(len(lines) + 1), True, key=is_included)
+    line = bisect_left(range(len(lines) + 1), True, key=is_included)
+    return line if has_time() else None
+
+
+def _skip_gap(text: str, position: int) -> int:
+    found = _GAP.match(text, position)
+    return found.end() if found else position
 
 
 def _json_documents(path: str, text: str) -> Iterator[Document]:
-    decoder, end, line = json.JSONDecoder(), 0, 1
-    while found := re.compile(r"\S").search(text, end):
-        start = found.start()
-        line += text.count("\n", end, start)
-        try:
-            value, end = decoder.raw_decode(text, start)
-        except json.JSONDecodeError as error:
-            raise LaunchError(f"{path}:{error.lineno}: {error.msg}{_quote_line(text, error.lineno)}") from None
-        except (ValueError, RecursionError) as error:
-            raise LaunchError(f"{path}:{line}: {error}") from None
-        if isinstance(value, list):
-            value = tables_of_rows(f"{path}:{line}", value)
-        if not isinstance(value, dict):
-            raise LaunchError(f"{path}:{line}: expected a JSON object, as flux config get and flux resource R print")
-        yield Document(path, line, text[start:end], True, value)
-        line += text.count("\n", start, end)
+    start, end, line = 0, 0, 1
+    while (following := _skip_gap(text, end)) < len(text):
+        start, line = following, line + text.count("\n", start, following)
+        if found := _VERSION.match(text, start):
+            value, end = {TABLE: {"flux-version": found[1]}}, found.end()
+            yield Document(path, line, json.dumps(value), True, value)
+        else:
+            document = _json_document(path, text, start, line)
+            end = start + len(document.text)
+            yield document
+
+
+def _json_document(path: str, text: str, start: int, line: int) -> Document:
+    try:
+        value, end = json.JSONDecoder().raw_decode(text, start)
+    except json.JSONDecodeError as error:
+        raise LaunchError(f"{path}:{error.lineno}: {error.msg}{_quote_line(text, error.lineno)}") from None
+    except (ValueError, RecursionError) as error:
+        raise LaunchError(f"{path}:{line}: {error}") from None
+    value, notes = tables_of_rows(f"{path}:{line}", value) if isinstance(value, list) else (value, ())
+    if not isinstance(value, dict):
+        raise LaunchError(f"{path}:{line}: expected a JSON object, as flux config get and flux resource R print")
+    return Document(path, line, text[start:end], True, value, notes)
 
 
 def _quote_line(text: str, number: int) -> str:
     """The end of the message for a syntax error: the line, which shows the key, and a hint if there is one."""
     line = "".join(text.split("\n")[number - 1 : number]).strip()
-    hint = find_look_alike(line)
+    hint = find_look_alike(line[:10_000])
     return (f": {line[:80]}" if line else "") + (f" ({hint})" if hint else "")

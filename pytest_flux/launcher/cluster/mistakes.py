@@ -16,21 +16,18 @@ from itertools import takewhile
 
 from pytest_flux.embedded.broker.core.config import ConfigError, parse_toml
 from pytest_flux.embedded.broker.modules.config_check import check_start
-from pytest_flux.launcher.cluster.files import Document, Key, Site, has_key
+from pytest_flux.launcher.cluster.files import Document, Key, Site, has_key, time_limit
 from pytest_flux.launcher.spec import LaunchError
 from pytest_flux.protocol.config_names import find_mistake
-from pytest_flux.system.unpatched import time
+from pytest_flux.protocol.errors import ProtocolError
+from pytest_flux.protocol.site_model import TABLE, check_model
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Callable
     from typing import Any
 
 _MAX_SIBLINGS = 200
 """The search tries at most this many keys of one table, because each try checks the whole configuration."""
-
-_SEARCH_SECONDS = 3.0
-"""The CPU time after which a search gives up."""
 
 _MAX_COMPARISONS = 100_000
 """The most pairs of properties that are compared to find a misspelled one."""
@@ -81,8 +78,9 @@ def _describe_mistake(config: dict[str, Any]) -> str:
     if text := find_mistake(config):
         return text
     try:
+        check_model(config.get(TABLE, {}))
         check_start(config, 1)
-    except ConfigError as error:
+    except (ConfigError, ProtocolError) as error:
         return str(error)
     return ""
 
@@ -91,7 +89,7 @@ def _find_wrong_key(config: dict[str, Any], text: str) -> Key:
     """The innermost key without which the error ``text`` does not occur."""
     key: Key = ()
     value: Any = config
-    has_time = _time_limit()
+    has_time = time_limit()
     while isinstance(value, dict) or (isinstance(value, list) and all(isinstance(item, dict) for item in value)):
         parts: list[Any] = list(value if isinstance(value, dict) else range(len(value)))
         if isinstance(value, list) and (found := re.search(r"\[(\d+)\]", text)) and int(found[1]) in parts:
@@ -109,12 +107,6 @@ def _find_wrong_key(config: dict[str, Any], text: str) -> Key:
             break
         key, value = (*key, part), value[part]
     return key
-
-
-def _time_limit() -> Callable[[], bool]:
-    """Return a function that tells whether a search that starts now may continue."""
-    deadline = time.thread_time() + _SEARCH_SECONDS
-    return lambda: time.thread_time() < deadline
 
 
 def _is_named(part: object, value: object, text: str) -> bool:
@@ -147,7 +139,7 @@ def error_at(site: Site, key: Key, text: str) -> LaunchError:
 
 
 def _toml_line(document: Document, key: Key) -> int | None:
-    lines, has_time = document.text.split("\n"), _time_limit()
+    lines, has_time = document.text.split("\n"), time_limit()
     cuts = [*(number for number, line in enumerate(lines) if _STATEMENT.match(line)), len(lines)]
 
     def is_defined(place: int) -> bool:

@@ -84,6 +84,7 @@ def _find_resource_set(site: Site) -> Document:
         candidates.append(os.path.join(directory, path))
     for candidate in filter(os.path.isfile, candidates):
         documents = read_documents(candidate)
+        site.mark_used(candidate)
         if len(documents) != 1 or not documents[0].is_resource_set:
             raise LaunchError(f"{candidate}:1: expected a resource set: {_SAVE_R}")
         return documents[0]

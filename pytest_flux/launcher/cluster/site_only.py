@@ -6,6 +6,7 @@ import copy
 
 from pytest_flux.protocol.config_tables import has_own_plugins
 from pytest_flux.protocol.jobtap import is_library
+from pytest_flux.protocol.site_model import SCRIPTS
 from pytest_flux.system.unpatched import os
 
 TYPE_CHECKING = False
@@ -21,7 +22,8 @@ KEYS = {
 }
 """Keys that name the site's programs, files and hardware. The keys ``exec.sdexec-*`` are left out as well."""
 
-_SCRIPTS = ("prolog", "epilog", "housekeeping")
+_TIMING = ("per-rank", "timeout", "cancel-on-exception", "release-after")
+"""The keys that still matter if a script runs nothing."""
 
 
 def without_site_only(site: dict[str, Any]) -> dict[str, Any]:
@@ -38,6 +40,13 @@ def without_site_only(site: dict[str, Any]) -> dict[str, Any]:
     return {name: table for name, table in config.items() if table != {}}
 
 
+def dropped_scripts(site: dict[str, Any], config: dict[str, Any]) -> dict[str, Any]:
+    """The tables of the scripts that the site has and ``config`` lacks, without their commands."""
+    written, kept = _table_or_empty(site, "job-manager"), _table_or_empty(config, "job-manager")
+    names = [name for name in SCRIPTS if name in written and name not in kept]
+    return {name: {key: value for key, value in written[name].items() if key in _TIMING} for name in names}
+
+
 def _table_or_empty(parent: dict[str, Any], name: str) -> dict[str, Any]:
     table = parent.get(name)
     return table if isinstance(table, dict) else {}
@@ -45,7 +54,7 @@ def _table_or_empty(parent: dict[str, Any], name: str) -> dict[str, Any]:
 
 def _drop_scripts(manager: dict[str, Any]) -> None:
     """Drop the scripts that the IMP runs, which have no command, and those that are not installed here."""
-    for name in _SCRIPTS:
+    for name in SCRIPTS:
         if isinstance(manager.get(name), dict):
             command = manager[name].get("command")
             is_valid = isinstance(command, list) and command and all(isinstance(word, str) for word in command)

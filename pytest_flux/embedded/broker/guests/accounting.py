@@ -1,33 +1,45 @@
-"""`accounting`: the queries of flux-accounting's service that the user's banks can answer."""
+"""`accounting`: the queries of flux-accounting's service that the site's files can answer."""
 
 from __future__ import annotations
 
 import errno
-import json
 import os
 import pwd
-import re
-from string import Formatter
 
-from pytest_flux.embedded.broker.core.service import ALL, Answer, Request, Service, method
-from pytest_flux.protocol.banks import UNLIMITED, Accounts, BankQueue, decode_accounts
+from pytest_flux import pedantic
+from pytest_flux.embedded.broker.core.service import ALL, Answer, Request, Service
+from pytest_flux.embedded.broker.guests.account_text import choose_columns, format_rows
+from pytest_flux.embedded.broker.guests.bank_tree import build_tree, format_info, format_tree
+from pytest_flux.protocol.banks import (
+    FOR_ADMINISTRATORS,
+    NOT_MODELLED,
+    USER_FILTERS,
+    Accounts,
+    BankQueue,
+    decode_accounts,
+)
 from pytest_flux.protocol.errors import FluxError
-from pytest_flux.protocol.limits import MAX_FIELD_WIDTH, MAX_TEMPLATE, check_limit
+from pytest_flux.protocol.message import ROLE_OWNER
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping, Sequence
+    from collections.abc import Mapping
     from typing import Any
 
     from pytest_flux.embedded.broker.core.log import BrokerLog
     from pytest_flux.embedded.broker.core.router import Router
-
-    Row = dict[str, Any]
+    from pytest_flux.embedded.broker.core.service import Handler
+    from pytest_flux.embedded.broker.guests.account_text import Row
 
 _USER_COLUMNS = (
     "creation_time mod_time active username userid bank default_bank shares job_usage fairshare max_running_jobs "
     "max_active_jobs max_nodes max_cores queues projects default_project max_sched_jobs"
 ).split()
+_BANK_COLUMNS = "bank_id bank active parent_bank shares job_usage priority ignore_older_than".split()
+_MEMBER_COLUMNS = "username active default_bank shares job_usage fairshare".split()
+_PROJECT_COLUMNS = ("project_id", "project", "usage")
+_PERIODS = 4
+"""flux-accounting's default number of usage periods."""
 
 
 class AccountingService(Service):
@@ -40,72 +52,25 @@ class AccountingService(Service):
         super().__init__(router, log)
         self._config = config
 
-    def _read_accounts(self) -> Accounts:
-        return decode_accounts(self._config) or Accounts({}, "", {})
+    def _find(self, request: Request) -> tuple[Handler, int, bool]:
+        name = request.topic.partition(".")[2]
+        if name in (*_QUERIES, *NOT_MODELLED, *FOR_ADMINISTRATORS):
+            return AccountingService.answer, ROLE_OWNER if name in FOR_ADMINISTRATORS else ALL, False
+        return super()._find(request)
 
-    @method("view_user", roles=ALL)
-    def view_user(self, request: Request) -> Answer:
-        """``{username, parsable?, fields?, list_banks?, format}`` → ``{view_user}``."""
-        return _run_query(request, self._view_user)
-
-    @method("list_queues", roles=ALL)
-    def list_queues(self, request: Request) -> Answer:
-        """``{fields?, json?, format}`` → ``{list_queues}``."""
-        return _run_query(request, self._list_queues)
-
-    @method("view_queue", roles=ALL)
-    def view_queue(self, request: Request) -> Answer:
-        """``{queue, parsable?, format}`` → ``{view_queue}``."""
-        return _run_query(request, self._view_queue)
-
-    def _view_user(self, asked: Row) -> str:
-        name, accounts = asked["username"], self._read_accounts()
-        if asked.get("job_usage"):
-            raise ValueError("embedded brokers keep no history of job usage")
-        columns = _choose_columns(asked, _USER_COLUMNS)
-        if name != _user_name():
-            raise ValueError(f"user {name} not found in association_table")
-        rows = [
-            {
-                **bank._asdict(),
-                "username": name,
-                "userid": os.getuid(),
-                "queues": ",".join(accounts.queues if bank.queues is None else bank.queues),
-                "projects": ",".join(bank.projects),
-            }
-            # flux-accounting's database returns the rows in the order of its index.
-            for _, bank in sorted(accounts.banks.items())
-        ]
-        if asked.get("list_banks") and asked.get("format") == "":
-            return "".join(f"{row['bank']}\n" for row in rows)
-        return _format_rows(rows, columns, asked.get("format"), as_table=bool(asked.get("parsable")))
-
-    def _list_queues(self, asked: Row) -> str:
-        columns = _choose_columns(asked, BankQueue._fields)
-        rows = [queue._asdict() for queue in self._read_accounts().queues.values()]
-        if not rows:
-            raise ValueError("no results found in query")
-        return _format_rows(rows, columns, asked.get("format"), as_table=not asked.get("json"))
-
-    def _view_queue(self, asked: Row) -> str:
-        queue = self._read_accounts().queues.get(asked["queue"])
-        if queue is None:
-            raise ValueError(f"queue {asked['queue']} not found in queue_table")
-        return _format_rows(
-            [queue._asdict()], queue._fields, asked.get("format"), as_table=bool(asked.get("parsable"))
-        )
-
-
-def _run_query(request: Request, query: Callable[[Row], str]) -> Answer:
-    """Run a query. flux-accounting reports any exception by its Python name, as EINVAL."""
-    name = request.topic.partition(".")[2]
-    try:
-        return {name: query(request.json())}
-    except KeyError as error:
-        text = f"missing key in payload: {error}"
-    except (ValueError, TypeError, AttributeError, IndexError, OverflowError) as error:
-        text = f"{type(error).__name__}: {error}"
-    raise FluxError(errno.EINVAL, f"{name.replace('_', '-')}: {text}")
+    def answer(self, request: Request) -> Answer:
+        """``{OPTION: value, ...}`` → ``{METHOD: text}``. flux-accounting reports any exception by name, as EINVAL."""
+        name, accounts = request.topic.partition(".")[2], decode_accounts(self._config)
+        command = name.replace("_", "-")
+        if name not in _QUERIES or accounts is None:
+            raise FluxError(errno.ENOSYS, f"{command} needs flux-accounting; embedded brokers only read bank files")
+        try:
+            return {name: _QUERIES[name](accounts, request.json())}
+        except KeyError as error:
+            text = f"missing key in payload: {error}"
+        except (ValueError, TypeError, AttributeError, IndexError, OverflowError) as error:
+            text = f"{type(error).__name__}: {error}"
+        raise FluxError(errno.EINVAL, f"{command}: {text}")
 
 
 def _user_name() -> str:
@@ -115,40 +80,130 @@ def _user_name() -> str:
         return str(os.getuid())
 
 
-def _choose_columns(asked: Row, known: Sequence[str]) -> Sequence[str]:
-    columns = asked["fields"].split(",") if asked.get("fields") else known
-    if invalid := [column for column in columns if column not in known]:
-        raise ValueError(f"invalid fields: {', '.join(invalid)}")
-    check_limit("fields", len(columns), 10 * len(known))
-    return columns
-
-
-def _format_rows(rows: list[Row], columns: Sequence[str], template: str | None, *, as_table: bool) -> str:
-    if template is None:
-        # flux-accounting takes only '' for "no format", and fails if the key is missing from a request.
-        raise AttributeError("'NoneType' object has no attribute 'format'")
-    if template:
-        return _fill_template(template, rows, columns)
-    shown = [{name: "unlimited" if row[name] == UNLIMITED else row[name] for name in columns} for row in rows]
-    if not as_table:
-        return json.dumps(shown, indent=2)
-    cells = [
-        [str(bool(row[name])).lower() if name == "active" else str(row[name]) for name in columns] for row in shown
+def _user_rows(accounts: Accounts) -> list[Row]:
+    user = {"username": _user_name(), "userid": os.getuid()}
+    return [
+        {
+            **bank._asdict(),
+            **user,
+            "queues": ",".join(accounts.queues if bank.queues is None else bank.queues),
+            "projects": ",".join(bank.projects),
+        }
+        # flux-accounting's database returns the rows in the order of its index.
+        for _, bank in sorted(accounts.banks.items())
     ]
-    widths = [max(map(len, column)) for column in zip(columns, *cells, strict=True)]
-    header, *lines = (" | ".join(map(str.ljust, line, widths)) for line in (columns, *cells))
-    return "\n".join([header, "-+-".join("-" * width for width in widths), *lines])
 
 
-def _fill_template(template: str, rows: list[Row], columns: Sequence[str]) -> str:
-    size = len(template)
-    for _, field, spec, _ in Formatter().parse(template):
-        if field is not None and (field not in columns or "{" in (spec or "")):
-            raise ValueError(
-                f"Invalid column name in format string: {field}.\nAvailable columns: {','.join(columns)}"
-            )
-        for digits in re.findall(r"[0-9]+", spec or ""):
-            check_limit(f"width of field {field}", int(digits), MAX_FIELD_WIDTH)
-            size += int(digits)
-    check_limit("characters of output", size * len(rows), MAX_TEMPLATE)
-    return "\n".join(template.format(**row) for row in ({name: name for name in columns}, *rows))
+def _find_row(kind: str, table: Mapping[str, Any], asked: Row) -> list[Row]:
+    if asked[kind] not in table:
+        raise ValueError(f"{kind} {asked[kind]} not found in {kind}_table")
+    return [table[asked[kind]]._asdict()]
+
+
+def _optional_format(asked: Row) -> str | None:
+    template: str | None = asked.get("format")
+    return "" if template is None and pedantic.tolerate("bank queries need no format") else template
+
+
+def _view_user(accounts: Accounts, asked: Row) -> str:
+    rows = [row for row in _user_rows(accounts) if row["username"] == asked["username"]]
+    if asked.get("job_usage") and asked.get("fields"):
+        raise ValueError("-J/--job-usage cannot be combined with --fields")
+    columns = choose_columns(asked, _USER_COLUMNS)
+    if asked.get("job_usage"):
+        # The files have only the total, which we put into the current period.
+        columns = ("username", "userid", "bank", "period", "value")
+        rows = [
+            {**row, "period": n, "value": 0.0 if n else row["job_usage"]} for row in rows for n in range(_PERIODS)
+        ]
+    elif not rows:
+        raise ValueError(f"user {asked['username']} not found in association_table")
+    elif asked.get("list_banks") and asked.get("format") == "":
+        return "".join(f"{row['bank']}\n" for row in rows)
+    return format_rows(rows, columns, asked.get("format"), as_table=bool(asked.get("parsable")))
+
+
+def _list_users(accounts: Accounts, asked: Row) -> str:
+    rows = sorted(_user_rows(accounts), key=lambda row: (row["creation_time"], row["bank"] != accounts.default))
+    for column in USER_FILTERS:
+        if (given := asked.get(column)) is None:
+            continue
+        wanted = [str(value).strip() for value in (given if isinstance(given, list) else str(given).split(","))]
+        if column in ("queues", "projects", "default_project"):
+            rows = [row for row in rows if any(value.lower() in row[column].lower() for value in wanted)]
+        else:
+            rows = [row for row in rows if str(row[column]) in wanted]
+    return format_rows(
+        rows, choose_columns(asked, _USER_COLUMNS), _optional_format(asked), as_table=not asked.get("json")
+    )
+
+
+def _view_bank(accounts: Accounts, asked: Row) -> str:
+    if asked.get("tree") and asked.get("fields"):
+        raise ValueError("--tree option does not support custom formatting")
+    if asked.get("parsable") and not asked.get("tree"):
+        raise ValueError("-P/--parsable can only be passed with -t/--tree")
+    columns, rows = choose_columns(asked, _BANK_COLUMNS), _find_row("bank", accounts.tree, asked)
+    text = format_rows(rows, columns, _optional_format(asked), as_table=bool(asked.get("users")))
+    if asked.get("format") or not (asked.get("tree") or asked.get("users")):
+        return text
+    users = [row for row in _user_rows(accounts) if row["job_usage"] or not asked.get("concise")]
+    users = [row for row in users if row["active"] or not asked.get("active")]
+    if asked.get("tree"):
+        return format_tree(build_tree(accounts.tree, users), asked["bank"], is_parsable=bool(asked.get("parsable")))
+    if members := [row for row in users if row["bank"] == asked["bank"]]:
+        return f"{text}\n\n{format_rows(members, _MEMBER_COLUMNS, '', as_table=True)}"
+    return f"{text}\n\nno users under {asked['bank']}"
+
+
+def _list_banks(accounts: Accounts, asked: Row) -> str:
+    rows = [bank._asdict() for bank in accounts.tree.values() if bank.active or asked.get("inactive")]
+    return format_rows(
+        rows, choose_columns(asked, _BANK_COLUMNS), _optional_format(asked), as_table=not asked.get("json")
+    )
+
+
+def _bank_info(accounts: Accounts, asked: Row) -> str:
+    return format_info(build_tree(accounts.tree, _user_rows(accounts)), asked, accounts.default)
+
+
+def _view_queue(accounts: Accounts, asked: Row) -> str:
+    rows = _find_row("queue", accounts.queues, asked)
+    return format_rows(rows, BankQueue._fields, asked.get("format"), as_table=bool(asked.get("parsable")))
+
+
+def _list_queues(accounts: Accounts, asked: Row) -> str:
+    columns, rows = choose_columns(asked, BankQueue._fields), [queue._asdict() for queue in accounts.queues.values()]
+    return format_rows(rows, columns, asked.get("format"), as_table=not asked.get("json"))
+
+
+def _view_project(accounts: Accounts, asked: Row) -> str:
+    rows = _find_row("project", accounts.projects, asked)
+    return _format_projects(rows, {"format": asked.get("format"), "json": not asked.get("parsable")})
+
+
+def _list_projects(accounts: Accounts, asked: Row) -> str:
+    return _format_projects([project._asdict() for project in accounts.projects.values()], asked)
+
+
+def _format_projects(rows: list[Row], asked: Row) -> str:
+    columns, template = choose_columns(asked, _PROJECT_COLUMNS), asked.get("format")
+    # For projects, flux-accounting takes None for "no format", and '' for a format that prints empty lines.
+    return (
+        "\n" * len(rows)
+        if template == ""
+        else format_rows(rows, columns, template or "", as_table=not asked.get("json"))
+    )
+
+
+_QUERIES = {
+    "view_user": _view_user,
+    "list_users": _list_users,
+    "view_bank": _view_bank,
+    "list_banks": _list_banks,
+    "bank_info": _bank_info,
+    "view_queue": _view_queue,
+    "list_queues": _list_queues,
+    "view_project": _view_project,
+    "list_projects": _list_projects,
+}

@@ -1,7 +1,7 @@
 """Apply the user's banks to jobs, as flux-accounting's job manager plugin does (mf_priority.cpp).
 
-The banks belong to whoever runs the instance. Jobs of other users have no bank and no limits, and get the priority of
-the user's default bank, so that the queue stays in order of submission.
+The banks belong to whoever runs the instance. Jobs of other users have no limits. They get the priority of the
+user's default bank, so that the queue stays in order of submission, and its name unless they have a bank.
 """
 
 from __future__ import annotations
@@ -67,12 +67,12 @@ class Banks:
 
     def check_submission(self, job: Job) -> None:
         """Add the default bank and project to a new job. Raises FluxError EINVAL if the job is rejected."""
-        if job.userid != self._userid:
-            return
-        bank = self._check_access(job.jobspec)
-        if 0 < bank.max_active_jobs <= self._usages[bank.bank].active:
-            raise _rejection_error("user has max active jobs")
-        self._check_size(bank, job.jobspec)
+        bank = self.accounts.banks[self.accounts.default]
+        if job.userid == self._userid:
+            bank = self._check_access(job.jobspec)
+            if 0 < bank.max_active_jobs <= self._usages[bank.bank].active:
+                raise _rejection_error("user has max active jobs")
+            self._check_size(bank, job.jobspec)
         system = system_attributes(job.jobspec)
         defaults = {_BANK: bank.bank, _PROJECT: bank.default_project}
         if missing := {path: value for path, value in defaults.items() if path.rpartition(".")[2] not in system}:

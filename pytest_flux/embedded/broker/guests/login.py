@@ -19,6 +19,7 @@ from pytest_flux.protocol.hostlist import decode_hostlist
 from pytest_flux.protocol.idset import decode_idset, encode_idset
 from pytest_flux.protocol.message import FLAG_UPSTREAM, NODEID_ANY
 from pytest_flux.system import fake_node, process_table
+from pytest_flux.system.site_environ import UNLISTED_LOGIN
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -28,9 +29,6 @@ if TYPE_CHECKING:
     from pytest_flux.embedded.broker.core.attributes import Attributes
     from pytest_flux.embedded.broker.core.router import Router
     from pytest_flux.protocol.message import Message
-
-_UNLISTED = "login1"
-"""The host name of the login node if the site's files describe only compute nodes."""
 
 
 class LoginNode:
@@ -59,7 +57,7 @@ class LoginNode:
     @property
     def host(self) -> str:
         """The host name of the login node."""
-        return _UNLISTED if self._rank is None else self._hosts[self._rank]
+        return UNLISTED_LOGIN if self._rank is None else self._hosts[self._rank]
 
     def _rank_of(self, pid: int) -> int | None:
         """The rank of the node on which a process runs; None for a login node that the site does not list."""
@@ -115,7 +113,7 @@ class LoginNode:
             return False
         if rank == NODEID_ANY and self._router.rank == 0:
             found = self._rank_of(pid)
-            rank, host = (0, _UNLISTED) if found is None else (found, self._hosts[found])
+            rank, host = (0, UNLISTED_LOGIN) if found is None else (found, self._hosts[found])
         elif rank < len(self._hosts):
             host = self._hosts[rank]
         else:

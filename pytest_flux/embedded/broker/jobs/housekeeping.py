@@ -12,7 +12,7 @@ import signal
 from collections.abc import Callable, Iterable
 from functools import partial
 
-from pytest_flux.embedded.broker.jobs.node_command import NodeCommand
+from pytest_flux.embedded.broker.jobs.node_command import IdleCommand, NodeCommand, command_type
 from pytest_flux.protocol.duration import finite, parse_duration
 from pytest_flux.protocol.fluid import f58_for
 from pytest_flux.protocol.idset import encode_idset
@@ -93,8 +93,8 @@ class Housekeeping:
 
     @property
     def running(self) -> list[object]:
-        """One object for each job that is in housekeeping."""
-        return list(self._running.values())
+        """One object for each job whose housekeeping has processes."""
+        return [each for each in self._running.values() if not isinstance(each.command, IdleCommand)]
 
     def start(self, job: Job) -> bool:
         """Start housekeeping for a job that has ended. Return False if there is no program to run."""
@@ -106,7 +106,7 @@ class Housekeeping:
             "FLUX_JOB_USERID": str(job.userid),
             "FLUX_JOB_RANKS": encode_idset(cleaning.resources),
         }
-        cleaning.command = NodeCommand(
+        cleaning.command = command_type(self._command)(
             self._clock,
             self._router,
             self._command,

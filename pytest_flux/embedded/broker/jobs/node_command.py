@@ -9,8 +9,10 @@ from collections import deque
 from functools import partial
 
 from pytest_flux import pedantic
+from pytest_flux.protocol.duration import parse_duration
 from pytest_flux.protocol.ioencode import decode_io
 from pytest_flux.protocol.rexec import FLAGS_OUTPUT
+from pytest_flux.protocol.site_model import IDLE
 from pytest_flux.system.fake_node import node_environ
 
 TYPE_CHECKING = False
@@ -194,3 +196,45 @@ class NodeCommand:
         if rank not in self._pids and not reason.startswith(_LAUNCH_ERROR):
             reason = _LAUNCH_ERROR + reason
         return _LAUNCH_CODES.get(message.errnum, 1) << 8, reason
+
+
+class IdleCommand(NodeCommand):
+    """Stands in for a script that only works on the site: it holds all nodes with one timer, and then succeeds.
+
+    ``finished`` is called only for the last of the ranks that succeed together.
+    """
+
+    def start(self) -> None:
+        """Start the timer."""
+        self._waiting.clear()
+        self._start_times = dict.fromkeys(self.hosts, self._clock.time())
+        self._timer = self._clock.call_later(parse_duration(self._command[1]), self._succeed)
+        super().start()
+        self._drop_unreachable()
+
+    def kill(self, signum: int, ranks: Set[int] | None = None) -> None:
+        """End the wait on some or all ranks, if the signal would end a script."""
+        killed = sorted(self.active if ranks is None else self.active & ranks)
+
+        def die() -> None:
+            for rank in killed:
+                self._finish(rank, int(signum), None)
+
+        if killed and signum in _FATAL:
+            # Callers expect a process, which does not die before kill() returns.
+            self._clock.call_later(0, die)
+
+    def _succeed(self) -> None:
+        last = max(self.active)
+        self.active = {last}
+        self._finish(last, 0, None)
+
+    def _finish(self, rank: int, status: int, error: str | None) -> None:
+        super()._finish(rank, status, error)
+        if not self.active:
+            self._timer.cancel()
+
+
+def command_type(command: list[str]) -> type[NodeCommand]:
+    """The class that runs a configured command."""
+    return IdleCommand if len(command) == 2 and command[0] == IDLE else NodeCommand

@@ -11,7 +11,7 @@ from __future__ import annotations
 import os
 import signal
 
-from pytest_flux.embedded.broker.jobs.node_command import NodeCommand
+from pytest_flux.embedded.broker.jobs.node_command import IdleCommand, NodeCommand, command_type
 from pytest_flux.protocol.fluid import f58_for
 from pytest_flux.protocol.hostlist import encode_hostlist
 from pytest_flux.protocol.idset import encode_idset
@@ -80,8 +80,8 @@ class Perilog:
 
     @property
     def running(self) -> list[object]:
-        """One object for each script that is running."""
-        return list(self._runs.values())
+        """One object for each script that has processes."""
+        return [run for run in self._runs.values() if not isinstance(run.command, IdleCommand)]
 
     def recover(self, jobs: Iterable[Job]) -> None:
         """Fail the scripts that were running when the instance crashed. Their jobs would wait for them forever."""
@@ -123,7 +123,7 @@ class Perilog:
         run = self._runs[job.id] = _Run(job, script, is_awaited=is_awaited)
         variables = {"FLUX_JOB_ID": run.name, "FLUX_JOB_RANKS": resources.ranks, "FLUX_JOB_USERID": str(job.userid)}
         hosts = {rank: node.hostname for rank, node in resources.nodes.items()}
-        run.command = NodeCommand(
+        run.command = command_type(script.command)(
             self._clock,
             self._router,
             script.command,

@@ -27,6 +27,7 @@ from pytest_flux.protocol.message import (
 from pytest_flux.protocol.resource_set import ResourceSet
 from pytest_flux.protocol.stdlog import LOG_ERR
 from pytest_flux.reactor.stream import Stream
+from pytest_flux.system.site_environ import RUNDIR_PREFIX
 from pytest_flux.system.sockets import AF_UNIX, SOCK_STREAM, gethostname, socket
 
 TYPE_CHECKING = False
@@ -79,8 +80,9 @@ class Enclosing:
         """Publish the URI of this instance, and its critical ranks."""
         attributes = self._attributes
         path = (attributes.get("local-uri") or "").removeprefix("local://")
-        # Never publish the name of a fake node: clients would try to log in to the site's host of that name.
-        host = gethostname() if attributes.has_fake_nodes else attributes.get("hostname")
+        # Unless the path marks it as fake, clients would try to log in to the site's host of that name.
+        is_unsafe = attributes.has_fake_nodes and f"/{RUNDIR_PREFIX}" not in path
+        host = gethostname() if is_unsafe else attributes.get("hostname")
         memo = {"uri": f"ssh://{host}{path}"}
         self._rpc("job-manager.memo", {"id": self._jobid, "memo": memo}, _ignore)
         ranks = attributes.get("broker.critical-ranks") or ""

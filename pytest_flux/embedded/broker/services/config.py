@@ -20,12 +20,17 @@ if TYPE_CHECKING:
     from pytest_flux.embedded.broker.modules.table import Modules
     from pytest_flux.protocol.message import Message
 
-_BANK_TABLES = ("banks", "bank-queues")
-"""A site keeps these in flux-accounting's database. So clients do not see them, and they outlast a reload."""
+_HIDDEN = ("banks", "bank-queues", "bank-tree", "bank-projects", "pytest-flux")
+"""A site keeps these facts outside its configuration. So clients do not see them, and they outlast a reload."""
 
 
-def _without_banks(config: dict[str, Any]) -> dict[str, Any]:
-    return {name: table for name, table in config.items() if name not in _BANK_TABLES}
+def _visible(config: dict[str, Any], request: Request) -> dict[str, Any]:
+    """The configuration that a client gets. A guest sees that of the site, as it was written."""
+    if not request.is_owner and (changes := config.get("pytest-flux", {}).get("changes")):
+        from pytest_flux.protocol.site_model import undo_changes
+
+        config = undo_changes(config, changes)
+    return {name: table for name, table in config.items() if name not in _HIDDEN}
 
 
 class ConfigService(Service):
@@ -78,7 +83,7 @@ class ConfigService(Service):
                 self.log(LOG_CRIT, f"parent update: {error.text or error.strerror}")
             taken("sync-fail")
             return
-        config = message.json()
+        config = self._with_hidden(message.json())
         if self._is_known(config):
             self.log(LOG_DEBUG, "parent update ignored: no change")
             taken("sync-success")
@@ -93,6 +98,9 @@ class ConfigService(Service):
             taken("sync-success")
 
         self._take(config, done)
+
+    def _with_hidden(self, config: dict[str, Any]) -> dict[str, Any]:
+        return {name: self._config[name] for name in _HIDDEN if name in self._config} | config
 
     def _is_known(self, config: dict[str, Any]) -> bool:
         """Whether a configuration equals the current one. Compare the JSON, because 1 equals True in Python."""
@@ -123,7 +131,7 @@ class ConfigService(Service):
                 self._config.clear()
                 self._config.update(config)
                 for request in list(self.held):
-                    request.respond(_without_banks(config))
+                    request.respond(_visible(config, request))
             done(error)
 
         try:
@@ -137,12 +145,12 @@ class ConfigService(Service):
     def get(self, request: Request) -> Answer | Later:
         """→ the whole configuration, ``{}`` if there is none. If streaming, again after each change.
 
-        Banks are included only for the owner's ``{banks: true}``, with which the plugin saves a shared instance.
+        The owner's ``{banks: true}``, with which the plugin saves a shared instance, includes the hidden tables.
         """
         if not request.message.is_streaming:
             is_complete = request.is_owner and b'"banks"' in (request.message.payload or b"")
-            return self._config if is_complete else _without_banks(self._config)
-        request.respond(_without_banks(self._config))
+            return self._config if is_complete else _visible(self._config, request)
+        request.respond(_visible(self._config, request))
         return self.hold(request)
 
     def _require_rank_0(self) -> None:
@@ -178,7 +186,12 @@ class ConfigService(Service):
             else:
                 request.error(error.errnum, error.text)
 
-        config = {**{name: self._config[name] for name in _BANK_TABLES if name in self._config}, **config}
+        config = self._with_hidden(config)
+        if changes := self._config.get("pytest-flux", {}).get("changes"):
+            from pytest_flux.protocol.site_model import find_changes, undo_changes
+
+            # A test may load an edited copy of what a guest sees. The site's own values would not work here.
+            config = undo_changes(config, find_changes(self._config, undo_changes(self._config, changes)))
         if self._is_known(config):
             done(None)
         else:

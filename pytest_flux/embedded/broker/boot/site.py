@@ -1,0 +1,65 @@
+"""Give a new broker the version, scripts and host names of the modelled site (``protocol/site_model.py``)."""
+
+from __future__ import annotations
+
+import os
+
+from pytest_flux import pedantic
+from pytest_flux.system import fake_node, site_environ
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from typing import Any
+
+    from pytest_flux.embedded.broker.core.attributes import Attributes
+
+_TABLE = "pytest-flux"
+"""``site_model.TABLE``. Most brokers do not need that module."""
+
+
+def apply_model(attributes: Attributes, config: dict[str, Any]) -> None:
+    """Set the version, and add the modelled scripts to ``config``. Raises ProtocolError."""
+    if "jobid" not in attributes and fake_node.HOST not in os.environ:
+        # This instance was only started from the environment of a site. It does not run there.
+        site_environ.inherit(os.environ, {})
+    if _TABLE in config:
+        from pytest_flux.protocol.site_model import DERIVED, check_model
+
+        check_model(config[_TABLE], DERIVED)
+        _replace_scripts(config, config[_TABLE])
+        if version := config[_TABLE].get("flux-version"):
+            os.environ[site_environ.VERSION] = version
+    attributes.correct("version", site_environ.version())
+
+
+def _replace_scripts(config: dict[str, Any], model: dict[str, Any]) -> None:
+    from pytest_flux.protocol.site_model import IDLE, SCRIPTS
+
+    manager = config.get("job-manager", {})
+    if not isinstance(manager, dict):
+        return
+    # A test may have configured a script of its own instead.
+    dropped = {name: table for name, table in model.get("dropped", {}).items() if name not in manager}
+    for name in SCRIPTS:
+        if name in model and name not in dropped and pedantic.report is not None:
+            pedantic.report(f"{_TABLE}.{name} has no effect, because no {name} of the site was dropped")
+    if dropped and not pedantic.tolerate("the site's scripts are dropped", scripts=", ".join(dropped)):
+        idle = {name: {**table, "command": [IDLE, str(model.get(name, "1s"))]} for name, table in dropped.items()}
+        config["job-manager"] = manager | idle
+
+
+def publish_hosts(attributes: Attributes, config: dict[str, Any]) -> None:
+    """In pedantic mode, let Python programs use the names of the fake nodes. Needs the rundir."""
+    if (
+        "fake-resources" not in config
+        or not pedantic.is_enabled()
+        or not config.get(_TABLE, {}).get("host-names", True)
+    ):
+        return
+    from pytest_flux.embedded.broker.resource.config import decode_config
+
+    resources = decode_config(config).resources
+    path = os.path.abspath(f"{attributes.get('rundir')}/hosts-{attributes.get('rank')}")
+    with open(path, "w", encoding="utf-8") as file:
+        print(site_environ.UNLISTED_LOGIN, *(resources.hosts if resources else ()), sep="\n", file=file)
+    os.environ[site_environ.HOSTS_FILE] = path
