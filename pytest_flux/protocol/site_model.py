@@ -67,12 +67,13 @@ def undo_changes(config: dict[str, Any], changes: dict[str, Any]) -> dict[str, A
         present = config.get(key)
         if isinstance(change, dict):
             result[key] = undo_changes(present, change) if isinstance(present, dict) else present
-        elif present == change[1] or _is_idle(present):
+        elif present == change[1] or is_idle(present):
             result[key] = change[0]
         elif isinstance(present, dict) and isinstance(change[0], dict):
             result[key] = undo_changes(present, find_changes(change[0], {}))
     return {key: value for key, value in result.items() if value is not None}
 
 
-def _is_idle(table: object) -> bool:
+def is_idle(table: object) -> bool:
+    """Whether this is the table of a script that runs nothing."""
     return isinstance(table, dict) and isinstance(table.get("command"), list) and table["command"][:1] == [IDLE]

@@ -12,7 +12,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 
 from pytest_flux import pedantic
-from pytest_flux.embedded.broker.boot import recovery, site
+from pytest_flux.embedded.broker.boot import recovery
 from pytest_flux.embedded.broker.boot.boot import BootError, bootstrap
 from pytest_flux.embedded.broker.boot.start_up import (
     Cleanups,
@@ -32,6 +32,7 @@ from pytest_flux.embedded.broker.lazy_services import preload
 from pytest_flux.embedded.broker.lifecycle.runat import extra_scripts, load_crontabs
 from pytest_flux.embedded.broker.modules.table import Modules
 from pytest_flux.embedded.broker.pedantic_setup import attach
+from pytest_flux.embedded.broker.site_setup import apply_model, publish_hosts
 from pytest_flux.protocol import schedulers
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.options import Option, OptionExit, OptionParser, Options
@@ -242,11 +243,11 @@ def _make(
     for name, value in defaults.ATTRIBUTES.items():
         attributes.setdefault(name, value)
     try:
-        site.apply_model(attributes, config)
+        apply_model(attributes, config)
         if config and boot.rank == 0:
             _check_tables(config, boot.size, log, is_new=_is_new(attributes))
         create_directories(attributes, boot.rank, log, cleanup)
-        site.publish_hosts(attributes, config)
+        publish_hosts(attributes, config)
         broker = Broker(reactor, attributes, config, log, boot, modules)
         attach(broker)
     except FluxError as error:

@@ -40,6 +40,7 @@ from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.fluid import f58
 from pytest_flux.protocol.job_state import CANCELED, INACTIVE
 from pytest_flux.protocol.simulated_users import SIMULATED_USERIDS
+from pytest_flux.protocol.site_model import is_idle
 from pytest_flux.protocol.treeobj import decode_treeobj
 from pytest_flux.system.unpatched import open, os, signal, time
 
@@ -502,15 +503,23 @@ class _Restoration:
             if self._now.jobs[jobid].get("userid") not in SIMULATED_USERIDS:
                 self._leaks.append(f"job {f58(jobid)}, which is still active")
             self._rpc("job-manager.raise", {"id": jobid, "type": "cancel", "severity": 0})
+        self._skip_scripts(jobs)
         deadline = time.monotonic() + _PATIENCE
         for jobid in jobs:
             self._client.jobs.result(jobid, max(deadline - time.monotonic(), 0))
+        # Their housekeeping has only started now.
+        self._skip_scripts([])
         self._note_ended()
         # Purge inactive jobs. They are not leaks, but the next test would find them in lists.
         ended = {*self._now.inactive, *jobs}.difference(self._before.inactive)
         if ended:
             self._has_purged = True
             self._purge(ended)
+
+    def _skip_scripts(self, jobs: list[int]) -> None:
+        """End the modelled scripts of a site, which would hold nodes in the next test, or wait for a manual clock."""
+        if any(map(is_idle, (self._now.config or {}).get("job-manager", {}).values())):
+            self._rpc("job-manager.skip-scripts", {"ids": jobs})
 
     def _note_ended(self) -> None:
         """Report a fixture's job if the test has cancelled or purged it. Keep a job that has ended by itself."""

@@ -129,6 +129,11 @@ class Housekeeping:
                     # The other nodes go on, so the turn of these might never come.
                     cleaning.command.drop_killed()
 
+    def skip(self) -> None:
+        """End all housekeeping that is only modelled."""
+        for cleaning in self._running.values():
+            cleaning.command.skip()
+
     def unclean(self) -> list[tuple[Job, ResourceSet]]:
         """The jobs that are in housekeeping, with the resources that they have already released."""
         return [(cleaning.job, cleaning.all.without(cleaning.resources)) for cleaning in list(self._running.values())]

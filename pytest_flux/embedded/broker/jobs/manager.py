@@ -308,6 +308,7 @@ class JobManager:
         self.queues.halt()
         if self.perilog is not None:
             self.perilog.is_shutting_down = True
+            self.perilog.skip(set(self.table.active))
         for job in [job for job in self.table.active.values() if job.state == RUN]:
             self.events.raise_exception(job, "cancel", 0)
         callbacks = [done]

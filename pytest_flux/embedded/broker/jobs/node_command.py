@@ -125,6 +125,9 @@ class NodeCommand:
             self._signals[rank] = signum
             self._deliver_signal(rank)
 
+    def skip(self) -> None:
+        """Succeed immediately if the command is only modelled. A real one runs on."""
+
     def drop_killed(self) -> None:
         """Finish the waiting nodes that got a fatal signal now, instead of in their turn."""
         for rank in [rank for rank in self._waiting if self._signals.get(rank) in _FATAL]:
@@ -223,6 +226,12 @@ class IdleCommand(NodeCommand):
         if killed and signum in _FATAL:
             # Callers expect a process, which does not die before kill() returns.
             self._clock.call_later(0, die)
+
+    def skip(self) -> None:
+        """See NodeCommand."""
+        if self.active:
+            self._timer.cancel()
+            self._timer = self._clock.call_later(0, self._succeed)
 
     def _succeed(self) -> None:
         last = max(self.active)

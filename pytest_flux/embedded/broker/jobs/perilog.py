@@ -76,12 +76,19 @@ class Perilog:
         self._events = events
         self._environ = environ
         self._runs: dict[int, _Run] = {}
+        self._skipped: set[int] = set()
         events.listen(self._on_event)
 
     @property
     def running(self) -> list[object]:
         """One object for each script that has processes."""
         return [run for run in self._runs.values() if not isinstance(run.command, IdleCommand)]
+
+    def skip(self, job_ids: set[int]) -> None:
+        """Let the modelled scripts of these jobs take no more time."""
+        self._skipped = job_ids
+        for job_id in job_ids & self._runs.keys():
+            self._runs[job_id].command.skip()
 
     def recover(self, jobs: Iterable[Job]) -> None:
         """Fail the scripts that were running when the instance crashed. Their jobs would wait for them forever."""
@@ -134,6 +141,8 @@ class Perilog:
             per_rank=script.per_rank,
         )
         run.command.start()
+        if job.id in self._skipped:
+            run.command.skip()
         self._check_timeouts(run)
 
     def _check_timeouts(self, run: _Run) -> None:

@@ -413,6 +413,15 @@ class JobManagerService(Service):
             self._manager.alloc.housekeeping.kill(signum, None if job_id in (JOBID_ANY, -1) else job_id, chosen)
         return None
 
+    @method("skip-scripts")
+    def skip_scripts(self, request: Request) -> Answer:
+        """``{ids}`` → empty: end modelled housekeeping, and these jobs' modelled scripts. Not in flux-core."""
+        if self._manager.perilog is not None:
+            self._manager.perilog.skip({job_id for job_id in request.field("ids", list) if isinstance(job_id, int)})
+        if self._manager.alloc.housekeeping is not None:
+            self._manager.alloc.housekeeping.skip()
+        return None
+
     @method("history.get", roles=ALL)
     def history_get(self, request: Request) -> Answer:
         """``{slice: "[first:last:step]"}`` → ``{jobs: [id]}``: ids of the user's jobs. Index 0 is the newest job."""
