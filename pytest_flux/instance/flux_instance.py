@@ -32,6 +32,7 @@ from pytest_flux.instance.lifecycle import Lifecycle
 from pytest_flux.instance.limit_reports import describe_limits
 from pytest_flux.instance.log import InstanceLog, LogText
 from pytest_flux.instance.settings import NAMES, Settings, describe, wrap_words
+from pytest_flux.pedantic import host_names
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.message import NODEID_ANY
 from pytest_flux.system import python_path
@@ -297,7 +298,8 @@ class FluxInstance(Hinting):
             sys.path[:0] = added
             if added:
                 bindings.forget_failed_import()
-            yield
+            with host_names.install():
+                yield
         finally:
             sys.path[:] = [place for place in sys.path if place not in added]
             _assign(before, changed)

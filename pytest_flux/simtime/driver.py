@@ -10,13 +10,13 @@ from typing import TYPE_CHECKING
 
 from pytest_flux.simtime import board as shared
 from pytest_flux.simtime import pace
+from pytest_flux.simtime.activity import WORKING, Activity
 from pytest_flux.simtime.collector import paused_collector
 from pytest_flux.simtime.follower import Follower
 from pytest_flux.simtime.monotonic import continued
 from pytest_flux.simtime.survivors import finish_in_real_time
 from pytest_flux.simtime.wait import MICROSECONDS, Wait
 from pytest_flux.system import waiting
-from pytest_flux.system.activity import WORKING, Activity
 from pytest_flux.system.sockets import peer_path
 from pytest_flux.system.unpatched import os, time
 

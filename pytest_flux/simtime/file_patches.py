@@ -1,4 +1,4 @@
-"""Replacements that show the times of files in virtual time (``system/file_times.py``)."""
+"""Replacements that show the times of files in virtual time (``simtime/file_times.py``)."""
 
 from __future__ import annotations
 

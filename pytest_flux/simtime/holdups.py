@@ -6,12 +6,12 @@ import math
 import sys
 from typing import TYPE_CHECKING
 
+from pytest_flux.simtime.activity import WAITING, Activity
 from pytest_flux.simtime.errors import ClockError, NothingDue
 from pytest_flux.simtime.interruption import interrupt_thread
 from pytest_flux.simtime.pace import NOTICE_AFTER, Pace, describe, name_process, suggest_remedy
 from pytest_flux.simtime.threads import describe_threads, has_active_stranger
 from pytest_flux.simtime.wait import MICROSECONDS
-from pytest_flux.system.activity import WAITING, Activity
 from pytest_flux.system.unpatched import os, time
 
 if TYPE_CHECKING:

@@ -10,10 +10,10 @@ from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any
 
 from pytest_flux.simtime import board as shared
+from pytest_flux.simtime.activity import RESTING, WAITING, WORKING, Activity, ProcessWatch
 from pytest_flux.simtime.errors import clock_error
 from pytest_flux.simtime.programs import Programs
 from pytest_flux.simtime.wait import MICROSECONDS
-from pytest_flux.system.activity import RESTING, WAITING, WORKING, Activity, ProcessWatch
 from pytest_flux.system.unpatched import os
 from pytest_flux.system.waiting import real_time
 

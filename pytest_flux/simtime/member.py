@@ -13,12 +13,13 @@ import errno
 import math
 from _thread import start_new_thread
 
+from pytest_flux.simtime import activity
 from pytest_flux.simtime import board as shared
 from pytest_flux.simtime.collector import paused_collector
 from pytest_flux.simtime.follower import Follower
 from pytest_flux.simtime.monotonic import continued
 from pytest_flux.simtime.wait import MICROSECONDS, FollowedThread, PrivateSocket, Wait
-from pytest_flux.system import activity, following
+from pytest_flux.system import following
 from pytest_flux.system.following import LONGEST_KILL
 from pytest_flux.system.sockets import AF_UNIX, SOCK_STREAM, socket
 from pytest_flux.system.unpatched import os, time

@@ -6,13 +6,14 @@ import math
 from collections.abc import Collection
 from contextlib import suppress
 
+from pytest_flux.simtime import activity
 from pytest_flux.simtime import board as shared
+from pytest_flux.simtime.activity import WAITING, WORKING, Activity
 from pytest_flux.simtime.errors import ClockError
 from pytest_flux.simtime.member import CHECK, WAKE_ALL, WAKE_FIRST
 from pytest_flux.simtime.outsiders import Outsiders
 from pytest_flux.simtime.pace import NETWORK_PATIENCE
-from pytest_flux.system import activity, following, process_table
-from pytest_flux.system.activity import WAITING, WORKING, Activity
+from pytest_flux.system import following, process_table
 from pytest_flux.system.sockets import AF_UNIX, SOCK_STREAM, accept, is_served, socket
 from pytest_flux.system.unpatched import os, shutil, time
 

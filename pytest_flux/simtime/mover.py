@@ -5,7 +5,7 @@ real time, yet everything that the instance does during it must have happened.
 
 Time jumps when all followed threads are waiting (``timeline.py``), all brokers are idle, and all processes that the
 test or the instance has started are resting. A member says so itself (``members.py``); for other processes we infer
-it (``system/activity.py``). Time jumps to the earliest deadline of a thread or timer of the instance. The instance's
+it (``simtime/activity.py``). Time jumps to the earliest deadline of a thread or timer of the instance. The instance's
 events come first. Then the test's threads that are due wake one at a time, in the order in which they were started,
 so that their order does not depend on the OS. Processes in ``sleep`` follow, and members come last. While anything is
 working, or waiting for something that we cannot see, ``pace.py`` decides how time moves.
@@ -19,11 +19,11 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from pytest_flux.simtime import pace
+from pytest_flux.simtime.activity import RESTING, WAITING, WORKING, Activity
 from pytest_flux.simtime.collector import paused_collector
 from pytest_flux.simtime.holdups import Holdups
 from pytest_flux.simtime.threads import ThreadWatch, is_in_debugger
 from pytest_flux.simtime.wait import MICROSECONDS, FollowedThread, Wait
-from pytest_flux.system.activity import RESTING, WAITING, WORKING, Activity
 from pytest_flux.system.process_table import is_runnable
 from pytest_flux.system.unpatched import time
 from pytest_flux.system.waiting import real_time

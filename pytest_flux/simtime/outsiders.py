@@ -9,10 +9,11 @@ from __future__ import annotations
 import warnings
 from collections.abc import Collection
 
+from pytest_flux.simtime import activity, real_sleep
+from pytest_flux.simtime.activity import WAITING, WORKING, Activity
+from pytest_flux.simtime.orphans import environment_marks
 from pytest_flux.simtime.pace import name_process
-from pytest_flux.system import activity, process_table, real_sleep
-from pytest_flux.system.activity import WAITING, WORKING, Activity
-from pytest_flux.system.orphans import environment_marks
+from pytest_flux.system import process_table
 from pytest_flux.system.unpatched import os
 
 _ATTEMPTS = 5

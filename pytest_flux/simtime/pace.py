@@ -1,6 +1,6 @@
 """How fast virtual time passes while something is not waiting on the instance's clock.
 
-Time may only jump when everything is resting (``system/activity.py``). Otherwise it has two speeds. At first it
+Time may only jump when everything is resting (``simtime/activity.py``). Otherwise it has two speeds. At first it
 *stands still*, so that starting a process or submitting a job takes no time, and two runs have the same event logs.
 If it stood still for ever, a loop that spins until a deadline, or a task that never stops computing, would hang the
 test. So after a limit it *flows* at the speed of real time, until everything is resting again.
@@ -10,8 +10,9 @@ from __future__ import annotations
 
 import math
 
-from pytest_flux.system import following, process_table, real_sleep
-from pytest_flux.system.activity import WAITING, Activity, describe_wait
+from pytest_flux.simtime import real_sleep
+from pytest_flux.simtime.activity import WAITING, Activity, describe_wait
+from pytest_flux.system import following, process_table
 from pytest_flux.system.unpatched import os, time
 
 _WAITING_LIMIT = 0.1

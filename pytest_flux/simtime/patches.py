@@ -81,7 +81,7 @@ def find_time_machine() -> Any:  # noqa: ANN401 - a module
     try:
         import time_machine
     except ImportError:
-        raise ImportError("clock.follow() needs time-machine: pip install 'pytest-flux[faults]'") from None
+        raise ImportError("clock.follow() needs time-machine: pip install 'pytest-flux[clock]'") from None
     return time_machine
 
 

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import sys
 
-from pytest_flux.system import activity, process_table
+from pytest_flux.simtime import activity
+from pytest_flux.system import process_table
 from pytest_flux.system.unpatched import os
 
 

@@ -10,10 +10,11 @@ import sys
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
+from pytest_flux.simtime import activity, real_sleep
+from pytest_flux.simtime.activity import RESTING, WAITING, Activity
 from pytest_flux.simtime.errors import NothingDue
 from pytest_flux.simtime.pace import NOTICE_AFTER, Pace, describe, suggest_remedy
-from pytest_flux.system import activity, process_table, real_sleep, waiting
-from pytest_flux.system.activity import RESTING, WAITING, Activity
+from pytest_flux.system import process_table, waiting
 from pytest_flux.system.unpatched import time
 
 if TYPE_CHECKING:

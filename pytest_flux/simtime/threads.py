@@ -7,11 +7,12 @@ import threading
 from collections.abc import Collection
 from typing import TYPE_CHECKING
 
+from pytest_flux.simtime import activity
+from pytest_flux.simtime.activity import WAITING, WORKING, Activity
 from pytest_flux.simtime.collector import paused_collector
 from pytest_flux.simtime.current import is_real
 from pytest_flux.simtime.pace import NETWORK_PATIENCE
-from pytest_flux.system import activity, process_table
-from pytest_flux.system.activity import WAITING, WORKING, Activity
+from pytest_flux.system import process_table
 from pytest_flux.system.unpatched import os, time
 
 if TYPE_CHECKING:

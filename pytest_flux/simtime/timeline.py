@@ -19,10 +19,10 @@ from __future__ import annotations
 import math
 
 from pytest_flux.simtime import board as shared
+from pytest_flux.simtime.file_times import FileTimes
 from pytest_flux.simtime.monotonic import MonotonicClocks
 from pytest_flux.simtime.stretch import Stretcher
 from pytest_flux.simtime.wait import MICROSECONDS, FollowedThread, Wait
-from pytest_flux.system.file_times import FileTimes
 
 
 class Timeline:

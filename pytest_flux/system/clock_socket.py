@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import sys
 
-from pytest_flux.system import following
+from pytest_flux.system import following, site_environ
 from pytest_flux.system.sockets import AF_UNIX, SOCK_STREAM, socket
 from pytest_flux.system.unpatched import open, os, time
 
@@ -107,6 +107,7 @@ def with_clock(environ: Mapping[str, str], broker: Mapping[str, str]) -> dict[st
         result.setdefault("PYTEST_FLUX_PYTHON", sys.executable)
         result["PATH"] = _with_sleep(environ.get("PATH", os.defpath))
     following.update(result, broker.get(VARIABLE))
+    site_environ.inherit(result, broker)
     return result
 
 

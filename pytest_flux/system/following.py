@@ -7,6 +7,7 @@ exists, so it does not matter when or how the job was submitted.
 
 from __future__ import annotations
 
+from pytest_flux.system import site_environ
 from pytest_flux.system.sockets import AF_UNIX, SOCK_STREAM, socket
 from pytest_flux.system.unpatched import open, os
 
@@ -84,7 +85,7 @@ def invite(environ: MutableMapping[str, str], directory: str) -> None:
 
 def uninvite(environ: MutableMapping[str, str]) -> None:
     """Undo :func:`invite`."""
-    if environ.pop(VARIABLE, None) is not None:
+    if environ.pop(VARIABLE, None) is not None and site_environ.HOSTS_FILE not in environ:
         if places := _other_places(environ):
             environ["PYTHONPATH"] = os.pathsep.join(places)
         else:

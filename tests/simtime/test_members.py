@@ -14,8 +14,9 @@ import pytest
 
 from pytest_flux import ClockError, flux_instance, start
 from pytest_flux.faults import kill
-from pytest_flux.system import following, process_table, real_sleep, unpatched
-from pytest_flux.system.clock_commands.date import at_time
+from pytest_flux.simtime import real_sleep
+from pytest_flux.simtime.commands.date import at_time
+from pytest_flux.system import following, process_table, unpatched
 
 pytest.importorskip("time_machine")
 

@@ -15,7 +15,8 @@ import psutil
 import pytest
 
 from pytest_flux import ClockError, start
-from pytest_flux.system import process_table, real_sleep
+from pytest_flux.simtime import real_sleep
+from pytest_flux.system import process_table
 from tests.leaks import wait_for_end
 
 pytest.importorskip("time_machine")

@@ -1,7 +1,7 @@
 """Join the virtual clock of a test (pytest-flux), and then run the ``sitecustomize`` that this file hides, if any.
 
 ``follow(processes=True)`` puts this directory on PYTHONPATH. Where the package is installed,
-``pytest_flux_clock.pth`` adds it if it is missing. Any Python may run this file, so it uses old syntax.
+``pytest_flux_clock.pth`` puts it first, also before a user's. Any Python may run this file, so it uses old syntax.
 """
 
 # ruff: noqa: ANN001, ANN202, TID251
@@ -18,7 +18,7 @@ _INTERNAL = ("cli.", "embedded.", "launcher.", "system.", "traces.parallel")
 
 def _is_own_program():
     """Whether this is `flux`, a broker or one of their helpers. They stay in real time, and must start fast."""
-    arguments = sys.orig_argv[1:]
+    arguments = getattr(sys, "orig_argv", [])[1:]
     while arguments and arguments[0].startswith("-"):
         option = arguments.pop(0)
         if option == "-m":
@@ -59,6 +59,14 @@ def _join(directory):
     join(directory)
 
 
+def _install_host_names():
+    from importlib.machinery import SourceFileLoader
+
+    module = type(sys)("pytest_flux_host_names")
+    SourceFileLoader(module.__name__, os.path.join(_PACKAGE, "pedantic", "host_names.py")).exec_module(module)
+    module.install()
+
+
 def _run_hidden_module():
     this = sys.modules.pop(__name__)
     try:
@@ -72,6 +80,8 @@ def _run_hidden_module():
 
 sys.path[:] = [place for place in sys.path if os.path.abspath(place) != _HERE]
 try:
+    if "PYTEST_FLUX_HOSTS_FILE" in os.environ and sys.version_info >= (3, 8) and not _is_own_program():
+        _install_host_names()
     _directory = os.environ.get("PYTEST_FLUX_FOLLOW", "")
     _can_join = sys.version_info >= (3, 10) and sys.implementation.name == "cpython"
     _is_in_job = "FLUX_JOB_ID" in os.environ or "FLUX_ENCLOSING_ID" in os.environ

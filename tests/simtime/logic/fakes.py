@@ -5,8 +5,8 @@ from __future__ import annotations
 import math
 from types import SimpleNamespace
 
+from pytest_flux.simtime.activity import Activity
 from pytest_flux.simtime.wait import Wait
-from pytest_flux.system.activity import Activity
 
 S = 1_000_000
 """A second, in microseconds."""

@@ -14,14 +14,14 @@ from unittest import mock
 import pytest
 
 from pytest_flux import ClockError
-from pytest_flux.simtime import board, effects, survivors
+from pytest_flux.simtime import activity, board, effects, survivors
 from pytest_flux.simtime import driver as driver_module
+from pytest_flux.simtime.activity import RESTING, WAITING, WORKING, Activity
 from pytest_flux.simtime.collector import paused_collector
 from pytest_flux.simtime.monotonic import MonotonicClocks, continued
 from pytest_flux.simtime.programs import Programs
 from pytest_flux.simtime.wait import Bell, Wait
-from pytest_flux.system import activity, process_table, unpatched, waiting
-from pytest_flux.system.activity import RESTING, WAITING, WORKING, Activity
+from pytest_flux.system import process_table, unpatched, waiting
 from tests.simtime.logic.fakes import S, begin
 
 

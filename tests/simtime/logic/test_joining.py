@@ -18,6 +18,7 @@ import pytest
 
 import pytest_flux
 from pytest_flux.simtime import (
+    activity,
     date_patches,
     file_patches,
     io_patches,
@@ -32,7 +33,7 @@ from pytest_flux.simtime.current import active_follower, followers, here
 from pytest_flux.simtime.member import Member
 from pytest_flux.simtime.mover import Mover
 from pytest_flux.simtime.wait import FollowedThread
-from pytest_flux.system import activity, following, waiting
+from pytest_flux.system import following, waiting
 from tests.simtime.logic.fakes import S, begin
 
 

@@ -10,13 +10,14 @@ from unittest import mock
 import pytest
 
 from pytest_flux import ClockError
+from pytest_flux.simtime import activity, real_sleep
 from pytest_flux.simtime import board as shared
 from pytest_flux.simtime import member as member_module
+from pytest_flux.simtime.activity import PASSIVE, RESTING, RUNNING, UNKNOWN, WAITING, WORKING
 from pytest_flux.simtime.member import CHECK, WAKE_ALL, WAKE_FIRST, Member
 from pytest_flux.simtime.members import Members
 from pytest_flux.simtime.monotonic import continued
-from pytest_flux.system import activity, following, process_table, real_sleep
-from pytest_flux.system.activity import PASSIVE, RESTING, RUNNING, UNKNOWN, WAITING, WORKING
+from pytest_flux.system import following, process_table
 from tests.simtime.logic.fakes import S, begin
 
 PID = os.getpid()

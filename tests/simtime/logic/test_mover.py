@@ -9,16 +9,15 @@ import pytest
 
 from pytest_flux import ClockError
 from pytest_flux.faults import NothingDue
-from pytest_flux.simtime import holdups, stepping, threads
+from pytest_flux.simtime import activity, holdups, real_sleep, stepping, threads
 from pytest_flux.simtime import mover as mover_module
+from pytest_flux.simtime.activity import PASSIVE, RESTING, RUNNING, UNKNOWN, WAITING, WORKING, Activity
 from pytest_flux.simtime.members import Members
 from pytest_flux.simtime.mover import Mover
 from pytest_flux.simtime.pace import LONGEST_PAUSE, SHORTEST_PAUSE
 from pytest_flux.simtime.stepping import NOTHING_DUE, TOO_LATE, FollowingStepper, InstanceStepper
 from pytest_flux.simtime.threads import ThreadWatch
 from pytest_flux.simtime.wait import FollowedThread, Wait
-from pytest_flux.system import activity, real_sleep
-from pytest_flux.system.activity import PASSIVE, RESTING, RUNNING, UNKNOWN, WAITING, WORKING, Activity
 from tests.simtime.logic.fakes import S, begin
 
 STEP = 1 / 32

@@ -12,10 +12,11 @@ from pytest_flux.faults import NothingDue
 from pytest_flux.launcher import forkserver
 from pytest_flux.simtime import holdups as holdups_module
 from pytest_flux.simtime import pace as pace_module
+from pytest_flux.simtime import real_sleep
+from pytest_flux.simtime.activity import WAITING, WORKING, Activity
 from pytest_flux.simtime.holdups import Holdups
 from pytest_flux.simtime.pace import LONGEST_PAUSE, SHORTEST_PAUSE, Pace, describe, name_process, suggest_remedy
-from pytest_flux.system import process_table, real_sleep
-from pytest_flux.system.activity import WAITING, WORKING, Activity
+from pytest_flux.system import process_table
 from tests.simtime.logic.fakes import S, begin
 
 IDLE, BUSY = Activity(WAITING, 7), Activity(WORKING, 7)

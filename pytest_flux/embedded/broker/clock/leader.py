@@ -1,7 +1,7 @@
 """Rank 0 decides when virtual time moves.
 
 The clock jumps from one timer to the next, each time after a survey has shown that all brokers are idle
-(``timekeeper.py``) and that no job is being started or killed. Running processes (``system/activity.py``) affect each
+(``timekeeper.py``) and that no job is being started or killed. Processes (``simtime/activity.py``) affect each
 way of moving time differently:
 
 ``clock.advance``
@@ -21,6 +21,7 @@ import os
 from collections import deque
 from collections.abc import Callable, Sequence
 
+from pytest_flux.embedded.broker.clock.file_ages import FileAges
 from pytest_flux.embedded.broker.clock.helpers import Helpers
 from pytest_flux.embedded.broker.clock.listener import Channel, ClockListener
 from pytest_flux.embedded.broker.clock.nested import NestedInstance
@@ -36,10 +37,9 @@ from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.fluid import f58
 from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.reactor.virtual_clock import MICROSECONDS, VirtualClock
+from pytest_flux.simtime.activity import RESTING, WORKING, Activity, ProcessWatch
+from pytest_flux.simtime.orphans import kill_daemons
 from pytest_flux.system import clock_socket, following
-from pytest_flux.system.activity import RESTING, WORKING, Activity, ProcessWatch
-from pytest_flux.system.file_ages import FileAges
-from pytest_flux.system.orphans import kill_daemons
 from pytest_flux.system.process_table import environment_of, has_exited
 
 TYPE_CHECKING = False

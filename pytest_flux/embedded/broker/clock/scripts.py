@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection
 
-from pytest_flux.system.activity import WORKING, ProcessWatch
+from pytest_flux.simtime.activity import WORKING, ProcessWatch
 from pytest_flux.system.process_table import name_of, parent_of, read_file
 
 TYPE_CHECKING = False

@@ -114,7 +114,7 @@ class ClockService(Service):
     def look(self, request: Request) -> Later:
         """``{to?, first?, programs?, passive?, driver?, blocked?, cpu?}`` → ``{now, next, activity, inferred}``.
 
-        Move the clock, then look at the processes of the instance and the client's ``programs`` (system/activity.py).
+        Move the clock, then look at the processes of the instance and the client's ``programs``.
         The clock does not move if ``to`` is past, and stops early if a client holds it on the way. With ``first``,
         processes whose sleep ends at ``to`` are only woken by the next request, so that the client can act first, as
         it would on a cluster, where a process takes a moment to start. A client that other processes follow passes

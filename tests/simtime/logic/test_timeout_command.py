@@ -11,7 +11,7 @@ from unittest import mock
 
 import pytest
 
-from pytest_flux.system.clock_commands import timeout
+from pytest_flux.simtime.commands import timeout
 
 CHILD, GROUP = 5, 0
 TERM, KILL, CONT = signal.SIGTERM, signal.SIGKILL, signal.SIGCONT

@@ -25,8 +25,9 @@ unchanged for ``QUIET`` seconds, and a process that is blocked on a pipe counts 
 from __future__ import annotations
 
 from pytest_flux.protocol.record import NamedTuple
-from pytest_flux.system import process_table, real_sleep
-from pytest_flux.system.job_pipes import awaits_job_input, find_orphans, is_shell
+from pytest_flux.simtime import real_sleep
+from pytest_flux.simtime.job_pipes import awaits_job_input, find_orphans, is_shell
+from pytest_flux.system import process_table
 from pytest_flux.system.unpatched import os, time
 
 TYPE_CHECKING = False

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import os
+import subprocess
 import sys
 from types import SimpleNamespace
 from unittest import mock
 
 import pytest
 
-from pytest_flux.system.clock_commands import common, converter, date, files
+from pytest_flux.simtime.commands import common, converter, date, files
 
 SECOND = 1_000_000_000
 NOW = 946_728_000
@@ -45,9 +46,6 @@ def test_the_real_command_is_the_next_on_path(tmp_path, monkeypatch, capsys):
         ("010100002001", "010100002001"),
         ("-f|/missing", "-f|/missing"),
         ("-u|-r|/missing", "-r|/missing|-u"),
-        ("-ud|3 Mar", "-d|3 mar 2000|-u"),
-        ("-ud|Fri Mar 3", "-d|fri mar 3 2000|-u"),
-        ("-ud|next monday", "-d|2000-01-03  |-u"),
         ("-ud|Mon 2001-01-01", "-d|Mon 2001-01-01|-u"),
         ("-ud|Mar 3 2001", "-d|Mar 3 2001|-u"),
         ("-ud|3/4/01", "-d|3/4/01|-u"),
@@ -133,3 +131,24 @@ def test_other_arguments_are_passed_on(passed_on, line):
 def test_the_digits_of_touch():
     dates = [files._date_of_digits(text, NOW * SECOND) for text in ("03040506", "200103040506.07")]
     assert dates == ["2000-03-04 05:06:0", "2001-03-04 05:06:07"]
+
+
+@pytest.mark.parametrize(
+    ("text", "expected"),
+    [
+        ("3 Mar", "2000-03-03 00:00"),
+        ("Fri Mar 3", "2000-03-03 00:00"),
+        ("next monday", "2000-01-03 00:00"),
+        ("monday +1800 seconds", "2000-01-03 00:30"),
+        ("monday 1200", "2000-01-03 12:00"),
+        ("Mon, 10:00 +0200", "2000-01-03 08:00"),
+        ("Mar 3 +3600 seconds", "2000-03-03 01:00"),
+        ("2 days Mar 3", "2000-03-05 00:00"),
+        ("3/3 1440 minutes ago", "2000-03-02 00:00"),
+        ("Mar 3, 99", "1999-03-03 00:00"),
+        ("3 Mar +2010 seconds", "2010-03-03 00:00"),
+    ],
+)
+def test_incomplete_dates_mean_what_they_meant_to_gnu_date_in_2000(text, expected):
+    arguments = date.at_time(["-ud", text, "+%F %R"], NOW * 1_000_000)
+    assert subprocess.check_output(["date", *arguments], text=True) == f"{expected}\n"

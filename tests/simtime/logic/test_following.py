@@ -7,7 +7,8 @@ from unittest import mock
 
 import pytest
 
-from pytest_flux.system import following, real_sleep
+from pytest_flux.simtime import real_sleep
+from pytest_flux.system import following
 
 
 @pytest.mark.parametrize("original", [{}, {"PYTHONPATH": "/mine"}])

@@ -12,8 +12,8 @@ import time
 import psutil
 import pytest
 
+from pytest_flux.simtime.activity import RESTING, WAITING, WORKING, ProcessWatch, blocked_cpu
 from pytest_flux.system import process_table
-from pytest_flux.system.activity import RESTING, WAITING, WORKING, ProcessWatch, blocked_cpu
 
 
 @pytest.fixture(params=["proc", "macos"])

@@ -7,8 +7,8 @@ import re
 import sys
 from datetime import date, timedelta
 
-from pytest_flux.system.clock_commands.common import find_real_command, run_real_command
-from pytest_flux.system.clock_commands.converter import Converter
+from pytest_flux.simtime.commands.common import find_real_command, run_real_command
+from pytest_flux.simtime.commands.converter import Converter
 from pytest_flux.system.clock_socket import read_clock
 from pytest_flux.system.unpatched import open, os, subprocess, time
 
@@ -22,9 +22,10 @@ _UTC = frozenset(("-u", "--utc", "--universal"))
 _SHOWING = ("date=", "debug", "file=", "reference=", "rfc-email", "rfc-2822", "rfc-3339=", "utc", "universal")
 """The long options with which ``date`` may show the present time."""
 
-_NAME = "(?:jan|feb|mar|apr|may|jun|jul|aug|sep|oct|nov|dec)[a-z]*"
-_MONTH = rf"\b(?:{_NAME} \d\d?|\d\d? {_NAME})\b(?!:)"
-"""A day of a month, as in "Mar 3"."""
+_COUNT = r"[+-]?\s*\d+(?:[.,]\d+)?\s*(?:year|month|fortnight|week|day|hour|min(?:ute)?|sec(?:ond)?)s?\b"
+_TIME = r"\d+(?::\d+)*\s*[ap]\.?m\b|\d+(?::\d+)+(?:\.\d+)?(?:\s*[+-]\d+)?|(?:utc|gmt)[+-]\d+"
+_MONTH = r"(?:jan|feb|mar|apr|may|jun|jul|aug|sep|oct|nov|dec)[a-z]*\.?"
+_DATE_WITHOUT_YEAR = rf"\D*?(\d+/\d+|{_MONTH}\s*\d+|\d+[\s-]*{_MONTH})\D*"
 
 _WEEKDAYS = ("mon", "tue", "wed", "thu", "fri", "sat", "sun")
 _ORDINALS = {"last": -1, "this": 0, "next": 1, "first": 1, "third": 3, "fourth": 4, "fifth": 5}
@@ -102,16 +103,20 @@ def _for_file(path: str, pairs: list[tuple[str, str]], iso: list[str], operands:
 def _complete_date(text: str, now: int, *, is_utc: bool) -> str:
     """Add the present date and time to a string such as "+1 hour" or "10:00", unless it has its own."""
     moment = time.gmtime(now) if is_utc else time.localtime(now)
-    has_year = bool(re.search(r"\d{4}", text))
-    if not has_year and re.search(r"\b\d\d?/\d\d?\b", text) and text.count("/") == 1:
-        return re.sub(r"/\d+", lambda match: f"{match[0]}/{moment.tm_year}", text)
-    if (match := re.search(_WEEKDAY, text.lower())) and not has_year and not re.search(_MONTH, text.lower()):
+    # Blank out counts and times, so that the remaining numbers are those of the calendar date.
+    calendar = text.lower()
+    for item in (r'^\s*tz="[^"]*"', _COUNT, _TIME):
+        calendar = re.sub(item, lambda match: " " * len(match[0]), calendar)
+    if match := re.fullmatch(_DATE_WITHOUT_YEAR, calendar):
+        if not match[1][-1].isdigit() and re.match(rf"\s*{_COUNT}", text[match.end(1) :].lower()):
+            return text  # In "3 Mar +2 days", GNU date itself takes the count for the year.
+        separator = "/" if "/" in match[1] else ", " if match[1][0].isalpha() else " "
+        return f"{text[: match.end(1)]}{separator}{moment.tm_year}{text[match.end(1) :]}"
+    if (match := re.search(_WEEKDAY, calendar)) and not re.search(rf"\d[/-]\d|\d{{5}}|{_MONTH}", calendar):
         # `date` ignores a weekday next to a date, so we must find the day ourselves.
         ordinal, ahead = _ORDINALS.get(match[1], 0), (_WEEKDAYS.index(match[2]) - moment.tm_wday) % 7
         day = date(*moment[:3]) + timedelta(days=ahead + 7 * (ordinal - (ordinal > 0 and ahead > 0)))
-        return f"{day} {text[: match.start()]} {text[match.end() :]}"
-    if re.search(_MONTH, text.lower()) and not re.search(r"\d{4}", text):
-        return re.sub(_MONTH, lambda match: f"{match[0]} {moment.tm_year}", text.lower(), count=1)
+        return f"{text[: match.start()]} {day} {text[match.end() :].lstrip('.,')}"
     # `date` rejects a string with two dates or two times. A string with a date, or an empty one, means midnight.
     forms = ("%F",) if not text.strip() else ("%F %T", "%F")
     for candidate in (f"{text} {time.strftime(form, moment)}" for form in forms):
