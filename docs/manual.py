@@ -75,7 +75,7 @@ def _options() -> list[tuple[str, str]]:
         (f"--flux-{name}={metavar}", f"{text}; repeatable.") for name, (metavar, text) in interface.PAIRS.items()
     ]
     found += [(f"--flux-{name.replace('_', '-')}", f"{text}.") for name, text in interface.COMMANDS.items()]
-    return [*found, ("--flux-sweep[=all]", f"{interface.SWEEP}.")]
+    return [*found, ("--flux-sweep[=all]", f"{interface.SWEEP}."), ("--flux-verify[=URI]", f"{interface.VERIFY}.")]
 
 
 def _bold(text: str) -> str:

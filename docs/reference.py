@@ -21,7 +21,7 @@ from pytest_flux.embedded.broker.core.service import Service
 from pytest_flux.embedded.commands import LACKING
 from pytest_flux.embedded.commands.manual import flux_topic
 from pytest_flux.pedantic import ignored
-from pytest_flux.plugin import essentials, interface
+from pytest_flux.plugin import essentials, hooks, interface
 
 DOCS = Path(__file__).parent
 DIFFERENCES = DOCS.parent / "tests/parity/differences.py"
@@ -220,7 +220,7 @@ def _settings() -> Iterator[str]:
     yield f"``pytest.mark.{marker}``\n    {text}\n"
     yield _heading("Options", "-")
     yield "Each option ``--flux-NAME`` can also be set as ``flux_NAME`` in the ini file. The exceptions are"
-    yield "``--flux-show-config`` and ``--flux-sweep``, which perform an action instead of running tests.\n"
+    yield "``--flux-show-config``, ``--flux-sweep`` and ``--flux-verify``.\n"
     for setting in (*interface.SHAPE, *interface.RUN):
         option = f"--flux-{setting.name.replace('_', '-')}"
         default = f" (default: {setting.default})" if setting.default else ""
@@ -231,11 +231,12 @@ def _settings() -> Iterator[str]:
     for name, text in interface.COMMANDS.items():
         yield f"``--flux-{name.replace('_', '-')}``\n    {text}\n"
     yield f"``--flux-sweep[=all]``\n    {interface.SWEEP}\n"
+    yield f"``--flux-verify[=URI]``\n    {interface.VERIFY}\n"
 
 
 def _hooks() -> Iterator[str]:
     yield _heading("Hooks", "-")
-    for name, hook in vars(essentials).items():
+    for name, hook in vars(hooks).items():
         if name.startswith("pytest_flux_"):
             yield _entry(f"{name}({', '.join(inspect.signature(hook).parameters)})", hook)
 

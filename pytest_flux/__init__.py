@@ -3,18 +3,11 @@
 PYTEST_DONT_REWRITE
 """
 
-# Every pytest run loads this file through pytest's import hook, which is slow. So the public names are in _names.py.
-
 import sys
 
-_SAFEGUARDS = "pytest_flux._safeguards"
-
-if "pytest" in sys.modules and _SAFEGUARDS not in sys.modules:
-    from importlib.machinery import SourceFileLoader
-
-    # This module must run before tests patch anything. An import statement would use pytest's hook again.
-    _safeguards = sys.modules[_SAFEGUARDS] = type(sys)(_SAFEGUARDS)
-    SourceFileLoader(_SAFEGUARDS, f"{__path__[0]}/_safeguards.py").exec_module(_safeguards)
+if "pytest" in sys.modules:
+    # This module must run before tests patch anything.
+    from pytest_flux import _safeguards  # noqa: F401
 
 
 def __getattr__(name: str) -> object:

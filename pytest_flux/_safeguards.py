@@ -7,6 +7,8 @@ pytest's import hook, which rewrites the assertions of plugins, reads and writes
 And pyfakefs and ``mock.patch.dict(sys.modules)`` afterwards remove every module that the test has imported; a second
 import would create a second ``JobTimeout``, and a second list of running instances. So our modules
 have their own finder.
+
+PYTEST_DONT_REWRITE
 """
 
 from __future__ import annotations

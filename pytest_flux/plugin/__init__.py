@@ -11,17 +11,16 @@ PYTEST_DONT_REWRITE
 from __future__ import annotations
 
 import sys
+from typing import TYPE_CHECKING, Any
 
 import pytest
 
 from pytest_flux import _safeguards
-from pytest_flux.plugin import essentials
+from pytest_flux.plugin import essentials, hooks, interface
 from pytest_flux.plugin.essentials import state_of
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Generator
-    from typing import Any
 
     from pytest_flux.instance.async_instance import AsyncFluxInstance
     from pytest_flux.instance.flux_instance import FluxInstance
@@ -37,74 +36,38 @@ _configs: list[pytest.Config] = []
 """The sessions in this process, for hooks that do not receive theirs. pytester runs one inside another."""
 
 
-def __dir__() -> list[str]:
-    # pytest examines every name twice, in search of hooks and fixtures. It finds the other hooks in _Namespace.
-    return [*__all__, "pytest_addoption"]
-
-
-class _Namespace:
-    """The hooks of a module. pluggy reads them three times as fast from an object as from the module itself."""
-
-    def __init__(self, names: dict[str, object], manager: pytest.PytestPluginManager) -> None:
-        self.manager = manager
-        self.listed = [name for name in names if name.startswith("pytest_") and name != "pytest_addoption"]
-        for name in self.listed:
-            setattr(self, name, names[name])
-
-    def __dir__(self) -> list[str]:
-        # After the registration, pytest would examine each hook again, in search of fixtures.
-        registered = [each.plugin for each in self.manager.hook.pytest_runtestloop.get_hookimpls()]
-        return [] if self in registered else self.listed
-
-
-def pytest_addoption(parser: pytest.Parser, pluginmanager: pytest.PytestPluginManager) -> None:
-    """Add the options and ini settings, the hooks that a conftest may implement, and our other hooks."""
-    config = pluginmanager.get_plugin("pytestconfig")
-    if config is not None and essentials.can_reserve_options(parser, config):
-        essentials.reserve_options(parser, config)
-    else:
-        _declare_options(parser)
-    pluginmanager.add_hookspecs(_Namespace(vars(essentials), pluginmanager))  # type: ignore[arg-type]
-    pluginmanager.register(_Namespace(globals(), pluginmanager), "flux-hooks")
-
-
-def _declare_options(parser: pytest.Parser) -> None:
-    from pytest_flux.plugin import interface
-
+def pytest_addoption(parser: pytest.Parser) -> None:
+    """Add the options and ini settings."""
     interface.add_options(parser)
 
 
-def _is_unregistered(config: pytest.Config) -> bool:
-    """Whether a conftest has unregistered this module. If so, unregister its other hooks too."""
-    manager = config.pluginmanager
-    if manager.has_plugin("flux") or manager.is_registered(_PACKAGE.plugin):
-        return False
-    manager.unregister(name="flux-hooks")
-    return True
+def pytest_addhooks(pluginmanager: pytest.PytestPluginManager) -> None:
+    """Add the hooks that a conftest may implement."""
+    pluginmanager.add_hookspecs(hooks)
 
 
 @pytest.hookimpl(tryfirst=True)
-def pytest_load_initial_conftests(early_config: pytest.Config, parser: pytest.Parser) -> None:
+def pytest_load_initial_conftests(early_config: pytest.Config, args: list[str]) -> None:
     """Make our imports, and `import flux`, work before the first conftest is imported."""
     if shadowed := _safeguards.shadowed_names():
         from pytest_flux.plugin import preload
 
         preload.import_ours(shadowed)
-    if early_config.known_args_namespace.flux_bindings or essentials.is_given(early_config, "flux_bindings"):
+    if early_config.known_args_namespace.flux_bindings or interface.is_given(early_config, "bindings"):
         from pytest_flux.plugin import options, run
 
         if options.wants_bindings(early_config):
             run.enable_bindings()
-    # Other plugins can add arguments in this hook, before or after us.
-    for each in early_config.pluginmanager.hook.pytest_load_initial_conftests.get_hookimpls():
-        if not str(each.function.__module__).startswith(("_pytest.", __name__)):
-            _declare_options(parser)
+    if "--flux-verify" in args:
+        from pytest_flux.plugin import verify
+
+        verify.keep_paths(early_config, args)
 
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_cmdline_main(config: pytest.Config) -> int | None:
     """Carry out ``--flux-show-config`` and ``--flux-sweep``, which run no tests."""
-    if not (config.option.flux_show_config or config.option.flux_sweep) or _is_unregistered(config):
+    if not (config.option.flux_show_config or config.option.flux_sweep):
         return None
     from pytest_flux.plugin import run
 
@@ -114,8 +77,6 @@ def pytest_cmdline_main(config: pytest.Config) -> int | None:
 @pytest.hookimpl(tryfirst=True)
 def pytest_configure(config: pytest.Config) -> None:
     """Add the markers, and check the options."""
-    if _is_unregistered(config):
-        return
     state = state_of(config)
     _configs.append(config)
     _safeguards.listeners.append(state.receive_notice)
@@ -124,17 +85,20 @@ def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line("markers", essentials.MARKER)
     config.addinivalue_line("markers", essentials.FAULTS_MARKER)
     if _must_activate(config):
-        from pytest_flux.plugin import current, run
+        from pytest_flux.plugin import current, pytest_private, run
 
         current.activate(config)
         run.configure(config)
+        # A test module can load us with `pytest_plugins`.
+        if pytest_private.has_session_started(config):
+            run.register_plugins(config)
 
 
 def _must_activate(config: pytest.Config) -> bool:
     """Whether the run has one of our settings, or this process is the controller or a worker of pytest-xdist."""
     given = vars(config.option)
     is_xdist = given.get("numprocesses") or given.get("tx") or hasattr(config, "workerinput")
-    return bool(is_xdist) or essentials.is_any_given(config)
+    return bool(is_xdist) or interface.is_any_given(config)
 
 
 @pytest.hookimpl(tryfirst=True)
@@ -148,11 +112,8 @@ def pytest_internalerror(excinfo: pytest.ExceptionInfo[BaseException]) -> None:
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_sessionstart(session: pytest.Session) -> None:
-    """Check the options about instances after all plugins were loaded, because a plugin may provide the engine."""
+    """Act on the options, now that conftests and other plugins have had their chance to change them."""
     config = session.config
-    if _is_unregistered(config):
-        return
-    # Other plugins may have set options since pytest_configure.
     if config.getoption("xmlpath", None):
         from pytest_flux.plugin import junit
 
@@ -162,13 +123,12 @@ def pytest_sessionstart(session: pytest.Session) -> None:
 
         current.activate(config)
         run.configure(config)
+        run.register_plugins(config)
         run.check_instances(config)
 
 
 def pytest_report_header(config: pytest.Config) -> str | None:
     """Name the engine in the header."""
-    if _is_unregistered(config):
-        return None
     from pytest_flux.plugin import header
 
     return header.describe_engine(config)
@@ -206,8 +166,6 @@ def pytest_runtestloop(session: pytest.Session) -> Generator[None, object, objec
 @pytest.hookimpl(wrapper=True, tryfirst=True)
 def pytest_runtest_protocol(item: pytest.Item, nextitem: pytest.Item | None) -> Generator[None, object, object]:
     """Record which test is running."""
-    if _is_unregistered(item.config):
-        return (yield)
     state = state_of(item.config)
     state.item, state.next_item, state.is_teardown = item, nextitem, False
     try:
@@ -373,7 +331,7 @@ def pytest_unconfigure(config: pytest.Config) -> None:
 
 
 def _configured_scope(fixture_name: str, config: pytest.Config) -> Any:  # noqa: ANN401 - a literal of pytest's
-    if not essentials.is_given(config, "flux_shared", "flux_scope"):
+    if not interface.is_given(config, "shared", "scope"):
         return "function"
     from pytest_flux.plugin import options
 

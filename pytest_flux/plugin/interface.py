@@ -1,8 +1,8 @@
-"""The options and ini settings. Even an unused plugin loads this module if ``essentials.py`` cannot reserve them."""
+"""The options and ini settings. Every pytest run declares them; ``options.py`` reads their values."""
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, NamedTuple
 
 import pytest
 
@@ -13,18 +13,17 @@ SCOPES = ("function", "class", "module", "package", "session")
 PERSONALITIES = ("full", "job", "minimal", "kvs", "system")
 SCHEDULERS = ("simple", "fluxion")
 KEPT = ("no", "failed", "all")
+UNSET: tuple[Any, ...] = (None, "", [])
 
 
-class Setting:
+class Setting(NamedTuple):
     """An option ``--flux-NAME`` together with its ini setting ``flux_NAME``."""
 
-    # Not a NamedTuple or a dataclass, whose creation would add a tenth to the cost of the unused plugin.
-    def __init__(self, name: str, metavar: str, default: object, text: str, choices: tuple[str, ...] = ()) -> None:
-        self.name = name
-        self.metavar = metavar
-        self.default = default
-        self.text = text
-        self.choices = choices
+    name: str
+    metavar: str
+    default: object
+    text: str
+    choices: tuple[str, ...] = ()
 
 
 SHAPE = (
@@ -78,15 +77,12 @@ COMMANDS = {
     "show_config": "show each setting and its source, and exit",
 }
 SWEEP = "clean up after earlier runs and exit; all also removes directories saved by --flux-keep"
+VERIFY = "check the job requests of each test with the installed Flux; with URI, for the site at that URI"
 
 
 def add_options(parser: pytest.Parser) -> None:
-    """Declare ``--flux-NAME`` and the ini setting ``flux_NAME``, unless that was done."""
+    """Declare ``--flux-NAME`` and the ini setting ``flux_NAME``."""
     group = parser.getgroup("flux", "Flux instances")
-    if any(option.dest == "flux_sweep" for option in group.options):
-        return
-    # addoption() first compares the option with all others of the group, which doubles the time of this function.
-    add_option = getattr(group, "_addoption", group.addoption)
     # Since pytest 9, numbers and booleans in TOML files must be declared.
     types: dict[type, Any] = {bool: "bool"}
     if pytest.version_tuple >= (8, 4):
@@ -96,17 +92,35 @@ def add_options(parser: pytest.Parser) -> None:
         text = f"{setting.text} (default: {setting.default})" if setting.default else setting.text
         option = f"--{dest.replace('_', '-')}"
         if setting.default is False:
-            add_option(option, dest=dest, action="store_true", default=None, help=text)
+            group.addoption(option, dest=dest, action="store_true", default=None, help=text)
         else:
-            add_option(option, dest=dest, metavar=setting.metavar, default=None, help=text)
+            group.addoption(option, dest=dest, metavar=setting.metavar, help=text)
         parser.addini(dest, text, type=types.get(type(setting.default)), default=None)
     for name, (metavar, text) in PAIRS.items():
         option, dest = f"--flux-{name}", f"flux_{name}"
-        add_option(option, dest=dest, action="append", metavar=metavar, default=None, help=f"{text}; repeatable")
+        group.addoption(option, dest=dest, action="append", metavar=metavar, help=f"{text}; repeatable")
         parser.addini(dest, f"{text}, one per line", type="linelist")
     for name, text in COMMANDS.items():
-        add_option(f"--flux-{name.replace('_', '-')}", dest=f"flux_{name}", action="store_true", help=text)
-    add_option("--flux-sweep", dest="flux_sweep", nargs="?", const="leftovers", metavar="all", help=SWEEP)
+        group.addoption(f"--flux-{name.replace('_', '-')}", dest=f"flux_{name}", action="store_true", help=text)
+    group.addoption("--flux-sweep", dest="flux_sweep", nargs="?", const="leftovers", metavar="all", help=SWEEP)
+    group.addoption("--flux-verify", dest="flux_verify", nargs="?", const="system", metavar="URI", help=VERIFY)
+
+
+def is_given(config: pytest.Config, *names: str) -> bool:
+    """Whether the command line or an ini file has one of these settings, valid or not."""
+    try:
+        return any(
+            config.getoption(f"flux_{name}", None) is not None or config.getini(f"flux_{name}") not in UNSET
+            for name in names
+        )
+    except (TypeError, ValueError, pytest.UsageError):
+        return True
+
+
+def is_any_given(config: pytest.Config) -> bool:
+    """Whether the run has any of our settings, valid or not."""
+    names = [setting.name for setting in (*SHAPE, *RUN)]
+    return config.getoption("flux_verify") is not None or is_given(config, *names, *PAIRS)
 
 
 def __getattr__(name: str) -> object:

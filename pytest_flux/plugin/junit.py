@@ -20,19 +20,19 @@ class JUnitSections:
     def pytest_runtest_logreport(self, report: pytest.TestReport) -> Generator[None, None, None]:
         """Add the sections. With the last report of a test, pytest completes the XML element at the ``yield``."""
         sections = [f"{title}\n{text}" for title, text in report.sections if title.startswith("flux: ")]
-        if not sections or not self._config.getoption("xmlpath", None):
+        if not sections:
             return (yield)
 
         from xml.etree import ElementTree as ET
 
-        # pytest has no public interface for this. Its fixture record_xml_attribute uses the same names.
-        from _pytest.junitxml import bin_xml_escape, xml_key
+        from pytest_flux.plugin import pytest_private
 
-        xml = self._config.stash.get(xml_key, None)
-        if xml is None:
+        writer = pytest_private.junit_writer(self._config)
+        if writer is None:
             return (yield)
+        xml, escape = writer
         element = ET.Element("system-out")
-        element.text = bin_xml_escape("\n\n".join(sections) + "\n")
+        element.text = escape("\n\n".join(sections) + "\n")
         reporter, count = xml.node_reporter(report), len(xml.node_reporters_ordered)
         if report.when != "teardown":
             reporter.append(element)

@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from pytest_flux._moved import MOVED_FROM_OPTIONS
-from pytest_flux.plugin.essentials import UNSET
-from pytest_flux.plugin.interface import RUN, Setting
+from pytest_flux.plugin import pytest_private
+from pytest_flux.plugin.interface import RUN, UNSET, Setting
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -73,14 +73,11 @@ def _ini(config: pytest.Config, setting: Setting) -> Any:  # noqa: ANN401 - str,
     name = f"flux_{setting.name}"
     try:
         return config.getini(name)
-    except (TypeError, ValueError, pytest.UsageError):
-        # Find the original text, for an error that names the option. pytest 9 wraps it in an object. Before pytest 8,
-        # `inicfg` lacks the values of --override-ini.
-        overrides = dict(text.partition("=")[::2] for text in config.getoption("override_ini") or ())
-        # getini() has failed, so read the raw settings. Prefer `_inicfg`, because pytest 9 deprecates `inicfg`.
-        values = config._inicfg if hasattr(config, "_inicfg") else config.inicfg
-        raw: Any = overrides.get(name, values.get(name, ""))
-        return getattr(raw, "value", raw)
+    except (TypeError, ValueError, pytest.UsageError) as error:
+        raw = pytest_private.raw_ini(config, name)
+        if raw is None:
+            raise pytest.UsageError(f"{name}: {error}") from None
+        return raw
 
 
 def value_of(config: pytest.Config, name: str) -> Any:  # noqa: ANN401 - by the setting's type

@@ -24,7 +24,6 @@ if TYPE_CHECKING:
 
 __tracebackhide__ = is_plain
 _POOL = pytest.StashKey["Pool"]()
-_PLUGINS = pytest.StashKey[list[object]]()
 _SURROUNDINGS = pytest.StashKey[tuple[dict[str, str], str]]()
 # Instances of these scopes are started in advance, if one of the next _AHEAD tests needs them.
 _WIDE: dict[str, type[pytest.Collector]] = {"module": pytest.Module, "session": pytest.Session}
@@ -97,7 +96,7 @@ def enable_bindings() -> None:
 
 
 def configure(config: pytest.Config) -> None:
-    """Check the options, and register the plugins that they ask for. Raises UsageError.
+    """Check the options, and apply those that other plugins depend on. Raises UsageError.
 
     This is called again when the session starts, because conftests and other plugins may have changed options.
     """
@@ -105,12 +104,6 @@ def configure(config: pytest.Config) -> None:
     if options.value_of(config, "bindings"):
         enable_bindings()
     flux_workers.fix_basetemp(config)
-    for plugin in config.stash.get(_PLUGINS, []):
-        if config.pluginmanager.is_registered(plugin):
-            config.pluginmanager.unregister(plugin)
-    config.stash[_PLUGINS] = []
-    _record(config)
-    _search(config)
 
 
 def _check(config: pytest.Config) -> None:
@@ -135,20 +128,20 @@ def check_instances(config: pytest.Config) -> None:
         check_run(config)
 
 
-def _record(config: pytest.Config) -> None:
-    """Record the run if ``--flux-report`` is given. Raises UsageError."""
+def register_plugins(config: pytest.Config) -> None:
+    """Register the plugins that the options ask for. Raises UsageError."""
+    if config.getoption("flux_verify") is not None:
+        from pytest_flux.plugin import verify
+
+        verify.register(config)
     if options.value_of(config, "report"):
         from pytest_flux.plugin import html_report
 
-        config.stash[_PLUGINS].append(html_report.register(config, lambda: pool_if_any(config)))
-
-
-def _search(config: pytest.Config) -> None:
-    """Run tests on days with faults if ``--flux-bad-days`` is given. Raises UsageError."""
+        html_report.register(config, lambda: pool_if_any(config))
     if options.value_of(config, "bad_days"):
         from pytest_flux.plugin.bad_days import search as bad_days
 
-        config.stash[_PLUGINS].append(bad_days.register(config))
+        bad_days.register(config)
     elif config.getoption("flux_faults") is not None:
         raise pytest.UsageError("--flux-faults requires --flux-bad-days=N")
 

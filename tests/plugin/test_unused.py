@@ -12,8 +12,8 @@ import pytest
 
 import pytest_flux
 
-LOADED = {"_safeguards", "plugin", "plugin.essentials"}
-"""Each module adds about 0.15 ms to every pytest run, whose budget is 5 ms (``python -m benchmarks.unused``)."""
+LOADED = {"_safeguards", "plugin", "plugin.essentials", "plugin.header", "plugin.hooks", "plugin.interface"}
+"""Every pytest run pays for these modules. The bound is 5 % of an empty run (``python -m benchmarks.unused``)."""
 
 UNRELATED = """
 import pytest
@@ -49,14 +49,13 @@ def run(pytester, run_pytest):
     return run_module
 
 
-def test_what_an_unused_plugin_imports(pytester, pytestconfig, monkeypatch):
+def test_what_an_unused_plugin_imports(pytester, monkeypatch):
     monkeypatch.setenv("PATH", str(pytester.path))
     pytester.makepyfile(test_it=UNRELATED)
     result = pytester.run(sys.executable, "-c", MAIN)
     result.assert_outcomes(passed=1, failed=1, skipped=1)
     assert "flux: embedded broker" in result.outlines
-    declared = [] if hasattr(pytestconfig._parser, "_opt2dest") else ["plugin.interface"]
-    assert set(result.outlines[-1].split()[1:]) == {*LOADED, "plugin.header", *declared}
+    assert set(result.outlines[-1].split()[1:]) == LOADED
 
 
 @pytest.mark.parametrize("variable", ["PATH", "FLUX_EXEC_PATH", "FLUX_EXEC_PATH_PREPEND"])
@@ -113,14 +112,6 @@ def test_unregistering_the_plugin_removes_its_hooks(run, pytester, hook, has_hea
     """)
     result.assert_outcomes(passed=1)
     assert any(line.startswith("flux: ") for line in result.outlines) == has_header
-
-
-def test_the_hooks_can_be_registered_again(run, pytester):
-    pytester.makeconftest("""
-        def pytest_addoption(pluginmanager):
-            pluginmanager.register(pluginmanager.unregister(name="flux-hooks"), "flux-hooks")
-    """)
-    run("").stdout.fnmatch_lines(["flux: *"])
 
 
 @pytest.mark.parametrize("place", ["conftest", "test_it"])

@@ -3,18 +3,17 @@
 Every run goes through the whole ``pytest_runtest_protocol`` hook, so other plugins treat it like any test: it gets
 its own timeout, its own reruns if it is marked ``flaky``, and so on. What the run reports is recorded instead of
 logged, so that the caller can choose the run that the user sees.
-
-pytest has no API for either, so this module is the one place that relies on private attributes of items.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
-from contextlib import suppress
 from functools import partial
 from typing import Any
 
 import pytest
+
+from pytest_flux.plugin import pytest_private
 
 _RECORDED = ("pytest_runtest_logreport", "pytest_warning_recorded")
 _DROPPED = ("pytest_runtest_logstart", "pytest_runtest_logfinish")
@@ -84,13 +83,12 @@ class Rerunner:
         self._protocol = manager.subset_hook_caller("pytest_runtest_protocol", skipped)
         self._containers: list[Any] = [
             vars(item),
-            item.stash._storage,
+            *pytest_private.run_state(item),
             item.own_markers,
             item.user_properties,
-            item._report_sections,
             # doctest clears the globals of a test after each run.
             getattr(getattr(item, "dtest", None), "globs", {}),
-            _failed_subtests(item.config),
+            pytest_private.failed_subtests(item.config),
         ]
         self._contents = [container.copy() for container in self._containers]
         self._has_run = False
@@ -110,33 +108,16 @@ class Rerunner:
             )
             self._protocol(item=self._item, nextitem=nextitem)
         # pytest fails a test for its subtests only when it logs the test's report.
-        failed = _failed_subtests(self._item.config)
+        failed = pytest_private.failed_subtests(self._item.config)
         recording.steps.insert(0, partial(_refill, failed, failed.copy()))
         return recording
 
     def _reset(self) -> None:
         for container, content in zip(self._containers, self._contents, strict=True):
             _refill(container, content)
-        item: Any = self._item
-        if hasattr(item, "_initrequest"):
-            item._initrequest()
-        # pytest creates a new instance of the test's class when these are unset. Keep an object that a plugin has
-        # put in the method's place.
-        instance = vars(item).get("_instance")
-        if instance is not None and (item._obj is None or getattr(item._obj, "__self__", None) is instance):
-            del item._instance
-            item._obj = None
+        pytest_private.renew(self._item)
 
 
 def _refill(container: Any, content: Any) -> None:  # noqa: ANN401 - two lists or two dicts
     container.clear()
     (container.update if isinstance(container, dict) else container.extend)(content)
-
-
-def _failed_subtests(config: pytest.Config) -> dict[Any, int]:
-    """pytest's count of failed subtests for each test. There is none before pytest 9."""
-    with suppress(ImportError, KeyError):
-        from _pytest.subtests import failed_subtests_key
-
-        return config.stash[failed_subtests_key]
-    return {}

@@ -3,12 +3,10 @@
 from __future__ import annotations
 
 import re
-from typing import TYPE_CHECKING, Any
 
 import pytest
 
-if TYPE_CHECKING:
-    pass
+from pytest_flux.plugin import pytest_private
 
 
 def group(items: list[pytest.Item]) -> None:
@@ -36,19 +34,15 @@ def has_groups_in_ids() -> bool:
 
 
 def name_groups(items: list[pytest.Item]) -> None:
-    """Add the names of groups to the ids of tests if pytest-xdist needs them there, but has failed to add them.
-
-    pytest-xdist 3.8 writes them to ``item._nodeid``, which pytest 9.2 no longer reads.
-    """
+    """Add the names of groups to the ids of tests if pytest-xdist needs them there, but has failed to add them."""
     if not has_groups_in_ids():
         return
     for item in items:
         marks = list(item.iter_markers("xdist_group"))
         names = {str(mark.args[0] if mark.args else mark.kwargs.get("name", "default")) for mark in marks}
         suffix = f"@{'_'.join(sorted(names))}"
-        node_id: Any = getattr(item, "_id", None)
-        if names and node_id is not None and not item.nodeid.endswith(suffix):
-            setattr(item, "_id", type(node_id).parse(item.nodeid + suffix))  # noqa: B010 - private to pytest
+        if names and not item.nodeid.endswith(suffix):
+            pytest_private.set_nodeid(item, item.nodeid + suffix)
 
 
 def _plain(text: str) -> str:

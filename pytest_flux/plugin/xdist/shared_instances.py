@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from pytest_flux.plugin import options
+from pytest_flux.plugin import options, pytest_private
 from pytest_flux.plugin.xdist import flux_workers
 from pytest_flux.system.unpatched import fcntl, os
 
@@ -57,7 +57,7 @@ def invite(config: pytest.Config, workerinput: dict[str, Any]) -> None:
 
 def _directory(config: pytest.Config) -> str | None:
     # Use the directory that contains the temporary directories of all workers: pytest itself removes it.
-    factory = getattr(config, "_tmp_path_factory", None)
+    factory = pytest_private.tmp_path_factory(config)
     return None if factory is None else f"{factory.getbasetemp()}/flux-shared"
 
 

@@ -1,0 +1,97 @@
+"""Every use of pytest's private names, each with its reason, and a fallback for a pytest that lacks the name.
+
+An unused plugin never imports this module. ``tests/plugin/test_pytest_private.py`` rejects uses in other modules.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from typing import Any
+
+import pytest
+
+
+def has_session_started(config: pytest.Config) -> bool:
+    """Whether ``pytest_sessionstart`` is over, which pytest does not tell a late plugin. Fallback: False."""
+    return hasattr(config.pluginmanager.get_plugin("session"), "_fixturemanager")
+
+
+def raw_ini(config: pytest.Config, name: str) -> object:
+    """A setting that ``getini()`` rejects, as it was written, for an error that shows it. Fallback: None."""
+    # pytest 9 has renamed the table, and wraps its values. Before pytest 8, it lacks those of --override-ini.
+    values = vars(config).get("_inicfg", vars(config).get("inicfg", {}))
+    overrides = dict(text.partition("=")[::2] for text in config.getoption("override_ini") or ())
+    raw = overrides.get(name, values.get(name))
+    return getattr(raw, "value", raw)
+
+
+def tmp_path_factory(config: pytest.Config) -> pytest.TempPathFactory | None:
+    """The fixture's value, for xdist's controller, which has no fixtures. Fallback: None, so nothing is shared."""
+    return getattr(config, "_tmp_path_factory", None)
+
+
+def requested_fixtures(item: pytest.Item) -> Sequence[str]:
+    """A test's fixtures, including those of ``getfixturevalue()`` so far. Fallback: only the declared ones."""
+    return getattr(getattr(item, "_request", item), "fixturenames", ())
+
+
+def fixture_definitions(item: pytest.Item) -> list[pytest.FixtureDef[object]]:
+    """The definitions of a test's fixtures, which hooks see only once they are set up. Fallback: none."""
+    by_name = getattr(getattr(item, "_fixtureinfo", None), "name2fixturedefs", {})
+    return [each for definitions in by_name.values() for each in definitions]
+
+
+def argument_names(item: pytest.Item) -> Sequence[str]:
+    """The fixtures in a test's own signature. Fallback: all of its fixtures."""
+    return getattr(getattr(item, "_fixtureinfo", None), "argnames", getattr(item, "fixturenames", ()))
+
+
+def set_nodeid(item: Any, nodeid: str) -> None:  # noqa: ANN401
+    """Rename a test in pytest 9.2, which ignores pytest-xdist 3.8's attempt. Fallback: the test has no group."""
+    with suppress(AttributeError):
+        item._id = type(item._id).parse(nodeid)
+
+
+def failure_text(path: str, line: int, text: str) -> Any:  # noqa: ANN401
+    """A ``longrepr`` whose first line appears in the short summary. Fallback: the plain text."""
+    try:
+        from _pytest._code.code import ReprEntryNative, ReprExceptionInfo, ReprFileLocation, ReprTraceback
+
+        traceback = ReprTraceback([ReprEntryNative([f"{text}\n"])], None, "native")
+        return ReprExceptionInfo(traceback, ReprFileLocation(path, line, text.partition("\n")[0]))
+    except (ImportError, TypeError):
+        return text
+
+
+def junit_writer(config: pytest.Config) -> tuple[Any, Callable[[str], str]] | None:
+    """The JUnit writer and its escaping, since no hook adds output to it. Fallback: None, so it lacks our logs."""
+    with suppress(ImportError, KeyError):
+        from _pytest.junitxml import bin_xml_escape, xml_key
+
+        return config.stash[xml_key], bin_xml_escape
+    return None
+
+
+def failed_subtests(config: pytest.Config) -> dict[Any, int]:
+    """The number of failed subtests by test, which a rerun must reset. Fallback, as before pytest 9: empty."""
+    with suppress(ImportError, KeyError):
+        from _pytest.subtests import failed_subtests_key
+
+        return config.stash[failed_subtests_key]
+    return {}
+
+
+def run_state(item: pytest.Item) -> list[Any]:
+    """A test's stash and captured output, which a rerun must reset. Fallback: they carry over to the next run."""
+    return [getattr(item.stash, "_storage", {}), getattr(item, "_report_sections", [])]
+
+
+def renew(item: Any) -> None:  # noqa: ANN401
+    """Give a test a new request and a new instance of its class, for a rerun. Fallback: it keeps them."""
+    with suppress(AttributeError):
+        item._initrequest()
+        # pytest creates a new instance when these are unset. Keep what a plugin has put in the method's place.
+        if item._instance is not None and (item._obj is None or item._obj.__self__ is item._instance):
+            del item._instance
+            item._obj = None
