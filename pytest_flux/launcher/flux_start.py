@@ -82,6 +82,12 @@ OPTIONS = (
         usage="Use DIR as the run directory (test mode); if missing, it is created and later removed",
     ),
     Option(
+        "recovery-in-place",
+        exact=True,
+        group=3,
+        usage="Keep the changes made under --recovery=STATEDIR; by default, embedded brokers work on a copy",
+    ),
+    Option(
         "caliper-profile",
         argument="PROFILE",
         exact=True,
@@ -93,8 +99,8 @@ OPTIONS = (
         argument="auto|system|embedded|PATH",
         exact=True,
         group=3,
-        usage="Broker to run (default=auto: an installed Flux if there "
-        "is one, otherwise the embedded broker); -v shows the choice",
+        usage="Broker to run (default=auto: an installed Flux if it "
+        "supports the options, otherwise the embedded broker); -v shows the choice",
     ),
     Option(
         "clock",
@@ -193,9 +199,11 @@ def _run(argv: Sequence[str]) -> int:
 
             spec = with_cluster(spec, options.all("cluster"))
         validate(spec)
-        engine = find_engine(spec.broker, os.environ, dry_run=spec.noexec)
+        engine = _choose_engine(spec)
         if options.has("cluster") and engine.kind != "embedded":
             report("real brokers run only mock jobs on fake nodes; real tasks need --broker=embedded")
+        if options.has("recovery-in-place"):
+            spec = _recover_in_place(spec, engine)
         if spec.size is None:
             return _become_broker(spec, engine)
         if spec.noexec:
@@ -211,6 +219,19 @@ def _run(argv: Sequence[str]) -> int:
         return 1
     except KeyboardInterrupt:
         return 130
+
+
+def _choose_engine(spec: LaunchSpec) -> Engine:
+    engine = find_engine(spec.broker, os.environ, dry_run=spec.noexec)
+    # Embedded brokers cannot span hosts, so those of a parallel launcher never fall back.
+    if engine.kind != "embedded" and (
+        spec.size is not None or os.environ.keys().isdisjoint(("PMI_RANK", "PMIX_RANK"))
+    ):
+        from pytest_flux.launcher.requirements import falls_back
+
+        if falls_back(spec, engine, os.environ):
+            return find_engine("embedded", os.environ)
+    return engine
 
 
 def _prepare_machine(options: Options) -> int:
@@ -288,6 +309,16 @@ def _command(options: Options) -> tuple[str, ...]:
         raise LaunchError(f"--report={options.get('report')}: {what}: expected a file in an existing directory")
     program = os.path.join(os.path.dirname(EMBEDDED_BROKER), "flux-report")
     return (sys.executable, program, path, *command)
+
+
+def _recover_in_place(spec: LaunchSpec, engine: Engine) -> LaunchSpec:
+    if not spec.recovery or os.path.isfile(spec.recovery_target or ""):
+        raise LaunchError(
+            "--recovery-in-place requires --recovery=STATEDIR; to save a changed archive, use flux dump"
+        )
+    return (
+        spec._replace(setattrs=(*spec.setattrs, "broker.recovery-in-place=1")) if engine.kind == "embedded" else spec
+    )
 
 
 def _rundir(options: Options) -> str | None:

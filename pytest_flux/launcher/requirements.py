@@ -1,7 +1,11 @@
-"""Settings that a broker would ignore or fail on obscurely. ``flux-start`` rejects them, and the plugin skips."""
+"""Settings that a broker would ignore or fail on obscurely.
+
+``auto`` chooses the embedded broker for them. Otherwise ``flux-start`` rejects them, and the plugin skips.
+"""
 
 from __future__ import annotations
 
+from pytest_flux.launcher.role import risk_to_cluster
 from pytest_flux.launcher.scheduler import has_fluxion
 
 TYPE_CHECKING = False
@@ -26,6 +30,13 @@ _MAX_ARGUMENT = 130_000
 _TABLES_OF_OTHER = {"simple": "sched-fluxion-", "fluxion": "sched-simple."}
 
 
+def falls_back(spec: LaunchSpec, engine: Engine, environ: Mapping[str, str]) -> bool:
+    """Whether ``auto`` must choose the embedded broker instead of the ``engine`` that it has found."""
+    if spec.broker != "auto" or engine.kind == "embedded" or (spec.role == "guest" and risk_to_cluster(environ)):
+        return False
+    return bool(unmet_requirement(spec, engine, environ))
+
+
 def unmet_requirement(spec: LaunchSpec, engine: Engine, environ: Mapping[str, str]) -> str:
     """Explain why this engine and scheduler cannot honor the spec; '' if they can."""
     values = {key: value for key, _, value in (setting.partition("=") for setting in spec.conf)}
@@ -37,7 +48,11 @@ def unmet_requirement(spec: LaunchSpec, engine: Engine, environ: Mapping[str, st
         return ""
     real = f"{engine.broker} is a real Flux"
     if spec.role == "guest":
+        if spec.broker == "auto" and (risk := risk_to_cluster(environ)):
+            return risk
         return f"the role 'guest' needs embedded brokers, and {real}, which belongs to the user who starts it"
+    if spec.clock is not None:
+        return f"clock={spec.clock!r}: virtual time is not supported by {engine.broker}"
     if values.get("sched-simple.queue-policy") in ("fcfs", '"fcfs"'):
         del values["sched-simple.queue-policy"]
     for key, alternative in _EMBEDDED_ONLY.items():

@@ -21,16 +21,17 @@ BESIDE_SYSTEM = "PYTEST_FLUX_BESIDE_SYSTEM_INSTANCE"
 def role_options(spec: LaunchSpec, environ: Mapping[str, str]) -> list[str]:
     """The options of an embedded broker for a guest, or for an owner on a site with guests. Raises LaunchError."""
     if spec.role == "guest":
-        _check_no_system_instance(environ)
+        if reason := risk_to_cluster(environ):
+            raise LaunchError(reason)
         return ["-Sguests.mode=enforce"]
     # Reports are for pytest's summary. They must not appear in the stderr of `flux-start COMMAND`.
     return ["-Sguests.mode=report"] if "broker.rc2_none=1" in spec.setattrs else []
 
 
-def _check_no_system_instance(environ: Mapping[str, str]) -> None:
-    """Refuse to start if a program that clears its environment and runs an installed Flux would reach a cluster."""
+def risk_to_cluster(environ: Mapping[str, str]) -> str:
+    """Explain how a guest's programs could reach a real cluster from this machine; '' if they cannot."""
     if environ.get(BESIDE_SYSTEM, "0") not in ("", "0"):
-        return
+        return ""
     for path in system_sockets(environ):
         try:
             # Do not connect: even that is contact with the cluster.
@@ -38,8 +39,9 @@ def _check_no_system_instance(environ: Mapping[str, str]) -> None:
         except OSError:
             continue
         if is_socket:
-            raise LaunchError(
+            return (
                 f"role 'guest': this machine has a Flux system instance at {path}. A guest has no FLUX_URI, so code"
                 " that clears its environment and runs the installed Flux would submit real jobs. Run the tests"
                 f" elsewhere, or set {BESIDE_SYSTEM}=1 if the tested code passes its environment on"
             )
+    return ""

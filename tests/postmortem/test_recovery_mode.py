@@ -20,6 +20,31 @@ LOOK = "flux resource list -n -o '{state} {nnodes}'; flux jobs -A -a -n -o '{id}
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("change", ["flux kvs put a=2", "flux cancel --all", "flux queue disable -m repair"])
+def test_a_change_is_reported_as_discarded_or_kept_in_place(tmp_path: Path, change: str) -> None:
+    def recover(script: str, *options: str):
+        return shell("-s1", "--recovery=state", *options, script=script, cwd=tmp_path)
+
+    look = "flux kvs get a; flux jobs -ano {status}; flux queue status"
+    (tmp_path / "state").mkdir()
+    shell("-s1", "-Sstatedir=state", script="flux kvs put a=1; flux submit --urgency=0 true", cwd=tmp_path)
+    before = recover(look)
+    assert before.stderr == ""
+    changed = recover(f"{change} >&2; {look}")
+    assert "discarded; to keep them, add --recovery-in-place" in changed.stderr
+    assert recover(look).stdout == before.stdout != changed.stdout
+    assert "discarded" not in recover(change, "--recovery-in-place").stderr
+    assert recover(look).stdout == changed.stdout
+
+
+@pytest.mark.parametrize("options", [[], [f"--recovery={__file__}"]], ids=["no recovery", "file"])
+def test_in_place_needs_a_statedir(tmp_path: Path, options: list[str]) -> None:
+    done = shell("-s1", "--recovery-in-place", *options, script="true", cwd=tmp_path)
+    assert done.code == 1
+    assert "requires --recovery=STATEDIR" in done.stderr
+
+
+@pytest.mark.slow
 def test_peers_are_refused(tmp_path: Path) -> None:
     """The other hosts of a configured instance may be up, and have nothing to seek in its recovery."""
     (tmp_path / "cert").touch(mode=0o600)

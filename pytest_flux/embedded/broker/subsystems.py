@@ -15,7 +15,7 @@ import os
 from collections.abc import Callable, Mapping
 
 from pytest_flux.embedded.broker import races
-from pytest_flux.embedded.broker.boot.recovery import is_recovery, place
+from pytest_flux.embedded.broker.boot.recovery import discards_changes, is_recovery, place
 from pytest_flux.embedded.broker.core import defaults
 from pytest_flux.embedded.broker.modules.table import Arguments, ModuleConfig, Modules
 from pytest_flux.protocol.blobref import DIGEST_SIZES
@@ -97,6 +97,8 @@ class Subsystems:
         # Whether content-sqlite wrote all blobs before it was removed. If not, it can still do so when loaded again.
         self._is_written = True
         self._lasts = False
+        # The state in the copy of a statedir, before the user could change it.
+        self._copied_state: object = None
         self.fluxion: Fluxion | None = None
         if router.rank == 0 and QMANAGER in modules.builtin:
             from pytest_flux.embedded.broker.fluxion import modules as fluxion
@@ -420,6 +422,8 @@ class Subsystems:
         self._groups.before_loss = self._remember_resources
         if self._kvs is not None and "job-manager" in self.modules and self._has_jobs(self._kvs):
             self._router.rpc("job-manager.getinfo", None, lambda _: None)
+        if self._kvs is not None and discards_changes(self._attributes):
+            self._copied_state = self._lasting_state()
         # Only rank 0 sends heartbeats. The other ranks check for missing ones, for the first time after five minutes.
         # Most instances have ended by then, so the other ranks create the service only if it is configured.
         if self.modules.is_implicit("heartbeat") and (self._router.rank == 0 or "heartbeat" in self._config):
@@ -429,6 +433,15 @@ class Subsystems:
                 self._beat()
             else:
                 self._reactor.call_later(FIRST_BEAT, self._beat)
+
+    def _lasting_state(self) -> object:
+        """A value that changes with the state that a restart restores; None if that is too damaged to read."""
+        try:
+            queues = self.manager.queues.save() if "job-manager" in self.modules else None
+            self.kvs.settle()
+            return self.kvs.namespace("primary").ref, queues
+        except FluxError:
+            return None
 
     @staticmethod
     def _has_jobs(kvs: Kvs) -> bool:
@@ -475,6 +488,11 @@ class Subsystems:
     def settle(self, done: Callable[[], None]) -> None:
         """End the running jobs, because the instance is about to end. Then call ``done``."""
         self._groups.before_loss = None
+        if self._lasts and self._manager is not None and self._manager.is_recovery:
+            self._manager.save()
+        elif self._copied_state is not None and self._lasting_state() != self._copied_state:
+            text = f"recovery: changes were made in a copy of {self._attributes.get('statedir')}, and are discarded"
+            self._log.write(LOG_ERR, f"{text}; to keep them, add --recovery-in-place")
         if self._manager is None or self._manager.is_recovery or self.modules.is_explicit:
             # Do nothing: if rc1 loaded the job manager, rc1 also registered cleanup commands that end the jobs.
             done()

@@ -1,7 +1,8 @@
 """The initial state of rank 0: a dump archive (`content.restore`), or the statedir of an earlier instance.
 
 In recovery mode, the instance copies the statedir into its rundir, and uses the copy. So an inspection neither
-changes the original nor needs write permission for it.
+changes the original nor needs write permission for it. With `broker.recovery-in-place`, it uses the original, as
+flux-core does.
 """
 
 from __future__ import annotations
@@ -28,9 +29,18 @@ def is_recovery(attributes: Attributes) -> bool:
     return "broker.recovery-mode" in attributes
 
 
+def _uses_copy(attributes: Attributes) -> bool:
+    return is_recovery(attributes) and "broker.recovery-in-place" not in attributes
+
+
+def discards_changes(attributes: Attributes) -> bool:
+    """Whether the instance works on a copy of a statedir in which flux-core would keep the changes."""
+    return _uses_copy(attributes) and attributes.get("statedir-cleanup") == "0"
+
+
 def place(attributes: Attributes) -> tuple[str, bool]:
     """The directory of the content store, and whether it will be removed when the broker ends."""
-    if is_recovery(attributes):
+    if _uses_copy(attributes):
         return f"{attributes.get('rundir')}/.recovery", True
     return attributes.get("statedir") or ".", attributes.get("statedir-cleanup") == "1"
 
@@ -40,7 +50,7 @@ def provide_state(attributes: Attributes, rundir: str, log: BrokerLog) -> list[C
 
     Return the clean-ups of the new directories. Raises FluxError if a database cannot be used.
     """
-    if is_recovery(attributes) and os.path.exists(f"{attributes.get('statedir')}/{_DATABASE}"):
+    if _uses_copy(attributes) and os.path.exists(f"{attributes.get('statedir')}/{_DATABASE}"):
         # Do not remove the original statedir at the end: only the copy is temporary.
         attributes.setdefault("statedir-cleanup", "0")
         return [_copy_state(attributes, log)]
@@ -48,7 +58,7 @@ def provide_state(attributes: Attributes, rundir: str, log: BrokerLog) -> list[C
     # creates a separate temporary directory.)
     attributes.setdefault("statedir", f"{rundir}/.state")
     made = [create_directory(attributes, "statedir", rundir)]
-    return [*made, _copy_state(attributes, log)] if is_recovery(attributes) else made
+    return [*made, _copy_state(attributes, log)] if _uses_copy(attributes) else made
 
 
 def _copy_state(attributes: Attributes, log: BrokerLog) -> Cleanup:
@@ -124,9 +134,8 @@ def banner(attributes: Attributes) -> str:
     """The message that a shell in recovery mode shows at its start."""
     kept = attributes.get("statedir") if attributes.get("statedir-cleanup") == "0" else None
     rows = [(name, attributes.get(name) or "-") for name in ("broker.rc1_path", "broker.rc3_path", "config.path")]
-    rows.append(
-        ("statedir", f"{kept} (a copy: changes will not be preserved)" if kept else "changes will not be preserved")
-    )
+    note = " (a copy: changes will not be preserved)" if _uses_copy(attributes) else ""
+    rows.append(("statedir", f"{kept}{note}" if kept else "changes will not be preserved"))
     lines = (
         "+" + "-" * 53,
         "| Entering Flux recovery mode.",

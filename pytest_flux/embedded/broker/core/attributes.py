@@ -103,6 +103,8 @@ _REGISTERED = {
     # Attributes of this package, which flux-core does not have: see timekeeper.py.
     "clock.mode": 0,
     "clock.start": IMMUTABLE,
+    # See boot/recovery.py.
+    "broker.recovery-in-place": 0,
     # See guests/role.py.
     "guests.mode": IMMUTABLE,
 }
