@@ -3,12 +3,14 @@
 Many batch scripts start with ``#!/bin/bash -l``, and many profiles set PATH from scratch, so the real program would
 run instead of its stand-in. After the profile, a non-interactive bash reads the file named by BASH_ENV. Ours
 (``embedded/libexec/login.bash``) puts the directories back, and then reads the user's file.
+
+A profile that sets BASH_ENV, as Lmod's does at the first login, leaves us only bash's handler of unknown commands.
 """
 
 from __future__ import annotations
 
 from pytest_flux.system import clock_socket, fake_node
-from pytest_flux.system.unpatched import os
+from pytest_flux.system.unpatched import open, os
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -17,6 +19,15 @@ if TYPE_CHECKING:
 _DIRECTORIES = "PYTEST_FLUX_PATH"
 _USERS_SCRIPT = "PYTEST_FLUX_BASH_ENV"
 SCRIPT = os.path.join(os.path.dirname(os.path.dirname(os.path.abspath(__file__))), "embedded/libexec/login.bash")
+
+_PROFILES = "/etc/profile.d"
+_HANDLER = "BASH_FUNC_command_not_found_handle%%"
+_RETRY_WITH_OUR_PATH = (
+    '() { shopt -q login_shell && PATH=${PYTEST_FLUX_PATH-}:$PATH && type -P -- "$1" >/dev/null && exec -- "$@";'
+    ' echo "${BASH_SOURCE[1]:-$0}: line $BASH_LINENO: $1: command not found" >&2; return 127; }'
+)
+_sets_bash_env: dict[str, bool] = {}
+"""Cached for each file in _PROFILES."""
 
 
 def kept_directories(environ: Mapping[str, str]) -> list[str]:
@@ -31,6 +42,7 @@ def keep_directories(environ: MutableMapping[str, str], directories: Sequence[st
         if _USERS_SCRIPT in environ:
             environ["BASH_ENV"] = environ.pop(_USERS_SCRIPT)
     environ.pop(_DIRECTORIES, None)
+    environ.pop(_USERS_SCRIPT, None)
     if directories:
         if "BASH_ENV" in environ:
             environ[_USERS_SCRIPT] = environ["BASH_ENV"]
@@ -46,5 +58,19 @@ def keep_our_flux(environ: MutableMapping[str, str]) -> None:
 def keep_our_commands(environ: MutableMapping[str, str], flux_directory: str) -> None:
     """Keep an instance's `flux`, the commands of fake nodes and of the clock, and stand-ins, in the order of PATH."""
     ours = {*kept_directories(environ), flux_directory, fake_node.COMMANDS, clock_socket.SLEEP_DIRECTORY}
-    places = dict.fromkeys(environ.get("PATH", "").split(os.pathsep))
+    places = dict.fromkeys([*environ.get("PATH", "").split(os.pathsep), *kept_directories(environ)])
     keep_directories(environ, [place for place in places if place in ours])
+    if _profile_sets_bash_env():
+        # Not on other machines, where tools that copy their environment may never have met an exported function.
+        environ.setdefault(_HANDLER, _RETRY_WITH_OUR_PATH)
+
+
+def _profile_sets_bash_env() -> bool:
+    if not _sets_bash_env and os.access(_PROFILES, os.R_OK):
+        for name in os.listdir(_PROFILES):
+            try:
+                with open(f"{_PROFILES}/{name}", "rb") as file:
+                    _sets_bash_env[name] = b"BASH_ENV=" in file.read()
+            except OSError:
+                continue
+    return any(_sets_bash_env.values())

@@ -6,12 +6,16 @@ import shlex
 import sys
 from collections.abc import Iterable, MutableMapping
 
+from pytest_flux.launcher.engine import EMBEDDED_BROKER
 from pytest_flux.system import stand_in
 from pytest_flux.system.login_shell import keep_directories, kept_directories
 from pytest_flux.system.unpatched import open, os
 
 # Linux before 5.1 cuts a longer first line of a script.
 _MAX_FIRST_LINE = 127
+
+_SHELL_RC = os.path.join(os.path.dirname(EMBEDDED_BROKER), "stand-in.lua")
+_SHELL_RC_PATH = "FLUX_SHELL_RC_PATH"
 
 _MAIN = """\
 import posix, sys
@@ -51,15 +55,17 @@ def write_executable(path: str, address: str, special_ranks: Iterable[int]) -> N
     with open(path + stand_in.RANKS_SUFFIX, "wb") as file:
         file.write(b" ".join(b"%d" % rank for rank in special_ranks))
     os.symlink(address, path + stand_in.LINK_SUFFIX)
+    os.symlink(_SHELL_RC, f"{path}.lua")
     os.chmod(path, 0o700)
     if not os.access(path, os.X_OK):
         raise PermissionError(f"program({name!r}): {directory} does not allow executables; change TMPDIR")
 
 
 def add_to_path(environ: MutableMapping[str, str], directory: str) -> None:
-    """Put ``directory`` at the front of PATH, also for login shells."""
+    """Put ``directory`` at the front of PATH, also for login shells and job shells."""
     remove_from_path(environ, directory)
     environ["PATH"] = os.pathsep.join([directory, environ.get("PATH", os.defpath)])
+    environ[_SHELL_RC_PATH] = os.pathsep.join(filter(None, [directory, environ.get(_SHELL_RC_PATH)]))
     keep_directories(environ, [directory, *kept_directories(environ)])
 
 
@@ -67,4 +73,8 @@ def remove_from_path(environ: MutableMapping[str, str], directory: str) -> None:
     """Undo :func:`add_to_path`."""
     if "PATH" in environ:
         environ["PATH"] = os.pathsep.join(place for place in environ["PATH"].split(os.pathsep) if place != directory)
+    if others := [
+        place for place in environ.pop(_SHELL_RC_PATH, "").split(os.pathsep) if place not in ("", directory)
+    ]:
+        environ[_SHELL_RC_PATH] = os.pathsep.join(others)
     keep_directories(environ, [place for place in kept_directories(environ) if place != directory])

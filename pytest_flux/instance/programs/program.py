@@ -22,7 +22,7 @@ from pytest_flux.instance.programs.waits import sharing_waits
 from pytest_flux.system import clock_socket, stand_in
 from pytest_flux.system.directories import make_socket_directory
 from pytest_flux.system.following import LONGEST_KILL
-from pytest_flux.system.unpatched import _thread, os, shutil, tempfile
+from pytest_flux.system.unpatched import _thread, os, shutil, tempfile, time
 
 if TYPE_CHECKING:
     from pytest_flux.instance.job import Job
@@ -43,6 +43,9 @@ class _Lifecycle(Protocol):
 
     @property
     def rundir(self) -> str: ...
+
+    @property
+    def can_be_restored(self) -> bool: ...
 
     def variables(self) -> dict[str, str]: ...
 
@@ -88,8 +91,10 @@ class Program(Hinting):
             self._directory = make_socket_directory()
             address = f"{self._directory}/socket"
         else:
+            # Job shells look for these directories, newest first. In a shared instance, a job may be another test's.
+            prefix = f"program-{time.monotonic_ns():016x}-" if lifecycle.can_be_restored else "shared-"
             # The rundir is removed even if pytest is killed. It has room for socket names of ten characters.
-            self._directory = tempfile.mkdtemp(prefix="program-", dir=lifecycle.rundir)
+            self._directory = tempfile.mkdtemp(prefix=prefix, dir=lifecycle.rundir)
             address = f"{lifecycle.rundir}/p{self._directory[-8:]}"
         self.path = os.path.join(self._directory, "bin", self.name)
         try:

@@ -18,6 +18,7 @@ import shlex
 from collections.abc import Sequence
 from itertools import count, dropwhile
 
+from pytest_flux.embedded.broker.exec.job_path import prefer_stand_ins
 from pytest_flux.embedded.broker.exec.options import nested, shell_options
 from pytest_flux.embedded.broker.exec.placement import Placement
 from pytest_flux.system.stand_in import RANKS_SUFFIX
@@ -58,9 +59,11 @@ def _special_ranks(jobspec: dict[str, Any]) -> set[int] | None:
     """The ranks with a behavior of their own, if the job's command is a stand-in."""
     system = jobspec["attributes"].get("system", {})
     program = _program_of(jobspec["tasks"][0]["command"])
-    places = [""] if "/" in program else str(nested(system, "environment", "PATH") or os.defpath).split(os.pathsep)
-    for place in places:
-        path = os.path.join(str(system.get("cwd") or ""), place, program)
+    cwd, given = str(system.get("cwd") or ""), system.get("environment")
+    environ = {name: str(value) for name, value in given.items()} if isinstance(given, dict) else {}
+    prefer_stand_ins(environ, jobspec["tasks"][0]["command"][0], cwd)
+    for place in [""] if "/" in program else environ.get("PATH", os.defpath).split(os.pathsep):
+        path = os.path.join(cwd, place, program)
         try:
             if os.access(path, os.X_OK) and os.path.isfile(path):
                 with open(os.path.realpath(path) + RANKS_SUFFIX, "rb") as file:

@@ -6,8 +6,9 @@ import os
 from functools import lru_cache
 
 from pytest_flux.embedded.broker.core import defaults
-from pytest_flux.system import fake_node
-from pytest_flux.system.login_shell import keep_our_commands, kept_directories
+from pytest_flux.protocol import job_spool
+from pytest_flux.system.login_shell import keep_directories, keep_our_commands, kept_directories
+from pytest_flux.system.stand_in import LINK_SUFFIX
 
 
 def with_our_flux(environ: dict[str, str], rundir: str) -> dict[str, str]:
@@ -28,7 +29,11 @@ def with_our_flux(environ: dict[str, str], rundir: str) -> dict[str, str]:
 
 @lru_cache(maxsize=16)
 def _first_flux(path: str) -> str | None:
-    commands = (os.path.join(place, "flux") for place in path.split(os.pathsep))
+    return _find("flux", path)
+
+
+def _find(name: str, path: str, cwd: str = "") -> str | None:
+    commands = (os.path.join(cwd, place, name) for place in path.split(os.pathsep))
     return next((command for command in commands if os.access(command, os.X_OK)), None)
 
 
@@ -36,14 +41,40 @@ def _is_temporary(flux: str, rundir: str) -> bool:
     """Whether a `flux` command lies in the rundir of a broker, or has already been removed with it."""
     if flux.startswith(f"{rundir}/jobtmp-"):
         return True
-    try:
-        names = os.listdir(flux.removesuffix("bin/flux"))
-    except OSError:
-        names = []
+    names = _names_in(flux.removesuffix("bin/flux"))
     return any(name.startswith("local-") and name[6:].isdecimal() for name in names) or not os.path.exists(flux)
 
 
+def _names_in(directory: str) -> list[str]:
+    try:
+        return os.listdir(directory)
+    except OSError:
+        return []
+
+
 def keep_in_login_shells(environ: dict[str, str], rundir: str) -> None:
-    """If a job has stand-ins or runs on fake nodes, let all our commands survive the profile of a login shell."""
-    if kept_directories(environ) or fake_node.HOST in environ:
+    """Record our commands and the stand-ins in a job's environment, so that they survive changes of PATH."""
+    if job_spool.VARIABLE not in environ and not kept_directories(environ):
+        # The job has not inherited the test's environment. A nested broker has; the outermost holds the files.
+        names = sorted(_names_in(rundir), reverse=True)
+        own = [f"{rundir}/{name}/bin" for name in names if name.startswith("program-")]
+        keep_directories(environ, list(filter(_stand_in_of, [*own, *kept_directories(os.environ)])))
+    if "PATH" in environ:
         keep_our_commands(environ, f"{rundir}/bin")
+
+
+def prefer_stand_ins(environ: dict[str, str], command: str, cwd: str) -> None:
+    """Put a stand-in at the front of PATH if another program hides it, or if it is the ``command`` and is missing.
+
+    Otherwise PATH stays as the job has set it. ``embedded/libexec/stand-in.lua`` does the same for flux-core.
+    """
+    for directory in kept_directories(environ):
+        if name := _stand_in_of(directory):
+            path = environ.get("PATH", os.defpath)
+            found = _find(name, path, cwd)
+            if name == command if found is None else not os.path.islink(found + LINK_SUFFIX):
+                environ["PATH"] = os.pathsep.join([directory, path])
+
+
+def _stand_in_of(directory: str) -> str | None:
+    return next((name.removesuffix(LINK_SUFFIX) for name in _names_in(directory) if name.endswith(LINK_SUFFIX)), None)

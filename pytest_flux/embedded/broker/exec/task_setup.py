@@ -23,7 +23,7 @@ from pytest_flux.embedded.broker.exec.affinity import (
     processors,
 )
 from pytest_flux.embedded.broker.exec.condensing import starts_instance
-from pytest_flux.embedded.broker.exec.job_path import keep_in_login_shells, with_our_flux
+from pytest_flux.embedded.broker.exec.job_path import keep_in_login_shells, prefer_stand_ins, with_our_flux
 from pytest_flux.embedded.broker.exec.mustache import Tags, TagsOfTask, job_name
 from pytest_flux.embedded.broker.exec.options import (
     DEBUG,
@@ -129,6 +129,7 @@ class TaskSetup:
         if self._is_condensed_instance:
             self._environ[CONDENSED_HOSTS] = encode_hostlist(self._placement.allocated.hosts)
         keep_in_login_shells(self._environ, self._attributes.get("rundir") or "")
+        prefer_stand_ins(self._environ, self._jobspec["tasks"][0]["command"][0], self._cwd)
         write_files(self._jobspec, self._tmpdir)
         self._bind()
         self._limits, complaints = limits(self._options)

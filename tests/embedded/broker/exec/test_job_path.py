@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from pytest_flux.embedded.broker.exec import job_path
-from pytest_flux.system import fake_node, login_shell
+from pytest_flux.system import login_shell
 
 
 @pytest.fixture
@@ -44,11 +44,7 @@ def test_a_job_without_path_gets_none(root):
     assert job_path.with_our_flux({}, f"{root}/own") == {}
 
 
-@pytest.mark.parametrize(
-    ("variables", "is_kept"),
-    [({}, False), ({fake_node.HOST: "n1"}, True), ({"PYTEST_FLUX_PATH": "/stand-ins"}, True)],
-)
-def test_login_shells_keep_our_flux_only_beside_our_other_commands(variables, is_kept):
-    environ = {"PATH": "/own/bin:/bin", **variables}
+def test_login_shells_keep_our_flux():
+    environ = {"PATH": "/own/bin:/usr/bin"}
     job_path.keep_in_login_shells(environ, "/own")
-    assert login_shell.kept_directories(environ) == ["/own/bin"] * is_kept
+    assert login_shell.kept_directories(environ) == ["/own/bin"]

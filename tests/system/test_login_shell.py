@@ -1,0 +1,73 @@
+"""Our BASH_ENV keeps our commands on PATH, and is otherwise invisible."""
+
+import os
+import shutil
+import subprocess
+
+import pytest
+
+import pytest_flux
+from pytest_flux.system import login_shell
+
+pytestmark = pytest.mark.skipif(not shutil.which("bash"), reason="needs bash")
+
+
+@pytest.fixture
+def bash(tmp_path):
+    """Run bash with a profile, and with or without our variables. Return the exit code and both outputs."""
+    for name in ("ours", "mine"):
+        (tmp_path / name).mkdir()
+        (tmp_path / name / "flux").write_text(f"#!/bin/sh\necho {name}\n")
+        (tmp_path / name / "flux").chmod(0o755)
+
+    def run(*arguments, profile="", is_ours=True, **variables):
+        environ = {"HOME": str(tmp_path), "PATH": f"{tmp_path}/ours:{os.defpath}", **variables}
+        if is_ours:
+            login_shell.keep_our_flux(environ)
+        # Undo the machine's own profile.
+        (tmp_path / ".bash_profile").write_text(
+            f"PATH={os.defpath} BASH_ENV={environ.get('BASH_ENV', '')}\n{profile}"
+        )
+        done = subprocess.run(
+            ["bash", *arguments], env=environ, cwd=tmp_path, input="", capture_output=True, text=True
+        )
+        return done.returncode, done.stdout, done.stderr
+
+    return run
+
+
+@pytest.mark.parametrize("value", ["~/a b", "$HOME/a b", "${NONE:-$HOME}/a b", '$(echo "a b")', "a b", "flux", ""])
+def test_the_users_file_is_found_as_bash_finds_it(bash, tmp_path, value):
+    (tmp_path / "a b").write_text("declare X=read\n")
+    arguments = "-euac", 'echo "${X-} $- $* ${!_f*}"', "name", "argument"
+    assert bash(*arguments, BASH_ENV=value) == bash(*arguments, BASH_ENV=value, is_ours=False)
+
+
+def test_a_trace_has_none_of_our_lines(bash, tmp_path):
+    (tmp_path / "trace").write_text("set -x\n")
+    assert bash("-xc", "true") == bash("--noprofile", "-lxc", "true") == (0, "", "+ true\n")
+    assert bash("-c", "true", BASH_ENV="trace") == (0, "", "+ true\n")
+
+
+def test_our_flux_replaces_an_installed_one_but_not_the_tests_own(bash, tmp_path):
+    (tmp_path / "flux").symlink_to(shutil.which("bash"))
+    assert bash("-lc", "flux")[1] == bash("-lc", "flux", profile="PATH=~:$PATH")[1] == "ours\n"
+    assert bash("-lc", "flux", profile="PATH=~/mine:$PATH")[1] == "mine\n"
+    assert bash("-c", "PATH=~/mine:$PATH bash --noprofile -lc flux")[1] == "mine\n"
+
+
+def test_a_profile_that_sets_bash_env(bash, monkeypatch, tmp_path):
+    monkeypatch.setattr(login_shell, "_PROFILES", str(tmp_path))
+    monkeypatch.setattr(login_shell, "_sets_bash_env", {})
+    (tmp_path / "modules.sh").write_text("export BASH_ENV=/dev/null PATH=/nowhere\n")
+    (tmp_path / "script").write_text("\nPATH=/nowhere; flux\n")
+    assert bash("-lc", "flux", profile=". ~/modules.sh")[:2] == (0, "ours\n")
+    for arguments in (["script"], ["-c", "missing"]):
+        assert bash(*arguments) == bash(*arguments, is_ours=False)
+
+
+def test_a_submitted_login_shell_finds_flux(tmp_path, no_flux_on_path):
+    (tmp_path / ".bash_profile").write_text("PATH=/nowhere\n")
+    with pytest_flux.start(broker="embedded") as flux:
+        job = flux.submit(["bash", "-lc", "flux getattr rank"], env={"HOME": str(tmp_path)})
+        assert job.output(text=True).stdout == "0\n"
