@@ -28,6 +28,7 @@ from pytest_flux.protocol.ioencode import decode_io
 from pytest_flux.protocol.job_request import command_of, counted, name_of, script_of, with_updates
 from pytest_flux.protocol.job_state import CLEANUP, DEPEND, INACTIVE, PRIORITY, SCHED, result_name, state_name
 from pytest_flux.protocol.jobspec import Jobspec, system_attributes
+from pytest_flux.protocol.stdlog import LOG_WARNING
 from pytest_flux.protocol.wait_status import exit_code
 from pytest_flux.system.sockets import is_served
 from pytest_flux.system.unpatched import open, os
@@ -66,7 +67,7 @@ def _lines(flux: Flux, jobid: int, job: dict[str, Any]) -> Iterator[str]:
             context = event["context"]
             text = f"exception {context['type']}, severity {context['severity']}: {context.get('note', '')}"
             yield text.rstrip(" :")
-    output = _quietly(lambda: _output(flux, jobid, jobspec), {})
+    output = _quietly(lambda: _output(flux, jobid, jobspec, events), {})
     for title, text in output.items():
         if text := text.rstrip("\n"):
             yield f"{title}:"
@@ -89,7 +90,7 @@ def _indented(text: str) -> str:
 # -- output
 
 
-def _output(flux: Flux, jobid: int, jobspec: Jobspec) -> dict[str, str]:
+def _output(flux: Flux, jobid: int, jobspec: Jobspec, events: list[Any]) -> dict[str, str]:
     """The job's output so far, by the name of the stream or file."""
     text = read_key(flux, jobid, job_archive.OUTPUT, _TIMEOUT)
     if text is None:
@@ -97,10 +98,14 @@ def _output(flux: Flux, jobid: int, jobspec: Jobspec) -> dict[str, str]:
         text = value_of(Kvs(flux, f"job-{jobid}").lookup("output").get(_TIMEOUT)).value().decode(errors="replace")
     streams: dict[str, list[bytes]] = {}
     files: dict[str, list[str]] = {}
+    logged: dict[str, None] = {}
     for event in decode_eventlog(text):
         if event["name"] == "data":
             piece = decode_io(event["context"])
             streams.setdefault(piece.stream, []).append(piece.data)
+        elif event["name"] == "log" and event["context"].get("level", 0) <= LOG_WARNING:
+            # The note of an exception often lacks the path and the true error. Every shell logs the same lines.
+            logged[str(event["context"].get("message"))] = None
         elif event["name"] == "redirect":
             path = os.path.join(system_attributes(jobspec).get("cwd", ""), event["context"]["path"])
             files.setdefault(path, []).append(event["context"]["stream"])
@@ -109,7 +114,8 @@ def _output(flux: Flux, jobid: int, jobspec: Jobspec) -> dict[str, str]:
         # The files of a remote instance are on another host.
         tail = _tail(path) if flux.uri.startswith("local://") else "(not read)"
         output[f"{' and '.join(dict.fromkeys(names))} (written to {path})"] = tail
-    return output
+    notes = {event["context"].get("note") for event in events if event["name"] == "exception"}
+    return {"log of the job shell": "\n".join(line for line in logged if line not in notes), **output}
 
 
 def _tail(path: str) -> str:

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import contextlib
+import dataclasses
 import json
 from collections.abc import Mapping
 
-from pytest_flux.instance.settings import Settings
+from pytest_flux.instance.settings import Settings, SettingsError
 from pytest_flux.launcher.engine import Engine, find_engine
+from pytest_flux.launcher.requirements import falls_back
 from pytest_flux.launcher.spec import LaunchError, LaunchSpec
 from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.system import following
@@ -51,6 +53,17 @@ class Preparation(NamedTuple):
         ):
             file.write(log)
         return self.directory if os.path.isdir(self.directory) else None
+
+
+def with_capable_broker(settings: Settings) -> Settings:
+    """Replace ``broker="auto"`` by the embedded broker if the installed Flux cannot provide the settings."""
+    if settings.broker == "auto":
+        # The start reports these errors.
+        with contextlib.suppress(LaunchError, SettingsError):
+            engine = find_engine("auto", os.environ, dry_run=True)
+            if engine.kind != "embedded" and falls_back(settings.spec(), engine, os.environ):
+                return dataclasses.replace(settings, broker="embedded")
+    return settings
 
 
 def prepare(settings: Settings, environ: Mapping[str, str], *, keep: bool, trace: bool) -> Preparation:

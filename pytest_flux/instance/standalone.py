@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 from pytest_flux import pedantic
 from pytest_flux.instance.flux_instance import FluxInstance
 from pytest_flux.instance.lifecycle import Lifecycle
+from pytest_flux.instance.preparation import with_capable_broker
 from pytest_flux.instance.settings import Settings, update, with_size
 from pytest_flux.launcher import forkserver
 from pytest_flux.system import notices
@@ -78,6 +79,6 @@ def start(size: int | None = None, /, **given: Unpack[SettingsKeywords]) -> Flux
     the keywords. Raises SettingsError for an invalid setting, and InstanceError if the instance fails.
     """
     settings = update(Settings(), with_size(size, given), "pytest_flux.start()")
-    instance = FluxInstance(lifecycle=StandaloneLifecycle(settings))
+    instance = FluxInstance(lifecycle=StandaloneLifecycle(with_capable_broker(settings)))
     instance.start()
     return instance

@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from typing import TYPE_CHECKING
 
+from pytest_flux.plugin.engines import USE_EMBEDDED, skip_message
 from pytest_flux.system.unpatched import os
 
 if TYPE_CHECKING:
@@ -34,4 +35,4 @@ def skip_if_tasks_could_not_run(item: pytest.Item, report: pytest.TestReport, lo
     if not report.skipped and any(int(rank) >= size for rank in _NO_BROKER.findall(log)):
         reason = "real brokers run only mock jobs on the fake nodes of a cluster; real tasks need broker='embedded'"
         report.outcome = "skipped"
-        report.longrepr = (str(item.path), (item.location[1] or 0) + 1, f"Skipped: {reason}")
+        report.longrepr = (str(item.path), (item.location[1] or 0) + 1, skip_message(reason, USE_EMBEDDED))

@@ -11,6 +11,7 @@ import pytest
 
 from pytest_flux import pedantic
 from pytest_flux.instance.limit_reports import describe_limits
+from pytest_flux.instance.programs.bypass import describe_bypasses
 from pytest_flux.plugin import options, summary
 from pytest_flux.plugin.cluster import skip_if_tasks_could_not_run
 from pytest_flux.plugin.current import is_subtest, is_teardown
@@ -106,6 +107,8 @@ def complete(pool: Pool, item: pytest.Item, report: pytest.TestReport) -> None:
             # Add properties to the test, not to this report: JUnit files use the properties of the test's last
             # report, which pytest copies from the test.
             item.user_properties.append((f"flux: {held.name}", facts(held.instance, failed=report.failed)))
+            if report.passed:
+                summary.add(report, "bypassed", _bypasses(held.instance))
         if report.failed:
             held.failed = True
             stories += [*_faults(held), *_uncalled_programs(held)]
@@ -135,10 +138,24 @@ def _fail_for_limits(report: pytest.TestReport, name: str, limits: str) -> list[
 
 
 def _uncalled_programs(held: Held) -> Iterator[tuple[str, str]]:
-    """Yield a section with the stand-ins that never ran, perhaps because the real programs ran instead."""
-    if names := [program.name for program in held.instance.lifecycle.programs if not program.calls]:
-        hint = "A command misses its stand-in if it has an absolute path, or if a script or job replaces PATH."
-        yield f"flux: stand-ins that were never called ({held.name})", f"{', '.join(names)}\n{hint}"
+    """Yield a section with the stand-ins that never ran, and the jobs that may have run the real programs."""
+    if names := _uncalled(held.instance):
+        lines = [", ".join(names), *_bypasses(held.instance)]
+        yield f"flux: stand-ins that were never called ({held.name})", "\n".join(lines)
+
+
+def _uncalled(instance: FluxInstance) -> list[str]:
+    programs = instance.lifecycle.programs
+    # A later stand-in hides an earlier one of the same name.
+    return sorted({program.name for program in programs} - {program.name for program in programs if program.calls})
+
+
+def _bypasses(instance: FluxInstance) -> list[str]:
+    names = _uncalled(instance)
+    if not names or not instance.is_running or instance.lifecycle.suspended:
+        return []
+    with instance.lifecycle.history.answering_within(_JOB_PATIENCE):
+        return list(_quietly(lambda: list(describe_bypasses(names, instance.jobs)), []))
 
 
 def _new_output(held: Held) -> str:
@@ -191,9 +208,12 @@ def _engine(instance: FluxInstance) -> str:
     if isinstance(instance.lifecycle, AttachedLifecycle) and not instance.lifecycle.is_ours:
         return "attached"
     try:
-        engine = find_engine(instance.settings.broker, os.environ, dry_run=True)
+        # The test may have changed PATH since the start.
+        broker = instance.settings.broker
+        broker = instance.lifecycle.engine() or broker if broker == "auto" else broker
+        engine = find_engine(broker, os.environ, dry_run=True)
     except LaunchError:
-        return instance.settings.broker
+        return broker
     return f"{engine.kind} ({engine.broker})"
 
 
@@ -222,10 +242,11 @@ def _jobs_if_any(held: Held, since: float, *, failed: bool) -> Iterator[tuple[st
 
 
 def _logs(held: Held, since: float) -> Iterator[tuple[str, str]]:
-    """The output of brokers and launcher since the test began, and the directory in which it is kept."""
+    """The engine, the output of brokers and launcher since the test began, and the directory in which it is kept."""
     from pytest_flux.instance.log import LAUNCHER, by_writer, without_boots
 
     instance, name = held.instance, held.name
+    yield f"flux: broker ({name})", _engine(instance)
     writers = by_writer(_quietly(lambda: instance.lifecycle.log_since(held.mark, since), ""))
     trace = [line for line in writers.get(LAUNCHER, []) if _PMI in line]
     for writer, lines in without_boots(writers).items():

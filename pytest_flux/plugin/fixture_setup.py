@@ -23,10 +23,12 @@ from pytest_flux.instance.flux_instance import FluxInstance
 from pytest_flux.instance.settings import DEFINING, SettingsError, describe
 from pytest_flux.launcher.engine import find_engine
 from pytest_flux.launcher.requirements import unmet_requirement
+from pytest_flux.launcher.role import BESIDE_SYSTEM
 from pytest_flux.launcher.spec import LaunchError
 from pytest_flux.plugin import failure_report, options, resolve_settings
 from pytest_flux.plugin.bad_days import attempt
 from pytest_flux.plugin.current import current_item, current_request, is_teardown
+from pytest_flux.plugin.engines import USE_EMBEDDED, skip
 from pytest_flux.plugin.sharing.leased import KeptLifecycle
 from pytest_flux.plugin.sharing.pool import Place, with_engine
 from pytest_flux.plugin.sharing.registry import Store, kept_directory
@@ -45,6 +47,7 @@ if TYPE_CHECKING:
     from pytest_flux.plugin.sharing.pool import Held, Maker, Pool
 
 __tracebackhide__ = is_plain
+_DETACH = "leave out --flux-uri and --flux-attach"
 
 
 def provide(
@@ -205,7 +208,7 @@ def refuse_if_attached(config: pytest.Config, what: str) -> None:
     """Skip a test that starts instances if the run has to use an existing one."""
     uri = attached_uri(config)
     if uri is not None:
-        pytest.skip(f"{what} cannot start instances, because this run uses the one at {uri}")
+        skip(f"{what} cannot start instances, because this run uses the one at {uri}", _DETACH)
 
 
 def _attach(uri: str, settings: Settings) -> FluxInstance:
@@ -225,23 +228,21 @@ def _attach(uri: str, settings: Settings) -> FluxInstance:
             instance.kill()
             values = ", ".join(f"{name}={getattr(settings, name)!r}" for name in wanted)
             has = f"size {found['size']}, {found['clock'] or 'no'} clock" + f", role {role}" * ("role" in wanted)
-            pytest.skip(f"{values} was requested, but the instance at {uri} differs ({has})")
+            skip(f"{values} was requested, but the instance at {uri} differs ({has})", _DETACH)
     if settings.pedantic:
         from pytest_flux.pedantic.reporter import is_lenient
 
         if is_lenient(uri):
             instance.kill()
-            pytest.skip(f"pedantic=True, but the instance at {uri} was started without --pedantic")
+            skip(f"pedantic=True, but the instance at {uri} was started without --pedantic", _DETACH)
     return instance
 
 
 def require_engine(config: pytest.Config, settings: Settings) -> None:
     """Skip a test whose engine is missing, and name the searched places. Fail it if the run requires the engine."""
     required = options.value_of(config, "require")
-    if settings.cluster is not None or settings.conf or settings.scheduler is not None or settings.role != "owner":
+    if settings.cluster or settings.conf or settings.scheduler or settings.clock or settings.role != "owner":
         _require_support(_spec_of(settings))
-    if settings.clock is not None:
-        _require_clock(settings)
     if settings.broker != "system" and not (required and settings.broker == "auto"):
         return
     try:
@@ -251,28 +252,18 @@ def require_engine(config: pytest.Config, settings: Settings) -> None:
         reason = f"no real Flux: {error}"
     if required:
         pytest.fail(f"{reason} (--flux-require={required})", pytrace=False)
-    pytest.skip(reason)
+    skip(reason, "put flux-core on PATH")
 
 
 def _require_support(spec: LaunchSpec) -> None:
-    """Skip a test whose scheduler or configuration the brokers would not honor."""
+    """Skip a test whose settings the brokers would not honor."""
     # If there is no such broker, starting the instance reports it.
     with contextlib.suppress(LaunchError):
-        if reason := unmet_requirement(spec, find_engine(spec.broker, os.environ, dry_run=True), os.environ):
-            pytest.skip(reason)
-
-
-def _require_clock(settings: Settings) -> None:
-    """Skip a test that moves the clock if it would run on an installed Flux, whose clock cannot be moved."""
-    try:
-        engine = find_engine(settings.broker, os.environ, dry_run=True)
-    except LaunchError:
-        # Do not report the error here: starting the instance will fail with the same error.
-        return
-    if engine.kind != "embedded":
-        pytest.skip(
-            f"clock={settings.clock!r}: virtual time is not supported by {engine.broker} (use broker='embedded')"
-        )
+        engine = find_engine(spec.broker, os.environ, dry_run=True)
+        if reason := unmet_requirement(spec, engine, os.environ):
+            if BESIDE_SYSTEM in reason:
+                skip(reason, f"use a machine without a system instance, or accept the risk with {BESIDE_SYSTEM}=1")
+            skip(reason, "choose the other scheduler" if engine.kind == "embedded" else USE_EMBEDDED)
 
 
 NAME = "flux_instance_factory"

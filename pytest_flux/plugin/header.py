@@ -18,6 +18,11 @@ def describe_engine(config: pytest.Config) -> str:
     return _find_and_describe(config)
 
 
+def is_system_default(config: pytest.Config) -> bool:
+    """Whether the header names an installed Flux."""
+    return describe_engine(config).startswith("flux: flux-core")
+
+
 def _may_have_flux() -> bool:
     """Whether ``find_engine`` has anything to examine. This saves importing the launcher in most runs."""
     # os.environ stores its data in posix.environ. Using unpatched.os would make every run build the copies.
@@ -42,6 +47,8 @@ def _find_and_describe(config: pytest.Config) -> str:
     except LaunchError as error:
         return f"flux: broker={broker}: {error}"
     name = "embedded broker" if engine.kind == "embedded" else f"flux-core {_version(engine.prefix(os.environ))}"
+    if engine.kind != "embedded" and broker == "auto":
+        name += " (or the embedded broker, if a test needs it)"
     return f"flux: {name}, {engine.broker}" if config.getoption("verbose") > 0 else f"flux: {name}"
 
 

@@ -12,9 +12,12 @@ from typing import Any
 
 import pytest
 
+from pytest_flux.plugin.engines import Tally
+
 SECTIONS = {
     "lenient": ("flux: may not pass on a real Flux (try --flux-pedantic)", "{nodeid}: {text}"),
     "owner": ("flux: needs owner rights, which users of this site lack (try --flux-role=guest)", "{nodeid}: {text}"),
+    "bypassed": ("flux: stand-ins that may have been bypassed", "{nodeid}: {text}"),
     "leaks": ("flux: state leaked by tests (restored)", "{nodeid}: {text}"),
     "missed_faults": ("flux: planned faults that never happened", "{nodeid}: {text}"),
     "missed_waits": ("flux: the clock stopped waiting for the test's threads and programs", "{nodeid}: {text}"),
@@ -36,11 +39,12 @@ def add(report: pytest.TestReport, section: str, texts: Iterable[str]) -> None:
 
 def collect(config: pytest.Config, report: pytest.TestReport) -> None:
     """Keep the entries of a report for the end of the run."""
-    plugin = config.pluginmanager.get_plugin("flux-summary")
-    if plugin is None:
-        plugin = Summary()
-        config.pluginmanager.register(plugin, "flux-summary")
-    plugin.collect(report)
+    for name, make in (("flux-tally", Tally), ("flux-summary", Summary)):
+        plugin = config.pluginmanager.get_plugin(name)
+        if plugin is None:
+            plugin = make()
+            config.pluginmanager.register(plugin, name)
+        plugin.collect(report)
 
 
 class Summary:

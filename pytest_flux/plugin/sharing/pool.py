@@ -36,6 +36,7 @@ from pytest_flux.client.hints import nearest
 from pytest_flux.instance.errors import InstanceError
 from pytest_flux.instance.flux_instance import FluxInstance
 from pytest_flux.instance.job import JobList
+from pytest_flux.instance.preparation import with_capable_broker
 from pytest_flux.instance.settings import Settings
 from pytest_flux.launcher.engine import find_engine
 from pytest_flux.launcher.spec import LaunchError
@@ -200,13 +201,13 @@ class Pool:
     # -- starting
 
     def settle(self, settings: Settings, nodeid: str) -> Settings:
-        """Let hooks change the settings, and find the path of the engine. Raises UsageError."""
+        """Let hooks change the settings, and choose the engine. Raises UsageError."""
         changed = self.config.hook.pytest_flux_settings(config=self.config, settings=settings, nodeid=nodeid)
         if changed is not None and not isinstance(changed, Settings):
             raise pytest.UsageError(
                 f"flux: the hook pytest_flux_settings returned {changed!r}; expected Settings or None"
             )
-        return with_engine(changed or settings, self.config)
+        return with_capable_broker(with_engine(changed or settings, self.config))
 
     def make(self, settings: Settings) -> FluxInstance:
         """Create an instance without starting it."""

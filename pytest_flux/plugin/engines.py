@@ -1,0 +1,100 @@
+"""Count what the Flux tests of a run ran on, so that a run that tested nothing does not look like a success."""
+
+from __future__ import annotations
+
+from collections import Counter
+from typing import TYPE_CHECKING, Any, NoReturn
+
+import pytest
+
+from pytest_flux.plugin import options
+
+if TYPE_CHECKING:
+    from pytest_flux.instance.flux_instance import FluxInstance
+
+USE_EMBEDDED = "use --flux-broker=embedded, or broker='embedded' in the marker"
+
+_FIXTURES = {"flux_instance", "flux_instance_factory"}
+_remedies: dict[str, str] = {}
+"""The remedy for each of our skips. A report keeps only the message, and pytest repeats those of wide fixtures."""
+
+
+def skip(reason: str, remedy: str) -> NoReturn:
+    """Skip the current test, and count it in the summary."""
+    __tracebackhide__ = True
+    skip_message(reason, remedy)
+    pytest.skip(reason)
+
+
+def skip_message(reason: str, remedy: str) -> str:
+    """Return the message for the report of a skipped test that the summary counts."""
+    _remedies[f"Skipped: {reason}"] = remedy
+    return f"Skipped: {reason}"
+
+
+def record(item: pytest.Item, report: pytest.TestReport, instances: list[FluxInstance]) -> None:
+    """Note in the report of a Flux test which brokers it ran on, or how to get it to run."""
+    skipped = report.longrepr[2] if isinstance(report.longrepr, tuple) else ""
+    remedy = _remedies.get(skipped)
+    if instances or remedy or item.get_closest_marker("flux") or _FIXTURES & set(getattr(item, "fixturenames", ())):
+        kinds = [_kind(instance) for instance in instances] if report.when == "call" and not skipped else []
+        vars(report).setdefault("flux_engines", []).extend(kinds)
+        vars(report).update(flux_remedy=remedy, has_flux_entries=True)
+
+
+def _kind(instance: FluxInstance) -> str:
+    from pytest_flux.pedantic.reporter import ask
+
+    # The engine of an attached instance is unknown, but only embedded brokers answer this request.
+    return instance.lifecycle.engine() or ("system" if ask(instance.uri, "") is None else "embedded")
+
+
+class Tally:
+    """A plugin that prints the counts, and enforces ``--flux-require``. Reports may come from other processes."""
+
+    def __init__(self) -> None:
+        self._kinds: dict[str, set[str]] = {}
+        self._remedies: dict[str, str] = {}
+        self._is_unmet = False
+
+    def collect(self, report: pytest.TestReport) -> None:
+        """Count a report. ``--flux-verify`` adds the kind ``verified`` to those of :func:`record`."""
+        if hasattr(report, "flux_engines"):
+            self._kinds.setdefault(report.nodeid, set()).update(report.flux_engines)
+        if remedy := getattr(report, "flux_remedy", None):
+            self._remedies[report.nodeid] = remedy
+
+    def _count(self, kind: str) -> int:
+        return sum(kind in kinds for kinds in self._kinds.values())
+
+    def pytest_sessionfinish(self, session: pytest.Session) -> None:
+        """Fail a run that requires a real Flux and has not used it."""
+        config = session.config
+        if hasattr(config, "workerinput") or config.getoption("setuponly", False) or session.exitstatus:
+            return
+        if (
+            options.value_of(config, "require")
+            and self._kinds
+            and not self._count("system") + self._count("verified")
+        ):
+            self._is_unmet = True
+            session.exitstatus = pytest.ExitCode.TESTS_FAILED
+
+    def pytest_terminal_summary(self, terminalreporter: Any, config: pytest.Config) -> None:  # noqa: ANN401
+        """Print the counts, unless all tests ran on the broker that the header names."""
+        from pytest_flux.plugin.header import is_system_default
+
+        real, embedded = self._count("system"), self._count("embedded")
+        if embedded and (real or is_system_default(config)):
+            terminalreporter.line(f"flux: {_tests(embedded)} ran on the embedded broker, {real} on flux-core")
+        if self._remedies:
+            ways = (f"to run {count}, {remedy}" for remedy, count in Counter(self._remedies.values()).most_common())
+            text = f"flux: {_tests(len(self._remedies))} skipped (-rs shows why): {'; '.join(ways)}"
+            terminalreporter.line(text, yellow=True)
+        if self._is_unmet:
+            text = f"flux: --flux-require=system failed: 0 of {_tests(len(self._kinds))} reached a real Flux"
+            terminalreporter.line(f"{text}; --flux-verify checks the tests that need the embedded broker", red=True)
+
+
+def _tests(count: int) -> str:
+    return f"{count} test{'s' * (count != 1)}"

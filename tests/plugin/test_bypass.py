@@ -1,0 +1,90 @@
+"""A stand-in wins over the real program, or the user hears about it."""
+
+import os
+
+import pytest
+
+import pytest_flux
+
+LMOD = "/usr/share/lmod/lmod/init/bash"
+
+
+@pytest.fixture
+def apps(tmp_path):
+    """A directory with the real application."""
+    (tmp_path / "solver").write_text("#!/bin/sh\necho real\n")
+    (tmp_path / "solver").chmod(0o755)
+    return tmp_path
+
+
+def test_a_task_runs_the_stand_in_whatever_path_says(engine, apps):
+    with pytest_flux.start(broker=engine) as flux:
+        flux.program("solver", stdout="replaced\n")
+        flux.program("solver", stdout="stand-in\n")
+        for words in ("solver", "env A=1 solver", "sh -c solver", "--env=PATH=/nowhere solver"):
+            done = flux.run(f"PATH={apps}:$PATH; flux run {words}")
+            assert (done.stdout, done.stderr) == ("stand-in\n", ""), words
+        assert flux.run("PATH=/mine:$PATH; flux run printenv PATH").stdout.startswith("/mine:")
+        assert "not portable" not in flux.log
+    assert "FLUX_SHELL_RC_PATH" not in os.environ
+
+
+def test_a_cleared_environment_and_a_large_job(apps):
+    with pytest_flux.start(broker="embedded", conf={"fake-resources": {"nnodes": 2000}}) as flux:
+        flux.program("solver", stdout="replaced\n")
+        flux.program("solver", stdout="stand-in\n")
+        cleared = f"flux run --env=-* --env=PATH={apps} solver"
+        for command in (cleared, f"flux alloc -N1 {cleared}", f"PATH={apps}:$PATH; flux run -N2000 solver"):
+            assert flux.run(command).stdout == "stand-in\n", command
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(not os.path.exists(LMOD), reason="needs Lmod")
+def test_module_load(engine, apps):
+    (apps / "app.lua").write_text(f'prepend_path("PATH", "{apps}")')
+    (apps / "job.sh").write_text(
+        f"#!/bin/bash\n. {LMOD}\nmodule use {apps}\nmodule load app\nsolver\nflux run solver\n"
+    )
+    with pytest_flux.start(broker=engine) as flux:
+        flux.program("solver", stdout="stand-in\n")
+        flux.run(f"HOME={apps} flux batch -n1 --output=out job.sh", cwd=apps, check=True)
+        flux.wait_all()
+    assert (apps / "out").read_text().split() == ["real", "stand-in"]
+
+
+def test_the_summary_names_a_passing_test(run, apps):
+    (apps / "job.sh").write_text(f"#!/bin/sh\nPATH={apps}:$PATH\nsolver\n")
+    source = f"""
+        import pytest
+
+        COMMANDS = dict(
+            absolute="run {apps}/solver",
+            batch="batch -n1 {apps}/job.sh",
+            script="run sh {apps}/job.sh",
+            inner="alloc -n1 env A=1 flux run sh {apps}/job.sh",
+            called="run solver",
+            other="run echo solver.in solver/out '# solver'",
+            never_started="submit --dependency=afternotok:$(flux submit true) {apps}/solver",
+        )
+
+        @pytest.mark.parametrize("name", COMMANDS)
+        def test(flux_instance, name):
+            flux_instance.program("solver")
+            flux_instance.run("flux " + COMMANDS[name])
+            flux_instance.wait_all()
+        """
+    result = run(source)
+    result.assert_outcomes(passed=7)
+    named = [line.partition(": ")[0] for line in result.outlines if "solver was never called" in line]
+    assert named == [f"test_it.py::test[{name}]" for name in ("absolute", "batch", "script", "inner")]
+
+
+def test_a_shell_that_cannot_start_is_not_mistaken_for_a_bypass(run, engine):
+    source = """
+        def test(flux_instance):
+            flux_instance.program("solver")
+            assert flux_instance.submit(["env", "solver"], output="absent/out").result().succeeded
+        """
+    result = run(source, f"--flux-broker={engine}")
+    result.stdout.fnmatch_lines(["log of the job shell:", "*absent/out: No such file or directory"])
+    result.stdout.no_fnmatch_line("*absolute path*")

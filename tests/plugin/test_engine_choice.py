@@ -1,0 +1,115 @@
+"""An installed Flux does not switch tests off, and a run says what it has not tested."""
+
+import socket
+import subprocess
+import sys
+
+import pytest
+
+import pytest_flux
+from pytest_flux.launcher.engine import EMBEDDED_BROKER
+
+SOURCE = """
+    import pytest
+
+    def test_without_flux():
+        pass
+
+    def test_plain(flux_instance):
+        assert flux_instance.lifecycle.engine() == "system"
+
+    @pytest.mark.flux(clock="manual")
+    def test_needs_clock(flux_instance):
+        flux_instance.clock.advance("1h")
+
+    @pytest.mark.flux(role="guest")
+    def test_needs_guest(flux_instance):
+        assert "FLUX_URI" not in flux_instance.env
+
+    def test_needs_mock(flux_instance_factory):
+        flux_instance_factory(conf={"exec": {"mock": "1s"}})
+
+    @pytest.mark.skip
+    def test_marked(flux_instance):
+        pass
+    """
+
+
+@pytest.fixture(autouse=True)
+def installed(tmp_path, monkeypatch):
+    """A broker that passes for an installed one."""
+    broker = tmp_path / "flux-broker"
+    broker.write_text(f'#!/bin/sh\nexec {sys.executable} {EMBEDDED_BROKER} "$@"\n')
+    broker.chmod(0o755)
+    monkeypatch.setenv("FLUX_EXEC_PATH", str(tmp_path))
+
+
+@pytest.mark.parametrize("option", ["--flux-scope=function", "--flux-scope=session", "--flux-prestart=1"])
+def test_auto_chooses_for_each_instance(run, option):
+    result = run(SOURCE, "--flux-broker=auto", option)
+    result.assert_outcomes(passed=5, skipped=1)
+    result.stdout.fnmatch_lines(
+        ["flux: flux-core * (or the embedded broker, *", "flux: 3 tests ran on the embedded broker, 1 on flux-core"]
+    )
+
+
+def test_the_failure_report_names_the_broker(run):
+    source = """
+        import pytest
+
+        @pytest.mark.flux(clock=[None, "manual"])
+        def test(flux_instance, monkeypatch):
+            monkeypatch.delenv("FLUX_EXEC_PATH")
+            assert False
+        """
+    run(source, "--flux-broker=auto").stdout.fnmatch_lines(
+        ["*flux: broker*", "system*", "*flux: broker*", "embedded*"]
+    )
+
+
+def test_auto_chooses_outside_pytest():
+    with pytest_flux.start(clock="manual") as flux:
+        flux.clock.advance("1h")
+    command = [sys.executable, "-m", "pytest_flux.launcher.flux_start", "-s1", "--clock=auto", "true"]
+    subprocess.run(command, check=True, timeout=60)
+
+
+def test_skips_are_counted(run):
+    result = run(SOURCE, "--flux-broker=system", "-q")
+    result.assert_outcomes(passed=2, skipped=4)
+    result.stdout.fnmatch_lines(["flux: 3 tests skipped *: to run 3, use --flux-broker=embedded*"])
+
+
+def test_a_guest_is_skipped_on_a_login_node(run, pytester):
+    pytester.makeconftest("from pytest_flux.launcher import role\nrole.system_sockets = lambda _: ['local']")
+    with socket.socket(socket.AF_UNIX) as system_instance:
+        system_instance.bind("local")
+        result = run(SOURCE, "--flux-broker=auto", "-k", "needs")
+    result.assert_outcomes(passed=2, skipped=1)
+    result.stdout.fnmatch_lines(["flux: 1 test skipped *PYTEST_FLUX_BESIDE_SYSTEM_INSTANCE=1"])
+
+
+@pytest.mark.parametrize(
+    ("options", "code"),
+    [
+        (["--flux-broker=system", "-k", "needs or without"], 1),
+        (["-k", "clock"], 1),
+        (["-k", "marked"], 1),
+        (["-k", "clock or plain"], 0),
+        (["-k", "without"], 0),
+        (["--setup-plan"], 0),
+        pytest.param(["-n2", "-k", "needs"], 1, marks=pytest.mark.slow),
+        pytest.param(["-n2"], 0, marks=pytest.mark.slow),
+    ],
+    ids=str,
+)
+def test_a_required_flux_must_be_reached(run, options, code):
+    result = run(SOURCE, "--flux-broker=auto", "--flux-require=system", *options)
+    assert (result.ret, result.stdout.str().count("--flux-require=system failed")) == (code, code)
+
+
+def test_an_attached_instance_counts_as_what_it_is(run, engine, monkeypatch):
+    monkeypatch.delenv("FLUX_EXEC_PATH")
+    with pytest_flux.start(broker=engine) as flux:
+        result = run("def test(flux_instance): pass", f"--flux-uri={flux.uri}", "--flux-require=system")
+    assert result.ret == (engine == "embedded")
