@@ -25,6 +25,14 @@ _T = TypeVar("_T")
 
 _PLAIN_NAME = re.compile(r"[^.=]+")
 _SECONDS = ("exit_timeout", "timeout")
+_TYPES: tuple[tuple[str, tuple[type, ...], str], ...] = (
+    ("attrs", (Mapping,), "a mapping"),
+    ("conf", (Mapping,), "a mapping"),
+    ("rundir", (str, os.PathLike, type(None)), "a path or None"),
+    ("recovery", (str, os.PathLike, bool), "a path, True or False"),
+    ("hosts", (str, type(None)), "a hostlist such as 'node[1-4]', or None"),
+    ("wrap", (Iterable,), "a sequence of words or a comma-separated string"),
+)
 _OF_USE = ("broker", "rundir", "exit_timeout", "wrap", "timeout", "pedantic")
 """Settings that an existing instance need not match. All others define the instance."""
 
@@ -40,7 +48,7 @@ class SettingsKeywords(TypedDict, total=False):
     broker: str
     personality: str
     rundir: Path | None
-    recovery: bool | Path
+    recovery: bool | Path | None
     attrs: Mapping[str, object]
     conf: Mapping[str, Any]
     hosts: str | None
@@ -62,7 +70,7 @@ class MarkerKeywords(TypedDict, total=False):
     broker: str | list[str]
     personality: str | list[str]
     rundir: Path | None
-    recovery: bool | Path | list[bool | Path]
+    recovery: bool | Path | list[bool | Path] | None
     attrs: Mapping[str, object] | Sequence[Mapping[str, object]]
     conf: Mapping[str, Any] | Sequence[Mapping[str, Any]]
     hosts: str | list[str] | None
@@ -89,7 +97,7 @@ class FixtureKeywords(TypedDict, total=False):
     broker: str | list[str] | Callable[[Any], str]
     personality: str | list[str] | Callable[[Any], str]
     rundir: Path | Callable[[Any], Path | None] | None
-    recovery: bool | Path | list[bool | Path] | Callable[[Any], bool | Path]
+    recovery: bool | Path | list[bool | Path] | Callable[[Any], bool | Path] | None
     attrs: Mapping[str, object] | Sequence[Mapping[str, object]] | Callable[[Any], Mapping[str, object]]
     conf: Mapping[str, Any] | Sequence[Mapping[str, Any]] | Callable[[Any], Mapping[str, Any]]
     hosts: str | list[str] | Callable[[Any], str | None] | None
@@ -159,7 +167,7 @@ class Settings:
     broker: str = "auto"
     personality: str = field(default="full", metadata={"choices": PERSONALITIES})
     rundir: str | os.PathLike[str] | None = None
-    recovery: bool | str | os.PathLike[str] = False
+    recovery: bool | str | os.PathLike[str] | None = False
     attrs: Mapping[str, object] = field(default_factory=dict)
     conf: Mapping[str, Any] = field(default_factory=dict)
     hosts: str | None = None
@@ -176,9 +184,11 @@ class Settings:
     def __post_init__(self) -> None:
         if type(self.size) is not int or self.size < 1:
             raise SettingsError(f"size={self.size!r}: expected an integer >= 1")
-        for name in ("attrs", "conf"):
-            if not isinstance(getattr(self, name), Mapping):
-                raise SettingsError(f"{name}={getattr(self, name)!r}: expected a mapping")
+        if self.recovery is None:
+            object.__setattr__(self, "recovery", False)
+        for name, kinds, expected in _TYPES:
+            if not isinstance(getattr(self, name), kinds):
+                raise SettingsError(f"{name}={getattr(self, name)!r}: expected {expected}")
         mistake = find_mistake(self.conf)
         if mistake:
             raise SettingsError(f"conf: {mistake}")
@@ -241,7 +251,7 @@ class Settings:
         """The launch spec for these settings. It has no initial program, so the instance runs until it is stopped."""
         own = {"broker.rc2_none": "1", "log-stderr-mode": "local", "log-stderr-level": "6"}
         attrs = {**own, **{name: str(value) for name, value in self.attrs.items()}}
-        target = None if isinstance(self.recovery, bool) else os.fspath(self.recovery)
+        target = None if self.recovery is None or isinstance(self.recovery, bool) else os.fspath(self.recovery)
         conf = tuple(_assignments(self.conf, ""))
         implied = "fluxion" if any(setting.startswith(FLUXION_MODULES) for setting in conf) else None
         # A setting goes to the field of the same name. Only those that need a conversion are named here.

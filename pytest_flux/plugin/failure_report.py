@@ -12,7 +12,7 @@ import pytest
 from pytest_flux import pedantic
 from pytest_flux.instance.limit_reports import describe_limits
 from pytest_flux.instance.programs.bypass import describe_bypasses
-from pytest_flux.plugin import options, summary
+from pytest_flux.plugin import engines, options, summary
 from pytest_flux.plugin.cluster import skip_if_tasks_could_not_run
 from pytest_flux.plugin.current import is_subtest, is_teardown
 from pytest_flux.plugin.tracebacks import is_plain
@@ -118,6 +118,7 @@ def complete(pool: Pool, item: pytest.Item, report: pytest.TestReport) -> None:
     for held, jobs in ended.items():
         stories += jobs
         logs += _logs(held, _start_of(item, held))
+    engines.record(item, report, [held.instance for held in pool.used_by(item)])
     report.sections = [*stories, *report.sections, *logs]
     if report.when == "call" and not report.failed and options.value_of(item.config, "keep") == "all":
         # List the kept directories in the summary, because pytest does not show the sections of a passing test.

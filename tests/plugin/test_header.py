@@ -8,6 +8,8 @@ import pytest
 
 from pytest_flux.plugin import header, late_hooks
 
+INSTALLED = "flux: flux-core 1.2 (or the embedded broker, if a test needs it)"
+
 
 @pytest.fixture
 def describe(monkeypatch, tmp_path):
@@ -39,12 +41,12 @@ def describe(monkeypatch, tmp_path):
     ],
 )
 def test_an_unused_plugin_searches_only_if_there_may_be_a_flux(describe, environ):
-    assert (describe(), describe(environ)) == ("flux: embedded broker", "flux: flux-core 1.2")
+    assert (describe(), describe(environ)) == ("flux: embedded broker", INSTALLED)
 
 
 def test_what_the_header_names(describe, monkeypatch):
     monkeypatch.setenv("FLUX_URI", "local://outer")
-    assert describe(verbose=1) == "flux: flux-core 1.2, /flux-broker"
+    assert describe(verbose=1) == f"{INSTALLED}, /flux-broker"
     assert describe(is_active=True, uri="local://given") == "flux: the instance at local://given"
     assert describe(is_active=True, attach=True) == "flux: the instance at local://outer"
 

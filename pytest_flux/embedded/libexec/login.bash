@@ -4,8 +4,10 @@
 
 _flux_restore_path() {
     local place places start= front=
-    # An installed Flux is a binary. A script is the test's own `flux`, or already ours, and stays first.
-    place=$(type -P flux) && read -r -n 2 start < "$place"
+    # A script outside an installation of Flux is the test's own `flux`, or already ours, and stays first.
+    if place=$(type -P flux) && [[ -r $place && ! -d ${place%/*}/../libexec/flux ]]; then
+        read -r -n 2 start < "$place"
+    fi
     IFS=: read -r -a places <<< "$PYTEST_FLUX_PATH"
     for place in "${places[@]}"; do
         if [[ -x $place/flux && $start == '#!' ]]; then PATH+=:$place; else front+=$place:; fi
