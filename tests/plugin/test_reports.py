@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 
+from pytest_flux.launcher.engine import EMBEDDED_BROKER
 from tests.plugin.conftest import Run
 
 
@@ -103,6 +104,8 @@ def test_a_report_begins_with_the_story_and_a_normal_boot_is_one_line(run: Run) 
         "no such file",
         "Captured stdout call",
         "output of the test",
+        "flux: broker (flux_instance)",
+        f"embedded ({EMBEDDED_BROKER})",
         "flux: log of rank 0 (flux_instance)",
         "(normal boot)",
         "<3>logger.err[0]: of the test",

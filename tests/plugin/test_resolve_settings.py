@@ -185,6 +185,8 @@ def test_fixtures_of_a_class(run: Run) -> None:
         ("start_mode='leeder'", "start_mode='leeder': did you mean 'leader'?"),
         ("hosts='a,b', size=3", "hosts='a,b', size=3: that is 2 hosts: did you mean size=2?"),
         ("exit_timeout=-1", "exit_timeout=-1: expected seconds, a duration"),
+        ("rundir=3, recovery=None", "rundir=3: expected a path"),
+        ("recovery=3", "recovery=3: expected a path"),
         ("attrs=1", "attrs=1: expected a mapping"),
         ("size=[]", "::test: size=[[]]: the list must not be empty"),
         ("frsh=True", "unknown keyword 'frsh': did you mean 'fresh'?"),
