@@ -53,7 +53,9 @@ RUN = (
     Setting("dump_dir", "DIR", "", "directory for dumps (default: pytest's cache directory)"),
     Setting("report", "FILE", "", "write an HTML report of the tests, instances, jobs and logs"),
     Setting("prestart", "N", 0, "start up to N instances in advance"),
-    Setting("require", "system", "", "fail instead of skipping tests if this engine is unavailable", ("", "system")),
+    Setting(
+        "require", "system", "", "fail if this engine is missing, or if no Flux test has reached it", ("", "system")
+    ),
     Setting("pmi_trace", "", False, "include a PMI trace in failure reports"),
     Setting("keep_alive", "", False, "keep instances running for reuse by the next run"),
     Setting("bindings", "", False, "enable `import flux` without libflux (pip install 'pytest-flux[bindings]')"),

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from pytest_flux.plugin import current, failure_report, given_settings, interface, options, threads
+from pytest_flux.plugin import current, engines, failure_report, given_settings, interface, options, threads
 from pytest_flux.plugin.bad_days import attempt
 from pytest_flux.plugin.current import is_forked, surroundings
 from pytest_flux.plugin.tracebacks import is_plain
@@ -286,7 +286,9 @@ def _settings_ahead(pool: Pool, item: pytest.Item) -> list[Settings]:
 def complete_report(item: pytest.Item, report: pytest.TestReport) -> None:
     """Add information about instances to a report, unless nobody will see it."""
     pool = pool_if_any(item.config)
-    if pool is not None and not attempt.is_hidden(item.config):
+    if pool is None:
+        engines.record(item, report, [])
+    elif not attempt.is_hidden(item.config):
         failure_report.complete(pool, item, report)
 
 

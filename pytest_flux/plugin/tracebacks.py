@@ -8,6 +8,8 @@ from traceback import walk_tb
 
 import pytest
 
+from pytest_flux.plugin import engines
+
 
 def is_plain(info: pytest.ExceptionInfo[BaseException]) -> bool:
     """Whether an error is made for users of the plugin, who do not need to see our frames.
@@ -65,8 +67,8 @@ def skip_without_bindings(call: pytest.CallInfo[None]) -> None:
     # Do not import the module of BindingsError: if it is not loaded, nobody can have raised that error.
     errors = sys.modules.get("pytest_flux.instance.errors")
     if call.excinfo is not None and errors is not None and isinstance(call.excinfo.value, errors.BindingsError):
-        reason = str(call.excinfo.value)
-        call.excinfo = pytest.CallInfo.from_call(lambda: pytest.skip(reason), call.when).excinfo
+        reason, remedy = str(call.excinfo.value), "install Flux's Python bindings, or 'pytest-flux[bindings]'"
+        call.excinfo = pytest.CallInfo.from_call(lambda: engines.skip(reason, remedy), call.when).excinfo
 
 
 _NO_BINDINGS = ("No module named 'flux'", "libflux-core.so")

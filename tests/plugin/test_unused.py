@@ -66,7 +66,7 @@ def test_the_header_names_an_installed_flux(run, pytester, monkeypatch, variable
         path.touch(0o755)
     monkeypatch.setenv("PATH", os.devnull)
     monkeypatch.setenv(variable, str(pytester.path / ("bin" if variable == "PATH" else "libexec/flux/cmd")))
-    assert "flux: flux-core of unknown version" in run("").outlines
+    assert "flux: flux-core of unknown version (or the embedded broker, if a test needs it)" in run("").outlines
 
 
 @pytest.mark.parametrize(
