@@ -21,7 +21,6 @@ import os
 from collections import deque
 from collections.abc import Callable, Sequence
 
-from pytest_flux.embedded.broker.clock.file_ages import FileAges
 from pytest_flux.embedded.broker.clock.helpers import Helpers
 from pytest_flux.embedded.broker.clock.listener import Channel, ClockListener
 from pytest_flux.embedded.broker.clock.nested import NestedInstance
@@ -38,6 +37,7 @@ from pytest_flux.protocol.fluid import f58
 from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.reactor.virtual_clock import MICROSECONDS, VirtualClock
 from pytest_flux.simtime.activity import RESTING, WORKING, Activity, ProcessWatch
+from pytest_flux.simtime.file_ages import FileAges
 from pytest_flux.simtime.orphans import kill_daemons
 from pytest_flux.system import clock_socket, following
 from pytest_flux.system.process_table import environment_of, has_exited

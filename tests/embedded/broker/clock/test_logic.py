@@ -12,7 +12,7 @@ from unittest import mock
 
 import pytest
 
-from pytest_flux.embedded.broker.clock import file_ages, helpers, leader, nested, outliving, passive, sleepers, start
+from pytest_flux.embedded.broker.clock import helpers, leader, nested, outliving, passive, sleepers, start
 from pytest_flux.embedded.broker.clock.leader import Advance, LeadingTimekeeper, Look
 from pytest_flux.embedded.broker.clock.listener import ClockListener
 from pytest_flux.embedded.broker.clock.service import (
@@ -27,6 +27,7 @@ from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.message import CONTROL
 from pytest_flux.reactor.reactor import Reactor
 from pytest_flux.reactor.virtual_clock import VirtualClock
+from pytest_flux.simtime import file_ages
 from pytest_flux.simtime.activity import WAITING, WORKING, Activity
 from pytest_flux.system import clock_socket, following
 

@@ -1,0 +1,34 @@
+"""Tell the user about a jump that may have changed the result of a test.
+
+Rank 0 writes its reports to the log of the instance, where the plugin finds them. They name no process ids, so that
+a hundred jobs with the same problem give one line.
+"""
+
+from __future__ import annotations
+
+import sys
+
+from pytest_flux.system import notices
+
+SECTION = "missed_waits"
+"""The section of pytest's summary."""
+
+JUMPED = "pytest-flux: the clock jumped "
+"""Starts a report for the summary."""
+
+EXPIRED = "pytest-flux: virtual time ended "
+"""Starts a report that only matters if the test fails."""
+
+
+def find_reports(log: str, start: str = JUMPED) -> list[str]:
+    """The different reports of one kind in the log of an instance."""
+    found = (line[line.index(start) :] for line in log.splitlines() if start in line)
+    return list(dict.fromkeys(each.removeprefix("pytest-flux: ") for each in found))
+
+
+def report(text: str) -> None:
+    """List a report with the current test. Outside pytest, as in a broker, write it to stderr."""
+    if notices.listeners:
+        notices.notify(SECTION, text.removeprefix("pytest-flux: "))
+    else:
+        print(text, file=sys.stderr, flush=True)
