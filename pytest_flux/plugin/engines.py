@@ -7,14 +7,13 @@ from typing import TYPE_CHECKING, Any, NoReturn
 
 import pytest
 
-from pytest_flux.plugin import options
+from pytest_flux.plugin import options, pytest_private
 
 if TYPE_CHECKING:
     from pytest_flux.instance.flux_instance import FluxInstance
 
 USE_EMBEDDED = "use --flux-broker=embedded, or broker='embedded' in the marker"
 
-_FIXTURES = {"flux_instance", "flux_instance_factory"}
 _remedies: dict[str, str] = {}
 """The remedy for each of our skips. A report keeps only the message, and pytest repeats those of wide fixtures."""
 
@@ -36,10 +35,15 @@ def record(item: pytest.Item, report: pytest.TestReport, instances: list[FluxIns
     """Note in the report of a Flux test which brokers it ran on, or how to get it to run."""
     skipped = report.longrepr[2] if isinstance(report.longrepr, tuple) else ""
     remedy = _remedies.get(skipped)
-    if instances or remedy or item.get_closest_marker("flux") or _FIXTURES & set(getattr(item, "fixturenames", ())):
+    if instances or remedy or _is_flux_test(item):
         kinds = [_kind(instance) for instance in instances] if report.when == "call" and not skipped else []
         vars(report).setdefault("flux_engines", []).extend(kinds)
         vars(report).update(flux_remedy=remedy, has_flux_entries=True)
+
+
+def _is_flux_test(item: pytest.Item) -> bool:
+    modules = (str(getattr(each.func, "__module__", "")) for each in pytest_private.fixture_definitions(item))
+    return item.get_closest_marker("flux") is not None or any(name.startswith("pytest_flux.") for name in modules)
 
 
 def _kind(instance: FluxInstance) -> str:

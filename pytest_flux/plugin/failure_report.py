@@ -12,7 +12,7 @@ import pytest
 from pytest_flux import pedantic
 from pytest_flux.instance.limit_reports import describe_limits
 from pytest_flux.instance.programs.bypass import describe_bypasses
-from pytest_flux.plugin import engines, options, summary
+from pytest_flux.plugin import engines, options, pytest_private, summary
 from pytest_flux.plugin.cluster import skip_if_tasks_could_not_run
 from pytest_flux.plugin.current import is_subtest, is_teardown
 from pytest_flux.plugin.tracebacks import is_plain
@@ -75,12 +75,9 @@ def note_end(item: pytest.Item | None, held: Held, *, failed: bool = False) -> N
 
 def _is_cleaned_up(item: pytest.Item, name: str) -> bool:
     """Whether a test has fixtures that use the fixture ``name`` and have a teardown."""
-    found: Any = getattr(item, "_fixtureinfo", None)
-    definitions = () if found is None else found.name2fixturedefs.values()
     return any(
         name in each.argnames and (inspect.isgeneratorfunction(each.func) or "request" in each.argnames)
-        for same_name in definitions
-        for each in same_name
+        for each in pytest_private.fixture_definitions(item)
     )
 
 
@@ -111,7 +108,7 @@ def complete(pool: Pool, item: pytest.Item, report: pytest.TestReport) -> None:
                 summary.add(report, "bypassed", _bypasses(held.instance))
         if report.failed:
             held.failed = True
-            stories += [*_faults(held), *_uncalled_programs(held)]
+            stories += [*_faults(held), *_uncalled_programs(held), *_blocked_libflux(held, report)]
             if held not in ended:
                 stories += _jobs_if_any(held, _start_of(item, held), failed=True)
                 logs += _logs(held, _start_of(item, held))
@@ -136,6 +133,17 @@ def _fail_for_limits(report: pytest.TestReport, name: str, limits: str) -> list[
     report.outcome, report.longrepr = "failed", f"flux: {limits}"
     vars(report).pop("wasxfail", None)
     return []
+
+
+def _blocked_libflux(held: Held, report: pytest.TestReport) -> Iterator[tuple[str, str]]:
+    """Explain the error with which our guard (``system/login_node.py``) stops the bindings of an installed Flux."""
+    if held.instance.settings.role == "guest" and "Unable to connect to Flux: Invalid arg" in report.longreprtext:
+        text = (
+            "A guest cannot use the bindings of an installed Flux, which would connect to the real cluster.\n"
+            "Install 'pytest-flux[bindings]', keep the installed ones off Python's path, and pass\n"
+            "--flux-broker=embedded so that no earlier test imports them."
+        )
+        yield f"flux: import flux ({held.name})", text
 
 
 def _uncalled_programs(held: Held) -> Iterator[tuple[str, str]]:
@@ -302,14 +310,10 @@ def _quietly(ask: Any, otherwise: Any) -> Any:  # noqa: ANN401
 
 def send_late(config: pytest.Config, late: Late) -> None:
     """Report an error that was found after its test had ended, as an error of the test's teardown."""
-    from _pytest._code.code import ReprEntryNative, ReprExceptionInfo, ReprFileLocation, ReprTraceback
-
     location = late.item.location if late.item is not None else (late.nodeid, None, late.nodeid)
     nodeid = late.item.nodeid if late.item is not None else late.nodeid
-    # Build a complete traceback object, because `tracebacks.simplify` needs one.
-    story = ReprTraceback([ReprEntryNative([f"{late.text}\n"])], None, "native")
-    crash = ReprFileLocation(nodeid.partition("::")[0], location[1] or 0, late.text.partition("\n")[0])
-    report = pytest.TestReport(nodeid, location, {}, "failed", ReprExceptionInfo(story, crash), "teardown", [], 0.0)
+    text = pytest_private.failure_text(nodeid.partition("::")[0], location[1] or 0, late.text)
+    report = pytest.TestReport(nodeid, location, {}, "failed", text, "teardown", [], 0.0)
     with_index = _worker_of(config)
     if with_index is None or late.item is None:
         config.hook.pytest_runtest_logreport(report=report)

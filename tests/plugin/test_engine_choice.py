@@ -10,7 +10,9 @@ import pytest_flux
 from pytest_flux.launcher.engine import EMBEDDED_BROKER
 
 SOURCE = """
-    import pytest
+    import pytest, pytest_flux
+
+    custom = pytest_flux.flux_instance()
 
     def test_without_flux():
         pass
@@ -30,7 +32,7 @@ SOURCE = """
         flux_instance_factory(conf={"exec": {"mock": "1s"}})
 
     @pytest.mark.skip
-    def test_marked(flux_instance):
+    def test_marked(custom):
         pass
     """
 
@@ -65,6 +67,17 @@ def test_the_failure_report_names_the_broker(run):
     run(source, "--flux-broker=auto").stdout.fnmatch_lines(
         ["*flux: broker*", "system*", "*flux: broker*", "embedded*"]
     )
+
+
+def test_blocked_bindings_are_explained_to_a_guest(run):
+    source = """
+        import pytest
+
+        @pytest.mark.flux(role=["owner", "guest"])
+        def test(flux_instance):
+            raise OSError(22, "Unable to connect to Flux: Invalid argument")
+        """
+    assert run(source).stdout.str().count("A guest cannot use the bindings") == 1
 
 
 def test_auto_chooses_outside_pytest():

@@ -96,7 +96,7 @@ def test_a_report_begins_with_the_story_and_a_normal_boot_is_one_line(run: Run) 
         """
     )
     lines = result.outlines[result.outlines.index("test_it.py:8: AssertionError") + 1 :]
-    assert [re.sub(r"-{3,}|ƒ\w+", "", line).strip() for line in lines[:14]] == [
+    assert [re.sub(r"-{3,}|ƒ\w+", "", line).strip() for line in lines[:16]] == [
         "flux: job  (flux_instance)",
         "sh: failed, exit code 3",
         "command: /bin/sh -c 'echo no such file; exit 3'",

@@ -40,7 +40,7 @@ from pytest_flux.instance.preparation import with_capable_broker
 from pytest_flux.instance.settings import Settings
 from pytest_flux.launcher.engine import find_engine
 from pytest_flux.launcher.spec import LaunchError
-from pytest_flux.plugin import dumping, options, resolve_settings
+from pytest_flux.plugin import dumping, options, pytest_private, resolve_settings
 from pytest_flux.plugin.current import add_finalizer, current_item, is_subtest, is_teardown, surroundings, tear_down
 from pytest_flux.plugin.sharing.baseline import Baseline, Verdict
 from pytest_flux.plugin.sharing.leased import KeptLifecycle, SharedLifecycle
@@ -91,13 +91,10 @@ class Held:
         """Whether a test uses the instance, through its fixtures or with ``getfixturevalue``."""
         if self.scope == "function" and self.user is item:
             return True
-        # These names include the fixtures that the test has requested so far. pytest has no public name for a test's
-        # request.
-        names = getattr(getattr(item, "_request", item), "fixturenames", ())
         # If a fixture has started the instance with flux_instance_factory, the instance belongs to the tests that use
         # that fixture, not to all tests that use the factory.
         name = self.name if self.request is None else self.request.fixturename
-        return name in names
+        return name in pytest_private.requested_fixtures(item)
 
     def end_use(self) -> None:
         """Record that the current test has ended."""
@@ -136,11 +133,8 @@ def _can_ask(item: pytest.Item) -> bool:
 
     A fixture may have the argument ``request`` for other purposes, as ``tmp_path`` does.
     """
-    found: Any = getattr(item, "_fixtureinfo", None)
-    if found is None:
-        return False
-    fixtures = [each for definitions in found.name2fixturedefs.values() for each in definitions]
-    return "request" in found.argnames or any(
+    fixtures = pytest_private.fixture_definitions(item)
+    return "request" in pytest_private.argument_names(item) or any(
         "request" in each.argnames and "getfixturevalue" in _names_in(each.func) for each in fixtures
     )
 
