@@ -15,3 +15,12 @@ def test_hpc_launcher(flux_instance, tmp_path):
     [job] = flux_instance.wait_all()
     assert (job.status, job.queue, job.bank, job.nodes) == ("COMPLETED", "debug", "lab", 2)
     assert len(train.calls) == 1
+
+
+@pytest.mark.flux(cluster="tuolumne.toml", role="guest", pedantic=True)
+def test_site_profile(flux_instance, tmp_path):
+    """It chooses its profile by the host's name, which is that of the site in pedantic mode."""
+    flux_instance.program("train")
+    flux_instance.run("launch -N2 -n4 train", cwd=tmp_path, check=True)
+    [job] = flux_instance.wait_all()
+    assert (job.status, job.nodes, job.gpus) == ("COMPLETED", 2, 8)

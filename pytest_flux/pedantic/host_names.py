@@ -42,7 +42,8 @@ def install() -> ExitStack:
     for function in (gethostname, gethostbyname, gethostbyname_ex, gethostbyaddr):
         _replace_references(stack, getattr(_REAL, function.__name__), function)
     _replace(stack, _REAL, "getaddrinfo", _wrap_getaddrinfo(_REAL.getaddrinfo))
-    for name in ("bind", "connect", "connect_ex", "sendto"):
+    # A test that blocks the network may have replaced the class by a function.
+    for name in {"bind", "connect", "connect_ex", "sendto"}.intersection(dir(socket.socket)):
         _replace(stack, socket.socket, name, _wrap_socket_method(getattr(socket.socket, name)))
     if _ZMQ in sys.modules:
         _patch_zmq(stack, sys.modules[_ZMQ])

@@ -38,7 +38,7 @@ def test_public_tools(pytester, tool, module):
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    ("tool", "module", "count"), [("maestro_guest", "maestrowf", 3), ("hpc_launcher", "hpc_launcher", 1)]
+    ("tool", "module", "count"), [("maestro_guest", "maestrowf", 3), ("hpc_launcher", "hpc_launcher", 2)]
 )
 def test_public_tools_as_a_guest(pytester, monkeypatch, tool, module, count):
     if importlib.util.find_spec(module) is None:

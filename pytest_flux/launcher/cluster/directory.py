@@ -34,7 +34,7 @@ def list_directory(directory: str) -> tuple[list[str], list[str]]:
 
 
 def _is_about_banks(path: str) -> bool:
-    """Whether the first JSON object of a file has a column of `flux account`, in any encoding.
+    """Whether a file has a column of `flux account` before any nested table, in any encoding.
 
     The file need not be valid: the reader must report a damaged one, or every bank would be accepted.
     """
@@ -45,4 +45,4 @@ def _is_about_banks(path: str) -> bool:
             start = file.read(1 << 16).replace(b"\0", b"")
     except OSError:
         return False
-    return bool(_ACCOUNT_COLUMN.search(b"".join(start.split(b"{", 2)[:2])))
+    return bool(_ACCOUNT_COLUMN.search(re.split(rb'"\s*:\s*\{', start, maxsplit=1)[0]))

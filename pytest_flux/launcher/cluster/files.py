@@ -133,6 +133,8 @@ def read_documents(path: str, size: SiteSize | None = None) -> list[Document]:
         raise LaunchError(f"{path}: {error.strerror}") from None
     except ProtocolError as error:
         raise LaunchError(str(error)) from None
+    if _skip_gap(text, 0) == len(text):
+        return [Document(path, 1, "", False, {}, (f"{path} is unused, because it is empty",))]
     is_json = path.endswith(".json") or bool(re.compile(r"(\[\s*)?\{|commands:").match(text, _skip_gap(text, 0)))
     size.add_text(path, text, is_json=is_json)
     for document in _json_documents(path, text) if is_json else [_toml_document(path, text)]:

@@ -29,6 +29,9 @@ if TYPE_CHECKING:
 _MAX_SIBLINGS = 200
 """The search tries at most this many keys of one table, because each try checks the whole configuration."""
 
+_LONGEST_SEARCHED = 1 << 18
+"""In a longer TOML file, the search for a line could not finish in time."""
+
 _MAX_COMPARISONS = 100_000
 """The most pairs of properties that are compared to find a misspelled one."""
 
@@ -139,6 +142,8 @@ def error_at(site: Site, key: Key, text: str) -> LaunchError:
 
 
 def _toml_line(document: Document, key: Key) -> int | None:
+    if len(document.text) > _LONGEST_SEARCHED:
+        return None
     lines, has_time = document.text.split("\n"), time_limit()
     cuts = [*(number for number, line in enumerate(lines) if _STATEMENT.match(line)), len(lines)]
 

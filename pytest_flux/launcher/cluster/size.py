@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import re
 from collections import Counter
 
 from pytest_flux.launcher.spec import LaunchError
 from pytest_flux.protocol import limits
 
 _ADVICE = "write hosts as ranges, and delete the key 'scheduling' from R"
+_DEEP_KEY = re.compile(rf"\.(?:[\w-]+\.){{{2 * limits.MAX_CONFIG_DEPTH}}}")
+"""tomllib takes quadratic time for a dotted key."""
 
 
 class SiteSize:
@@ -35,6 +38,8 @@ class SiteSize:
             self._add(path, "characters of TOML: write hosts as ranges, or use JSON", len(text), limits.MAX_SITE_TOML)
             advice = "keys, commas and brackets in TOML: write hosts as ranges, or use JSON"
             self._add(path, advice, sum(map(text.count, ",[=.")), limits.MAX_SITE_VALUES)
+            if _DEEP_KEY.search(text):
+                raise LaunchError(f"{path}: a key has more than {limits.MAX_CONFIG_DEPTH} levels of nesting")
 
     def add_document(self, where: str, config: dict[str, object]) -> None:
         """Count a parsed document before its configuration is copied and checked."""
@@ -49,3 +54,5 @@ class SiteSize:
                     raise LaunchError(f"{where}: {name[:80]} has a table of more than {limits.MAX_SITE_KEYS} keys")
                 self._add(where, "values", sum(map(len, containers)), limits.MAX_SITE_VALUES)
                 level = [item for each in containers for item in (each.values() if isinstance(each, dict) else each)]
+                length = sum(len(item) for item in level if isinstance(item, str))
+                self._add(where, "characters in strings: write hosts as ranges", length, limits.MAX_SITE_TOML)

@@ -12,7 +12,7 @@ import signal
 from collections.abc import Callable, Iterable
 from functools import partial
 
-from pytest_flux.embedded.broker.jobs.node_command import IdleCommand, NodeCommand, command_type
+from pytest_flux.embedded.broker.jobs.node_command import IdleCommand, NodeCommand, command_type, nodes_of
 from pytest_flux.protocol.duration import finite, parse_duration
 from pytest_flux.protocol.fluid import f58_for
 from pytest_flux.protocol.idset import encode_idset
@@ -100,18 +100,15 @@ class Housekeeping:
         """Start housekeeping for a job that has ended. Return False if there is no program to run."""
         if not self._command or job.R is None:
             return False
-        cleaning = self._running[job.id] = _Cleaning(job, ResourceSet.decode(job.R), self._clock.time())
-        variables = {
-            "FLUX_JOB_ID": str(job.id),
-            "FLUX_JOB_USERID": str(job.userid),
-            "FLUX_JOB_RANKS": encode_idset(cleaning.resources),
-        }
+        resources, ranks, hosts = nodes_of(job)
+        cleaning = self._running[job.id] = _Cleaning(job, resources, self._clock.time())
+        variables = {"FLUX_JOB_ID": str(job.id), "FLUX_JOB_USERID": str(job.userid), "FLUX_JOB_RANKS": ranks}
         cleaning.command = command_type(self._command)(
             self._clock,
             self._router,
             self._command,
             {**os.environ, **self._environ(), **variables},
-            {rank: node.hostname for rank, node in cleaning.resources.nodes.items()},
+            hosts,
             partial(self._output, cleaning),
             partial(self._finish, cleaning),
         )

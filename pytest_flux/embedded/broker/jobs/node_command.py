@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 import errno
+import json
 import os
 import signal
 from collections import deque
-from functools import partial
+from functools import lru_cache, partial
 
 from pytest_flux import pedantic
 from pytest_flux.protocol.duration import parse_duration
 from pytest_flux.protocol.ioencode import decode_io
+from pytest_flux.protocol.resource_set import ResourceSet
 from pytest_flux.protocol.rexec import FLAGS_OUTPUT
 from pytest_flux.protocol.site_model import IDLE
 from pytest_flux.system.fake_node import node_environ
@@ -20,6 +22,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Set
 
     from pytest_flux.embedded.broker.core.router import Router
+    from pytest_flux.embedded.broker.jobs.job import Job
     from pytest_flux.protocol.message import Message
     from pytest_flux.reactor.clock import Clock
 
@@ -38,6 +41,18 @@ _NOT_EXECUTABLE = (errno.EACCES, errno.ENOENT, errno.ENOEXEC, errno.ENOTDIR)
 _LAUNCH_ERROR = "error launching process: "
 _LAUNCH_CODES = {errno.EPERM: 126, errno.EACCES: 126, errno.ENOENT: 127, errno.EHOSTUNREACH: 0}
 """Exit codes for a command that could not run. A lost node is not the command's fault."""
+
+
+def nodes_of(job: Job) -> tuple[ResourceSet, str, Mapping[int, str]]:
+    """A job's resources, the idset of its ranks, and their host names."""
+    return _decode_nodes(json.dumps(job.R))
+
+
+@lru_cache(maxsize=8)
+def _decode_nodes(text: str) -> tuple[ResourceSet, str, Mapping[int, str]]:
+    # All three scripts need this, and for a large job it costs more than a modelled script itself.
+    resources = ResourceSet.decode(json.loads(text))
+    return resources, resources.ranks, {rank: node.hostname for rank, node in resources.nodes.items()}
 
 
 class NodeCommand:

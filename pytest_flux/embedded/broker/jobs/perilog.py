@@ -11,13 +11,12 @@ from __future__ import annotations
 import os
 import signal
 
-from pytest_flux.embedded.broker.jobs.node_command import IdleCommand, NodeCommand, command_type
+from pytest_flux.embedded.broker.jobs.node_command import IdleCommand, NodeCommand, command_type, nodes_of
 from pytest_flux.protocol.fluid import f58_for
 from pytest_flux.protocol.hostlist import encode_hostlist
 from pytest_flux.protocol.idset import encode_idset
 from pytest_flux.protocol.job_state import RUN
 from pytest_flux.protocol.perilog_config import PerilogConfig, Script
-from pytest_flux.protocol.resource_set import ResourceSet
 from pytest_flux.protocol.stdlog import LOG_ERR, LOG_INFO
 from pytest_flux.system.sockets import gethostname
 
@@ -126,10 +125,9 @@ class Perilog:
         self._events.raise_exception(job, name, 0 if name == "prolog" else 2, note)
 
     def _start(self, job: Job, script: Script, *, is_awaited: bool = True) -> None:
-        resources = ResourceSet.decode(job.R)
+        _, ranks, hosts = nodes_of(job)
         run = self._runs[job.id] = _Run(job, script, is_awaited=is_awaited)
-        variables = {"FLUX_JOB_ID": run.name, "FLUX_JOB_RANKS": resources.ranks, "FLUX_JOB_USERID": str(job.userid)}
-        hosts = {rank: node.hostname for rank, node in resources.nodes.items()}
+        variables = {"FLUX_JOB_ID": run.name, "FLUX_JOB_RANKS": ranks, "FLUX_JOB_USERID": str(job.userid)}
         run.command = command_type(script.command)(
             self._clock,
             self._router,
@@ -143,7 +141,12 @@ class Perilog:
         run.command.start()
         if job.id in self._skipped:
             run.command.skip()
-        self._check_timeouts(run)
+        if script.timeout and run.command.active:
+            self._check_after(run, script.timeout)
+
+    def _check_after(self, run: _Run, seconds: float) -> None:
+        run.deadline = self._clock.time() + seconds
+        run.timer = self._clock.call_later(seconds, lambda: self._check_timeouts(run))
 
     def _check_timeouts(self, run: _Run) -> None:
         """Act on each node's ``timeout`` and ``kill-timeout``. Waiting for its turn does not count."""
@@ -161,8 +164,7 @@ class Perilog:
         if run.timer is not None:
             run.timer.cancel()
         if waits and run.command.active:
-            run.deadline = now + min(waits)
-            run.timer = self._clock.call_later(min(waits), lambda: self._check_timeouts(run))
+            self._check_after(run, min(waits))
 
     def _output(self, run: _Run, rank: int, stream: str, line: str) -> None:
         if not any(pattern.search(line) for pattern in self.config.log_ignore):
