@@ -12,6 +12,7 @@ from pytest_flux.instance.lifecycle import Lifecycle
 from pytest_flux.instance.preparation import with_capable_broker
 from pytest_flux.instance.settings import Settings, update, with_size
 from pytest_flux.launcher import forkserver
+from pytest_flux.simtime import reports
 from pytest_flux.system import notices
 from pytest_flux.system.unpatched import os
 
@@ -34,11 +35,14 @@ class StandaloneLifecycle(Lifecycle):
         super().begin()
 
     def report_leniencies(self) -> None:
-        """Under pytest, list the new leniencies in the log with the current test."""
-        if notices.listeners:
+        """Pass on the new reports in the log. Outside pytest, only those of the clock are shown."""
+        if notices.listeners or self.settings.clock is not None:
             start, self._scanned = self._scanned, self.output.position()
-            for text in pedantic.find_reports(self.output.text(start, self._scanned)):
+            log = self.output.text(start, self._scanned)
+            for text in pedantic.find_reports(log):
                 notices.notify("lenient", text)
+            for text in reports.find_reports(log):
+                reports.report(f"pytest-flux: {text}")
 
     def _end(self) -> str | None:
         kept = super()._end()

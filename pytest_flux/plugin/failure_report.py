@@ -11,11 +11,11 @@ import pytest
 
 from pytest_flux import pedantic
 from pytest_flux.instance.limit_reports import describe_limits
-from pytest_flux.instance.programs.bypass import describe_bypasses
-from pytest_flux.plugin import engines, options, pytest_private, summary
+from pytest_flux.plugin import engines, hints, options, pytest_private, summary
 from pytest_flux.plugin.cluster import skip_if_tasks_could_not_run
 from pytest_flux.plugin.current import is_subtest, is_teardown
 from pytest_flux.plugin.tracebacks import is_plain
+from pytest_flux.simtime import reports
 from pytest_flux.system.login_node import NEEDS_OWNER
 from pytest_flux.system.unpatched import os, time
 
@@ -92,6 +92,7 @@ def complete(pool: Pool, item: pytest.Item, report: pytest.TestReport) -> None:
     for held in dict.fromkeys((*pool.used_by(item), *item.stash.get(_ENDED, ()))):
         output = _new_output(held)
         summary.add(report, "lenient", pedantic.find_reports(output))
+        summary.add(report, reports.SECTION, reports.find_reports(output))
         summary.add(report, "owner", re.findall(f"{NEEDS_OWNER}(.*)", output))
         if limits := describe_limits(output):
             stories += _fail_for_limits(report, held.name, limits)
@@ -105,10 +106,10 @@ def complete(pool: Pool, item: pytest.Item, report: pytest.TestReport) -> None:
             # report, which pytest copies from the test.
             item.user_properties.append((f"flux: {held.name}", facts(held.instance, failed=report.failed)))
             if report.passed:
-                summary.add(report, "bypassed", _bypasses(held.instance))
+                summary.add(report, "bypassed", hints.bypasses(held.instance))
         if report.failed:
             held.failed = True
-            stories += [*_faults(held), *_uncalled_programs(held), *_blocked_libflux(held, report)]
+            stories += [*_faults(held), *_hints(held, _start_of(item, held), report)]
             if held not in ended:
                 stories += _jobs_if_any(held, _start_of(item, held), failed=True)
                 logs += _logs(held, _start_of(item, held))
@@ -135,36 +136,11 @@ def _fail_for_limits(report: pytest.TestReport, name: str, limits: str) -> list[
     return []
 
 
-def _blocked_libflux(held: Held, report: pytest.TestReport) -> Iterator[tuple[str, str]]:
-    """Explain the error with which our guard (``system/login_node.py``) stops the bindings of an installed Flux."""
-    if held.instance.settings.role == "guest" and "Unable to connect to Flux: Invalid arg" in report.longreprtext:
-        text = (
-            "A guest cannot use the bindings of an installed Flux, which would connect to the real cluster.\n"
-            "Install 'pytest-flux[bindings]', keep the installed ones off Python's path, and pass\n"
-            "--flux-broker=embedded so that no earlier test imports them."
-        )
-        yield f"flux: import flux ({held.name})", text
-
-
-def _uncalled_programs(held: Held) -> Iterator[tuple[str, str]]:
-    """Yield a section with the stand-ins that never ran, and the jobs that may have run the real programs."""
-    if names := _uncalled(held.instance):
-        lines = [", ".join(names), *_bypasses(held.instance)]
-        yield f"flux: stand-ins that were never called ({held.name})", "\n".join(lines)
-
-
-def _uncalled(instance: FluxInstance) -> list[str]:
-    programs = instance.lifecycle.programs
-    # A later stand-in hides an earlier one of the same name.
-    return sorted({program.name for program in programs} - {program.name for program in programs if program.calls})
-
-
-def _bypasses(instance: FluxInstance) -> list[str]:
-    names = _uncalled(instance)
-    if not names or not instance.is_running or instance.lifecycle.suspended:
-        return []
-    with instance.lifecycle.history.answering_within(_JOB_PATIENCE):
-        return list(_quietly(lambda: list(describe_bypasses(names, instance.jobs)), []))
+def _hints(held: Held, since: float, report: pytest.TestReport) -> Iterator[tuple[str, str]]:
+    log = _quietly(lambda: held.instance.lifecycle.log_since(held.mark, since), "")
+    for title, lines in hints.of_failure(held.instance, log, report.longreprtext).items():
+        if lines:
+            yield f"flux: {title} ({held.name})", "\n".join(lines)
 
 
 def _new_output(held: Held) -> str:

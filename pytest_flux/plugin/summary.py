@@ -20,7 +20,7 @@ SECTIONS = {
     "bypassed": ("flux: stand-ins that may have been bypassed", "{nodeid}: {text}"),
     "leaks": ("flux: state leaked by tests (restored)", "{nodeid}: {text}"),
     "missed_faults": ("flux: planned faults that never happened", "{nodeid}: {text}"),
-    "missed_waits": ("flux: the clock stopped waiting for the test's threads and programs", "{nodeid}: {text}"),
+    "missed_waits": ("flux: the clock jumped over work or a real timer", "{nodeid}: {text}"),
     "output_files": ("flux: output() left out output that went to a file", "{nodeid}: {text}"),
     "dumps": ("flux: dumps", "{nodeid}:\n  {text}"),
     "kept": ("flux: kept", "{nodeid}: {text}"),
@@ -62,7 +62,7 @@ class Summary:
         """Print the sections that have entries."""
         for section, (title, form) in SECTIONS.items():
             entries = self._entries[section]
-            if section in ("lenient", "owner"):
+            if section in ("lenient", "owner", "missed_waits"):
                 entries = _grouped(entries, None if terminalreporter.verbosity > 0 else _MOST_REPEATS)
             if entries:
                 terminalreporter.section(title)

@@ -1,0 +1,26 @@
+"""The report of a failed test says where virtual time may be the cause."""
+
+import pytest
+
+
+@pytest.mark.slow
+def test_python_that_saw_the_real_date(run):
+    source = """
+        import sys, pytest
+
+        pytestmark = pytest.mark.flux(clock="manual")
+
+        def test_off_the_clock(flux_instance):
+            assert not flux_instance.submit([sys.executable, "-c", ""]).wait()
+
+        def test_on_the_clock(flux_instance):
+            with flux_instance.clock.follow(processes=True):
+                assert not flux_instance.submit([sys.executable, "-c", ""]).wait()
+
+        def test_stand_in(flux_instance):
+            assert not flux_instance.submit([flux_instance.program("solver").path, "input.py"]).wait()
+        """
+    result = run(source)
+    result.assert_outcomes(failed=3)
+    result.stdout.fnmatch_lines(["*_ test_off_the_clock _*", "*sees the real date*", "*_ test_on_the_clock _*"])
+    assert result.stdout.str().count("flux: virtual time") == 1
