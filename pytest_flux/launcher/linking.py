@@ -9,9 +9,10 @@ from pytest_flux.launcher.spec import LaunchError
 from pytest_flux.system import python_path
 from pytest_flux.system.unpatched import os, shutil, subprocess
 
+REQUIREMENTS = os.path.join(os.path.dirname(__file__), "flux-python.txt")
 _PLATFORM = "manylinux_2_17_x86_64"
-# The range of minor versions of Python 3 for which flux-python may have a wheel.
-_OLDEST, _NEWEST = 10, max(14, sys.version_info.minor)
+# The range of minor versions of Python 3 for which flux-python has a pinned wheel.
+_OLDEST, _NEWEST = 10, 14
 _NEEDED = ("yaml", "ply")
 
 # Set FLUX_EXEC_PATH, which tells the launcher where the broker is. Otherwise it would run each `flux` on PATH to find
@@ -105,7 +106,7 @@ def _install_newest_wheel(directory: str) -> None:
     Each run of pip finds only wheels for one version.
     """
     command = [sys.executable, "-m", "pip", "install", "--quiet", "--target", directory, "--platform", _PLATFORM]
-    command += ["--only-binary=:all:", "--no-deps", "--no-compile", f"flux-python=={python_path.FLUX_PYTHON}"]
+    command += ["--only-binary=:all:", "--no-deps", "--no-compile", "--require-hashes", "-r", REQUIREMENTS]
     for minor in range(_NEWEST, _OLDEST - 1, -1):
         versioned = [*command, f"--python-version=3.{minor}"]
         done = subprocess.run(versioned, stderr=subprocess.PIPE, text=True, errors="replace", check=False)

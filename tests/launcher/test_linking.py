@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 import os
 import subprocess
 import sys
@@ -13,6 +14,7 @@ from pathlib import Path
 import pytest
 
 import pytest_flux
+from pytest_flux.launcher import linking
 from pytest_flux.protocol.release import FOLLOWED
 from pytest_flux.system import python_path
 
@@ -171,8 +173,14 @@ def test_bindings_from_the_wheel_of_another_platform(machine: Machine) -> None:
         archive.writestr(f"{info}/WHEEL", f"Wheel-Version: 1.0\nTag: {version}-{version}-manylinux_2_17_x86_64\n")
         archive.writestr(f"{info}/RECORD", "")
     pip = {"PIP_NO_INDEX": "1", "PIP_FIND_LINKS": str(machine.home), "PIP_DISABLE_PIP_VERSION_CHECK": "1"}
+    rejected = machine.flux_start("--install-bindings", **pip)
+    assert rejected.returncode == 1
+    assert "DO NOT MATCH THE HASHES" in rejected.stderr
+    digest = hashlib.sha256(wheel.read_bytes()).hexdigest()
+    (machine.home / "pins").write_text(f"flux-python=={python_path.FLUX_PYTHON} --hash=sha256:{digest}")
+    program = "from pytest_flux.launcher import linking; linking.REQUIREMENTS = 'pins'; linking.install_bindings()"
     with ThreadPoolExecutor() as pool:
-        both = list(pool.map(lambda _: machine.flux_start("--install-bindings", **pip), range(2)))
+        both = list(pool.map(lambda _: machine.run(sys.executable, "-c", program, **pip), range(2)))
     done, second = sorted(both, key=lambda each: "already" in each.stdout)
     assert second.returncode == 0, second.stderr
     directory = python_path.installed_files({"HOME": "", "XDG_DATA_HOME": str(machine.home / ".local/share")})
@@ -190,3 +198,7 @@ def test_bindings_that_pip_does_not_find(machine: Machine) -> None:
     assert done.returncode == 1
     assert done.stderr.splitlines()[-1] == "flux-start: --install-bindings: pip failed with exit code 1"
     assert [path for path in (machine.home / ".local/share/pytest-flux").iterdir() if path.suffix != ".lock"] == []
+
+
+def test_the_pinned_bindings_are_those_of_the_followed_release() -> None:
+    assert f"flux-python=={python_path.FLUX_PYTHON}" in Path(linking.REQUIREMENTS).read_text().split()
