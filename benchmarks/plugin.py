@@ -1,4 +1,4 @@
-"""What the plugin costs: unused, with an instance for each test, and with one for all.
+"""What the plugin costs: with an instance for each test, and with one for all.
 
 Run as ``python -m benchmarks.plugin [--system PATH-OF-FLUX] [--tests N]``. Without a real Flux its rows are left out.
 Times are what pytest itself reports of each test (setup, call and teardown together), at the median; of two runs that
@@ -18,8 +18,6 @@ import time
 from collections.abc import Iterator
 from pathlib import Path
 from typing import NamedTuple
-
-from benchmarks import unused
 
 _CONFTEST = """
 import json, time, pytest
@@ -116,7 +114,6 @@ def gain_of_wide_scope(directory: Path, rounds: int, *arguments: str, path: str 
 
 def rows(directory: Path, flux: str | None, tests: int, rounds: int) -> Iterator[Row]:
     """All measurements."""
-    yield Row("pytest with the plugin unused, more than without", unused.loading(rounds).median, unused.BUDGET, "s")
     embedded = "--flux-broker=embedded"
     fresh = statistics.median(each_test(directory, tests, embedded))
     yield Row("a test with a fresh embedded instance", fresh, 0.060, "s")

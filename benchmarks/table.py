@@ -73,11 +73,10 @@ def format_seconds(seconds: float) -> str:
 
 def unused_rows(setup: Setup) -> Iterator[Row]:
     """The cost of the plugin. It is smaller than the noise of one run, so it needs many rounds."""
-    for what, beside, cost in (
-        ("pytest, if no test uses the plugin", "``-p no:flux``", unused.loading(setup.size(unused.LOADING_PAIRS))),
-        ("pytest's scan of our wheel's files", "not installed", unused.scanning(setup.size(unused.SCANNING_PAIRS))),
-    ):
-        yield Row(f"{what}: {cost}", cost.without + cost.median, beside, cost.without)
+    ours, theirs, _ = unused.loading(setup.size(unused.ROUNDS))
+    yield Row("pytest, if no test uses the plugin", ours, "``-p no:flux``", theirs)
+    ours, theirs, _ = unused.scanning(setup.size(unused.ROUNDS))
+    yield Row("pytest's scan of our wheel's files", ours, "not installed", theirs)
 
 
 def fixture_rows(setup: Setup) -> Iterator[Row]:
