@@ -7,7 +7,7 @@ from pytest_flux.client.handle import Flux
 from pytest_flux.client.job_follow import JobFailed, JobOutput, JobResult
 from pytest_flux.client.jobs import Jobs
 from pytest_flux.client.kvs import Kvs
-from pytest_flux.faults import bad_day, bad_days
+from pytest_flux.faults import BadDay, Broken, Faults, ImpossibleFault, NothingDue, bad_day, bad_days
 from pytest_flux.instance.async_instance import AsyncFluxInstance, AsyncJob
 from pytest_flux.instance.brokers import BrokerHandle
 from pytest_flux.instance.errors import BindingsError, InstanceError, ProgramFailed, ProgramTimeout
@@ -35,7 +35,9 @@ __all__ = [
     "AsyncFlux",
     "AsyncFluxInstance",
     "AsyncJob",
+    "BadDay",
     "BindingsError",
+    "Broken",
     "BrokerHandle",
     "Call",
     "ClockError",
@@ -45,10 +47,12 @@ __all__ = [
     "DumpJob",
     "DumpKvs",
     "Events",
+    "Faults",
     "Flux",
     "FluxError",
     "FluxInstance",
     "FluxInstanceFactory",
+    "ImpossibleFault",
     "InstanceClock",
     "InstanceError",
     "Job",
@@ -60,6 +64,7 @@ __all__ = [
     "JobTimeout",
     "Jobs",
     "Kvs",
+    "NothingDue",
     "OtherUsers",
     "Program",
     "ProgramFailed",

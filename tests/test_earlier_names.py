@@ -147,3 +147,10 @@ def test_other_names_of_the_same() -> None:
         assert (result.succeeded, result.return_code, result.name) == (False, 3, "FAILED")
         assert flux.job(result.id).info()["state"] == 64
         assert flux.kept_at is None
+
+
+def test_the_classes_of_faults_import_from_the_package() -> None:
+    from pytest_flux import faults
+
+    for name in faults.__all__:
+        assert name.islower() or getattr(pytest_flux, name) is getattr(faults, name)

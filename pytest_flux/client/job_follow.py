@@ -41,7 +41,7 @@ if TYPE_CHECKING:
 _OTHER_NAMES = {
     "job.output()": "stdout stderr output text logs",
     "'returncode'": "code exitcode exit_status status_code retcode",
-    "'success'": "ok successful passed",
+    "'succeeded'": "ok successful passed",
     "'status'": "canceled cancelled timed_out failed outcome",
     "job.runtime": "runtime elapsed duration time",
     "t_run and t_cleanup": "start_time end_time",
@@ -83,19 +83,19 @@ class JobResult(Hinting):
         return f"<JobResult {self.f58}: {self.status.lower()}{end}>"
 
     def __bool__(self) -> bool:
-        return self.success
+        return self.succeeded
 
     def __eq__(self, other: object) -> bool:
         if isinstance(other, str):
             return self.status == _status_name(other)
         # True equals 1, the return code of many failed jobs, and so does the number of COMPLETED.
         if isinstance(other, bool):
-            return self.success == other
+            return self.succeeded == other
         if isinstance(other, Result):
             return self.result == other
         if isinstance(other, JobResult):
-            return (self.returncode, self.success) == (other.returncode, other.success)
-        return self.returncode == other and (self.success or self.returncode != 0)
+            return (self.returncode, self.succeeded) == (other.returncode, other.succeeded)
+        return self.returncode == other and (self.succeeded or self.returncode != 0)
 
     def __hash__(self) -> int:
         return hash(self.returncode)
@@ -151,7 +151,7 @@ class JobResult(Hinting):
         return result_name(self.result) if self._state == INACTIVE else self.state
 
     @property
-    def success(self) -> bool:
+    def succeeded(self) -> bool:
         """Whether every task exited with 0, and no fatal exception ended the job."""
         return self._has_succeeded
 
@@ -160,14 +160,14 @@ class JobResult(Hinting):
         """The return code as `flux jobs` shows it: that of the tasks, or 128 plus the signal that ended a task.
 
         It is negative if a signal ended the job's shell. If the job never ran, it is -128 after a cancellation and
-        otherwise 1. It can be 0 for a job that an exception ended, so check :attr:`success` or :attr:`status`.
+        otherwise 1. It can be 0 for a job that an exception ended, so check :attr:`succeeded` or :attr:`status`.
         """
         return return_code(self.waitstatus, is_canceled=self.result == CANCELED)
 
     @property
     def exit_code(self) -> int:
         """The exit code of `flux job status`: 128 plus the number of a signal, and 0 only if the job succeeded."""
-        return exit_code(self.waitstatus or 0) or int(not self.success)
+        return exit_code(self.waitstatus or 0) or int(not self.succeeded)
 
     @property
     def waitstatus(self) -> int | None:
@@ -205,21 +205,13 @@ class JobResult(Hinting):
         return Result(job_result(self._has_succeeded, self._exception and self._exception[0]))
 
     # Aliases.
+    success = succeeded
+    return_code = returncode
 
     @property
     def name(self) -> str:
         """The name of the result: COMPLETED, FAILED, CANCELED or TIMEOUT."""
         return result_name(self.result)
-
-    @property
-    def succeeded(self) -> bool:
-        """An alias of :attr:`success`."""
-        return self.success
-
-    @property
-    def return_code(self) -> int:
-        """An alias of :attr:`returncode`."""
-        return self.returncode
 
     def json(self) -> dict[str, Any]:
         """The result as JSON, as flux-core's ``flux_job_result()`` returns it."""
@@ -228,7 +220,7 @@ class JobResult(Hinting):
 
     def check(self) -> None:
         """Raise JobFailed unless the job succeeded."""
-        if not self.success:
+        if not self.succeeded:
             raise JobFailed(self)
 
 
@@ -251,7 +243,7 @@ class JobFailed(RuntimeError):
 
 
 _OTHER_OUTPUT = {
-    "job.result()": "returncode exit_code success status check_returncode",
+    "job.wait()": "returncode exit_code succeeded success status check_returncode",
     "'stdout'": "decode splitlines split strip read readlines output out",
     "err": "'stderr'",
     "text": "output(text=True)",

@@ -103,7 +103,7 @@ _OTHER_NAMES = {
     "'bank'": "account project",
     "'requires'": "constraint constraints properties",
     "one string, which a shell runs, or one list of words": "shell args arguments",
-    "result().check() and output(text=True)": "check capture_output text",
+    "wait().check() and output(text=True)": "check capture_output text",
     "job.wait()": "wait watch block background",
     "submit(), once for each": "array cc copies repeat",
     "'urgency'": "priority",

@@ -55,9 +55,8 @@ class DumpJob:
       ``ranks``, ``queue``, ``cwd``, ``duration``: None if unknown.
     * ``state`` (RUN, INACTIVE and so on), ``result`` (COMPLETED, FAILED, CANCELED, TIMEOUT; None if the job has not
       ended) and ``status``, which is the result of an ended job, and the state of any other job.
-    * ``success``: whether every task exited with 0, and no fatal exception ended the job.
-    * ``waitstatus``, as from waitpid(), and ``exit_code``, as from a shell (``returncode`` is the same): None if the
-      job never ran to an end.
+    * ``succeeded``: whether every task exited with 0, and no fatal exception ended the job.
+    * ``waitstatus``, as from waitpid(), and ``returncode``, as from a shell: None if the job never ran to an end.
     * ``exception``: type, severity and note of its most severe exception, or None.
     * ``t_submit``, ``t_run``, ``t_cleanup``, ``t_inactive``: when the job reached each stage, in seconds since 1970;
       0 if the job never reached the stage.
@@ -83,7 +82,7 @@ class DumpJob:
         self.status = self.result or self.state
         self.waitstatus = job.wait_status if job.wait_status >= 0 else None
         self.exit_code = self.returncode = None if self.waitstatus is None else exit_code(self.waitstatus)
-        self.success = self.result == "COMPLETED"
+        self.succeeded = self.success = self.result == "COMPLETED"
         self.exception: tuple[str, int, str] | None = None
         if job.exception_type is not None:
             self.exception = job.exception_type, job.exception_severity, job.exception_note

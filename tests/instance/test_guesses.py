@@ -141,7 +141,7 @@ WRONG: dict[str, tuple[Callable[[Any], object], str]] = {
     "attribute of a job": (lambda flux: flux.submit(["true"]).logs(), "did you mean output()?"),
     "misspelt attribute": (lambda flux: flux.submit(["true"]).cancle(), "did you mean 'cancel'?"),
     "attribute of a result": (lambda flux: flux.submit(["true"]).wait().stdout, "did you mean job.output()?"),
-    "attribute of output": (lambda flux: flux.submit(["true"]).output().returncode, "did you mean job.result()?"),
+    "attribute of output": (lambda flux: flux.submit(["true"]).output().returncode, "did you mean job.wait()?"),
     "attribute of a broker": (lambda flux: flux.brokers[0].terminate(), "did you mean kill(signal.SIGTERM)?"),
     "attribute of an instance": (lambda flux: flux.check_output("true"), "did you mean run()?"),
     "words": (lambda flux: flux.submit("echo", "hi"), "submit(['echo', 'hi'])"),
