@@ -1,0 +1,40 @@
+"""Private names of pytest are used in one module, which survives their removal."""
+
+import re
+import sys
+from pathlib import Path
+from types import SimpleNamespace
+
+from pytest_flux.plugin import pytest_private
+
+PRIVATE = re.compile(r"""\b_pytest\b|(?<!self)(?<!pytest_flux)(?<!super\(\))\._[a-z]\w*|(?<!self, )"_[a-z]\w*""")
+OF_OTHERS = {"._asdict", "._replace", "._register"}
+"""Methods of named tuples, and of execnet's Group."""
+
+
+def test_no_other_module_uses_private_names():
+    own = Path(pytest_private.__file__)
+    found = {(path.name, name) for path in own.parent.rglob("*.py") for name in PRIVATE.findall(path.read_text())}
+    assert {file for file, name in found if name not in OF_OTHERS} == {own.name}
+
+
+def test_the_fallbacks_for_missing_attributes():
+    item = SimpleNamespace(fixturenames=["a"], stash=object())
+    config = SimpleNamespace(getoption={}.get, pluginmanager=SimpleNamespace(get_plugin={}.get))
+    pytest_private.renew(item)
+    pytest_private.set_nodeid(item, "other")
+    assert pytest_private.requested_fixtures(item) == pytest_private.argument_names(item) == ["a"]
+    assert pytest_private.fixture_definitions(item) == []
+    assert pytest_private.run_state(item) == [{}, []]
+    assert pytest_private.raw_ini(config, "flux_size") is None
+    assert pytest_private.tmp_path_factory(config) is None
+    assert not pytest_private.has_session_started(config)
+
+
+def test_the_fallbacks_for_missing_modules(pytestconfig, monkeypatch):
+    with monkeypatch.context() as patch:
+        for name in ("_code.code", "junitxml", "subtests"):
+            patch.setitem(sys.modules, f"_pytest.{name}", None)
+        assert pytest_private.failure_text("test_it.py", 1, "text") == "text"
+        assert pytest_private.junit_writer(pytestconfig) is None
+        assert pytest_private.failed_subtests(pytestconfig) == {}
