@@ -22,6 +22,7 @@ import pytest
 
 from pytest_flux.launcher import forkserver
 from pytest_flux.plugin.run import finish_loop
+from pytest_flux.system.process_table import environment_of
 
 TOKEN = f"PYTEST_FLUX_TEST_PROCESS_{os.getpid()}"
 """The variable by which we know our descendants after their parents are gone.
@@ -138,7 +139,7 @@ def find_our_processes(pids: Iterable[int]) -> list[psutil.Process]:
         with contextlib.suppress(psutil.Error, OSError):
             process = psutil.Process(pid)
             parent = process.ppid()
-            if parent == os.getpid() or parent in ours or TOKEN in process.environ():
+            if parent == os.getpid() or parent in ours or f"{TOKEN}=".encode() in environment_of(pid):
                 ours[pid] = process
     return list(ours.values())
 

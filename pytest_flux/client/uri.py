@@ -103,11 +103,17 @@ def _uri_of_process(pid: str) -> str:
     """
     import psutil
 
+    from pytest_flux.system.process_table import environment_of
+    from pytest_flux.system.unpatched import os
+
     try:
         process = psutil.Process(int(pid))
         is_broker = "broker" in process.name()
         source = next(iter(process.children()), None) if is_broker else process
-        uri = source.environ().get("FLUX_URI") if source else None
+        environment = environment_of(source.pid) if source else b""
+        if source and not environment:
+            # Let psutil raise the reason, if there is one.
+            source.environ()
     except ValueError:
         raise ValueError(f"pid:{pid}: expected a process id") from None
     except psutil.NoSuchProcess:
@@ -116,6 +122,7 @@ def _uri_of_process(pid: str) -> str:
         raise ValueError(f"pid:{pid}: no permission to read its environment") from None
     if source is None:
         raise ValueError(f"PID {pid} is a flux-broker and no child found")
+    uri = os.fsdecode((b"\0" + environment).partition(b"\0FLUX_URI=")[2].partition(b"\0")[0])
     if not uri:
         raise ValueError(f"PID {pid} doesn't seem to have a FLUX_URI")
     return uri
