@@ -19,7 +19,7 @@ from pytest_flux import plugin
 from pytest_flux.embedded import broker
 from pytest_flux.embedded.broker.core.service import Service
 from pytest_flux.embedded.commands import LACKING
-from pytest_flux.embedded.commands.manual import flux_topic
+from pytest_flux.embedded.commands.manual import ONLY_ERRORS, flux_topic
 from pytest_flux.pedantic import ignored
 from pytest_flux.plugin import essentials, hooks, interface
 
@@ -42,7 +42,7 @@ Commands
 --------
 
 {commands}
-``flux clock`` and ``flux replay`` are extensions. ``flux keygen`` and ``flux filemap`` only print an error.
+``flux clock`` and ``flux replay`` are extensions.
 Not implemented: {lacking}.
 
 Services
@@ -164,10 +164,11 @@ def _supported() -> str:
         if service.name and service.__module__.startswith(broker.__name__):
             ignored = {"disconnect", "stats-get", *(common if service.is_module else ())}
             services.setdefault(service.name, set()).update(set(service._methods) - ignored)
-    commands = {topic.name: {each.name.split()[-1] for each in topic.subtopics} for topic in flux_topic().subtopics}
+    topics = [topic for topic in flux_topic().subtopics if topic.name not in ONLY_ERRORS]
+    commands = {topic.name: {each.name.split()[-1] for each in topic.subtopics} for topic in topics}
     return SUPPORTED.format(
         commands=_listing(commands),
-        lacking=_names(f"flux {name}" for name in LACKING),
+        lacking=_names([*ONLY_ERRORS, *(f"flux {name}" for name in LACKING)]),
         common=_names(common),
         services=_listing(services),
     )

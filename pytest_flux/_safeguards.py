@@ -14,14 +14,10 @@ PYTEST_DONT_REWRITE
 from __future__ import annotations
 
 import os  # noqa: TID251 - only used before tests run
-import posix
 import sys
-from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
+from collections.abc import Callable, Sequence
+from importlib.machinery import ModuleSpec, PathFinder
 from types import ModuleType
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
 
 _LIBRARY = os.__file__.rpartition("/")[0]
 _EXPORTED_BY_UNPATCHED = "_thread fcntl os select shutil signal subprocess tempfile time".split()
@@ -58,13 +54,6 @@ class OwnModules:
             return None
         if target is None and _imported_before(name) is not None:
             return ModuleSpec(name, self)  # type: ignore[arg-type]
-        # PathFinder needs several system calls for each module, and lists the directory. Tests patch os, not posix.
-        base = f"{path[0]}/{name.rpartition('.')[2]}" if path else ""
-        for file, locations in ((f"{base}.py", None), (f"{base}/__init__.py", [base])):
-            if base and posix.access(file, posix.F_OK):
-                spec = ModuleSpec(name, SourceFileLoader(name, file), origin=file)
-                spec.submodule_search_locations, spec.has_location = locations, True
-                return spec
         return PathFinder.find_spec(name, path)
 
     def create_module(self, spec: ModuleSpec) -> None:

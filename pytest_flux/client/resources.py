@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import errno
-
 from pytest_flux.client.releases import running_housekeeping
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.hostlist import decode_hostlist
@@ -172,15 +170,6 @@ class Resources:
         if reason:
             request["reason"] = reason
         self.flux.rpc(topic, request, nodeid=0).get()
-
-    def is_drained(self, rank: int) -> bool:
-        """Whether a rank is drained."""
-        try:
-            return rank in self.status().drains
-        except FluxError as error:
-            if error.errnum == errno.ENOSYS:
-                return False
-            raise
 
 
 def ranks_of(targets: str, resources: ResourceSet) -> frozenset[int]:

@@ -1,19 +1,16 @@
-"""Jobs through the client: the same of embedded and of real instances, in all three faces."""
+"""Jobs through the client: the same of embedded and of real instances, blocking and async."""
 
 from __future__ import annotations
 
 import asyncio
 import errno
 import os
-import threading
 import time
 
 import pytest
 
-from pytest_flux import start
 from pytest_flux.client import Flux
 from pytest_flux.client.aio import AsyncFlux
-from pytest_flux.client.executor import JobError, JobExecutor, JobFuture
 from pytest_flux.client.job_follow import JobFailed, JobFollower
 from pytest_flux.client.jobspec import from_command, nested, per_resource
 from pytest_flux.client.resources import Resources
@@ -132,105 +129,12 @@ def test_resources(uri: str) -> None:
         try:
             status = resources.status()
             assert (sorted(status.avail), status.drains[2].reason) == ([0, 1, 3], "why")
-            assert resources.is_drained(2)
             with pytest.raises(FluxError):
                 resources.drain("2", "again")
             assert len(resources.list().up) == 3
         finally:
             resources.undrain("2")
-        assert not resources.is_drained(2)
-
-
-def test_executor(uri: str) -> None:
-    with JobExecutor(uri) as executor:
-        futures = [executor.submit(from_command(["sh", "-c", f"exit {code}"])) for code in range(3)]
-        names: list[str] = []
-        futures[0].add_event_callback("finish", lambda _, event: names.append(event["name"]))
-        assert [future.result(WAIT) for future in futures] == [0, 1, 2]
-        assert names == ["finish"]
-        assert [event["name"] for event in futures[1].events()][-1] == "clean"
-        futures[1].add_event_callback(None, lambda _, event: names.append(event["name"]))
-        assert names[-1] == "clean"
-        assert len({future.jobid() for future in futures}) == 3
-        too_large = executor.submit(from_command(["true"], nodes=99, tasks=99))
-        assert isinstance(too_large.exception(WAIT), JobError)
-        sleeper = executor.submit(from_command(["sleep", "60"]))
-        sleeper.jobid(WAIT)
-        assert not sleeper.cancel()
-        assert sleeper.exception(WAIT) is not None or sleeper.result() != 0
-        refused = executor.submit(from_command(["true"], queue="nosuch"))
-        assert isinstance(refused.exception(WAIT), FluxError)
-        with pytest.raises(FluxError):
-            refused.jobid()
-        left = executor.submit(from_command(["sleep", "60"]))
-        left.jobid(WAIT)
-        executor.shutdown(cancel_futures=True)
-        assert left.done()
-    with pytest.raises(RuntimeError):
-        executor.submit(from_command(["true"]))
-
-
-@pytest.mark.slow
-def test_executor_cancels_jobs_whose_ids_it_does_not_know_yet(uri: str) -> None:
-    with JobExecutor(uri) as executor:
-        other = executor.submit(from_command(["sleep", "60"]))
-        for _ in range(10):
-            hasty = executor.submit(from_command(["sleep", "60"]))
-            while not hasty.running():
-                pass
-            hasty.cancel()
-            assert hasty.exception(WAIT) is not None or hasty.result() != 0
-        assert other.running()
-        other.cancel()
-
-
-@pytest.mark.slow
-def test_executor_sends_what_the_broker_does_not_take_at_once(uri: str) -> None:
-    jobspec = from_command(["true"])
-    jobspec["attributes"]["user"] = {"large": "x" * 3_000_000}
-    with JobExecutor(uri) as executor:
-        assert executor.submit(jobspec).result(WAIT) == 0
-
-
-@pytest.mark.slow
-def test_executor_outlives_mistakes(uri: str) -> None:
-    """What is no jobspec, and callbacks that fail, do no harm to other jobs; whole crowds may submit."""
-    with JobExecutor(uri) as executor:
-        for junk in (None, "junk", {}, {"a": {1}}, {"version": 1}):
-            mistake = executor.submit(junk)  # type: ignore[arg-type]
-            assert isinstance(mistake.exception(WAIT), Exception)
-            assert isinstance(mistake._jobid.exception(WAIT), Exception)
-        good = executor.submit(from_command(["true"]))
-        good.add_event_callback("submit", lambda *_: 1 / 0)
-        good.add_done_callback(lambda _: 1 / 0)
-        assert good.result(WAIT) == 0
-        good.add_event_callback("submit", lambda *_: 1 / 0)
-        futures: list[JobFuture] = []
-
-        def submit() -> None:
-            futures.extend(executor.submit(from_command(["true"])) for _ in range(25))
-
-        threads = [threading.Thread(target=submit) for _ in range(4)]
-        for thread in threads:
-            thread.start()
-        for thread in threads:
-            thread.join()
-        assert sum(future.result(WAIT) == 0 for future in futures) == 100
-        assert executor.attach(good.jobid()).result(WAIT) == 0
-        assert isinstance(executor.attach(12345).exception(WAIT), FluxError)
-
-
-def test_executor_without_broker() -> None:
-    """Nobody waits for ever for what cannot come any more."""
-    with start(broker="embedded") as own:
-        executor = JobExecutor(own.uri)
-        futures = [executor.submit(from_command(["sleep", "60"])) for _ in range(3)]
-        futures[0].jobid(WAIT)
-    for future in futures:
-        assert future.exception(WAIT) is not None or future.result() != 0
-    executor.shutdown()
-    with pytest.raises(RuntimeError):
-        executor.submit(from_command(["true"]))
+        assert not resources.status().drains
 
 
 @pytest.mark.slow

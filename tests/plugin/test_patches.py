@@ -117,13 +117,6 @@ def test_timeout(flux_instance):
     with pytest.raises(pytest_flux.ProgramTimeout):
         flux_instance.run(["sleep", "inf"], timeout=0.2)
 
-def test_executor(flux_instance):
-    from pytest_flux.client.executor import JobExecutor
-    from pytest_flux.client.jobspec import from_command
-
-    with JobExecutor(flux_instance.uri) as executor:
-        assert executor.submit(from_command(["false"])).result() == 1
-
 def test_program(flux_instance):
     solver = flux_instance.program("solver")
     assert flux_instance.run("solver").returncode == 0
@@ -151,7 +144,7 @@ def test_patch(pytester, name, order):
     pytester.makepyfile(test_it=TESTS)
     # A fresh interpreter, so that the plugin's lazy imports happen while the patches are in place.
     result = pytester.runpytest_subprocess("--flux-broker=embedded", timeout=100)
-    result.assert_outcomes(passed=5, failed=1)
+    result.assert_outcomes(passed=4, failed=1)
     result.stdout.fnmatch_lines(["E *exit code 3> == 0", "oh 42", "FAILED test_it.py::test_report*"])
 
 
@@ -189,7 +182,7 @@ def test_gevent_before_pytest(pytester):
     """
     pytester.makepyfile(test_it=TESTS, test_follow=follow)
     command = [sys.executable, "-m", "gevent.monkey", "--module", "pytest", "--flux-broker=embedded"]
-    pytester.run(*command, timeout=100).assert_outcomes(passed=6, failed=1)
+    pytester.run(*command, timeout=100).assert_outcomes(passed=5, failed=1)
 
 
 def test_modules_survive_their_removal_from_sys_modules():

@@ -96,6 +96,9 @@ def runs_program(topic: Topic) -> bool:
     return not topic.subtopics and bool(re.search(r"\bcommand\b|\bCOMMAND\b", topic.usage))
 
 
+ONLY_ERRORS = ("flux filemap", "flux keygen")
+"""These commands only print an error, so they have no manual page."""
+
 _ABOUT_FLUX = f"""\
 This is the flux command on PATH in an embedded instance. It implements commands and options of flux-core
 {FOLLOWED} in pure Python, and also works with real brokers. FLUX_URI, which flux-start(1) sets, selects the
@@ -112,6 +115,7 @@ the instance down cleanly; a second signal kills it. Nothing is left behind, eve
 def pages() -> Iterator[tuple[str, str]]:
     """Yield the file name and the text of each manual page. The prefix keeps them apart from flux-core's pages."""
     flux = flux_topic()
+    flux = flux._replace(subtopics=tuple(each for each in flux.subtopics if each.name not in ONLY_ERRORS))
     yield "pytest-flux-commands.1", _flux_page(flux)
     yield "pytest-flux-start.1", command_page(flux_start_topic())
     for topic in flux.subtopics:

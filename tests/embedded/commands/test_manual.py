@@ -36,10 +36,11 @@ def unescaped(text: str) -> str:
     return text
 
 
-def test_every_command_has_a_page(installed: Path) -> None:
+def test_every_working_command_has_a_page(installed: Path) -> None:
     pages = {path.name for path in (installed / "man/man1").iterdir()}
-    assert pages == {"pytest-flux-commands.1", *(f"pytest-flux-{entry.name}.1" for entry in TABLE)}
-    for topic in flux_topic().subtopics:
+    names = {"commands", *(entry.name for entry in TABLE)} - {"filemap", "keygen"}
+    assert pages == {f"pytest-flux-{name}.1" for name in names}
+    for topic in (each for each in flux_topic().subtopics if each.name not in manual.ONLY_ERRORS):
         page = installed / f"man/man1/pytest-{topic.name.replace(' ', '-')}.1"
         text = unescaped(page.read_text(encoding="utf-8"))
         for each in topic.walk():

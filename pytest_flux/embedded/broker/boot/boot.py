@@ -184,11 +184,6 @@ class Boot:
                 raise BootError(f"error decoding rank {rank} business card: {error}") from None
         return cards
 
-    def abort(self, message: str, code: int = 1) -> NoReturn:
-        """Tell the launcher to kill all brokers, and exit with ``code`` (SystemExit)."""
-        self._store.abort(code, message)
-        raise SystemExit(code)
-
     def close(self) -> None:
         """Close the connection without ending the conversation, for example after an error."""
         self._store.close()

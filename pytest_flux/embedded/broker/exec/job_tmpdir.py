@@ -8,11 +8,6 @@ from pytest_flux.embedded.broker.exec.options import (
     ShellFailure,
 )
 
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    pass
-
-
 _MAX_SPARE = 64
 
 

@@ -41,7 +41,7 @@ from itertools import count
 
 from pytest_flux.embedded.broker.kvs.namespace import PRIMARY, Namespace, choose_checkpoint, encode_checkpoint
 from pytest_flux.embedded.broker.kvs.transaction import APPEND, SYNC, Change, Op, Statistics, Transaction
-from pytest_flux.embedded.broker.kvs.tree import READDIR, WAITCREATE, WATCH, WATCH_APPEND, Credentials, Lookup, Tree
+from pytest_flux.embedded.broker.kvs.tree import READDIR, Credentials, Lookup, Tree
 from pytest_flux.embedded.broker.kvs.watch import Watch
 from pytest_flux.protocol import treeobj
 from pytest_flux.protocol.blobref import decode_blobref
@@ -291,10 +291,6 @@ class Kvs:
         """Set one value, as compact JSON."""
         self.put(key, compact(value), namespace=namespace)
 
-    def unlink(self, key: str, *, namespace: str = PRIMARY) -> None:
-        """Remove a key and everything below it."""
-        self.commit([Op(key, None)], namespace=namespace)
-
     def append(self, key: str, value: bytes | str, *, namespace: str = PRIMARY) -> None:
         """Append data to a value, efficiently: see :class:`Appending`."""
         self._appending.add(namespace, key, value.encode() if isinstance(value, str) else value)
@@ -454,29 +450,6 @@ class Kvs:
         True while clients wait for changes, or if ``kvs.gc-threshold`` is set, because this threshold counts commits.
         """
         return self._is_counted or any(each.watchers or each.waiters for each in self._namespaces.values())
-
-    def watch(
-        self,
-        key: str,
-        tell: Callable[[bytes], None],
-        end: Callable[[FluxError | None], None],
-        *,
-        namespace: str = PRIMARY,
-        flags: int = WATCH | WATCH_APPEND | WAITCREATE,
-    ) -> Watch:
-        """Call ``tell`` with the value of a key, then with all data that is appended to it.
-
-        ``end`` is called with the reason when there will be no more data. By default, neither the key nor the
-        namespace need exist yet. After ``unwatch``, nothing is called.
-        """
-
-        def told(value: TreeObject | None) -> None:
-            if value is not None:
-                tell(value.value())
-
-        watch = Watch(key, flags, self.credentials, told, end)
-        self.add_watch(namespace, watch)
-        return watch
 
     def add_watch(self, namespace: str, watch: Watch) -> None:
         """Register a watcher, and pass it the current value. This may already end the watch."""

@@ -23,15 +23,6 @@ def processors() -> float:
     return min(quotas, default=0.0)
 
 
-def memory() -> float:
-    """The memory limit in bytes; infinite if there is none."""
-    limits = [float("inf")]
-    for directory in _directories("memory"):
-        words = _read(f"{directory}/memory.max") or _read(f"{directory}/memory.limit_in_bytes")
-        limits += map(int, filter(str.isdigit, words))
-    return min(limits)
-
-
 def version_2() -> str | None:
     """The directory of our cgroup of version 2, if it measures processor time; None if there is none."""
     places = [path for controllers, path in _memberships() if not controllers]

@@ -1,4 +1,4 @@
-"""Find the resources of this machine: usable cores, memory, gpus."""
+"""Find the resources of this machine: usable cores and gpus."""
 
 from __future__ import annotations
 
@@ -81,13 +81,6 @@ def described_node() -> Node | None:
         reason = str(getattr(error, "strerror", error))
     note(f"FLUX_HWLOC_XMLFILE={path}", f"using the resources of this machine instead: {reason}")
     return None
-
-
-def memory() -> int:
-    """The usable memory in bytes: that of the machine, or less if a cgroup limits it."""
-    import psutil
-
-    return int(min(psutil.virtual_memory().total, cgroup.memory()))
 
 
 def gpu_count() -> int:

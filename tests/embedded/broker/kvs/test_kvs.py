@@ -531,19 +531,6 @@ def test_a_stream_ends_with_what_it_began_with(store: Store, change: Op) -> None
     assert watcher.heard == [b"x", b"y", errno.ENODATA]
 
 
-def test_watching_from_the_broker(store: Store) -> None:
-    heard: list[bytes] = []
-    watch = store.kvs.watch("job.log", heard.append, lambda _: heard.append(b"end"))
-    store.kvs.append("job.log", "a")
-    store.run()
-    store.kvs.append("job.log", "b")
-    store.kvs.settle()
-    store.kvs.unwatch("primary", watch)
-    store.kvs.append("job.log", "c")
-    store.kvs.settle()
-    assert heard == [b"a", b"b"]
-
-
 def test_a_watcher_may_commit(store: Store) -> None:
     """What one commit leads to comes after it, for every watcher."""
     first: list[bytes] = []
@@ -555,8 +542,12 @@ def test_a_watcher_may_commit(store: Store) -> None:
             for number in range(2):
                 store.commit(append("log", f"{len(first)}.{number} "))
 
-    store.kvs.watch("log", tell, lambda _: first.clear())
-    store.kvs.watch("log", second.append, lambda _: second.clear())
+    flags, credentials = WATCH | WATCH_APPEND | WAITCREATE, store.kvs.credentials
+    for hear in (tell, second.append):
+        watch = Watch(
+            "log", flags, credentials, lambda value, hear=hear: hear(value.value()), lambda _: first.clear()
+        )
+        store.kvs.add_watch("primary", watch)
     store.commit(append("log", "a "), append("log", "b "))
     assert len(first) == len(second) == len(entry(store, "log").data) == 10
     assert b"".join(first) == b"".join(second) == store.kvs.lookup("log")

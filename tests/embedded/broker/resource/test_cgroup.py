@@ -20,15 +20,13 @@ def opened(path, *how, **options):
     return real(path, *how, **options)
 builtins.open = opened
 from pytest_flux.embedded.broker.resource import cgroup
-print(cgroup.processors(), cgroup.memory())
+print(cgroup.processors())
 """
 
 UNIFIED = {
     "/proc/self/cgroup": "0::/a/b\n",
     "/sys/fs/cgroup/a/b/cpu.max": "max 100000\n",
     "/sys/fs/cgroup/a/cpu.max": "250000 100000\n",
-    "/sys/fs/cgroup/a/b/memory.max": "4096\n",
-    "/sys/fs/cgroup/a/memory.max": "max\n",
 }
 OLD = {
     "/proc/self/cgroup": "5:memory:/a\n4:cpu,cpuacct:/a/b\n0::/other\n",
@@ -36,7 +34,6 @@ OLD = {
     "/sys/fs/cgroup/cpu,cpuacct/a/b/cpu.cfs_period_us": "100000\n",
     "/sys/fs/cgroup/cpu,cpuacct/a/cpu.cfs_quota_us": "-1\n",
     "/sys/fs/cgroup/cpu,cpuacct/a/cpu.cfs_period_us": "100000\n",
-    "/sys/fs/cgroup/memory/a/memory.limit_in_bytes": "8192\n",
 }
 CONTAINER = {
     "/proc/self/cgroup": "4:cpu:/docker/1234\n",
@@ -47,7 +44,7 @@ CONTAINER = {
 
 @pytest.mark.parametrize(
     ("files", "expected"),
-    [(UNIFIED, "2.5 4096"), (OLD, "1.5 8192"), (CONTAINER, "0.5 inf"), ({}, "0.0 inf")],
+    [(UNIFIED, "2.5"), (OLD, "1.5"), (CONTAINER, "0.5"), ({}, "0.0")],
     ids=["version 2", "version 1", "container", "none"],
 )
 def test_quotas(files: dict[str, str], expected: str) -> None:
