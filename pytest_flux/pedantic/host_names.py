@@ -63,11 +63,15 @@ def is_fake(host: object) -> bool:
 
 @lru_cache(maxsize=1)
 def _read_hosts(path: str) -> set[str]:
+    # A test may have patched the higher levels, as pyfakefs does.
     try:
-        with open(path, encoding="utf-8") as file:
-            names = file.read().lower().split()
+        descriptor = posix.open(path, posix.O_RDONLY)
     except OSError:
         return set()
+    try:
+        names = posix.read(descriptor, posix.fstat(descriptor).st_size).decode().lower().split()
+    finally:
+        posix.close(descriptor)
     return {*names, *(name.partition(".")[0] for name in names)}
 
 

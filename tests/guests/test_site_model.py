@@ -15,7 +15,7 @@ import pytest
 import pytest_flux
 from pytest_flux.client import connection
 from pytest_flux.embedded.broker.core.config import parse_toml
-from pytest_flux.pedantic import find_reports
+from pytest_flux.pedantic import find_reports, host_names
 
 NODES = """
 [resource]
@@ -181,6 +181,12 @@ def test_name_in_the_process_of_the_test(start, monkeypatch):
 def test_real_name(start, settings):
     job = start(**settings).submit([sys.executable, "-c", "import socket; print(socket.gethostname())"])
     assert job.output(text=True).stdout == f"{gethostname()}\n"
+
+
+def test_names_are_known_under_pyfakefs(start):
+    patcher = pytest.importorskip("pyfakefs.fake_filesystem_unittest").Patcher
+    with start().environ(), patcher():
+        assert host_names.is_fake("peak2.invalid")
 
 
 def test_zmq_connects_to_a_fake_name(start):
