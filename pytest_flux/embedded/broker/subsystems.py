@@ -423,7 +423,8 @@ class Subsystems:
         if self._kvs is not None and "job-manager" in self.modules and self._has_jobs(self._kvs):
             self._router.rpc("job-manager.getinfo", None, lambda _: None)
         if self._kvs is not None and discards_changes(self._attributes):
-            self._copied_state = self._lasting_state()
+            # By then, the job manager has written the events of its restart.
+            self._reactor.call_later(0, self._note_copied_state)
         # Only rank 0 sends heartbeats. The other ranks check for missing ones, for the first time after five minutes.
         # Most instances have ended by then, so the other ranks create the service only if it is configured.
         if self.modules.is_implicit("heartbeat") and (self._router.rank == 0 or "heartbeat" in self._config):
@@ -433,6 +434,9 @@ class Subsystems:
                 self._beat()
             else:
                 self._reactor.call_later(FIRST_BEAT, self._beat)
+
+    def _note_copied_state(self) -> None:
+        self._copied_state = self._lasting_state()
 
     def _lasting_state(self) -> object:
         """A value that changes with the state that a restart restores; None if that is too damaged to read."""
