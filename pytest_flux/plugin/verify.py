@@ -9,6 +9,7 @@ from __future__ import annotations
 import json
 from collections import Counter
 from collections.abc import Generator
+from dataclasses import replace
 from itertools import pairwise
 from typing import Any
 
@@ -17,6 +18,7 @@ import pytest
 from pytest_flux.client import Flux
 from pytest_flux.instance import lifecycle
 from pytest_flux.instance.errors import InstanceError
+from pytest_flux.instance.settings import Settings
 from pytest_flux.launcher import forkserver
 from pytest_flux.launcher.engine import find_engine
 from pytest_flux.launcher.spec import LaunchError
@@ -51,6 +53,7 @@ def register(config: pytest.Config) -> None:
         raise pytest.UsageError(f"{_OPTION} cannot be combined with --flux-uri or --flux-attach")
     settings = resolve_settings.of_run(config)
     if settings.broker == "auto":
+        # For the header. The hook below decides for each instance.
         config.option.flux_broker = "embedded"
     uri = None if config.option.flux_verify == _INSTALLED else config.option.flux_verify
     config.pluginmanager.register(Collection(wants_models=uri is not None), "flux-verify-collection")
@@ -103,6 +106,14 @@ class Collection:
         if self._wants_models and cluster is not None:
             files = ", ".join(map(str, cluster)) if isinstance(cluster, tuple) else str(cluster)
             self._models[files + " with conf=" * bool(instance.settings.conf)] = json.dumps(ask_site(instance.client))
+
+    @pytest.hookimpl(wrapper=True)
+    def pytest_flux_settings(self, settings: Settings) -> Generator[None, object, object]:
+        """Let ``auto`` mean embedded brokers, although a Flux is installed: only they record submissions."""
+        chosen = (yield) or settings
+        return (
+            replace(chosen, broker="embedded") if isinstance(chosen, Settings) and chosen.broker == "auto" else chosen
+        )
 
     @pytest.hookimpl(wrapper=True)
     def pytest_runtest_makereport(self) -> Generator[None, pytest.TestReport, pytest.TestReport]:

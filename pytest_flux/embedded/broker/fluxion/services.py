@@ -27,7 +27,14 @@ class _FluxionService(Service):
         self._fluxion = fluxion
 
 
-class QmanagerService(_FluxionService):
+class _ClearableService(_FluxionService):
+    @method("stats-clear", roles=ALL)
+    def stats_clear(self, request: Request) -> Answer:
+        """Reset the statistics. Unlike the modules of flux-core, Fluxion lets guests do so."""
+        return super().stats_clear(request)
+
+
+class QmanagerService(_ClearableService):
     """Describes the queues."""
 
     name = QMANAGER
@@ -57,12 +64,12 @@ class QmanagerService(_FluxionService):
         return {"params": {**common, **queues}}
 
 
-class ResourceService(_FluxionService):
+class ResourceService(_ClearableService):
     """Reports the match policy."""
 
     name = RESOURCE
 
-    @method("params", roles=ALL)
+    @method("params")
     def params(self, request: Request) -> Answer:
         """→ ``{params}``: the options of the module. The match policy is ``policy``."""
         options = graph_params(self._fluxion.options[self.name])
