@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Collection
+from collections.abc import Collection, Iterator
 
 from pytest_flux.protocol.constraint import validate_constraint
 from pytest_flux.protocol.errors import ProtocolError
@@ -235,6 +235,17 @@ def jobspec_counts(jobspec: Jobspec) -> Counts:
         raise ProtocolError("Unable to determine slot size")
     nslots = found["slot"] * (found["node"] or 1)
     return Counts(found["node"], nslots, found["core"], found["gpu"], exclusive, duration)
+
+
+def all_resources(jobspec: Jobspec) -> Iterator[tuple[dict[str, Any], tuple[object, ...]]]:
+    """Yield each resource with the types of the resources that contain it. The jobspec need not be valid."""
+    levels: list[tuple[object, tuple[object, ...]]] = [(jobspec.get("resources"), ())]
+    while levels:
+        level, parents = levels.pop()
+        for resource in level if isinstance(level, list) else ():
+            if isinstance(resource, dict):
+                yield resource, parents
+                levels.append((resource.get("with"), (*parents, resource.get("type"))))
 
 
 def system_attributes(jobspec: Jobspec) -> dict[str, Any]:

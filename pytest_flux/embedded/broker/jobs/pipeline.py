@@ -17,7 +17,7 @@ from pytest_flux.protocol.duration import format_duration, parse_duration
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.fluid import MAX_GENERATOR
 from pytest_flux.protocol.job_state import FLAG_NOVALIDATE
-from pytest_flux.protocol.jobspec import jobspec_counts, system_attributes, validate_jobspec
+from pytest_flux.protocol.jobspec import all_resources, jobspec_counts, system_attributes, validate_jobspec
 from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.system.cli_plugins import find_cli_plugins, has_bindings
 
@@ -271,6 +271,10 @@ def check_limits(config: dict[str, Any], jobtap: Jobtap, jobspec: dict[str, Any]
     except ProtocolError as error:
         raise FluxError(errno.EINVAL, str(error)) from None
     if ".limit-job-size" in jobtap:
+        for resource, parents in all_resources(jobspec):
+            # The validator takes 0 and 1 for booleans, but this plugin does not.
+            if type(resource.get("exclusive")) is int:
+                raise FluxError(errno.EINVAL, f"level {len(parents)}: Expected true or false, got integer")
         _check_size(config, queue, counts, where)
     if ".limit-duration" in jobtap:
         _check_duration(_limit(config, queue, "duration"), counts.duration, where)

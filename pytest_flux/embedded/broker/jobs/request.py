@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 
 from pytest_flux.protocol.constraint import Matcher, Node, compile_constraint
-from pytest_flux.protocol.jobspec import jobspec_counts, system_attributes
+from pytest_flux.protocol.jobspec import all_resources, jobspec_counts, system_attributes
 from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.protocol.resource_pool import Need, Wanted
 from pytest_flux.protocol.resource_set import ResourceSet
@@ -37,10 +37,14 @@ class Request(NamedTuple):
         return lambda rank: constraint(Node(rank, nodes[rank].hostname, resources.properties_of(rank)))
 
 
-def make_request(jobspec: dict[str, Any]) -> Request:
-    """Read the request from a jobspec. Raises ProtocolError, in flux-core's words, if that is not possible."""
+def make_request(jobspec: dict[str, Any], *, exclusive_types: tuple[str, ...] = ("node", "slot")) -> Request:
+    """Read the request from a jobspec. Raises ProtocolError, in flux-core's words, if that is not possible.
+
+    A job gets whole nodes if a resource of one of the ``exclusive_types`` is exclusive.
+    """
     counts = jobspec_counts(jobspec)
-    need = Need(*counts[:5])
+    exclusive = any(each.get("exclusive") and each["type"] in exclusive_types for each, _ in all_resources(jobspec))
+    need = Need(*counts[:4], exclusive)
     constraint = system_attributes(jobspec).get("constraints")
     matcher = compile_constraint(constraint) if constraint else None
     constraint_key = json.dumps(constraint, sort_keys=True) if constraint else ""

@@ -5,7 +5,7 @@ from __future__ import annotations
 import errno
 from collections.abc import Mapping
 
-from pytest_flux.embedded.broker.core.service import Answer, Request, Service, method
+from pytest_flux.embedded.broker.core.service import ALL, Answer, Request, Service, method
 from pytest_flux.embedded.broker.jobs.scheduler import KEEP_ENDS, WINDOW
 from pytest_flux.protocol.config_tables import QUEUE_POLICIES
 from pytest_flux.protocol.errors import FluxError, ProtocolError
@@ -61,9 +61,12 @@ class SchedService(Service):
             raise FluxError(errno.EINVAL)
         return None
 
-    @method("resource-status")
+    @method("resource-status", roles=ALL)
     def resource_status(self, request: Request) -> Answer:
         """→ ``{all, allocated, down}``, each an R. Old tools use this instead of ``resource.sched-status``."""
+        # Fluxion answers guests, but sched-simple does not.
+        if not request.is_owner and self._alloc.builtin is self._alloc.scheduler:
+            raise FluxError(errno.EPERM, "Request requires owner credentials")
         pool = self._alloc.builtin.pool
         if pool is None:
             raise FluxError(errno.ENOSYS)

@@ -7,9 +7,11 @@ import time
 import pytest
 
 import pytest_flux
+from pytest_flux.client import Flux
 from pytest_flux.client.jobspec import from_command
 from pytest_flux.launcher.engine import find_engine
 from pytest_flux.launcher.scheduler import has_fluxion
+from pytest_flux.pedantic import find_reports
 from pytest_flux.protocol.schedulers import FLUXION_MODULES, QMANAGER, RESOURCE
 
 NODES = {"fake-resources": {"nnodes": 3, "cores-per-node": 4, "gpus-per-node": 2}}
@@ -194,3 +196,58 @@ def test_constraints_that_sched_simple_reads_differently(flux, constraints, note
     jobspec = from_command(["true"])
     jobspec["attributes"]["system"]["constraints"] = constraints
     assert note in flux.submit(jobspec, flags="novalidate").wait().exception[2]
+
+
+def jobspec_with(part, values):
+    jobspec = from_command(["true"])
+    system, [slot] = jobspec["attributes"]["system"], jobspec["resources"]
+    system["exec"] = {"test": {"run_duration": "0.001s"}}
+    {"slot": slot, "core": slot["with"][0], "task": jobspec["tasks"][0], "system": system}[part].update(values)
+    return jobspec
+
+
+OBJECTIONS = [
+    ("core", {"note": "x"}, "Unrecognized key in resource mapping"),
+    ("core", {"exclusive": False}, UNSATISFIABLE),
+    ("task", {"attributes": {"a": {"b": 1}}}, "bad conversion"),
+    ("task", {"distribution": {}}, 'Value of task "distribution" must be a YAML scalar'),
+    ("task", {"x": 1, "y": 2, "z": 3}, "impossible number of entries in task mapping"),
+    ("system", {"cwd": []}, "bad conversion"),
+    ("core", {"exclusive": 1}, 'Value of "exclusive" must be either "true" or "false"'),
+]
+
+
+def test_jobspecs_are_read_strictly(broker):
+    with pytest_flux.start(broker=broker, scheduler="fluxion", conf=NODES, pedantic=True) as flux:
+        for part, values, note in OBJECTIONS:
+            exception = flux.job(flux.client.jobs.submit(jobspec_with(part, values))).wait().exception
+            assert exception[0] == "alloc"
+            assert note in exception[2]
+
+
+def test_jobspecs_that_fluxion_denies_are_only_reported_by_default():
+    with pytest_flux.start(broker="embedded", scheduler="fluxion", conf=NODES) as flux:
+        for part, values, _ in OBJECTIONS:
+            assert flux.job(flux.client.jobs.submit(jobspec_with(part, values))).wait()
+        assert len(find_reports(flux.log)) == len(OBJECTIONS)
+
+
+@pytest.mark.parametrize(("scheduler", "cores"), [("simple", "0-3"), ("fluxion", "3")])
+def test_only_sched_simple_gives_an_exclusive_slot_a_node(broker, scheduler, cores):
+    limits = {"policy": {"limits": {"job-size": {"max": {"nnodes": 3}}}}}
+    with pytest_flux.start(broker=broker, scheduler=scheduler, conf=NODES | limits) as flux:
+        job = flux.job(flux.client.jobs.submit(jobspec_with("slot", {"exclusive": True})))
+        assert execution(flux, job)["R_lite"][0]["children"]["core"] == cores
+        with pytest.raises(OSError, match="level 0: Expected true or false, got integer"):
+            flux.client.jobs.submit(jobspec_with("slot", {"exclusive": 1}))
+
+
+def test_rights_of_guests(flux, monkeypatch):
+    # The real qmanager accepts stats-clear too, but never answers it.
+    allowed = [f"{RESOURCE}.stats-get", f"{RESOURCE}.stats-clear", f"{QMANAGER}.stats-get"]
+    allowed += [f"{QMANAGER}.params", "sched.resource-status"]
+    monkeypatch.setenv("FLUX_HANDLE_ROLEMASK", "0x2")
+    with Flux(flux.uri, timeout=60) as guest:
+        assert {topic: guest.rpc(topic, {}).take().errnum for topic in allowed} == dict.fromkeys(allowed, 0)
+        for topic in f"{RESOURCE}.params", "feasibility.check":
+            assert guest.rpc(topic, {}).take().errnum == errno.EPERM
