@@ -137,6 +137,7 @@ class Verification:
         self._verifier = verifier
         self._agreeing: Counter[str] = Counter()
         self._disagreeing = 0
+        self._has_compared = self._is_unmet = False
         # For each reason, the test of each request.
         self._unchecked: dict[str, list[str]] = {}
         self._unrecorded: set[str] = set()
@@ -170,6 +171,7 @@ class Verification:
             self._unchecked.setdefault("the verification failed", []).extend([report.nodeid] * len(lines))
             return f"flux: cannot verify the requests with {name}: {error}"
         if any(verdict.is_compared for _, verdict in verdicts):
+            self._has_compared = True
             summary.add(report, "engines", ["verified"])
         found = []
         for job, verdict in verdicts:
@@ -182,6 +184,12 @@ class Verification:
         self._disagreeing += len(found)
         title = f"flux: {name} disagrees about {counted(len(found), 'request')}"
         return "\n\n".join([title, *found[:_MOST_SHOWN]]) if found else ""
+
+    def pytest_sessionfinish(self, session: pytest.Session) -> None:
+        """With ``--flux-require``, fail a run that has verified nothing, even if it has no Flux tests."""
+        is_required = options.value_of(session.config, "require") and not session.config.option.collectonly
+        if is_required and not self._has_compared and not session.exitstatus:
+            self._is_unmet, session.exitstatus = True, pytest.ExitCode.TESTS_FAILED
 
     def pytest_terminal_summary(self, terminalreporter: Any) -> None:  # noqa: ANN401 - private to pytest before 8
         """Print the counts, the reasons for what was not checked, and the drift."""
@@ -196,6 +204,8 @@ class Verification:
             write(f"  {len(tests)} not checked: {reason} ({tests[0]}{', ...' * (len(set(tests)) > 1)})")
         if self._unrecorded:
             write(f"  not counted: the requests of {counted(len(self._unrecorded), 'test')} that ran on real brokers")
+        if self._is_unmet:
+            write("--flux-require=system failed: no request reached the real Flux", red=True)
         for files, model in self._models:
             assert actual is not None
             drift = list(find_drift(Site(*json.loads(model)), actual))

@@ -22,7 +22,7 @@ from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.fluid import parse_fluid
 from pytest_flux.protocol.job_state import URGENCY_DEFAULT, URGENCY_MAX, URGENCY_MIN
 from pytest_flux.protocol.jobspec import system_attributes
-from pytest_flux.protocol.resource_set import ResourceSet, children_text
+from pytest_flux.protocol.resource_set import ResourceSet, children_text, resources_from_config
 from pytest_flux.protocol.schedulers import FEASIBILITY, QMANAGER, RESOURCE
 from pytest_flux.system.unpatched import open
 
@@ -103,9 +103,14 @@ class Judge:
         for name in _REMOVED:
             if name in loaded:
                 ask(flux, "module.remove", {"name": name})
-        with open(path, "w", encoding="utf-8") as file:
-            json.dump(resources.encode(), file)
-        flux.rpc("config.load", {**site.config, "resource": {"path": path, "noverify": True}}).get()
+        if site.entries and resources_from_config(site.entries) == resources:
+            # Where possible, the broker reads the user's description of the nodes, which verifies our reading too.
+            nodes: dict[str, object] = {"config": site.entries}
+        else:
+            nodes = {"path": path}
+            with open(path, "w", encoding="utf-8") as file:
+                json.dump(resources.encode(), file)
+        flux.rpc("config.load", {**site.config, "resource": {**nodes, "noverify": True}}).get()
         # The queue policy stays fcfs, under which an idle instance either starts a job or denies it.
         fluxion = {RESOURCE: [f"match-policy={site.match_policy}"], FEASIBILITY: [], QMANAGER: []}
         modules = {"resource": ["monitor-force-up"], **(fluxion if site.match_policy else {"sched-simple": []})}

@@ -24,7 +24,7 @@ class Site(NamedTuple):
 
     ``config`` contains the ADMISSION_TABLES. ``resources`` is the scheduler's R, or None if the scheduler is not one
     of Flux's own. ``match_policy`` is Fluxion's, or None for sched-simple. ``has_plugins`` means that the instance
-    has validators or frobnicators that are missing from ``config``.
+    has validators or frobnicators that are missing from ``config``. ``entries`` is ``[[resource.config]]``.
     """
 
     config: dict[str, Any]
@@ -34,6 +34,7 @@ class Site(NamedTuple):
     has_banks: bool
     has_plugins: bool = False
     is_pedantic: bool = False
+    entries: list[dict[str, Any]] | None = None
 
 
 def ask_site(flux: Flux) -> Site:

@@ -62,6 +62,7 @@ class SubmissionLog:
         return {
             "config": {name: config[name] for name in job_spool.ADMISSION_TABLES if name in config},
             "resources": self._encoded[1],
+            "entries": config.get("resource", {}).get("config"),
             "hostlist": self._attributes.get("hostlist"),
             "match_policy": getattr(scheduler, "match_policy_name", None),
             "is_pedantic": pedantic.is_enabled(),

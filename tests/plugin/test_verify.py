@@ -1,0 +1,232 @@
+"""``--flux-verify``. Where no Flux is installed, a second embedded broker plays the real one."""
+
+from __future__ import annotations
+
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+import pytest_flux
+
+pytestmark = pytest.mark.since("0.88", "the embedded broker makes the decisions of that release")
+
+SITE = """
+policy.jobspec.defaults.system = {queue = "cpu", duration = "30m"}
+resource.exclude = "login1"
+resource.config = [
+    {hosts = "login1,cpu[1-8]", cores = "0-7", properties = ["cpu"]},
+    {hosts = "gpu[1-2]", cores = "0-15", gpus = "0-3", properties = ["gpu"]},
+]
+queues.cpu = {requires = ["cpu"], policy.limits.duration = "2h"}
+queues.gpu = {requires = ["gpu"]}
+"""
+WITHOUT_REAL_FLUX = """
+from pytest_flux.plugin import verify
+
+verify.find_real_flux = lambda environ: ("embedded", "flux-core 0")
+"""
+# Notes each start of a judge and each request that it gets, in any process.
+COUNTING = """
+from pytest_flux.verify.judge import Judge
+
+def count(name):
+    original = getattr(Judge, name)
+    def counting(*arguments):
+        with open("calls", "a") as file:
+            print(name, file=file)
+        return original(*arguments)
+    setattr(Judge, name, counting)
+
+count("_start")
+count("_answer")
+"""
+
+
+def module(*commands: str, settings: str = "") -> str:
+    """A test module that runs each command in a test of its own, and passes whatever happens."""
+    return f"""
+import pytest
+
+@pytest.mark.flux(cluster="site.toml", {settings})
+@pytest.mark.parametrize("number", range({len(commands)}))
+def test_it(flux_instance, tmp_path, number):
+    flux_instance.run({commands!r}[number], cwd=tmp_path)
+"""
+
+
+@pytest.fixture
+def project(engine, pytester):
+    pytester.makefile(".toml", site=SITE)
+    pytester.makeconftest(COUNTING + (WITHOUT_REAL_FLUX if engine == "embedded" else ""))
+    return pytester.path
+
+
+@pytest.fixture
+def verify(project, run):
+    return lambda source, *arguments: run(source, "--flux-broker=auto", "--flux-verify", *arguments)
+
+
+def test_each_kind_of_request_is_checked_and_none_runs_again(verify, project):
+    commands = (
+        f"flux run sh -c 'echo ran >>{project}/ran'",
+        "flux submit -t 3h true; flux submit -N9 true",
+        "flux alloc -N2 sh -c 'flux run -N2 true; flux run -N3 true; flux run -q cpu true'",
+        "flux submit --dependency=afterok:$(flux submit true) true; flux submit --dependency=nosuch:1 true",
+    )
+    result = verify(module(*commands, settings="role='guest', clock='auto'"), "--flux-require=system")
+    assert result.ret == 0
+    result.stdout.fnmatch_lines(["10 requests of 4 tests agree with flux-core 0*; 0 not checked"])
+    assert (project / "ran").read_text() == "ran\n"
+    assert (project / "calls").read_text().count("_start") == 2
+
+
+@pytest.mark.parametrize("option", ["-n2", "--flux-scope=session", "--flux-pedantic"])
+def test_identical_requests_are_judged_once(verify, project, option):
+    result = verify(module(*["flux run -n2 true"] * 3), option)
+    result.stdout.fnmatch_lines(["3 requests of 3 tests agree with *; 0 not checked"])
+    assert (project / "calls").read_text().split() == ["_start", "_start", "_answer", "_answer"]
+
+
+def test_hosts_are_those_of_the_allocation(verify):
+    inside = "flux run --requires=host:cpu2 true; flux run --requires=host:cpu3 true"
+    result = verify(module(f"flux alloc -N1 --requires=host:cpu2 sh -c '{inside}'"))
+    result.stdout.fnmatch_lines(["3 requests of 1 test agree with *; 0 not checked"])
+
+
+def test_fixtures_and_standalone_instances_count_but_other_users_do_not(verify):
+    result = verify("""
+        import pytest, pytest_flux
+
+        @pytest.fixture
+        def busy(flux_instance):
+            flux_instance.submit_mock("1h")
+            flux_instance.other_users.submit("1h")
+            yield
+            flux_instance.submit_mock("2h")
+
+        def test_it(busy, monkeypatch):
+            with pytest_flux.start(2, broker="embedded") as flux:
+                flux.submit_mock("1h", nodes=2)
+            monkeypatch.setenv("PATH", "/nowhere")
+    """)
+    result.assert_outcomes(passed=1)
+    result.stdout.fnmatch_lines(["3 requests of 1 test agree with *; 0 not checked"])
+
+
+@pytest.mark.parametrize(
+    ("command", "settings", "reason"),
+    [
+        ("flux submit --urgency=20 true", "role='guest'", "only the instance owner"),
+        ("flux submit true", "conf={'banks': {'lab': {}}}", "the bank"),
+        ("flux submit --dependency=afterok:1 true", "", "job not found"),
+        ("flux queue disable -a -m closed; flux submit true", "", "is disabled: closed"),
+        ("flux jobtap remove .limit-duration; flux submit -t 3h true", "", "changed modules or plugins"),
+        ("flux module remove sched-simple; flux submit true", "", "replaced the scheduler"),
+        ("flux submit --requires=rank:1 true", "", "a constraint on ranks"),
+        ("echo '{' | flux job submit", "", "no readable jobspec"),
+    ],
+)
+def test_unchecked_requests_do_not_count_as_agreeing(verify, command, settings, reason):
+    result = verify(module(command, settings=settings))
+    result.assert_outcomes(passed=1)
+    result.stdout.fnmatch_lines(["0 requests of 0 tests agree *; 1 not checked", f"  1 not checked: *{reason}*"])
+
+
+@pytest.mark.parametrize("source", [module("flux uptime"), "def test_it(): pass"], ids=["no job", "no instance"])
+def test_a_run_that_checked_nothing_fails_if_a_real_flux_is_required(verify, source):
+    assert verify(source).ret == 0
+    assert verify(source, "--flux-require=system").ret == 1
+
+
+def test_a_real_flux_that_does_not_start_fails_the_test(run, pytester):
+    pytester.makefile(".toml", site=SITE)
+    pytester.makeconftest(WITHOUT_REAL_FLUX.replace("embedded", shutil.which("false")))
+    result = run(module("flux submit true"), "--flux-verify")
+    result.assert_outcomes(failed=1)
+    result.stdout.fnmatch_lines(["flux: cannot verify the requests with *", "0 requests *; 1 not checked"])
+
+
+def test_a_path_may_follow_the_option(verify, pytester):
+    option = "def pytest_addoption(parser): parser.addoption('--mine', action='store_true')"
+    pytester.makepyfile(**{"chosen/test_chosen": module("flux submit true"), "chosen/conftest": option})
+    verify("def test_other(): assert False", "chosen", "--mine").assert_outcomes(passed=1)
+
+
+@pytest.mark.parametrize(
+    ("options", "message"),
+    [
+        (["--flux-verify"], "needs an installed flux-core"),
+        (["--flux-verify="], "expected no value, or a URI"),
+        (["--flux-verify=cluster"], "expected no value, or a URI"),
+        (["--flux-verify", "--flux-attach"], "cannot be combined"),
+    ],
+)
+@pytest.mark.usefixtures("no_flux_on_path")
+def test_usage_errors(run, options, message):
+    result = run("def test_it(): pass", *options)
+    assert result.ret == pytest.ExitCode.USAGE_ERROR
+    result.stderr.fnmatch_lines([f"*--flux-verify*{message}*"])
+
+
+def test_an_unreachable_site_is_a_usage_error(verify, project):
+    result = verify("def test_it(): pass", f"local://{project}/none")
+    result.stderr.fnmatch_lines(["*cannot read the site*"])
+
+
+@pytest.mark.parametrize("workers", ["-n0", "-n1"])
+def test_a_guest_finds_what_has_changed_at_the_site(verify, pytester, workers):
+    changed = pytester.makefile(".toml", changed=SITE.replace("2h", "1h").replace("1-8", "1-6"))
+    source = module("flux submit true", "flux submit -t 90m true", "flux submit -N8 true", "flux submit -N9 true")
+    with pytest_flux.start(broker="embedded", role="guest", cluster=changed) as site:
+        result = verify(source, f"--flux-verify={site.uri}", workers)
+        assert site.rpc("job-ingest.stats-get")["pipeline"]["validator"]["requests"] == 0
+    result.assert_outcomes(passed=2, failed=2)
+    assert result.ret == 1
+    result.stdout.fnmatch_lines_random(
+        [
+            '  request: *"duration": 5400*',
+            "  embedded broker: allocated: cpu1/core0; defaults *",
+            "  flux-core *: rejected: requested duration (1.5h) exceeds policy limit of 1h*",
+            "  flux-core *: accepted, but denied by the scheduler: *",
+            "2 requests of 2 tests agree with *; 2 disagree; 0 not checked",
+            '  queues.cpu.policy.limits.duration: "2h" here, "1h" at the site',
+            "  cpu[7-8]: core[0-7] cpu here, absent at the site",
+        ]
+    )
+
+
+_PIPELINE = "embedded/broker/jobs/pipeline.py"
+BREAKAGES = {
+    "queue limit": (_PIPELINE, "duration > limit or", "duration > 2 * limit or", "-t 3h"),
+    "default": (_PIPELINE, 'system["duration"] = parse', 'system["duration"] = 2 * parse', "-n1"),
+    "GPU count": ("protocol/jobspec.py", 'found["gpu"],', 'min(found["gpu"], 1),', "-q gpu -g2"),
+    "exclusivity": ("embedded/broker/jobs/request.py", "exclusive)", "False)", "-N1 --exclusive"),
+    "constraint": ("embedded/broker/jobs/request.py", "if constraint else None", "and None", "--requires=host:cpu5"),
+}
+
+
+@pytest.mark.slow
+@pytest.mark.system_flux
+@pytest.mark.parametrize("name", BREAKAGES)
+def test_a_broken_embedded_broker_is_caught(system_flux, pytester, monkeypatch, name):
+    file, right, wrong, options = BREAKAGES[name]
+    path = shutil.copytree(Path(pytest_flux.__file__).parent, pytester.path / "copy" / "pytest_flux") / file
+    pytester.makefile(".toml", site=SITE)
+    command = [
+        sys.executable,
+        "-m",
+        "pytest",
+        "--flux-verify",
+        pytester.makepyfile(module(f"flux submit {options} true")),
+    ]
+    monkeypatch.setenv("PATH", str(Path(system_flux).parent), prepend=":")
+    monkeypatch.setenv("PYTHONPATH", str(pytester.path / "copy"))
+    assert subprocess.run(command).returncode == 0
+    assert path.read_text().count(right) == 1
+    path.write_text(path.read_text().replace(right, wrong))
+    done = subprocess.run(command, capture_output=True, text=True)
+    assert done.returncode == 1
+    assert "disagrees about 1 request" in done.stdout
