@@ -230,6 +230,7 @@ class Subsystems:
                 self._groups,
                 self.kvs,
                 self.enclosing,
+                powered_off=self._router.powered_off,
                 since=self._started if is_implicit else self._reactor.clock.time(),
                 is_strict=not is_implicit,
                 force_up="monitor-force-up" in options or bool(self._attributes.condensed_size),

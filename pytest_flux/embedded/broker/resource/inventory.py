@@ -177,6 +177,7 @@ class Inventory:
         kvs: Kvs,
         enclosing: Enclosing | None,
         *,
+        powered_off: set[int],
         since: float,
         is_strict: bool = False,
         force_up: bool = False,
@@ -199,7 +200,8 @@ class Inventory:
         self.torpid: set[int] = set()
         self.excluded: set[int] = set()
         self.lost: set[int] = set()
-        self._powered_off: set[int] = set()
+        # The router's set, which outlives a reload of the resource module.
+        self._powered_off = powered_off
         self.is_muted = self._watching = False
         self._since = since
         self.journal = Journal(kvs, self._time)

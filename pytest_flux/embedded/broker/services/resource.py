@@ -158,10 +158,6 @@ class ResourceService(Service):
         ranks = request.field("ranks", str, None) or str(request.field("rank", int))
         on, nodes = request.field("on", bool), set(decode_idset(ranks))
         self._inventory.power(nodes, on=on)
-        if on:
-            self.router.powered_off -= nodes
-        else:
-            self.router.powered_off |= nodes
 
         def done(_: Message) -> None:
             for listener in () if on else self.router.on_power_off[:]:
