@@ -184,3 +184,13 @@ def unpack(table: object, kinds: dict[str, type], *, required: tuple[str, ...] =
     unknown = [name for name in table if name not in kinds]
     if strict and unknown:
         raise ProtocolError(f"{len(unknown)} object item(s) left unpacked: {', '.join(unknown)}")
+
+
+def merge_tables(config: dict[str, Any], added: dict[str, Any]) -> None:
+    """Merge ``added`` into ``config``: tables are merged recursively, other values are replaced."""
+    for key, value in added.items():
+        present = config.get(key)
+        if isinstance(present, dict) and isinstance(value, dict):
+            merge_tables(present, value)
+        else:
+            config[key] = value

@@ -23,6 +23,7 @@ from pytest_flux.embedded.bindings.rpc import (
     call_json,
     flux_rpc_get,
     get_attribute,
+    put_member,
     response_json,
     response_member,
 )
@@ -184,17 +185,7 @@ def flux_job_submit(h: Handle, jobspec: Any, urgency: int, flags: int) -> Any:
 @function("flux_future_t *, flux_jobid_t * -> int")
 def flux_job_submit_get_id(f: Future, id: Any) -> int:
     """The id of a job that was submitted: job.h."""
-    return _give(f, "id", id)
-
-
-def _give(future: Any, member: str, target: Any) -> int:
-    if future is NULL:
-        return int(fail(errno.EINVAL))
-    value = response_member(future, member)
-    if value is None:
-        return -1
-    put(target, chars(value) if isinstance(value, str) else value)
-    return 0
+    return put_member(f, "id", id)
 
 
 @function("char *, bool, uint32_t *, flux_error_t * -> char *")
@@ -260,13 +251,13 @@ def flux_job_wait(h: Handle, id: int) -> Any:
 @function("flux_future_t *, bool *, char ** -> int")
 def flux_job_wait_get_status(f: Future, success: Any, errstr: Any) -> int:
     """Whether a job succeeded, and the error text if not: job.h."""
-    return -1 if _give(f, "success", success) < 0 else _give(f, "errstr", errstr)
+    return -1 if put_member(f, "success", success) < 0 else put_member(f, "errstr", errstr)
 
 
 @function("flux_future_t *, flux_jobid_t * -> int")
 def flux_job_wait_get_id(f: Future, id: Any) -> int:
     """The id of the job that ended: job.h."""
-    return _give(f, "id", id)
+    return put_member(f, "id", id)
 
 
 @function("int, flux_error_t * -> int")

@@ -30,6 +30,7 @@ from pytest_flux.embedded.bindings.rpc import (
     STREAMING,
     call_json,
     get_attribute,
+    put_member,
     response_json,
     response_member,
 )
@@ -470,14 +471,6 @@ def flux_kvs_commit(h: Handle, ns: Any, flags: int, txn: Any) -> Any:
     return call_json(h, "kvs.commit", {"namespace": _namespace(ns), "flags": flags, "ops": txn.ops})
 
 
-def _give(future: Future, member: str, target: Any) -> int:
-    value = response_member(future, member)
-    if value is None:
-        return -1
-    target[0] = chars(value) if isinstance(value, str) else value
-    return 0
-
-
 def _give_root(future: Future, target: Any) -> int:
     ref = response_member(future, "rootref")
     if ref is None:
@@ -489,13 +482,13 @@ def _give_root(future: Future, target: Any) -> int:
 @function("flux_future_t *, char ** -> int")
 def flux_kvs_commit_get_rootref(f: Future, rootref: Any) -> int:
     """The blobref of the root after a commit: flux_kvs_commit(3)."""
-    return _give(f, "rootref", rootref)
+    return put_member(f, "rootref", rootref)
 
 
 @function("flux_future_t *, int * -> int")
 def flux_kvs_commit_get_sequence(f: Future, rootseq: Any) -> int:
     """The version of the KVS after a commit: flux_kvs_commit(3)."""
-    return _give(f, "rootseq", rootseq)
+    return put_member(f, "rootseq", rootseq)
 
 
 @function("flux_future_t *, char ** -> int")
@@ -518,7 +511,7 @@ def flux_kvs_getroot(h: Handle, ns: Any, flags: int) -> Any:
 @function("flux_future_t *, char ** -> int")
 def flux_kvs_getroot_get_blobref(f: Future, blobref: Any) -> int:
     """The blobref of the root: flux_kvs_getroot(3)."""
-    return _give(f, "rootref", blobref)
+    return put_member(f, "rootref", blobref)
 
 
 @function("flux_future_t *, char ** -> int")
@@ -530,7 +523,7 @@ def flux_kvs_getroot_get_treeobj(f: Future, treeobj: Any) -> int:
 @function("flux_future_t *, int * -> int")
 def flux_kvs_getroot_get_sequence(f: Future, seq: Any) -> int:
     """The version of the KVS: flux_kvs_getroot(3)."""
-    return _give(f, "rootseq", seq)
+    return put_member(f, "rootseq", seq)
 
 
 @function("flux_future_t *, uint32_t * -> int")
@@ -580,7 +573,7 @@ def flux_kvs_get_version(h: Handle, ns: Any, versionp: Any) -> int:
     future = call_json(h, "kvs.getroot", {"namespace": _namespace(ns), "flags": 0})
     if future is NULL:
         return -1
-    result = _give(future, "rootseq", versionp)
+    result = put_member(future, "rootseq", versionp)
     future.destroy()
     return result
 

@@ -260,3 +260,14 @@ def flux_rpc_get_matchtag(f: Future) -> int:
 def flux_rpc_get_nodeid(f: Future) -> int:
     """The rank that a request was sent to: flux_rpc(3)."""
     return FLUX_NODEID_ANY if f.rpc is None else f.rpc.nodeid
+
+
+def put_member(future: Any, member: str, target: Any) -> int:
+    """Store one member of a response in an output parameter. Return 0, or -1 with errno set."""
+    if future is NULL:
+        return int(fail(errno.EINVAL))
+    value = response_member(future, member)
+    if value is None:
+        return -1
+    put(target, chars(value) if isinstance(value, str) else value)
+    return 0

@@ -16,6 +16,7 @@ from datetime import date, datetime, time
 from pytest_flux.embedded.broker.core.files import read_regular
 from pytest_flux.embedded.text_file import checked_text, read_text
 from pytest_flux.protocol.errors import ProtocolError
+from pytest_flux.protocol.json_value import merge_tables
 from pytest_flux.protocol.limits import MAX_CONFIG_FILE
 
 TYPE_CHECKING = False
@@ -51,7 +52,7 @@ def load_config(path: str, *, waits: bool = False) -> Config:
     config: Config = {}
     for name in names:
         if name.endswith(".toml") and not name.startswith("."):
-            _merge(config, _read(f"{path}/{name}", waits=waits))
+            merge_tables(config, _read(f"{path}/{name}", waits=waits))
     return config
 
 
@@ -69,16 +70,16 @@ def update_config(config: Config, value: str) -> None:
         except _ParserError as error:
             raise ConfigError(f"inline JSON: {error}") from None
         assert isinstance(added, dict)  # JSON that begins with a brace is an object
-        _merge(config, added)
+        merge_tables(config, added)
     elif is_long:
         try:
-            _merge(config, _parse_toml(value, "converting inline TOML to JSON"))
+            merge_tables(config, _parse_toml(value, "converting inline TOML to JSON"))
         except _ParserError as error:
             raise ConfigError(f"line {error.line}: {error}") from None
     elif "=" in value:
         _set_key(config, *value.split("=", 1))
     else:
-        _merge(config, _read(value, waits=True))
+        merge_tables(config, _read(value, waits=True))
 
 
 _MAX_DOTS = 1000
@@ -91,16 +92,6 @@ class _ParserError(Exception):
     def __init__(self, text: str, line: int) -> None:
         super().__init__(text)
         self.line = line
-
-
-def _merge(config: Config, added: Config) -> None:
-    """Merge ``added`` into ``config``: tables are merged recursively, other values are replaced."""
-    for key, value in added.items():
-        present = config.get(key)
-        if isinstance(present, dict) and isinstance(value, dict):
-            _merge(present, value)
-        else:
-            config[key] = value
 
 
 def _read(path: str, *, waits: bool) -> Config:

@@ -24,6 +24,7 @@ from pytest_flux.embedded.commands.submit.submit import attach, print_jobspec, s
 from pytest_flux.embedded.text_file import read_stdin, read_text
 from pytest_flux.protocol.fluid import f58
 from pytest_flux.protocol.idset import decode_idset, encode_idset
+from pytest_flux.protocol.json_value import merge_tables
 from pytest_flux.protocol.options import Option, OptionExit
 from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.protocol.text import split_words
@@ -109,23 +110,15 @@ def _config(request: Request) -> dict[str, Any] | None:
     config: dict[str, Any] = {}
     for text in request.all("conf"):
         if "\n" in text:
-            _merge(config, _parse_text(text))
+            merge_tables(config, _parse_text(text))
         elif "=" in text:
             path, _, value = text.partition("=")
             set_dotted(config, path, json_or_text(value), f"failed to set {path} to {value}")
         elif text.endswith((".toml", ".json")):
-            _merge(config, _parse_file(text))
+            merge_tables(config, _parse_file(text))
         else:
-            _merge(config, _parse_file(_find(text)))
+            merge_tables(config, _parse_file(_find(text)))
     return config if request.has("conf") else None
-
-
-def _merge(config: dict[str, Any], more: dict[str, Any]) -> None:
-    for key, value in more.items():
-        if isinstance(value, dict) and isinstance(config.get(key), dict):
-            _merge(config[key], value)
-        else:
-            config[key] = value
 
 
 def _parse_text(text: str) -> dict[str, Any]:
