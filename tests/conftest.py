@@ -93,8 +93,6 @@ def pytest_configure() -> None:
     for name in list(os.environ):
         if name.startswith(("FLUX_", "PMI_", "PMIX_")):
             del os.environ[name]
-    # As after a login. Otherwise the profile of an installed Lmod would replace BASH_ENV.
-    os.environ.setdefault("MODULEPATH_ROOT", "/usr/share/modulefiles")
 
 
 def pytest_runtest_setup(item: pytest.Item) -> None:

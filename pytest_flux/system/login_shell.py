@@ -4,7 +4,8 @@ Many batch scripts start with ``#!/bin/bash -l``, and many profiles set PATH fro
 run instead of its stand-in. After the profile, a non-interactive bash reads the file named by BASH_ENV. Ours
 (``embedded/libexec/login.bash``) puts the directories back, and then reads the user's file.
 
-A profile that sets BASH_ENV, as Lmod's does at the first login, leaves us only bash's handler of unknown commands.
+Lmod's profile replaces BASH_ENV at the first login, and bash has no later hook. But the profile then reads the new
+file, which calls ``unalias``. So we export a function of that name, which makes the new file the user's.
 """
 
 from __future__ import annotations
@@ -21,10 +22,9 @@ _USERS_SCRIPT = "PYTEST_FLUX_BASH_ENV"
 SCRIPT = os.path.join(os.path.dirname(os.path.dirname(os.path.abspath(__file__))), "embedded/libexec/login.bash")
 
 _PROFILES = "/etc/profile.d"
-_HANDLER = "BASH_FUNC_command_not_found_handle%%"
-_RETRY_WITH_OUR_PATH = (
-    '() { shopt -q login_shell && PATH=${PYTEST_FLUX_PATH-}:$PATH && type -P -- "$1" >/dev/null && exec -- "$@";'
-    ' echo "${BASH_SOURCE[1]:-$0}: line $BASH_LINENO: $1: command not found" >&2; return 127; }'
+_UNALIAS = (
+    "() { if [[ ${BASH_SOURCE[1]-} -ef ${BASH_ENV-} ]]; then"
+    ' export PYTEST_FLUX_BASH_ENV="$BASH_ENV" BASH_ENV="${PYTEST_FLUX_LOGIN-$BASH_ENV}"; fi; builtin unalias "$@"; }'
 )
 _sets_bash_env: dict[str, bool] = {}
 """Cached for each file in _PROFILES."""
@@ -62,7 +62,7 @@ def keep_our_commands(environ: MutableMapping[str, str], flux_directory: str) ->
     keep_directories(environ, [place for place in places if place in ours])
     if _profile_sets_bash_env():
         # Not on other machines, where tools that copy their environment may never have met an exported function.
-        environ.setdefault(_HANDLER, _RETRY_WITH_OUR_PATH)
+        environ.update({"BASH_FUNC_unalias%%": _UNALIAS, "PYTEST_FLUX_LOGIN": SCRIPT})
 
 
 def _profile_sets_bash_env() -> bool:

@@ -59,11 +59,10 @@ def test_our_flux_replaces_an_installed_one_but_not_the_tests_own(bash, tmp_path
 def test_a_profile_that_sets_bash_env(bash, monkeypatch, tmp_path):
     monkeypatch.setattr(login_shell, "_PROFILES", str(tmp_path))
     monkeypatch.setattr(login_shell, "_sets_bash_env", {})
-    (tmp_path / "modules.sh").write_text("export BASH_ENV=/dev/null PATH=/nowhere\n")
-    (tmp_path / "script").write_text("\nPATH=/nowhere; flux\n")
-    assert bash("-lc", "flux", profile=". ~/modules.sh")[:2] == (0, "ours\n")
-    for arguments in (["script"], ["-c", "missing"]):
-        assert bash(*arguments) == bash(*arguments, is_ours=False)
+    (tmp_path / "lmod.sh").write_text("export BASH_ENV=~/init PATH=/nowhere\n. ~/init\n")
+    (tmp_path / "init").write_text("unalias ml 2>/dev/null; echo init\n")
+    assert bash("-lc", "exec flux", profile=". ~/lmod.sh")[:2] == (0, "init\ninit\nours\n")
+    assert bash("-c", "alias a=b; unalias a; alias") == (0, "", "")
 
 
 def test_a_submitted_login_shell_finds_flux(tmp_path, no_flux_on_path):

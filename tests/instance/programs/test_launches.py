@@ -97,6 +97,8 @@ def test_a_login_shell_finds_the_stand_in_and_reads_the_users_file(flux, tmp_pat
     (tmp_path / ".bash_profile").write_text("PATH=/usr/bin:/bin\n")
     (tmp_path / "users").write_text("STATUS=4\n")
     monkeypatch.setenv("BASH_ENV", str(tmp_path / "users"))
+    # As after a login. Otherwise the profile of an installed Lmod would replace the user's file.
+    monkeypatch.setenv("MODULEPATH_ROOT", "/")
     uname = flux.program("uname", lambda call: int(call.argv[1]))
     assert flux.submit(["bash", "-lc", "uname $STATUS"], env={"HOME": str(tmp_path)}).wait() == 4
     uname._finish()

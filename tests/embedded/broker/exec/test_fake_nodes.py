@@ -87,9 +87,7 @@ def test_hostname_variable_and_login_shells(tmp_path: Path, pedantic: bool) -> N
     (tmp_path / ".bash_profile").write_text("PATH=/usr/bin:/bin\n")
     script = "echo $HOSTNAME $(printenv HOSTNAME) $(hostname) $(flux getattr rank)"
     with start(tmp_path, pedantic=pedantic) as instance:
-        # MODULEPATH_ROOT keeps the profile of an installed Lmod from replacing BASH_ENV.
-        environ = {"PATH": os.defpath, "HOME": str(tmp_path), "MODULEPATH_ROOT": "/"}
-        job = instance.submit(["bash", "-lc", script], environment=environ)
+        job = instance.submit(["bash", "-lc", script], environment={"PATH": os.defpath, "HOME": str(tmp_path)})
         assert job.output(text=True).stdout.split() == ["debug1"] * (2 if pedantic else 3) + ["0"]
 
 
