@@ -28,6 +28,9 @@ VARIABLE = "PYTEST_FLUX_PEDANTIC"
 PREFIX = "flux-start: not portable: "
 """The start of each report on stderr."""
 
+ABOUT_SITE = "cluster: "
+"""The start of a report about a site's files. It is the same for all tests, so the summary shows it once."""
+
 report: Callable[[str], None] | None = None
 """Reports a message, if this process is a broker. Other processes ask the broker at FLUX_URI."""
 

@@ -38,9 +38,8 @@ def install() -> ExitStack:
         return stack
     _forget_uname()
     stack.callback(_forget_uname)
-    _replace_references(stack, posix.uname, uname)
-    for function in (gethostname, gethostbyname, gethostbyname_ex, gethostbyaddr):
-        _replace_references(stack, getattr(_REAL, function.__name__), function)
+    functions = (gethostname, gethostbyname, gethostbyname_ex, gethostbyaddr)
+    _replace_globals(stack, {posix.uname: uname, **{getattr(_REAL, each.__name__): each for each in functions}})
     _replace(stack, _REAL, "getaddrinfo", _wrap_getaddrinfo(_REAL.getaddrinfo))
     # A test that blocks the network may have replaced the class by a function.
     for name in {"bind", "connect", "connect_ex", "sendto"}.intersection(dir(socket.socket)):
@@ -162,13 +161,16 @@ class _ZmqFinder:
         return spec
 
 
-def _replace_references(stack: ExitStack, original: Callable[..., Any], replacement: object) -> None:
-    """Replace a function in every module that has imported it. A test's own patch stays in place."""
+def _replace_globals(stack: ExitStack, replacements: dict[object, object]) -> None:
+    """Replace built-in functions in every module that has them, by any name. A test's own patch stays in place."""
+    built_in = type(len)
     for name, module in list(sys.modules.items()):
-        is_exempt = name in ("_socket", "posix") or name.startswith("pytest_flux.")
         # Any access to a lazy module, which has another type, would load it.
-        if not is_exempt and type(module) is type(sys) and vars(module).get(original.__name__) is original:
-            _replace(stack, module, original.__name__, replacement)
+        if name in ("_socket", "posix") or name.startswith("pytest_flux.") or type(module) is not type(sys):
+            continue
+        for key, value in list(vars(module).items()):
+            if type(value) is built_in and value in replacements:
+                _replace(stack, module, key, replacements[value])
 
 
 def _replace(stack: ExitStack, owner: object, name: str, replacement: object) -> None:

@@ -98,7 +98,7 @@ LENIENCIES = {
     ),
     "the site's scripts are dropped": (
         ENOTSUP,
-        "scripts of the site were dropped ({scripts}); there they delay each job, post events and hold its nodes",
+        "cluster: scripts were dropped ({scripts}); at the site they delay each job, post events and hold its nodes",
     ),
     "there may be room again": (
         ENOSPC,

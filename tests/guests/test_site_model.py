@@ -9,6 +9,7 @@ import socket
 import sys
 from contextlib import ExitStack
 from socket import gethostname
+from socket import gethostname as renamed
 
 import pytest
 
@@ -28,7 +29,7 @@ allow-guest-user = true
 [exec]
 imp = "/usr/libexec/flux/flux-imp"
 [job-manager]
-plugins = [{load = "perilog.so"}, {load = "mf_priority.so"}]
+plugins = [{load = "perilog.so"}, {load = "other.so"}]
 prolog = {per-rank = true, timeout = "10m"}
 epilog = {command = ["/no/such/epilog"]}
 housekeeping = {release-after = "30s"}
@@ -112,6 +113,21 @@ def test_default_mode_reports_dropped_scripts_once(start):
     assert site.log.count("dropped (prolog, epilog, housekeeping)") == 1
 
 
+def test_a_duration_applies_in_the_default_mode(start):
+    site = start(SCRIPTS + "[pytest-flux]\nprolog = 0.01", pedantic=False)
+    assert events(site, site.submit("true")).keys() & {"prolog-finish", "epilog-start"} == {"prolog-finish"}
+    assert "dropped (epilog, housekeeping)" in site.log
+
+
+def test_fill_takes_the_nodes_in_housekeeping(start):
+    site = start(SCRIPTS, clock="manual")
+    site.submit_mock("1m", nodes=2, exclusive=True)
+    site.wait_all()
+    site.other_users.fill()
+    site.clock.advance(10)
+    assert free(site) == 0
+
+
 def test_duration_without_a_script_is_reported(start):
     assert "pytest-flux.epilog has no effect" in start("[pytest-flux]\nepilog = 3").log
 
@@ -170,7 +186,7 @@ def test_python_has_the_name_of_its_node(start, prefix, hosts):
 def test_name_in_the_process_of_the_test(start, monkeypatch):
     site, real = start(), platform.node()
     with site.environ():
-        assert gethostname() == socket.gethostname() == platform.node() == "peak1.invalid"
+        assert renamed() == gethostname() == socket.gethostname() == platform.node() == "peak1.invalid"
     assert gethostname() == os.uname().nodename == platform.node() == real
     monkeypatch.setattr(socket, "gethostname", lambda: "mine")
     with site.environ():

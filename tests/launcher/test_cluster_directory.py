@@ -38,6 +38,13 @@ def test_damaged_banks_are_an_error(site):
         notes()
 
 
+def test_forgotten_banks_are_reported(site):
+    (site / "conf.d/plugins.toml").write_text('job-manager.plugins = [{load = "mf_priority.so"}]')
+    assert "every bank is accepted" in notes()[0]
+    (site / "banks.json").write_text(json.dumps([BANK]))
+    assert notes() == ()
+
+
 def test_empty_file_is_named(site):
     (site / "banks.json").touch()
     assert notes("banks.json") == ("banks.json is unused, because it is empty",)

@@ -42,8 +42,11 @@ def _replace_scripts(config: dict[str, Any], model: dict[str, Any]) -> None:
     dropped = {name: table for name, table in model.get("dropped", {}).items() if name not in manager}
     for name in SCRIPTS:
         if name in model and name not in dropped and pedantic.report is not None:
-            pedantic.report(f"{_TABLE}.{name} has no effect, because no {name} of the site was dropped")
-    if dropped and not pedantic.tolerate("the site's scripts are dropped", scripts=", ".join(dropped)):
+            pedantic.report(f"{pedantic.ABOUT_SITE}{_TABLE}.{name} has no effect, because no {name} was dropped")
+    untimed = [name for name in dropped if name not in model]
+    if untimed and pedantic.tolerate("the site's scripts are dropped", scripts=", ".join(untimed)):
+        dropped = {name: table for name, table in dropped.items() if name in model}
+    if dropped:
         idle = {name: {**table, "command": [IDLE, str(model.get(name, "1s"))]} for name, table in dropped.items()}
         config["job-manager"] = manager | idle
 

@@ -19,6 +19,7 @@ from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.json_value import compact
 from pytest_flux.protocol.signed_jobspec import sign_none
 from pytest_flux.protocol.simulated_users import MAX_USERS, SIMULATED_USERIDS
+from pytest_flux.protocol.site_model import is_idle
 from pytest_flux.simtime.clock import seconds_of
 from pytest_flux.system import waiting
 
@@ -93,7 +94,11 @@ class OtherUsers:
         if type(seed) is not int:
             raise TypeError(f"other_users.fill(seed={seed!r}): expected an integer")
         planner, flux = LoadPlanner(seed, users, _runtime_range(runtime)), self._owner()
-        config, resources = flux.rpc("config.get", {}, nodeid=0).get(), Resources(flux).list()
+        config = flux.rpc("config.get", {}, nodeid=0).get()
+        if is_idle(config.get("job-manager", {}).get("housekeeping")):
+            # These nodes have no job, and would be free a moment later.
+            flux.rpc("job-manager.skip-scripts", {"ids": []}, nodeid=0).get()
+        resources = Resources(flux).list()
         policies = [read_policy(config, name, resources.up) for name in _choose_queues(flux, config, queue)]
         queues = [policy for policy in policies if policy.smallest <= policy.largest]
         if not queues:

@@ -12,7 +12,7 @@ import json
 
 from pytest_flux.embedded.broker.resource.config import configured_resources
 from pytest_flux.launcher.cluster.access import with_access
-from pytest_flux.launcher.cluster.banks import has_only_users, with_banks
+from pytest_flux.launcher.cluster.banks import has_only_users, missing_banks, with_banks
 from pytest_flux.launcher.cluster.files import Site, read_site
 from pytest_flux.launcher.cluster.mistakes import check, check_queues
 from pytest_flux.launcher.cluster.nodes import with_fake_nodes
@@ -67,6 +67,6 @@ def with_cluster(spec: LaunchSpec, paths: Sequence[str]) -> LaunchSpec:
         size=1 if spec.size is None else spec.size,
         conf=(*conf, *spec.conf),
         setattrs=setattrs,
-        notes=site.notes(),
+        notes=site.notes() + missing_banks(site, spec.conf),
         scheduler=spec.scheduler or ("fluxion" if config.keys() & FLUXION_MODULES else None),
     )

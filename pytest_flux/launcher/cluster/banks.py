@@ -21,6 +21,14 @@ def has_only_users(site: Site) -> bool:
     return bool(tables & {BANKS, TABLE}) and tables <= {*RECORDS, TABLE, "access"} and site.resource_set is None
 
 
+def missing_banks(site: Site, conf: tuple[str, ...]) -> tuple[str, ...]:
+    """A note if the site uses flux-accounting, and neither its files nor the settings ``conf`` have banks."""
+    has_banks = BANKS in site.config or any(BANKS in setting for setting in conf)
+    if has_banks or "mf_priority.so" not in str(site.config.get("job-manager")):
+        return ()
+    return ("the site loads mf_priority.so, but its files have no banks, so every bank is accepted",)
+
+
 def with_banks(site: Site, config: dict[str, Any]) -> dict[str, Any]:
     """Check and complete the banks in ``config``, which was derived from ``site``. Raises LaunchError."""
     for wrong in _MISSPELLED.keys() & config.keys():

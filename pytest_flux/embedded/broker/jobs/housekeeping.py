@@ -128,7 +128,7 @@ class Housekeeping:
 
     def skip(self) -> None:
         """End all housekeeping that is only modelled."""
-        for cleaning in self._running.values():
+        for cleaning in list(self._running.values()):
             cleaning.command.skip()
 
     def unclean(self) -> list[tuple[Job, ResourceSet]]:

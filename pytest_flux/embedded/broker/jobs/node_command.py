@@ -226,7 +226,7 @@ class IdleCommand(NodeCommand):
         """Start the timer."""
         self._waiting.clear()
         self._start_times = dict.fromkeys(self.hosts, self._clock.time())
-        self._timer = self._clock.call_later(parse_duration(self._command[1]), self._succeed)
+        self._timer = self._clock.call_later(parse_duration(self._command[1]), self.skip)
         super().start()
         self._drop_unreachable()
 
@@ -243,15 +243,11 @@ class IdleCommand(NodeCommand):
             self._clock.call_later(0, die)
 
     def skip(self) -> None:
-        """See NodeCommand."""
+        """Succeed on all remaining ranks."""
         if self.active:
-            self._timer.cancel()
-            self._timer = self._clock.call_later(0, self._succeed)
-
-    def _succeed(self) -> None:
-        last = max(self.active)
-        self.active = {last}
-        self._finish(last, 0, None)
+            last = max(self.active)
+            self.active = {last}
+            self._finish(last, 0, None)
 
     def _finish(self, rank: int, status: int, error: str | None) -> None:
         super()._finish(rank, status, error)

@@ -87,7 +87,7 @@ class Perilog:
         """Let the modelled scripts of these jobs take no more time."""
         self._skipped = job_ids
         for job_id in job_ids & self._runs.keys():
-            self._runs[job_id].command.skip()
+            self._clock.call_later(0, self._runs[job_id].command.skip)
 
     def recover(self, jobs: Iterable[Job]) -> None:
         """Fail the scripts that were running when the instance crashed. Their jobs would wait for them forever."""
@@ -140,7 +140,7 @@ class Perilog:
         )
         run.command.start()
         if job.id in self._skipped:
-            run.command.skip()
+            self._clock.call_later(0, run.command.skip)
         if script.timeout and run.command.active:
             self._check_after(run, script.timeout)
 
