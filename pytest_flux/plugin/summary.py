@@ -12,6 +12,7 @@ from typing import Any
 
 import pytest
 
+from pytest_flux.pedantic import ABOUT_SITE
 from pytest_flux.plugin.engines import Tally
 
 SECTIONS = {
@@ -77,6 +78,9 @@ def _grouped(entries: list[tuple[str, str]], most: int | None) -> list[tuple[str
         tests.setdefault(text, []).append(nodeid)
     grouped = []
     for text, nodeids in tests.items():
+        if text.startswith(ABOUT_SITE) and len(nodeids) > 1:
+            grouped.append((f"{len(nodeids)} tests", text))
+            continue
         grouped += [(nodeid, text) for nodeid in nodeids[:most]]
         if most is not None and len(nodeids) > most:
             grouped.append((f"{len(nodeids) - most} more (-v lists them)", text))
