@@ -297,9 +297,11 @@ class Connection:
         self._send()
         return rpc
 
-    def act_as(self, userid: int) -> None:
-        """Send further requests in the name of another user. Brokers honor this only for the instance owner."""
+    def act_as(self, userid: int, rolemask: int | None = None) -> None:
+        """Send further requests as another user or role. Brokers honor this only for the instance owner."""
         self._core.userid = userid
+        if rolemask is not None:
+            self._core.rolemask = rolemask
 
     def post(
         self, topic: str, payload: Payload = None, nodeid: int = NODEID_ANY, flags: int = FLAG_NORESPONSE

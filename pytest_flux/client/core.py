@@ -68,7 +68,7 @@ class ClientCore:
         self.events: deque[Message] = deque()
         self.requests: deque[Message] = deque()
         self.userid = userid
-        self._rolemask = rolemask
+        self.rolemask = rolemask
         self._decoder = FrameDecoder()
         self._calls: dict[int, Call] = {}
         self._matchtag = MATCHTAG_NONE
@@ -143,7 +143,7 @@ class ClientCore:
         if message.userid == USERID_UNKNOWN:
             message.userid = self.userid
         if message.rolemask == ROLE_NONE:
-            message.rolemask = self._rolemask
+            message.rolemask = self.rolemask
         self.output += encode_frame(message)
 
     def _send_request(

@@ -322,6 +322,11 @@ DIFFERENCES = {
         "or `exclusive=false` in a slot.",
         "Fluxion denies it.",
     ),
+    "negative time limits": Difference(
+        STRICT,
+        "A jobspec with a negative duration is rejected at submission.",
+        "It is accepted; sched-simple allocates the job, and Fluxion denies it.",
+    ),
     "banks have no history": Difference(
         UNDETECTED,
         "Fair-share values are constant, other users have no limits, and without bank files every bank is valid.",
