@@ -45,6 +45,13 @@ def test_forgotten_banks_are_reported(site):
     assert notes() == ()
 
 
+def test_an_error_names_the_unused_files(site):
+    (site / "conf.d/nodes.toml").rename("nodes.toml")
+    (site / "conf.d/queues.toml").write_text("[queues.q]")
+    with pytest.raises(LaunchError, match=r"no nodes.*\n\./nodes\.toml is unused"):
+        notes()
+
+
 def test_empty_file_is_named(site):
     (site / "banks.json").touch()
     assert notes("banks.json") == ("banks.json is unused, because it is empty",)

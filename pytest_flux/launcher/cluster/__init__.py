@@ -17,6 +17,7 @@ from pytest_flux.launcher.cluster.files import Site, read_site
 from pytest_flux.launcher.cluster.mistakes import check, check_queues
 from pytest_flux.launcher.cluster.nodes import with_fake_nodes
 from pytest_flux.launcher.cluster.site_only import dropped_scripts, without_site_only
+from pytest_flux.launcher.spec import LaunchError
 from pytest_flux.protocol.schedulers import FLUXION_MODULES
 from pytest_flux.protocol.site_model import TABLE, find_changes
 
@@ -36,11 +37,15 @@ def cluster_config(paths: Sequence[str]) -> dict[str, Any]:
 
 
 def _config_of(site: Site) -> dict[str, Any]:
-    config = with_banks(site, without_site_only(site.config))
-    if not has_only_users(site):
-        config = with_fake_nodes(site, config)
-    check(site, config)
-    check_queues(site, config)
+    try:
+        config = with_banks(site, without_site_only(site.config))
+        if not has_only_users(site):
+            config = with_fake_nodes(site, config)
+        check(site, config)
+        check_queues(site, config)
+    except LaunchError as error:
+        # A file that was not read may be the cause.
+        raise LaunchError("\n".join((str(error), *site.notes()))) from None
     return config
 
 
