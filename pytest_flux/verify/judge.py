@@ -113,6 +113,9 @@ class Judge:
         flux.rpc("config.load", {**site.config, "resource": {**nodes, "noverify": True}}).get()
         # The queue policy stays fcfs, under which an idle instance either starts a job or denies it.
         fluxion = {RESOURCE: [f"match-policy={site.match_policy}"], FEASIBILITY: [], QMANAGER: []}
+        if "ingest" not in site.config:
+            # Only validators use this module, which takes seconds to read a large site.
+            del fluxion[FEASIBILITY]
         modules = {"resource": ["monitor-force-up"], **(fluxion if site.match_policy else {"sched-simple": []})}
         for name, arguments in modules.items():
             try:
