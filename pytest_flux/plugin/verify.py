@@ -24,6 +24,7 @@ from pytest_flux.launcher.engine import find_engine
 from pytest_flux.launcher.spec import LaunchError
 from pytest_flux.plugin import options, resolve_settings, summary
 from pytest_flux.protocol.job_request import counted
+from pytest_flux.system import waiting
 from pytest_flux.system.unpatched import os
 from pytest_flux.verify.judge import Judge
 from pytest_flux.verify.site import Site, ask_site, find_drift
@@ -164,7 +165,9 @@ class Verification:
         name = self._verifier.name
         forkserver.keep()
         try:
-            verdicts = list(self._verifier.verify(lines))
+            # A fixture of the test may still be following a virtual clock.
+            with waiting.real_time:
+                verdicts = list(self._verifier.verify(lines))
         except (InstanceError, OSError, pytest.fail.Exception) as error:
             # The last of these is the alarm of pytest-timeout.
             self._verifier.close()
@@ -173,17 +176,19 @@ class Verification:
         if any(verdict.is_compared for _, verdict in verdicts):
             self._has_compared = True
             summary.add(report, "engines", ["verified"])
-        found = []
+        found: dict[str, list[str]] = {}
         for job, verdict in verdicts:
             if verdict.disagreement:
-                found.append(f"{job}:\n{verdict.disagreement}")
+                found.setdefault(verdict.disagreement, []).append(job)
             elif verdict.unchecked:
                 self._unchecked.setdefault(verdict.unchecked, []).append(report.nodeid)
             else:
                 self._agreeing[report.nodeid] += 1
-        self._disagreeing += len(found)
-        title = f"flux: {name} disagrees about {counted(len(found), 'request')}"
-        return "\n\n".join([title, *found[:_MOST_SHOWN]]) if found else ""
+        count = sum(map(len, found.values()))
+        self._disagreeing += count
+        texts = [job + f" and {len(more)} more" * bool(more) + f":\n{text}" for text, (job, *more) in found.items()]
+        title = f"flux: {name} disagrees about {counted(count, 'request')}"
+        return "\n\n".join([title, *texts[:_MOST_SHOWN]]) if found else ""
 
     def pytest_sessionfinish(self, session: pytest.Session) -> None:
         """With ``--flux-require``, fail a run that has verified nothing, even if it has no Flux tests."""

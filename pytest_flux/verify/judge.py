@@ -20,11 +20,12 @@ from pytest_flux.instance.lifecycle import Lifecycle
 from pytest_flux.instance.settings import Settings
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.fluid import parse_fluid
-from pytest_flux.protocol.job_state import URGENCY_DEFAULT, URGENCY_MAX, URGENCY_MIN
+from pytest_flux.protocol.job_state import FLAG_NOVALIDATE, FLAG_WAITABLE, URGENCY_DEFAULT, URGENCY_MAX, URGENCY_MIN
 from pytest_flux.protocol.jobspec import system_attributes
+from pytest_flux.protocol.message import ROLE_OWNER, ROLE_USER
 from pytest_flux.protocol.resource_set import ResourceSet, children_text, resources_from_config
 from pytest_flux.protocol.schedulers import FEASIBILITY, QMANAGER, RESOURCE
-from pytest_flux.system.unpatched import open
+from pytest_flux.system.unpatched import open, os
 
 if TYPE_CHECKING:
     from pytest_flux.client.connection import Rpc
@@ -126,14 +127,22 @@ class Judge:
         if len(Resources(flux).list().up) < len(resources):
             raise UnsupportedSite("this release does not support fake nodes")
 
-    def answer(self, submissions: Sequence[Submission]) -> list[Answer]:
-        """Return what the idle site does with each submission. Raises OSError."""
-        # A dependency would keep a job from the scheduler, so it is judged separately.
-        requests = [
-            self._submit(each, each.without("dependencies") if "dependencies" in each.system else each.data)
-            for each in submissions
-        ]
+    def answer(self, submissions: Sequence[Submission], *, as_guest: bool = False) -> list[Answer]:
+        """Return what the idle site does with each submission. ``as_guest`` overrides their roles. Raises OSError."""
+        requests = [self._begin(each, is_guest=as_guest or each.is_guest) for each in submissions]
         return [self._answer(each, request) for each, request in zip(submissions, requests, strict=True)]
+
+    def _begin(self, submission: Submission, *, is_guest: bool) -> Rpc:
+        urgency, flags = submission.urgency, submission.flags
+        if is_guest and (urgency > URGENCY_DEFAULT or flags & (FLAG_NOVALIDATE | FLAG_WAITABLE)):
+            # Flux checks these rights before the signature. A guest's other requests would need MUNGE to get further.
+            self._flux.act_as(os.getuid(), ROLE_USER)
+            request = self._flux.jobs.begin_submit(submission.data, urgency=urgency, flags=flags)
+            self._flux.act_as(os.getuid(), ROLE_OWNER)
+            return request
+        # A dependency would keep a job from the scheduler, so it is judged separately.
+        has_dependencies = "dependencies" in submission.system
+        return self._submit(submission, submission.without("dependencies") if has_dependencies else submission.data)
 
     def _submit(self, submission: Submission, jobspec: bytes | dict[str, Any]) -> Rpc:
         urgency = URGENCY_MIN if URGENCY_MIN <= submission.urgency <= URGENCY_MAX else submission.urgency

@@ -6,7 +6,6 @@ import json
 from collections.abc import Iterable, Iterator, Sequence
 from typing import NamedTuple
 
-from pytest_flux.protocol.job_state import FLAG_NOVALIDATE, FLAG_WAITABLE, URGENCY_DEFAULT
 from pytest_flux.protocol.resource_set import ResourceSet
 from pytest_flux.verify.judge import ALLOCATED, REJECTED, Answer, Judge, UnsupportedSite
 from pytest_flux.verify.site import Site
@@ -70,7 +69,8 @@ class Verifier:
             self._load(model, site, needs_hosts=any(each.constrains("hostlist") for each in submissions))
         except UnsupportedSite as error:
             return [Verdict(unchecked=f"{self.name} cannot model the site: {error}")] * len(submissions)
-        answers = zip(submissions, self._embedded.answer(submissions), self._real.answer(submissions), strict=True)
+        real = self._real.answer(submissions, as_guest=site is self.actual)
+        answers = zip(submissions, self._embedded.answer(submissions), real, strict=True)
         return [self._compare(each, site, ours, theirs) for each, ours, theirs in answers]
 
     def _load(self, model: Site, site: Site, *, needs_hosts: bool) -> None:
@@ -84,14 +84,13 @@ class Verifier:
     def _compare(self, submission: Submission, site: Site, ours: Answer, theirs: Answer) -> Verdict:
         if reason := _why_incomparable(submission, site, ours, theirs):
             return Verdict(unchecked=reason)
-        is_actual = site is self.actual
-        if is_actual:
+        if site is self.actual:
             # Other defaults and other nodes are drift. They matter to a job only if they keep it from running.
             agree = (ours.outcome == ALLOCATED) == (theirs.outcome == ALLOCATED)
         else:
             agree = ours._replace(reason="") == theirs._replace(reason="")
         if agree:
-            part = _unchecked_part(submission, site, is_guest=submission.is_guest or is_actual)
+            part = _unchecked_part(submission, site)
             unchecked = f"{part}; the rest of the request agrees" if part and theirs.outcome != REJECTED else ""
             return Verdict(unchecked=unchecked, is_compared=True)
         request = json.dumps(submission.without("environment", "files", "shell"))
@@ -102,7 +101,7 @@ class Verifier:
 def _why_incomparable(submission: Submission, site: Site, ours: Answer, theirs: Answer) -> str:
     """Why the answers of the idle instances say nothing about the answer that the test got; '' if they do."""
     if submission.error and ours.outcome != REJECTED:
-        return f"rejected because of rights, banks or the state of the instance: {submission.error}"
+        return f"rejected because of a bank or the state of the instance: {submission.error}"
     if not submission.error and ours.outcome == REJECTED:
         return f"accepted only because the test has changed modules or plugins: {ours.reason}"
     if ours.reason.endswith("(pedantic mode)") and theirs.outcome != ours.outcome:
@@ -114,10 +113,8 @@ def _why_incomparable(submission: Submission, site: Site, ours: Answer, theirs: 
     return ""
 
 
-def _unchecked_part(submission: Submission, site: Site, *, is_guest: bool) -> str:
+def _unchecked_part(submission: Submission, site: Site) -> str:
     """What else could make the site reject a job that a private instance has accepted; '' if nothing."""
-    if is_guest and (submission.urgency > URGENCY_DEFAULT or submission.flags & (FLAG_NOVALIDATE | FLAG_WAITABLE)):
-        return "an urgency or a flag that needs the owner's rights"
     if site.has_banks or submission.site.has_banks or "bank" in submission.system:
         return "the bank, which needs flux-accounting and its database"
     return "the site's own validators or frobnicators" if site.has_plugins else ""

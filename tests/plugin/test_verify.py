@@ -72,13 +72,13 @@ def verify(project, run):
 def test_each_kind_of_request_is_checked_and_none_runs_again(verify, project):
     commands = (
         f"flux run sh -c 'echo ran >>{project}/ran'",
-        "flux submit -t 3h true; flux submit -N9 true",
+        "flux submit -t 3h true; flux submit --urgency=20 true; flux submit -N9 true",
         "flux alloc -N2 sh -c 'flux run -N2 true; flux run -N3 true; flux run -q cpu true'",
         "flux submit --dependency=afterok:$(flux submit true) true; flux submit --dependency=nosuch:1 true",
     )
     result = verify(module(*commands, settings="role='guest', clock='auto'"), "--flux-require=system")
     assert result.ret == 0
-    result.stdout.fnmatch_lines(["10 requests of 4 tests agree with flux-core 0*; 0 not checked"])
+    result.stdout.fnmatch_lines(["11 requests of 4 tests agree with flux-core 0*; 0 not checked"])
     assert (project / "ran").read_text() == "ran\n"
     assert (project / "calls").read_text().count("_start") == 2
 
@@ -119,7 +119,7 @@ def test_fixtures_and_standalone_instances_count_but_other_users_do_not(verify):
 @pytest.mark.parametrize(
     ("command", "settings", "reason"),
     [
-        ("flux submit --urgency=20 true", "role='guest'", "only the instance owner"),
+        ("flux submit --bank=no true", "conf={'banks': {'lab': {}}}", "cannot find user/bank"),
         ("flux submit true", "conf={'banks': {'lab': {}}}", "the bank"),
         ("flux submit --dependency=afterok:1 true", "", "job not found"),
         ("flux queue disable -a -m closed; flux submit true", "", "is disabled: closed"),
@@ -179,11 +179,11 @@ def test_an_unreachable_site_is_a_usage_error(verify, project):
 @pytest.mark.parametrize("workers", ["-n0", "-n1"])
 def test_a_guest_finds_what_has_changed_at_the_site(verify, pytester, workers):
     changed = pytester.makefile(".toml", changed=SITE.replace("2h", "1h").replace("1-8", "1-6"))
-    source = module("flux submit true", "flux submit -t 90m true", "flux submit -N8 true", "flux submit -N9 true")
+    source = module(*(f"flux submit {option} true" for option in ("-n1", "-t90m", "-N8", "-N9", "--flags=waitable")))
     with pytest_flux.start(broker="embedded", role="guest", cluster=changed) as site:
         result = verify(source, f"--flux-verify={site.uri}", workers)
         assert site.rpc("job-ingest.stats-get")["pipeline"]["validator"]["requests"] == 0
-    result.assert_outcomes(passed=2, failed=2)
+    result.assert_outcomes(passed=2, failed=3)
     assert result.ret == 1
     result.stdout.fnmatch_lines_random(
         [
@@ -191,7 +191,8 @@ def test_a_guest_finds_what_has_changed_at_the_site(verify, pytester, workers):
             "  embedded broker: allocated: cpu1/core0; defaults *",
             "  flux-core *: rejected: requested duration (1.5h) exceeds policy limit of 1h*",
             "  flux-core *: accepted, but denied by the scheduler: *",
-            "2 requests of 2 tests agree with *; 2 disagree; 0 not checked",
+            "  flux-core *: rejected: only the instance owner can submit with FLUX_JOB_WAITABLE",
+            "2 requests of 2 tests agree with *; 3 disagree; 0 not checked",
             '  queues.cpu.policy.limits.duration: "2h" here, "1h" at the site',
             "  cpu[7-8]: core[0-7] cpu here, absent at the site",
         ]
