@@ -12,8 +12,8 @@ from pytest_flux.instance.job import Job, JobTimeout
 from pytest_flux.instance.job_sync import GRACE, time_left
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.job_state import INACTIVE
-from pytest_flux.simtime.clock import ClockError, InstanceClock, holdup_of
-from pytest_flux.simtime.errors import StrayError
+from pytest_flux.simtime.clock import ClockError, InstanceClock, cause_of_delay
+from pytest_flux.simtime.errors import OutlivedError
 from pytest_flux.system import waiting
 from pytest_flux.system.unpatched import time
 
@@ -47,7 +47,7 @@ def wait_all(source: JobSource, list_jobs: ListJobs, timeout: float) -> None:
         with source.answering_within(timeout):
             _wait_until_idle(source.connect(), list_jobs, deadline)
             _wait_for_event_logs(source.connect())
-    except StrayError:
+    except OutlivedError:
         raise
     except (TimeoutError, ClockError) as error:
         reason = str(error).split(": ", 2)[-1] if str(error).startswith("run_until") else error
@@ -106,8 +106,8 @@ def _run_clock(clock: InstanceClock, job: Job, deadline: float) -> None:
 
     if not is_over():
         clock.run_until(is_over)
-        if not time_left(deadline) and (holdup := holdup_of(clock)) and job.state != "INACTIVE":
-            raise ClockError(f"the clock runs in real time because {holdup}")
+        if not time_left(deadline) and (cause := cause_of_delay(clock)) and job.state != "INACTIVE":
+            raise ClockError(f"the clock runs in real time because {cause}")
 
 
 def _describe(jobs: list[Job], why: str) -> str:

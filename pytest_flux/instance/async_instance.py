@@ -22,6 +22,8 @@ from pytest_flux.instance.submission import Submission
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.fluid import f58
 from pytest_flux.protocol.message import NODEID_ANY
+from pytest_flux.simtime import thresholds
+from pytest_flux.simtime.errors import ClockError
 from pytest_flux.system.unpatched import os
 
 if TYPE_CHECKING:
@@ -102,7 +104,7 @@ class AsyncJob(Hinting):
             await self._within(timeout, lambda: self.wait(state), lambda job: job.wait(state, 0))
             return None
         try:
-            await (await self._instance.client()).wait_state(self.id, state)
+            await self._unless_stalled(lambda client: client.wait_state(self.id, state))
         except LookupError as error:
             raise await self._unfulfilled(error) from None
         if job_sync.is_run(state):
@@ -110,10 +112,22 @@ class AsyncJob(Hinting):
         return None
 
     async def result(self, timeout: Timeout | None = None) -> JobResult:
-        """Wait for the job to finish and return its result."""
+        """An alias of :meth:`wait` without a state."""
         if timeout is not None:
             return await self._within(timeout, self.result, lambda job: job.result(0))
-        return await (await self._instance.client()).result(self.id)
+        return await self._unless_stalled(lambda client: client.result(self.id))
+
+    async def _unless_stalled(self, wait: Callable[[AsyncFlux], Awaitable[_T]]) -> _T:
+        """Await ``wait``, which may be repeated. Raise ClockError if it waits for a clock that nobody moves."""
+        client, watch = await self._instance.client(), self._instance.instance._stall_watch()
+        while watch is not None:
+            with suppress(TimeoutError):
+                return await running_loop().within(thresholds.GRACE, wait(client))
+            try:
+                await running_loop().in_thread(watch.check)
+            except ClockError as error:
+                raise ClockError(f"job {self.f58}: {error}\n{await self.story()}") from None
+        return await wait(client)
 
     async def _within(self, timeout: Timeout, wait: Callable[[], Awaitable[_T]], look: Callable[[Job], _T]) -> _T:
         """Await ``wait``. After the timeout, ``look`` gets a result that is already there, or describes the job."""
@@ -140,6 +154,8 @@ class AsyncJob(Hinting):
     ) -> JobOutput | JobText:
         """Wait for the job to finish and return its output. The keywords are those of :meth:`Job.output`."""
         if timeout is None:
+            if self._instance.instance._stall_watch():
+                await self.result()
             output = await (await self._instance.client()).output(self.id)
         else:
             output = await self._within(
@@ -153,11 +169,13 @@ class AsyncJob(Hinting):
         """Wait for an event in the job's main event log. Raises JobLookupError if the job finishes without it."""
         if timeout is not None:
             return await self._within(timeout, lambda: self.wait_event(name), lambda job: job.wait_event(name, 0))
-        client = await self._instance.client()
         try:
             check_event(name)
         except LookupError as error:
             raise await self._unfulfilled(error) from None
+        return await self._unless_stalled(lambda client: self._find_event(client, name))
+
+    async def _find_event(self, client: AsyncFlux, name: str) -> Any:  # noqa: ANN401
         async with aclosing(client.watch(self.id)) as events:
             async for event in events:
                 if event["name"] == name:

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from pytest_flux.client.kvs import PRIMARY, TREEOBJ, Kvs
 from pytest_flux.client.timeouts import to_seconds
 from pytest_flux.protocol.errors import FluxError
+from pytest_flux.simtime.errors import ClockError
 from pytest_flux.system.unpatched import os, subprocess
 
 if TYPE_CHECKING:
@@ -48,6 +49,15 @@ class ProgramTimeout(subprocess.TimeoutExpired):
     def __str__(self) -> str:
         note = " of virtual time (under clock.follow(), allow for the jobs' run time)" if self.is_virtual else ""
         return super().__str__() + note + _written(self.stdout, self.stderr)
+
+
+class ProgramStalled(ProgramTimeout, ClockError):
+    """A program waits for a clock that nobody moves."""
+
+    problem = ""
+
+    def __str__(self) -> str:
+        return f"{super().__str__()}\nClockError: {self.problem}"
 
 
 def _written(*streams: str | bytes | None) -> str:

@@ -35,7 +35,7 @@ from pytest_flux.instance.settings import NAMES, Settings, describe, wrap_words
 from pytest_flux.pedantic import host_names
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.message import NODEID_ANY
-from pytest_flux.system import python_path
+from pytest_flux.system import process_table, python_path
 from pytest_flux.system.login_node import SYSTEM_URI
 from pytest_flux.system.unpatched import os, subprocess, time
 
@@ -57,6 +57,7 @@ if TYPE_CHECKING:
     from pytest_flux.instance.settings import SettingsKeywords
     from pytest_flux.instance.submission import Command, SubmitKeywords
     from pytest_flux.simtime.clock import InstanceClock
+    from pytest_flux.simtime.stalls import StallWatch
 
 OVERLAY_STATUS = ("full", "partial", "degraded", "lost", "offline")
 """States of the overlay network below a rank (flux-core's overlay.c)."""
@@ -298,7 +299,10 @@ class FluxInstance(Hinting):
             sys.path[:0] = added
             if added:
                 bindings.forget_failed_import()
-            with host_names.install():
+            with host_names.install(), contextlib.ExitStack() as stack:
+                # We cannot tell whether the test waits for its children, so a message is all that we can give.
+                if watch := self._stall_watch(lambda: process_table.children() - process_table.own_servers):
+                    stack.enter_context(watch.in_background(watch.explain, may_ask=False))
                 yield
         finally:
             sys.path[:] = [place for place in sys.path if place not in added]
@@ -387,24 +391,23 @@ class FluxInstance(Hinting):
         return done
 
     def _run_program(self, argv: Sequence[str] | str, options: dict[str, Any]) -> subprocess.CompletedProcess[str]:
-        if options["timeout"] is None and not self._may_stall():
-            return subprocess.run(argv, **options)
-        from pytest_flux.instance.program_tree import ending_descendants
+        from pytest_flux.instance.program_tree import ending_descendants, run_unless_stalled
 
-        with ending_descendants(options["env"]) as options["env"]:
+        with contextlib.ExitStack() as stack:
             if options["timeout"] is not None:
+                options["env"] = stack.enter_context(ending_descendants(options["env"]))
+            if self._stall_watch() is None:
                 return subprocess.run(argv, **options)
-            from pytest_flux.instance.stalled_program import run_unless_stalled
+            return run_unless_stalled(argv, options, self.uri, self.settings.timeout)
 
-            return run_unless_stalled(lambda: self.lifecycle.client, self.settings.timeout, argv, options)
+    def _stall_watch(self, programs: Callable[[], Iterable[int]] | None = None) -> StallWatch | None:
+        """A watch for a call that blocks, if the instance has a clock which this process does not follow."""
+        has_clock = self.settings.clock is not None or "clock.mode" in self.settings.attrs
+        if not has_clock or not self.lifecycle.is_running:
+            return None
+        from pytest_flux.simtime.stalls import StallWatch
 
-    def _may_stall(self) -> bool:
-        """Whether a fault may delay responses by a clock that the calling code does not move."""
-        if self.lifecycle.faults is None or self.settings.clock is None:
-            return False
-        from pytest_flux.simtime.patches import is_followed
-
-        return not is_followed(self.uri)
+        return None if self.clock._driver() else StallWatch(self.uri, self.settings.timeout, programs)
 
     def dump(self, path: str | os.PathLike[str]) -> None:
         """Write the KVS to an archive, like `flux dump`. Raises CalledProcessError on failure."""
@@ -544,7 +547,9 @@ class FluxInstance(Hinting):
     def _own_job(self, jobid: int) -> Job:
         """A job that is controlled with the owner's rights, which for the user's own jobs are the user's."""
         history = self.lifecycle.history
-        return Job(jobid, history.connect, self.settings.timeout, history)
+        job = Job(jobid, history.connect, self.settings.timeout, history)
+        job._stall_watch = self._stall_watch
+        return job
 
     @property
     def jobs(self) -> JobList:

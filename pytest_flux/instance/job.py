@@ -14,6 +14,7 @@ from pytest_flux.instance.history.details import JobDetails
 from pytest_flux.instance.history.sources import JobSource
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.fluid import f58
+from pytest_flux.simtime.errors import ClockError
 from pytest_flux.system import waiting
 from pytest_flux.system.unpatched import time
 
@@ -24,6 +25,7 @@ if TYPE_CHECKING:
     from pytest_flux.client.job_follow import JobOutput, JobResult
     from pytest_flux.client.timeouts import Timeout
     from pytest_flux.instance.history.summary import Summary
+    from pytest_flux.simtime.stalls import StallWatch
 
 
 _T = TypeVar("_T")
@@ -35,6 +37,10 @@ class JobTimeout(TimeoutError):
     __module__ = "pytest_flux"
 
 
+class JobStalled(JobTimeout, ClockError):
+    """A job waits for a clock that nobody moves."""
+
+
 class JobLookupError(LookupError):
     """A job finished without the expected state or event. The message describes the job."""
 
@@ -44,10 +50,10 @@ class JobLookupError(LookupError):
 OTHER_NAMES = {
     "'state'": "poll done finished is_done is_running running ready is_alive alive",
     "'returncode'": "code exitcode exit_status retcode status_code",
-    "result()": "exit_code success succeeded exception check get cancelled",
     "output()": "communicate logs log stdout stderr read attach",
     "kill()": "terminate send_signal signal",
-    "wait()": "join wait_for wait_status wait_until wait_state until",
+    "wait()": "join wait_for wait_status wait_until wait_state until exit_code success succeeded exception check "
+    "get cancelled",
     "cancel()": "stop abort delete remove",
     "info()": "t_submit t_run t_cleanup",
     "'runtime'": "elapsed run_time",
@@ -67,6 +73,7 @@ class Job(JobDetails):
 
     _others = OTHER_NAMES
     _polled_uri = ""
+    _stall_watch: Callable[[], StallWatch | None] | None = None
     _polled: tuple[object, JobResult | None] = None, None
 
     def __init__(
@@ -173,7 +180,7 @@ class Job(JobDetails):
         return None
 
     def result(self, timeout: Timeout | None = None) -> JobResult:
-        """Wait for the job to finish, and return its result."""
+        """An alias of :meth:`wait` without a state."""
         return self._wait("finished", timeout, lambda flux, patience: flux.jobs.result(self.id, patience))
 
     @overload
@@ -254,9 +261,16 @@ class Job(JobDetails):
         """Wait for ``ask`` to succeed. If it fails or times out, the error names ``what`` and describes the job."""
         patience = self._timeout if timeout is None else to_seconds(timeout)
         deadline = time.monotonic() + patience
+        watch = self._stall_watch() if self._stall_watch else None
         try:
             with self._source.answering_within(patience):
-                return self._name(lambda flux: ask(flux, job_sync.time_left(deadline)))
+                if watch is None:
+                    return self._name(lambda flux: ask(flux, job_sync.time_left(deadline)))
+                return watch.wait(lambda seconds: self._name(lambda flux: ask(flux, seconds)), deadline)
+        except ClockError as error:
+            if watch is None:
+                raise
+            raise JobStalled(f"job {self.f58} has not {what}: {error}\n{self.story()}") from None
         except TimeoutError:
             text = f"job {self.f58} has not {what} within {patience:g} s"
             raise JobTimeout(f"{text}\n{self.story()}") from None

@@ -7,11 +7,15 @@ So they are found by a mark in the environment that they inherit.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
+from typing import Any
 
+from pytest_flux.instance.errors import ProgramStalled
+from pytest_flux.simtime.orphans import kill_trees
+from pytest_flux.simtime.stalls import StallWatch
 from pytest_flux.system import process_table
-from pytest_flux.system.unpatched import os, signal, time
+from pytest_flux.system.unpatched import os, signal, subprocess, time
 
 _OF_JOBS = (b"FLUX_JOB_ID=", b"FLUX_ENCLOSING_ID=")
 _LIMIT, _PAUSE = 2.0, 0.01
@@ -30,6 +34,34 @@ def ending_descendants(environ: Mapping[str, str]) -> Iterator[dict[str, str]]:
         inherited = {os.fsencode(variable) + b"=" + os.fsencode(value) for variable, value in environ.items()}
         _kill_marked(f"{name}=".encode(), inherited)
         raise
+
+
+def run_unless_stalled(
+    argv: Sequence[str] | str, options: dict[str, Any], uri: str, patience: float
+) -> subprocess.CompletedProcess[str]:
+    """Like ``subprocess.run``, but end a program that has waited for a stopped clock for ``patience`` seconds."""
+    data, timeout = options.pop("input", None), options.pop("timeout")
+    pipes = ["stdin"] * (data is not None) + ["stdout", "stderr"] * bool(options.pop("capture_output", False))
+    if given := [name for name in pipes if options.get(name) is not None]:
+        raise ValueError(f"{given[0]} may not be used with {'input' if given[0] == 'stdin' else 'capture_output'}")
+    stalls = []
+
+    def give_up(error: Exception) -> None:
+        stalls.append(error)
+        kill_trees([process.pid])
+
+    with subprocess.Popen(argv, **options | dict.fromkeys(pipes, subprocess.PIPE)) as process:
+        try:
+            with StallWatch(uri, patience, lambda: [process.pid]).in_background(give_up):
+                stdout, stderr = process.communicate(data, timeout)
+        except BaseException:
+            process.kill()
+            raise
+    if stalls:
+        stalled = ProgramStalled(argv, patience, stdout, stderr)
+        stalled.problem = str(stalls[0])
+        raise stalled
+    return subprocess.CompletedProcess(argv, process.returncode, stdout, stderr)
 
 
 def _kill_marked(mark: bytes, inherited: set[bytes]) -> None:

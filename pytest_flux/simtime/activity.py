@@ -1,86 +1,29 @@
-"""Decide whether a tree of processes only waits for a Flux instance, so that virtual time may jump.
+"""Find the holds in trees of processes.
 
-No system call answers this question, so we combine what the instance knows with what the OS shows. A process is
+No system call tells whether a process only waits for a Flux instance, so we combine what the instance knows with what
+the OS shows (``thread_states.py``). A process holds nothing if it cannot continue by itself. That is true of a client
+with an unanswered request (``sleep``, ``flux job wait``), of its ancestors (the shell that started it), and of a
+process that is blocked on a pipe, a child or a lock (the ``tee`` of a pipeline).
 
-*working*
-    if one of its threads is running, or if the process has run since the previous look;
-*resting*
-    if it cannot continue by itself. That holds for a client with an unanswered request to the instance (``sleep``,
-    ``flux job wait``), for the ancestors of such a client (the shell that started it), and for a process that is
-    blocked on a pipe, a child or a lock (the ``tee`` of a pipeline);
-*waiting*
-    otherwise. It waits for something that we cannot see, such as a real timer or a socket.
+A look at several processes is not atomic: one may wake another after we have looked at it. So a tree is only free of
+holds if two successive looks find the same processes with the same CPU times.
 
-A look at several processes is not atomic: one may wake another after we have looked at it. So a tree is resting only
-if two successive looks find the same processes with the same CPU times.
-
-A Python process that has joined the clock declares its waits (``simtime/member.py``), so we only check that it is
-blocked.
-
-Linux shows the state of each thread, the kernel function in which it is blocked, and its CPU time in nanoseconds.
-Elsewhere we only use CPU times, because psutil reports every process on macOS as running. They must then stay
-unchanged for ``QUIET`` seconds, and a process that is blocked on a pipe counts as waiting.
+Without /proc we only have CPU times, because psutil reports every process on macOS as running.
 """
 
 from __future__ import annotations
 
 from pytest_flux.protocol.record import NamedTuple
-from pytest_flux.simtime import real_sleep
+from pytest_flux.simtime import real_sleep, thresholds
+from pytest_flux.simtime.holds import CHANGED, WAITING, WORKING, Hold
 from pytest_flux.simtime.job_pipes import awaits_job_input, find_orphans, is_shell
+from pytest_flux.simtime.thread_states import PASSIVE, POLLING, RUNNING, TIMED, UNKNOWN, read_thread
 from pytest_flux.system import process_table
-from pytest_flux.system.unpatched import os, time
+from pytest_flux.system.unpatched import time
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterable
-
-RESTING, WAITING, WORKING = "resting", "waiting", "working"
-
-# The states of a thread.
-RUNNING = "running"
-PASSIVE = "passive"  # Blocked until another thread or process on this host acts.
-TIMED = "timed"  # Blocked until a real timer expires.
-BLOCKED = "blocked"  # Blocked on something else, usually in poll().
-UNKNOWN = "unknown"
-
-QUIET = 0.03
-"""Seconds without CPU use after which we assume that a thread in an unknown state is blocked."""
-
-_STARTUP_CPU = 0.5
-"""A process that has used more CPU seconds than this without blocking is computing, not merely starting."""
-
-_FIFO_FUNCTIONS = (b"wait_for_partner", b"fifo_open")
-_PASSIVE_FUNCTIONS = (b"do_wait", b"pipe_read", b"pipe_write", b"pipe_wait", b"_accept", *_FIFO_FUNCTIONS)
-"""Parts of the names of kernel functions that have no timeout."""
-
-_NETWORK_FUNCTIONS = (b"sk_wait_data", b"wait_woken", b"skb_wait_for_more_packets")
-_LOCK_FUNCTIONS = (b"lock_inode_wait", b"fcntl_setlk", b"lock_file_wait")
-_IDLE_FUNCTIONS = (*_NETWORK_FUNCTIONS, *_LOCK_FUNCTIONS, b"unix_stream", b"futex", b"sigsuspend", b"sys_pause")
-"""The same for Python programs. The timeout of a futex is hidden from us only if the process is no descendant."""
-
-_AWAITED = {
-    b"nanosleep": "a sleep in real time",
-    b"futex": "a lock, with a timeout in real time",
-    b"poll": "input or a timeout in real time",
-    b"select": "input or a timeout in real time",
-    b"sig": "a signal",
-    **dict.fromkeys(_LOCK_FUNCTIONS, "the lock of a file"),
-    **dict.fromkeys((*_NETWORK_FUNCTIONS, b"unix_stream"), "input from a socket or terminal"),
-}
-
-
-class Activity(NamedTuple):
-    """The result of one look at a tree of processes."""
-
-    state: str = RESTING
-    pid: int = 0
-    """A process that is not resting."""
-    is_starting: bool = False
-    """Whether a process is active but has used little CPU time, so that it will probably block soon."""
-    cpu: float = 0.0
-    """The most CPU seconds that any process has used since it was last seen blocked."""
-    thread: int = 0
-    """The thread of ``pid`` that is waiting, if we know it."""
 
 
 class _Process(NamedTuple):
@@ -93,26 +36,26 @@ class ProcessWatch:
     """Looks at trees of processes repeatedly, and compares each look with the previous one."""
 
     def __init__(self) -> None:
-        self._cpu: dict[int, float] = {}
-        self._cpu_when_blocked: dict[int, float] = {}
+        self.cpu: dict[int, float] = {}
+        """The CPU seconds of each process of the last look."""
+        self.holds: list[Hold] = []
         self._quiet_since: float | None = None
-        self._running: list[int] = []
         self._last: dict[int, _Process] = {}
         # Whether nothing in the last tree had changed. A change can give other processes new children.
         self._was_still = False
-        self.non_clients: list[int] = []
-        """The processes that the last look has only inferred to be resting."""
+        # The processes that have just begun to run.
+        self._starting: list[int] = []
 
     def look(
         self, roots: Iterable[int], clients: Collection[int], ignored: Collection[int], passive: Collection[int] = ()
-    ) -> Activity:
-        """Classify ``roots`` and their descendants.
+    ) -> list[Hold]:
+        """Find the holds of ``roots`` and their descendants.
 
         ``clients`` have unanswered requests to the instance. Of the ``ignored`` processes, only the children count.
-        The ``passive`` ones are resting whenever they are blocked.
+        The ``passive`` ones hold nothing while they are blocked.
         """
-        if (starting := self._find_starting()) is not None:
-            return starting
+        if self._is_still_starting():
+            return [*self.holds, Hold(CHANGED)]
         roots = list(roots)
         tree = self._read_tree(roots, ignored)
         for shell in [pid for pid in roots if pid in tree and not tree[pid].children and pid not in ignored]:
@@ -120,45 +63,49 @@ class ProcessWatch:
                 # The shell only waits for these to close the job's output.
                 tree |= self._read_tree([pid for pid in orphans if pid not in tree], ignored)
                 passive = [*passive, shell]
-        relevant = {pid: process for pid, process in tree.items() if pid not in ignored}
-        previous, self._cpu = self._cpu, {pid: process.cpu for pid, process in relevant.items()}
-        running = [pid for pid, process in relevant.items() if RUNNING in process.states]
-        self._running = list(running)
-        changed = {*running, *(pid for pid, cpu in self._cpu.items() if previous.get(pid) != cpu)}
-        has_lost = not previous.keys() <= relevant.keys()
-        self._last, self._was_still = relevant, not (changed or has_lost)
-        if changed or has_lost or self._quiet_since is None:
-            self._quiet_since = time.monotonic()
-        unknown = [pid for pid, process in relevant.items() if UNKNOWN in process.states]
-        is_unsure = bool(unknown) and time.monotonic() - self._quiet_since < QUIET
+        self._last = {pid: process for pid, process in tree.items() if pid not in ignored}
+        kinds, parents = self._find_changes(), {child: pid for pid in tree for child in tree[pid].children}
+        working = [pid for pid, kind in kinds.items() if kind == WORKING]
+        self._starting = list(set(working).difference(each.pid for each in self.holds if each.kind == WORKING))
+        kinds |= dict.fromkeys(self._find_waiting(parents, clients, {*passive, *working}), WAITING)
+        self.holds = []
+        for pid, kind in kinds.items():
+            root = next((each for each in _lineage(pid, parents) if each in roots), pid)
+            self.holds.append(Hold(kind, pid, 0, self.cpu.get(pid, 0.0), root))
+        return self.holds
 
-        self._cpu_when_blocked = {
-            pid: self._cpu_when_blocked.get(pid, 0.0) if is_unsure or pid in changed else cpu
-            for pid, cpu in self._cpu.items()
+    def _find_changes(self) -> dict[int, str]:
+        """The kind of hold of each process that has run since the previous look. 0 stands for an unknown one."""
+        previous, self.cpu = self.cpu, {pid: process.cpu for pid, process in self._last.items()}
+        kinds = {
+            pid: CHANGED if process.states.isdisjoint((RUNNING, UNKNOWN)) else WORKING
+            for pid, process in self._last.items()
+            if RUNNING in process.states or previous.get(pid) != process.cpu
         }
-        spent = [self._cpu[pid] - self._cpu_when_blocked[pid] for pid in changed]
-        is_starting = has_lost or min(spent, default=_STARTUP_CPU) < _STARTUP_CPU or (is_unsure and not changed)
-        running += [pid for pid in unknown if pid in changed]
-        if running:
-            return Activity(WORKING, running[0], is_starting, max(spent))
-        waiting = _find_waiting(tree, relevant.keys() - set(passive), {*clients, *passive})
-        # If nothing else here waits on the instance, the input may well come from a program that we do not watch.
-        while waiting and not relevant.keys().isdisjoint(clients) and awaits_job_input(waiting):
-            passive = [*passive, waiting]
-            waiting = _find_waiting(tree, relevant.keys() - set(passive), {*clients, *passive})
-        if waiting:
-            return Activity(WAITING, waiting, is_starting)
-        if changed or has_lost or is_unsure:
-            return Activity(WORKING, min(changed, default=0), is_starting=True)
-        if unknown:
+        if not kinds and not previous.keys() <= self.cpu.keys():
+            kinds[0] = CHANGED
+        self._was_still = not kinds
+        if kinds or self._quiet_since is None:
+            self._quiet_since = time.monotonic()
+        if not kinds and any(UNKNOWN in process.states for process in self._last.values()):
+            if time.monotonic() - self._quiet_since < thresholds.QUIET:
+                return {0: CHANGED}
             # The caller will now wake processes, and we could not tell them from blocked ones before they have run.
             self._quiet_since = None
-        self.non_clients = [pid for pid in relevant if pid not in clients]
-        return Activity()
+        return kinds
 
-    def has_seen(self, pid: int) -> bool:
-        """Whether a process was part of the last look."""
-        return pid in self._last
+    def _find_waiting(self, parents: dict[int, int], clients: Collection[int], exempt: set[int]) -> list[int]:
+        """The processes that wait for something we cannot see. An ancestor is taken to wait for its descendant."""
+        served = {each for pid in (*clients, *exempt) for each in _lineage(pid, parents)}
+        # If nothing else here waits on the instance, a job's input may well come from a program that we do not watch.
+        sees_input = not self.cpu.keys().isdisjoint(clients)
+        waiting = []
+        for pid, process in reversed(self._last.items()):
+            if pid not in exempt and (TIMED in process.states or not (pid in served or process.states <= {PASSIVE})):
+                served.update(_lineage(pid, parents))
+                if not is_passive(pid, sees_input=sees_input):
+                    waiting.append(pid)
+        return waiting
 
     def is_suspended(self, pid: int) -> bool:
         """Whether a process of the last look was stopped by a signal."""
@@ -167,8 +114,8 @@ class ProcessWatch:
 
     def note_blocked(self, pid: int, cpu: float) -> None:
         """Record the result of :func:`blocked_cpu`, which counts as the previous look at this process."""
-        if self._cpu.get(pid, cpu) != cpu:
-            self._cpu[pid], self._was_still, self._quiet_since = cpu, False, None
+        if self.cpu.get(pid, cpu) != cpu:
+            self.cpu[pid], self._was_still, self._quiet_since = cpu, False, None
 
     def _read_tree(self, roots: Iterable[int], ignored: Collection[int]) -> dict[int, _Process]:
         """Read the live processes among ``roots`` and their descendants, parents before their children.
@@ -195,16 +142,21 @@ class ProcessWatch:
             pending += tree[pid].children
         return tree
 
-    def _find_starting(self) -> Activity | None:
+    def _is_still_starting(self) -> bool:
         """Check whether a process of the last look is still starting. That is much cheaper than reading the tree."""
-        while self._running:
-            pid = self._running[-1]
-            states, cpu = _read_from_proc(pid) or (set(), 0.0)
-            spent = cpu - self._cpu_when_blocked[pid]
-            if RUNNING in states and spent < _STARTUP_CPU:
-                return Activity(WORKING, pid, is_starting=True, cpu=spent)
-            self._running.pop()
-        return None
+        while self._starting:
+            states, cpu = _read_from_proc(self._starting[-1]) or (set(), 0.0)
+            if RUNNING in states and cpu - self.cpu[self._starting[-1]] < thresholds.SETTLE:
+                return True
+            self._starting.pop()
+        return False
+
+
+def _lineage(pid: int, parents: dict[int, int]) -> list[int]:
+    found = [pid]
+    while (pid := parents.get(pid, 0)) and pid not in found:
+        found.append(pid)
+    return found
 
 
 def blocked_cpu(pid: int) -> float | None:
@@ -213,69 +165,17 @@ def blocked_cpu(pid: int) -> float | None:
     return found[1] if found is not None and found[0].isdisjoint((RUNNING, UNKNOWN)) else None
 
 
-def is_passive(pid: int) -> bool:
-    """Whether all threads of a process are known to be blocked until another thread or process acts."""
+def is_passive(pid: int, *, sees_input: bool = False) -> bool:
+    """Whether a process is blocked until another acts. ``sees_input``: we watch whoever writes the input of jobs."""
     found = _read_from_proc(pid) if process_table.has_proc() else None
-    if found is None or found[0] != {BLOCKED}:
+    if found is None or found[0] != {POLLING}:
         return found is not None and found[0] == {PASSIVE}
     if is_shell(pid):
         tasks = process_table.children_finder()(pid)
-        return bool(tasks) and (all(map(process_table.is_suspended, tasks)) or awaits_job_input(pid))
-    return all(_waits_for_file(pid, thread) for thread in process_table.threads_of(pid))
-
-
-def _waits_for_file(pid: int, thread_id: int) -> bool:
-    """Whether a thread waits, without a timeout, for a file's lock (``flock``) or for its change (``tail -f``)."""
-    function = process_table.read_file(f"{pid}/task/{thread_id}", "wchan")
-    if any(name in function for name in _LOCK_FUNCTIONS):
-        return not real_sleep.expects_alarm(pid)
-    return real_sleep.has_timeout(pid, thread_id) is False and "anon_inode:inotify" in process_table.open_files(pid)
-
-
-def is_idle_thread(pid: int, thread_id: int) -> bool:
-    """Whether a thread of a Python program is blocked without a timeout, until another thread or process acts.
-
-    Python implements the timeouts of sockets with poll(), so a thread that is blocked in recv() has none.
-    """
-    state, _ = read_thread(pid, thread_id) or (RUNNING, 0.0)
-    function = process_table.read_file(f"{pid}/task/{thread_id}", "wchan") if state == BLOCKED else b""
-    if b"sigtimedwait" in function:
-        return real_sleep.has_timeout(pid, thread_id) is False
-    return state == PASSIVE or any(name in function for name in _IDLE_FUNCTIONS)
-
-
-def reads_from_network(pid: int, thread_id: int) -> bool:
-    """Whether a thread is blocked reading from a network socket."""
-    function = process_table.read_file(f"{pid}/task/{thread_id}", "wchan")
-    return any(name in function for name in _NETWORK_FUNCTIONS)
-
-
-def waits_on_socket(pid: int, thread_id: int) -> bool:
-    """Whether a thread is blocked in a call that the timeouts of a socket apply to."""
-    function = process_table.read_file(f"{pid}/task/{thread_id}", "wchan")
-    return any(
-        name in function for name in (*_NETWORK_FUNCTIONS, b"unix_", b"_accept", b"sock_alloc_send", b"sk_stream")
-    )
-
-
-def describe_wait(pid: int, thread_id: int) -> str:
-    """Say what a blocked thread is waiting for."""
-    function = process_table.read_file(f"{pid}/task/{thread_id}", "wchan")
-    return next((text for name, text in _AWAITED.items() if name in function), "something other than the instance")
-
-
-def _find_waiting(tree: dict[int, _Process], relevant: Collection[int], clients: Collection[int]) -> int:
-    """Return a process that waits for something we cannot see, or 0."""
-    parents = {child: pid for pid, process in tree.items() for child in process.children}
-    served: set[int] = set()
-    for pid in clients:
-        while pid in tree and pid not in served:
-            served.add(pid)
-            pid = parents.get(pid, 0)
-    for pid, process in reversed(tree.items()):
-        if pid in relevant and (TIMED in process.states or not (pid in served or process.states <= {PASSIVE})):
-            return pid
-    return 0
+        return bool(tasks) and (all(map(process_table.is_suspended, tasks)) or (sees_input and awaits_job_input(pid)))
+    # `tail -f` waits for the change of a file.
+    is_untimed = all(real_sleep.has_timeout(pid, thread) is False for thread in process_table.threads_of(pid))
+    return is_untimed and "anon_inode:inotify" in process_table.open_files(pid)
 
 
 def _has_slept(pid: int, before: _Process) -> bool:
@@ -303,31 +203,3 @@ def _read_from_psutil(pid: int) -> tuple[set[str], float] | None:
         return None if process.status() == psutil.STATUS_ZOMBIE else ({UNKNOWN}, sum(process.cpu_times()[:2]))
     except psutil.Error:
         return None
-
-
-def read_thread(pid: int, thread_id: int) -> tuple[str, float] | None:
-    """The state and the CPU seconds of a thread, from /proc; None if the thread has exited."""
-    path = f"{pid}/task/{thread_id}"
-    fields = process_table.read_status(path)
-    if not fields or fields[0] in (b"Z", b"X"):
-        return None
-    precise = process_table.read_file(path, "schedstat").split()
-    cpu = int(precise[0]) / 1e9 if precise else (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
-    if fields[0] in (b"R", b"D"):
-        return RUNNING, cpu
-    if fields[0] in (b"T", b"t"):
-        return PASSIVE, cpu
-    return _blocked_state(path) if precise else UNKNOWN, cpu
-
-
-def _blocked_state(path: str) -> str:
-    function = process_table.read_file(path, "wchan")
-    if function in (b"", b"0"):
-        return UNKNOWN
-    if b"nanosleep" in function:
-        return TIMED
-    if b"futex" in function:
-        # The fields are the number of the system call and its arguments. The fourth argument is the timeout.
-        timeout = process_table.read_file(path, "syscall").split()[4:5]
-        return BLOCKED if not timeout else PASSIVE if timeout == [b"0x0"] else TIMED
-    return PASSIVE if any(name in function for name in _PASSIVE_FUNCTIONS) else BLOCKED

@@ -5,14 +5,17 @@ from __future__ import annotations
 import math
 import sys
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from datetime import datetime, timedelta, timezone
+from threading import get_native_id
 from typing import TYPE_CHECKING, Any
 
 from pytest_flux.client.timeouts import to_seconds
 from pytest_flux.protocol.errors import FluxError
+from pytest_flux.simtime import thresholds
 from pytest_flux.simtime.errors import ClockError, clock_error
-from pytest_flux.simtime.stepping import TOO_LATE, FollowingStepper, InstanceStepper
+from pytest_flux.simtime.holds import Hold
+from pytest_flux.simtime.stepping import TOO_LATE, Stepper
 from pytest_flux.system import following, waiting
 from pytest_flux.system.conditions import is_true
 from pytest_flux.system.unpatched import os
@@ -21,13 +24,8 @@ if TYPE_CHECKING:
     from pytest_flux.client import Flux, Rpc
     from pytest_flux.simtime.driver import Driver
     from pytest_flux.simtime.mover import Mover
-    from pytest_flux.simtime.turns import Turns
-    from pytest_flux.simtime.wait import FollowedThread
 
-__all__ = ["ClockError", "Delay", "InstanceClock", "follow_waits", "holdup_of", "seconds_of"]
-
-_SHORT = 1.0
-"""Seconds within which a healthy instance answers a request about its clock."""
+__all__ = ["ClockError", "Delay", "InstanceClock", "cause_of_delay", "follow_waits", "seconds_of"]
 
 _ONLY_EVENTS = " (the condition is checked at each event; to wait for a time, use advance())"
 
@@ -46,7 +44,7 @@ class InstanceClock:
         self._connect = connect
         self._timeout = timeout
         self._seen: datetime | None = None
-        self._stepper: InstanceStepper | FollowingStepper | None = None
+        self._stepper: Stepper | None = None
 
     def __repr__(self) -> str:
         # Do not ask the instance for its time: debuggers and pytest call this method, even if the instance is dead.
@@ -61,6 +59,13 @@ class InstanceClock:
     def mode(self, mode: str) -> None:
         self._ask("mode", {"mode": mode})
 
+    @property
+    def holds(self) -> list[Hold]:
+        """What keeps time from jumping at this moment. Each entry has an ``owner``, a ``reason`` and a ``remedy``."""
+        with waiting.real_time:
+            holds = [Hold(*each) for each in self._ask("holds")["holds"]]
+        return [each for each in holds if each.thread != get_native_id()]
+
     def now(self) -> datetime:
         """The time of the instance, in UTC. ``now().timestamp()`` is the time that its event logs show.
 
@@ -70,20 +75,20 @@ class InstanceClock:
         return self._see(self._ask("now"))
 
     def advance(self, delay: Delay) -> datetime:
-        """Move the clock forward by seconds, a duration such as ``"8h"`` or a timedelta, and return the new time."""
+        """Move the clock forward by seconds, a duration such as ``"8h"`` or a timedelta, and return the new time.
+
+        Each of the :attr:`holds` gets a grace period. If it lasts longer, time jumps over it, which is reported.
+        """
         seconds = seconds_of(delay)
-        if (turns := self._turns()) is not None and turns.are_needed:
-            return self._advance_in_turns(turns, round(self._ask("now")["now"] + seconds, 6))
-        return self._see(self._ask("advance", {"seconds": self._let_members_act(seconds)}))
+        if (mover := self._mover()) is not None:
+            seconds = Stepper(self._look, mover, seconds, self._timeout).advance()
+        return self._see(self._ask("advance", {"seconds": seconds}))
 
     def advance_to(self, moment: datetime) -> datetime:
         """Move the clock to ``moment``, which must have a time zone. Raises ClockError if it is in the past."""
         goal, driver = _timestamp(moment), self._driver()
         if driver is not None and goal * 1e6 > driver.now:
-            if driver.members is not None:
-                return self.advance(round(goal - driver.now / 1e6, 6))
-            if (turns := self._turns()) is not None and turns.are_needed:
-                return self._advance_in_turns(turns, goal)
+            return self.advance(round(goal - driver.now / 1e6, 6))
         return self._see(self._ask("advance", {"to": goal}))
 
     def next_event(self) -> datetime | None:
@@ -103,14 +108,14 @@ class InstanceClock:
         when such processes have kept time from jumping for the instance's timeout.
         """
         seconds = math.inf if limit is None else seconds_of(limit)
-        self._stepper = stepper = self._following_stepper(seconds) or InstanceStepper(
-            lambda payload: self._ask("look", payload), seconds, self._timeout, self._turns()
-        )
+        self._stepper = stepper = Stepper(self._look, self._mover(), seconds, self._timeout)
         while not is_true(predicate(), "run_until()"):
             reason = stepper.step()
             # In the mode "auto", time may have jumped since the last check.
             if reason and not is_true(predicate(), "run_until()"):
                 reason = f"that takes longer than {limit}{_ONLY_EVENTS}" if reason == TOO_LATE else reason
+                if stepper.cause and "because" not in reason:
+                    reason += f"; the clock runs in real time because {stepper.cause}"
                 raise ClockError(f"run_until: the condition is not met at {self.now()}: {reason}")
         return self.now()
 
@@ -139,52 +144,17 @@ class InstanceClock:
         patches = sys.modules.get("pytest_flux.simtime.patches")
         return None if patches is None or patches.driver_of() is None else patches.driver_of(self._connect().uri)
 
-    def _following(self, *, processes: bool) -> tuple[Driver, Mover, FollowedThread] | None:
-        """The parts of this thread's ``follow()`` block, if it is in one with this value of ``processes``."""
-        driver = self._driver()
-        if driver is None or (driver.members is not None) != processes:
+    def _mover(self) -> Mover | None:
+        """The mover of this clock, if this thread follows it."""
+        if self._driver() is None:
             return None
         from pytest_flux.simtime.current import current
         from pytest_flux.simtime.patches import movers
 
-        followed = current()
-        return None if followed is None else (driver, movers[0], followed[1])
+        return None if current() is None else movers[0]
 
-    def _following_stepper(self, seconds: float) -> FollowingStepper | None:
-        parts = self._following(processes=True)
-        return None if parts is None else FollowingStepper(*parts, seconds, self._timeout)
-
-    def _turns(self) -> Turns | None:
-        if (parts := self._following(processes=False)) is None:
-            return None
-        from pytest_flux.simtime.turns import Turns
-
-        return Turns(*parts, self._timeout)
-
-    def _advance_in_turns(self, turns: Turns, goal: float) -> datetime:
-        stop = -math.inf
-        while True:
-            while turns.take(goal):
-                pass
-            if stop == goal:
-                return self.now()
-            # Either nothing more is due, or something is busy. We move the clock regardless.
-            state = self._ask("next")
-            due = state["next"] if turns.are_needed and state["next"] is not None else math.inf
-            stop = min(goal, due, turns.next_deadline())
-            self._see(self._ask("advance", {"seconds": max(round(stop - state["now"], 6), 0)}))
-
-    def _let_members_act(self, seconds: float) -> float:
-        """Let ``seconds`` pass, stopping at each deadline of a process that follows the clock. Return what is left.
-
-        Something is left if a process holds the clock to real time.
-        """
-        stepper = self._following_stepper(seconds)
-        if stepper is None:
-            return seconds
-        while not stepper.step() and not stepper.is_held:
-            pass
-        return stepper.seconds_left
+    def _look(self, payload: dict[str, Any]) -> dict[str, Any]:
+        return self._ask("look", payload)
 
     def _see(self, answer: dict[str, Any]) -> datetime:
         self._seen = _moment(answer["now"])
@@ -195,34 +165,31 @@ class InstanceClock:
     def _ask(self, method: str, payload: dict[str, Any] | None = None) -> dict[str, Any]:
         flux = self._connect()
         rpc = flux.rpc(f"clock.{method}", payload or {}, nodeid=0)
+        timeout, extended = self._timeout, 0.0
         try:
-            return rpc.get(self._timeout)
+            while True:
+                with suppress(TimeoutError):
+                    return rpc.get(max(timeout, 0.0))
+                # The timeout does not include grace periods that have run out, or may be about to.
+                graced, text = self._describe_wait(flux)
+                timeout, extended = graced - extended, graced
+                if timeout <= 0 and not rpc.is_ready():
+                    problem = f"the instance did not become idle within {self._timeout:g} s"
+                    raise TimeoutError(f"clock.{method}: {problem}: {text}")
         except FluxError as error:
             raise clock_error(error) from None
-        except TimeoutError:
-            _withdraw(rpc)
-            raise TimeoutError(f"clock.{method}: {self._describe_wait(flux)}") from None
-        except KeyboardInterrupt:
+        except (TimeoutError, KeyboardInterrupt):
             _withdraw(rpc)
             raise
 
-    def _describe_wait(self, flux: Flux) -> str:
-        """Describe why time has not moved."""
-        text = f"the instance did not become idle within {self._timeout:g} s"
+    def _describe_wait(self, flux: Flux) -> tuple[float, str]:
+        """The seconds that the present request has spent on grace periods, and why time has not moved."""
         try:
-            state = flux.rpc("clock.now", nodeid=0).get(_SHORT)
+            state = flux.rpc("clock.holds", nodeid=0).get(thresholds.GRACE)
         except TimeoutError:
-            return f"{text}: rank 0 does not respond"
-        if state["waiting"]:
-            ranks = ", ".join(map(str, state["waiting"]))
-            text += f": rank {ranks} or one of its descendants is busy or does not respond"
-        elif state["nested"]:
-            text += ": a nested instance does not respond or is busy"
-        elif state["unsettled"]:
-            text += ": a job is being started or killed"
-        else:
-            text += ": too many events were due"
-        return f"{text}; the clock has reached {self._see(state)}"
+            return 0.0, "rank 0 does not respond"
+        text = state["text"] or "too many events were due"
+        return state["graced"], f"{text}; the clock has reached {self._see(state)}"
 
 
 @contextmanager
@@ -246,7 +213,7 @@ def follow_waits(uri: str, timeout: float, *, stretch: bool, processes: bool) ->
         if processes and driver.members is None:
             with waiting.real_time, connect(uri) as flux:
                 directory = _find_directory(flux, timeout)
-            stack.enter_context(invite_processes(driver, directory, min(timeout, 10 * _SHORT)))
+            stack.enter_context(invite_processes(driver, directory, min(timeout, thresholds.NOTICE)))
         yield
 
 
@@ -257,9 +224,9 @@ def _find_directory(flux: Flux, timeout: float) -> str:
     return following.directory_of(path)
 
 
-def holdup_of(clock: InstanceClock) -> str:
+def cause_of_delay(clock: InstanceClock) -> str:
     """Why the last ``run_until()`` of a clock ran in real time when it ended; empty if it did not."""
-    return "" if clock._stepper is None else clock._stepper.holdup
+    return "" if clock._stepper is None else clock._stepper.cause
 
 
 def seconds_of(delay: Delay) -> float:

@@ -9,19 +9,19 @@ from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING
 
 from pytest_flux.simtime import board as shared
-from pytest_flux.simtime import pace
-from pytest_flux.simtime.activity import WORKING, Activity
+from pytest_flux.simtime.arbiter import LONGEST_PAUSE, SHORTEST_PAUSE
 from pytest_flux.simtime.collector import paused_collector
 from pytest_flux.simtime.follower import Follower
+from pytest_flux.simtime.holds import CHANGED, Hold
+from pytest_flux.simtime.late_waits import finish_in_real_time
 from pytest_flux.simtime.monotonic import continued
-from pytest_flux.simtime.survivors import finish_in_real_time
 from pytest_flux.simtime.wait import MICROSECONDS, Wait
 from pytest_flux.system import waiting
 from pytest_flux.system.sockets import peer_path
 from pytest_flux.system.unpatched import os, time
 
 if TYPE_CHECKING:
-    from pytest_flux.simtime.lookout import Lookout
+    from pytest_flux.simtime.link import Link
     from pytest_flux.simtime.members import Members
 
 
@@ -30,9 +30,9 @@ class Driver(Follower):
 
     is_test = True
 
-    def __init__(self, lookout: Lookout) -> None:
-        super().__init__(lookout.reached, time.monotonic_ns() + continued.leads["monotonic"], stretch=False)
-        self.lookout, self.programs = lookout, lookout.programs
+    def __init__(self, link: Link) -> None:
+        super().__init__(link.reached, time.monotonic_ns() + continued.leads["monotonic"], stretch=False)
+        self.link, self.programs = link, link.programs
         self.due = -math.inf
         """When anything but our threads is next due; -inf if we must ask."""
         self.rounds = 0
@@ -47,7 +47,7 @@ class Driver(Follower):
     @property
     def members(self) -> Members | None:
         """The other processes that follow the clock; None unless they may join."""
-        return self.lookout.members
+        return self.link.members
 
     @property
     def is_stretching(self) -> bool:
@@ -70,9 +70,9 @@ class Driver(Follower):
         if members is not None:
             now, fields = self.now, members.board.fields
             fields[shared.NOW] = fields[shared.AHEAD] = fields[shared.START] = now
-            fields[shared.REACHED], fields[shared.MONOTONIC] = self.lookout.reached, self.monotonic.nanoseconds(now)
+            fields[shared.REACHED], fields[shared.MONOTONIC] = self.link.reached, self.monotonic.nanoseconds(now)
             fields[shared.STRETCHES], fields[shared.ANSWERS_LATE] = self._stretcher.stretches_all, self._answers_late
-        self.lookout.members = members
+        self.link.members = members
         self._use_board(None if members is None else members.board)
 
     # -- see Follower
@@ -102,7 +102,7 @@ class Driver(Follower):
         if len(waiting.rundirs) < 2:
             return False
         rundir = os.path.dirname(peer_path(next(iter(descriptors))))
-        return rundir in waiting.rundirs and not self.lookout.uri.startswith(f"local://{rundir}/")
+        return rundir in waiting.rundirs and not self.link.uri.startswith(f"local://{rundir}/")
 
     def forget(self) -> None:
         """See Follower."""
@@ -119,19 +119,19 @@ class Driver(Follower):
             self.members.end_local_jumps()
 
     def _catch_up(self) -> None:
-        if self.now > self.lookout.reached:
-            with paused_collector, self.lookout.lock:
+        if self.now > self.link.reached:
+            with paused_collector, self.link.lock:
                 now = self.now
-                while self.lookout.reached < now:
+                while self.link.reached < now:
                     self.look()
 
     def _announce_change(self) -> None:
         for thread in self.threads[:]:
             if thread.wait is None or thread.wait.is_over:
                 return
-        self.ring_mover()
+        self.wake_mover()
 
-    def ring_mover(self) -> None:
+    def wake_mover(self) -> None:
         """Wake the thread that moves time."""
         with suppress(RuntimeError):  # The lock has been released already.
             self.all_waiting.release()
@@ -140,9 +140,9 @@ class Driver(Follower):
         if wait.is_done is None:
             wait.gate.acquire()
             return
-        pause = pace.SHORTEST_PAUSE
+        pause = SHORTEST_PAUSE
         while not wait.gate.acquire(timeout=pause) and not wait.is_done():
-            pause = min(pause * 1.1, pace.LONGEST_PAUSE)
+            pause = min(pause * 1.1, LONGEST_PAUSE)
 
     def _see_moved_time(self) -> None:
         with self.moving:
@@ -163,7 +163,7 @@ class Driver(Follower):
     def instance_state(self) -> object:
         """A value that stays the same while nothing can have happened in the instance; None if we cannot tell."""
         # A program that we do not watch may still use the instance, so the value changes many times a real second.
-        is_known = self.due > self.now and not self.lookout.is_busy and not self._answers_late
+        is_known = self.due > self.now and not self.link.is_busy and not self._answers_late
         return (self.rounds, self.requests, self.due) if is_known else None
 
     def close(self) -> None:
@@ -216,10 +216,10 @@ class Driver(Follower):
             self.programs.may_exist = False
         return pids
 
-    def look(self, goal: int = 0, *, is_event: bool = False, is_deadline: bool = False) -> tuple[float, Activity]:
-        """As ``Lookout.look``, but to our time if that is later. ``is_event``: something happens at the goal."""
-        due, activity = self.lookout.look(max(goal, self.now), self.list_programs, is_deadline=is_deadline)
-        self.set_time(self.lookout.reached)
+    def look(self, goal: int = 0, *, is_event: bool = False, is_deadline: bool = False) -> tuple[float, list[Hold]]:
+        """As ``Link.look``, but to our time if that is later. ``is_event``: something happens at the goal."""
+        due, holds = self.link.look(max(goal, self.now), self.list_programs, is_deadline=is_deadline)
+        self.set_time(self.link.reached)
         if is_event:
             self._stretcher.note_event(self.now)
-        return due, Activity(WORKING) if self.lookout.reached < max(goal, self.now) else activity
+        return due, [Hold(CHANGED)] if self.link.reached < max(goal, self.now) else holds

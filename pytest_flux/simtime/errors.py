@@ -11,13 +11,13 @@ class ClockError(Exception):
     __module__ = "pytest_flux"
 
 
-class StrayError(ClockError):
+class OutlivedError(ClockError):
     """The clock must not move, because a job with a Python process has outlived ``follow(processes=True)``."""
 
 
 def clock_error(error: OSError) -> ClockError:
     """Convert an error with which the instance has answered a request about its clock."""
-    return (StrayError if error.errno == errno.EDEADLK else ClockError)(getattr(error, "text", "") or str(error))
+    return (OutlivedError if error.errno == errno.EDEADLK else ClockError)(getattr(error, "text", "") or str(error))
 
 
 class NothingDue(Exception):

@@ -33,8 +33,8 @@ def note_file_change(event: str, arguments: tuple[Any, ...]) -> None:
 
 def _translate(result: Any) -> Any:  # noqa: ANN401
     follower = active_follower()
-    is_survivor = follower is None and continued.date_offset is not None and bool(followers)
-    follower = followers[0] if is_survivor else follower
+    has_outlived = follower is None and continued.date_offset is not None and bool(followers)
+    follower = followers[0] if has_outlived else follower
     if follower is None or follower.file_times is None or waiting.real_time.depth:
         return result
     kind, (indexed, named) = result.__reduce__()
@@ -42,7 +42,7 @@ def _translate(result: Any) -> Any:  # noqa: ANN401
     follower.file_times.refresh()
     for index, name in _TIMES.items():
         stamp = named[f"{name}_ns"]
-        if is_survivor:
+        if has_outlived:
             # A task that has outlived the block keeps the instance's date, which now passes in real time.
             now = continued.time_ns() - max(real - stamp, 0)
         stamp = named[f"{name}_ns"] = follower.file_times.to_virtual(stamp, now, real)

@@ -152,10 +152,10 @@ class Follower(Timeline):
         if ready or (timeout is not None and timeout <= 0):
             return ready
         wait, outer = Wait(math.inf if timeout is None or is_real else self.after(timeout / 1000)), thread.wait
-        bell = thread.take_bell()
-        wait.bell, wait.descriptors = bell, descriptors or (bell.descriptor,)
+        waker = thread.take_waker()
+        wait.waker, wait.descriptors = waker, descriptors or (waker.descriptor,)
         wait.has_real_timeout = is_real and timeout is not None
-        poll.register(bell.descriptor, select.POLLIN)
+        poll.register(waker.descriptor, select.POLLIN)
         thread.answering = ()
         try:
             # Time must not move before a look has shown that the instance has nothing more to send.
@@ -163,17 +163,17 @@ class Follower(Timeline):
             self._begin_wait(thread, wait, is_idle_poll=is_idle_poll)
             while not wait.is_over:
                 found = poll.poll(timeout if is_real else None)
-                ready = [each for each in found if each[0] != bell.descriptor]
+                ready = [each for each in found if each[0] != waker.descriptor]
                 if ready or not found:
                     break
-                # The bell may have been rung for an earlier wait, which had just ended by itself.
-                bell.silence()
+                # The waker may have been set for an earlier wait, which had just ended by itself.
+                waker.clear()
         finally:
             self._end_wait(thread, wait, outer)
             thread.asked = max(thread.asked - may_get_more, 0)
-            poll.unregister(bell.descriptor)
-            bell.silence()
-            thread.spare_bells.append(bell)
+            poll.unregister(waker.descriptor)
+            waker.clear()
+            thread.spare_wakers.append(waker)
         if ready:
             self._note_input(thread, ready if is_answer else [])
         self._see_moved_time()
@@ -214,7 +214,7 @@ class Follower(Timeline):
             wait.end()
         elif self._is_over:
             # Another thread has returned the process to real time since this one chose a virtual wait.
-            from pytest_flux.simtime.survivors import finish_in_real_time
+            from pytest_flux.simtime.late_waits import finish_in_real_time
 
             finish_in_real_time([thread], now)
         else:

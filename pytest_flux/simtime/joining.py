@@ -44,7 +44,7 @@ def join(directory: str) -> None:
     if active_follower() is not None:
         return
     if not _become_member(directory):
-        following.report_stray(directory)
+        following.report_off_clock(directory)
         return
     following.invite(os.environ, directory)
     if not _applied:

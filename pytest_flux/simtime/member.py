@@ -13,14 +13,14 @@ import errno
 import math
 from _thread import start_new_thread
 
-from pytest_flux.simtime import activity
 from pytest_flux.simtime import board as shared
 from pytest_flux.simtime.collector import paused_collector
 from pytest_flux.simtime.follower import Follower
 from pytest_flux.simtime.monotonic import continued
+from pytest_flux.simtime.thread_states import UNTIMED, state_of
+from pytest_flux.simtime.thresholds import LONGEST_KILL
 from pytest_flux.simtime.wait import MICROSECONDS, FollowedThread, PrivateSocket, Wait
 from pytest_flux.system import following
-from pytest_flux.system.following import LONGEST_KILL
 from pytest_flux.system.sockets import AF_UNIX, SOCK_STREAM, socket
 from pytest_flux.system.unpatched import os, time
 
@@ -96,12 +96,12 @@ class Member(Follower):
 
     def _local_limit(self) -> float:
         fields = self.board.fields
-        return fields[shared.LIMIT] if fields[shared.HOLDER] == self._pid else 0
+        return fields[shared.LIMIT] if fields[shared.LESSEE] == self._pid else 0
 
     def end_local_jumps(self) -> None:
         """See Follower."""
-        if self.board.fields[shared.HOLDER] == self._pid:
-            self.board.fields[shared.HOLDER] = 0
+        if self.board.fields[shared.LESSEE] == self._pid:
+            self.board.fields[shared.LESSEE] = 0
 
     def _catch_up(self) -> None:
         fields = self.board.fields
@@ -110,7 +110,7 @@ class Member(Follower):
             fields[shared.REACHED] = max(fields[shared.REACHED], ahead)
 
     def _is_passive(self, thread: FollowedThread) -> bool:
-        return thread in self._passive and activity.is_idle_thread(self._pid, thread.native_id)
+        return thread in self._passive and state_of(self._pid, thread.native_id) in UNTIMED
 
     def _announce_change(self) -> None:
         changes = None

@@ -8,11 +8,11 @@ from contextlib import suppress
 
 from pytest_flux.simtime import activity
 from pytest_flux.simtime import board as shared
-from pytest_flux.simtime.activity import WAITING, WORKING, Activity
 from pytest_flux.simtime.errors import ClockError
+from pytest_flux.simtime.holds import CHANGED, Hold
 from pytest_flux.simtime.member import CHECK, WAKE_ALL, WAKE_FIRST
 from pytest_flux.simtime.outsiders import Outsiders
-from pytest_flux.simtime.pace import NETWORK_PATIENCE
+from pytest_flux.simtime.threads import ThreadWatch
 from pytest_flux.system import following, process_table
 from pytest_flux.system.sockets import AF_UNIX, SOCK_STREAM, accept, is_served, socket
 from pytest_flux.system.unpatched import os, shutil, time
@@ -37,13 +37,12 @@ class Members:
         self._connections: dict[int, socket] = {}
         self._declared: dict[int, shared.Declaration] = {}
         self._kept: dict[int, int] = {}
-        self._outsiders = Outsiders(directory)
+        self.outsiders = Outsiders(directory)
         self._checked: object = None
         self.last_woken = 0
-        self.survivors: list[int] = []
+        self.remaining: list[int] = []
         """The process ids of the members at :meth:`close`."""
-        # For threads in a network read or an unknown wait: their CPU time, and since when it has been the same.
-        self._reading: dict[int, tuple[float, float]] = {}
+        self._threads = ThreadWatch()
 
     def close(self) -> None:
         """Let all members return to real time."""
@@ -73,7 +72,7 @@ class Members:
         # A process that is just joining may add a file at any moment, but not after the directory has a new name.
         with suppress(FileNotFoundError):
             os.rename(self._directory, removed := f"{self._directory}-{os.urandom(4).hex()}")
-            self.survivors = [int(name) for name in os.listdir(removed) if name.isdigit()]
+            self.remaining = [int(name) for name in os.listdir(removed) if name.isdigit()]
             shutil.rmtree(removed, ignore_errors=True)
 
     def pids(self) -> list[int]:
@@ -98,18 +97,14 @@ class Members:
             self._connections.pop(pid).close()
         return pids
 
-    def detached(self) -> list[int]:
-        """Programs that were started in the block, but are no descendants of the test: daemons, for example."""
-        return self._outsiders.detached()
-
     @property
     def may_jump_locally(self) -> bool:
         """Whether a member is allowed to move time by itself."""
-        return bool(self.board.fields[shared.HOLDER])
+        return bool(self.board.fields[shared.LESSEE])
 
     def end_local_jumps(self) -> None:
         """Withdraw that permission."""
-        self.board.fields[shared.HOLDER] = 0
+        self.board.fields[shared.LESSEE] = 0
 
     def is_last_woken_running(self) -> bool:
         """Whether the member that was woken last is still at work. Finding that out is much cheaper than a look."""
@@ -133,33 +128,15 @@ class Members:
         kept = self._kept.get(pid)
         return shared.read_declaration(self._directory, pid) if kept is None else shared.read_table(kept)
 
-    def classify(self, inferred: Collection[int] = ()) -> Activity:
+    def find_holds(self, inferred: Collection[int]) -> list[Hold]:
         """Look at the threads that are not in one of our waits. The members and ``inferred`` must be blocked."""
-        reading, self._reading, found = self._reading, {}, Activity()
+        holds = []
         for pid, declared in self._declared.items():
             if declared.is_busy:
-                return Activity(WORKING, pid)
+                return [Hold(CHANGED, pid)]
             for thread in declared.running:
-                state, cpu = activity.read_thread(pid, thread) or (activity.PASSIVE, 0.0)
-                if state == activity.RUNNING:
-                    return Activity(WORKING, pid)
-                has_timeout = declared.has_socket_timeouts and activity.waits_on_socket(pid, thread)
-                if state == activity.PASSIVE and not has_timeout:
-                    continue
-                # Linux does not show why a thread is blocked while it is falling asleep or waking up.
-                is_unknown = state == activity.UNKNOWN
-                if has_timeout or not (is_unknown or activity.is_idle_thread(pid, thread)):
-                    found = Activity(WAITING, pid, thread=thread)
-                elif is_unknown or activity.reads_from_network(pid, thread):
-                    before, since = reading.get(thread, (-1.0, 0.0))
-                    self._reading[thread] = (cpu, since if cpu == before else time.monotonic())
-        if any(time.monotonic() - since < NETWORK_PATIENCE for _, since in self._reading.values()):
-            return Activity(WORKING)
-        return found if found.state == WAITING else self._outsiders.classify(self._declared, inferred)
-
-    def warn_of_real_clocks(self) -> None:
-        """Called before time jumps: see Outsiders."""
-        self._outsiders.warn_of_real_clocks()
+                holds += self._threads.look_at_member(pid, thread, has_socket_timeouts=declared.has_socket_timeouts)
+        return holds + self.outsiders.find_holds(self._declared, inferred)
 
     def _deadlines(self) -> list[tuple[float, int]]:
         timed = [(each.deadline, pid) for pid, each in self._declared.items() if each.deadline != math.inf]
@@ -187,7 +164,7 @@ class Members:
             return False
         (_, pid), fields = deadlines[0], self.board.fields
         fields[shared.LIMIT] = int(min(limit, shared.NEVER, *(deadline for deadline, _ in deadlines[1:2])))
-        fields[shared.HOLDER] = self.last_woken = pid
+        fields[shared.LESSEE] = self.last_woken = pid
         self._send(pid, WAKE_FIRST)
         return True
 

@@ -24,6 +24,11 @@ def kill_daemons(directory: str) -> None:
     found = [
         pid for pid in invited if process_table.parent_of(pid) == 1 and clock in process_table.environment_of(pid)
     ]
+    kill_trees(found)
+
+
+def kill_trees(found: list[int]) -> None:
+    """Kill processes and their descendants."""
     children_of = process_table.children_finder()
     for pid in found:
         found += children_of(pid)

@@ -2,7 +2,7 @@
 
 time-machine moves the wall clocks of `time` and `datetime`, wherever they were imported. It leaves monotonic clocks
 and waits alone, so the ``*_patches`` modules replace those. A replacement calls the original function unless the
-current thread is followed. A wait that we do not replace takes real time (``pace.py``).
+current thread is followed. A wait that we do not replace takes real time (``arbiter.py``).
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from pytest_flux.simtime.current import active_follower, current, followers, her
 from pytest_flux.simtime.date_patches import complete_time_machine
 from pytest_flux.simtime.driver import Driver
 from pytest_flux.simtime.interruption import allow_interruption
-from pytest_flux.simtime.lookout import Lookout
+from pytest_flux.simtime.link import Link
 from pytest_flux.simtime.members import Members
 from pytest_flux.simtime.mover import Mover
 from pytest_flux.simtime.replacements import Replacements
@@ -41,7 +41,7 @@ _late: set[str] = set()
 def driver_of(uri: str | None = None) -> Driver | None:
     """The driver of this process, if it moves the time of the instance at ``uri``, or of any instance."""
     follower = active_follower()
-    return follower if isinstance(follower, Driver) and uri in (None, follower.lookout.uri) else None
+    return follower if isinstance(follower, Driver) and uri in (None, follower.link.uri) else None
 
 
 def interrupt(error: BaseException) -> None:
@@ -62,7 +62,7 @@ def outlive() -> Iterator[None]:
     """Stop time during a with statement that ends the instance. Afterwards, time moves without the instance."""
     with ExitStack() as stack:
         if (driver := driver_of()) is not None:
-            stack.enter_context(driver.lookout.outlive())
+            stack.enter_context(driver.link.outlive())
         yield
 
 
@@ -130,7 +130,7 @@ def follow(flux: Flux, now: int, timeout: float) -> Iterator[None]:
         raise RuntimeError("clock.follow() does not work after gevent has patched threading; use clock.advance()")
     joining.leave_clock()
     with ExitStack() as stack:
-        driver = Driver(Lookout(flux, now))
+        driver = Driver(Link(flux, now))
         driver.expect_late_answers(is_late=flux.uri in _late)
         # A former member still has its patches.
         if not joining.has_joined():
@@ -164,7 +164,7 @@ def invite_processes(driver: Driver, directory: str, timeout: float) -> Iterator
 
     with ExitStack() as stack:
         members = Members(directory)
-        stack.callback(_dismiss, members, driver.lookout.uri, timeout)
+        stack.callback(_dismiss, members, driver.link.uri, timeout)
         share_with(members)
         stack.callback(share_with, None)
         # A former member still has its patches.
@@ -189,7 +189,7 @@ def _dismiss(members: Members, uri: str, timeout: float) -> None:
         finally:
             members.close()
         if has_jobs:
-            flux.rpc("clock.strays", {"pids": members.survivors}, nodeid=0).get(timeout)
+            flux.rpc("clock.off-clock", {"pids": members.remaining}, nodeid=0).get(timeout)
 
 
 @contextmanager

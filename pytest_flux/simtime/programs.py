@@ -46,14 +46,14 @@ class Programs:
         Many systems only let a process's ancestors see whether its wait for a lock has a timeout. That matters for
         the idle workers of a process pool.
         """
-        if pid in self._passive or not activity.is_passive(pid):
+        if pid in self._passive or not activity.is_passive(pid, sees_input=True):
             return False
         self._passive.add(pid)
         return True
 
     def passive(self) -> list[int]:
         """The processes that the broker may treat as resting while they are blocked."""
-        self._passive = {pid for pid in self._passive if activity.is_passive(pid)}
+        self._passive = {pid for pid in self._passive if activity.is_passive(pid, sees_input=True)}
         # The fork server of multiprocessing only ever waits for this process.
         server = getattr(sys.modules.get("multiprocessing.forkserver"), "_forkserver", None)
         pid = getattr(server, "_forkserver_pid", None)

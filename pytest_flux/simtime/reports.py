@@ -6,8 +6,10 @@ a hundred jobs with the same problem give one line.
 
 from __future__ import annotations
 
+import re
 import sys
 
+from pytest_flux.simtime.holds import Hold
 from pytest_flux.system import notices
 
 SECTION = "missed_waits"
@@ -24,6 +26,11 @@ def find_reports(log: str, start: str = JUMPED) -> list[str]:
     """The different reports of one kind in the log of an instance."""
     found = (line[line.index(start) :] for line in log.splitlines() if start in line)
     return list(dict.fromkeys(each.removeprefix("pytest-flux: ") for each in found))
+
+
+def report_jump(hold: Hold) -> None:
+    """Report a jump over a hold that has its description."""
+    report(f"{JUMPED}while " + re.sub(r"^process \d+", "a process", str(hold)))
 
 
 def report(text: str) -> None:

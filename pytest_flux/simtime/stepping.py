@@ -1,6 +1,7 @@
-"""Move the clock from event to event (:meth:`InstanceClock.run_until`).
+"""Move the clock from deadline to deadline, for ``run_until()``, ``wait_all()`` and ``advance()``.
 
-Each stepper has a method ``step`` that moves time a little, and returns the reason if it cannot go on.
+Inside ``follow()``, the mover takes the steps, because the instance knows nothing about a watchdog thread that is due
+in ten minutes. If there is no such thread or program, asking the instance directly is faster.
 """
 
 from __future__ import annotations
@@ -10,154 +11,119 @@ import sys
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
-from pytest_flux.simtime import activity, real_sleep
-from pytest_flux.simtime.activity import RESTING, WAITING, Activity
+from pytest_flux.simtime import reports, thresholds
+from pytest_flux.simtime.activity import is_passive
+from pytest_flux.simtime.arbiter import JUMP, RUN, Arbiter, Force, over_all, over_none
+from pytest_flux.simtime.descriptions import explain
 from pytest_flux.simtime.errors import NothingDue
-from pytest_flux.simtime.pace import NOTICE_AFTER, Pace, describe, suggest_remedy
-from pytest_flux.system import process_table, waiting
+from pytest_flux.simtime.holds import WAITING, Hold
+from pytest_flux.simtime.wait import MICROSECONDS, Step
+from pytest_flux.system import waiting
 from pytest_flux.system.unpatched import time
 
 if TYPE_CHECKING:
-    from pytest_flux.simtime.driver import Driver
     from pytest_flux.simtime.mover import Mover
-    from pytest_flux.simtime.turns import Turns
-    from pytest_flux.simtime.wait import FollowedThread
 
 NOTHING_DUE, TOO_LATE = "nothing more is due", "the limit has passed"
 
+_EXACT_STEPS, _REACH = 200, 60 * MICROSECONDS
+"""After this many steps, a thread that only polls may run this far ahead before the caller looks again."""
 
-class InstanceStepper:
-    """Moves the clock with ``look``, which sends ``clock.look``, by at most ``seconds`` in all."""
+_SKIPPED = (
+    "over the waits of the test's threads and programs, which had delayed advance(), run_until() or wait_all() "
+    "for too long; wait with time.sleep() or job.wait() instead, or raise the timeout"
+)
+
+
+class Stepper:
+    """Moves the clock by at most ``seconds`` in all. ``look`` sends ``clock.look``."""
 
     def __init__(
-        self,
-        look: Callable[[dict[str, Any]], dict[str, Any]],
-        seconds: float,
-        timeout: float,
-        turns: Turns | None = None,
+        self, look: Callable[[dict[str, Any]], dict[str, Any]], mover: Mover | None, seconds: float, timeout: float
     ) -> None:
-        self._turns = turns
         self._look = look
+        self._mover = mover
         self._timeout = timeout
-        self._pace = Pace()
-        self._state = look({})
-        # Compare whole microseconds, so that an event at exactly the limit is not lost to rounding.
-        self._last = round(self._state["now"] + seconds, 6)
-        # The processes that sleep in real time: their CPU time, and when they would wake if the clock never jumped.
-        self._sleepers: dict[int, tuple[object, float]] = {}
-        self._passive: list[int] = []
+        self._state = None if mover else look({})
+        now = mover.driver.now if mover else round((self._state or {})["now"] * MICROSECONDS)
+        self._last = seconds if seconds == math.inf else now + round(seconds * MICROSECONDS)
+        self._own = self._arbiter = Arbiter()
+        self._passive: set[int] = set()
+        self._steps = 0
+        # A call must return even beside a thread that polls for ever.
+        self._budget = timeout / 4
         self._has_explained = False
-        self._idle: Activity | None = None
 
     @property
-    def holdup(self) -> str:
-        """Why the clock is running in real time, and the remedy; empty if it is not."""
-        if not self._pace.is_flowing:
-            return ""
-        if self._idle is None:
-            return f"{describe(Activity(**self._state['activity']))}; clock.advance() moves time regardless"
-        return f"{describe(self._idle)}; {suggest_remedy(self._idle, has_members=False)}"
+    def cause(self) -> str:
+        """The holds for which the clock runs in real time; empty if it does not."""
+        return explain(self._arbiter.holds) if self._arbiter.is_running else ""
 
     def step(self) -> str:
-        """Move to the next event, or as far as the processes allow."""
-        if self._take_turn():
-            return ""
-        state, pace = self._state, self._pace
-        found, due = Activity(**state["activity"]), math.inf if state["next"] is None else state["next"]
-        if self._turns is not None:
-            due = min(due, max(self._turns.next_deadline(), state["now"]))
-        goal, reason = state["now"], ""
-        if found.state != RESTING or self._wakes_before(due):
-            if found.state == WAITING:
-                self._idle = found
-                self._note_sleeper(found.pid)
-            pace.note(found)
-            goal += pace.take(min(due, self._last) - goal)
-            if goal >= self._last and pace.is_flowing:
-                reason = TOO_LATE
-            elif pace.duration > self._timeout:
-                reason = f"the clock has run in real time for {self._timeout:g} s because {self.holdup}"
-            elif pace.duration > NOTICE_AFTER and pace.is_flowing and not self._has_explained:
-                self._has_explained = True
-                print(f"pytest-flux: the clock runs in real time because {self.holdup}", file=sys.stderr)
-            with waiting.real_time:
-                time.sleep(pace.pause)
-        elif due < math.inf and due <= self._last:
-            pace.reset()
-            goal, self._idle = due, None
+        """Move to the next deadline, or as far as the holds allow. Return the reason if that is the end."""
+        if (mover := self._needed_mover()) is None:
+            reason = self._step_directly()
         else:
-            reason = NOTHING_DUE if due == math.inf else TOO_LATE
-        self._sleepers = {pid: each for pid, each in self._sleepers.items() if each[0] == _fingerprint(pid)}
-        passive = [pid for pid, (_, end) in self._sleepers.items() if end > due]
-        self._state = self._look({"to": goal, "passive": passive})
-        self._passive = passive
+            # Outside follow(), the test's own threads and programs hold nothing, so here they cannot hold for ever.
+            reason = self._step_with(mover, over_none if mover.driver.members else lambda hold: not hold.in_job)
+        if not reason and self._arbiter.duration > self._timeout:
+            return f"the clock has run in real time for {self._timeout:g} s because {explain(self._arbiter.holds)}"
         return reason
 
-    def _take_turn(self) -> bool:
-        """Let the test's threads and programs act before a jump, or if one is due. Return whether that was a step."""
-        turns, is_resting = self._turns, self._state["activity"]["state"] == RESTING
-        if turns is None or not turns.are_needed or not (is_resting or turns.next_deadline() <= self._state["now"]):
-            return False
-        has_moved = turns.take(self._last)
-        self._state = self._look({"passive": self._passive})
-        if has_moved and is_resting:
-            self._pace.reset()
-        return has_moved
+    def advance(self) -> float:
+        """Take the steps of ``advance()`` that need the mover. Return the seconds that are left."""
+        assert self._mover is not None
+        driver = self._mover.driver
+        while (mover := self._needed_mover()) is not None and not self._step_with(mover, over_all):
+            pass
+        return max(self._last - driver.now, 0) / MICROSECONDS
 
-    def _wakes_before(self, due: float) -> bool:
-        """Whether a process that the last look took for resting would wake before the next event."""
-        return any(self._sleepers[pid][1] <= due for pid in self._passive)
+    def _needed_mover(self) -> Mover | None:
+        if self._mover is None or (driver := self._mover.driver).is_over:
+            return None
+        return self._mover if driver.members or len(driver.threads) > 1 or driver.programs.pids() else None
 
-    def _note_sleeper(self, pid: int) -> None:
-        """Time may jump over a process that sleeps in real time, as long as it would still be asleep afterwards."""
-        before = _fingerprint(pid)
-        if pid not in self._sleepers and (left := real_sleep.seconds_left(pid)) is not None:
-            # The kernel may only show the length of the sleep, so assume that it began with the process.
-            self._sleepers[pid] = before, self._state["now"] + left - _age_of(pid)
-
-
-def _fingerprint(pid: int) -> object:
-    """A value that changes when a process runs."""
-    return activity.read_thread(pid, pid)
-
-
-def _age_of(pid: int) -> float:
-    return max(time.time() - (process_table.start_time(pid) or 0.0), 0.0)
-
-
-class FollowingStepper:
-    """Lets the driver move the clock, because other processes follow it and have deadlines of their own."""
-
-    def __init__(self, driver: Driver, mover: Mover, thread: FollowedThread, seconds: float, timeout: float) -> None:
-        self._driver = driver
-        self._mover = mover
-        self._thread = thread
-        self._timeout = timeout
-        self._last = driver.after(seconds)
-
-    @property
-    def holdup(self) -> str:
-        """Why the clock is running in real time; empty if it is not."""
-        return describe(self._mover.slowest) if self._mover.pace.is_flowing else ""
-
-    @property
-    def is_held(self) -> bool:
-        """Whether the clock has been running in real time for longer than it takes a large program to start."""
-        return self._mover.pace.is_flowing and (self._mover.pace.idle > 1 or self._mover.pace.duration > 20)
-
-    @property
-    def seconds_left(self) -> float:
-        """The seconds until the limit."""
-        return max(self._last - self._driver.now, 0) / 1e6
-
-    def step(self) -> str:
-        """Wait until time has moved."""
+    def _step_with(self, mover: Mover, force: Force) -> str:
+        driver, step = mover.driver, Step(self._last, force)
+        self._state, self._arbiter = None, mover.arbiter
+        self._steps += 1
+        started = time.monotonic()
+        if driver.members is None:
+            step.stops_short, step.reach = force is not over_all, _REACH if self._steps > _EXACT_STEPS else 0
+            step.gives_up_at = started + self._budget
+        elif force is over_all:
+            step.gives_up_at = started + max(self._timeout, thresholds.LONGEST_GRACE + thresholds.GRACE)
         try:
-            self._mover.step(self._thread, self._last)
+            mover.step(step)
         except NothingDue:
             return NOTHING_DUE
-        if self._driver.is_over:
-            return "the follow() block has ended"
-        if self._mover.pace.duration > self._timeout:
-            return f"the clock has run in real time for {self._timeout:g} s because {self.holdup}"
-        return TOO_LATE if self._driver.now >= self._last else ""
+        self._budget -= 0.0 if mover.arbiter.is_running else time.monotonic() - started
+        if time.monotonic() > step.gives_up_at:
+            self._mover = None
+            reports.report(reports.JUMPED + _SKIPPED)
+        elif driver.now >= self._last or (step.stops_short and not step.has_moved and step.next):
+            return NOTHING_DUE if step.next == math.inf and driver.now < self._last else TOO_LATE
+        return ""
+
+    def _step_directly(self) -> str:
+        state, arbiter = self._state or self._look({}), self._own
+        self._arbiter, now, holds = (
+            arbiter,
+            round(state["now"] * MICROSECONDS),
+            [Hold(*each) for each in state["holds"]],
+        )
+        due = math.inf if state["next"] is None else round(state["next"] * MICROSECONDS)
+        how, goal = arbiter.move(holds, now, min(due, self._last), due)
+        reason = TOO_LATE if how == RUN and goal >= self._last else ""
+        if how != JUMP:
+            if arbiter.duration > thresholds.NOTICE and how == RUN and not self._has_explained:
+                self._has_explained = True
+                print(f"pytest-flux: the clock runs in real time because {self.cause}", file=sys.stderr)
+            with waiting.real_time:
+                time.sleep(arbiter.pause)
+        elif due == math.inf or due > self._last:
+            goal, reason = now, NOTHING_DUE if due == math.inf else TOO_LATE
+        # We may see more of a process than rank 0, which is not the ancestor of all.
+        self._passive = set(filter(is_passive, self._passive | {each.pid for each in holds if each.kind == WAITING}))
+        self._state = self._look({"to": goal / MICROSECONDS, "passive": list(self._passive)})
+        return reason

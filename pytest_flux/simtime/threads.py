@@ -1,17 +1,27 @@
-"""What the threads of the test do when they are not in one of our waits."""
+"""Find the holds of followed threads that are not in one of our waits, in the test and in members."""
 
 from __future__ import annotations
 
 import sys
 import threading
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
 from typing import TYPE_CHECKING
 
-from pytest_flux.simtime import activity
-from pytest_flux.simtime.activity import WAITING, WORKING, Activity
+from pytest_flux.simtime import thresholds
 from pytest_flux.simtime.collector import paused_collector
 from pytest_flux.simtime.current import is_real
-from pytest_flux.simtime.pace import NETWORK_PATIENCE
+from pytest_flux.simtime.descriptions import USE_THE_CLOCK
+from pytest_flux.simtime.holds import CHANGED, WAITING, WORKING, Hold
+from pytest_flux.simtime.thread_states import (
+    NETWORK,
+    PASSIVE,
+    RUNNING,
+    SOCKET,
+    UNKNOWN,
+    UNTIMED,
+    read_thread,
+    state_of,
+)
 from pytest_flux.system import process_table
 from pytest_flux.system.unpatched import os, time
 
@@ -25,65 +35,65 @@ _PROMPTS = {"interaction": ("pdb", "pudb", "IPython"), "do_wait_suspend": ("pyde
 
 
 class ThreadWatch:
-    """Classifies followed threads that are outside our waits, as ``ProcessWatch`` classifies processes."""
+    """Looks at threads repeatedly, as ``ProcessWatch`` looks at processes."""
 
     def __init__(self) -> None:
-        self._cpu_at_start = time.process_time()
-        self._cpu: list[float] = []
-        self._active_at = time.monotonic()
+        # The CPU time of each thread, and since when it has been the same.
+        self._seen: dict[int, tuple[float, float]] = {}
 
-    def restart(self) -> None:
-        """Count CPU time from now on."""
-        self._cpu_at_start = time.process_time()
+    def _kind_of(self, thread_id: int, state: str, cpu: float, idle: Mapping[str, float]) -> str:
+        """``idle`` has the states that hold nothing, each with the seconds for which it must have lasted."""
+        if state not in idle:
+            return WORKING if state == RUNNING else WAITING
+        before, since = self._seen.get(thread_id, (-1.0, 0.0))
+        if cpu != before:
+            self._seen[thread_id] = cpu, time.monotonic()
+            return WORKING if state == UNKNOWN else CHANGED
+        return CHANGED if time.monotonic() - since < idle[state] else ""
 
-    def working(self) -> Activity:
-        """The result of a look at threads that are known to be working."""
-        self._active_at = time.monotonic()
-        return Activity(WORKING, cpu=time.process_time() - self._cpu_at_start)
+    def look_at_member(self, pid: int, thread_id: int, *, has_socket_timeouts: bool) -> list[Hold]:
+        """The hold of a thread in a process that rank 0 has found blocked."""
+        state, cpu = read_thread(pid, thread_id) or (PASSIVE, 0.0)
+        if has_socket_timeouts and (state in (SOCKET, NETWORK) or _accepts(pid, thread_id)):
+            kind = WAITING
+        elif state in UNTIMED and state != NETWORK:
+            kind = ""
+        else:
+            # Linux does not show why a thread is blocked while it is falling asleep or waking up.
+            kind = self._kind_of(thread_id, state, cpu, dict.fromkeys((NETWORK, UNKNOWN), thresholds.WAIT_GRACE))
+        return [Hold(kind, pid, thread_id, cpu, pid)] if kind else []
 
-    def look(
-        self, threads: Collection[FollowedThread], *, has_programs: bool, has_threads: bool, has_members: bool = False
-    ) -> Activity:
-        """Classify ``threads``.
-
-        A thread that is blocked on a lock, a pipe or a child is resting only if we watch something that could wake
-        it: a program that the test has started, or another followed thread. With members, so is a thread that
-        reads from a socket without a timeout, as it would be in a member.
-        """
-        found = [_read(thread) for thread in threads]
-        states = {state for state, _ in found}
-        previous, self._cpu = self._cpu, [cpu for _, cpu in found]
-        if activity.RUNNING in states:
-            return self.working()
-        if activity.UNKNOWN in states:
-            if previous != self._cpu:
-                return self.working()
-            if time.monotonic() - self._active_at < activity.QUIET:
-                return Activity(WORKING)
-        if (
-            has_members
-            and activity.BLOCKED in states
-            and all(activity.is_idle_thread(os.getpid(), each.native_id) for each in threads)
-        ):
-            if time.monotonic() - self._active_at < NETWORK_PATIENCE and previous == self._cpu:
-                return Activity(WORKING)
-            states = {activity.PASSIVE}
-        is_passive = (has_programs and states <= {activity.PASSIVE, activity.UNKNOWN}) or (
-            has_threads and states == {activity.PASSIVE}
-        )
-        if is_passive and previous != self._cpu:
-            return self.working()
-        self.restart()
-        return Activity() if is_passive else Activity(WAITING)
+    def look_at_test(
+        self, thread: FollowedThread, *, has_programs: bool, has_threads: bool, has_members: bool
+    ) -> str:
+        """The kind of hold of a thread of the test, if any. It is only idle if we watch what could wake it."""
+        if thread.is_in_our_code:
+            return WORKING
+        idle = dict.fromkeys(UNTIMED if has_members else (), thresholds.WAIT_GRACE) | {UNKNOWN: thresholds.QUIET}
+        if has_programs or has_threads:
+            idle[PASSIVE] = 0.0
+        # Without /proc, use the CPU time of all threads but the caller. The two clocks cannot be read at the same
+        # moment, so round their difference.
+        found = read_thread(os.getpid(), thread.native_id)
+        state, cpu = found or (UNKNOWN, round(time.process_time() - time.thread_time(), 3))
+        kind = self._kind_of(thread.native_id, state, cpu, idle)
+        return WAITING if not kind and state == UNKNOWN and not has_programs else kind
 
 
-def _read(thread: FollowedThread) -> tuple[str, float]:
-    if thread.is_in_our_code:
-        return activity.RUNNING, 0.0
-    found = activity.read_thread(os.getpid(), thread.native_id) if process_table.has_proc() else None
-    # Without /proc, use the CPU time of all threads but the caller. The two clocks cannot be read at the same moment,
-    # so round their difference.
-    return found or (activity.UNKNOWN, round(time.process_time() - time.thread_time(), 3))
+def _accepts(pid: int, thread_id: int) -> bool:
+    return b"_accept" in process_table.read_file(f"{pid}/task/{thread_id}", "wchan")
+
+
+def hold_of(thread: FollowedThread, kind: str, cpu: float) -> Hold:
+    """The hold of a thread of the test. If it waits, that includes the line at which it does."""
+    pid, name = os.getpid(), getattr(threading._active.get(thread.ident), "name", "")  # type: ignore[attr-defined]
+    hold = Hold(kind, pid, thread.native_id, cpu, thread.native_id, owner=f"thread {name!r}")
+    if kind != WAITING:
+        return hold
+    with paused_collector:
+        frame = sys._current_frames().get(thread.ident)
+        place = f" at {frame.f_code.co_filename}:{frame.f_lineno}" if frame else ""
+    return hold._replace(reason=f"is waiting for {state_of(pid, thread.native_id)}{place}", remedy=USE_THE_CLOCK)
 
 
 def is_in_debugger(threads: Collection[FollowedThread]) -> bool:
@@ -106,29 +116,14 @@ def _has_prompt(threads: Collection[FollowedThread]) -> bool:
     return False
 
 
-def has_active_stranger(followed: Collection[FollowedThread]) -> bool:
+def has_unfollowed_thread(followed: Collection[FollowedThread | threading.Thread]) -> bool:
     """Whether a thread of the user that does not follow the clock may still act by itself."""
     known = {thread.ident for thread in followed}
-    for thread in threading.enumerate():
-        if thread.ident not in known and not _belongs_to_tool(thread):
-            found = activity.read_thread(os.getpid(), thread.native_id or 0)
-            if found is None or found[0] != activity.PASSIVE:
-                return True
-    return False
+    others = (each for each in threading.enumerate() if each.ident not in known and not _belongs_to_tool(each))
+    return any(state_of(os.getpid(), each.native_id or 0) != PASSIVE for each in others)
 
 
 def _belongs_to_tool(thread: threading.Thread) -> bool:
     """Whether a thread runs a function of this package or of the test runner."""
     function = getattr(thread, "_target", None) or getattr(thread, "function", None)
     return is_real(getattr(function, "__module__", None) or "")
-
-
-def describe_threads(threads: Collection[FollowedThread]) -> str:
-    """Name a thread that waits for something other than the instance, and the line at which it waits."""
-    names = {thread.ident: thread.name for thread in threading.enumerate()}
-    thread = min(threads, key=lambda each: _read(each)[0] == activity.PASSIVE)
-    with paused_collector:
-        frame = sys._current_frames().get(thread.ident)
-        place = f" at {frame.f_code.co_filename}:{frame.f_lineno}" if frame else ""
-    awaited = activity.describe_wait(os.getpid(), thread.native_id)
-    return f"thread {names.get(thread.ident, '')!r} is waiting for {awaited}{place}"

@@ -15,6 +15,8 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection
 
+    from pytest_flux.simtime.holds import Hold
+
 MICROSECONDS = 1_000_000
 
 
@@ -45,7 +47,7 @@ class PrivateSocket:
                 os.close(descriptor)
 
 
-class Bell:
+class Waker:
     """Interrupts a wait for descriptors. It is not a pipe, because ``effects.py`` counts calls of write()."""
 
     def __init__(self) -> None:
@@ -57,7 +59,7 @@ class Bell:
         """See PrivateSocket."""
         return self._ends[0].is_intact and self._ends[1].is_intact
 
-    def ring(self) -> None:
+    def wake(self) -> None:
         """Make the descriptor readable."""
         try:
             self._ends[1].socket.send(b"x")
@@ -65,8 +67,8 @@ class Bell:
             # The thread has exited in the meantime.
             return
 
-    def silence(self) -> None:
-        """Undo :meth:`ring`."""
+    def clear(self) -> None:
+        """Undo :meth:`wake`."""
         try:
             self._ends[0].socket.recv(64, MSG_DONTWAIT)
         except BlockingIOError:
@@ -81,13 +83,13 @@ class Bell:
 class Wait:
     """One wait. ``deadline`` is in microseconds since the epoch, and infinite if there is none.
 
-    The thread blocks on ``gate``, a locked lock, or on ``descriptors`` and a ``bell``.
+    The thread blocks on ``gate``, a locked lock, or on ``descriptors`` and a ``waker``.
     """
 
     is_over = has_real_timeout = False
     descriptors: Collection[int] = ()
     """The descriptors that the thread waits to read, or a dictionary with the poll() flags of each."""
-    bell: Bell | None = None
+    waker: Waker | None = None
     is_done: Callable[[], bool] | None = None
     """Tells whether the wait is over, for waits that have no descriptor. It may be called in any thread."""
     # For stretch.py: a later deadline, which holds as long as the count of events is ``events``.
@@ -103,10 +105,10 @@ class Wait:
         """Let the thread continue. Only the first call has an effect."""
         if not self.is_over:
             self.is_over = True
-            if self.bell is None:
+            if self.waker is None:
                 self.gate.release()
             else:
-                self.bell.ring()
+                self.waker.wake()
 
     def has_input(self) -> bool:
         """Whether the wait is about to end before its deadline."""
@@ -118,6 +120,24 @@ class Wait:
         for descriptor in self.descriptors:
             poll.register(descriptor, flags.get(descriptor, select.POLLIN))
         return bool(poll.poll(0))
+
+
+class Step(Wait):
+    """The wait of a caller for which the mover takes one step, up to ``horizon`` (``stepping.py``)."""
+
+    stops_short = False
+    """Whether time stays where it is if nothing is due up to the horizon."""
+    reach = math.inf
+    """The microseconds by which a woken thread may move time by itself."""
+    gives_up_at = math.inf
+    """The real time at which the step ends in any case."""
+    has_moved = False
+    next = 0.0
+    """The earliest deadline, if nothing held time at the end of the step."""
+
+    def __init__(self, horizon: float, force: Callable[[Hold], bool]) -> None:
+        super().__init__(math.inf)
+        self.horizon, self.force = horizon, force
 
 
 class FollowedThread:
@@ -142,7 +162,7 @@ class FollowedThread:
         self.error: BaseException | None = None
         self.done = threading.Event()
         self.ident = self.native_id = 0
-        self.spare_bells: list[Bell] = []
+        self.spare_wakers: list[Waker] = []
         self._real_time: dict[str, int] = {}
 
     def attach(self) -> None:
@@ -162,13 +182,13 @@ class FollowedThread:
         """Whether the thread is starting, or is doing work of ours during which time must not move."""
         return not self.ident or self.is_asking or bool(self._real_time.get("depth"))
 
-    def take_bell(self) -> Bell:
-        """A bell for one wait. Afterwards, append it to ``spare_bells``."""
-        while self.spare_bells:
-            if (bell := self.spare_bells.pop()).is_intact:
-                return bell
-            bell.close()
-        return Bell()
+    def take_waker(self) -> Waker:
+        """A waker for one wait. Afterwards, append it to ``spare_wakers``."""
+        while self.spare_wakers:
+            if (waker := self.spare_wakers.pop()).is_intact:
+                return waker
+            waker.close()
+        return Waker()
 
     def check(self) -> None:
         """Raise the error with which the thread was woken."""
@@ -177,6 +197,6 @@ class FollowedThread:
             raise error
 
     def close(self) -> None:
-        """Close the bells."""
-        while self.spare_bells:
-            self.spare_bells.pop().close()
+        """Close the wakers."""
+        while self.spare_wakers:
+            self.spare_wakers.pop().close()

@@ -11,6 +11,7 @@ import math
 import sys
 import threading
 
+from pytest_flux.simtime import thresholds
 from pytest_flux.simtime.current import before_request, current
 from pytest_flux.system.process_table import is_runnable
 from pytest_flux.system.unpatched import os, select, time
@@ -23,12 +24,6 @@ if TYPE_CHECKING:
 
     from pytest_flux.simtime.replacements import Place, Places
 
-_PATIENCE = 1.0
-"""Real seconds to wait for libzmq's threads. They may never rest, if another process keeps sending."""
-
-_RECONNECT = 0.3
-"""Real seconds within which a socket tries to connect again. By default, libzmq waits between 0.1 and 0.2."""
-
 
 def _let_libzmq_finish() -> None:
     """Wait until libzmq's threads have made their connections and delivered their messages.
@@ -38,7 +33,7 @@ def _let_libzmq_finish() -> None:
     followed = current()
     if followed is None or not followed[0].is_test:
         return
-    pid, end = os.getpid(), time.monotonic() + _PATIENCE
+    pid, end = os.getpid(), time.monotonic() + thresholds.SETTLE
     # A thread of libzmq has no name until it first runs, so take all threads that Python has not started.
     known = {thread.native_id for thread in threading.enumerate()}
     with real_time:
@@ -92,7 +87,7 @@ def _zmq_places(zmq: Any) -> Iterator[Place]:  # noqa: ANN401
         is_known = not str(addr).startswith("inproc:") and not str(addr).endswith(("*", ":0"))
         if is_known and current() is not None:
             with real_time:
-                time.sleep(_RECONNECT)
+                time.sleep(thresholds.SETTLE)
             _let_libzmq_finish()
         return result
 

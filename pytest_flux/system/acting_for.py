@@ -14,6 +14,8 @@ class _ActingFor(_local):
     """Replaces ``waiting.wait_for_input`` in this thread."""
     sleep: Callable[[float], None] | None = None
     """Replaces the ``time.sleep`` of ``follow()`` in this thread."""
+    hold: Callable[[bool], None] | None = None
+    """Sets whether not even ``advance()`` may jump over this thread."""
 
 
 acting_for = _ActingFor()

@@ -133,10 +133,10 @@ def set_alarm(directory: str, seconds: float) -> None:
     _ask_clock(directory, b'{"alarm": %f, "pid": %d}\n' % (seconds, os.getpid()))
 
 
-def report_stray(directory: str) -> None:
+def report_off_clock(directory: str) -> None:
     """Tell the instance that this process runs in real time, if its job has outlived the block."""
     if has_outlived(os.environ, directory):
-        _ask_clock(directory, b'{"stray": %d}\n' % os.getpid())
+        _ask_clock(directory, b'{"off_clock": %d}\n' % os.getpid())
 
 
 def _ask_clock(directory: str, request: bytes) -> None:

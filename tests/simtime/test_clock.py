@@ -28,7 +28,7 @@ def test_time_does_not_move_on_after_a_timeout(instance: FluxInstance, tmp_path:
     ready.read_text(encoding="utf-8")
     begin = instance.clock.now()
     instance.clock.advance("59m")
-    monkeypatch.setattr("pytest_flux.simtime.clock._SHORT", 60)
+    monkeypatch.setattr("pytest_flux.simtime.thresholds.GRACE", 60)
     impatient = InstanceClock(lambda: instance.client, 1.0)
     with pytest.raises(TimeoutError, match="a job is being started or killed"):
         impatient.advance("10h")
@@ -75,7 +75,7 @@ def test_wait_all_names_the_process_that_holds_the_clock(instance: FluxInstance,
     job.wait("RUN")
     # Let the task finish starting, and time flow at the first look that finds it idle.
     instance.clock.advance(1)
-    monkeypatch.setattr("pytest_flux.simtime.pace._WAITING_LIMIT", -1)
+    monkeypatch.setattr("pytest_flux.simtime.thresholds.WAIT_GRACE", -1)
     with pytest.raises(pytest_flux.JobTimeout, match=r"real time .*because process \d+ \(sleep 600\)") as raised:
         instance.wait_all(timeout=2)
     assert "until the test moves it" not in str(raised.value)

@@ -22,7 +22,7 @@ from pytest_flux.faults import NothingDue
 from pytest_flux.instance import job_sync
 from pytest_flux.instance.flux_instance import FluxInstance
 from pytest_flux.simtime.patches import interrupt
-from pytest_flux.simtime.threads import has_active_stranger
+from pytest_flux.simtime.threads import has_unfollowed_thread
 
 pytest.importorskip("time_machine")
 
@@ -144,7 +144,9 @@ def test_a_thread_is_not_ours_because_of_its_name() -> None:
     thread = threading.Thread(target=stop.wait, args=[60], name="flux-poller")
     thread.start()
     try:
-        assert has_active_stranger([mock.Mock(ident=each.ident) for each in threading.enumerate() if each != thread])
+        assert has_unfollowed_thread(
+            [mock.Mock(ident=each.ident) for each in threading.enumerate() if each != thread]
+        )
     finally:
         stop.set()
         thread.join()

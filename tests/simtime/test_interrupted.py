@@ -9,7 +9,7 @@ import pytest
 
 from pytest_flux import ClockError, start
 from pytest_flux.faults import expire
-from pytest_flux.simtime import pace
+from pytest_flux.simtime.slow_time import SlowTime
 from tests.simtime.test_members import output_of
 
 pytest.importorskip("time_machine")
@@ -70,8 +70,8 @@ def test_a_tool_stays_on_the_clock_after_the_instance_has_expired(flux):
 
 @pytest.mark.parametrize("processes", [True, False])
 def test_a_sleep_that_outlives_the_instance_is_an_error(flux, monkeypatch, processes):
-    is_hopeless = pace.Pace.is_hopeless
-    monkeypatch.setattr(pace.Pace, "is_hopeless", lambda self, found, _, ahead: is_hopeless(self, found, 1, ahead))
+    create = SlowTime.__init__
+    monkeypatch.setattr(SlowTime, "__init__", lambda self, driver, arbiter, _: create(self, driver, arbiter, 1))
     flux.faults.add(expire(at="10m"))
     with (
         pytest.raises(ClockError, match=r"sleep 1h.* the instance has ended"),

@@ -48,7 +48,9 @@ def impatient(flux, monkeypatch):
             if not process_table.read_file(child.pid, "syscall") or os.uname().machine != "x86_64":
                 pytest.skip("cannot see the system calls of other processes")
             time.sleep(0.01)
-    monkeypatch.setattr("pytest_flux.simtime.pace.Pace.is_hopeless", lambda pace, *_: pace.idle > 1)
+    monkeypatch.setattr(
+        "pytest_flux.simtime.slow_time.SlowTime._is_hopeless", lambda self, _: self._arbiter.waited > 1
+    )
     return flux
 
 
@@ -132,7 +134,9 @@ def test_guards_and_traps_are_not_reported(flux, command):
     ids=["flock", "tail"],
 )
 def test_time_jumps_while_a_program_waits_for_a_file(flux, impatient, script, monkeypatch):
-    monkeypatch.setattr("pytest_flux.simtime.pace.Pace.is_hopeless", lambda pace, *_: pace.idle > 20)
+    monkeypatch.setattr(
+        "pytest_flux.simtime.slow_time.SlowTime._is_hopeless", lambda self, _: self._arbiter.waited > 20
+    )
     with flux.clock.follow(processes=True):
         begin = time.time()
         subprocess.run(["bash", "-c", script], check=True)

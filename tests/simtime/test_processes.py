@@ -12,8 +12,8 @@ import pytest
 
 from pytest_flux import flux_instance, start
 from pytest_flux.faults import NothingDue
-from pytest_flux.simtime import pace
-from pytest_flux.simtime.lookout import Lookout
+from pytest_flux.simtime import thresholds
+from pytest_flux.simtime.link import Link
 
 pytest.importorskip("time_machine")
 
@@ -103,7 +103,7 @@ def test_a_real_sleep_beside_a_virtual_one(flux):
 @pytest.mark.needs("exact processor time")
 def test_a_thread_that_a_program_wakes_sees_the_new_time(flux, monkeypatch):
     """Even if the OS is slow to run the thread that has moved the clock."""
-    ask, begin = Lookout._ask, time.time()
+    ask, begin = Link._ask, time.time()
 
     def ask_slowly(self, payload):
         answer = ask(self, payload)
@@ -111,7 +111,7 @@ def test_a_thread_that_a_program_wakes_sees_the_new_time(flux, monkeypatch):
             select.select([], [], [], 0.3)
         return answer
 
-    monkeypatch.setattr(Lookout, "_ask", ask_slowly)
+    monkeypatch.setattr(Link, "_ask", ask_slowly)
     with subprocess.Popen(["sleep", "1h"], stdout=subprocess.PIPE) as child:
         child.stdout.read()
         assert time.time() - begin == pytest.approx(3600, abs=60)
@@ -131,7 +131,7 @@ def test_the_timeout_of_a_program_in_real_time_expires(flux):
 
 @pytest.mark.slow
 def test_a_task_that_never_stops_computing_times_out(flux, monkeypatch):
-    monkeypatch.setattr(pace, "_CPU_LIMIT", 0.1)
+    monkeypatch.setattr(thresholds, "GRACE", 0.1)
     assert flux.submit("while :; do :; done", time_limit=0.1).wait().status == "TIMEOUT"
 
 

@@ -1,4 +1,4 @@
-"""One test for each row of the table "What stays in real time" in docs/clock.rst."""
+"""What stays in real time, according to docs/clock-limits.rst."""
 
 from __future__ import annotations
 

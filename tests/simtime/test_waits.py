@@ -20,7 +20,7 @@ from unittest import mock
 import pytest
 
 from pytest_flux import flux_instance, start
-from pytest_flux.simtime import pace
+from pytest_flux.simtime import thresholds
 from pytest_flux.simtime.monotonic import MonotonicClocks
 
 pytest.importorskip("time_machine")
@@ -87,7 +87,7 @@ def test_a_sleep_that_was_bound_earlier_ends(clock):
 
 
 def test_a_loop_that_spins_until_a_deadline_ends(clock, monkeypatch):
-    monkeypatch.setattr(pace, "_CPU_LIMIT", 0.05)
+    monkeypatch.setattr(thresholds, "GRACE", 0.05)
     deadline = time.time() + 0.05
     while time.time() < deadline:
         pass

@@ -10,6 +10,7 @@ from __future__ import annotations
 import stat
 from contextlib import suppress
 
+from pytest_flux.system.acting_for import acting_for
 from pytest_flux.system.process_table import has_exited, name_of, parent_of
 from pytest_flux.system.unpatched import _thread, os, select, time
 
@@ -44,10 +45,14 @@ class Input:
         too_late = TimeoutError(f"{self._prefix}: the input did not end within {self._timeout:g} s")
         if not self._lock.acquire(timeout=self._timeout):
             raise too_late
+        # The input may come from a process that sleeps on the clock.
+        hold = acting_for.hold or (lambda _: None)
+        hold(False)
         try:
             if self._descriptor is not None and not self._read_to_end(time.monotonic() + self._timeout):
                 raise too_late
         finally:
+            hold(True)
             self._lock.release()
         if self._size > MAX_KEPT:
             raise RuntimeError(f"{self._prefix}: the input exceeds the limit of {MAX_KEPT >> 20} MiB")

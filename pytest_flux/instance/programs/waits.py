@@ -22,14 +22,26 @@ from pytest_flux.system.unpatched import select
 
 @contextmanager
 def sharing_waits(request: Request, clock: str) -> Iterator[None]:
-    """In this block, the waits of this thread count as those of the process. ``clock`` is a socket path, or empty."""
-    if clock:
+    """In this block, this thread holds the clock, except while it waits on it. ``clock`` is a path, or empty."""
+    if not clock:
+        yield
+        return
+    with closing(socket(AF_UNIX, SOCK_STREAM)) as connection:
+        connection.connect_ex(clock)
         acting_for.wait = partial(_wait_as_process, request, clock)
         acting_for.sleep = partial(_sleep_as_process, request.pid, clock)
-    try:
-        yield
-    finally:
-        acting_for.wait = acting_for.sleep = None
+        acting_for.hold = partial(_set_hold, connection, request.pid)
+        try:
+            acting_for.hold(True)
+            yield
+        finally:
+            acting_for.wait = acting_for.sleep = acting_for.hold = None
+
+
+def _set_hold(connection: socket, pid: int, is_firm: bool) -> None:
+    # The instance may have ended.
+    with suppress(OSError):
+        connection.sendall(b'{"calling": %d, "function": %d}\n' % (pid, is_firm))
 
 
 def _wait_as_process(

@@ -49,9 +49,9 @@ def _join(directory):
     path = list(sys.path)
     prefer_installed()
     try:
-        from pytest_flux.system.following import report_stray
+        from pytest_flux.system.following import report_off_clock
 
-        join = report_stray
+        join = report_off_clock
         if os.path.isdir(directory):
             from pytest_flux.simtime.joining import join
     finally:

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from pytest_flux.simtime import holdups, members, pace, stepping, threads
+from pytest_flux.simtime import arbiter, members, mover, slow_time, stepping, threads
 from pytest_flux.simtime.driver import Driver
-from pytest_flux.simtime.lookout import Lookout
+from pytest_flux.simtime.link import Link
 from pytest_flux.simtime.members import Members
 from pytest_flux.simtime.monotonic import CLOCKS, continued
 from tests.simtime.logic.fakes import Instance, RealTime
@@ -22,7 +22,7 @@ def leads(monkeypatch):
 @pytest.fixture
 def real(monkeypatch):
     real = RealTime()
-    for module in (holdups, members, pace, stepping, threads):
+    for module in (arbiter, members, mover, slow_time, stepping, threads):
         monkeypatch.setattr(module, "time", real)
     return real
 
@@ -37,7 +37,7 @@ def driver(instance, monkeypatch):
     """Its time starts at 0. The test has no children, whatever other tests have left."""
     children = set()
     monkeypatch.setattr("pytest_flux.system.process_table.children", lambda: set(children))
-    driver = Driver(Lookout(instance, 0))
+    driver = Driver(Link(instance, 0))
     driver.children = children
     yield driver
     for thread in driver.threads:

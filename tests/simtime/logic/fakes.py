@@ -5,11 +5,15 @@ from __future__ import annotations
 import math
 from types import SimpleNamespace
 
-from pytest_flux.simtime.activity import Activity
 from pytest_flux.simtime.wait import Wait
 
 S = 1_000_000
 """A second, in microseconds."""
+
+
+def kind_of(holds):
+    """The kind of the first hold; empty if there is none."""
+    return holds[0].kind if holds else ""
 
 
 class RealTime:
@@ -26,6 +30,8 @@ class RealTime:
     def monotonic_ns(self):
         return int(self.now * 1e9)
 
+    time_ns = monotonic_ns
+
     def process_time(self):
         return self.cpu
 
@@ -41,7 +47,7 @@ class Instance:
     def __init__(self):
         self.now, self.barrier = 0.0, math.inf
         self.timers, self.looks = [], []
-        self.activity, self.is_busy = Activity(), False
+        self.holds, self.is_busy = [], False
         self.on_look = lambda: None
 
     def look(self, payload):
@@ -49,7 +55,7 @@ class Instance:
         self.on_look()
         self.now = max(self.now, min(payload.get("to", 0), self.barrier))
         due = min((timer for timer in self.timers if timer > self.now), default=None)
-        processes = {"busy": self.is_busy, "activity": self.activity._asdict(), "inferred": []}
+        processes = {"busy": self.is_busy, "holds": self.holds, "inferred": []}
         return {"now": self.now, "next": due, **processes}
 
     def rpc(self, _topic, payload, nodeid):

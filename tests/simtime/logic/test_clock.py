@@ -12,9 +12,9 @@ import pytest
 from pytest_flux import ClockError
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.simtime import patches
-from pytest_flux.simtime.clock import InstanceClock, _find_directory, holdup_of, seconds_of
+from pytest_flux.simtime.clock import InstanceClock, _find_directory, cause_of_delay, seconds_of
 from pytest_flux.simtime.current import followers, here
-from pytest_flux.simtime.errors import StrayError
+from pytest_flux.simtime.errors import OutlivedError
 from tests.simtime.logic.fakes import Instance, S
 
 
@@ -45,7 +45,7 @@ def followed(driver, monkeypatch):
 
 def test_requests(clock, flux):
     clock.mode = "manual"
-    assert (clock.mode, clock.next_event(), holdup_of(clock)) == ("auto", None, "")
+    assert (clock.mode, clock.next_event(), cause_of_delay(clock)) == ("auto", None, "")
     assert clock.advance("1m") == clock.advance_to(moment(5)) == moment(60)
     assert [call[0] for call in flux.rpc.call_args_list] == [
         ("clock.mode", {"mode": "manual"}),
@@ -66,27 +66,11 @@ def test_durations_and_moments(clock):
 
 
 @pytest.mark.parametrize(
-    ("state", "cause"),
-    [
-        ({"waiting": [1, 2]}, "rank 1, 2 or"),
-        ({"nested": True}, "a nested instance"),
-        ({"unsettled": True}, "started or killed"),
-        ({}, "too many events"),
-    ],
-)
-def test_a_timeout_names_its_cause(clock, flux, state, cause):
-    flux.answer.side_effect = [TimeoutError(), {"now": 0, "waiting": [], "nested": 0, "unsettled": 0, **state}]
-    with pytest.raises(TimeoutError, match=f"within 9 s: .*{cause}.* has reached 1970"):
-        clock.advance(1)
-    assert flux.rpc().cancel.call_count == flux.rpc().abandon.call_count == 1
-
-
-@pytest.mark.parametrize(
     ("error", "kind"),
     [
         (KeyboardInterrupt(), KeyboardInterrupt),
         (FluxError(errno.EINVAL, "no"), ClockError),
-        (FluxError(errno.EDEADLK, "no"), StrayError),
+        (FluxError(errno.EDEADLK, "no"), OutlivedError),
     ],
 )
 def test_other_errors(clock, flux, error, kind):
@@ -104,8 +88,8 @@ def test_a_missing_clock_socket(flux, tmp_path):
 
 @pytest.mark.parametrize(("goal", "asked"), [(30, {"seconds": 0}), (10, {"to": 10})])
 def test_members_act_on_the_way_to_a_moment(clock, flux, followed, block, monkeypatch, goal, asked):
-    mover = mock.Mock(step=lambda *_: followed.set_time(followed.now + 10 * S))
-    mover.pace.configure_mock(is_flowing=False, duration=0)
+    mover = mock.Mock(driver=followed, step=lambda *_: followed.set_time(followed.now + 10 * S))
+    mover.arbiter.configure_mock(is_running=False, duration=0)
     monkeypatch.setattr(patches, "movers", [mover])
     followed.see(10)
     clock.advance_to(moment(goal))
@@ -119,6 +103,6 @@ def test_faults_reach_only_the_driver_of_their_instance(followed, monkeypatch):
         assert (followed.is_answered_late, patches.is_followed(uri)) == (expected, uri != "other")
     assert patches._late == {"other"}
     with patches.outlive():
-        assert followed.lookout._ending.locked()
+        assert followed.link._ending.locked()
     patches.interrupt(error := KeyError())
     assert followed.leader.error is error

@@ -14,15 +14,15 @@ from unittest import mock
 import pytest
 
 from pytest_flux import ClockError
-from pytest_flux.simtime import activity, board, effects, survivors
+from pytest_flux.simtime import activity, board, effects, late_waits
 from pytest_flux.simtime import driver as driver_module
-from pytest_flux.simtime.activity import RESTING, WAITING, WORKING, Activity
 from pytest_flux.simtime.collector import paused_collector
+from pytest_flux.simtime.holds import CHANGED, WAITING, Hold
 from pytest_flux.simtime.monotonic import MonotonicClocks, continued
 from pytest_flux.simtime.programs import Programs
-from pytest_flux.simtime.wait import Bell, Wait
+from pytest_flux.simtime.wait import Wait, Waker
 from pytest_flux.system import process_table, unpatched, waiting
-from tests.simtime.logic.fakes import S, begin
+from tests.simtime.logic.fakes import S, begin, kind_of
 
 
 @pytest.fixture
@@ -54,9 +54,9 @@ def test_the_mover_is_rung_once_all_threads_wait(driver):
     assert (has_rung(driver), driver.has_running, driver.next_deadline()) == (True, False, 3 * S)
     driver.wake(wait)
     assert (has_rung(driver), driver.next_deadline()) == (False, 5 * S)
-    other.spare_bells.append(bell := mock.Mock())
+    other.spare_wakers.append(waker := mock.Mock())
     driver.remove(other)
-    assert (has_rung(driver), bell.close.called) == (True, True)
+    assert (has_rung(driver), waker.close.called) == (True, True)
 
 
 def test_due_waits_end_in_the_order_of_their_threads(driver):
@@ -135,7 +135,7 @@ def test_the_state_of_the_instance_is_known_until_its_next_event(driver):
     assert driver.instance_state() is None
     driver.allow_local_jumps(S, driver.requests)
     assert driver.instance_state() == driver.instance_state() is not None
-    with mock.patch.object(driver.lookout, "is_busy", True):
+    with mock.patch.object(driver.link, "is_busy", True):
         assert driver.instance_state() is None
     driver.set_time(S)
     assert driver.instance_state() is None
@@ -171,8 +171,8 @@ def test_waits_for_input(driver, pipe):
         changes = driver.changes
         assert driver.wait_for_input(thread, poll, timeout, pipe[:1], is_real=is_real) == []
         assert (driver.now, driver.changes > changes) == (now * S, timeout > 0)
-    [bell] = thread.spare_bells
-    bell.ring()
+    [waker] = thread.spare_wakers
+    waker.wake()
     assert poll.poll(0) == []
     os.write(pipe[1], b"x")
     thread.asked, thread.silent_polls = 2, 9
@@ -182,26 +182,26 @@ def test_waits_for_input(driver, pipe):
     assert thread.asked == 0
 
 
-def test_a_bell_is_readable_until_it_is_silenced():
-    wait, bell = Wait(0), Bell()
-    wait.bell, wait.descriptors = bell, [bell.descriptor]
+def test_a_waker_is_readable_until_it_is_silenced():
+    wait, waker = Wait(0), Waker()
+    wait.waker, wait.descriptors = waker, [waker.descriptor]
     wait.end()
     assert wait.has_input()
-    bell.silence()
+    waker.clear()
     wait.end()
     assert not wait.has_input()
-    wait.descriptors = {bell.descriptor: select.POLLOUT}
+    wait.descriptors = {waker.descriptor: select.POLLOUT}
     assert wait.has_input()
-    bell.close()
+    waker.close()
     with pytest.raises(OSError, match="Bad file"):
-        os.fstat(bell.descriptor)
+        os.fstat(waker.descriptor)
 
 
 def test_a_look_that_stops_early_counts_as_work(driver, instance):
     instance.barrier, instance.timers = 2, [5]
-    assert driver.look(S) == (5 * S, Activity())
-    assert driver.look(3 * S, is_deadline=True) == (5 * S, Activity(WORKING))
-    assert (driver.now, instance.looks[-1]["first"], driver.lookout.is_busy) == (2 * S, True, False)
+    assert driver.look(S) == (5 * S, [])
+    assert driver.look(3 * S, is_deadline=True) == (5 * S, [Hold(CHANGED)])
+    assert (driver.now, instance.looks[-1]["first"], driver.link.is_busy) == (2 * S, True, False)
 
 
 def test_errors_of_a_look(driver, instance):
@@ -210,9 +210,9 @@ def test_errors_of_a_look(driver, instance):
         driver.look(S)
     with pytest.raises(ConnectionError):
         driver.look(S)
-    with driver.lookout.outlive():
+    with driver.link.outlive():
         pass
-    assert (driver.look(S), driver.now) == ((math.inf, Activity()), S)
+    assert (driver.look(S), driver.now) == ((math.inf, []), S)
 
 
 def test_the_programs_of_the_test(driver, instance, monkeypatch):
@@ -234,18 +234,18 @@ def test_the_programs_of_the_test(driver, instance, monkeypatch):
 
 def test_programs_that_wait_for_locks_or_have_left_orphans(driver, instance, monkeypatch):
     passive = {7}
-    monkeypatch.setattr(activity, "is_passive", passive.__contains__)
+    monkeypatch.setattr(activity, "is_passive", lambda pid, **_: pid in passive)
     monkeypatch.setattr(process_table, "has_exited", lambda _: True)
-    instance.activity = Activity(WAITING, 7)
-    assert [driver.look()[1].state for _ in range(2)] == [WORKING, WAITING]
+    instance.holds = [Hold(WAITING, 7)]
+    assert [kind_of(driver.look()[1]) for _ in range(2)] == [CHANGED, WAITING]
     assert 7 in instance.looks[-1]["passive"]
     passive.clear()
-    assert driver.look()[1].state == WAITING
+    assert kind_of(driver.look()[1]) == WAITING
     assert 7 not in instance.looks[-1]["passive"]
-    instance.activity = Activity()
-    for is_reading, state in ((True, WAITING), (False, RESTING)):
+    instance.holds = []
+    for is_reading, state in ((True, WAITING), (False, "")):
         driver.note_reading(7, is_reading=is_reading)
-        assert driver.look()[1].state == state
+        assert kind_of(driver.look()[1]) == state
 
 
 @pytest.mark.parametrize(("path", "expected"), [("/run/other/x", True), ("/run/ours/x", False), ("/else/x", False)])
@@ -260,9 +260,9 @@ def test_sharing_time(driver, block):
     driver.set_time(S)
     fields = block.board.fields
     assert (fields[board.NOW], fields[board.ANSWERS_LATE]) == (S, 1)
-    fields[board.AHEAD], fields[board.HOLDER] = 2 * S, 7
+    fields[board.AHEAD], fields[board.LESSEE] = 2 * S, 7
     driver.share_with(None)
-    assert (driver.now, driver.board, fields[board.HOLDER]) == (2 * S, None, 0)
+    assert (driver.now, driver.board, fields[board.LESSEE]) == (2 * S, None, 0)
 
 
 def test_only_a_repeated_wait_without_writes_is_polling(driver, block, monkeypatch):
@@ -281,8 +281,8 @@ def test_only_a_repeated_wait_without_writes_is_polling(driver, block, monkeypat
 
 
 def test_the_end_of_the_block(driver, instance, leads, monkeypatch):
-    monkeypatch.setattr(survivors, "start_new_thread", start := mock.Mock())
-    monkeypatch.setattr(survivors, "_pending", set())
+    monkeypatch.setattr(late_waits, "start_new_thread", start := mock.Mock())
+    monkeypatch.setattr(late_waits, "_pending", set())
     driver.allow_local_jumps(math.inf, driver.requests)
     driver.sleep(driver.leader, 3600)
     waits = [begin(driver, 7200), begin(driver, None)]
@@ -295,7 +295,7 @@ def test_the_end_of_the_block(driver, instance, leads, monkeypatch):
     late = begin(driver, 60, driver.leader)
     assert (late.is_over, start.call_count) == (False, 2)
     assert begin(driver, None, is_done=lambda: False).is_over
-    survivors._end_all()
+    late_waits._end_all()
     assert (late.is_over, waits[0].is_over) == (True, False)
     start.side_effect = RuntimeError("can't create new thread at interpreter shutdown")
     assert begin(driver, 60, driver.leader).is_over
@@ -303,12 +303,12 @@ def test_the_end_of_the_block(driver, instance, leads, monkeypatch):
 
 
 def test_waits_that_outlive_the_block_end_when_they_are_due(real, monkeypatch):
-    monkeypatch.setattr(survivors, "time", real)
+    monkeypatch.setattr(late_waits, "time", real)
     ended, due = Wait(0), Wait(0)
     ended.end()
-    monkeypatch.setattr(survivors, "_pending", {ended, due})
-    survivors._end_when_due({ended: math.inf, due: (end := real.now + 0.25)})
-    assert (due.is_over, real.now, survivors._pending) == (True, pytest.approx(end), set())
+    monkeypatch.setattr(late_waits, "_pending", {ended, due})
+    late_waits._end_when_due({ended: math.inf, due: (end := real.now + 0.25)})
+    assert (due.is_over, real.now, late_waits._pending) == (True, pytest.approx(end), set())
 
 
 def test_monotonic_clocks(leads):

@@ -35,11 +35,15 @@ def test_requests_wait_for_their_answer(tmp_path, monkeypatch):
     (tmp_path / "clock.jobs").write_text("2")
     for path in "/f1", "/f1/ƒ2":
         monkeypatch.setenv("FLUX_JOB_ID_PATH", path)
-        following.report_stray(directory)
+        following.report_off_clock(directory)
     following.move_instance(directory, 1)
     following.set_alarm(directory, 1)
     assert [call[0] for call in connection.mock_calls] == ["connect", "sendall", "recv", "close"] * 3
-    assert [call.args[0].split(b'"')[1] for call in connection.sendall.mock_calls] == [b"stray", b"reach", b"alarm"]
+    assert [call.args[0].split(b'"')[1] for call in connection.sendall.mock_calls] == [
+        b"off_clock",
+        b"reach",
+        b"alarm",
+    ]
 
 
 @pytest.mark.parametrize(

@@ -18,7 +18,6 @@ import pytest
 
 import pytest_flux
 from pytest_flux.simtime import (
-    activity,
     date_patches,
     file_patches,
     io_patches,
@@ -30,8 +29,10 @@ from pytest_flux.simtime import (
     trio_patches,
 )
 from pytest_flux.simtime.current import active_follower, followers, here
+from pytest_flux.simtime.holds import WAITING
 from pytest_flux.simtime.member import Member
 from pytest_flux.simtime.mover import Mover
+from pytest_flux.simtime.thread_states import BLOCKED, PASSIVE
 from pytest_flux.simtime.wait import FollowedThread
 from pytest_flux.system import following, waiting
 from tests.simtime.logic.fakes import S, begin
@@ -58,7 +59,7 @@ def test_a_process_joins_once(monkeypatch):
     first, second = mock.Mock(Member, is_over=False, leader=1), mock.Mock(Member, is_over=False, leader=2)
     fakes = {name: mock.MagicMock() for name in ("replace_clocks", "Replacements", "sys")}
     monkeypatch.setattr(date_patches, "replace_dates", replace_dates := mock.Mock())
-    monkeypatch.setattr(following, "report_stray", report := mock.Mock())
+    monkeypatch.setattr(following, "report_off_clock", report := mock.Mock())
     with mock.patch.multiple(joining, Member=mock.Mock(side_effect=[OSError, first, second]), **fakes):
         joining.join("ended")
         assert (report.call_args, joining.has_joined()) == (mock.call("ended"), False)
@@ -117,7 +118,7 @@ def test_children_of_multiprocessing_are_invited(followed, block):
         ("-u /bin/flux", "/", None),
         (f"{pytest_flux.__path__[0]}/job-worker", "/", None),
         (f"{pytest_flux.__path__[0]}/py-runner", "/", "join"),
-        ("tool.py", "/no/such/directory", "report_stray"),
+        ("tool.py", "/no/such/directory", "report_off_clock"),
         ("tool.py", "", None),
     ],
     ids=lambda value: os.path.basename(str(value)),
@@ -128,7 +129,7 @@ def test_which_programs_join(monkeypatch, tmp_path, argv, directory, function):
     monkeypatch.setattr(sys, "path", [str(script.parent), str(tmp_path)])
     monkeypatch.setattr(sys, "orig_argv", ["python", *argv.split(" ", 1)] if argv else ["python"])
     monkeypatch.setattr(joining, "join", calls.join)
-    monkeypatch.setattr(following, "report_stray", calls.report_stray)
+    monkeypatch.setattr(following, "report_off_clock", calls.report_off_clock)
     os.environ.update({following.VARIABLE: directory, "FLUX_JOB_ID": "f2"})
     monkeypatch.setitem(sys.modules, "as_sitecustomize", mock.Mock())
     before = sys.modules.pop("sitecustomize", None)
@@ -185,7 +186,7 @@ def test_a_block_restores_everything(instance, monkeypatch, tmp_path):
     assert (followers, patches.movers, here.followed, driver.is_over) == ([], [], None, True)
     assert [call[0] for call in calls.Mover.return_value.method_calls] == ["start", "stop"] * 3
     topics = [call[0][0] for call in calls.connect().__enter__().rpc.call_args_list]
-    assert (topics, calls.Members().close.called) == (["clock.dismiss", "clock.strays"], calls.leave_clock.called)
+    assert (topics, calls.Members().close.called) == (["clock.dismiss", "clock.off-clock"], calls.leave_clock.called)
 
 
 def test_gevent_is_rejected(instance, monkeypatch):
@@ -303,17 +304,17 @@ def test_what_threads_are_doing(driver, monkeypatch):
     asking.attach()
     assert (FollowedThread().is_in_our_code, asking.is_in_our_code) == (True, False)
     asking.is_asking = True
-    assert threads._read(asking) == (activity.RUNNING, 0)
-    assert f"thread {threading.current_thread().name!r} is waiting" in threads.describe_threads([driver.leader])
-    strangers = [SimpleNamespace(ident=1, native_id=1, _target=target) for target in (begin, threads._read)]
-    monkeypatch.setattr(threads, "threading", SimpleNamespace(enumerate=lambda: strangers))
-    for found, expected in ((None, True), ((activity.BLOCKED, 0), True), ((activity.PASSIVE, 0), False)):
-        monkeypatch.setattr(activity, "read_thread", lambda *_, found=found: found)
-        assert threads.has_active_stranger([]) == expected
-    monkeypatch.setattr(activity, "read_thread", lambda *_: None)
-    assert not threads.has_active_stranger([SimpleNamespace(ident=1)])
-    del strangers[0]
-    assert not threads.has_active_stranger([])
+    assert asking.is_in_our_code
+    assert f"thread {threading.current_thread().name!r} is waiting" in str(threads.hold_of(driver.leader, WAITING, 0))
+    others = [SimpleNamespace(ident=1, native_id=1, _target=target) for target in (begin, threads.hold_of)]
+    monkeypatch.setattr(threads, "threading", SimpleNamespace(enumerate=lambda: others))
+    for found, expected in ((None, True), ((BLOCKED, 0), True), ((PASSIVE, 0), False)):
+        monkeypatch.setattr("pytest_flux.simtime.thread_states.read_thread", lambda *_, found=found: found)
+        assert threads.has_unfollowed_thread([]) == expected
+    monkeypatch.setattr("pytest_flux.simtime.thread_states.read_thread", lambda *_: None)
+    assert not threads.has_unfollowed_thread([SimpleNamespace(ident=1)])
+    del others[0]
+    assert not threads.has_unfollowed_thread([])
 
 
 def test_trio_keeps_its_workers_for_threads_that_do_not_follow():

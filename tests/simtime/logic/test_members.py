@@ -10,15 +10,16 @@ from unittest import mock
 import pytest
 
 from pytest_flux import ClockError
-from pytest_flux.simtime import activity, real_sleep
+from pytest_flux.simtime import activity, real_sleep, threads
 from pytest_flux.simtime import board as shared
 from pytest_flux.simtime import member as member_module
-from pytest_flux.simtime.activity import PASSIVE, RESTING, RUNNING, UNKNOWN, WAITING, WORKING
+from pytest_flux.simtime.holds import CHANGED, WAITING, WORKING
 from pytest_flux.simtime.member import CHECK, WAKE_ALL, WAKE_FIRST, Member
 from pytest_flux.simtime.members import Members
 from pytest_flux.simtime.monotonic import continued
+from pytest_flux.simtime.thread_states import BLOCKED, NETWORK, PASSIVE, RUNNING, SOCKET, UNKNOWN
 from pytest_flux.system import following, process_table
-from tests.simtime.logic.fakes import S, begin
+from tests.simtime.logic.fakes import S, begin, kind_of
 
 PID = os.getpid()
 
@@ -105,10 +106,10 @@ def test_a_wait_that_is_to_end_next_needs_the_agent(member, helpers):
 def test_the_agent_obeys(member, message, is_done, expected):
     waits = [begin(member, 1), begin(member, 1), begin(member, None, is_done=lambda: is_done)]
     fields, member.leader.asked = member.board.fields, 1
-    fields[shared.NOW], fields[shared.HOLDER] = S, PID
+    fields[shared.NOW], fields[shared.LESSEE] = S, PID
     member._obey(message)
     assert "".join(".x"[wait.is_over] for wait in waits) == expected
-    assert (fields[shared.HOLDER], member.leader.asked) == (0 if is_done else PID, message != WAKE_FIRST)
+    assert (fields[shared.LESSEE], member.leader.asked) == (0 if is_done else PID, message != WAKE_FIRST)
 
 
 @pytest.mark.parametrize(
@@ -117,16 +118,16 @@ def test_the_agent_obeys(member, message, is_done, expected):
     ids=["holder", "withdrawn", "other"],
 )
 def test_only_the_holder_jumps_locally(member, monkeypatch, holder, is_idle, now):
-    monkeypatch.setattr(activity, "is_idle_thread", lambda *_: is_idle)
+    monkeypatch.setattr("pytest_flux.simtime.member.state_of", lambda *_: SOCKET if is_idle else RUNNING)
     monkeypatch.setattr(following, "move_instance", move := mock.Mock())
     fields, member._effects = member.board.fields, None
-    fields[shared.HOLDER], fields[shared.LIMIT] = holder, 9 * S
+    fields[shared.LESSEE], fields[shared.LIMIT] = holder, 9 * S
     member._obey(WAKE_FIRST)
     begin(member, 1)
     for _ in range(2):
         member.before_request(member.leader, "job-ingest.submit")
     assert (member.now, fields[shared.REACHED], move.call_count) == (now * S, now * S, now)
-    assert fields[shared.HOLDER] == (holder != PID)
+    assert fields[shared.LESSEE] == (holder != PID)
 
 
 def test_a_member_that_leaves_lets_the_instance_catch_up(member, monkeypatch, leads):
@@ -151,7 +152,7 @@ def test_after_the_block_waits_end_in_real_time(member, block, real, monkeypatch
     waits = [begin(member, 3), begin(member, None, is_done=lambda: real.now > start + 1), begin(member, None)]
     monkeypatch.setattr(real, "sleep", lambda seconds: setattr(real, "now", real.now + seconds + 1e-6))
     block.close()
-    assert (member.is_over, block.survivors, continued.time()) == (True, [PID], 50)
+    assert (member.is_over, block.remaining, continued.time()) == (True, [PID], 50)
     member._serve()
     assert [wait.is_over for wait in waits] == [True, True, False]
     assert real.now - start == pytest.approx(3, abs=0.01)
@@ -204,35 +205,33 @@ def test_polled_waits_are_checked_after_each_change(block, join):
 
 def test_members_that_have_exited_are_forgotten(driver, instance, block, join, monkeypatch):
     monkeypatch.setattr(process_table, "has_exited", lambda pid: pid == 7)
-    monkeypatch.setattr(block, "detached", lambda: [5])
+    monkeypatch.setattr(block.outsiders, "detached", lambda: [5])
     agent = join(7, S)
     join(8, 2 * S, is_busy=True)
     block.wake_all(0)
     block.wake_first(2 * S, 0)
-    assert (driver.look(3)[1].state, block.board.fields[shared.REACHED]) == (WORKING, 3)
+    assert (kind_of(driver.look(3)[1]), block.board.fields[shared.REACHED]) == (WORKING, 3)
     assert (instance.looks[0]["programs"], instance.looks[0]["passive"][-1:]) == ([5, 8], [8])
     assert (received(agent), received(agent), block.next_deadline()) == (WAKE_FIRST, b"", 2 * S)
     assert sorted(os.listdir(block.board.directory)) == ["8", "board"]
 
 
 @pytest.mark.parametrize(
-    ("state", "is_idle", "reads", "expected"),
+    ("state", "expected"),
     [
-        (RUNNING, True, False, [WORKING] * 3),
-        (PASSIVE, False, False, [RESTING] * 3),
-        (UNKNOWN, False, False, [WORKING, RESTING, WORKING]),
-        ("blocked", False, False, [WAITING] * 3),
-        ("blocked", True, False, [RESTING] * 3),
-        ("blocked", True, True, [WORKING, RESTING, WORKING]),
+        (RUNNING, [WORKING] * 3),
+        (PASSIVE, [""] * 3),
+        (UNKNOWN, [WORKING, "", WORKING]),
+        (BLOCKED, [WAITING] * 3),
+        (SOCKET, [""] * 3),
+        (NETWORK, [CHANGED, "", CHANGED]),
     ],
 )
-def test_threads_of_members_outside_our_waits(block, join, real, monkeypatch, state, is_idle, reads, expected):
-    monkeypatch.setattr(activity, "read_thread", mock.Mock(side_effect=[(state, cpu) for cpu in (1, 1, 2)]))
-    monkeypatch.setattr(activity, "is_idle_thread", lambda *_: is_idle)
-    monkeypatch.setattr(activity, "reads_from_network", lambda *_: reads)
+def test_threads_of_members_outside_our_waits(block, join, real, monkeypatch, state, expected):
+    monkeypatch.setattr(threads, "read_thread", mock.Mock(side_effect=[(state, cpu) for cpu in (1, 1, 2)]))
     join(7, math.inf, [70])
     for each in expected:
-        assert block.classify().state == each
+        assert kind_of(block.find_holds([])) == each
         real.now += 0.125
 
 
@@ -241,9 +240,9 @@ def test_threads_of_members_outside_our_waits(block, join, real, monkeypatch, st
     [
         ("bash", b"bash\0tool.sh\0", WAITING),
         ("python", b"python\0-S\0tool.py\0", WAITING),
-        ("flux", b"python\0bin/flux\0", RESTING),
-        ("solver", b"python\0-IS\0bin/solver\0", RESTING),
-        ("python", b"python\0-c\0from pytest_flux.cli import main\0", RESTING),
+        ("flux", b"python\0bin/flux\0", ""),
+        ("solver", b"python\0-IS\0bin/solver\0", ""),
+        ("python", b"python\0-c\0from pytest_flux.cli import main\0", ""),
     ],
 )
 def test_a_real_timeout_holds_the_clock_unless_it_is_ours(block, monkeypatch, name, command, state):
@@ -251,10 +250,10 @@ def test_a_real_timeout_holds_the_clock_unless_it_is_ours(block, monkeypatch, na
     monkeypatch.setattr(process_table, "threads_of", lambda _: [7, 8])
     monkeypatch.setattr(process_table, "name_of", lambda _: name)
     monkeypatch.setattr(process_table, "read_file", lambda _, file: command if file == "cmdline" else b"")
-    assert block._outsiders.classify([], [pid]).state == RESTING
+    assert kind_of(block.outsiders.find_holds([], [pid])) == ""
     monkeypatch.setattr(real_sleep, "has_timeout", lambda _, thread, **__: thread == 8)
-    assert block._outsiders.classify([], [pid]).state == state
-    assert block._outsiders.classify([pid], [pid]).state == RESTING
+    assert kind_of(block.outsiders.find_holds([], [pid])) == state
+    assert kind_of(block.outsiders.find_holds([pid], [pid])) == ""
 
 
 @pytest.mark.parametrize(
@@ -276,19 +275,19 @@ def test_timeouts_of_system_calls(monkeypatch, call, expected):
 
 def test_daemons_are_found_by_their_environment(block, monkeypatch):
     mark = os.fsencode(f"{following.VARIABLE}={block.board.directory}\0")
-    daemon, worker, child, shell, grandchild, late, stranger = pids = range(1 << 30, (1 << 30) + 7)
-    parents = {daemon: 1, worker: daemon, child: PID, shell: PID, grandchild: shell, late: stranger, stranger: 1}
+    daemon, worker, child, shell, grandchild, late, unfollowed = pids = range(1 << 30, (1 << 30) + 7)
+    parents = {daemon: 1, worker: daemon, child: PID, shell: PID, grandchild: shell, late: unfollowed, unfollowed: 1}
     environments = dict.fromkeys((daemon, worker, child, grandchild), mark)
     monkeypatch.setattr(process_table, "process_ids", lambda: list(pids))
     monkeypatch.setattr(process_table, "parent_of", lambda pid: parents.get(pid, 0))
     monkeypatch.setattr(process_table, "environment_of", lambda pid: environments.get(pid, b""))
     monkeypatch.setattr(process_table, "read_file", lambda *_: b"0.1 %d" % len(pids))
-    assert block.detached() == [daemon]
+    assert block.outsiders.detached() == [daemon]
     environments[late] = mark
-    assert [block.detached() for _ in range(4)] == [[daemon, late]] * 4
-    environments[stranger], pids = mark, pids[1:]
+    assert [block.outsiders.detached() for _ in range(4)] == [[daemon, late]] * 4
+    environments[unfollowed], pids = mark, pids[1:]
     parents[worker] = 1
-    assert block.detached() == [worker, late]
+    assert block.outsiders.detached() == [worker, late]
 
 
 def test_orphans_of_jobs_are_found_although_a_broker_has_adopted_them(block, monkeypatch):
@@ -299,7 +298,7 @@ def test_orphans_of_jobs_are_found_although_a_broker_has_adopted_them(block, mon
     monkeypatch.setattr(process_table, "process_ids", lambda: list(pids))
     monkeypatch.setattr(process_table, "parent_of", {broker: PID, orphan: broker, other: broker, child: PID}.get)
     monkeypatch.setattr(process_table, "environment_of", environments.get)
-    assert block.detached() == [orphan]
+    assert block.outsiders.detached() == [orphan]
 
 
 @pytest.mark.parametrize(("cpu", "expected"), [(0.5, (8, 0.5)), (None, (None, None))])
@@ -327,4 +326,4 @@ def test_a_member_that_awaits_a_prompt_answer_counts_as_running(block, join, mon
 def test_a_program_between_two_real_timeouts_holds_the_clock(block, monkeypatch):
     monkeypatch.setattr(process_table, "threads_of", lambda _: [7])
     monkeypatch.setattr(process_table, "read_file", lambda _, file: b"running\n" if file == "syscall" else b"")
-    assert block._outsiders.classify([], [1 << 30]).state == WAITING
+    assert kind_of(block.outsiders.find_holds([], [1 << 30])) == WAITING

@@ -9,19 +9,19 @@ import pytest
 
 from pytest_flux import ClockError
 from pytest_flux.faults import NothingDue
-from pytest_flux.simtime import activity, holdups, real_sleep, stepping, threads
 from pytest_flux.simtime import mover as mover_module
-from pytest_flux.simtime.activity import PASSIVE, RESTING, RUNNING, UNKNOWN, WAITING, WORKING, Activity
+from pytest_flux.simtime import real_sleep, slow_time, threads
+from pytest_flux.simtime.arbiter import LONGEST_PAUSE, SHORTEST_PAUSE, over_none
+from pytest_flux.simtime.holds import CHANGED, WAITING, WORKING, Hold
 from pytest_flux.simtime.members import Members
 from pytest_flux.simtime.mover import Mover
-from pytest_flux.simtime.pace import LONGEST_PAUSE, SHORTEST_PAUSE
-from pytest_flux.simtime.stepping import NOTHING_DUE, TOO_LATE, FollowingStepper, InstanceStepper
+from pytest_flux.simtime.stepping import NOTHING_DUE, TOO_LATE, Stepper
+from pytest_flux.simtime.thread_states import BLOCKED, PASSIVE, RUNNING, UNKNOWN
 from pytest_flux.simtime.threads import ThreadWatch
-from pytest_flux.simtime.wait import FollowedThread, Wait
+from pytest_flux.simtime.wait import Step
 from tests.simtime.logic.fakes import S, begin
 
 STEP = 1 / 32
-BLOCKED = "in a wait that we do not know"
 
 
 @pytest.fixture
@@ -33,6 +33,7 @@ def mover(driver, real):
 def members(driver, mover):
     """One member, which is due at second 30."""
     members = mover._members = mock.create_autospec(Members, instance=True)
+    members.outsiders = mock.Mock()
     members.last_woken, members.may_jump_locally = 7, False
     members.next_deadline.return_value = 30 * S
     members.check_polled_waits.return_value = members.is_last_woken_running.return_value = False
@@ -43,7 +44,7 @@ def members(driver, mover):
 def seen(monkeypatch):
     """The state and the CPU time of each thread that is outside our waits."""
     seen = [BLOCKED, 0.0]
-    monkeypatch.setattr(threads, "_read", lambda _: tuple(seen))
+    monkeypatch.setattr(threads, "read_thread", lambda *_: tuple(seen))
     return seen
 
 
@@ -82,7 +83,7 @@ def test_the_instance_is_asked_again_while_a_thread_expects_an_answer(driver, in
 
 def test_a_thread_does_not_wake_while_the_event_has_effects(driver, instance, mover):
     wait = begin(driver, 10, driver.leader)
-    instance.on_look = lambda: instance.looks[1:] and setattr(instance, "activity", Activity(WORKING))
+    instance.on_look = lambda: instance.looks[1:] and setattr(instance, "holds", [Hold(WORKING)])
     assert (mover._move(), driver.now, wait.is_over) == (0, 10 * S, False)
 
 
@@ -93,9 +94,9 @@ def test_time_does_not_jump_over_input(driver, instance, mover):
     assert (driver.now, driver.due) == (0, 99 * S)
 
 
-@pytest.mark.parametrize("state", [RESTING, WAITING])
+@pytest.mark.parametrize("state", ["", WAITING])
 def test_our_clocks_move_before_a_process_can_be_woken(driver, instance, mover, real, state):
-    instance.is_busy, instance.activity, behind = True, Activity(state), []
+    instance.is_busy, instance.holds, behind = True, [Hold(state)] * bool(state), []
     begin(driver, 10, driver.leader)
     instance.on_look = lambda: behind.append(instance.looks[-1]["to"] * S - driver.now)
     while not driver.now:
@@ -111,23 +112,23 @@ def test_our_clocks_do_not_pass_the_guard_of_a_fault(driver, instance, mover):
 
 
 def test_time_flows_beside_an_idle_process(driver, instance, mover, real):
-    instance.activity, instance.now = Activity(WAITING, 7), 5
+    instance.holds, instance.now = [Hold(WAITING, 7)], 5
     driver.look()
     wait = begin(driver, 0.15, driver.leader)
     move(mover, real, 4)
     assert driver.now == 5 * S
     assert move(mover, real, 1) > SHORTEST_PAUSE
-    assert (driver.now, mover.slowest.pid, wait.is_over) == (5.125 * S, 7, False)
+    assert (driver.now, mover.arbiter.holds[0].pid, wait.is_over) == (5.125 * S, 7, False)
     assert (move(mover, real, 1), driver.now, wait.is_over) == (SHORTEST_PAUSE, 5.15 * S, True)
-    instance.activity = Activity()
+    instance.holds = []
     begin(driver, 10, driver.leader)
     mover._move()
-    assert (driver.now, mover.pace.is_flowing) == (15.15 * S, False)
+    assert (driver.now, mover.arbiter.is_running) == (15.15 * S, False)
 
 
 @pytest.mark.parametrize(("timers", "fails"), [([], True), ([3000], True), ([100], False)])
 def test_an_idle_process_fails_the_test_if_the_next_event_is_far(driver, instance, mover, real, timers, fails):
-    instance.activity, instance.timers = Activity(WAITING), timers
+    instance.holds, instance.timers = [Hold(WAITING)], timers
     begin(driver, 3600, driver.leader)
     move(mover, real, 5)
     real.now += 61
@@ -136,9 +137,9 @@ def test_an_idle_process_fails_the_test_if_the_next_event_is_far(driver, instanc
 
 
 def test_nothing_is_due(driver, instance, mover, real, monkeypatch):
-    monkeypatch.setattr(holdups, "has_active_stranger", lambda _: False)
+    monkeypatch.setattr(slow_time, "has_unfollowed_thread", lambda _: False)
     begin(driver, None, driver.leader)
-    for change in ({"activity": Activity(WORKING)}, {"timers": [1]}, {}):
+    for change in ({"holds": [Hold(WORKING)]}, {"timers": [1]}, {}):
         move(mover, real, 12)
         assert driver.leader.error is None
         with mock.patch.multiple(instance, is_busy=False, **change):
@@ -156,14 +157,14 @@ def test_the_instance_is_left_alone_while_a_thread_or_a_new_program_works(
     move(mover, real, 1)
     real.cpu += 2.5
     move(mover, real, 1)
-    assert (instance.looks, mover.pace.is_flowing) == ([], True)
+    assert (instance.looks, mover.arbiter.is_running) == ([], True)
     driver.set_time(S)
     driver.note_program()
     driver.children.add(7)
     begin(driver, 10, driver.leader)
     monkeypatch.setattr(mover_module, "is_runnable", mock.Mock(side_effect=[True, False, False]))
     move(mover, real, 2)
-    assert (instance.looks, mover.pace.duration) == ([], STEP)
+    assert (instance.looks, mover.arbiter.duration) == ([], STEP)
     move(mover, real, 1)
     assert instance.looks[0]["programs"] == [7]
 
@@ -179,7 +180,7 @@ def test_a_thread_that_has_sent_a_request_since_the_last_round_is_working(driver
     for _ in range(9):
         driver.before_request(None, "kvs.lookup")
         move(mover, real, 1)
-    assert not mover.pace.is_flowing
+    assert not mover.arbiter.is_running
 
 
 def test_time_stands_still_in_a_debugger(driver, mover, real, seen, monkeypatch):
@@ -187,7 +188,7 @@ def test_time_stands_still_in_a_debugger(driver, mover, real, seen, monkeypatch)
     for _ in range(3):
         real.now += 99
         mover._move()
-    assert (driver.now, mover.pace.duration) == (0, 0)
+    assert (driver.now, mover.arbiter.duration) == (0, 0)
 
 
 def test_a_member_may_jump_until_anything_else_is_due(driver, instance, mover, members):
@@ -214,40 +215,12 @@ def test_the_test_wakes_before_a_member(driver, mover, members):
 
 
 def test_members_are_woken_while_time_flows(driver, instance, mover, members, real):
-    instance.activity = Activity(WAITING)
+    instance.holds = [Hold(WAITING)]
     members.next_deadline.return_value = 1000
-    mover._step = begin(driver, None, driver.leader)
+    mover._step = driver.leader.wait = Step(math.inf, over_none)
     move(mover, real, 5)
     members.wake_all.assert_called_once_with(1000)
     assert mover._step.is_over
-
-
-@pytest.mark.parametrize(("horizon", "now"), [(3, 3), (99, 5), (0, 0)])
-def test_a_step_ends_after_one_jump(driver, instance, mover, monkeypatch, horizon, now):
-    def block(wait: Wait):
-        for _ in range(2):
-            assert wait.is_over or mover._move() is not None
-        assert wait.is_over
-
-    instance.timers, driver.due = [5, 6], 4 * S
-    monkeypatch.setattr(driver, "_block", block)
-    reason = FollowingStepper(driver, mover, driver.leader, horizon, 60).step()
-    assert (driver.now, reason) == (now * S, "" if horizon > now else TOO_LATE)
-
-
-def test_a_following_stepper_gives_up(driver):
-    mover = mock.Mock(slowest=Activity(WORKING))
-    mover.pace.configure_mock(is_flowing=False, duration=20, idle=2)
-    driver.set_time(S)
-    stepper = FollowingStepper(driver, mover, driver.leader, 9, 20)
-    assert (stepper.step(), stepper.is_held, stepper.holdup, stepper.seconds_left) == ("", False, "", 9)
-    mover.pace.configure_mock(is_flowing=True, idle=1)
-    assert not stepper.is_held
-    mover.pace.duration = 21
-    assert stepper.is_held
-    assert stepper.step().endswith("for 20 s because a thread or process is computing")
-    mover.step.side_effect = NothingDue
-    assert stepper.step() == NOTHING_DUE
 
 
 @pytest.mark.parametrize(
@@ -255,36 +228,24 @@ def test_a_following_stepper_gives_up(driver):
 )
 def test_the_limit_of_run_until_is_inclusive(instance, limit, now, reason):
     instance.now, instance.timers = 0.1, [0.3, 5]
-    stepper = InstanceStepper(instance.look, limit, 60)
+    stepper = Stepper(instance.look, None, limit, 60)
     assert next(filter(None, iter(stepper.step, None))) == reason
-    assert (instance.now, stepper.holdup) == (now, "")
+    assert (instance.now, stepper.cause) == (now, "")
 
 
 @pytest.mark.parametrize(("limit", "reason", "notices"), [(1, TOO_LATE, 0), (99, "for 11 s because", 1)])
 def test_run_until_beside_an_idle_process(instance, real, capsys, monkeypatch, limit, reason, notices):
     monkeypatch.setattr(real_sleep, "seconds_left", lambda _: None)
-    instance.activity, instance.now, begun = Activity(WAITING), 50, real.now
-    stepper = InstanceStepper(instance.look, limit, 11)
+    instance.holds, instance.now, begun = [Hold(WAITING)], 50, real.now
+    stepper = Stepper(instance.look, None, limit, 11)
     assert reason in next(filter(None, iter(stepper.step, None)))
     assert [instance.now - 50, real.now - begun] == [pytest.approx(min(limit, 11), abs=0.1)] * 2
-    assert "start the thread" in stepper.holdup
+    assert "a stand-in" in stepper.cause
     assert capsys.readouterr().err.count("runs in real time") == notices
-    instance.activity, instance.timers = Activity(), [instance.now + 50]
+    instance.holds, instance.timers = [], [instance.now + 50]
     stepper.step()
     stepper.step()
-    assert bool(stepper.holdup) == (limit == 1)
-
-
-@pytest.mark.parametrize(("left", "has_run", "passive"), [(61, False, [7]), (60, False, []), (61, True, [])])
-def test_run_until_jumps_over_a_real_sleep_that_outlasts_the_event(
-    instance, real, monkeypatch, left, has_run, passive
-):
-    monkeypatch.setattr(real_sleep, "seconds_left", lambda _: left)
-    monkeypatch.setattr(stepping.process_table, "start_time", lambda _: real.now - 10)
-    monkeypatch.setattr(activity, "read_thread", mock.Mock(side_effect=[1, 1 + has_run]))
-    instance.activity, instance.now, instance.timers = Activity(WAITING, 7), 50, [100]
-    InstanceStepper(instance.look, math.inf, 60).step()
-    assert instance.looks[-1]["passive"] == passive
+    assert not stepper.cause
 
 
 @pytest.mark.parametrize(
@@ -293,25 +254,20 @@ def test_run_until_jumps_over_a_real_sleep_that_outlasts_the_event(
         (RUNNING, True, True, WORKING),
         (BLOCKED, True, True, WAITING),
         (PASSIVE, False, False, WAITING),
-        (PASSIVE, True, False, RESTING),
-        (PASSIVE, False, True, RESTING),
-        (UNKNOWN, True, False, RESTING),
+        (PASSIVE, True, False, ""),
+        (PASSIVE, False, True, ""),
+        (UNKNOWN, True, False, ""),
         (UNKNOWN, False, True, WAITING),
     ],
 )
-def test_threads_outside_our_waits(real, seen, state, has_programs, has_threads, expected):
+def test_threads_outside_our_waits(driver, real, seen, state, has_programs, has_threads, expected):
     def look(seconds):
-        real.now, real.cpu = real.now + seconds, real.cpu + 1
-        return watch.look([FollowedThread()], has_programs=has_programs, has_threads=has_threads)
+        real.now += seconds
+        return watch.look_at_test(
+            driver.leader, has_programs=has_programs, has_threads=has_threads, has_members=False
+        )
 
     watch, seen[0] = ThreadWatch(), state
-    assert (look(9) == Activity(WORKING, cpu=1)) == (expected != WAITING or state == UNKNOWN)
-    assert look(0).state == (WORKING if state == UNKNOWN else expected)
-    assert look(9).state == expected
-    assert watch.working().cpu == (3 if state == RUNNING else 0)
-
-
-@pytest.mark.parametrize(("pid", "is_running", "pauses"), [(7, False, False), (7, True, True), (8, False, True)])
-def test_the_rest_of_a_member_is_confirmed_at_once(mover, members, pid, is_running, pauses):
-    members.is_last_woken_running.return_value = is_running
-    assert (mover._flow(math.inf, Activity(WORKING, pid), []) > 0) is pauses
+    assert look(9)
+    assert look(0) == (CHANGED if state == UNKNOWN else expected)
+    assert look(9) == expected

@@ -43,7 +43,7 @@ def followed(driver, monkeypatch):
 
     driver.due = math.inf
     monkeypatch.setattr(driver, "end_local_jumps", mock.Mock())
-    monkeypatch.setattr(driver, "ring_mover", move)
+    monkeypatch.setattr(driver, "wake_mover", move)
     monkeypatch.setattr(here, "followed", (driver, driver.leader))
     replacements = Replacements(*joining.WAIT_PLACES, *joining.SHARING_PLACES)
     followers.append(driver)
@@ -232,7 +232,7 @@ def test_alarms(followed, monkeypatch):
     assert (signal_patches.hand_over_alarm("directory"), start.call_count) == (True, 2)
     hand_over.assert_called_once_with("directory", 10)
     alarms[0].run()
-    assert (followed.lookout.reached, system.pthread_kill.call_count) == (10.5 * S, 1)
+    assert (followed.link.reached, system.pthread_kill.call_count) == (10.5 * S, 1)
     for arguments in ((signal.ITIMER_PROF, 1, 0), (0, -1, 0), (0, 1, -1), (0, 0, 0)):
         ours.setitimer(*arguments)
         system.setitimer.assert_called_with(*arguments)
@@ -304,6 +304,6 @@ def test_a_zmq_message_is_delivered_before_time_may_move(followed, monkeypatch):
     looks = mock.Mock(side_effect=[True, False, True, False, False])
     with zmq.Context() as context, context.socket(zmq.PUB) as socket:
         monkeypatch.setattr("pytest_flux.simtime.zmq_patches.is_runnable", looks)
-        monkeypatch.setattr("pytest_flux.simtime.zmq_patches._PATIENCE", 60)
+        monkeypatch.setattr("pytest_flux.simtime.thresholds.SETTLE", 60)
         socket.send(b"news")
     assert looks.call_count == 5

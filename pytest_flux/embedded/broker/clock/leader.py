@@ -1,43 +1,37 @@
-"""Rank 0 decides when virtual time moves.
+"""Rank 0 moves the clock of the instance.
 
 The clock jumps from one timer to the next, each time after a survey has shown that all brokers are idle
-(``timekeeper.py``) and that no job is being started or killed. Processes (``simtime/activity.py``) affect each
-way of moving time differently:
-
-``clock.advance``
-    moves time whatever processes do. It only waits briefly for those that are still starting, so that a ``sleep``
-    in a job that was just submitted begins before the jump, and for helpers (``helpers.py``).
-``clock.look``
-    never waits for processes, but reports what they do. The client sets the pace (``simtime/pace.py``).
-the mode ``auto``
-    jumps by itself if all processes wait on the clock. Otherwise the clock runs in real time.
+(``timekeeper.py``) and that no job is being started or killed. For ``clock.advance`` and the mode ``auto``, rank 0
+applies the rule (``simtime/arbiter.py``) to its table of holds. ``clock.look`` is for a client that applies it.
 """
 
 from __future__ import annotations
 
 import errno
 import itertools
+import math
 import os
 from collections import deque
 from collections.abc import Callable, Sequence
 
-from pytest_flux.embedded.broker.clock.helpers import Helpers
 from pytest_flux.embedded.broker.clock.listener import Channel, ClockListener
 from pytest_flux.embedded.broker.clock.nested import NestedInstance
 from pytest_flux.embedded.broker.clock.outliving import OutlivingJobs
-from pytest_flux.embedded.broker.clock.passive import PassiveHolds
 from pytest_flux.embedded.broker.clock.request_queue import RequestQueue
-from pytest_flux.embedded.broker.clock.scripts import WokenScripts
 from pytest_flux.embedded.broker.clock.sleepers import Sleepers
 from pytest_flux.embedded.broker.clock.start import MODES
+from pytest_flux.embedded.broker.clock.table import HoldTable, Look
 from pytest_flux.embedded.broker.clock.timekeeper import Report, Timekeeper, Workload, earliest, merge
 from pytest_flux.embedded.broker.exec.limit_report import report_limit
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.fluid import f58
-from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.reactor.virtual_clock import MICROSECONDS, VirtualClock
-from pytest_flux.simtime.activity import RESTING, WORKING, Activity, ProcessWatch
+from pytest_flux.simtime import reports, thresholds
+from pytest_flux.simtime.activity import ProcessWatch
+from pytest_flux.simtime.arbiter import JUMP, Arbiter, Force, over_all, over_none
+from pytest_flux.simtime.descriptions import describe, explain
 from pytest_flux.simtime.file_ages import FileAges
+from pytest_flux.simtime.holds import CHANGED, FIRM, UNASKED, WAITING, Hold
 from pytest_flux.simtime.orphans import kill_daemons
 from pytest_flux.system import clock_socket, following
 from pytest_flux.system.process_table import environment_of, has_exited
@@ -55,31 +49,19 @@ if TYPE_CHECKING:
     from pytest_flux.reactor.clock import Timer
     from pytest_flux.reactor.reactor import Reactor
 
-_STARTUP_PATIENCE = 10.0
-"""Real seconds that ``advance`` waits for processes that are starting."""
-
-_SHORTEST_PAUSE, _LONGEST_PAUSE = 0.001, 0.05
-"""Real seconds between two looks at the processes. The pause grows while they stay active."""
+_UNASKED = Hold(
+    UNASKED,
+    owner="the test",
+    reason="may want its jobs to keep running, since none of their processes waits for a time",
+    remedy="to get further at once, use clock.advance() or clock.run_until()",
+)
+_PLANNED = Hold(WAITING, owner="a planned fault", reason="is waiting for the first job")
 
 _ORDERED = ("job-ingest", "job-manager")
 """The services whose requests are processed one by one while time stands still (``request_queue.py``)."""
 
 _CHANGING = (*_ORDERED, "resource", "sched")
 """The services whose requests may change what a client sees of the instance."""
-
-
-class Look(NamedTuple):
-    """The arguments of ``clock.look``."""
-
-    programs: Sequence[int]
-    passive: Sequence[int]
-    """Programs that are resting whenever they are blocked, although we cannot tell."""
-    is_first: bool
-    driver: int = 0
-    """The process of a client that other processes follow. It may itself be the task of a job."""
-    blocked: tuple[int, float] | None = None
-    """A process that the client has just seen blocked, and its CPU seconds at that moment."""
-    skips_processes: bool = False
 
 
 class Advance:
@@ -106,6 +88,7 @@ class Advance:
         self.is_step = is_step
         self.has_stepped = False
         self.look = look
+        self.graced = 0.0
 
 
 class LeadingTimekeeper(Timekeeper):
@@ -122,13 +105,14 @@ class LeadingTimekeeper(Timekeeper):
     ) -> None:
         # The command of a `timeout` counts as work, wherever it runs.
         with_watched = workload._replace(
-            busy=lambda: workload.busy() or self._sleepers.are_watched or bool(self._scripts)
+            busy=lambda: workload.busy() or self._sleepers.are_watched or bool(self._table.scripts)
         )
         super().__init__(clock, reactor, router, overlay, attributes, with_watched)
         self._advances: deque[Advance] = deque()
         self._calls: list[Callable[[], None]] = []
         self._requests = RequestQueue(reactor, router)
-        self._helpers = Helpers(reactor, workload.helpers)
+        self._arbiter = Arbiter()
+        self._inspections: dict[Request, Sequence[int]] = {}
         # Requests of clients that have stopped time.
         self._stops: set[Request] = set()
         # Requests of clients that want to stop time, with the arguments of :meth:`guard`.
@@ -137,8 +121,10 @@ class LeadingTimekeeper(Timekeeper):
         self._guard_moment: int | None = None
         # Requests of clients that move time themselves: see :meth:`drive`.
         self._drivers: set[Request] = set()
-        self.passive_holds = PassiveHolds(clock, reactor, workload.has_jobs)
-        self._outliving = OutlivingJobs(reactor, workload.live_jobs, self._end_job)
+        self._drivers_look = Look()
+        self.planned: dict[Request, bool] = {}
+        """The passive ``clock.hold`` requests, each with its ``until_submission``."""
+        self._outliving = OutlivingJobs(workload.live_jobs, self._end_job)
         self._directory = ""
         self._has_had_members = False
         self._file_ages: FileAges | None = None
@@ -146,9 +132,8 @@ class LeadingTimekeeper(Timekeeper):
         self._is_settled = False
         self._settled_moves = 0
         self._listener: ClockListener | None = None
-        self._watch = ProcessWatch()
-        self._scripts = WokenScripts(reactor, self._watch.has_seen)
-        self._sleepers = Sleepers(reactor, self._is_stuck, self._scripts.note_waking)
+        self._sleepers = Sleepers(reactor, self._is_stuck, self._note_waking)
+        self._table = HoldTable(reactor, self._sleepers, self._look_again)
         self._delays_sleepers = False
         # In surveys, nested instances are children with negative numbers.
         self._nested: dict[int, NestedInstance] = {}
@@ -156,7 +141,6 @@ class LeadingTimekeeper(Timekeeper):
         self._numbers = itertools.count(-1, -1)
         self._was_resting = False
         self._next_look: Timer | None = None
-        self._active_since: float | None = None
 
     # -- sleeping processes and nested instances
 
@@ -184,14 +168,14 @@ class LeadingTimekeeper(Timekeeper):
             flags = {name: bool(request.get(name)) for name in ("or_real", "watch", "works")}
             self._sleepers.add(channel, int(request["pid"]), request["sleep"], **flags)
         elif "calling" in request:
-            self._helpers.add_caller(channel, int(request["calling"]))
+            self._table.add_caller(channel, request)
         elif "alarm" in request:
             self._sleepers.set_alarm(int(request["pid"]), float(request["alarm"]))
             channel.send(True)
         elif "reach" in request:
             self._router.rpc("clock.look", {"to": request["reach"] / MICROSECONDS}, lambda _: channel.send(True))
-        elif "stray" in request:
-            self.note_stray(int(request["stray"]))
+        elif "off_clock" in request:
+            self.note_off_clock(int(request["off_clock"]))
             channel.send(True)
         elif "join" in request:
             number = next(self._numbers)
@@ -206,6 +190,13 @@ class LeadingTimekeeper(Timekeeper):
         else:
             channel.send(round(self.clock.time() * MICROSECONDS))
 
+    def _note_waking(self, pid: int, limit: float | None) -> None:
+        self._table.note_waking(pid)
+        # This is for the report of a failed test. With an initial program, our stderr is the user's.
+        if limit is not None and not self._workload.initial_program():
+            remedy = "allow for the run time of jobs, or use /usr/bin/timeout as a guard against hangs"
+            reports.report(f"{reports.EXPIRED}a `timeout` command after {limit:g} s; {remedy}")
+
     def _children(self) -> list[int]:
         return [*self._overlay.online, *self._nested]
 
@@ -217,9 +208,12 @@ class LeadingTimekeeper(Timekeeper):
 
     def _is_stuck(self) -> bool:
         """Whether time will not move for now: nobody drives the clock, or it waits for a job that is being killed."""
-        is_driven = bool(self._drivers or self._advances) or self._is_auto
         is_held = not self._is_on or self._workload.unsettled() or any(each.unsettled for each in self._reports)
-        return is_held or not is_driven
+        return is_held or not self._is_driven
+
+    @property
+    def _is_driven(self) -> bool:
+        return bool(self._drivers or self._advances) or self._is_auto
 
     # -- the end of follow(processes=True)
 
@@ -230,10 +224,10 @@ class LeadingTimekeeper(Timekeeper):
         self._file_ages.is_needed = self._has_had_members = True
         return self._outliving.note_end_of_block(self._directory)
 
-    def note_stray(self, pid: int) -> None:
+    def note_off_clock(self, pid: int) -> None:
         """Record that a Python process no longer follows the clock."""
         variables = environment_of(pid).decode(errors="replace").split("\0")
-        self._outliving.note_stray(following.job_path(dict(each.partition("=")[::2] for each in variables)))
+        self._outliving.note_off_clock(following.job_path(dict(each.partition("=")[::2] for each in variables)))
         self._reactor.stir()
 
     def _end_job(self, job: int, reason: str) -> None:
@@ -278,7 +272,7 @@ class LeadingTimekeeper(Timekeeper):
         service = (message.topic or "").partition(".")[0]
         self._has_news = self._has_news or service in _CHANGING
         if message.topic == "job-ingest.submit":
-            self.passive_holds.note_submission()
+            self.planned = {request: until for request, until in self.planned.items() if not until}
         if is_own or self._requests.is_passing or not self._is_on or service not in _ORDERED:
             return False
         if self._is_auto or self._is_busy:
@@ -301,9 +295,13 @@ class LeadingTimekeeper(Timekeeper):
         """Queue a request to move time. FluxError EAGAIN if the instance is not in the state "run"."""
         if not self._is_on:
             raise FluxError(errno.EAGAIN, "time can only be moved while the instance is in the state 'run'")
+        if not self._advances:
+            self._arbiter.reset()
+        if advance.look is not None and advance.look.driver:
+            self._drivers_look = advance.look._replace(blocked=None)
         self._advances.append(advance)
         self._delays_sleepers = False
-        has_programs = advance.look is not None and bool(advance.look.programs)
+        has_programs = advance.look is not None and bool(advance.look.programs or advance.look.members)
         # A client jumps just after a look has found everything resting. The survey after the jump is enough then.
         is_jump = advance.look is not None and self._was_resting and (advance.goal or 0) > self.clock.state[0]
         self._was_resting = False
@@ -375,6 +373,7 @@ class LeadingTimekeeper(Timekeeper):
         self._stops.discard(request)
         if request in self._drivers:
             self._drivers.remove(request)
+            self._drivers_look = Look()
             self._delays_sleepers = False
         if self._is_busy:
             self._look_again()
@@ -382,16 +381,48 @@ class LeadingTimekeeper(Timekeeper):
 
     def describe(self) -> dict[str, Any]:
         """The answer to ``clock.now``."""
-        asked = self._asked if self._surveyed is not None else ()
-        return {
-            "now": self.clock.time(),
-            "mode": self.mode,
-            "running": self.clock.is_running,
-            "busy": self._is_busy,
-            "waiting": sorted(child for child in asked if child >= 0),
-            "nested": any(child < 0 for child in asked),
-            "unsettled": self._workload.unsettled(),
+        return {"now": self.clock.time(), "mode": self.mode, "running": self.clock.is_running, "busy": self._is_busy}
+
+    # -- showing the table of holds
+
+    def inspect(self, request: Request, programs: Sequence[int]) -> None:
+        """Answer ``clock.holds`` after a survey, or without one if a broker stays busy."""
+        self._inspections[request] = programs
+        self._reactor.call_later(thresholds.SETTLE, lambda: self._answer_inspection(request))
+        self.note_change()
+
+    def _answer_inspection(self, request: Request) -> None:
+        if (programs := self._inspections.pop(request, None)) is None:
+            return
+        # Use separate watches, because each look of the table's watch counts towards a jump.
+        report, look, of_programs = self._report(), self._drivers_look, ProcessWatch()
+        found = self._table.of_processes(ProcessWatch(), report, look._replace(programs=[*look.programs, *programs]))
+        holds = [*self._holds_of_brokers(), *self._outliving.holds(), *found, *look.holds, *self._holds_of_auto()]
+        holds = [describe(each) for each in holds if each.kind != CHANGED]
+        of_programs.look(programs, (), ())
+        graced = self._advances[0].graced if self._advances else 0.0
+        is_in_grace = self._advances and holds and all(each.kind != FIRM for each in holds)
+        state = {
+            "holds": holds,
+            "text": explain(holds),
+            "next": self._seconds(self._next()),
+            "is_stopped": not self._is_driven,
+            "graced": graced + (thresholds.LONGEST_GRACE if is_in_grace else 0.0),
+            "job_events": self._count_events(),
+            "wakes_in": self._sleepers.wakes_in,
+            "has_client": not of_programs.cpu.keys().isdisjoint((*report.clients, *self._sleepers.pids)),
         }
+        request.respond(self.describe() | state)
+        self._reactor.stir()
+
+    def _holds_of_brokers(self) -> list[Hold]:
+        """The reasons why time stands still before the arbiter is even asked."""
+        asked = sorted(self._asked) if self._surveyed is not None else ()
+        owners = ("a nested instance" if each < 0 else f"rank {each} or one of its descendants" for each in asked)
+        holds = [Hold(FIRM, owner=owner, reason="is busy or does not respond") for owner in owners]
+        if self._workload.unsettled():
+            holds.append(Hold(FIRM, owner="a job", reason="is being started or killed"))
+        return holds + [Hold(FIRM, owner="a fault", reason="is being injected or checked") for _ in self._stops]
 
     # -- surveys
 
@@ -450,14 +481,17 @@ class LeadingTimekeeper(Timekeeper):
         if self._sleepers.are_due and self.clock.is_running:
             self._sleepers.wake_due()
         must_wake = self._sleepers.are_due and not self._delays_sleepers
-        if not self._is_on or not (self._advances or self._calls or self._requests or self._is_auto or must_wake):
+        is_asked = bool(self._advances or self._inspections)
+        if not self._is_on or not (is_asked or self._calls or self._requests or self._is_auto or must_wake):
             return
-        if self._is_auto and not self._advances and self._workload.busy() and not self._may_jump_over_processes:
+        if self._is_auto and not is_asked and self._workload.busy() and not self._is_worth_a_look():
             if not self._stops:
                 self._let_run()
             self._make_calls()
         elif self._has_children and not (self._is_settled and self._moves == self._settled_moves):
             self._begin_survey()
+        elif self._inspections:
+            self._answer_inspection(next(iter(self._inspections)))
         elif self._requests:
             self._requests.pass_next()
         elif self._calls:
@@ -475,37 +509,44 @@ class LeadingTimekeeper(Timekeeper):
         else:
             self._move_by_itself()
 
-    @property
-    def _may_jump_over_processes(self) -> bool:
-        """Whether the mode ``auto`` should look at the processes now.
+    def _holds_of_auto(self) -> list[Hold]:
+        """The mode ``auto`` cannot see the test, so it guesses what the test is waiting for."""
+        if not self._is_auto:
+            return []
+        timers = (self._sleepers.has_deadline, *(each.has_timer for each in self._nested.values()))
+        if self._is_busy and not (any(timers) or self._table.scripts or self.planned):
+            # Tests use `sleep inf` to keep a job running, so it must not reach its time limit immediately.
+            return [_UNASKED]
+        is_idle = self.planned and not self._workload.has_jobs() and all(each.due is None for each in self._reports)
+        since = [self.clock.time()] if is_idle and self.clock.count_timers() <= len(self.planned) else []
+        # A test may also do nothing but wait for the fault, which is then listed as missed.
+        return [_PLANNED] if not self._table.has_lapsed("fault", since) and since else []
 
-        A job that runs ``sleep inf`` is no reason to look: tests use it to keep a job running for as long as they
-        like, so it must not reach its time limit immediately. A planned fault is a reason.
-        """
-        has_timer = self._sleepers.has_deadline or any(each.has_timer for each in self._nested.values())
-        is_wanted = (
-            has_timer or bool(self._scripts) or self.passive_holds.are_pending
-        ) and not self._outliving.refusal()
-        return is_wanted and self._next_look is None and not self._calls
+    def _is_worth_a_look(self) -> bool:
+        """Whether the mode ``auto`` could jump now, unless a process holds it."""
+        if self._table.has_lapsed("outlived", outlived := self._outliving.holds()):
+            self._outliving.end_jobs()
+        return self._next_look is None and not (self._calls or outlived or _UNASKED in self._holds_of_auto())
 
     def _move_by_itself(self) -> None:
-        if self._is_busy:
-            may_jump = self._may_jump_over_processes
-            if not may_jump or self._workload.unsettled() or self._look().state != RESTING:
-                if may_jump:
-                    self._look_later()
-                self._let_run()
-                return
-        self._active_since = None
-        self._halt()
-        due = self._next()
-        if due is None or self._workload.unsettled():
+        # The test is not on this clock, so event logs vary anyway, and time runs without standing still first.
+        is_held = self._is_busy and (self._workload.unsettled() or not self._is_worth_a_look())
+        if is_held or not self._may_jump(self._look(Look()), self._next(), over_none):
+            self._let_run()
             return
-        if not self.passive_holds.prevent_jump(others_wait=any(each.due is not None for each in self._reports)):
+        self._halt()
+        if (due := self._next()) is not None and not self._workload.unsettled() and not self._holds_of_auto():
             self._step(due)
 
+    def _may_jump(self, holds: list[Hold], deadline: int | None, force: Force) -> bool:
+        """Ask the arbiter. If time is held, plan the next look."""
+        goal, event = (math.inf if each is None else each for each in (deadline, self._next()))
+        how, _ = self._arbiter.move(holds, self.clock.state[0], goal, event, force)
+        if how != JUMP and self._next_look is None:
+            self._next_look = self._reactor.call_later(2 * self._arbiter.pause, self._look_again)
+        return how == JUMP
+
     def _let_run(self) -> None:
-        self._outliving.note_running_clock(lambda: self._is_auto)
         if not self.clock.is_running:
             self.clock.run()
             self._send_state_to_all()
@@ -523,6 +564,7 @@ class LeadingTimekeeper(Timekeeper):
                 return
             self._has_news = False
             self._outliving.note_jump()
+            self._table.report_real_timers(self._drivers_look, moment - now)
             if self._file_ages is not None:
                 is_look = bool(self._advances) and self._advances[0].look is not None
                 self._file_ages.note_jump(self.clock.start + now, self.clock.start + moment, is_look=is_look)
@@ -536,7 +578,7 @@ class LeadingTimekeeper(Timekeeper):
     def _fulfil(self, advance: Advance) -> None:
         """Called when all brokers are idle: move time towards the goal of a request, or answer the request."""
         self._halt()
-        if self._workload.unsettled() or (advance.look is None and self._waits_for_processes()):
+        if self._workload.unsettled() or (advance.look is None and not self._may_advance(advance)):
             return
         now, due = self.clock.state[0], self._next()
         if advance.by is not None:
@@ -551,9 +593,9 @@ class LeadingTimekeeper(Timekeeper):
                 advance.goal = None
             self._guard_moment = None
         goal = now if advance.goal is None else advance.goal
-        if now < goal and (refusal := self._outliving.refusal()):
+        if now < goal and (holds := self._outliving.holds()):
             self._advances.popleft()
-            advance.request.error(errno.EDEADLK, refusal)
+            advance.request.error(errno.EDEADLK, f"the clock cannot move because {explain(holds)}")
             advance.answered(advance.request)
             self._reactor.stir()
         elif due is not None and due <= max(goal, now):
@@ -575,6 +617,18 @@ class LeadingTimekeeper(Timekeeper):
             advance.answered(advance.request)
             self._reactor.stir()
 
+    def _may_advance(self, advance: Advance) -> bool:
+        if self._next_look is not None:
+            return False
+        # The driver applies the rule to its programs and members before it asks us to advance.
+        driver, now, graced = self._drivers_look, self.clock.state[0], self._arbiter.graced
+        goal = now + (advance.by or 0) if advance.goal is None and not advance.is_step else advance.goal
+        holds = self._look(Look(passive=[*driver.passive, *driver.members], driver=driver.driver))
+        # An advance that is going to be rejected overrides nothing.
+        may_jump = bool(self._outliving.holds()) or self._may_jump(holds, earliest(goal, self._next()), over_all)
+        advance.graced += self._arbiter.graced - graced
+        return may_jump
+
     def _seconds(self, moment: int | None) -> float | None:
         return None if moment is None else (moment + self.clock.start) / MICROSECONDS
 
@@ -583,67 +637,24 @@ class LeadingTimekeeper(Timekeeper):
     def _describe_processes(self, look: Look) -> dict[str, Any]:
         if look.skips_processes:
             return {}
-        self._watch.non_clients = []
-        if look.blocked is not None:
-            self._watch.note_blocked(*look.blocked)
-        activity = self._look(look.programs, look.passive, look.driver)
-        self._was_resting = activity.state == RESTING
-        return {"activity": activity._asdict(), "inferred": self._watch.non_clients if look.driver else []}
+        holds = self._look(look)
+        self._was_resting = not holds
+        return {"holds": holds, "inferred": self._table.inferred}
 
-    def _look(self, programs: Sequence[int] = (), passive: Sequence[int] = (), driver: int = 0) -> Activity:
-        """Look at all processes. The last survey must have begun after the previous look."""
-        activity = self._classify(programs, passive, driver) if programs or self._is_busy else Activity()
-        self._sleepers.pause_suspended(self._watch.is_suspended)
-        return activity
+    def _look(self, look: Look) -> list[Hold]:
+        if not (look.programs or look.members or self._is_busy):
+            self._table.clear()
+            return []
+        return self._table.look(self._report(), look, has_commands=bool(self._workload.helpers()))
 
-    def _classify(self, programs: Sequence[int], passive: Sequence[int], driver: int) -> Activity:
+    def _report(self) -> Report:
         report = merge([self._own_report(), *self._reports])
-        # The last waiting process is named, and that should be a task rather than its shell.
-        roots = [*report.roots, *programs]
-        drivers = [driver] if driver else []
-        activity = self._watch.look(
-            [*roots, *self._sleepers.watched_outside(roots)],
-            {*report.clients, *self._sleepers.pids, *drivers},
-            {*report.ignored, *drivers},
-            passive,
-        )
-        # A script only starts to work once its sleep has been ended.
-        has_script = not self._sleepers.are_due and self._scripts.are_working(report.clients)
-        if report.unsettled or has_script or (activity.state == RESTING and self._has_unnoticed_exit(report)):
-            return activity._replace(state=WORKING, is_starting=True)
-        return activity
-
-    def _has_unnoticed_exit(self, report: Report) -> bool:
         # A short batch script can start and end between two looks. Its brokers then shut down, but looks ignore them.
         scripts = (each.initial_program for each in self._reports if each.initial_program)
-        return any(map(has_exited, scripts)) or self._helpers.has_unnoticed_exit(report.roots)
-
-    def _look_later(self) -> None:
-        now = self._reactor.monotonic()
-        if self._active_since is None:
-            self._active_since = now
-        pause = min(_SHORTEST_PAUSE + (now - self._active_since) / 10, _LONGEST_PAUSE)
-        self._next_look = self._reactor.call_later(pause, self._look_again)
+        return report._replace(unsettled=report.unsettled or any(map(has_exited, scripts)))
 
     def _look_again(self) -> None:
         if self._next_look is not None:
             self._next_look.cancel()
             self._next_look = None
         self._is_settled = False
-
-    def _waits_for_processes(self) -> bool:
-        """Whether ``advance`` must wait for a helper, or for a process that is starting."""
-        if self._next_look is not None:
-            return True
-        activity = self._look()
-        if not activity.is_starting:
-            self._active_since = None
-            if not self._helpers.hold_time(set(self._sleepers.pids), are_resting=activity.state == RESTING):
-                return False
-            # The helper may begin to sleep on the clock.
-            self._next_look = self._reactor.call_later(_LONGEST_PAUSE, self._look_again)
-            return True
-        if self._active_since is not None and self._reactor.monotonic() - self._active_since > _STARTUP_PATIENCE:
-            return False
-        self._look_later()
-        return True

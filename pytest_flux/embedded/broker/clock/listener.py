@@ -6,13 +6,13 @@ The client side is ``system/clock_socket.py``. Each message is a line of JSON, a
     The answer is the time, in microseconds since the epoch.
 ``{"sleep": SECONDS, "pid": PID, "or_real": BOOLEAN, "watch": BOOLEAN, "works": BOOLEAN}``
     The answer is sent when the time has passed. SECONDS is null for a sleep without end. See ``sleepers.py``.
-``{"calling": PID}``
-    A stand-in is asking the test what to do, until it closes the connection. There is no answer. See ``helpers.py``.
+``{"calling": PID, "function": BOOLEAN}``
+    A stand-in is asking the test what to do, until it closes the connection. There is no answer. See ``table.py``.
 ``{"alarm": SECONDS, "pid": PID}``
     The process gets SIGALRM when the time has passed; 0 cancels that. The answer is sent immediately.
 ``{"reach": MICROSECONDS}``
     A process has moved time by itself (``simtime/timeline.py``). The answer is sent when the instance has caught up.
-``{"stray": PID}``
+``{"off_clock": PID}``
     A Python process of a job runs in real time: see ``outliving.py``. The answer is sent immediately.
 ``{"join": true}``
     A nested instance follows the clock from now on: see ``nested.py``.

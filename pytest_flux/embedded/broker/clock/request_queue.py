@@ -9,6 +9,8 @@ from __future__ import annotations
 
 from collections import deque
 
+from pytest_flux.simtime import thresholds
+
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from pytest_flux.embedded.broker.core.router import Router
@@ -16,12 +18,9 @@ if TYPE_CHECKING:
     from pytest_flux.reactor.clock import Timer
     from pytest_flux.reactor.reactor import Reactor
 
-_PATIENCE = 2.0
-"""Real seconds that a queued request waits for all brokers to be idle."""
-
 
 class RequestQueue:
-    """The requests that wait for their turn. The timekeeper calls :meth:`pass_next` when all brokers are idle."""
+    """The requests that have to wait. The timekeeper calls :meth:`pass_next` when all brokers are idle."""
 
     def __init__(self, reactor: Reactor, router: Router) -> None:
         self._reactor = reactor
@@ -62,4 +61,4 @@ class RequestQueue:
 
     def _wait_for_rest(self) -> None:
         # A suspended rank never becomes idle, so the queued requests are processed anyway after a while.
-        self._timeout = self._reactor.call_later(_PATIENCE, self.pass_all)
+        self._timeout = self._reactor.call_later(thresholds.GRACE, self.pass_all)

@@ -5,15 +5,17 @@ from __future__ import annotations
 import errno
 from functools import partial
 
-from pytest_flux.embedded.broker.clock.leader import Advance, LeadingTimekeeper, Look
+from pytest_flux.embedded.broker.clock.leader import Advance, LeadingTimekeeper
 from pytest_flux.embedded.broker.clock.nested import NestedTimekeeper
 from pytest_flux.embedded.broker.clock.start import LAST_DATE, SHARED
+from pytest_flux.embedded.broker.clock.table import Look
 from pytest_flux.embedded.broker.clock.timekeeper import FOLLOW, Timekeeper, Workload
 from pytest_flux.embedded.broker.core.service import ALL, LATER, Answer, Later, Request, Service, method
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.message import Message, encode_json
 from pytest_flux.protocol.stdlog import LOG_ERR, format_timestamp
 from pytest_flux.reactor.virtual_clock import MICROSECONDS, VirtualClock
+from pytest_flux.simtime.holds import Hold
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -75,8 +77,14 @@ class ClockService(Service):
 
     @method("now", roles=ALL)
     def now(self, request: Request) -> Answer:
-        """→ ``{now, mode, running, busy, waiting, unsettled}``; ``waiting`` are ranks that are not idle yet."""
+        """→ ``{now, mode, running, busy}``."""
         return self._keeper.describe()
+
+    @method("holds", roles=ALL)
+    def holds(self, request: Request) -> Later:
+        """``{programs?}`` → ``{holds, text, next, is_stopped, ...}``: the table of holds. This never moves time."""
+        self._keeper.inspect(request, _process_ids(request, "programs") if request.message.payload else [])
+        return LATER
 
     @method("advance", waits=True)
     def advance(self, request: Request) -> Later:
@@ -112,13 +120,14 @@ class ClockService(Service):
 
     @method("look", waits=True)
     def look(self, request: Request) -> Later:
-        """``{to?, first?, programs?, passive?, driver?, blocked?, cpu?}`` → ``{now, next, activity, inferred}``.
+        """``{to?, first?, programs?, members?, passive?, driver?, holds?, ...}`` → ``{now, next, holds, inferred}``.
 
         Move the clock, then look at the processes of the instance and the client's ``programs``.
         The clock does not move if ``to`` is past, and stops early if a client holds it on the way. With ``first``,
         processes whose sleep ends at ``to`` are only woken by the next request, so that the client can act first, as
-        it would on a cluster, where a process takes a moment to start. A client that other processes follow passes
-        its process id as ``driver``, and gets those of the resting processes that do not wait on the instance.
+        it would on a cluster, where a process takes a moment to start. The client passes its process id as
+        ``driver``, and the ``holds`` that only it can see. ``members`` and ``passive`` processes hold nothing while
+        they are blocked. ``inferred`` are the processes that do not wait on the instance.
         If it has just seen the process ``blocked`` with the CPU seconds ``cpu``, that saves a second look.
         With ``quiet``, only the clock moves, and the answer does not describe the processes.
         """
@@ -127,7 +136,12 @@ class ClockService(Service):
         goal = None if to is None else round(min(max(to, 0.0), _LAST_TIMER) * MICROSECONDS) - self._keeper.clock.start
         is_first, driver = request.field("first", bool, False), request.field("driver", int, 0)
         blocked = (pid, request.field("cpu", float)) if (pid := request.field("blocked", int, 0)) else None
-        look = Look(programs, passive, is_first, driver, blocked, request.field("quiet", bool, False))
+        try:
+            holds = [Hold(*each) for each in request.field("holds", list, [])]
+        except TypeError:
+            raise ProtocolError("expected a list of holds", request.topic) from None
+        members = _process_ids(request, "members")
+        look = Look(programs, passive, members, driver, holds, is_first, blocked, request.field("quiet", bool, False))
         self._keeper.add(Advance(request, self.release, goal, look=look))
         return self.hold(request)
 
@@ -143,11 +157,11 @@ class ClockService(Service):
         """→ ``{has_jobs}``: a ``follow(processes=True)`` block is about to end. See ``outliving.py``."""
         return {"has_jobs": self._keeper.end_block()}
 
-    @method("strays")
-    def strays(self, request: Request) -> Answer:
+    @method("off-clock")
+    def off_clock(self, request: Request) -> Answer:
         """``{pids}``: these processes have returned to real time at the end of the block."""
         for pid in _process_ids(request, "pids"):
-            self._keeper.note_stray(pid)
+            self._keeper.note_off_clock(pid)
         return None
 
     @method("at")
@@ -174,7 +188,11 @@ class ClockService(Service):
     def hold_time(self, request: Request) -> Later:
         """``{time?, after?, job_events?, passive?, until_submission?}`` → ``{now, job_events, ...}``: stop time.
 
-        Time stands still until the client cancels this request. ``passive.py`` explains the last two arguments.
+        Time stands still until the client cancels this request.
+
+        The mode ``auto`` does not jump to a ``passive`` time for its own sake: a fault that is planned for minute 30
+        must not pass while the tool under test is still starting. A fault that rejects submissions would never see
+        a job, so with ``until_submission`` the first attempt is enough.
 
         With ``time``, the clock stops at that time, when everything that is due then has happened. With ``after``, it
         stops after the first event that is later than ``after``. An event is a timer that is due, or a request that
@@ -191,13 +209,12 @@ class ClockService(Service):
 
             def due() -> None:
                 self._timers.pop(request, None)
-                self._keeper.passive_holds.discard(request)
+                self._keeper.planned.pop(request, None)
                 self._keeper.call_at_rest(lambda: self._stop_time(request))
 
             self._timers[request] = clock.call_later(max(time - clock.time(), 0.0), due)
             if request.field("passive", bool, False):
-                until_submission = request.field("until_submission", bool, False)
-                self._keeper.passive_holds.add(request, until_submission=until_submission)
+                self._keeper.planned[request] = request.field("until_submission", bool, False)
         if after is not None:
             self._keeper.guard(request, self._moment(max(after, 0.0)), request.field("job_events", int, 0))
         return self.hold(request)
@@ -242,7 +259,7 @@ class ClockService(Service):
         timer = self._timers.pop(request, None)
         if timer is not None:
             timer.cancel()
-            self._keeper.passive_holds.discard(request)
+            self._keeper.planned.pop(request, None)
         if request.topic in ("clock.hold", "clock.drive"):
             self._keeper.let_go(request)
         elif request.topic == "clock.borrow":

@@ -46,10 +46,16 @@ class _Work:
 
 
 class Sleepers:
-    """The sleeping processes and their timers. ``is_stuck`` tells whether nobody is going to move the clock."""
+    """The sleeping processes and their timers. ``is_stuck`` tells whether nobody is going to move the clock.
+
+    ``on_waking`` gets the id of a process that is due, and its limit if it is the command ``timeout``.
+    """
 
     def __init__(
-        self, reactor: Reactor, is_stuck: Callable[[], bool], on_waking: Callable[[int], None] | None = None
+        self,
+        reactor: Reactor,
+        is_stuck: Callable[[], bool],
+        on_waking: Callable[[int, float | None], None] | None = None,
     ) -> None:
         self._on_waking = on_waking
         self._reactor = reactor
@@ -83,6 +89,12 @@ class Sleepers:
     def has_deadline(self) -> bool:
         """Whether any process sleeps for a finite time."""
         return bool(self._work) or any(sleep.timers for sleep in self._sleeps.values())
+
+    @property
+    def wakes_in(self) -> float | None:
+        """The real seconds until a sleep ends even if nobody moves the clock."""
+        ends = [sleep.timers["real"].when for sleep in self._sleeps.values() if "real" in sleep.timers]
+        return min(ends) - self._reactor.monotonic() if ends else None
 
     @property
     def are_due(self) -> bool:
@@ -147,7 +159,7 @@ class Sleepers:
             self._work.pop(channel, None)
             self._due.append(wake)
             if self._on_waking is not None:
-                self._on_waking(pid)
+                self._on_waking(pid, seconds if watch else None)
 
         def overdue() -> None:
             if self._is_stuck():

@@ -111,9 +111,6 @@ class Delay:
         """Pass a message to ``receive`` after the delay."""
         self._late.append((self._clock.call_later(self.seconds, self._next), partial(receive, message)))
 
-    def __len__(self) -> int:
-        return len(self._late)
-
     def _next(self) -> None:
         self._late.popleft()[1]()
 
@@ -151,7 +148,6 @@ class LocalConnector:
         self._open_requests = Total()
         self._delay = Delay(reactor.clock)
         self._intercepted: dict[str, Callable[[Client, Request], dict[str, int] | None]] = {
-            "connector-local.delayed": self._count_delayed,
             "connector-local.disconnect-all": self._disconnect_all,
             reporter.TOPIC: self._report_leniency,
             "connector-local.pid": self._set_pid,
@@ -357,11 +353,6 @@ class LocalConnector:
             client = self._clients.get(connection.uuid)
             if client is None or not client.is_spared:
                 connection.close()
-
-    def _count_delayed(self, _: Client, request: Request) -> dict[str, int]:
-        """``connector-local.delayed`` → ``{count}``: the number of answers that wait because of ``slow``."""
-        _check_owner(request)
-        return {"count": len(self._delay)}
 
     def _slow(self, _: Client, request: Request) -> None:
         """``connector-local.slow {seconds}``: delay all answers to clients by this time; 0 ends the delay."""

@@ -87,6 +87,16 @@ def _sleep_if_followed(seconds: float) -> bool:
     return True
 
 
+def holds(options: Options, context: Context) -> int:
+    """Print what keeps time from jumping, one hold on each line."""
+    from pytest_flux.simtime.holds import Hold
+
+    with context.open() as flux:
+        for each in _ask(flux, "holds")["holds"]:
+            print(Hold(*each))
+    return 0
+
+
 def mode(options: Options, context: Context) -> int:
     """Print the mode of the instance's clock, or change it."""
     with context.open() as flux:
@@ -121,7 +131,7 @@ _RAW = Option("raw", "r", usage="Print seconds since the epoch, as in event logs
 COMMANDS = (
     Command(
         "flux clock",
-        usage="now|advance|mode|follow",
+        usage="now|advance|holds|mode|follow",
         summary="Show or advance the instance's clock. This command is not part of flux-core.",
         subcommands=(
             Command("flux clock now", now, nargs=0, options=(_RAW,), summary="Print the time"),
@@ -132,6 +142,7 @@ COMMANDS = (
                 options=(Option("next", "n", usage="Advance to the next timer"), _RAW),
                 summary="Advance the clock, and wait for the timers that expire",
             ),
+            Command("flux clock holds", holds, nargs=0, summary="List what keeps time from jumping"),
             Command(
                 "flux clock mode",
                 mode,

@@ -12,7 +12,7 @@ from unittest import mock
 
 import pytest
 
-from pytest_flux.embedded.broker.clock import helpers, leader, nested, outliving, passive, sleepers, start
+from pytest_flux.embedded.broker.clock import leader, nested, sleepers, start, table
 from pytest_flux.embedded.broker.clock.leader import Advance, LeadingTimekeeper, Look
 from pytest_flux.embedded.broker.clock.listener import ClockListener
 from pytest_flux.embedded.broker.clock.service import (
@@ -27,13 +27,12 @@ from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.message import CONTROL
 from pytest_flux.reactor.reactor import Reactor
 from pytest_flux.reactor.virtual_clock import VirtualClock
-from pytest_flux.simtime import file_ages
-from pytest_flux.simtime.activity import WAITING, WORKING, Activity
+from pytest_flux.simtime import file_ages, thresholds
+from pytest_flux.simtime.holds import WORKING, Hold
 from pytest_flux.system import clock_socket, following
 
 S = 1_000_000
 START = 1000
-STARTING = Activity(WORKING, is_starting=True)
 
 
 class Attributes(dict):
@@ -64,8 +63,9 @@ class Broker:
         vars(self.work).update(roots=[], spares=[], clients=[], live_jobs=[], initial_program=0)
         workload = Workload(*(lambda name=name: getattr(self.work, name) for name in Workload._fields))
         self.keeper = kind(self.clock, self, self.router, self.overlay, self.attributes, workload)
-        self.activity = Activity()
-        self.keeper._watch = mock.Mock(**{"look.side_effect": lambda *_: self.activity})
+        self.holds = []
+        if kind is LeadingTimekeeper:
+            self.keeper._table.watch = mock.Mock(cpu={}, holds=[], **{"look.side_effect": lambda *_: self.holds})
         self.keeper.state_changed("run")
         self.run()
 
@@ -98,7 +98,7 @@ class Broker:
         return made
 
     def look(self, goal=None, *, programs=(), is_first=False):
-        return answer_to(self.advance(goal, look=Look(programs, (), is_first)))
+        return answer_to(self.advance(goal, look=Look(programs, is_first=is_first)))
 
     def timer(self, seconds):
         return self.clock.call_later(seconds, lambda: None)
@@ -192,7 +192,7 @@ def test_requests_wait_only_briefly_for_a_rank_that_does_not_answer(broker):
     for _ in range(3):
         broker.keeper.put_off(submission())
     broker.run(1.5)
-    assert (broker.keeper.describe()["waiting"], broker.keeper.describe()["nested"]) == ([1], False)
+    assert [each.owner for each in broker.keeper._holds_of_brokers()] == ["rank 1 or one of its descendants"]
     broker.report()
     broker.overlay.tracers[0]("tx", 1, submission())
     broker.run(1)
@@ -225,78 +225,40 @@ def test_time_moves_after_a_survey_without_messages(broker):
 def test_a_look_at_processes_needs_a_survey_but_the_jump_after_it_only_one(broker, goal, programs):
     broker.overlay.online.append(1)
     broker.work.busy = not programs
-    broker.advance(look=Look(programs, (), False))
+    broker.advance(look=Look(programs))
     broker.report()
-    made = broker.advance(goal, look=Look(programs, (), False))
+    made = broker.advance(goal, look=Look(programs))
     assert answer_to(made) is None
     broker.report()
     assert answer_to(made)["now"] == START + goal
 
 
 def test_a_look_begins_with_what_the_client_has_seen(broker):
-    broker.advance(look=Look((7,), (), False, blocked=(7, 0.25)))
-    assert [call[0] for call in broker.keeper._watch.method_calls] == ["note_blocked", "look"]
-    broker.keeper._watch.note_blocked.assert_called_once_with(7, 0.25)
+    broker.advance(look=Look((7,), blocked=(7, 0.25)))
+    assert [call[0] for call in broker.keeper._table.watch.method_calls] == ["note_blocked", "look"]
+    broker.keeper._table.watch.note_blocked.assert_called_once_with(7, 0.25)
 
 
 def test_looks_cover_all_processes(broker, monkeypatch):
     monkeypatch.setattr(sleepers, "parent_of", {7: 1, 8: 7, 9: 3, 1: 0, 3: 0}.get)
-    monkeypatch.setattr(helpers, "has_exited", lambda pid: pid == 3)
-    assert (broker.look()["activity"], broker.keeper._watch.look.called) == (Activity()._asdict(), False)
+    monkeypatch.setattr(table, "has_exited", lambda pid: pid == 3)
+    assert (broker.look()["holds"], broker.keeper._table.watch.look.called) == ([], False)
     channels = [broker.sleep(None, watch=True, pid=pid) for pid in (7, 8, 9)]
     vars(broker.work).update(roots=[3], clients=[4], spares=[5])
-    assert broker.look(programs=[2])["activity"] == Activity()._asdict()
-    broker.keeper._watch.look.assert_called_once_with([3, 2, 7], {4, 7, 8, 9}, {5}, ())
+    assert broker.look(programs=[2])["holds"] == []
+    broker.keeper._table.watch.look.assert_called_once_with([3, 2, 7], {0, 4, 7, 8, 9}, {0, 5}, [])
     broker.work.helpers = {"housekeeping"}
-    for real, activity in ((5, STARTING), (1.5, STARTING), (0.5, Activity())):
+    for real, count in ((5, 1), (1.5, 1), (0.5, 0)):
         broker.run(real)
-        assert broker.look()["activity"] == activity._asdict()
+        assert len(broker.look()["holds"]) == count
     for channel in channels:
         channel.on_close()
     assert not broker.look()["busy"]
 
 
-@pytest.mark.parametrize(("activity", "patience"), [(STARTING, 10), (Activity(WAITING), 2), (Activity(), 0)])
-def test_advance_waits_a_while_for_new_processes_and_helpers(broker, activity, patience):
-    broker.run(100)
-    broker.activity = activity
-    broker.change(busy=True, helpers={"cron"})
-    made, waited = broker.advance(5), 0
-    while not made.respond.called and waited < 20:
-        broker.run(0.25)
-        waited += 0.25
-    assert waited == pytest.approx(patience, abs=0.25)
-    broker.activity = Activity(WAITING)
-    assert broker.advance(6).respond.called == (patience != 10 and patience != 0)
-
-
-@pytest.mark.parametrize(("then", "real"), [("answered", 0.1), ("sleeps", 0.1), ("hangs", 1)])
-def test_advance_waits_for_a_stand_in_that_asks_the_test(broker, then, real):
-    broker.activity = Activity(WAITING)
-    broker.change(busy=True)
-    channel = broker.connect(calling=7)
-    broker.advance(1)
-    assert broker.run(0.75) == broker.run(0.75) == 0
-    if then == "answered":
-        channel.on_close()
-    elif then == "sleeps":
-        broker.sleep(None, pid=7)
-    assert broker.run(real) == 1
-
-
-def test_a_helper_that_has_finished_does_not_use_up_the_patience_for_the_next(broker):
-    broker.activity = Activity(WAITING)
-    for goal, helper in ((1, "first"), (2, "second")):
-        broker.change(busy=True, helpers={helper})
-        broker.advance(goal)
-        assert broker.run(0.75) == broker.run(0.75) == goal - 1
-        broker.change(helpers=set())
-        assert broker.run(0.1) == goal
-
-
 def test_a_client_stops_time(broker):
     stop, look = request(), request()
-    broker.keeper.add(Advance(look, look.release, 9 * S, look=Look((), (), False)))
+    broker.keeper.add(Advance(look, look.release, 9 * S, look=Look(())))
     for _ in range(2):
         broker.keeper.stop_time(stop)
     advance = broker.advance(5)
@@ -381,17 +343,17 @@ def test_auto_waits_for_drivers_and_processes(broker):
     assert broker.run() == 0
     broker.keeper.let_go(driver)
     assert broker.run() == 5
-    broker.work.busy, broker.activity = True, Activity(WORKING)
+    broker.work.busy, broker.holds = True, [Hold(WORKING)]
     broker.timer(5)
     broker.sleep(None)
-    assert (broker.clock.is_running, broker.keeper._watch.look.called) == (True, False)
+    assert (broker.clock.is_running, broker.keeper._table.watch.look.called) == (True, False)
     broker.keeper.drive(driver)
     assert not broker.clock.is_running
     broker.keeper.let_go(driver)
     channel = broker.sleep(20)
     assert (broker.run(), broker.clock.is_running) == (5, True)
-    broker.activity = Activity()
-    assert (broker.run(0.001), channel.send.called) == (25, True)
+    broker.holds = []
+    assert (broker.run(0.05), channel.send.called) == (25, True)
     broker.keeper.set_mode("manual")
     assert not broker.clock.is_running
 
@@ -410,16 +372,16 @@ def test_the_children_learn_when_the_clock_runs_and_stops(broker):
 @pytest.mark.parametrize("reason", ["patience", "job", "timer", "submission", "canceled"])
 def test_auto_jumps_to_a_passive_timer_only_for_a_reason(broker, reason):
     broker.timer(60)
-    broker.keeper.passive_holds.add("fault", until_submission=reason == "submission")
+    broker.keeper.planned["fault"] = reason == "submission"
     broker.keeper.set_mode("auto")
-    assert broker.run(passive.PATIENCE - 1) == 0
+    assert broker.run(thresholds.IDLE - 1) == 0
     broker.keeper.put_off(submission())
     if reason == "timer":
         broker.timer(60)
     if reason == "canceled":
-        broker.keeper.passive_holds.discard("fault")
+        broker.keeper.planned.pop("fault")
     assert (broker.run(1) if reason == "patience" else broker.change(has_jobs=reason == "job")) == 60
-    assert (broker.real.due(), broker.keeper.passive_holds.are_pending) == (
+    assert (broker.real.due(), bool(broker.keeper.planned)) == (
         None,
         reason not in ("submission", "canceled"),
     )
@@ -429,13 +391,13 @@ def test_a_nested_instance_takes_part_in_surveys(broker):
     channel = broker.connect(join=True)
     made = broker.advance(9)
     assert [call[0][0]["survey"] for call in channel.send.call_args_list] == [False, True]
-    assert (broker.keeper.describe()["nested"], broker.keeper.describe()["waiting"]) == (True, [])
+    assert [each.owner for each in broker.keeper._holds_of_brokers()] == ["a nested instance"]
     channel.on_message({"changed": True})
     for now in (0, 4):
         channel.on_message({"report": {"due": 4 * S, "job_events": 3}})
         assert broker.change() == now
     channel.on_close()
-    assert (broker.change(), answer_to(made)["nested"], broker.keeper._count_events()) == (9, False, 3)
+    assert (broker.change(), made.respond.called, broker.keeper._count_events()) == (9, True, 3)
 
 
 @pytest.mark.parametrize("has_ended", [False, True])
@@ -526,25 +488,25 @@ def block(broker, tmp_path, monkeypatch):
     assert clock_socket.VARIABLE not in os.environ
 
 
-def test_a_stray_keeps_the_clock_from_moving(broker, block):
+def test_a_process_off_the_clock_keeps_the_clock_from_moving(broker, block):
     assert [following.has_outlived({"FLUX_JOB_ID_PATH": path}, block) for path in ("/ƒ2/f7", "/f4")] == [True, False]
     for pid in (2, 3, 4):
-        broker.connect(stray=pid).send.assert_called_once_with(True)
+        broker.connect(off_clock=pid).send.assert_called_once_with(True)
     made, behind = request(), request()
     for each, goal in ((made, S), (behind, 0)):
         broker.keeper.add(Advance(each, each.release, goal))
     assert (broker.run(), made.release.called, behind.respond.called) == (0, True, True)
-    assert "2 (and 1 more like it) has outlived" in made.error.call_args[0][1]
+    assert made.error.call_args[0][1].count("has outlived") == 2
     broker.change(live_jobs=[5])
     assert broker.advance(1).respond.called
 
 
 @pytest.mark.parametrize(("mode", "ended"), [("auto", 1), ("manual", 0), ("canceled", 0)])
-def test_auto_ends_the_job_of_a_stray_after_a_while(broker, block, mode, ended):
-    broker.connect(stray=2)
+def test_auto_ends_the_job_of_a_process_off_the_clock_after_a_while(broker, block, mode, ended):
+    broker.connect(off_clock=2)
     broker.keeper.set_mode("auto")
     broker.sleep(60)
-    assert (broker.run(outliving.PATIENCE - 1), broker.sent("raise")) == (0, [])
+    assert (broker.run(thresholds.IDLE - 1), broker.sent("raise")) == (0, [])
     if mode == "canceled":
         broker.change(live_jobs=[])
         assert broker.real.due() is None
@@ -554,9 +516,9 @@ def test_auto_ends_the_job_of_a_stray_after_a_while(broker, block, mode, ended):
     assert len(broker.sent("raise")) == leader.report_limit.call_count == ended
 
 
-def test_a_stray_after_a_jump_ends_its_job(broker, block):
+def test_a_process_off_the_clock_after_a_jump_ends_its_job(broker, block):
     broker.advance(0.5)
-    broker.connect(stray=3)
+    broker.connect(off_clock=3)
     assert [call[0][1]["id"] for call in broker.sent("raise")] == [2]
     assert broker.advance(0.75).respond.called
 
@@ -600,9 +562,9 @@ def test_holds(broker, service):
     for hold in holds:
         service.hold_time(hold)
     service.abandoned(holds[2])
-    assert list(broker.keeper.passive_holds._until_submission) == holds[:1]
+    assert list(broker.keeper.planned) == holds[:1]
     service.advance(advance := request(seconds=9))
-    assert (broker.run(), broker.keeper.passive_holds.are_pending) == (5, False)
+    assert (broker.run(), bool(broker.keeper.planned)) == (5, False)
     assert [hold.respond.called for hold in holds] == [True, True, False]
     service.hold_time(guard := request("clock.hold", after=START + 1, job_events=-1))
     for hold in holds[:2]:
@@ -650,7 +612,7 @@ def test_a_request_is_sent_at_its_time(broker, service):
 
 def test_the_end_of_a_block_is_reported(broker, service, block):
     assert service.dismiss(request()) == {"has_jobs": True}
-    service.strays(request(pids=[2]))
+    service.off_clock(request(pids=[2]))
     assert broker.advance(1).error.called
 
 

@@ -1,4 +1,4 @@
-"""Look at the instance and at the test's programs, for the thread that moves time."""
+"""The driver's connection to rank 0, which moves the instance and finds the holds of processes."""
 
 from __future__ import annotations
 
@@ -10,8 +10,9 @@ from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any
 
 from pytest_flux.simtime import board as shared
-from pytest_flux.simtime.activity import RESTING, WAITING, WORKING, Activity, ProcessWatch
+from pytest_flux.simtime.activity import ProcessWatch
 from pytest_flux.simtime.errors import clock_error
+from pytest_flux.simtime.holds import CHANGED, WAITING, Hold
 from pytest_flux.simtime.programs import Programs
 from pytest_flux.simtime.wait import MICROSECONDS
 from pytest_flux.system.unpatched import os
@@ -21,8 +22,14 @@ if TYPE_CHECKING:
     from pytest_flux.client import Flux
     from pytest_flux.simtime.members import Members
 
+_ORPHAN = Hold(WAITING, root=-1, owner="a background process", reason="keeps the output of a program open")
+_ENDED = (
+    "the instance has ended, so `sleep`, stand-ins and new processes wait in real time; "
+    "let the tool exit when it loses the instance, or stop it"
+)
 
-class Lookout:
+
+class Link:
     """Sends ``clock.look`` on ``flux``, a dedicated connection. Times are in microseconds."""
 
     def __init__(self, flux: Flux, now: int) -> None:
@@ -35,13 +42,17 @@ class Lookout:
         """The time of the instance."""
         self.is_busy = False
         """Whether the last look has found any processes."""
+        self.own_holds: list[Hold] = []
+        """The holds that only the driver can see. The next look adds them to the table in rank 0."""
         self._flux = flux
         # Held while a fault ends the instance; None if there is no such fault.
         self._ending: threading.Lock | None = None
         self._watch: ProcessWatch | None = None
 
-    def look(self, goal: int, list_programs: Callable[[], list[int]], *, is_deadline: bool) -> tuple[float, Activity]:
-        """Move the instance to ``goal``. Return its next timer, and the activity of its processes and the programs.
+    def look(
+        self, goal: int, list_programs: Callable[[], list[int]], *, is_deadline: bool
+    ) -> tuple[float, list[Hold]]:
+        """Move the instance to ``goal``. Return its next timer, and the holds of its processes and the programs.
 
         ``is_deadline`` means that a thread wakes at the goal. The instance stops early if a fault happens on the way.
         """
@@ -49,23 +60,28 @@ class Lookout:
         blocked = {} if self.members is None else self.members.find_blocked()
         programs, joined = list_programs(), [] if self.members is None else self.members.pids()
         if self.members is not None:
-            programs = [*programs, *self.members.detached(), *joined]
-        passive = [*self.programs.passive(), *joined]
-        request = {"to": goal / MICROSECONDS, "programs": programs, "passive": passive, "first": is_deadline}
-        state = self._ask(request if self.members is None else {**request, **blocked, "driver": os.getpid()})
-        self.is_busy = state["busy"] or bool(programs)
-        due = self._note_time(state)
-        activity = Activity(**state["activity"])
-        if activity.state == WAITING and self.programs.recheck(activity.pid):
-            activity = Activity(WORKING)
+            programs = [*programs, *self.members.outsiders.detached()]
+        request = {"to": goal / MICROSECONDS, "first": is_deadline, "driver": os.getpid(), "holds": self.own_holds}
+        state = self._ask(
+            {**request, **blocked, "programs": programs, "members": joined, "passive": self.programs.passive()}
+        )
+        self.is_busy = state["busy"] or bool(programs or joined)
+        due, holds = self._note_time(state), [Hold(*each) for each in state["holds"]]
+        holds = [
+            Hold(CHANGED) if each.kind == WAITING and self.programs.recheck(each.pid) else each for each in holds
+        ]
+        self.own_holds = [_ORPHAN] if self.members is None and self.programs.has_orphans else []
         if self.members is not None:
             self.members.read(joined)
-            return due, self.members.classify(state["inferred"]) if activity.state == RESTING else activity
-        return due, Activity(WAITING) if activity.state == RESTING and self.programs.has_orphans else activity
+            if all(each.kind == WAITING for each in holds):
+                self.own_holds = self.members.find_holds(
+                    set(state["inferred"]).difference(each.pid for each in holds)
+                )
+        return due, holds + self.own_holds
 
     def move_quietly(self, goal: int) -> float:
         """Move the instance to ``goal`` without a look at the processes, and return its next timer."""
-        return self._note_time(self._ask({"to": goal / MICROSECONDS, "quiet": True, "programs": [], "passive": []}))
+        return self._note_time(self._ask({"to": goal / MICROSECONDS, "quiet": True}))
 
     def _note_time(self, state: dict[str, Any]) -> float:
         self.reached = round(state["now"] * MICROSECONDS)
@@ -87,14 +103,10 @@ class Lookout:
 
     def _look_without_instance(self, payload: dict[str, Any]) -> dict[str, Any]:
         watch = self._watch = self._watch or ProcessWatch()
-        activity = watch.look(payload["programs"], (), (), payload["passive"])._asdict()
-        return {
-            "now": payload["to"],
-            "next": None,
-            "busy": False,
-            "activity": activity,
-            "inferred": watch.non_clients,
-        }
+        members = payload.get("members", [])
+        found = watch.look(payload.get("programs", []) + members, (), (), payload.get("passive", []) + members)
+        holds = [each._replace(remedy=_ENDED) for each in found]
+        return {"now": payload["to"], "next": None, "busy": False, "holds": holds, "inferred": list(watch.cpu)}
 
     @property
     def has_ended(self) -> bool:

@@ -1,0 +1,25 @@
+"""The real durations, in seconds, on which the movement of virtual time depends."""
+
+QUIET = 0.03
+"""Where the OS does not show the state of a thread, it counts as blocked after this long without CPU use."""
+
+WAIT_GRACE = 0.1
+"""Time stands still this long for a wait that is not on the clock: enough for a local server to answer."""
+
+SETTLE = 0.5
+"""What is under way out of our sight, such as the reconnection of a zmq socket, has happened after this long."""
+
+GRACE = 2.0
+"""The grace period of a hold: enough to start a large program. Work gets CPU seconds, whatever the load."""
+
+IDLE = 5.0
+"""A hold that only guesses that somebody is about to act lapses after this long, so that no guess causes a hang."""
+
+NOTICE = 10.0
+"""A user starts to wonder after this long, so we say what holds the clock."""
+
+LONGEST_GRACE = 20.0
+"""Ends a grace period that CPU time does not, as for an endless series of short processes."""
+
+LONGEST_KILL = 120.0
+"""More than a job gets between SIGTERM and SIGKILL. Its signal handlers may wait this long in real time."""
