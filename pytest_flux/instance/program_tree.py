@@ -44,13 +44,14 @@ def run_unless_stalled(
     pipes = ["stdin"] * (data is not None) + ["stdout", "stderr"] * bool(options.pop("capture_output", False))
     if given := [name for name in pipes if options.get(name) is not None]:
         raise ValueError(f"{given[0]} may not be used with {'input' if given[0] == 'stdin' else 'capture_output'}")
+    options.update(dict.fromkeys(pipes, subprocess.PIPE))
     stalls = []
 
     def give_up(error: Exception) -> None:
         stalls.append(error)
         kill_trees([process.pid])
 
-    with subprocess.Popen(argv, **options | dict.fromkeys(pipes, subprocess.PIPE)) as process:
+    with subprocess.Popen(argv, **options) as process:
         try:
             with StallWatch(uri, patience, lambda: [process.pid]).in_background(give_up):
                 stdout, stderr = process.communicate(data, timeout)

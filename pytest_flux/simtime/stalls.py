@@ -11,7 +11,7 @@ import sys
 import threading
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
-from typing import TypeVar
+from typing import Any, TypeVar
 
 from pytest_flux.client.control_connection import connect
 from pytest_flux.simtime import reports, thresholds
@@ -44,7 +44,8 @@ class StallWatch:
         self._timeout = timeout
         self._programs = programs
         self._arbiter = Arbiter()
-        self._seen: tuple[float, int] | None = None
+        # The time and the count of events at the last check.
+        self._seen = -1.0, 0
         self._moved_at = self._worked_at = time.monotonic()
         self._has_explained = False
 
@@ -54,41 +55,36 @@ class StallWatch:
         # The program or a fault may have stopped the instance.
         with waiting.real_time, suppress(OSError), connect(self._uri, thresholds.IDLE) as flux:
             state = flux.rpc("clock.holds", {"programs": programs}, nodeid=0).get(thresholds.IDLE)
-            holds, real = [Hold(*each) for each in state["holds"]], time.monotonic()
+            holds = [Hold(*each) for each in state["holds"]]
             is_blocked = state["next"] is not None and (state["has_client"] or self._programs is None)
             if may_ask and is_blocked and holds and holds[-1].kind == UNASKED and not _has_other_thread():
                 due = state["next"] * 1e6
                 if self._arbiter.move(holds[:-1], round(state["now"] * 1e6), due, due)[0] == JUMP:
                     reports.report_jump(holds[-1])
                     flux.rpc("clock.look", {"to": state["next"]}, nodeid=0).get(thresholds.IDLE)
-            seen = state["now"], state["job_events"]
-            before, self._seen = self._seen or seen, seen
-            if (
-                not state["is_stopped"]
-                or state["next"] is None
-                or seen[0] != before[0]
-                or (self._programs and not programs)
-            ):
-                self._moved_at = real
-            wakes_soon = (
-                state["wakes_in"] is not None and state["wakes_in"] < self._timeout + thresholds.LONGEST_GRACE
-            )
-            if holds or wakes_soon or not is_blocked or seen != before:
-                self._worked_at = real
-            text = f"nothing has moved the manual clock for {self._timeout:g} s; {_REMEDY}"
-            if real - max(self._moved_at, self._worked_at) > self._timeout:
-                raise ClockError(text)
-            if real - self._moved_at > self._timeout:
-                # A tool that polls its job looks like one that works.
-                self.explain(text)
+            self._judge(state, may_wait=bool(programs) or self._programs is None, is_idle=is_blocked and not holds)
+
+    def _judge(self, state: dict[str, Any], *, may_wait: bool, is_idle: bool) -> None:
+        real, before, self._seen = time.monotonic(), self._seen, (state["now"], state["job_events"])
+        if not (may_wait and state["is_stopped"]) or state["next"] is None or state["now"] != before[0]:
+            self._moved_at = real
+        wakes_soon = state["wakes_in"] is not None and state["wakes_in"] < self._timeout + thresholds.LONGEST_GRACE
+        if wakes_soon or not is_idle or self._seen != before:
+            self._worked_at = real
+        text = f"nothing has moved the manual clock for {self._timeout:g} s; {_REMEDY}"
+        if real - max(self._moved_at, self._worked_at) > self._timeout:
+            raise ClockError(text)
+        if real - self._moved_at > self._timeout:
+            # A tool that polls its job looks like one that works.
+            self.explain(text)
 
     def wait(self, attempt: Callable[[float], _T], deadline: float) -> _T:
         """Repeat ``attempt``, which takes a timeout, until the real ``deadline`` or a stall."""
         stalls: list[ClockError] = []
         with self.in_background(stalls.append):
-            while (left := deadline - time.monotonic()) > self._timeout + thresholds.GRACE:
+            while (left := deadline - time.monotonic()) > self._timeout + thresholds.IDLE:
                 with suppress(TimeoutError):
-                    return attempt(self._timeout + thresholds.GRACE)
+                    return attempt(self._timeout + thresholds.IDLE)
                 if stalls:
                     raise stalls[0]
             return attempt(max(left, 0.0))

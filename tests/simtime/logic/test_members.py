@@ -210,8 +210,8 @@ def test_members_that_have_exited_are_forgotten(driver, instance, block, join, m
     join(8, 2 * S, is_busy=True)
     block.wake_all(0)
     block.wake_first(2 * S, 0)
-    assert (kind_of(driver.look(3)[1]), block.board.fields[shared.REACHED]) == (WORKING, 3)
-    assert (instance.looks[0]["programs"], instance.looks[0]["passive"][-1:]) == ([5, 8], [8])
+    assert (kind_of(driver.look(3)[1]), block.board.fields[shared.REACHED]) == (CHANGED, 3)
+    assert (instance.looks[0]["programs"], instance.looks[0]["members"]) == ([5], [8])
     assert (received(agent), received(agent), block.next_deadline()) == (WAKE_FIRST, b"", 2 * S)
     assert sorted(os.listdir(block.board.directory)) == ["8", "board"]
 
