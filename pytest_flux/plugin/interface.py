@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Any, NamedTuple
 
 import pytest
@@ -85,6 +86,8 @@ VERIFY = "check the job requests of each test with the installed Flux; with URI,
 def add_options(parser: pytest.Parser) -> None:
     """Declare ``--flux-NAME`` and the ini setting ``flux_NAME``."""
     group = parser.getgroup("flux", "Flux instances")
+    # If a test module loads us, pytest 7 only sets the defaults that are explicit.
+    add_option = partial(group.addoption, default=None)
     # Since pytest 9, numbers and booleans in TOML files must be declared.
     types: dict[type, Any] = {bool: "bool"}
     if pytest.version_tuple >= (8, 4):
@@ -94,18 +97,18 @@ def add_options(parser: pytest.Parser) -> None:
         text = f"{setting.text} (default: {setting.default})" if setting.default else setting.text
         option = f"--{dest.replace('_', '-')}"
         if setting.default is False:
-            group.addoption(option, dest=dest, action="store_true", default=None, help=text)
+            add_option(option, dest=dest, action="store_true", help=text)
         else:
-            group.addoption(option, dest=dest, metavar=setting.metavar, help=text)
+            add_option(option, dest=dest, metavar=setting.metavar, help=text)
         parser.addini(dest, text, type=types.get(type(setting.default)), default=None)
     for name, (metavar, text) in PAIRS.items():
         option, dest = f"--flux-{name}", f"flux_{name}"
-        group.addoption(option, dest=dest, action="append", metavar=metavar, help=f"{text}; repeatable")
+        add_option(option, dest=dest, action="append", metavar=metavar, help=f"{text}; repeatable")
         parser.addini(dest, f"{text}, one per line", type="linelist")
     for name, text in COMMANDS.items():
-        group.addoption(f"--flux-{name.replace('_', '-')}", dest=f"flux_{name}", action="store_true", help=text)
-    group.addoption("--flux-sweep", dest="flux_sweep", nargs="?", const="leftovers", metavar="all", help=SWEEP)
-    group.addoption("--flux-verify", dest="flux_verify", nargs="?", const="system", metavar="URI", help=VERIFY)
+        add_option(f"--flux-{name.replace('_', '-')}", action="store_true", default=False, help=text)
+    add_option("--flux-sweep", dest="flux_sweep", nargs="?", const="leftovers", metavar="all", help=SWEEP)
+    add_option("--flux-verify", dest="flux_verify", nargs="?", const="system", metavar="URI", help=VERIFY)
 
 
 def is_given(config: pytest.Config, *names: str) -> bool:

@@ -92,6 +92,6 @@ def renew(item: Any) -> None:  # noqa: ANN401
     with suppress(AttributeError):
         item._initrequest()
         # pytest creates a new instance when these are unset. Keep what a plugin has put in the method's place.
-        if item._instance is not None and (item._obj is None or item._obj.__self__ is item._instance):
-            del item._instance
+        if item.cls is not None and (item._obj is None or isinstance(item._obj.__self__, item.cls)):
+            vars(item).pop("_instance", None)
             item._obj = None

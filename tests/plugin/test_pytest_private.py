@@ -8,8 +8,8 @@ from types import SimpleNamespace
 from pytest_flux.plugin import pytest_private
 
 PRIVATE = re.compile(r"""\b_pytest\b|(?<!self)(?<!pytest_flux)(?<!super\(\))\._[a-z]\w*|(?<!self, )"_[a-z]\w*""")
-OF_OTHERS = {"._asdict", "._replace", "._register"}
-"""Methods of named tuples, and of execnet's Group."""
+OF_OTHERS = {"._asdict", "._replace", "._register", "._so_far"}
+"""Methods of named tuples, of execnet's Group, and of our Job."""
 
 
 def test_no_other_module_uses_private_names():
