@@ -42,15 +42,11 @@ class ReplayOptions(NamedTuple):
         if self.most is not None and self.most < 1:
             raise ValueError(f"count={self.most}: expected an integer >= 1")
 
-    def choose(self, jobs: Iterable[TraceJob]) -> Iterator[TraceJob]:
-        """The jobs to replay, scaled, in the order of their submission. The first one is submitted at time 0.
+    def choose_placed(self, jobs: Iterable[TraceJob]) -> Iterator[tuple[int, TraceJob]]:
+        """The jobs to replay, scaled, with their positions in the trace, in the order of submission from time 0.
 
         Raises ValueError as ``check`` does, and ProtocolError if there is no job, or a job cannot be replayed.
         """
-        return (job for _, job in self.choose_placed(jobs))
-
-    def choose_placed(self, jobs: Iterable[TraceJob]) -> Iterator[tuple[int, TraceJob]]:
-        """As ``choose``, but each job comes with its position in the trace."""
         self.check()
         everything = list(jobs)
         if not everything:

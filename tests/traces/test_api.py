@@ -184,11 +184,11 @@ def test_the_order_is_that_of_the_trace() -> None:
 def test_only_jobs_that_are_chosen_must_be_fit(tmp_path: Path) -> None:
     (tmp_path / "trace").write_text("\n \n1 0 -1 60 4\n2 5 -1 60 4 -1 -1 4 99999999999\n")
     jobs = read_trace(tmp_path / "trace")
-    assert [job.name for job in ReplayOptions(most=1).choose(jobs)] == ["1"]
+    assert [job.name for job in choose(ReplayOptions(most=1), jobs)] == ["1"]
     with pytest.raises(ProtocolError, match=r"/trace: line 4: job 2 of the trace: limit is 1e\+11"):
-        list(ReplayOptions().choose(jobs))
+        list(choose(ReplayOptions(), jobs))
     with pytest.raises(ProtocolError, match="submit is nan"):
-        list(ReplayOptions(most=1).choose([*jobs, TraceJob("x", float("nan"), 1.0, 1)]))
+        list(choose(ReplayOptions(most=1), [*jobs, TraceJob("x", float("nan"), 1.0, 1)]))
 
 
 def test_nothing_to_replay() -> None:
@@ -201,17 +201,17 @@ def test_nothing_to_replay() -> None:
 
 
 def test_options() -> None:
-    chosen = list(ReplayOptions(first=1, most=2, spacing=0.5, scaling=0.3).choose(JOBS))
+    chosen = list(choose(ReplayOptions(first=1, most=2, spacing=0.5, scaling=0.3), JOBS))
     assert [(job.name, job.submit, job.processors) for job in chosen] == [("b", 0.0, 1), ("c", 0.5, 3)]
     assert [_bank(user) for user in ("7", "")] == ["user7", None]
     system = ReplayOptions(banks={"1": "physics"}).jobspec(JOBS[0])["attributes"]["system"]
     assert system["bank"] == "physics"
     for wrong in (ReplayOptions(spacing=0.0), ReplayOptions(scaling=float("nan")), ReplayOptions(first=-1)):
         with pytest.raises(ValueError, match=r"expected (a number >|an integer >=)"):
-            list(wrong.choose(JOBS))
-    (scaled,) = ReplayOptions(scaling=1.1).choose([TraceJob("x", 0.0, 1.0, 100)])
+            list(choose(wrong, JOBS))
+    (scaled,) = choose(ReplayOptions(scaling=1.1), [TraceJob("x", 0.0, 1.0, 100)])
     assert scaled.processors == 110
-    (two,) = ReplayOptions(whole_nodes=True).choose([TraceJob("x", 0.0, 1.0, 96, nodes=2)])
+    (two,) = choose(ReplayOptions(whole_nodes=True), [TraceJob("x", 0.0, 1.0, 96, nodes=2)])
     assert two.processors == 2
     whole = ReplayOptions(whole_nodes=True).jobspec(JOBS[0])["resources"][0]
     assert (whole["type"], whole["count"], whole["exclusive"]) == ("node", 6, True)
@@ -277,3 +277,7 @@ def test_the_command(tmp_path: Path) -> None:
             1,
             "flux-replay: --format=pbs: valid values: swf, owf, sacct, flux, dump\n",
         )
+
+
+def choose(options, jobs):
+    return (job for _, job in options.choose_placed(jobs))
