@@ -22,10 +22,13 @@ _USERS_SCRIPT = "PYTEST_FLUX_BASH_ENV"
 SCRIPT = os.path.join(os.path.dirname(os.path.dirname(os.path.abspath(__file__))), "embedded/libexec/login.bash")
 
 _PROFILES = "/etc/profile.d"
-_UNALIAS = (
-    "() { if [[ ${BASH_SOURCE[1]-} -ef ${BASH_ENV-} ]]; then"
-    ' export PYTEST_FLUX_BASH_ENV="$BASH_ENV" BASH_ENV="${PYTEST_FLUX_LOGIN-$BASH_ENV}"; fi; builtin unalias "$@"; }'
-)
+_LMOD_HOOK = {
+    "BASH_FUNC_unalias%%": (
+        '() { if [[ ${BASH_SOURCE[1]-} -ef ${BASH_ENV-} ]]; then export PYTEST_FLUX_BASH_ENV="$BASH_ENV"'
+        ' BASH_ENV="${PYTEST_FLUX_LOGIN-$BASH_ENV}"; fi; builtin unalias "$@"; }'
+    ),
+    "PYTEST_FLUX_LOGIN": SCRIPT,
+}
 _sets_bash_env: dict[str, bool] = {}
 """Cached for each file in _PROFILES."""
 
@@ -41,12 +44,15 @@ def keep_directories(environ: MutableMapping[str, str], directories: Sequence[st
         del environ["BASH_ENV"]
         if _USERS_SCRIPT in environ:
             environ["BASH_ENV"] = environ.pop(_USERS_SCRIPT)
-    environ.pop(_DIRECTORIES, None)
-    environ.pop(_USERS_SCRIPT, None)
+    for name in (_DIRECTORIES, _USERS_SCRIPT, *_LMOD_HOOK):
+        environ.pop(name, None)
     if directories:
         if "BASH_ENV" in environ:
             environ[_USERS_SCRIPT] = environ["BASH_ENV"]
         environ.update({"BASH_ENV": SCRIPT, _DIRECTORIES: os.pathsep.join(directories)})
+        if _profile_sets_bash_env():
+            # Not elsewhere, because tools that copy their environment may never have met an exported function.
+            environ.update(_LMOD_HOOK)
 
 
 def keep_our_flux(environ: MutableMapping[str, str]) -> None:
@@ -60,9 +66,6 @@ def keep_our_commands(environ: MutableMapping[str, str], flux_directory: str) ->
     ours = {*kept_directories(environ), flux_directory, fake_node.COMMANDS, clock_socket.SLEEP_DIRECTORY}
     places = dict.fromkeys([*environ.get("PATH", "").split(os.pathsep), *kept_directories(environ)])
     keep_directories(environ, [place for place in places if place in ours])
-    if _profile_sets_bash_env():
-        # Not on other machines, where tools that copy their environment may never have met an exported function.
-        environ.update({"BASH_FUNC_unalias%%": _UNALIAS, "PYTEST_FLUX_LOGIN": SCRIPT})
 
 
 def _profile_sets_bash_env() -> bool:

@@ -1,6 +1,7 @@
 """A stand-in wins over the real program, or the user hears about it."""
 
 import os
+import shutil
 
 import pytest
 
@@ -77,6 +78,37 @@ def test_the_summary_names_a_passing_test(run, apps):
     result.assert_outcomes(passed=7)
     named = [line.partition(": ")[0] for line in result.outlines if "solver was never called" in line]
     assert named == [f"test_it.py::test[{name}]" for name in ("absolute", "batch", "script", "inner")]
+
+
+def test_a_direct_call_beside_a_task_is_reported(run, apps):
+    source = f"""
+        import pytest
+
+        @pytest.mark.parametrize("last", ["solver --post", "flux run solver"])
+        def test(flux_instance, last):
+            flux_instance.program("solver")
+            flux_instance.run(["flux", "batch", "-n1", "--wrap", "PATH={apps}:$PATH; flux run solver; " + last])
+            flux_instance.wait_all()
+        """
+    (line,) = [line for line in run(source).outlines if "may have run the real solver" in line]
+    assert "test[solver --post]" in line
+
+
+@pytest.mark.skipif(not shutil.which("bash"), reason="needs bash")
+def test_login_shells(run, engine):
+    source = """
+        import pytest
+
+        @pytest.mark.parametrize("profile", ["", "BASH_ENV="])
+        def test(flux_instance, tmp_path, profile):
+            (tmp_path / ".bash_profile").write_text(f"PATH=/nowhere {profile}")
+            flux_instance.program("solver")
+            assert flux_instance.submit(["bash", "-lc", "exec solver"], env={"HOME": str(tmp_path)}).wait()
+        """
+    result = run(source, f"--flux-broker={engine}")
+    result.assert_outcomes(passed=1, failed=1)
+    result.stdout.fnmatch_lines(["Job * could not find a command in a login shell*"])
+    result.stdout.no_fnmatch_line("*absolute path*")
 
 
 def test_a_shell_that_cannot_start_is_not_mistaken_for_a_bypass(run, engine):
