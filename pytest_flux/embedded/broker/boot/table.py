@@ -35,8 +35,6 @@ class Bootstrap(NamedTuple):
 
     rank: int
     hosts: tuple[dict[str, str], ...]
-    enable_ipv6: bool
-    curve_cert: str | None
 
     @property
     def size(self) -> int:
@@ -88,8 +86,7 @@ def _parse_bootstrap(table: object, hostname: str) -> Bootstrap:
         raise ConfigError(f"{hostname} not found in hosts")
     if len(hosts) > 1 and "curve_cert" not in table:
         raise ConfigError("curve_cert must be defined for size > 1")
-    ipv6 = table.get("enable_ipv6", False)
-    return Bootstrap(list(hosts).index(hostname), tuple(hosts.values()), ipv6, table.get("curve_cert"))
+    return Bootstrap(list(hosts).index(hostname), tuple(hosts.values()))
 
 
 @contextmanager

@@ -23,7 +23,7 @@ from pytest_flux.protocol.wait_status import exit_code
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from typing import Any, Protocol
+    from typing import Any
 
     from pytest_flux.embedded.broker.core.log import BrokerLog
     from pytest_flux.embedded.broker.core.router import Router
@@ -32,8 +32,6 @@ if TYPE_CHECKING:
     from pytest_flux.reactor.reactor import Reactor
 
     Fire = Callable[[], None]
-else:
-    Protocol = object
 
 _NEVER = 1e19
 """The offset that flux-core reports if no time will ever match."""
@@ -138,26 +136,46 @@ class Dates:
         return None
 
 
-class _Interval:
-    """A trigger that fires at regular intervals, or only once if the interval is 0."""
+class _Trigger:
+    """The base of triggers, which call ``fire`` when their entry is due."""
 
-    is_over = False
-
-    def __init__(self, reactor: Reactor, arguments: dict[str, Any], fire: Fire) -> None:
+    def __init__(self, reactor: Reactor, fire: Fire) -> None:
         self._reactor = reactor
         self._fire = fire
-        self._seconds = _number(arguments, "interval")
-        self._after = _number(arguments, "after", self._seconds)
-        self._due = 0.0
         self._timer: Timer | None = None
 
+    @property
+    def is_over(self) -> bool:
+        """Whether the trigger was started, but will never fire again."""
+        return False
+
     def start(self) -> None:
-        self._wait(self._after)
+        raise NotImplementedError
 
     def stop(self) -> None:
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
+
+    def event(self, topic: str) -> float:
+        """Handle an event, and return for how many seconds the command must be delayed."""
+        return 0.0
+
+    def json(self) -> dict[str, Any]:
+        raise NotImplementedError
+
+
+class _Interval(_Trigger):
+    """A trigger that fires at regular intervals, or only once if the interval is 0."""
+
+    def __init__(self, reactor: Reactor, arguments: dict[str, Any], fire: Fire) -> None:
+        super().__init__(reactor, fire)
+        self._seconds = _number(arguments, "interval")
+        self._after = _number(arguments, "after", self._seconds)
+        self._due = 0.0
+
+    def start(self) -> None:
+        self._wait(self._after)
 
     def _wait(self, seconds: float) -> None:
         self._due = self._reactor.clock.time() + seconds
@@ -168,25 +186,18 @@ class _Interval:
             self._wait(self._seconds)
         self._fire()
 
-    def event(self, topic: str) -> float:
-        """Ignore the event."""
-        return 0.0
-
     def json(self) -> dict[str, Any]:
         return {"interval": self._seconds, "after": self._after, "next_wakeup": self._due}
 
 
-class _Event:
+class _Event(_Trigger):
     """A trigger that fires after events.
 
     It can skip the first events, fire only after every nth event, and keep a minimum interval.
     """
 
-    is_over = False
-
     def __init__(self, reactor: Reactor, arguments: dict[str, Any], fire: Fire) -> None:
-        self._reactor = reactor
-        self._fire = fire
+        super().__init__(reactor, fire)
         self._topic = arguments.get("topic")
         if not isinstance(self._topic, str):
             raise FluxError(errno.EPROTO)
@@ -196,16 +207,13 @@ class _Event:
         self._counter = 0
         self._fired = -math.inf
         self._active = False
-        self._timer: Timer | None = None
 
     def start(self) -> None:
         self._counter, self._active = 0, True
 
     def stop(self) -> None:
         self._active = False
-        if self._timer is not None:
-            self._timer.cancel()
-            self._timer = None
+        super().stop()
 
     def event(self, topic: str) -> float:
         if not self._active or not topic.startswith(str(self._topic)):
@@ -237,15 +245,13 @@ class _Event:
         }
 
 
-class _Date:
+class _Date(_Trigger):
     """A trigger that fires at certain times."""
 
     def __init__(self, reactor: Reactor, arguments: dict[str, Any], fire: Fire) -> None:
-        self._reactor = reactor
-        self._fire = fire
+        super().__init__(reactor, fire)
         self._dates = Dates(arguments)
         self._due: float | None = None
-        self._timer: Timer | None = None
 
     def start(self) -> None:
         self._due = self._dates.next(self._reactor.clock.time())
@@ -254,11 +260,6 @@ class _Date:
                 max(self._due - self._reactor.clock.time(), 0), self._expired
             )
 
-    def stop(self) -> None:
-        if self._timer is not None:
-            self._timer.cancel()
-            self._timer = None
-
     def _expired(self) -> None:
         # The system's time may have been set back since the timer was started, so check whether the entry is really
         # due.
@@ -266,10 +267,6 @@ class _Date:
         self.start()
         if due is not None and self._due != due:
             self._fire()
-
-    def event(self, topic: str) -> float:
-        """Ignore the event."""
-        return 0.0
 
     @property
     def is_over(self) -> bool:
@@ -280,22 +277,11 @@ class _Date:
         return {"next_wakeup": due, **self._dates.texts}
 
 
-class _Trigger(Protocol):
-    """The interface of triggers. ``event`` returns for how many seconds the command must be delayed.
-
-    ``is_over`` is true if the trigger was started, but will never fire again.
-    """
-
-    def __init__(self, reactor: Reactor, arguments: dict[str, Any], fire: Fire) -> None: ...
-    @property
-    def is_over(self) -> bool: ...
-    def start(self) -> None: ...
-    def stop(self) -> None: ...
-    def event(self, topic: str) -> float: ...
-    def json(self) -> dict[str, Any]: ...
-
-
-_TRIGGERS: dict[str, type[_Trigger]] = {"interval": _Interval, "event": _Event, "datetime": _Date}
+_TRIGGERS: dict[str, Callable[[Reactor, dict[str, Any], Fire], _Trigger]] = {
+    "interval": _Interval,
+    "event": _Event,
+    "datetime": _Date,
+}
 
 
 def _number(arguments: dict[str, Any], name: str, default: float | None = None) -> float:

@@ -24,7 +24,7 @@ def test_no_table() -> None:
 
 @pytest.mark.parametrize("text", ["", "hosts = []", 'default_bind = "tcp://x"'])
 def test_a_table_without_hosts_is_for_one_broker(text: str) -> None:
-    assert bootstrap(text) == Bootstrap(0, ({"host": "foo"},), False, None)
+    assert bootstrap(text) == Bootstrap(0, ({"host": "foo"},))
 
 
 def test_hostlists_and_defaults() -> None:
@@ -34,7 +34,7 @@ def test_hostlists_and_defaults() -> None:
         'hosts = [{host = "foo0"}, {host = "foo[1-62]"}, {host = "foo63", bind = "ipc:///%%h"}]',
         "foo42",
     )
-    assert (found.rank, found.size, found.enable_ipv6, found.curve_cert) == (42, 64, True, "cert")
+    assert (found.rank, found.size) == (42, 64)
     assert found.hosts[42] == {"host": "foo42", "bind": "tcp://en0:42", "connect": "tcp://xfoo42:42"}
     assert found.hosts[63]["bind"] == "ipc:///%h"
 
