@@ -134,8 +134,8 @@ def test_snapshot(flux, tmp_path):
 
 def test_bad_day(flux, tmp_path):
     """The queue is stopped, then the job is killed, then its retry loses a node."""
-    flux.faults.add(stop_queue(lasts="30m"), kill(job=1, at="45m"), lose(rank=1, at="80m"))
+    flux.faults.add(stop_queue(lasts="30m"), kill(job=1, at="45m"), lose(job=2, at="80m"))
     tool.run([tool.Step("long", "solver", "-N2 -t 2h")], tmp_path, attempts=3)
     killed, lost, last = flux.jobs
     assert (killed.returncode, last.status) == (137, "COMPLETED")
-    assert "node failure on cpu2" in lost.story()
+    assert f"node failure on {lost.hosts[-1]}" in lost.story()
