@@ -176,10 +176,18 @@ def _state(flux: Flux, job: dict[str, Any], jobspec: Jobspec, events: list[Any])
             f"{result_name(job['result']).lower()}, exit code {exit_code(status or 0) or int(not job.get('success'))}"
         )
     why = _quietly(lambda: _reason(flux, job, jobspec, events), "")
-    if _quietly(lambda: flux.rpc("attr.get", {"name": "clock.mode"}).get(_TIMEOUT)["value"], "") == "manual":
+    clock = _quietly(lambda: _clock_state(flux), {})
+    if clock.get("is_stopped"):
         why = f"{why}; " * bool(why) + STANDS_STILL
     name = state_name(job["state"])
-    return f"{name}, {why}" if why else name
+    line = f"{name}, {why}" if why else name
+    return f"{line}\n{clock['text']}" if clock.get("text") else line
+
+
+def _clock_state(flux: Flux) -> dict[str, Any]:
+    """What holds the virtual clock. Raises FluxError if the instance has none."""
+    flux.rpc("attr.get", {"name": "clock.mode"}).get(_TIMEOUT)
+    return flux.rpc("clock.holds", nodeid=0).get(_TIMEOUT)
 
 
 def _reason(flux: Flux, job: dict[str, Any], jobspec: Jobspec, events: list[Any]) -> str:

@@ -24,3 +24,17 @@ def test_python_that_saw_the_real_date(run):
     result.assert_outcomes(failed=3)
     result.stdout.fnmatch_lines(["*_ test_off_the_clock _*", "*sees the real date*", "*_ test_on_the_clock _*"])
     assert result.stdout.str().count("flux: virtual time") == 1
+
+
+def test_a_timeout_command_that_virtual_time_ended(run):
+    source = """
+        import pytest
+
+        @pytest.mark.flux(clock="auto")
+        @pytest.mark.parametrize("expected", [0, 124])
+        def test(flux_instance, expected):
+            assert flux_instance.submit("timeout 60 sleep 1h").wait().returncode == expected
+        """
+    result = run(source)
+    result.assert_outcomes(passed=1, failed=1)
+    result.stdout.fnmatch_lines(["*flux: virtual time (*", "virtual time ended a `timeout` command after 60 s; *"])

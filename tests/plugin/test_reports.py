@@ -311,7 +311,7 @@ def test_only_directories_of_failures_are_kept(run: Run, monkeypatch: pytest.Mon
         monkeypatch.setenv("TMPDIR", directory)
         result = run(source, "--flux-keep=failed", how)
         result.assert_outcomes(passed=4, skipped=1, errors=2)
-        named = re.findall(r"--- kept ---\n *(\S+)", result.stdout.str())
+        named = re.findall(r"--- kept ---\nE? *(\S+)", result.stdout.str())
         assert sorted(named) == sorted(glob.glob(f"{directory}/flux-*"))
         assert len(named) == 2
 
@@ -320,6 +320,8 @@ def test_only_directories_of_failures_are_kept(run: Run, monkeypatch: pytest.Mon
 @pytest.mark.slow
 def test_the_summary_on_ci_has_first_lines(run: Run, monkeypatch: pytest.MonkeyPatch, workers: list[str]) -> None:
     monkeypatch.setenv("CI", "true")
+    # pytest 7.0 cuts the lines even on CI.
+    monkeypatch.setenv("COLUMNS", "200")
     source = """
         import pytest
 

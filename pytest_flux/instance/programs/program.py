@@ -19,9 +19,9 @@ from pytest_flux.instance.programs.outcome import Behaviour, Outcome, Plan
 from pytest_flux.instance.programs.server import Request, Server
 from pytest_flux.instance.programs.stdin import Input
 from pytest_flux.instance.programs.waits import sharing_waits
+from pytest_flux.simtime.thresholds import LONGEST_KILL
 from pytest_flux.system import clock_socket, stand_in
 from pytest_flux.system.directories import make_socket_directory
-from pytest_flux.system.following import LONGEST_KILL
 from pytest_flux.system.unpatched import _thread, os, shutil, tempfile, time
 
 if TYPE_CHECKING:
