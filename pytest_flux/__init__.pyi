@@ -27,6 +27,7 @@ from pytest_flux.plugin.fixture_setup import FluxInstanceFactory
 from pytest_flux.postmortem.dump import Dump, DumpJob, DumpKvs, open_dump
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.simtime.clock import ClockError, InstanceClock
+from pytest_flux.simtime.holds import Hold
 from pytest_flux.traces.api import replay
 from pytest_flux.traces.job import ReplayedJob, TraceJob
 from pytest_flux.traces.result import Replay
@@ -52,6 +53,7 @@ __all__ = [
     "FluxError",
     "FluxInstance",
     "FluxInstanceFactory",
+    "Hold",
     "ImpossibleFault",
     "InstanceClock",
     "InstanceError",

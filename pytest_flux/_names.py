@@ -25,6 +25,7 @@ PLACES = {
     "FluxError": "protocol.errors",
     "FluxInstance": "instance.flux_instance",
     "FluxInstanceFactory": "plugin.fixture_setup",
+    "Hold": "simtime.holds",
     "ImpossibleFault": "faults",
     "InstanceClock": "simtime.clock",
     "InstanceError": "instance.errors",
