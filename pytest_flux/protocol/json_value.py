@@ -186,6 +186,13 @@ def unpack(table: object, kinds: dict[str, type], *, required: tuple[str, ...] =
         raise ProtocolError(f"{len(unknown)} object item(s) left unpacked: {', '.join(unknown)}")
 
 
+def value_at(value: object, *path: str) -> Any:  # noqa: ANN401 - JSON
+    """The value at the end of a path through nested objects; None if it is missing."""
+    for name in path:
+        value = value.get(name) if isinstance(value, dict) else None
+    return value
+
+
 def merge_tables(config: dict[str, Any], added: dict[str, Any]) -> None:
     """Merge ``added`` into ``config``: tables are merged recursively, other values are replaced."""
     for key, value in added.items():

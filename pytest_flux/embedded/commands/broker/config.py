@@ -10,7 +10,7 @@ from math import isfinite
 from pytest_flux.embedded.commands.command import Command, CommandError, Context, explaining
 from pytest_flux.embedded.text_file import read_stdin
 from pytest_flux.protocol.duration import parse_duration
-from pytest_flux.protocol.json_value import compact
+from pytest_flux.protocol.json_value import compact, value_at
 from pytest_flux.protocol.options import Option
 
 TYPE_CHECKING = False
@@ -248,9 +248,7 @@ def unset_value(options: Options, context: Context) -> int:
     *tables, last = _split(name) or [""]
     if not last:
         raise CommandError(f"Error deleting {name} from config object: {os.strerror(errno.EINVAL)}")
-    table: object = config
-    for key in tables:
-        table = table.get(key) if isinstance(table, dict) else None
+    table = value_at(config, *tables)
     if isinstance(table, dict):
         table.pop(last, None)
     return _update(config, context)

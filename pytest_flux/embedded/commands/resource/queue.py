@@ -15,6 +15,7 @@ from pytest_flux.embedded.commands.timeouts import wait_for_response
 from pytest_flux.protocol.config_tables import queue_table
 from pytest_flux.protocol.duration import parse_duration
 from pytest_flux.protocol.errors import FluxError
+from pytest_flux.protocol.json_value import value_at
 from pytest_flux.protocol.options import Option
 
 TYPE_CHECKING = False
@@ -96,7 +97,7 @@ class Queue:
 
     def _simple(self, name: str) -> str:
         state = "started" if self._status["start"] else "stopped"
-        default = _lookup(self._config, "policy.jobspec.defaults.system.queue") == self._name
+        default = value_at(self._config, "policy", "jobspec", "defaults", "system", "queue") == self._name
         values: dict[str, str] = {
             "queue": self._name,
             "queuem": f"{self._name}*" if self._name and default else self._name,
@@ -131,21 +132,14 @@ class Queue:
     def _policy(self, path: str, default: Any) -> Any:  # noqa: ANN401
         """Return a value of the queue's own policy, or else of the policy for all queues."""
         for config in (self._own, self._config):
-            value = _lookup(config, f"policy.{path}")
+            value = value_at(config, "policy", *path.split("."))
             if value is not None:
                 return value
         return default
 
 
-def _lookup(config: dict[str, Any], path: str) -> Any:  # noqa: ANN401
-    value: Any = config
-    for part in path.split("."):
-        value = value.get(part) if isinstance(value, dict) else None
-    return value
-
-
-def print_queues(options: Options) -> None:
-    """Print a line for each queue."""
+def list_queues(options: Options, context: Context) -> int:
+    """Print queues and their limits."""
     output = Format(find_format(options.get("format") or "default", FORMATS, "flux-queue", "list"), HEADINGS)
     with connect() as flux:
         call = flux.rpc("config.get")
@@ -160,6 +154,7 @@ def print_queues(options: Options) -> None:
         ]
         queues = [Queue(name, config, resources, call.get()) for name, call in calls]
     output.print(queues, header=not options.has("no-header"))
+    return 0
 
 
 _QUEUE = Option("queue", "q", "NAME", hidden=True)
@@ -183,12 +178,6 @@ LIST_OPTIONS = (
 _ENABLE, _START = "enable", "start"
 
 
-def list_queues(options: Options, context: Context) -> int:
-    """Print queues and their limits."""
-    print_queues(options)
-    return 0
-
-
 def status(options: Options, context: Context) -> int:
     """Print whether queues accept jobs, and whether they start them."""
     name = _queue_name(options)
@@ -201,24 +190,20 @@ def status(options: Options, context: Context) -> int:
 
 def enable(options: Options, context: Context) -> int:
     """Enable queues: they accept new jobs."""
-    return _set_enabled(options, context, {"enable": True})
+    return _change(options, _ENABLE, {"enable": True})
 
 
 def disable(options: Options, context: Context) -> int:
     """Disable queues: they refuse new jobs."""
-    return _set_enabled(options, context, {"enable": False, "reason": options.get("message") or _DISABLED})
+    return _change(options, _ENABLE, {"enable": False, "reason": options.get("message") or _DISABLED})
 
 
 _DISABLED = "disabled by administrator"
 
 
-def _set_enabled(options: Options, context: Context, request: dict[str, Any]) -> int:
-    return _change(options, context, "enable", request, _ENABLE)
-
-
 def start(options: Options, context: Context) -> int:
     """Start queues: their jobs can run."""
-    return _set_started(options, context, {"start": True, "nocheckpoint": False})
+    return _set_started(options, {"start": True, "nocheckpoint": False})
 
 
 def stop(options: Options, context: Context) -> int:
@@ -226,28 +211,28 @@ def stop(options: Options, context: Context) -> int:
     request: dict[str, Any] = {"start": False, "nocheckpoint": options.has("nocheckpoint")}
     if options.has("message"):
         request["reason"] = options.get("message")
-    return _set_started(options, context, request)
+    return _set_started(options, request)
 
 
-def _set_started(options: Options, context: Context, request: dict[str, Any]) -> int:
+def _set_started(options: Options, request: dict[str, Any]) -> int:
     if not _queue_name(options) and not options.has("all"):
         with connect() as flux:
             if flux.rpc("job-manager.queue-list").get()["queues"]:
                 raise CommandError("Named queues are defined. Specify queues or use --all.")
-    return _change(options, context, "start", request, _START)
+    return _change(options, _START, request)
 
 
-def _change(options: Options, context: Context, method: str, request: dict[str, Any], shown: str) -> int:
+def _change(options: Options, method: str, request: dict[str, Any]) -> int:
     name = _queue_name(options)
     request["all"] = options.has("all")
     if name:
         request["name"] = name
     with connect() as flux:
-        with explaining(f"{method}"):
+        with explaining(method):
             flux.rpc(f"job-manager.queue-{method}", request, nodeid=0).get()
         if not options.has("quiet"):
-            _print_status(flux, options, name, (shown,))
-            if shown == _START and options.has("verbose"):
+            _print_status(flux, options, name, (method,))
+            if method == _START and options.has("verbose"):
                 _print_requests(flux)
     return 0
 

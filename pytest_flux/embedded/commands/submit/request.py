@@ -115,20 +115,16 @@ def _begin_time(text: str) -> str:
     return f"begin-time:{parse_date(text, present_time())}"
 
 
-def _same(text: str) -> str:
-    return text
-
-
 # Options that are short for others: ``--env-remove=X`` means ``--env=-X``. They are replaced while the command line
 # is parsed, because the order of all ``--env`` options matters.
 REWRITES: dict[str, tuple[str, Callable[[str], str]]] = {
     "env-remove": ("env", "-{}".format),
     "env-file": ("env", "^{}".format),
     "begin-time": ("dependency", _begin_time),
-    "require": ("requires", _same),
-    "dry": ("dry-run", _same),
+    "require": ("requires", str),
+    "dry": ("dry-run", str),
 }
-NEST_REWRITES = {**REWRITES, "broker-opt": ("broker-opts", _same)}
+NEST_REWRITES = {**REWRITES, "broker-opt": ("broker-opts", str)}
 
 _LIST_SEPARATOR = "::list::"
 _MAY_BE_EMPTY = ("ntasks", "cores-per-task")
