@@ -197,7 +197,7 @@ class Mover:
         self._slow_time.note_hold(due, min(deadline, step.horizon), step.horizon)
         if how == RUN and goal >= min(due, deadline):
             return SHORTEST_PAUSE
-        return 0.0 if self._has_just_finished(holds) else self.arbiter.pause
+        return self.arbiter.pause
 
     @property
     def _is_early(self) -> bool:
@@ -213,13 +213,6 @@ class Mover:
         was_runnable, self._was_runnable = self._was_runnable, any(map(is_runnable, programs))
         # A program that has only just blocked is probably waiting for a response, which a look would delay.
         return has_news or self._was_runnable or (was_runnable and bool(programs))
-
-    def _has_just_finished(self, holds: list[Hold]) -> bool:
-        """Whether a look only found that the member has run. If so, the next look need not wait."""
-        members = self._members
-        if members is None or not self._is_early or any(each.kind == WAITING for each in holds):
-            return False
-        return 0 < holds[0].pid == members.last_woken and not members.is_last_woken_running()
 
     def _look_at_threads(self, running: list[FollowedThread], progress: object) -> list[Hold]:
         driver, has_members = self.driver, self._members is not None

@@ -14,6 +14,14 @@ def environment_marks(directory: str) -> tuple[bytes, bytes]:
     return os.fsencode(f"{following.VARIABLE}={directory}\0"), os.fsencode(f"{clock_socket.VARIABLE}={path}\0")
 
 
+def ancestors_of(pid: int) -> set[int]:
+    """The ids of all ancestors of a process."""
+    found: set[int] = set()
+    while (pid := process_table.parent_of(pid)) and pid not in found:
+        found.add(pid)
+    return found
+
+
 def kill_daemons(directory: str) -> None:
     """Kill the orphans that tools have left after following the clock at ``directory``, and their descendants.
 

@@ -12,7 +12,7 @@ from collections.abc import Collection
 from pytest_flux.simtime import real_sleep
 from pytest_flux.simtime.descriptions import find_real_timer, is_own_program
 from pytest_flux.simtime.holds import WAITING, WORKING, Hold
-from pytest_flux.simtime.orphans import environment_marks
+from pytest_flux.simtime.orphans import ancestors_of, environment_marks
 from pytest_flux.simtime.thread_states import RUNNING, TIMED, UNKNOWN, state_of
 from pytest_flux.system import process_table
 from pytest_flux.system.unpatched import os
@@ -33,7 +33,7 @@ class Outsiders:
         self._latest: list[bytes] = []
         self._attempts = dict.fromkeys(process_table.process_ids(), _ATTEMPTS)
         # The daemons of earlier blocks, which the broker does not see.
-        self._of_earlier_blocks = set(process_table.with_environment([self._mark])) - _find_ancestors()
+        self._of_earlier_blocks = set(process_table.with_environment([self._mark])) - ancestors_of(os.getpid())
         self._resting: list[int] = []
         self._reported: set[str] = set()
 
@@ -96,13 +96,4 @@ class Outsiders:
         if pid in self._of_instance and parent != os.getpid():
             # The instance adopts the orphans of its programs, so they descend from the test but from no job shell.
             return True
-        while parent > 1 and parent != os.getpid():
-            parent = process_table.parent_of(parent)
-        return parent <= 1
-
-
-def _find_ancestors() -> set[int]:
-    ancestors, pid = set(), os.getpid()
-    while (pid := process_table.parent_of(pid)) and pid not in ancestors:
-        ancestors.add(pid)
-    return ancestors
+        return os.getpid() not in ancestors_of(pid)

@@ -30,8 +30,12 @@ if TYPE_CHECKING:
 
     from pytest_flux.simtime.wait import FollowedThread
 
-_PROMPTS = {"interaction": ("pdb", "pudb", "IPython"), "do_wait_suspend": ("pydevd",)}
-"""The functions in which debuggers wait for their user, with the prefixes of their modules."""
+_PROMPTS = {
+    "interaction": ("pdb", "pudb", "IPython"),
+    "do_wait_suspend": ("pydevd",),
+    "pytest_runtest_logreport": ("pytest_flux.plugin.verify",),
+}
+"""The functions in which debuggers wait for their user, or --flux-verify for Flux, and their modules' prefixes."""
 
 
 class ThreadWatch:

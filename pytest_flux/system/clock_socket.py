@@ -69,7 +69,7 @@ def alarm_request(seconds: float, pid: int, *, or_real: bool, watch: bool = Fals
     return f'{{"sleep": {length}, "pid": {pid}, {flags}}}\n'.encode()
 
 
-def read_clock(timeout: float) -> int | None:
+def read_clock(timeout: float = 30.0) -> int | None:
     """The time in microseconds since the epoch; None if the clock cannot be reached."""
     answer = _receive(_send(b'{"now": true}\n'), timeout)
     return int(answer) if answer else None

@@ -20,9 +20,6 @@ VARIABLE = "PYTEST_FLUX_FOLLOW"
 JOB_PATH = "PYTEST_FLUX_JOB_PATH"
 """Under a clock, a batch script has this variable in place of FLUX_JOB_ID_PATH, which its broker removes."""
 
-LONGEST_KILL = 120
-"""More seconds than a job gets between SIGTERM and SIGKILL. Its signal handlers may use that much real time."""
-
 _STARTUP = os.path.join(os.path.dirname(os.path.dirname(os.path.abspath(__file__))), "simtime", "startup")
 _SUFFIX = ".d"
 

@@ -16,7 +16,7 @@ import pytest
 
 from pytest_flux import AsyncFluxInstance, ClockError, InstanceClock, JobTimeout, start
 from pytest_flux.simtime import reports, stalls
-from pytest_flux.system import notices
+from pytest_flux.system import notices, unpatched
 from tests.parity.instances import eventually
 from tests.simtime.test_members import python, sees_timeouts
 
@@ -88,21 +88,42 @@ def test_matrix(flux, told, job, mode):
 
 @pytest.mark.parametrize("mode", ["advance", "wait_all", "follow", "processes"])
 def test_time_stands_still_for_the_function_of_a_stand_in(flux, told, mode):
-    flux.program("slow", lambda _: threading.Event().wait(3) or {"takes": "10m"})
+    flux.program("slow", lambda _: unpatched.time.sleep(3) or {"takes": "10m"})
     assert outcome(flux, ["slow"], mode) == "COMPLETED"
     assert (flux.jobs[0].runtime.total_seconds(), told()) == (pytest.approx(600, abs=1), [])
 
 
 def test_advance_names_a_function_that_never_returns(flux):
-    called, gate = threading.Event(), threading.Event()
-    flux.program("slow", lambda _: called.set() or int(not gate.wait()))
+    def poll(_):
+        called.set()
+        while called.is_set():
+            time.sleep(0.05)
+
+    called = threading.Event()
+    flux.program("slow", poll)
     flux.submit(["slow"])
     called.wait(50)
     try:
         with pytest.raises(TimeoutError, match="a stand-in whose function is running"):
             InstanceClock(lambda: flux.client, 3).advance("1h")
     finally:
-        gate.set()
+        called.clear()
+
+
+def test_a_function_that_waits_for_the_test_is_no_deadlock(flux, told):
+    gate = threading.Event()
+    flux.program("gated", lambda _: int(not gate.wait()))
+    job = flux.submit(["gated"])
+    flux.clock.advance("1h")
+    gate.set()
+    assert (job.wait().status, len(told())) == ("COMPLETED", 1)
+
+
+@pytest.mark.parametrize("mode", MODES)
+def test_a_function_can_run_a_command_that_waits_on_the_clock(flux, told, mode):
+    flux.program("wrapper", lambda _: flux.run("solver; true").returncode)
+    assert (outcome(flux, ["wrapper"], mode), told()) == ("COMPLETED", [])
+    assert flux.jobs[0].runtime.total_seconds() == pytest.approx(3600, abs=30)
 
 
 def test_a_function_can_read_from_a_process_that_sleeps(flux):
@@ -116,6 +137,11 @@ def test_grace_periods_do_not_count_against_the_timeout(flux, told, script):
     job.wait("RUN")
     InstanceClock(lambda: flux.client, 1.5).advance("2h")
     assert (job.status, len(told())) == ("TIMEOUT", 1)
+
+
+def test_a_link_to_our_date_works(flux, tmp_path):
+    with flux.clock.follow(processes=True):
+        assert flux.run("ln -s $(command -v date) now; ./now -u +%Y", cwd=tmp_path).stdout == "2000\n"
 
 
 def test_the_table_is_visible(flux):

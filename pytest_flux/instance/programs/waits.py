@@ -12,6 +12,7 @@ import marshal
 from collections.abc import Collection, Iterator
 from contextlib import closing, contextmanager, suppress
 from functools import partial
+from threading import get_native_id
 
 from pytest_flux.instance.programs.server import Request
 from pytest_flux.system import clock_socket, stand_in, waiting
@@ -41,7 +42,7 @@ def sharing_waits(request: Request, clock: str) -> Iterator[None]:
 def _set_hold(connection: socket, pid: int, is_firm: bool) -> None:
     # The instance may have ended.
     with suppress(OSError):
-        connection.sendall(b'{"calling": %d, "function": %d}\n' % (pid, is_firm))
+        connection.sendall(b'{"calling": %d, "thread": %d}\n' % (pid, get_native_id() if is_firm else 0))
 
 
 def _wait_as_process(

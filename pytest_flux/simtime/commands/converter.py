@@ -7,7 +7,6 @@ from pytest_flux.system import following
 from pytest_flux.system.clock_socket import read_clock
 from pytest_flux.system.unpatched import os, time
 
-_TIMEOUT = 30.0
 _YEAR = 365 * 86400 * 10**9
 
 
@@ -15,7 +14,7 @@ class Converter:
     """Converts the times of files at the present moment. Raises LookupError if processes do not follow the clock."""
 
     def __init__(self) -> None:
-        now = read_clock(_TIMEOUT)
+        now = read_clock()
         if now is None:
             raise LookupError("no clock")
         self.now, self._real = now * 1000, time.time_ns()

@@ -16,7 +16,6 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import NoReturn
 
-_TIMEOUT = 30.0
 _SECOND = 1_000_000_000
 _UTC = frozenset(("-u", "--utc", "--universal"))
 _SHOWING = ("date=", "debug", "file=", "reference=", "rfc-email", "rfc-2822", "rfc-3339=", "utc", "universal")
@@ -128,5 +127,5 @@ def _complete_date(text: str, now: int, *, is_utc: bool) -> str:
 
 def main(arguments: list[str]) -> NoReturn:
     """Run the system's ``date`` at the time of the clock."""
-    now = read_clock(_TIMEOUT)
+    now = read_clock()
     run_real_command("date", arguments if now is None else at_time(arguments, now))

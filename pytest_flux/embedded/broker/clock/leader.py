@@ -578,11 +578,11 @@ class LeadingTimekeeper(Timekeeper):
     def _fulfil(self, advance: Advance) -> None:
         """Called when all brokers are idle: move time towards the goal of a request, or answer the request."""
         self._halt()
+        if advance.by is not None:
+            advance.goal, advance.by = self.clock.state[0] + advance.by, None
         if self._workload.unsettled() or (advance.look is None and not self._may_advance(advance)):
             return
         now, due = self.clock.state[0], self._next()
-        if advance.by is not None:
-            advance.goal, advance.by = now + advance.by, None
         if advance.is_step:
             is_due = due is not None and (advance.goal is None or due <= advance.goal)
             advance.is_step, advance.has_stepped = False, is_due
@@ -622,7 +622,7 @@ class LeadingTimekeeper(Timekeeper):
             return False
         # The driver applies the rule to its programs and members before it asks us to advance.
         driver, now, graced = self._drivers_look, self.clock.state[0], self._arbiter.graced
-        goal = now + (advance.by or 0) if advance.goal is None and not advance.is_step else advance.goal
+        goal = now if advance.goal is None and not advance.is_step else advance.goal
         holds = self._look(Look(passive=[*driver.passive, *driver.members], driver=driver.driver))
         # An advance that is going to be rejected overrides nothing.
         may_jump = bool(self._outliving.holds()) or self._may_jump(holds, earliest(goal, self._next()), over_all)

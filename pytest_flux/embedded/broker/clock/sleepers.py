@@ -8,7 +8,8 @@ import signal
 from collections.abc import Callable, Collection
 
 from pytest_flux.protocol.record import NamedTuple
-from pytest_flux.system.process_table import parent_of, start_time
+from pytest_flux.simtime.orphans import ancestors_of
+from pytest_flux.system.process_table import start_time
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -52,10 +53,7 @@ class Sleepers:
     """
 
     def __init__(
-        self,
-        reactor: Reactor,
-        is_stuck: Callable[[], bool],
-        on_waking: Callable[[int, float | None], None] | None = None,
+        self, reactor: Reactor, is_stuck: Callable[[], bool], on_waking: Callable[[int, float | None], None]
     ) -> None:
         self._on_waking = on_waking
         self._reactor = reactor
@@ -158,8 +156,7 @@ class Sleepers:
         def expire() -> None:
             self._work.pop(channel, None)
             self._due.append(wake)
-            if self._on_waking is not None:
-                self._on_waking(pid, seconds if watch else None)
+            self._on_waking(pid, seconds if watch else None)
 
         def overdue() -> None:
             if self._is_stuck():
@@ -175,17 +172,10 @@ class Sleepers:
                 timers["real"] = self._reactor.call_later(seconds, overdue)
         self._sleeps[channel] = _Sleep(pid, timers)
         if watch:
-            self._watched[channel] = pid, _ancestors(pid)
+            self._watched[channel] = pid, ancestors_of(pid)
 
         def close() -> None:
             forget()
             self._watched.pop(channel, None)
 
         channel.on_close = close
-
-
-def _ancestors(pid: int) -> set[int]:
-    found: set[int] = set()
-    while (pid := parent_of(pid)) > 0 and pid not in found:
-        found.add(pid)
-    return found

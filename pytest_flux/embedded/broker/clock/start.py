@@ -24,9 +24,6 @@ _DEFAULT_START = 946684800.0
 LAST_DATE = 253402300800.0
 """The end of the year 9999, the last moment that Python's dates can represent, rounded up."""
 
-_TIMEOUT = 30.0
-"""Seconds that a nested broker waits for the outermost instance to tell it the time."""
-
 
 def make_clock(attributes: Attributes) -> VirtualClock:
     """Make the clock that the attributes ``clock.mode`` and ``clock.start`` describe. ValueError for invalid ones."""
@@ -41,7 +38,7 @@ def make_clock(attributes: Attributes) -> VirtualClock:
 
 def make_shared_clock(attributes: Attributes) -> VirtualClock | None:
     """Make the clock of a nested broker, which starts at the outermost instance's time. None if that is gone."""
-    now = clock_socket.read_clock(_TIMEOUT)
+    now = clock_socket.read_clock()
     if now is None:
         return None
     attributes.set("clock.mode", SHARED)

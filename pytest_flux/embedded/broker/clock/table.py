@@ -10,7 +10,9 @@ from pytest_flux.simtime import reports, thresholds
 from pytest_flux.simtime.activity import ProcessWatch
 from pytest_flux.simtime.descriptions import describe, find_real_timer
 from pytest_flux.simtime.holds import CHANGED, FIRM, WAITING, WORKING, Hold
-from pytest_flux.system.process_table import has_exited, name_of, parent_of, read_file
+from pytest_flux.simtime.orphans import ancestors_of
+from pytest_flux.simtime.thread_states import LOCK, PASSIVE, POLLING, state_of
+from pytest_flux.system.process_table import has_exited, is_runnable, name_of, parent_of, read_file
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -56,8 +58,8 @@ class HoldTable:
         self._reactor = reactor
         self._sleepers = sleepers
         self._look_again = look_again
-        # The stand-ins that are asking the test what to do, and whether its function is running.
-        self._callers: dict[Channel, tuple[int, bool]] = {}
+        # The stand-ins that are asking the test what to do, each with the thread that runs its function, or 0.
+        self._callers: dict[Channel, tuple[int, int]] = {}
         self._lapses: dict[str, tuple[object, Timer, float]] = {}
         self._examined: dict[int, float] = {}
         self._reported: set[int] = set()
@@ -68,7 +70,7 @@ class HoldTable:
         """Record a stand-in, until the channel is closed."""
 
         def update(message: dict[str, Any]) -> None:
-            self._callers[channel] = int(message["calling"]), bool(message.get("function"))
+            self._callers[channel] = int(message["calling"]), int(message.get("thread", 0))
 
         def forget() -> None:
             del self._callers[channel]
@@ -109,20 +111,25 @@ class HoldTable:
     def of_processes(self, watch: ProcessWatch, report: Report, look: Look) -> list[Hold]:
         """The holds of the instance's processes and the client's programs. A declared wait takes precedence."""
         roots, sleeping = [*report.roots, *look.programs, *look.members], set(self._sleepers.pids)
+        clients = {*report.clients, *sleeping}
+        # For each stand-in, the entry with a thread comes last.
+        callers = {pid: thread for pid, thread in sorted(self._callers.values()) if pid not in sleeping}
+        for pid, thread in list(callers.items()):
+            # A function that waits for a command such as `flux run` waits on the clock, as any other parent does.
+            children = _awaited_children(thread)
+            if children and any(children & {each, *ancestors_of(each)} for each in clients):
+                roots += children
+                clients.add(pid)
+                del callers[pid]
         # The driver may itself be the task of a job.
         found = watch.look(
             [*roots, *self._sleepers.watched_outside(roots)],
-            {*report.clients, *sleeping, look.driver},
+            {*clients, look.driver},
             {*report.ignored, look.driver},
             [*look.passive, *look.members],
         )
-        # For each stand-in, the entry with a function comes last.
-        callers = {pid: is_firm for pid, is_firm in sorted(self._callers.values()) if pid not in sleeping}
         holds = [each._replace(in_job=each.root not in look.programs) for each in found if each.pid not in callers]
-        for pid, is_firm in callers.items():
-            if pid in watch.cpu:
-                reason = "is a stand-in " + ("whose function is running" if is_firm else "that waits for input")
-                holds.append(Hold(FIRM if is_firm else WAITING, pid, root=pid, in_job=True, reason=reason))
+        holds += [_hold_of_stand_in(pid, thread) for pid, thread in callers.items() if pid in watch.cpu]
         return [*holds, _NESTED] if report.unsettled else holds
 
     def _of_scripts(self, report: Report) -> list[Hold]:
@@ -156,6 +163,19 @@ class HoldTable:
             ):
                 self._reported.add(pid)
                 reports.report_jump(hold)
+
+
+def _awaited_children(thread: int) -> set[int]:
+    children = read_file(f"{thread}/task/{thread}", "children").split()
+    return set(map(int, children)) if children and state_of(thread, thread) in (PASSIVE, POLLING) else set()
+
+
+def _hold_of_stand_in(pid: int, thread: int) -> Hold:
+    # A function that only the idle test can release, as from an Event, is not running. Waiting would be a deadlock.
+    is_stuck = state_of(thread, thread) in (PASSIVE, LOCK) and not (_awaited_children(thread) or is_runnable(thread))
+    if thread and not is_stuck:
+        return Hold(FIRM, pid, root=pid, in_job=True, reason="is a stand-in whose function is running")
+    return Hold(WAITING, pid, root=pid, in_job=True, reason="is a stand-in that waits for the test or for input")
 
 
 def _only_traps(pid: int) -> bool:

@@ -240,7 +240,7 @@ def test_a_look_begins_with_what_the_client_has_seen(broker):
 
 
 def test_looks_cover_all_processes(broker, monkeypatch):
-    monkeypatch.setattr(sleepers, "parent_of", {7: 1, 8: 7, 9: 3, 1: 0, 3: 0}.get)
+    monkeypatch.setattr("pytest_flux.system.process_table.parent_of", {7: 1, 8: 7, 9: 3, 1: 0, 3: 0}.get)
     monkeypatch.setattr(table, "has_exited", lambda pid: pid == 3)
     assert (broker.look()["holds"], broker.keeper._table.watch.look.called) == ([], False)
     channels = [broker.sleep(None, watch=True, pid=pid) for pid in (7, 8, 9)]
