@@ -17,6 +17,7 @@ from pathlib import Path
 import pytest
 
 import pytest_flux
+from pytest_flux import faults
 from pytest_flux.instance.settings import NAMES
 from pytest_flux.instance.submission import _OTHER, _SAME
 from pytest_flux.launcher.flux_start import OPTIONS
@@ -107,7 +108,8 @@ def test_lists_of_options_and_keywords_are_complete() -> None:
 def test_everything_public_is_documented() -> None:
     text = (DOCS / "api.rst").read_text(encoding="utf-8")
     documented = re.findall(r"^\.\. auto\w+:: pytest_flux\.(\w+)(?:\(\))?$", text, re.MULTILINE)
-    assert set(pytest_flux.__all__) - set(documented) == set()
+    assert ".. automodule:: pytest_flux.faults\n" in text
+    assert set(pytest_flux.__all__) - {*documented, *faults.__all__} == set()
 
 
 def test_everything_documented_has_a_public_path() -> None:

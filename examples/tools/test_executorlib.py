@@ -1,4 +1,4 @@
-"""executorlib, unmodified: ``pip install executorlib 'pytest-flux[bindings,faults]'``."""
+"""executorlib, unmodified: ``pip install executorlib 'pytest-flux[bindings,clock]'``."""
 
 import sys
 

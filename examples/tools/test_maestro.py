@@ -1,4 +1,4 @@
-"""Maestro with its detached conductor, unmodified: ``pip install maestrowf 'pytest-flux[bindings,faults]'``."""
+"""Maestro with its detached conductor, unmodified: ``pip install maestrowf 'pytest-flux[bindings,clock]'``."""
 
 import time
 

@@ -1,4 +1,4 @@
-"""ReFrame inside a batch job, unmodified: ``pip install reframe-hpc 'pytest-flux[bindings,faults]'``."""
+"""ReFrame inside a batch job, unmodified: ``pip install reframe-hpc 'pytest-flux[bindings,clock]'``."""
 
 import pytest
 
