@@ -15,7 +15,6 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from pytest_flux.client.releases import ask
-from pytest_flux.client.resources import Resources
 from pytest_flux.instance.lifecycle import Lifecycle
 from pytest_flux.instance.settings import Settings
 from pytest_flux.protocol.errors import FluxError
@@ -23,6 +22,7 @@ from pytest_flux.protocol.fluid import parse_fluid
 from pytest_flux.protocol.job_state import FLAG_NOVALIDATE, FLAG_WAITABLE, URGENCY_DEFAULT, URGENCY_MAX, URGENCY_MIN
 from pytest_flux.protocol.jobspec import system_attributes
 from pytest_flux.protocol.message import ROLE_OWNER, ROLE_USER
+from pytest_flux.protocol.release import parse_release
 from pytest_flux.protocol.resource_set import ResourceSet, children_text, resources_from_config
 from pytest_flux.protocol.schedulers import FEASIBILITY, QMANAGER, RESOURCE
 from pytest_flux.system.unpatched import open, os
@@ -33,6 +33,7 @@ if TYPE_CHECKING:
     from pytest_flux.verify.submissions import Submission
 
 REJECTED, DENIED, ALLOCATED = "rejected", "accepted, but denied by the scheduler", "allocated"
+_OLDEST = "0.86.0"
 _REMOVED = ("job-exec", "job-list", QMANAGER, FEASIBILITY, RESOURCE, "sched-simple", "resource")
 
 
@@ -85,6 +86,8 @@ class Judge:
         if present.pedantic != wanted.pedantic or (needs_hosts and present.attrs != wanted.attrs):
             self.close()
         instance = self._instance or self._start(wanted)
+        if parse_release(self._flux.getattr("version")) < parse_release(_OLDEST):
+            raise UnsupportedSite(f"fake nodes need flux-core {_OLDEST} or newer")
         try:
             self._configure(site, f"{instance.rundir}/R")
         except FluxError as error:
@@ -124,8 +127,6 @@ class Judge:
             except FluxError as error:
                 raise UnsupportedSite(f"{name}: {error.strerror}") from None
         flux.rpc("job-manager.queue-start", {"start": True, "all": True, "nocheckpoint": True}).get()
-        if len(Resources(flux).list().up) < len(resources):
-            raise UnsupportedSite("this release does not support fake nodes")
 
     def answer(self, submissions: Sequence[Submission], *, as_guest: bool = False) -> list[Answer]:
         """Return what the idle site does with each submission. ``as_guest`` overrides their roles. Raises OSError."""

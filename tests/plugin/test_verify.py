@@ -141,6 +141,43 @@ def test_a_run_that_checked_nothing_fails_if_a_real_flux_is_required(verify, sou
     assert verify(source, "--flux-require=system").ret == 1
 
 
+def test_an_old_flux_checks_nothing(verify):
+    source = module("flux submit true") + "from pytest_flux.verify import judge; judge._OLDEST = '9.0.0'"
+    result = verify(source, "--flux-require=system")
+    assert result.ret == 1
+    result.stdout.fnmatch_lines(["  1 not checked: *need flux-core 9.0.0 or newer*"])
+
+
+@pytest.mark.slow
+def test_time_stands_still_while_a_fixture_follows_the_clock(verify):
+    result = verify("""
+        import pytest
+        from pytest_flux.system.unpatched import time
+        from pytest_flux.verify.judge import Judge
+
+        def answer_slowly(*arguments, answer=Judge.answer, **keywords):
+            end = time.thread_time() + 2
+            while time.thread_time() < end:
+                pass
+            return answer(*arguments, **keywords)
+
+        Judge.answer = answer_slowly
+
+        @pytest.fixture
+        def job(flux_instance):
+            with flux_instance.clock.follow():
+                job = flux_instance.submit_mock("0.5s")
+                job.wait("RUN")
+                yield job
+                assert job.state != "INACTIVE"
+
+        @pytest.mark.flux(clock="manual")
+        def test_it(job):
+            pass
+    """)
+    result.assert_outcomes(passed=1)
+
+
 def test_a_real_flux_that_does_not_start_fails_the_test(run, pytester):
     pytester.makefile(".toml", site=SITE)
     pytester.makeconftest(WITHOUT_REAL_FLUX.replace("embedded", shutil.which("false")))
