@@ -12,7 +12,6 @@ from __future__ import annotations
 
 import os
 import posix
-import socket
 import sys
 from contextlib import ExitStack
 from functools import lru_cache, wraps
@@ -20,6 +19,7 @@ from importlib.machinery import PathFinder
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
+    import socket
     from collections.abc import Callable
     from importlib.machinery import ModuleSpec
     from types import ModuleType
@@ -27,8 +27,7 @@ if TYPE_CHECKING:
 
 _HOST, _HOSTS_FILE = "PYTEST_FLUX_FAKE_HOST", "PYTEST_FLUX_HOSTS_FILE"
 _LOOPBACK = "127.0.0.1"
-_ZMQ = "zmq.sugar.socket"
-_REAL = sys.modules["_socket"]
+_REAL = __import__("_socket")
 
 
 def install() -> ExitStack:
@@ -38,18 +37,12 @@ def install() -> ExitStack:
         return stack
     _forget_uname()
     stack.callback(_forget_uname)
-    functions = (gethostname, gethostbyname, gethostbyname_ex, gethostbyaddr)
-    _replace_globals(stack, {posix.uname: uname, **{getattr(_REAL, each.__name__): each for each in functions}})
-    _replace(stack, _REAL, "getaddrinfo", _wrap_getaddrinfo(_REAL.getaddrinfo))
-    # A test that blocks the network may have replaced the class by a function.
-    for name in {"bind", "connect", "connect_ex", "sendto"}.intersection(dir(socket.socket)):
-        _replace(stack, socket.socket, name, _wrap_socket_method(getattr(socket.socket, name)))
-    if _ZMQ in sys.modules:
-        _patch_zmq(stack, sys.modules[_ZMQ])
-    else:
-        finder = _ZmqFinder(stack)
-        sys.meta_path.insert(0, finder)
-        stack.callback(sys.meta_path.remove, finder)
+    _replace_globals(stack, {posix.uname: uname})
+    for name in _PATCHES.keys() & sys.modules.keys():
+        _PATCHES[name](stack, sys.modules[name])
+    finder = _PatchingFinder(stack)
+    sys.meta_path.insert(0, finder)
+    stack.callback(sys.meta_path.remove, finder)
     return stack
 
 
@@ -101,7 +94,7 @@ def gethostbyaddr(host: str) -> Any:
 
 
 def _loopback(family: int) -> str:
-    return "::1" if family == socket.AF_INET6 else _LOOPBACK
+    return "::1" if family == _REAL.AF_INET6 else _LOOPBACK
 
 
 def _wrap_getaddrinfo(original: Callable[..., Any]) -> Callable[..., Any]:
@@ -127,6 +120,15 @@ def _wrap_socket_method(original: Callable[..., Any]) -> Callable[..., Any]:
     return method
 
 
+def _patch_socket(stack: ExitStack, module: ModuleType) -> None:
+    functions = (gethostname, gethostbyname, gethostbyname_ex, gethostbyaddr)
+    _replace_globals(stack, {getattr(_REAL, each.__name__): each for each in functions})
+    _replace(stack, _REAL, "getaddrinfo", _wrap_getaddrinfo(_REAL.getaddrinfo))
+    # A test that blocks the network may have replaced the class by a function.
+    for name in {"bind", "connect", "connect_ex", "sendto"}.intersection(dir(getattr(module, "socket", None))):
+        _replace(stack, module.socket, name, _wrap_socket_method(getattr(module.socket, name)))
+
+
 def _patch_zmq(stack: ExitStack, module: ModuleType) -> None:
     """Cover pyzmq, to which workflow tools pass their host name. It resolves names in C, and retries forever."""
 
@@ -141,21 +143,24 @@ def _patch_zmq(stack: ExitStack, module: ModuleType) -> None:
         _replace(stack, module.Socket, name, wrap(getattr(module.Socket, name)))
 
 
-class _ZmqFinder:
-    """Patches pyzmq when it is imported."""
+_PATCHES = {"socket": _patch_socket, "zmq.sugar.socket": _patch_zmq}
+
+
+class _PatchingFinder:
+    """Patches modules when the program imports them. Importing them earlier could hide the program's own."""
 
     def __init__(self, stack: ExitStack) -> None:
         self._stack = stack
 
     def find_spec(self, name: str, path: Any, target: object = None) -> ModuleSpec | None:
-        spec = PathFinder.find_spec(name, path) if name == _ZMQ else None
+        spec = PathFinder.find_spec(name, path) if name in _PATCHES else None
         if spec is None or spec.loader is None:
             return None
         execute = spec.loader.exec_module
 
         def exec_module(module: ModuleType) -> None:
             execute(module)
-            _patch_zmq(self._stack, module)
+            _PATCHES[name](self._stack, module)
 
         vars(spec.loader)["exec_module"] = exec_module
         return spec

@@ -10,6 +10,7 @@ from __future__ import annotations
 from pytest_flux import pedantic
 from pytest_flux.protocol import schedulers
 from pytest_flux.system.login_shell import kept_directories
+from pytest_flux.system.stand_in import LINK_SUFFIX
 from pytest_flux.system.unpatched import os
 
 TYPE_CHECKING = False
@@ -109,8 +110,16 @@ def check_start(get_attribute: Callable[[str], str | None], config: Mapping[str,
 
 def _without_stand_ins(name: str, environ: Mapping[str, str]) -> str:
     """The value of a variable, without the directories that stand-in programs add."""
-    ours = kept_directories(environ)
-    return ":".join(place for place in str(environ.get(name, "")).split(":") if place not in ours)
+    places = str(environ.get(name, "")).split(":")
+    return ":".join(place for place in places if place not in kept_directories(environ) and not _has_stand_in(place))
+
+
+def _has_stand_in(directory: str) -> bool:
+    # A tool may pass on FLUX_* without our own variables.
+    try:
+        return any(name.endswith(LINK_SUFFIX) for name in os.listdir(directory))
+    except (OSError, ValueError):
+        return False
 
 
 def check_attribute(name: str, value: str | None) -> None:

@@ -82,7 +82,6 @@ _TABLES: dict[str, dict[str, Type]] = {
     },
     "kvs": {"checkpoint-period": _DURATION, "gc-threshold": _NUMBER},
     "policy": {"access": _TABLE, "jobspec": _TABLE, "limits": _TABLE, "scheduler": _TABLE},
-    "pytest-flux": {},
     "queues": {},
     "resource": {
         "config": _ARRAY,

@@ -205,6 +205,17 @@ def test_names_are_known_under_pyfakefs(start):
         assert host_names.is_fake("peak2.invalid")
 
 
+def test_a_program_keeps_its_own_modules(start, tmp_path):
+    (tmp_path / "selectors.py").write_text("MINE = 1")
+    start().run([sys.executable, "-c", "from selectors import MINE"], cwd=tmp_path, check=True)
+
+
+def test_stand_in_with_a_filtered_environment(start):
+    site = start()
+    site.program("solver")
+    site.run("flux run --env='-*' --env=PATH --env='FLUX_*' solver", check=True)
+
+
 def test_zmq_connects_to_a_fake_name(start):
     pytest.importorskip("zmq")
     program = """if True:

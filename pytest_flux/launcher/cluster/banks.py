@@ -12,7 +12,14 @@ if TYPE_CHECKING:
 
     from pytest_flux.launcher.cluster.files import Site
 
-_MISSPELLED = {"bank": BANKS, "Banks": BANKS, "bank_queues": QUEUES, "bank-queue": QUEUES, "banks-queues": QUEUES}
+_MISSPELLED = {
+    "pytest_flux": TABLE,
+    "bank": BANKS,
+    "Banks": BANKS,
+    "bank_queues": QUEUES,
+    "bank-queue": QUEUES,
+    "banks-queues": QUEUES,
+}
 
 
 def has_only_users(site: Site) -> bool:
