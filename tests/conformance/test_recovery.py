@@ -77,6 +77,7 @@ def opened(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFact
     directory.chmod(0o700)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("job", JOBS)
 def test_attach(opened: Opened, job: str) -> None:
     recorded = RECORDED / "job" / job
@@ -128,6 +129,7 @@ def test_values(opened: Opened, key: str, text: str) -> None:
         assert Kvs(flux).get(key) == base64.b64decode(text)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("key", "text"), recorded("kvs-treeobj.txt"))
 def test_tree_objects(opened: Opened, key: str, text: str) -> None:
     if opened.source == "dump" and key in _NOT_IN_DUMP:

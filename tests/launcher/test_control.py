@@ -107,6 +107,7 @@ def test_responses_are_what_clients_of_flux_take(start: Start) -> None:
 
 
 # As flux-start 0.88 answered; its rank 0 was running, its rank 1 was not.
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("topic", "payload", "errnum", "text"),
     [

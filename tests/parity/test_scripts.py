@@ -31,6 +31,7 @@ def instance(engine: Engine) -> Iterator[FluxInstance]:
             yield running
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("script", SCRIPTS)
 def test_script(engine: Engine, instance: FluxInstance, script: Script) -> None:
     assert run(instance, script) == (script.embedded if engine.is_embedded else script.expected)

@@ -23,6 +23,7 @@ def instance(engine):
             yield started
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("option", WRONG + RIGHT)
 def test_option(instance, option):
     job_id = instance.run(["flux", "submit", "-o", option, "true"], check=True).stdout.strip()

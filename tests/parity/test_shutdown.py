@@ -159,6 +159,7 @@ def test_user_signals_are_no_end(engine: Engine) -> None:
 # -- by request
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("options", ["", "--background", "--quiet", "--verbose", "--skip-gc", "-y"])
 def test_flux_shutdown_hangs_the_initial_program_up(engine: Engine, options: str) -> None:
     outcome = engine.run("-s1", "sh", "-c", f"flux shutdown {options}; sleep 1000")

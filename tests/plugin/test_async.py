@@ -93,7 +93,6 @@ def test_one_task_reads_for_all_until_it_is_cancelled(instance: pytest_flux.Flux
     assert seen == ["CANCELED", "CANCELED"]
 
 
-@pytest.mark.slow
 def test_what_waits_for_a_closed_connection_ends(instance: pytest_flux.FluxInstance) -> None:
     anyio = pytest.importorskip("anyio")
 
@@ -120,7 +119,6 @@ def test_what_waits_for_a_closed_connection_ends(instance: pytest_flux.FluxInsta
     gc.collect()
 
 
-@pytest.mark.slow
 def test_the_fixture(run: Run) -> None:
     pytest.importorskip("pytest_asyncio")
     result = run(

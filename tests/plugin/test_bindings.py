@@ -11,7 +11,6 @@ from tests.plugin.conftest import Run
 WRONG = "Metadata-Version: 2.1\nName: flux-python\nVersion: 0.75.0\n"
 
 
-@pytest.mark.slow
 @pytest.mark.usefixtures("flux_python")
 def test_import_at_the_top_of_a_module(run: Run) -> None:
     source = """
@@ -25,7 +24,6 @@ def test_import_at_the_top_of_a_module(run: Run) -> None:
     run(source, "--flux-bindings").assert_outcomes(passed=1)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "error",
     ["No module named 'flux'", "libflux-core.so.2: cannot open shared object file: No such file or directory"],
@@ -55,7 +53,6 @@ def test_workers_have_it_too(run: Run) -> None:
     run(source, "--flux-bindings", "-n2").assert_outcomes(passed=2)
 
 
-@pytest.mark.slow
 @pytest.mark.usefixtures("flux_python")
 def test_handle_needs_no_setting(run: Run) -> None:
     source = """
@@ -72,7 +69,6 @@ def test_handle_needs_no_setting(run: Run) -> None:
     run(source).assert_outcomes(passed=1)
 
 
-@pytest.mark.slow
 @pytest.mark.usefixtures("flux_python")
 def test_import_in_the_environment_of_an_instance(run: Run) -> None:
     source = """
@@ -88,7 +84,6 @@ def test_import_in_the_environment_of_an_instance(run: Run) -> None:
     run(source).assert_outcomes(passed=1)
 
 
-@pytest.mark.slow
 @pytest.mark.usefixtures("flux_python")
 def test_executor_ends_with_the_test(run: Run) -> None:
     source = """
@@ -130,7 +125,6 @@ def test_an_old_version_is_one_usage_error(
     assert "pip install 'flux-python>=0.82'" in line
 
 
-@pytest.mark.slow
 def test_without_the_wheel_there_is_a_way_to_it(pytester: pytest.Pytester) -> None:
     pytester.makepyfile(
         hide="""

@@ -19,7 +19,6 @@ def test_site(flux_instance):
 SINCE = pytest.mark.since("0.86", "it has no [fake-resources]")
 
 
-@pytest.mark.slow
 @SINCE
 def test_site_has_its_nodes_queues_and_limits(engine: str, tmp_path: Path) -> None:
     (tmp_path / "site.toml").write_text(SITE)
@@ -35,7 +34,6 @@ def test_site_has_its_nodes_queues_and_limits(engine: str, tmp_path: Path) -> No
             )
 
 
-@pytest.mark.slow
 def test_marker_finds_the_file_near_the_test(pytester: pytest.Pytester, run_pytest: Run) -> None:
     marked = f"import pytest\n@pytest.mark.flux(cluster='site.toml'){HAS_SITE}"
     pytester.makepyfile(**{"a/test_next_to_it": marked, "a/b/test_below_it": marked})
@@ -43,7 +41,6 @@ def test_marker_finds_the_file_near_the_test(pytester: pytest.Pytester, run_pyte
     run_pytest("--flux-broker=embedded").assert_outcomes(passed=2)
 
 
-@pytest.mark.slow
 def test_option_and_ini_setting(pytester: pytest.Pytester, run_pytest: Run) -> None:
     pytester.makepyfile(**{"a/test_it": HAS_SITE})
     (pytester.path / "a" / "site.toml").write_text(SITE)
@@ -86,7 +83,6 @@ def test_flux_start(tmp_path: Path) -> None:
     assert subprocess.check_output(command, stdin=subprocess.DEVNULL, text=True) == "gpu1\n"
 
 
-@pytest.mark.slow
 def test_lost_fake_node_is_no_reason_to_skip(pytester: pytest.Pytester, run_pytest: Run) -> None:
     (pytester.path / "site.toml").write_text(SITE)
     pytester.makepyfile("""

@@ -20,7 +20,6 @@ def project(pytester: pytest.Pytester) -> pytest.Pytester:
     return pytester
 
 
-@pytest.mark.slow
 @pytest.mark.usefixtures("project")
 def test_project(run_pytest: Run) -> None:
     result = run_pytest("--flux-broker=embedded")

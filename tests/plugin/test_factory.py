@@ -7,7 +7,6 @@ import pytest
 from tests.plugin.conftest import Run
 
 
-@pytest.mark.slow
 def test_every_scope(run: Run) -> None:
     result = run(
         """
@@ -123,7 +122,6 @@ def test_fixture_that_is_the_first_to_ask_for_the_factory(run: Run) -> None:
     result.assert_outcomes(passed=2)
 
 
-@pytest.mark.slow
 def test_an_instance_started_inside_environ_outlives_the_other(run: Run) -> None:
     source = """
         import os, pytest_flux

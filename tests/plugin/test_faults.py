@@ -7,7 +7,6 @@ import pytest
 from tests.plugin.conftest import Run
 
 
-@pytest.mark.slow
 def test_brokers_one_by_one(run: Run) -> None:
     result = run(
         """
@@ -86,7 +85,6 @@ def test_what_a_test_can_do(run: Run) -> None:
     result.assert_outcomes(passed=1)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("scope", ["function", "module"])
 def test_marker_for_faults(run: Run, scope: str) -> None:
     result = run(
@@ -142,7 +140,6 @@ def test_marker_for_faults(run: Run, scope: str) -> None:
     )
 
 
-@pytest.mark.slow
 def test_no_bindings_is_a_loud_skip(run: Run) -> None:
     result = run(
         """

@@ -104,7 +104,6 @@ def test_a_skipped_subtest_skips_no_test(run: Run, pytester: pytest.Pytester) ->
     assert names(data, "failed") == {"test[False]"}
 
 
-@pytest.mark.slow
 def test_what_still_runs_at_the_end_is_there(run: Run, pytester: pytest.Pytester) -> None:
     run(SUITE, "--flux-report=deep/page.html", "--flux-scope=session", "-x")
     data = page_of(pytester, "deep/page.html")
@@ -113,7 +112,6 @@ def test_what_still_runs_at_the_end_is_there(run: Run, pytester: pytest.Pytester
     assert {job["result"] for job in instance["jobs"]} == {"COMPLETED", "FAILED"}
 
 
-@pytest.mark.slow
 def test_rank_0_is_dead(run: Run, pytester: pytest.Pytester) -> None:
     result = run(
         """
@@ -151,7 +149,6 @@ CLOCK = """
 """
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("scope", ["function", "module"])
 def test_times_are_by_the_clock_of_the_instance(run: Run, pytester: pytest.Pytester, scope: str) -> None:
     result = run(CLOCK, "--flux-report=page.html", f"--flux-scope={scope}", "-p", "no:randomly")
@@ -171,7 +168,6 @@ def test_times_are_by_the_clock_of_the_instance(run: Run, pytester: pytest.Pytes
     assert "refuse(" in data["tests"][-1]["text"]
 
 
-@pytest.mark.slow
 def test_log_of_a_test_that_moves_time_in_chromium(run: Run, pytester: pytest.Pytester, tmp_path: Path) -> None:
     run(CLOCK, "--flux-report=page.html")
     shown = open_page(pytester.path / "page.html", tmp_path, "#test=test_it.py%3A%3Atest_two")
@@ -181,7 +177,6 @@ def test_log_of_a_test_that_moves_time_in_chromium(run: Run, pytester: pytest.Py
     assert shown.count('<line class="fault"') == 1
 
 
-@pytest.mark.slow
 def test_a_late_error_does_not_make_its_test_longer(run: Run, pytester: pytest.Pytester) -> None:
     source = """
         import pytest
@@ -197,7 +192,6 @@ def test_a_late_error_does_not_make_its_test_longer(run: Run, pytester: pytest.P
     assert culprit["ended"] <= following["started"]
 
 
-@pytest.mark.slow
 def test_path_is_checked(run: Run, pytester: pytest.Pytester) -> None:
     result = run("def test(): pass", f"--flux-report={pytester.path}")
     result.stderr.fnmatch_lines(["*--flux-report=*is a directory*"])
@@ -205,7 +199,6 @@ def test_path_is_checked(run: Run, pytester: pytest.Pytester) -> None:
     result.stderr.fnmatch_lines(["*--flux-report=test_it.py/page.html: *test_it.py is not a directory"])
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("outcome", ["passed", "failed"])
 def test_a_page_that_cannot_be_written_hides_no_failure(run: Run, outcome: str) -> None:
     source = f"""
@@ -222,7 +215,6 @@ def test_a_page_that_cannot_be_written_hides_no_failure(run: Run, outcome: str) 
     assert result.ret == (pytest.ExitCode.TESTS_FAILED if outcome == "failed" else pytest.ExitCode.USAGE_ERROR)
 
 
-@pytest.mark.slow
 def test_link_in_pytest_html(run: Run, pytester: pytest.Pytester, monkeypatch: pytest.MonkeyPatch) -> None:
     pytest.importorskip("pytest_html", reason="pytest-html is not installed")
     monkeypatch.delenv("PYTEST_ADDOPTS")

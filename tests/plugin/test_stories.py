@@ -171,7 +171,6 @@ def story(text: str) -> str:
     return "\n".join([*errors, *("\n".join(section) for section in sorted(sections))]) + "\n"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("name", GOLDEN)
 def test_the_whole_story(run: Run, name: str) -> None:
     source, golden = GOLDEN[name]

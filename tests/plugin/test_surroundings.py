@@ -35,7 +35,6 @@ def test_modules_of_the_tests_are_none_of_the_instances(pytester: pytest.Pyteste
     pytester.runpytest_subprocess("--flux-broker=embedded", "-p", "no:cacheprovider").assert_outcomes(passed=1)
 
 
-@pytest.mark.slow
 @pytest.mark.skipif(sys.platform != "linux", reason="other systems need psutil to look at processes")
 def test_a_project_with_a_psutil_of_its_own(pytester: pytest.Pytester) -> None:
     pytester.makepyfile(psutil="mine = 1", test_it="def test_it(flux_instance): pass")
@@ -64,7 +63,6 @@ def test_a_project_with_names_of_the_standard_library(
     result.assert_outcomes(passed=1)
 
 
-@pytest.mark.slow
 @pytest.mark.skipif(sys.platform == "darwin", reason="names of files are Unicode there")
 @pytest.mark.parametrize("personality", ["full", "system"])
 def test_temporary_directories_of_any_bytes(
@@ -160,7 +158,6 @@ def test_unittest(run: Run) -> None:
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="mounts as on Linux")
-@pytest.mark.slow
 def test_file_systems_that_run_no_programs(run: Run, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """TMPDIR mounted with noexec."""
     place = Path(f"/tmp/{os.urandom(3).hex()}")

@@ -60,6 +60,7 @@ def scramble(data: bytearray, dice: random.Random) -> bytes:
 DAMAGES = (truncate, flip, tear, scramble)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("damage", DAMAGES)
 @pytest.mark.parametrize(
     "compress",

@@ -60,6 +60,7 @@ def test_only_a_sync_fails(disk: Path, where: str) -> None:
     assert done.returncode == (1 if "statedir" in where else 0)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("removed", ["kvs content-sqlite content", "content-sqlite content kvs"])
 def test_rc3_cannot_write(disk: Path, removed: str) -> None:
     """The exit code tells that data was lost, whichever module had it."""

@@ -103,6 +103,7 @@ MADE: dict[Callable[[Maker], None], str] = {
 LARGE = (repeated, inflated, countless)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "make",
     [pytest.param(make, marks=[pytest.mark.slow, pytest.mark.soak]) if make in LARGE else make for make in MADE],

@@ -56,6 +56,7 @@ def test_mistakes_have_a_place(text: str, complaint: str) -> None:
     assert complaint in str(error.value)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("start", "repeated"), [("", "node/"), ("core{a:", "{a:"), ("core{a:", "[")])
 def test_levels_are_limited(start: str, repeated: str) -> None:
     with pytest.raises(ValueError, match="too many levels"):

@@ -11,6 +11,7 @@ from pytest_flux.system import process_table
 pytestmark = pytest.mark.skipif(not process_table.has_proc(), reason="no /proc")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("size", [1, 100_000])
 def test_the_environment_is_complete_during_exec(size):
     script, value = 'exec /bin/sh -c "$0" "$0"', "x" * size

@@ -51,6 +51,7 @@ def test_together(shared: dict[str, str | None], part: str) -> None:
     check(shared[part])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "part", [*parts_of("ALONE"), *(pytest.param(part, marks=pytest.mark.slow) for part in parts_of("LONG"))]
 )

@@ -77,6 +77,7 @@ _NAMES = [
 ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", _NAMES)
 def test_our_commands_print_what_the_real_ones_do(
     name: str,

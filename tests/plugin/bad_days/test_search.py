@@ -36,7 +36,6 @@ TOOL = """
 """
 
 
-@pytest.mark.slow
 def test_the_smallest_day_is_shown(run: Run) -> None:
     result = run(
         TOOL
@@ -170,7 +169,6 @@ def test_failures_without_a_reason_in_the_day(run: Run) -> None:
     )
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("options", "text"),
     [
@@ -253,7 +251,6 @@ def test_a_time_limit_is_for_one_test(run: Run) -> None:
     result.assert_outcomes(passed=2)
 
 
-@pytest.mark.slow
 def test_each_run_starts_afresh(run: Run) -> None:
     result = run(
         '''
@@ -280,7 +277,6 @@ def test_each_run_starts_afresh(run: Run) -> None:
 
 
 @pytest.mark.skipif(pytest.version_tuple < (9,), reason="subtests are new in pytest 9")
-@pytest.mark.slow
 def test_subtests(run: Run) -> None:
     result = run(
         """
@@ -308,7 +304,6 @@ def test_subtests(run: Run) -> None:
     assert "survived" not in result.stdout.str()
 
 
-@pytest.mark.slow
 def test_flaky_tests_get_their_reruns_on_each_day(run: Run) -> None:
     pytest.importorskip("pytest_rerunfailures")
     result = run(

@@ -79,7 +79,6 @@ def test_leaks_are_put_right_and_named(run: Run, leak: str, told: str, same: boo
         )
 
 
-@pytest.mark.slow
 def test_jobs_that_end_while_they_are_cancelled(run: Run) -> None:
     result = run(
         "def test(flux_instance): flux_instance.run('flux submit --cc=1-50 sleep 0.1', check=True)\n",
@@ -148,7 +147,6 @@ def test_what_fixtures_clean_up_is_not_a_leak(run: Run) -> None:
     result.assert_outcomes(passed=2)
 
 
-@pytest.mark.slow
 def test_jobs_of_fixtures_stay(run: Run) -> None:
     """Also those that have ended, although later ones are purged."""
     source = """
@@ -168,7 +166,6 @@ def test_jobs_of_fixtures_stay(run: Run) -> None:
     run(source, "--flux-scope=module").assert_outcomes(passed=3)
 
 
-@pytest.mark.slow
 def test_jobs_that_have_ended_are_no_leak_but_gone(run: Run) -> None:
     result = run(
         """
@@ -184,7 +181,6 @@ def test_jobs_that_have_ended_are_no_leak_but_gone(run: Run) -> None:
     result.assert_outcomes(passed=2)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("scope", "count"), [("function", 4), ("class", 3), ("module", 2), ("session", 1)])
 def test_scopes(run: Run, pytester: pytest.Pytester, scope: str, count: int) -> None:
     pytester.makepyfile(test_other="def test_four(flux_instance): open('uris', 'a').write(flux_instance.uri + '\\n')")
@@ -247,13 +243,11 @@ def test_one_warm_instance_for_each_shape(run: Run, pytester: pytest.Pytester, s
 
 
 @pytest.mark.skipif(find_spec("pytest_randomly") is None, reason="pytest-randomly is not installed")
-@pytest.mark.slow
 def test_in_any_order(run: Run, pytester: pytest.Pytester) -> None:
     run(SHAPES, "--flux-scope=session", "-p", "pytest_randomly").assert_outcomes(passed=11)
     assert len(set(uris(pytester))) == 3
 
 
-@pytest.mark.slow
 def test_least_recently_used_ones_end(run: Run, pytester: pytest.Pytester) -> None:
     result = run(
         """
@@ -288,7 +282,6 @@ def test_least_recently_used_ones_end(run: Run, pytester: pytest.Pytester) -> No
     assert len(set(uris(pytester))) == 3
 
 
-@pytest.mark.slow
 def test_harmful_tests_get_their_own(run: Run, pytester: pytest.Pytester) -> None:
     result = run(
         """
@@ -324,7 +317,6 @@ def test_harmful_tests_get_their_own(run: Run, pytester: pytest.Pytester) -> Non
     result.stdout.fnmatch_lines(["*KVS key a"])
 
 
-@pytest.mark.slow
 def test_errors_and_skips_are_not_those_of_another_shape(run: Run) -> None:
     result = run(
         """
@@ -345,7 +337,6 @@ def test_errors_and_skips_are_not_those_of_another_shape(run: Run) -> None:
     assert outcomes["passed"] + outcomes.get("skipped", 0) == 2
 
 
-@pytest.mark.slow
 def test_a_set_up_that_is_interrupted_is_tried_again(run: Run, pytester: pytest.Pytester) -> None:
     # As pytest-timeout does, whose signal may come at any moment.
     pytester.makeconftest(
@@ -365,7 +356,6 @@ def test_a_set_up_that_is_interrupted_is_tried_again(run: Run, pytester: pytest.
     run(source, "--flux-scope=session").assert_outcomes(passed=1, errors=1)
 
 
-@pytest.mark.slow
 def test_fixtures_that_depend_on_it_follow(run: Run) -> None:
     result = run(
         """
@@ -406,7 +396,6 @@ def test_keys_of_a_restored_instance_stay(run: Run) -> None:
     result.assert_outcomes(passed=1)
 
 
-@pytest.mark.slow
 def test_what_a_wide_fixture_has_prepared_is_there_for_all_its_tests(run: Run) -> None:
     result = run(
         """
@@ -443,7 +432,6 @@ def test_what_a_wide_fixture_has_prepared_is_there_for_all_its_tests(run: Run) -
     result.stdout.fnmatch_lines(["test_it.py::test_first: flux_instance: KVS key other"])
 
 
-@pytest.mark.slow
 def test_what_a_wide_fixture_has_left_that_failed_is_gone(run: Run) -> None:
     result = run(
         """
@@ -463,7 +451,6 @@ def test_what_a_wide_fixture_has_left_that_failed_is_gone(run: Run) -> None:
     result.assert_outcomes(passed=1, errors=2)
 
 
-@pytest.mark.slow
 def test_each_parameter_of_a_wide_fixture_begins_anew(run: Run) -> None:
     result = run(
         """
@@ -488,7 +475,6 @@ def test_each_parameter_of_a_wide_fixture_begins_anew(run: Run) -> None:
     assert told == [f"test_it.py::test_culprit[{name}]: flux_instance: KVS key left" for name in ("one", "two")]
 
 
-@pytest.mark.slow
 def test_wide_fixtures_with_parameters_end_in_any_order(run: Run, pytester: pytest.Pytester) -> None:
     pytester.makepyfile(
         test_later="""
@@ -527,7 +513,6 @@ def test_wide_fixtures_with_parameters_end_in_any_order(run: Run, pytester: pyte
     result.assert_outcomes(passed=9)
 
 
-@pytest.mark.slow
 def test_a_fixture_that_overrides_the_instance_can_prepare_it(run: Run) -> None:
     result = run(
         """
@@ -626,7 +611,6 @@ def test_other_fixtures_that_use_request_change_nothing(run: Run) -> None:
     result.assert_outcomes(passed=4)
 
 
-@pytest.mark.slow
 def test_an_interrupted_connection_is_no_leak(run: Run) -> None:
     result = run(
         """
@@ -650,7 +634,6 @@ def test_an_interrupted_connection_is_no_leak(run: Run) -> None:
     )
 
 
-@pytest.mark.slow
 def test_restart_that_fails_is_tried_again(run: Run) -> None:
     result = run(
         """
@@ -673,7 +656,6 @@ def test_restart_that_fails_is_tried_again(run: Run) -> None:
     result.assert_outcomes(passed=2, errors=1)
 
 
-@pytest.mark.slow
 def test_what_a_fixture_has_prepared_comes_back_with_a_new_instance(run: Run) -> None:
     result = run(
         """
@@ -706,7 +688,6 @@ def test_what_a_fixture_has_prepared_comes_back_with_a_new_instance(run: Run) ->
     result.assert_outcomes(passed=3)
 
 
-@pytest.mark.slow
 def test_a_fixture_that_cannot_clean_up_is_the_fault_of_who_broke_its_instance(run: Run) -> None:
     result = run(
         """
@@ -729,7 +710,6 @@ def test_a_fixture_that_cannot_clean_up_is_the_fault_of_who_broke_its_instance(r
     )
 
 
-@pytest.mark.slow
 def test_a_broker_that_is_killed_by_a_test_that_does_not_use_it(run: Run) -> None:
     result = run(
         """
@@ -764,7 +744,6 @@ def test_a_broker_that_is_killed_by_a_test_that_does_not_use_it(run: Run) -> Non
     assert result.outlines.count(told) == 2
 
 
-@pytest.mark.slow
 def test_what_fixtures_have_prepared_is_put_back(run: Run) -> None:
     result = run(
         """
@@ -811,7 +790,6 @@ def test_what_fixtures_have_prepared_is_put_back(run: Run) -> None:
     assert "test_ends:" not in result.stdout.str()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("scope", ["module", "session"])
 def test_what_a_wide_fixture_leaves_is_the_fault_of_no_test(run: Run, scope: str) -> None:
     result = run(

@@ -69,7 +69,6 @@ def jobs_of(instance: pytest_flux.FluxInstance) -> list[tuple[int, bool]]:
     return [(job["ntasks"], job["success"]) for job in jobs]
 
 
-@pytest.mark.slow
 def test_workers_are_the_tasks_of_one_job(
     run: Run, pytester: pytest.Pytester, inside: pytest_flux.FluxInstance
 ) -> None:

@@ -10,6 +10,7 @@ from tests.embedded.broker.fluxion.workloads import POLICIES, case_of, play
 RECORDED = json.loads(Path(__file__).with_name("recorded.json").read_text())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "name",
     [name if case_of(name)[1:] in POLICIES else pytest.param(name, marks=pytest.mark.slow) for name in RECORDED],

@@ -310,6 +310,7 @@ def test_a_configuration_that_cannot_be_taken_over(make: Callable[..., Rig]) -> 
     assert rig.played.states[:3] == ["join", "config-sync", "shutdown"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "name", ["broker.quorum-warn", "broker.cleanup-timeout", "broker.shutdown-warn", "broker.shutdown-timeout"]
 )

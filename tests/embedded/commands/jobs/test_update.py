@@ -31,6 +31,7 @@ def test_durations(flux: Commands, job: str) -> None:
         assert _duration(flux, job) == result
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("words", "complaint"),
     [
