@@ -122,7 +122,7 @@ def system_sockets(environ: Mapping[str, str]) -> list[str]:
 
 
 def _runs_scripts(word: str) -> bool:
-    """Whether a word of a wrapper names a shell, Python, or a script that starts Python, such as `coverage`."""
+    """Whether a word of a wrapper names an interpreter or a script, either of which may expect the broker first."""
     from pytest_flux.system.unpatched import shutil
 
     path = shutil.which(word, os.R_OK | os.X_OK)
@@ -131,7 +131,10 @@ def _runs_scripts(word: str) -> bool:
     with open(path, "rb") as file:
         start = file.read(4096)
     name = os.path.basename(path).rstrip("0123456789.")
-    return name in ("python", "sh", "bash", "dash") or (start.startswith(b"#!") and b"python" in start)
+    if start.startswith(b"#!"):
+        # flux-start(1) runs gdb through libtool.
+        return name != "libtool" and b"gdb" not in start
+    return name in ("python", "sh", "bash", "dash")
 
 
 def _embedded() -> Engine:

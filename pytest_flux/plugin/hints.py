@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 
 from pytest_flux.simtime import reports
 from pytest_flux.system import following, stand_in
+from pytest_flux.system.login_shell import LOGIN_SHELL
 from pytest_flux.system.unpatched import open, os
 
 if TYPE_CHECKING:
@@ -26,7 +27,6 @@ _WORD = re.compile(r"[\w.+@/-]+")
 _COMMAND = re.compile(
     rf"(?:^|[;&|(]|\b(?:exec|time|then|else|do) )[ \t]*(?:\w+=\S* +)*({_WORD.pattern})", re.MULTILINE
 )
-_LOGIN_SHELL = re.compile(r"\b(ba|da|z|k|t?c)?sh (-\w+ )*(-[a-z]*l|--login)")
 _PYTHON = re.compile(r"python[\d.]*")
 _BYPASS = "an absolute path, or a direct call after a change of PATH, misses a stand-in: use its .path or `flux run`"
 _BLOCKED_LIBFLUX = (
@@ -102,7 +102,7 @@ def _called_only_by_others(instance: FluxInstance) -> Iterator[str]:
 
 def _lost_in_login_shell(instance: FluxInstance) -> Iterator[str]:
     for job in islice(_started(instance.jobs), _MAX_JOBS):
-        if job.returncode == _NOT_FOUND and _LOGIN_SHELL.search(_text_of(job)):
+        if job.returncode == _NOT_FOUND and re.search(LOGIN_SHELL, _text_of(job)):
             yield f"Job {job} could not find a command in a login shell, whose profile may have replaced PATH."
             yield "For an installed `flux`, add its directory in the profile, or use broker='embedded'."
             yield "For stand-ins, use bash; if the profile sets BASH_ENV, also start pytest from a login shell."

@@ -31,6 +31,8 @@ _LMOD_HOOK = {
 }
 _sets_bash_env: dict[str, bool] = {}
 """Cached for each file in _PROFILES."""
+LOGIN_SHELL = r"\b(ba|da|z|k|t?c)?sh (-\w+ )*(-[a-z]*l|--login)"
+"""The pattern of a command or first line that starts a login shell."""
 
 
 def kept_directories(environ: Mapping[str, str]) -> list[str]:
@@ -44,15 +46,12 @@ def keep_directories(environ: MutableMapping[str, str], directories: Sequence[st
         del environ["BASH_ENV"]
         if _USERS_SCRIPT in environ:
             environ["BASH_ENV"] = environ.pop(_USERS_SCRIPT)
-    for name in (_DIRECTORIES, _USERS_SCRIPT, *_LMOD_HOOK):
+    for name in (_DIRECTORIES, _USERS_SCRIPT):
         environ.pop(name, None)
     if directories:
         if "BASH_ENV" in environ:
             environ[_USERS_SCRIPT] = environ["BASH_ENV"]
         environ.update({"BASH_ENV": SCRIPT, _DIRECTORIES: os.pathsep.join(directories)})
-        if _profile_sets_bash_env():
-            # Not elsewhere, because tools that copy their environment may never have met an exported function.
-            environ.update(_LMOD_HOOK)
 
 
 def keep_our_flux(environ: MutableMapping[str, str]) -> None:
@@ -68,12 +67,33 @@ def keep_our_commands(environ: MutableMapping[str, str], flux_directory: str) ->
     keep_directories(environ, [place for place in places if place in ours])
 
 
+def lmod_hook(argv: Sequence[str], cwd: str) -> dict[str, str]:
+    """The variables to add for a command, if it or a script among its words starts a login shell that loads Lmod.
+
+    Other commands must not get them: a tool that writes its environment to a script may fail on a function.
+    """
+    if not _profile_sets_bash_env():
+        return {}
+    import re
+
+    texts = [" ".join(argv), *(_start_of(os.path.join(cwd, word)) for word in argv)]
+    return _LMOD_HOOK if any(re.search(LOGIN_SHELL, text) for text in texts) else {}
+
+
 def _profile_sets_bash_env() -> bool:
     if not _sets_bash_env and os.access(_PROFILES, os.R_OK):
-        for name in os.listdir(_PROFILES):
-            try:
-                with open(f"{_PROFILES}/{name}", "rb") as file:
-                    _sets_bash_env[name] = b"BASH_ENV=" in file.read()
-            except OSError:
-                continue
+        _sets_bash_env.update(
+            {name: "BASH_ENV=" in _start_of(f"{_PROFILES}/{name}") for name in os.listdir(_PROFILES)}
+        )
     return any(_sets_bash_env.values())
+
+
+def _start_of(path: str) -> str:
+    try:
+        # Files in /proc have no size, and reading them may block.
+        if os.path.isfile(path) and os.path.getsize(path):
+            with open(path, "rb") as file:
+                return file.read(8192).decode(errors="replace")
+    except OSError:
+        pass
+    return ""

@@ -64,6 +64,8 @@ def profile(tmp_path, monkeypatch):
     """A profile that replaces PATH, and puts an installed Flux on it."""
     (tmp_path / ".bash_profile").write_text(f"PATH={install_flux(tmp_path, tmp_path)}:/usr/bin:/bin\n")
     monkeypatch.setenv("HOME", str(tmp_path))
+    # As after a login, so that an installed Lmod leaves BASH_ENV alone.
+    monkeypatch.setenv("MODULEPATH_ROOT", "/")
 
 
 @pytest.mark.slow

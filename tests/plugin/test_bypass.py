@@ -95,7 +95,9 @@ def test_a_direct_call_beside_a_task_is_reported(run, apps):
 
 
 @pytest.mark.skipif(not shutil.which("bash"), reason="needs bash")
-def test_login_shells(run, engine):
+def test_login_shells(run, engine, monkeypatch):
+    # As after a login, so that an installed Lmod leaves BASH_ENV alone.
+    monkeypatch.setenv("MODULEPATH_ROOT", "/")
     source = """
         import pytest
 

@@ -121,6 +121,11 @@ def test_a_required_flux_must_be_reached(run, options, code):
     assert (result.ret, result.stdout.str().count("--flux-require=system failed")) == (code, code)
 
 
+def test_start_reaches_the_required_flux(run):
+    source = SOURCE + "\n    def test_start(): pytest_flux.start().stop()"
+    assert run(source, "--flux-require=system", "-k", "clock or test_start").ret == 0
+
+
 def test_an_attached_instance_counts_as_what_it_is(run, engine, monkeypatch):
     monkeypatch.delenv("FLUX_EXEC_PATH")
     with pytest_flux.start(broker=engine) as flux:

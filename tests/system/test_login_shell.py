@@ -24,6 +24,7 @@ def bash(tmp_path):
         environ = {"HOME": str(tmp_path), "PATH": f"{tmp_path}/ours:{os.defpath}", **variables}
         if is_ours:
             login_shell.keep_our_flux(environ)
+            environ |= login_shell.lmod_hook(["bash", *arguments], str(tmp_path))
         # Undo the machine's own profile.
         (tmp_path / ".bash_profile").write_text(
             f"PATH={os.defpath} BASH_ENV={environ.get('BASH_ENV', '')}\n{profile}"
@@ -62,7 +63,8 @@ def test_a_profile_that_sets_bash_env(bash, monkeypatch, tmp_path):
     (tmp_path / "lmod.sh").write_text("export BASH_ENV=~/init PATH=/nowhere\n. ~/init\n")
     (tmp_path / "init").write_text("unalias ml 2>/dev/null; echo init\n")
     assert bash("-lc", "exec flux", profile=". ~/lmod.sh")[:2] == (0, "init\ninit\nours\n")
-    assert bash("-c", "alias a=b; unalias a; alias") == (0, "", "")
+    assert bash("--noprofile", "-lc", "alias a=b; unalias a; alias") == (0, "", "")
+    assert "BASH_FUNC" not in bash("-c", "env")[1]
 
 
 def test_a_submitted_login_shell_finds_flux(tmp_path, no_flux_on_path):

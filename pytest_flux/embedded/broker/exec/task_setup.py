@@ -48,6 +48,7 @@ from pytest_flux.system.clock_socket import with_clock
 from pytest_flux.system.fake_node import CONDENSED_HOSTS, node_environ
 from pytest_flux.system.limits import KINDS
 from pytest_flux.system.login_node import SYSTEM_URI, log_out
+from pytest_flux.system.login_shell import lmod_hook
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -239,9 +240,10 @@ class TaskSetup:
             environ |= {"PMI_FD": str(pmi), "PMI_RANK": str(rank), "PMI_SIZE": str(self.pmi_size)}
             environ |= self._open_mpi_variables
         command = self._jobspec["tasks"][0]["command"]
+        argv = [self._tags.render(word, node=self._shell, task=task) for word in command]
         return Program(
-            [self._tags.render(word, node=self._shell, task=task) for word in command],
-            environ,
+            argv,
+            environ | lmod_hook(argv, self._cwd),
             self._cwd,
             None if options.is_set(self._options, "nosetpgrp") else 0,
             self._limits,
