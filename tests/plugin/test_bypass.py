@@ -39,7 +39,6 @@ def test_a_cleared_environment_and_a_large_job(apps):
             assert flux.run(command).stdout == "stand-in\n", command
 
 
-@pytest.mark.slow
 @pytest.mark.skipif(not os.path.exists(LMOD), reason="needs Lmod")
 def test_module_load(engine, apps):
     (apps / "app.lua").write_text(f'prepend_path("PATH", "{apps}")')

@@ -1,9 +1,6 @@
 """The report of a failed test says where virtual time may be the cause."""
 
-import pytest
 
-
-@pytest.mark.slow
 def test_python_that_saw_the_real_date(run):
     source = """
         import sys, pytest
