@@ -149,9 +149,9 @@ class Member(Follower):
         """
         if not self._is_being_killed:
             self._is_being_killed = True
-            self._start_helper(self._flow_while_clock_stands)
+            self._start_helper(self._run_while_clock_stands)
 
-    def _flow_while_clock_stands(self) -> None:
+    def _run_while_clock_stands(self) -> None:
         fields, begin, real = self.board.fields, self.now, time.monotonic_ns()
         seen = fields[shared.NOW]
         while True:

@@ -121,7 +121,8 @@ class StallWatch:
         blocked.acquire()
         running.acquire()
         _thread.start_new_thread(watch, ())
-        _watches[self] = stop if not may_ask else list
+        # The watch of a blocked call stays, because a fork then comes from a second thread anyway.
+        _watches[self] = lambda: [] if may_ask else stop()
         try:
             yield
         finally:

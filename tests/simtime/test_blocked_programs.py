@@ -38,6 +38,7 @@ sender.wait()
 """
 
 
+@pytest.mark.skipif(not hasattr(signal, "sigtimedwait"), reason="needs sigtimedwait")
 def test_sigtimedwait_ends_with_its_timeout_or_a_signal(flux):
     assert output_of(SIGNALS) == ["None", "20", "True", "30", "False"]
 
