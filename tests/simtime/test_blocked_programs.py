@@ -14,7 +14,7 @@ from tests.simtime.test_members import output_of
 
 pytest.importorskip("time_machine")
 
-pytestmark = [pytest.mark.slow, pytest.mark.skipif(sys.platform != "linux", reason="needs /proc and GNU find")]
+pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="needs /proc and GNU find")
 
 instance = flux_instance(broker="embedded", clock="manual", scope="module")
 

@@ -14,7 +14,7 @@ from pytest_flux.simtime import job_pipes
 
 pytest.importorskip("time_machine")
 
-pytestmark = [pytest.mark.slow, pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")]
+pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")
 
 flux = flux_instance(broker="embedded", clock="manual")
 

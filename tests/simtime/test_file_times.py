@@ -82,7 +82,6 @@ def test_files_age_between_blocks(instance, tmp_path):
     assert ages == pytest.approx([36000, 0], abs=1)
 
 
-@pytest.mark.slow
 @gnu
 def test_the_age_of_a_file_in_a_script(flux, tmp_path):
     script = """touch old; sleep 1h; touch new; now=$(date +%s)
@@ -121,7 +120,6 @@ def test_a_stamp_in_the_future_becomes_past_on_disk(flux, tmp_path):
     assert first.stat().st_mtime == pytest.approx(moment, abs=0.001)
 
 
-@pytest.mark.slow
 @gnu
 def test_dates_in_the_arguments_and_the_output_of_commands(tmp_path):
     script = """set -e; touch first; sleep 5h; touch -d '2 hours ago' past; touch -d '+1 hour' future; touch now
@@ -144,7 +142,6 @@ def test_dates_in_the_arguments_and_the_output_of_commands(tmp_path):
 
 
 @gnu
-@pytest.mark.slow
 def test_a_new_file_from_an_archive_is_not_old(instance, tmp_path):
     # Whether the clock has jumped in the second of the stamp, and so whether there is a warning, is chance.
     script = "sleep 3d; echo x > a; tar cf archive a; rm a; tar xf archive\n"
@@ -178,7 +175,6 @@ def test_a_real_stamp_that_is_copied_does_not_change_the_original(flux, tmp_path
 
 
 @gnu
-@pytest.mark.slow
 def test_the_birth_of_a_file(flux, tmp_path):
     birth, change = map(int, flux.run("sleep 1h; touch a; stat -c '%W %Y' a", cwd=tmp_path).stdout.split())
     # Some file systems do not record it.
@@ -186,14 +182,12 @@ def test_the_birth_of_a_file(flux, tmp_path):
 
 
 @gnu
-@pytest.mark.slow
 def test_ages_at_their_limits(flux, tmp_path):
     script = "touch -d '+2 years' future; touch new; sleep 2d; find new -mtime +1; find future -newer new"
     assert flux.run(script, cwd=tmp_path).stdout.split() == ["new", "future"]
 
 
 @gnu
-@pytest.mark.slow
 def test_find_knows_a_virtual_time_from_an_archive(flux, tmp_path):
     # tar sets the stamp that tarfile has recorded in the same way.
     (tmp_path / "a").touch()

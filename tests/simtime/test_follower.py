@@ -82,7 +82,6 @@ def test_another_instance_keeps_its_time_to_itself(instance: FluxInstance) -> No
         assert now() == begin
 
 
-@pytest.mark.slow
 def test_time_does_not_jump_over_a_wait_for_another_instance(instance: FluxInstance) -> None:
     with start(broker="embedded") as other, instance.clock.follow():
         instance.submit_mock("1h")
@@ -212,7 +211,6 @@ def test_threads(instance: FluxInstance) -> None:
         assert (now() - begin).total_seconds() == 14 * 3600
 
 
-@pytest.mark.slow
 def test_a_thread_outlives_the_statement(instance: FluxInstance) -> None:
     """Its deadlines are hours away on the real clock."""
     stop, nothing = threading.Event(), queue.Queue[None]()
@@ -344,7 +342,6 @@ def test_a_wait_without_end_fails(instance: FluxInstance) -> None:
         threading.Event().wait()
 
 
-@pytest.mark.slow
 def test_idle_threads_of_an_older_pool_wait(instance: FluxInstance) -> None:
     """Otherwise, this test would not end."""
     with ThreadPoolExecutor(2) as pool:
@@ -355,7 +352,6 @@ def test_idle_threads_of_an_older_pool_wait(instance: FluxInstance) -> None:
         assert pool.submit(now).result().year > 2000
 
 
-@pytest.mark.slow
 def test_one_instance_at_a_time(instance: FluxInstance) -> None:
     with start(broker="embedded", clock="manual") as other, instance.clock.follow():
         with instance.clock.follow():

@@ -55,7 +55,6 @@ def test_a_child_sees_the_clocks_of_the_test(flux):
     assert (today, formatted, module) == (time.strftime("%F"), time.strftime("%F"), "datetime")
 
 
-@pytest.mark.slow
 def test_the_waits_of_a_child_are_virtual(flux):
     script = """
         import asyncio, multiprocessing, select, subprocess, threading, time
@@ -170,7 +169,6 @@ def test_our_commands_do_not_join(flux):
     assert "simtime" not in imports
 
 
-@pytest.mark.slow
 def test_a_survivor_returns_to_real_time(instance):
     script = """
         import time
@@ -221,7 +219,6 @@ def test_multiprocessing(pytester, method):
     assert pytester.runpython(pytester.makepyfile(script)).ret == 0
 
 
-@pytest.mark.slow
 def test_flux_start():
     script = "import sys, time; time.sleep(86400); print(time.gmtime().tm_yday); sys.exit(3)"
     launcher = [sys.executable, "-m", "pytest_flux.launcher.flux_start", "--broker=embedded", "--clock=follow"]
@@ -229,7 +226,6 @@ def test_flux_start():
     assert (done.returncode, done.stdout) == (3, "2\n")
 
 
-@pytest.mark.slow
 def test_children_of_a_killed_test_return_to_real_time(tmp_path):
     script = """
         import os, subprocess, sys, time, pytest_flux
@@ -268,7 +264,6 @@ def test_the_alarms_of_a_child_are_virtual(flux):
     assert [float(word) for word in output_of(script)] == [pytest.approx(60, abs=2), HOUR, 0]
 
 
-@pytest.mark.slow
 @pytest.mark.skipif(not process_table.has_proc(), reason="needs /proc")
 def test_a_process_that_holds_the_clock_is_named():
     with start(broker="embedded", clock="manual") as flux:
@@ -287,7 +282,6 @@ def test_a_program_with_a_preexec_fn_is_no_member(flux):
     assert time.time() - begin == HOUR
 
 
-@pytest.mark.slow
 def test_a_task_can_sleep_while_it_is_being_killed(flux):
     script = """
         import signal, sys, time
@@ -303,7 +297,6 @@ def test_a_task_can_sleep_while_it_is_being_killed(flux):
     assert job.output().stdout == b"saved True\n"
 
 
-@pytest.mark.slow
 def test_polls_that_make_time_crawl_fail_the_test(instance):
     script = "import time\nwhile True: time.sleep(0.001); print(flush=True)"
     job, clock = instance.submit_mock("1d"), type(instance.clock)(lambda: instance.client, 1.0)
@@ -335,14 +328,12 @@ def test_the_raw_and_coarse_clocks(flux, read):
     assert [float(word) for word in output_of(script)] == [HOUR] * 5
 
 
-@pytest.mark.slow
 def test_an_auto_clock_jumps_to_a_fault_beside_an_endless_job():
     with start(broker="embedded", clock="auto") as flux:
         flux.faults.add(kill(job=1, at="90m"))
         assert flux.submit(["sleep", "inf"]).wait(timeout=30).returncode != 0
 
 
-@pytest.mark.slow
 def test_stretched_polls_for_input_are_few_although_the_process_is_active(instance):
     script = """
         import os, select, threading, time
@@ -386,7 +377,6 @@ def test_run_until_sees_a_file_that_a_polling_child_creates(flux, tmp_path):
         assert time.time() - begin == HOUR
 
 
-@pytest.mark.slow
 def test_flux_executor_shuts_down_with_its_last_job(flux):
     pytest.importorskip("flux.job")
     script = """
@@ -401,7 +391,6 @@ def test_flux_executor_shuts_down_with_its_last_job(flux):
     assert time.time() - begin == HOUR
 
 
-@pytest.mark.slow
 def test_the_command_that_advances_the_clock_skips_no_deadline(flux):
     job = flux.submit(python("import time\nfor _ in range(3): time.sleep(600)"), time_limit="1h")
     begin = time.time()
@@ -444,7 +433,6 @@ def test_days_count_from_the_virtual_date(text, day):
     assert subprocess.check_output(["date", *arguments], text=True).strip() == day
 
 
-@pytest.mark.slow
 @pytest.mark.skipif(not shutil.which("timeout", path=os.defpath), reason="needs timeout(1)")
 def test_only_a_few_bare_seconds_around_python_guard_against_a_hang(flux):
     hour = python("import time; time.sleep(3600)")
@@ -481,7 +469,6 @@ def sees_timeouts():
     return os.uname().machine in real_sleep._WAITS and bool(process_table.read_file("self", "syscall"))
 
 
-@pytest.mark.slow
 @pytest.mark.skipif(not (sees_timeouts() and shutil.which("perl")), reason="needs perl, and /proc/PID/syscall")
 def test_time_does_not_jump_over_the_timeout_of_a_program_that_cannot_join(flux):
     script = """$pid = open(P, "-|", "sleep", "1h"); vec($in, fileno(P), 1) = 1;
@@ -489,7 +476,6 @@ def test_time_does_not_jump_over_the_timeout_of_a_program_that_cannot_join(flux)
     assert flux.run(["perl", "-e", script], check=True).stdout == "0"
 
 
-@pytest.mark.slow
 @pytest.mark.skipif(not sees_timeouts(), reason="needs /proc/PID/syscall")
 def test_a_child_can_wait_for_its_alarm(flux):
     script = "from signal import *; pthread_sigmask(SIG_BLOCK, [SIGALRM]); alarm(3600); sigwait([SIGALRM])"
@@ -498,7 +484,6 @@ def test_a_child_can_wait_for_its_alarm(flux):
     assert time.time() - begin == HOUR
 
 
-@pytest.mark.slow
 def test_time_does_not_jump_over_an_orphan_of_a_job(flux, tmp_path):
     job = flux.submit("( (/bin/sleep 0.5; touch done) & ); sleep 1h; test -e done", cwd=tmp_path)
     assert job.wait() == 0

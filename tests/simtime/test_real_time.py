@@ -108,7 +108,6 @@ def test_alarms(flux):
         signal.setitimer(signal.ITIMER_REAL, *previous)
 
 
-@pytest.mark.slow
 def test_earlier_threads(instance):
     def nap():
         begin = unpatched.time.monotonic()
@@ -122,7 +121,6 @@ def test_earlier_threads(instance):
             assert pool.submit(time.time).result() < YEAR_2020
 
 
-@pytest.mark.slow
 def test_our_own_timeouts(flux):
     job, begin = flux.submit(["sleep", "inf"]), unpatched.time.monotonic()
     with pytest.raises(JobTimeout):
@@ -131,7 +129,6 @@ def test_our_own_timeouts(flux):
     job.cancel()
 
 
-@pytest.mark.slow
 def test_the_kill_timeout(flux):
     job = flux.submit("trap '' TERM; sleep inf")
     time.sleep(1)

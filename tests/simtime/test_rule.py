@@ -22,7 +22,7 @@ from tests.simtime.test_members import python, sees_timeouts
 
 pytest.importorskip("time_machine")
 
-pytestmark = [pytest.mark.slow, pytest.mark.skipif(not sees_timeouts(), reason="needs /proc/PID/syscall")]
+pytestmark = [pytest.mark.skipif(not sees_timeouts(), reason="needs /proc/PID/syscall")]
 
 MODES = ("advance", "wait_all", "auto", "follow", "processes")
 COMPUTE = "import time\nwhile time.process_time() < {}: pass"
@@ -74,7 +74,9 @@ def outcome(flux, command, mode, timeout=50):
 
 @pytest.mark.filterwarnings("ignore:the clock jumps while")
 @pytest.mark.parametrize("mode", MODES)
-@pytest.mark.parametrize("job", JOBS)
+@pytest.mark.parametrize(
+    "job", [each if each in ("sleep", "alarm") else pytest.param(each, marks=pytest.mark.slow) for each in JOBS]
+)
 def test_matrix(flux, told, job, mode):
     command, status, blind, remedy = JOBS[job]
     if mode in blind:
@@ -87,12 +89,14 @@ def test_matrix(flux, told, job, mode):
 
 
 @pytest.mark.parametrize("mode", ["advance", "wait_all", "follow", "processes"])
+@pytest.mark.slow
 def test_time_stands_still_for_the_function_of_a_stand_in(flux, told, mode):
     flux.program("slow", lambda _: unpatched.time.sleep(3) or {"takes": "10m"})
     assert outcome(flux, ["slow"], mode) == "COMPLETED"
     assert (flux.jobs[0].runtime.total_seconds(), told()) == (pytest.approx(600, abs=1), [])
 
 
+@pytest.mark.slow
 def test_advance_names_a_function_that_never_returns(flux):
     def poll(_):
         called.set()
@@ -110,6 +114,7 @@ def test_advance_names_a_function_that_never_returns(flux):
         called.clear()
 
 
+@pytest.mark.slow
 def test_a_function_that_waits_for_the_test_is_no_deadlock(flux, told):
     gate = threading.Event()
     flux.program("gated", lambda _: int(not gate.wait()))
@@ -126,12 +131,14 @@ def test_a_function_can_run_a_command_that_waits_on_the_clock(flux, told, mode):
     assert flux.jobs[0].runtime.total_seconds() == pytest.approx(3600, abs=30)
 
 
+@pytest.mark.slow
 def test_a_function_can_read_from_a_process_that_sleeps(flux):
     flux.program("reader", lambda call: {"stdout": call.stdin})
     assert outcome(flux, "(sleep 1h; echo late) | reader", "advance") == "COMPLETED"
 
 
 @pytest.mark.parametrize("script", ["while :; do /bin/sleep 0.05; done", "yes | cat >/dev/null", "tail -f /dev/null"])
+@pytest.mark.slow
 def test_grace_periods_do_not_count_against_the_timeout(flux, told, script):
     job = flux.submit(script, time_limit="1h")
     job.wait("RUN")
@@ -194,6 +201,7 @@ async def wait_in_a_loop(flux):
     ],
     ids=["run", "sleep", "job", "async"],
 )
+@pytest.mark.slow
 def test_waiting_for_a_clock_that_nobody_moves(flux, block):
     flux.settings = replace(flux.settings, timeout=2)
     with pytest.raises(ClockError, match=r"nothing has moved the manual clock for 2 s.*clock\.follow"):
@@ -201,6 +209,7 @@ def test_waiting_for_a_clock_that_nobody_moves(flux, block):
 
 
 @pytest.mark.parametrize("command", ["sleep 4", "/bin/sleep 4", "flux run /bin/sleep 4", "flux run solver"])
+@pytest.mark.slow
 def test_waits_that_end_are_left_alone(flux, command):
     def move():
         while "solver" in command and not done.wait(0.4):
@@ -218,6 +227,7 @@ def test_waits_that_end_are_left_alone(flux, command):
         thread.join()
 
 
+@pytest.mark.slow
 def test_a_plain_subprocess_gets_a_message(flux, capsys):
     flux.settings = replace(flux.settings, timeout=2)
     with flux.environ(), subprocess.Popen(["flux", "run", "solver"]) as process:

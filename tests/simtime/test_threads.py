@@ -5,8 +5,6 @@ from __future__ import annotations
 import subprocess
 import sys
 
-import pytest
-
 SCRIPT = """
 import gc, random, threading, time
 from pytest_flux.simtime.threads import is_in_debugger
@@ -33,7 +31,6 @@ print("ok")
 """
 
 
-@pytest.mark.slow
 def test_looking_for_a_debugger_survives_garbage_collection():
     done = subprocess.run([sys.executable, "-c", SCRIPT], capture_output=True, text=True, check=False)
     assert (done.returncode, done.stdout, done.stderr) == (0, "ok\n", "")

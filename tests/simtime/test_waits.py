@@ -184,7 +184,6 @@ def test_immediate_errors_of_zmq(instance):
         assert (unreachable.value.errno, wrong_state.value.errno) == (zmq.EHOSTUNREACH, zmq.EFSM)
 
 
-@pytest.mark.slow
 def test_zmq_may_be_imported_inside_the_block(pytester):
     pytest.importorskip("zmq")
     script = """
@@ -197,7 +196,6 @@ def test_zmq_may_be_imported_inside_the_block(pytester):
     assert pytester.runpython(pytester.makepyfile(script)).ret == 0
 
 
-@pytest.mark.slow
 def test_time_does_not_jump_over_the_child_of_an_older_fork_server(pytester):
     script = """
         import multiprocessing.forkserver, pytest_flux

@@ -84,6 +84,7 @@ def test_the_command_gets_the_same_environment(instance):
     assert wrapped == direct
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "arguments",
     [
