@@ -17,7 +17,7 @@ from pytest_flux.client.job_follow import JobText, check_event
 from pytest_flux.client.jobs import job_id
 from pytest_flux.client.timeouts import to_seconds
 from pytest_flux.instance import job_sync
-from pytest_flux.instance.job import OTHER_NAMES, Job, JobLookupError, JobTimeout
+from pytest_flux.instance.job import OTHER_NAMES, Job, JobLookupError, JobTimeout, StalledJobTimeout
 from pytest_flux.instance.submission import Submission
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.fluid import f58
@@ -126,18 +126,24 @@ class AsyncJob(Hinting):
             try:
                 await running_loop().in_thread(watch.check)
             except ClockError as error:
-                raise ClockError(f"job {self.f58}: {error}\n{await self.story()}") from None
+                raise StalledJobTimeout(f"job {self.f58}: {error}\n{await self.story()}") from None
         return await wait(client)
 
     async def _within(self, timeout: Timeout, wait: Callable[[], Awaitable[_T]], look: Callable[[Job], _T]) -> _T:
         """Await ``wait``. After the timeout, ``look`` gets a result that is already there, or describes the job."""
         seconds = to_seconds(timeout)
+
+        async def despite_stalls() -> _T:
+            while True:
+                with suppress(StalledJobTimeout):
+                    return await wait()
+
         with suppress(TimeoutError):
-            return await running_loop().within(seconds, wait())
+            return await running_loop().within(seconds, despite_stalls())
         try:
             return await self._instance.call(lambda flux: look(flux.job(self.id)))
         except JobTimeout as error:
-            raise JobTimeout(str(error).replace("within 0 s", f"within {seconds:g} s", 1)) from None
+            raise type(error)(str(error).replace("within 0 s", f"within {seconds:g} s", 1)) from None
 
     @overload
     async def output(

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import nullcontext
 from typing import TYPE_CHECKING, Any, ClassVar, Literal, SupportsIndex, TypeVar, overload
 
 from pytest_flux.client.handle import own_time
 from pytest_flux.client.job_follow import JobText
+from pytest_flux.client.story import STANDS_STILL
 from pytest_flux.client.timeouts import to_seconds
 from pytest_flux.instance import job_sync
 from pytest_flux.instance.errors import named
@@ -14,7 +16,7 @@ from pytest_flux.instance.history.details import JobDetails
 from pytest_flux.instance.history.sources import JobSource
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.fluid import f58
-from pytest_flux.simtime.errors import ClockError
+from pytest_flux.simtime.errors import MOVE_THE_CLOCK, ClockError
 from pytest_flux.system import waiting
 from pytest_flux.system.unpatched import time
 
@@ -37,7 +39,7 @@ class JobTimeout(TimeoutError):
     __module__ = "pytest_flux"
 
 
-class JobStalled(JobTimeout, ClockError):
+class StalledJobTimeout(JobTimeout, ClockError):
     """A job waits for a clock that nobody moves."""
 
 
@@ -263,17 +265,16 @@ class Job(JobDetails):
         deadline = time.monotonic() + patience
         watch = self._stall_watch() if self._stall_watch else None
         try:
-            with self._source.answering_within(patience):
-                if watch is None:
-                    return self._name(lambda flux: ask(flux, job_sync.time_left(deadline)))
-                return watch.wait(lambda seconds: self._name(lambda flux: ask(flux, seconds)), deadline)
-        except ClockError as error:
-            if watch is None:
-                raise
-            raise JobStalled(f"job {self.f58} has not {what}: {error}\n{self.story()}") from None
+            with (
+                self._source.answering_within(patience),
+                watch.in_background(watch.explain) if watch else nullcontext(),
+            ):
+                return self._name(lambda flux: ask(flux, job_sync.time_left(deadline)))
         except TimeoutError:
-            text = f"job {self.f58} has not {what} within {patience:g} s"
-            raise JobTimeout(f"{text}\n{self.story()}") from None
+            text = f"job {self.f58} has not {what} within {patience:g} s\n{self.story()}"
+            if STANDS_STILL in text:
+                raise StalledJobTimeout(f"{text}\n{MOVE_THE_CLOCK}") from None
+            raise JobTimeout(text) from None
         except LookupError as error:
             raise JobLookupError(f"job {self.f58}: {error}\n{self.story()}") from None
 

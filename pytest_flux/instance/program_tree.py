@@ -39,7 +39,7 @@ def ending_descendants(environ: Mapping[str, str]) -> Iterator[dict[str, str]]:
 def run_unless_stalled(
     argv: Sequence[str] | str, options: dict[str, Any], uri: str, patience: float
 ) -> subprocess.CompletedProcess[str]:
-    """Like ``subprocess.run``, but end a program that has waited for a stopped clock for ``patience`` seconds."""
+    """Like ``subprocess.run``, but without a timeout, wait for a stopped clock for only ``patience`` seconds."""
     data, timeout = options.pop("input", None), options.pop("timeout")
     pipes = ["stdin"] * (data is not None) + ["stdout", "stderr"] * bool(options.pop("capture_output", False))
     if given := [name for name in pipes if options.get(name) is not None]:
@@ -53,7 +53,8 @@ def run_unless_stalled(
 
     with subprocess.Popen(argv, **options) as process:
         try:
-            with StallWatch(uri, patience, lambda: [process.pid]).in_background(give_up):
+            watch = StallWatch(uri, patience, lambda: [process.pid])
+            with watch.in_background(give_up if timeout is None else watch.explain):
                 stdout, stderr = process.communicate(data, timeout)
         except BaseException:
             process.kill()

@@ -27,7 +27,7 @@ def describe(hold: Hold) -> Hold:
     if hold.reason:
         return hold._replace(owner=hold.owner or name_process(pid))
     if hold.kind != WAITING:
-        remedy = "wait for it first, or replace it with a stand-in"
+        remedy = "let it finish, as wait_all() does for jobs, or replace it with a stand-in"
         if not hold.thread and _runs_python(pid) and b"PYTEST_FLUX_FOLLOW=" not in process_table.environment_of(pid):
             remedy += "; if it polls, use clock.follow(processes=True)"
         return hold._replace(owner=hold.owner or name_process(pid), reason="is computing", remedy=remedy)

@@ -4,6 +4,11 @@ from __future__ import annotations
 
 import errno
 
+MOVE_THE_CLOCK = (
+    "for jobs, sleep or a slow() fault to get any further, wait inside `with flux_instance.clock.follow():` (with "
+    "processes=True for a Python tool), call wait_all() or clock.advance() first, or use clock='auto'"
+)
+
 
 class ClockError(Exception):
     """The clock cannot be moved as far as requested."""

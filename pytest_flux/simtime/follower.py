@@ -9,6 +9,7 @@ from __future__ import annotations
 import math
 
 from pytest_flux.simtime import board as shared
+from pytest_flux.simtime import thresholds
 from pytest_flux.simtime.effects import Effects
 from pytest_flux.simtime.errors import ClockError
 from pytest_flux.simtime.timeline import Timeline
@@ -20,7 +21,7 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection
 
-_PROMPT, _LONG = 100, 2
+_PROMPT, _LONG = round(1000 * thresholds.WAIT_GRACE), 2
 """Real milliseconds that a thread waits for a response before it counts as waiting.
 
 The first is for requests that are answered immediately. Most responses arrive in time, which saves a survey.

@@ -11,22 +11,17 @@ import sys
 import threading
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
-from typing import Any, TypeVar
+from typing import Any
 
 from pytest_flux.client.control_connection import connect
 from pytest_flux.simtime import reports, thresholds
 from pytest_flux.simtime.arbiter import JUMP, Arbiter
-from pytest_flux.simtime.errors import ClockError
+from pytest_flux.simtime.errors import MOVE_THE_CLOCK, ClockError
 from pytest_flux.simtime.holds import UNASKED, Hold
 from pytest_flux.system import waiting
 from pytest_flux.system.unpatched import _thread, os, time
 
-_T = TypeVar("_T")
-
-_REMEDY = (
-    "for jobs, sleep or a slow() fault to get any further, wait inside `with flux_instance.clock.follow():`, "
-    "call wait_all() or clock.advance() first, or use clock='auto'"
-)
+_FEW_POLLS = 2
 
 
 def _has_other_thread() -> bool:
@@ -44,9 +39,11 @@ class StallWatch:
         self._timeout = timeout
         self._programs = programs
         self._arbiter = Arbiter()
-        # The time and the count of events at the last check.
-        self._seen = -1.0, 0
-        self._moved_at = self._worked_at = time.monotonic()
+        self._seen: dict[str, Any] = {}
+        self._cpu: dict[int, float] = {}
+        # When the clock last moved, when work was last done, and when the program was last not blocked.
+        self._moved_at = self._worked_at = self._active_at = 0.0
+        self._polls = 0
         self._has_explained = False
 
     def check(self, *, may_ask: bool = True) -> None:
@@ -62,32 +59,31 @@ class StallWatch:
                 if self._arbiter.move(holds[:-1], round(state["now"] * 1e6), due, due)[0] == JUMP:
                     reports.report_jump(holds[-1])
                     flux.rpc("clock.look", {"to": state["next"]}, nodeid=0).get(thresholds.IDLE)
-            self._judge(state, may_wait=bool(programs) or self._programs is None, is_idle=is_blocked and not holds)
+            self._judge(state, holds, may_wait=bool(programs) or self._programs is None, is_blocked=is_blocked)
 
-    def _judge(self, state: dict[str, Any], *, may_wait: bool, is_idle: bool) -> None:
-        real, before, self._seen = time.monotonic(), self._seen, (state["now"], state["job_events"])
-        if not (may_wait and state["is_stopped"]) or state["next"] is None or state["now"] != before[0]:
+    def _judge(self, state: dict[str, Any], holds: list[Hold], *, may_wait: bool, is_blocked: bool) -> None:
+        real, before, self._seen = time.monotonic(), self._seen, state
+        if not (may_wait and state["is_stopped"]) or state["next"] is None or state["now"] != before.get("now"):
             self._moved_at = real
-        wakes_soon = state["wakes_in"] is not None and state["wakes_in"] < self._timeout + thresholds.LONGEST_GRACE
-        if wakes_soon or not is_idle or self._seen != before:
-            self._worked_at = real
-        text = f"nothing has moved the manual clock for {self._timeout:g} s; {_REMEDY}"
-        if real - max(self._moved_at, self._worked_at) > self._timeout:
+        # For each hold, and each `sleep` that will soon end in real time: whether it belongs to a job.
+        soon = real + self._timeout + thresholds.LONGEST_GRACE
+        active = [each.in_job for each in holds] + [in_job for end, in_job in state["sleeps"] if end < soon]
+        cpu, self._cpu = self._cpu, {each.pid: each.cpu for each in holds}
+        computes = any(each.cpu - cpu.get(each.pid, each.cpu) > thresholds.WAIT_GRACE for each in holds)
+        if self._moved_at == real or any(active) or computes or state["job_events"] != before["job_events"]:
+            self._worked_at = self._active_at = real
+            self._polls = 0
+        elif active or not is_blocked:
+            self._active_at = real
+        # The program waits for its jobs if it is blocked on the instance, or if it keeps asking about them.
+        has_polled = state["queries"] != before.get("queries") and not _has_other_thread()
+        self._polls += has_polled
+        text = f"nothing has moved the manual clock for {self._timeout:g} s; {MOVE_THE_CLOCK}"
+        if real - (self._worked_at if has_polled and self._polls > _FEW_POLLS else self._active_at) > self._timeout:
             raise ClockError(text)
         if real - self._moved_at > self._timeout:
-            # A tool that polls its job looks like one that works.
+            # A tool that polls a file looks like one that works.
             self.explain(text)
-
-    def wait(self, attempt: Callable[[float], _T], deadline: float) -> _T:
-        """Repeat ``attempt``, which takes a timeout, until the real ``deadline`` or a stall."""
-        stalls: list[ClockError] = []
-        with self.in_background(stalls.append):
-            while (left := deadline - time.monotonic()) > self._timeout + thresholds.IDLE:
-                with suppress(TimeoutError):
-                    return attempt(self._timeout + thresholds.IDLE)
-                if stalls:
-                    raise stalls[0]
-            return attempt(max(left, 0.0))
 
     def explain(self, problem: object) -> None:
         """Write to stderr, once."""

@@ -26,6 +26,7 @@ pytestmark = [pytest.mark.skipif(not sees_timeouts(), reason="needs /proc/PID/sy
 
 MODES = ("advance", "wait_all", "auto", "follow", "processes")
 COMPUTE = "import time\nwhile time.process_time() < {}: pass"
+POLL = 'flux submit solver; while [ -n "$(flux jobs -n)" ]; do {} 0.5; done'
 SOLVE = "import subprocess; subprocess.run(['solver'], timeout=600, capture_output={})"
 
 # The command, its status on a cluster, the modes that cannot see its wait, and what those tell the user.
@@ -195,20 +196,31 @@ async def wait_in_a_loop(flux):
     "block",
     [
         lambda flux: flux.run("flux run solver | cat"),
-        lambda flux: flux.run("sleep 1h", timeout="2h"),
-        lambda flux: flux.submit_mock("1h").wait(timeout="2h"),
+        lambda flux: flux.run("sleep 1h"),
+        lambda flux: flux.run(POLL.format("sleep")),
+        lambda flux: flux.run(POLL.format("/bin/sleep")),
+        lambda flux: flux.submit_mock("1h").wait(),
         lambda flux: asyncio.run(wait_in_a_loop(flux)),
     ],
-    ids=["run", "sleep", "job", "async"],
+    ids=["run", "sleep", "polls", "real polls", "job", "async"],
 )
 @pytest.mark.slow
 def test_waiting_for_a_clock_that_nobody_moves(flux, block):
     flux.settings = replace(flux.settings, timeout=2)
-    with pytest.raises(ClockError, match=r"nothing has moved the manual clock for 2 s.*clock\.follow"):
+    with pytest.raises(ClockError, match=r"(?s) 2 s.*clock\.follow"):
         block(flux)
 
 
-@pytest.mark.parametrize("command", ["sleep 4", "/bin/sleep 4", "flux run /bin/sleep 4", "flux run solver"])
+@pytest.mark.parametrize(
+    "command",
+    [
+        "sleep 4",
+        "/bin/sleep 4",
+        "flux run /bin/sleep 4",
+        "flux run solver",
+        "flux submit -t1h sleep 6; while flux jobs | grep -q sleep; do sleep 0.5; done",
+    ],
+)
 @pytest.mark.slow
 def test_waits_that_end_are_left_alone(flux, command):
     def move():
@@ -235,6 +247,13 @@ def test_a_plain_subprocess_gets_a_message(flux, capsys):
             eventually(lambda: "nothing has moved the manual clock" in capsys.readouterr().err, "no message")
         finally:
             process.kill()
+
+
+@pytest.mark.slow
+def test_an_explicit_timeout_wins(flux):
+    flux.settings = replace(flux.settings, timeout=1)
+    with pytest.raises(subprocess.TimeoutExpired, match="after 5"):
+        flux.run("sleep 1h", timeout=5)
 
 
 def test_the_watch_is_gone_when_the_test_forks(flux):

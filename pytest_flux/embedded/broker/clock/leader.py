@@ -130,7 +130,7 @@ class LeadingTimekeeper(Timekeeper):
         self._file_ages: FileAges | None = None
         self._has_news = True
         self._is_settled = False
-        self._settled_moves = 0
+        self._settled_moves = self._queries = 0
         self._listener: ClockListener | None = None
         self._sleepers = Sleepers(reactor, self._is_stuck, self._note_waking)
         self._table = HoldTable(reactor, self._sleepers, self._look_again)
@@ -194,7 +194,7 @@ class LeadingTimekeeper(Timekeeper):
         self._table.note_waking(pid)
         # This is for the report of a failed test. With an initial program, our stderr is the user's.
         if limit is not None and not self._workload.initial_program():
-            remedy = "allow for the run time of jobs, or use /usr/bin/timeout as a guard against hangs"
+            remedy = "if it was only a guard against hangs, allow for the run time of jobs or use /usr/bin/timeout"
             reports.report(f"{reports.EXPIRED}a `timeout` command after {limit:g} s; {remedy}")
 
     def _children(self) -> list[int]:
@@ -271,6 +271,7 @@ class LeadingTimekeeper(Timekeeper):
         is_own = message.routes == [self._router.uuid]
         service = (message.topic or "").partition(".")[0]
         self._has_news = self._has_news or service in _CHANGING
+        self._queries += service in ("job-list", "job-info") and not is_own
         if message.topic == "job-ingest.submit":
             self.planned = {request: until for request, until in self.planned.items() if not until}
         if is_own or self._requests.is_passing or not self._is_on or service not in _ORDERED:
@@ -397,7 +398,7 @@ class LeadingTimekeeper(Timekeeper):
         # Use separate watches, because each look of the table's watch counts towards a jump.
         report, look, of_programs = self._report(), self._drivers_look, ProcessWatch()
         found = self._table.of_processes(ProcessWatch(), report, look._replace(programs=[*look.programs, *programs]))
-        holds = [*self._holds_of_brokers(), *self._outliving.holds(), *found, *look.holds, *self._holds_of_auto()]
+        holds = [*self._holds_of_brokers(), *(self._outliving.holds() or found), *look.holds, *self._holds_of_auto()]
         holds = [describe(each) for each in holds if each.kind != CHANGED]
         of_programs.look(programs, (), ())
         graced = self._advances[0].graced if self._advances else 0.0
@@ -408,8 +409,9 @@ class LeadingTimekeeper(Timekeeper):
             "next": self._seconds(self._next()),
             "is_stopped": not self._is_driven,
             "graced": graced + (thresholds.LONGEST_GRACE if is_in_grace else 0.0),
-            "job_events": self._count_events(),
-            "wakes_in": self._sleepers.wakes_in,
+            "job_events": self._count_events() - self._sleepers.count,
+            "queries": self._queries,
+            "sleeps": [(end, pid not in of_programs.cpu) for pid, end in self._sleepers.real_ends.items()],
             "has_client": not of_programs.cpu.keys().isdisjoint((*report.clients, *self._sleepers.pids)),
         }
         request.respond(self.describe() | state)

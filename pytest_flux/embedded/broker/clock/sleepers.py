@@ -8,6 +8,7 @@ import signal
 from collections.abc import Callable, Collection
 
 from pytest_flux.protocol.record import NamedTuple
+from pytest_flux.simtime import thresholds
 from pytest_flux.simtime.orphans import ancestors_of
 from pytest_flux.system.process_table import start_time
 
@@ -16,9 +17,6 @@ if TYPE_CHECKING:
     from pytest_flux.embedded.broker.clock.listener import Channel
     from pytest_flux.reactor.clock import Clock, Timer
     from pytest_flux.reactor.reactor import Reactor
-
-_RECHECK = 0.1
-"""Real seconds between two checks of whether an overdue ``sleep`` may end although the clock has not moved."""
 
 
 class _Sleep(NamedTuple):
@@ -89,10 +87,9 @@ class Sleepers:
         return bool(self._work) or any(sleep.timers for sleep in self._sleeps.values())
 
     @property
-    def wakes_in(self) -> float | None:
-        """The real seconds until a sleep ends even if nobody moves the clock."""
-        ends = [sleep.timers["real"].when for sleep in self._sleeps.values() if "real" in sleep.timers]
-        return min(ends) - self._reactor.monotonic() if ends else None
+    def real_ends(self) -> dict[int, float]:
+        """The real times at which processes wake even if nobody moves the clock."""
+        return {sleep.pid: sleep.timers["real"].when for sleep in self._sleeps.values() if "real" in sleep.timers}
 
     @property
     def are_due(self) -> bool:
@@ -162,7 +159,7 @@ class Sleepers:
             if self._is_stuck():
                 wake()
             else:
-                timers["real"] = self._reactor.call_later(_RECHECK, overdue)
+                timers["real"] = self._reactor.call_later(thresholds.WAIT_GRACE, overdue)
 
         if seconds is not None:
             timers["virtual"] = self._reactor.clock.call_later(seconds, expire)
