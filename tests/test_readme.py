@@ -26,6 +26,7 @@ _VARIES = (
     (re.compile(r"/tmp/flux-\w+"), "/tmp/flux-XXXXXX"),
     # Of sessions of pytest: their header, and whatever is as long as something in it.
     (re.compile(r"^(flux: embedded broker), .*", re.MULTILINE), r"\1, PATH"),
+    (re.compile(r"\(/.*/pytest_flux/embedded/"), "(PACKAGE/embedded/"),
     (re.compile(r"^platform .*", re.MULTILINE), "PLATFORM"),
     (re.compile(r"^(plugins|rootdir|cachedir): .*\n", re.MULTILINE), ""),
     (re.compile(r"\d+\.\d+ms$", re.MULTILINE), "MILLISECONDS"),
