@@ -322,6 +322,11 @@ DIFFERENCES = {
         "or `exclusive=false` in a slot.",
         "Fluxion denies it.",
     ),
+    "wrappers get Python": Difference(
+        COSMETIC,
+        "`--wrap` gives a program such as gdb the Python executable and the broker's script.",
+        "It gets the broker's executable.",
+    ),
     "negative time limits": Difference(
         STRICT,
         "A jobspec with a negative duration is rejected at submission.",
