@@ -165,6 +165,12 @@ def blocked_cpu(pid: int) -> float | None:
     return found[1] if found is not None and found[0].isdisjoint((RUNNING, UNKNOWN)) else None
 
 
+def find_passive(known: list[int], holds: list[Hold], *, sees_input: bool) -> list[int]:
+    """Correct the holds of rank 0. Many systems show the timeout of a wait only to ancestors, such as the test."""
+    pids = {*known, *(each.pid for each in holds if each.kind == WAITING)}
+    return [pid for pid in pids if is_passive(pid, sees_input=sees_input)]
+
+
 def is_passive(pid: int, *, sees_input: bool = False) -> bool:
     """Whether a process is blocked until another acts. ``sees_input``: we watch whoever writes the input of jobs."""
     found = _read_from_proc(pid) if process_table.has_proc() else None

@@ -11,10 +11,11 @@ Whoever drives the clock calls :meth:`Arbiter.move` after each look at the holds
 from __future__ import annotations
 
 import math
+import sys
 from collections.abc import Callable, Sequence
 
 from pytest_flux.simtime import real_sleep, reports, thresholds
-from pytest_flux.simtime.descriptions import describe
+from pytest_flux.simtime.descriptions import describe, explain
 from pytest_flux.simtime.holds import CHANGED, FIRM, WAITING, WORKING, Hold
 from pytest_flux.simtime.thread_states import read_thread
 from pytest_flux.system import process_table
@@ -52,6 +53,7 @@ class Arbiter:
         self._reported: set[int] = set()
         # The processes that sleep in real time: their state, and when they would wake if the clock never jumped.
         self._sleepers: dict[int, tuple[object, float]] = {}
+        self._has_explained = False
         self.reset()
 
     def reset(self) -> None:
@@ -103,6 +105,13 @@ class Arbiter:
         self._credit = self._credit + elapsed if self.is_running else self.waited
         is_over = self.waited > thresholds.WAIT_GRACE or any(spent) or self.duration > thresholds.LONGEST_GRACE
         self.is_running = not is_forced and (self.is_running or is_over)
+
+    def explain_delay(self, text: str = "") -> None:
+        """Say once on stderr why time is slow: ``text``, or else the holds if they have lasted long."""
+        if not self._has_explained and (text or (self.is_running and self.duration > thresholds.NOTICE)):
+            self._has_explained = True
+            text = text or f"the clock runs in real time because {explain(self.holds)}"
+            print(f"pytest-flux: {text}", file=sys.stderr)
 
     def skip(self) -> None:
         """Do not count the real time until the next look."""

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 from pytest_flux.simtime import board as shared
 from pytest_flux.simtime.activity import ProcessWatch
 from pytest_flux.simtime.errors import clock_error
-from pytest_flux.simtime.holds import CHANGED, WAITING, Hold
+from pytest_flux.simtime.holds import WAITING, Hold
 from pytest_flux.simtime.programs import Programs
 from pytest_flux.simtime.wait import MICROSECONDS
 from pytest_flux.system.unpatched import os
@@ -44,6 +44,7 @@ class Link:
         """Whether the last look has found any processes."""
         self.own_holds: list[Hold] = []
         """The holds that only the driver can see. The next look adds them to the table in rank 0."""
+        self._holds: list[Hold] = []
         self._flux = flux
         # Held while a fault ends the instance; None if there is no such fault.
         self._ending: threading.Lock | None = None
@@ -63,13 +64,17 @@ class Link:
             programs = [*programs, *self.members.outsiders.detached()]
         request = {"to": goal / MICROSECONDS, "first": is_deadline, "driver": os.getpid(), "holds": self.own_holds}
         state = self._ask(
-            {**request, **blocked, "programs": programs, "members": joined, "passive": self.programs.passive()}
+            {
+                **request,
+                **blocked,
+                "programs": programs,
+                "members": joined,
+                "passive": self.programs.passive(self._holds),
+            }
         )
         self.is_busy = state["busy"] or bool(programs or joined)
         due, holds = self._note_time(state), [Hold(*each) for each in state["holds"]]
-        holds = [
-            Hold(CHANGED) if each.kind == WAITING and self.programs.recheck(each.pid) else each for each in holds
-        ]
+        self._holds = holds
         self.own_holds = [_ORPHAN] if self.members is None and self.programs.has_orphans else []
         if self.members is not None:
             self.members.read(joined)

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import sys
 
-from pytest_flux.simtime import activity
+from pytest_flux.simtime.activity import find_passive
+from pytest_flux.simtime.holds import Hold
 from pytest_flux.system import process_table
 from pytest_flux.system.unpatched import os
 
@@ -22,7 +23,7 @@ class Programs:
         self._ignored = {pid for pid in children if mark not in process_table.environment_of(pid)}
         self.may_exist = self._ignored != children
         """False if there are certainly no such children, so that nobody needs to list them."""
-        self._passive: set[int] = set()
+        self._passive: list[int] = []
         self.read: set[int] = set()
         """The children whose output the test is reading to its end."""
 
@@ -40,20 +41,9 @@ class Programs:
         """Whether the test waits for the output of a child that has exited, and so for its background processes."""
         return any(map(process_table.has_exited, list(self.read)))
 
-    def recheck(self, pid: int) -> bool:
-        """Look at a process that the broker has found waiting. Return whether it only waits for a lock or a file.
-
-        Many systems only let a process's ancestors see whether its wait for a lock has a timeout. That matters for
-        the idle workers of a process pool.
-        """
-        if pid in self._passive or not activity.is_passive(pid, sees_input=True):
-            return False
-        self._passive.add(pid)
-        return True
-
-    def passive(self) -> list[int]:
-        """The processes that the broker may treat as resting while they are blocked."""
-        self._passive = {pid for pid in self._passive if activity.is_passive(pid, sees_input=True)}
+    def passive(self, holds: list[Hold]) -> list[int]:
+        """The processes that hold nothing while they are blocked, given the ``holds`` of the last look."""
+        self._passive = find_passive(self._passive, holds, sees_input=True)
         # The fork server of multiprocessing only ever waits for this process.
         server = getattr(sys.modules.get("multiprocessing.forkserver"), "_forkserver", None)
         pid = getattr(server, "_forkserver_pid", None)

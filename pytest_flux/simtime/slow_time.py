@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import math
-import sys
 from typing import TYPE_CHECKING
 
 from pytest_flux.simtime import real_sleep, thresholds
@@ -22,9 +21,6 @@ if TYPE_CHECKING:
 _FEWEST_JUMPS = 50
 """Fewer short jumps are no polling: the program has been working between them."""
 
-_MOST_WINDOWS = 10
-"""A crawling clock fails the test if it would need this many more timeouts to reach the next event."""
-
 _SPINNING = "a thread of the test polls the instance without a pause; call time.sleep() between the polls"
 
 
@@ -35,7 +31,6 @@ class SlowTime:
         self._driver = driver
         self._arbiter = arbiter
         self._timeout = timeout
-        self._has_explained = False
         self._stuck_since: float | None = None
         # The real and the virtual time since which each jump has been short.
         self._crawling_since = time.monotonic(), driver.now
@@ -52,13 +47,12 @@ class SlowTime:
             self._crawling_since, self._short_jumps = (real, driver.now), 0
             return
         elapsed, passed = real - self._crawling_since[0], driver.now - self._crawling_since[1]
-        is_hopeless = elapsed > self._timeout and _MOST_WINDOWS * passed < due - driver.now < math.inf
-        if self._short_jumps >= _FEWEST_JUMPS and (is_hopeless or self._needs_notice(elapsed)):
+        is_hopeless = elapsed > self._timeout and thresholds.MOST_TIMEOUTS * passed < due - driver.now < math.inf
+        if self._short_jumps >= _FEWEST_JUMPS and (is_hopeless or elapsed > thresholds.NOTICE):
             remedy = "use a longer polling interval" if driver.is_stretching else "pass stretch=True to follow()"
             text = f"the clock has moved only {passed / MICROSECONDS:.0f} s in {elapsed:.0f} real seconds because"
-            self._tell(
-                f"{text} {name_process(driver.members.last_woken)} polls many times a second; {remedy}", is_hopeless
-            )
+            text += f" {name_process(driver.members.last_woken)} polls many times a second; {remedy}"
+            (self._fail if is_hopeless else self._arbiter.explain_delay)(text)
 
     def note_hold(self, due: float, deadline: float, horizon: float) -> None:
         """Record that time is held before the instance's next event, the earliest deadline and the end of a step."""
@@ -71,10 +65,10 @@ class SlowTime:
             deadline = min(math.inf if (wait := driver.leader.open_wait) is None else wait.deadline, horizon)
         ahead = ((deadline if due == math.inf else due) - driver.now) / MICROSECONDS
         is_spinning = self._is_spinning() and self._timeout < ahead < math.inf
-        is_hopeless = is_spinning or self._is_hopeless(ahead)
-        if is_hopeless or self._needs_notice(arbiter.duration):
-            how = f"has run in real time for {self._timeout:g} s" if is_hopeless else "runs in real time"
-            self._tell(f"the clock {how} because {_SPINNING if is_spinning else explain(arbiter.holds)}", is_hopeless)
+        arbiter.explain_delay()
+        if is_spinning or self._is_hopeless(ahead):
+            cause = _SPINNING if is_spinning else explain(arbiter.holds)
+            self._fail(f"the clock has run in real time for {self._timeout:g} s because {cause}")
 
     def _is_hopeless(self, ahead: float) -> bool:
         """Whether something idle has held time for the timeout, and more seconds than that are still ``ahead``."""
@@ -105,18 +99,11 @@ class SlowTime:
     def _has_real_timeout(self) -> bool:
         return any(wait.has_real_timeout for wait in self._driver.open_waits())
 
-    def _needs_notice(self, seconds: float) -> bool:
-        return not self._has_explained and seconds > thresholds.NOTICE
-
-    def _tell(self, text: str, is_error: bool) -> None:
-        if is_error:
-            self._arbiter.reset()
-            self._crawling_since = time.monotonic(), self._driver.now
-            self._driver.fail(ClockError(text))
-            interrupt_thread(self._driver.leader)
-        else:
-            self._has_explained = True
-            print(f"pytest-flux: {text}", file=sys.stderr)
+    def _fail(self, text: str) -> None:
+        self._arbiter.reset()
+        self._crawling_since = time.monotonic(), self._driver.now
+        self._driver.fail(ClockError(text))
+        interrupt_thread(self._driver.leader)
 
     def note_nothing_due(self, *, is_stepping: bool) -> None:
         """Record that nothing holds time and nothing is due. Raise NothingDue in the test if that lasts."""

@@ -7,16 +7,15 @@ in ten minutes. If there is no such thread or program, asking the instance direc
 from __future__ import annotations
 
 import math
-import sys
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
 from pytest_flux.simtime import reports, thresholds
-from pytest_flux.simtime.activity import is_passive
+from pytest_flux.simtime.activity import find_passive
 from pytest_flux.simtime.arbiter import JUMP, RUN, Arbiter, Force, over_all, over_none
 from pytest_flux.simtime.descriptions import explain
 from pytest_flux.simtime.errors import NothingDue
-from pytest_flux.simtime.holds import WAITING, Hold
+from pytest_flux.simtime.holds import Hold
 from pytest_flux.simtime.wait import MICROSECONDS, Step
 from pytest_flux.system import waiting
 from pytest_flux.system.unpatched import time
@@ -48,11 +47,9 @@ class Stepper:
         now = mover.driver.now if mover else round((self._state or {})["now"] * MICROSECONDS)
         self._last = seconds if seconds == math.inf else now + round(seconds * MICROSECONDS)
         self._own = self._arbiter = Arbiter()
-        self._passive: set[int] = set()
+        self._passive: list[int] = []
         self._steps = 0
-        # A call must return even beside a thread that polls for ever.
-        self._budget = timeout / 4
-        self._has_explained = False
+        self._budget = timeout * thresholds.SHARE_OF_THREADS
 
     @property
     def cause(self) -> str:
@@ -107,23 +104,17 @@ class Stepper:
 
     def _step_directly(self) -> str:
         state, arbiter = self._state or self._look({}), self._own
-        self._arbiter, now, holds = (
-            arbiter,
-            round(state["now"] * MICROSECONDS),
-            [Hold(*each) for each in state["holds"]],
-        )
+        self._arbiter = arbiter
+        now, holds = round(state["now"] * MICROSECONDS), [Hold(*each) for each in state["holds"]]
         due = math.inf if state["next"] is None else round(state["next"] * MICROSECONDS)
         how, goal = arbiter.move(holds, now, min(due, self._last), due)
         reason = TOO_LATE if how == RUN and goal >= self._last else ""
         if how != JUMP:
-            if arbiter.duration > thresholds.NOTICE and how == RUN and not self._has_explained:
-                self._has_explained = True
-                print(f"pytest-flux: the clock runs in real time because {self.cause}", file=sys.stderr)
+            arbiter.explain_delay()
             with waiting.real_time:
                 time.sleep(arbiter.pause)
         elif due == math.inf or due > self._last:
             goal, reason = now, NOTHING_DUE if due == math.inf else TOO_LATE
-        # We may see more of a process than rank 0, which is not the ancestor of all.
-        self._passive = set(filter(is_passive, self._passive | {each.pid for each in holds if each.kind == WAITING}))
-        self._state = self._look({"to": goal / MICROSECONDS, "passive": list(self._passive)})
+        self._passive = find_passive(self._passive, holds, sees_input=False)
+        self._state = self._look({"to": goal / MICROSECONDS, "passive": self._passive})
         return reason

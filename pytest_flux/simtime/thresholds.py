@@ -23,3 +23,10 @@ LONGEST_GRACE = 20.0
 
 LONGEST_KILL = 120.0
 """More than a job gets between SIGTERM and SIGKILL. Its signal handlers may wait this long in real time."""
+
+# These are not durations, but multiples of the timeout that the user sets.
+SHARE_OF_THREADS = 0.25
+"""The test's threads may delay a call that moves time by this much, so that it returns beside endless polls."""
+
+MOST_TIMEOUTS = 10
+"""A crawling clock fails the test if it would need this many more timeouts to reach the next event."""

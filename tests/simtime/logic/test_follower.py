@@ -237,7 +237,7 @@ def test_programs_that_wait_for_locks_or_have_left_orphans(driver, instance, mon
     monkeypatch.setattr(activity, "is_passive", lambda pid, **_: pid in passive)
     monkeypatch.setattr(process_table, "has_exited", lambda _: True)
     instance.holds = [Hold(WAITING, 7)]
-    assert [kind_of(driver.look()[1]) for _ in range(2)] == [CHANGED, WAITING]
+    assert [kind_of(driver.look()[1]) for _ in range(2)] == [WAITING, WAITING]
     assert 7 in instance.looks[-1]["passive"]
     passive.clear()
     assert kind_of(driver.look()[1]) == WAITING

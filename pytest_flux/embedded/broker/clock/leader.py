@@ -22,9 +22,7 @@ from pytest_flux.embedded.broker.clock.sleepers import Sleepers
 from pytest_flux.embedded.broker.clock.start import MODES
 from pytest_flux.embedded.broker.clock.table import HoldTable, Look
 from pytest_flux.embedded.broker.clock.timekeeper import Report, Timekeeper, Workload, earliest, merge
-from pytest_flux.embedded.broker.exec.limit_report import report_limit
 from pytest_flux.protocol.errors import FluxError
-from pytest_flux.protocol.fluid import f58
 from pytest_flux.reactor.virtual_clock import MICROSECONDS, VirtualClock
 from pytest_flux.simtime import reports, thresholds
 from pytest_flux.simtime.activity import ProcessWatch
@@ -32,9 +30,8 @@ from pytest_flux.simtime.arbiter import JUMP, Arbiter, Force, over_all, over_non
 from pytest_flux.simtime.descriptions import describe, explain
 from pytest_flux.simtime.file_ages import FileAges
 from pytest_flux.simtime.holds import CHANGED, FIRM, UNASKED, WAITING, Hold
-from pytest_flux.simtime.orphans import kill_daemons
-from pytest_flux.system import clock_socket, following
-from pytest_flux.system.process_table import environment_of, has_exited
+from pytest_flux.system import clock_socket
+from pytest_flux.system.process_table import has_exited
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -68,7 +65,7 @@ class Advance:
     """A client's request to process everything that is due, and then to move time.
 
     ``goal`` is in microseconds since the start of the clock, and ``by`` is relative to the time at which the request
-    is processed. With ``is_step``, time moves to the next timer unless that is after the goal.
+    is processed.
     """
 
     def __init__(
@@ -78,15 +75,12 @@ class Advance:
         goal: int | None = None,
         *,
         by: int | None = None,
-        is_step: bool = False,
         look: Look | None = None,
     ) -> None:
         self.request = request
         self.answered = answered
         self.goal = goal
         self.by = by
-        self.is_step = is_step
-        self.has_stepped = False
         self.look = look
         self.graced = 0.0
 
@@ -124,10 +118,8 @@ class LeadingTimekeeper(Timekeeper):
         self._drivers_look = Look()
         self.planned: dict[Request, bool] = {}
         """The passive ``clock.hold`` requests, each with its ``until_submission``."""
-        self._outliving = OutlivingJobs(workload.live_jobs, self._end_job)
-        self._directory = ""
-        self._has_had_members = False
-        self._file_ages: FileAges | None = None
+        self.outliving = OutlivingJobs(workload.live_jobs, router, attributes)
+        self._file_ages = FileAges(self.outliving.directory)
         self._has_news = True
         self._is_settled = False
         self._settled_moves = self._queries = 0
@@ -148,8 +140,6 @@ class LeadingTimekeeper(Timekeeper):
         """Open the clock socket, and publish its path to the programs that brokers start. Raises OSError."""
         self._listener = ClockListener(self._reactor, path, self._serve)
         os.environ[clock_socket.VARIABLE] = path
-        self._directory = following.directory_of(path)
-        self._file_ages = FileAges(self._directory)
 
     def close(self) -> None:
         """Close the clock socket."""
@@ -157,11 +147,8 @@ class LeadingTimekeeper(Timekeeper):
             self._listener.close()
             self._listener = None
             os.environ.pop(clock_socket.VARIABLE, None)
-        self._outliving.close()
-        if self._file_ages is not None:
-            self._file_ages.close()
-        if self._has_had_members:
-            kill_daemons(self._directory)
+        self.outliving.close()
+        self._file_ages.close()
 
     def _serve(self, channel: Channel, request: dict[str, Any]) -> None:
         if "sleep" in request:
@@ -175,7 +162,7 @@ class LeadingTimekeeper(Timekeeper):
         elif "reach" in request:
             self._router.rpc("clock.look", {"to": request["reach"] / MICROSECONDS}, lambda _: channel.send(True))
         elif "off_clock" in request:
-            self.note_off_clock(int(request["off_clock"]))
+            self.outliving.note_off_clock(int(request["off_clock"]))
             channel.send(True)
         elif "join" in request:
             number = next(self._numbers)
@@ -214,26 +201,6 @@ class LeadingTimekeeper(Timekeeper):
     @property
     def _is_driven(self) -> bool:
         return bool(self._drivers or self._advances) or self._is_auto
-
-    # -- the end of follow(processes=True)
-
-    def end_block(self) -> bool:
-        """Record that the block is about to end. Return whether any job outlives it."""
-        if self._file_ages is None:
-            return False
-        self._file_ages.is_needed = self._has_had_members = True
-        return self._outliving.note_end_of_block(self._directory)
-
-    def note_off_clock(self, pid: int) -> None:
-        """Record that a Python process no longer follows the clock."""
-        variables = environment_of(pid).decode(errors="replace").split("\0")
-        self._outliving.note_off_clock(following.job_path(dict(each.partition("=")[::2] for each in variables)))
-        self._reactor.stir()
-
-    def _end_job(self, job: int, reason: str) -> None:
-        report_limit(self._attributes, f58(job), reason)
-        request = {"id": job, "type": "clock", "severity": 0, "note": reason}
-        self._router.rpc("job-manager.raise", request, lambda _: None)
 
     # -- the mode
 
@@ -287,9 +254,7 @@ class LeadingTimekeeper(Timekeeper):
     def _release(self) -> None:
         self._requests.pass_all()
         while self._advances:
-            advance = self._advances.popleft()
-            advance.request.error(errno.ECANCELED, "time cannot be moved because the instance is shutting down")
-            advance.answered(advance.request)
+            self._take_advance().error(errno.ECANCELED, "time cannot be moved because the instance is shutting down")
         super()._release()
 
     def add(self, advance: Advance) -> None:
@@ -309,6 +274,12 @@ class LeadingTimekeeper(Timekeeper):
         if (has_programs or self._is_busy) and not is_jump:
             self._look_again()
         self._reactor.stir()
+
+    def _take_advance(self) -> Request:
+        advance = self._advances.popleft()
+        advance.answered(advance.request)
+        self._reactor.stir()
+        return advance.request
 
     def drop(self, request: Request) -> None:
         """Drop the request of a client that has disconnected."""
@@ -398,7 +369,7 @@ class LeadingTimekeeper(Timekeeper):
         # Use separate watches, because each look of the table's watch counts towards a jump.
         report, look, of_programs = self._report(), self._drivers_look, ProcessWatch()
         found = self._table.of_processes(ProcessWatch(), report, look._replace(programs=[*look.programs, *programs]))
-        holds = [*self._holds_of_brokers(), *(self._outliving.holds() or found), *look.holds, *self._holds_of_auto()]
+        holds = [*self._holds_of_brokers(), *(self.outliving.holds() or found), *look.holds, *self._holds_of_auto()]
         holds = [describe(each) for each in holds if each.kind != CHANGED]
         of_programs.look(programs, (), ())
         graced = self._advances[0].graced if self._advances else 0.0
@@ -526,8 +497,8 @@ class LeadingTimekeeper(Timekeeper):
 
     def _is_worth_a_look(self) -> bool:
         """Whether the mode ``auto`` could jump now, unless a process holds it."""
-        if self._table.has_lapsed("outlived", outlived := self._outliving.holds()):
-            self._outliving.end_jobs()
+        if self._table.has_lapsed("outlived", outlived := self.outliving.holds()):
+            self.outliving.end_jobs()
         return self._next_look is None and not (self._calls or outlived or _UNASKED in self._holds_of_auto())
 
     def _move_by_itself(self) -> None:
@@ -565,11 +536,11 @@ class LeadingTimekeeper(Timekeeper):
             if self._stop_for_guards():
                 return
             self._has_news = False
-            self._outliving.note_jump()
+            self.outliving.note_jump()
             self._table.report_real_timers(self._drivers_look, moment - now)
-            if self._file_ages is not None:
-                is_look = bool(self._advances) and self._advances[0].look is not None
-                self._file_ages.note_jump(self.clock.start + now, self.clock.start + moment, is_look=is_look)
+            is_look = bool(self._advances) and self._advances[0].look is not None
+            self._file_ages.is_needed = self.outliving.has_had_block
+            self._file_ages.note_jump(self.clock.start + now, self.clock.start + moment, is_look=is_look)
         self._has_news = self._has_news or moment == self._next()
         self.clock.move(moment)
         if self._has_children:
@@ -585,49 +556,41 @@ class LeadingTimekeeper(Timekeeper):
         if self._workload.unsettled() or (advance.look is None and not self._may_advance(advance)):
             return
         now, due = self.clock.state[0], self._next()
-        if advance.is_step:
-            is_due = due is not None and (advance.goal is None or due <= advance.goal)
-            advance.is_step, advance.has_stepped = False, is_due
-            advance.goal = due if is_due else now
         if advance.look is not None and self._guard_moment is not None:
             if advance.goal == self._guard_moment != due and not advance.look.is_first and not self._due_guards():
                 # The guard has gone in the meantime, so nothing is due at this moment.
                 advance.goal = None
             self._guard_moment = None
         goal = now if advance.goal is None else advance.goal
-        if now < goal and (holds := self._outliving.holds()):
-            self._advances.popleft()
-            advance.request.error(errno.EDEADLK, f"the clock cannot move because {explain(holds)}")
-            advance.answered(advance.request)
-            self._reactor.stir()
+        if now < goal and (holds := self.outliving.holds()):
+            self._take_advance().error(errno.EDEADLK, f"the clock cannot move because {explain(holds)}")
         elif due is not None and due <= max(goal, now):
             self._delays_sleepers = due == goal and advance.look is not None and advance.look.is_first
             self._step(due)
         elif now < goal:
             self._step(goal)
         elif advance.look is not None or not self._stop_for_guards():
-            self._advances.popleft()
             # The look may pause or resume a sleep, so it comes before the next timer.
-            processes = {} if advance.look is None else self._describe_processes(advance.look)
+            processes = (
+                {} if advance.look is None or advance.look.skips_processes else self._describe_processes(advance.look)
+            )
             due = now if self._sleepers.are_due else self._next()
             if advance.look is not None and due != now and self._due_guards():
                 # The client must not jump over the guard, but a look also happens while its threads still run. So
                 # stop only when it asks to move on.
                 due = self._guard_moment = now + 1
-            state = {**self.describe(), "next": self._seconds(due), "stepped": advance.has_stepped}
-            advance.request.respond(state | processes)
-            advance.answered(advance.request)
-            self._reactor.stir()
+            state = {**self.describe(), "next": self._seconds(due)}
+            self._take_advance().respond(state | processes)
 
     def _may_advance(self, advance: Advance) -> bool:
         if self._next_look is not None:
             return False
         # The driver applies the rule to its programs and members before it asks us to advance.
         driver, now, graced = self._drivers_look, self.clock.state[0], self._arbiter.graced
-        goal = now if advance.goal is None and not advance.is_step else advance.goal
+        goal = now if advance.goal is None else advance.goal
         holds = self._look(Look(passive=[*driver.passive, *driver.members], driver=driver.driver))
         # An advance that is going to be rejected overrides nothing.
-        may_jump = bool(self._outliving.holds()) or self._may_jump(holds, earliest(goal, self._next()), over_all)
+        may_jump = bool(self.outliving.holds()) or self._may_jump(holds, earliest(goal, self._next()), over_all)
         advance.graced += self._arbiter.graced - graced
         return may_jump
 
@@ -637,8 +600,6 @@ class LeadingTimekeeper(Timekeeper):
     # -- processes
 
     def _describe_processes(self, look: Look) -> dict[str, Any]:
-        if look.skips_processes:
-            return {}
         holds = self._look(look)
         self._was_resting = not holds
         return {"holds": holds, "inferred": self._table.inferred}

@@ -17,9 +17,14 @@ import contextlib
 import os
 from collections.abc import Callable, Collection
 
+from pytest_flux.embedded.broker.core.attributes import Attributes
+from pytest_flux.embedded.broker.core.router import Router
+from pytest_flux.embedded.broker.exec.limit_report import report_limit
 from pytest_flux.protocol.fluid import f58
 from pytest_flux.simtime.holds import FIRM, Hold
+from pytest_flux.simtime.orphans import kill_daemons
 from pytest_flux.system import following
+from pytest_flux.system.process_table import environment_of
 
 _REASON = (
     "has outlived its follow(processes=True) block, and its Python processes no longer follow the clock; "
@@ -28,29 +33,30 @@ _REASON = (
 
 
 class OutlivingJobs:
-    """``live_jobs`` lists the jobs that have yet to reach the state CLEANUP. ``end_job`` gets an id and a reason."""
+    """``live_jobs`` lists the jobs that have yet to reach the state CLEANUP."""
 
-    def __init__(self, live_jobs: Callable[[], Collection[int]], end_job: Callable[[int, str], None]) -> None:
+    def __init__(self, live_jobs: Callable[[], Collection[int]], router: Router, attributes: Attributes) -> None:
+        self.directory = following.directory_of(f"{attributes.get('rundir')}/clock")
+        self.has_had_block = False
         self._live_jobs = live_jobs
-        self._end_job = end_job
-        self._path = ""
+        self._router = router
+        self._attributes = attributes
         self._jobs: dict[str, int] = {}
         self._off_clock: set[int] = set()
         self._has_jumped = False
 
-    def note_end_of_block(self, directory: str) -> bool:
+    def note_end_of_block(self) -> bool:
         """Record the live jobs, also in a file for their processes. Return whether there are any."""
-        self.close()
         self._jobs = {following.job_key(f58(job)): job for job in self._live_jobs()}
-        self._has_jumped = False
-        if self._jobs:
-            self._path = following.job_list(directory)
-            with open(self._path, "w") as file:
-                file.write("\n".join(self._jobs))
+        self.has_had_block, self._has_jumped = True, False
+        with open(following.job_list(self.directory), "w") as file:
+            file.write("\n".join(self._jobs))
         return bool(self._jobs)
 
-    def note_off_clock(self, id_path: str) -> None:
-        """Record a Python process in real time, whose FLUX_JOB_ID_PATH is ``id_path``."""
+    def note_off_clock(self, pid: int) -> None:
+        """Record that a Python process no longer follows the clock."""
+        variables = environment_of(pid).decode(errors="replace").split("\0")
+        id_path = following.job_path(dict(each.partition("=")[::2] for each in variables))
         for key in self._jobs.keys() & map(following.job_key, id_path.split("/")):
             self._off_clock.add(self._jobs[key])
         if self._has_jumped:
@@ -62,20 +68,21 @@ class OutlivingJobs:
 
     def holds(self) -> list[Hold]:
         """One hold for each job with such a process."""
-        return [Hold(FIRM, owner=f"job {f58(job)}", reason=_REASON) for job in self._jobs_off_clock()]
-
-    def close(self) -> None:
-        """Remove the file."""
-        with contextlib.suppress(FileNotFoundError):
-            os.unlink(self._path)
-
-    def _jobs_off_clock(self) -> list[int]:
         if self._off_clock:
             self._off_clock.intersection_update(self._live_jobs())
-        return sorted(self._off_clock)
+        return [Hold(FIRM, owner=f"job {f58(job)}", reason=_REASON) for job in sorted(self._off_clock)]
+
+    def close(self) -> None:
+        """Kill the daemons of all blocks, and remove the file."""
+        if self.has_had_block:
+            kill_daemons(self.directory)
+            with contextlib.suppress(FileNotFoundError):
+                os.unlink(following.job_list(self.directory))
 
     def end_jobs(self) -> None:
         """End the jobs that hold the clock."""
-        for job in self._jobs_off_clock():
-            self._off_clock.remove(job)
-            self._end_job(job, f"it {_REASON}")
+        jobs, self._off_clock = self._off_clock.intersection(self._live_jobs()), set()
+        for job in sorted(jobs):
+            report_limit(self._attributes, f58(job), f"it {_REASON}")
+            request = {"id": job, "type": "clock", "severity": 0, "note": f"it {_REASON}"}
+            self._router.rpc("job-manager.raise", request, lambda _: None)

@@ -107,12 +107,6 @@ class ClockService(Service):
             )
         return self._add(request, goal)
 
-    @method("step", waits=True)
-    def step(self, request: Request) -> Later:
-        """``{limit?}`` → ``{now, next, stepped}``: advance to the next time at which something is due."""
-        limit = request.field("limit", float, None)
-        return self._add(request, None if limit is None else self._moment(limit), is_step=True)
-
     @method("next", waits=True)
     def next(self, request: Request) -> Later:
         """→ ``{now, next}`` when everything that is due now has happened. ``next`` is when the next timer is due."""
@@ -142,8 +136,7 @@ class ClockService(Service):
             raise ProtocolError("expected a list of holds", request.topic) from None
         members = _process_ids(request, "members")
         look = Look(programs, passive, members, driver, holds, is_first, blocked, request.field("quiet", bool, False))
-        self._keeper.add(Advance(request, self.release, goal, look=look))
-        return self.hold(request)
+        return self._add(request, goal, look=look)
 
     @method("drive", waits=True)
     def drive(self, request: Request) -> Later:
@@ -155,13 +148,13 @@ class ClockService(Service):
     @method("dismiss")
     def dismiss(self, request: Request) -> Answer:
         """→ ``{has_jobs}``: a ``follow(processes=True)`` block is about to end. See ``outliving.py``."""
-        return {"has_jobs": self._keeper.end_block()}
+        return {"has_jobs": self._keeper.outliving.note_end_of_block()}
 
     @method("off-clock")
     def off_clock(self, request: Request) -> Answer:
         """``{pids}``: these processes have returned to real time at the end of the block."""
         for pid in _process_ids(request, "pids"):
-            self._keeper.note_off_clock(pid)
+            self._keeper.outliving.note_off_clock(pid)
         return None
 
     @method("at")
@@ -199,11 +192,8 @@ class ClockService(Service):
         may change the instance. It also stops after any job event beyond the count ``job_events``, even one at the
         time ``after``. A client can thus look at the instance, and change it, between events.
         """
-        clock, time, after = (
-            self._keeper.clock,
-            request.field("time", float, None),
-            request.field("after", float, None),
-        )
+        clock = self._keeper.clock
+        time, after = request.field("time", float, None), request.field("after", float, None)
         if time is not None:
             self._moment(time)
 
@@ -250,8 +240,8 @@ class ClockService(Service):
             raise FluxError(errno.EINVAL, f"{seconds} is out of range for this clock")
         return round(seconds * MICROSECONDS) - self._keeper.clock.start
 
-    def _add(self, request: Request, goal: int | None, *, by: int | None = None, is_step: bool = False) -> Later:
-        self._keeper.add(Advance(request, self.release, goal, by=by, is_step=is_step))
+    def _add(self, request: Request, goal: int | None, *, by: int | None = None, look: Look | None = None) -> Later:
+        self._keeper.add(Advance(request, self.release, goal, by=by, look=look))
         return self.hold(request)
 
     def abandoned(self, request: Request) -> None:

@@ -12,7 +12,7 @@ from unittest import mock
 
 import pytest
 
-from pytest_flux.embedded.broker.clock import leader, nested, sleepers, start, table
+from pytest_flux.embedded.broker.clock import leader, nested, outliving, sleepers, start, table
 from pytest_flux.embedded.broker.clock.leader import Advance, LeadingTimekeeper, Look
 from pytest_flux.embedded.broker.clock.listener import ClockListener
 from pytest_flux.embedded.broker.clock.service import (
@@ -52,13 +52,13 @@ def answer_to(made):
 class Broker:
     """The surroundings of a timekeeper. As in the reactor, it only becomes idle after something has happened."""
 
-    def __init__(self, kind=LeadingTimekeeper):
+    def __init__(self, kind=LeadingTimekeeper, rundir=""):
         self.clock, self.real, self.is_stirred = VirtualClock(START), VirtualClock(0), False
         self.call_later, self.monotonic = self.real.call_later, self.real.monotonic
         self.call = self.call_soon = lambda callback: callback()
         self.router = mock.Mock(uuid="own", rank=0)
         self.overlay = SimpleNamespace(online=[], tracers=[], on_change=[])
-        self.attributes = Attributes({"clock.mode": "manual"})
+        self.attributes = Attributes({"clock.mode": "manual", "rundir": rundir})
         self.work = SimpleNamespace(busy=False, unsettled=False, helpers=set(), job_events=0, has_jobs=False)
         vars(self.work).update(roots=[], spares=[], clients=[], live_jobs=[], initial_program=0)
         workload = Workload(*(lambda name=name: getattr(self.work, name) for name in Workload._fields))
@@ -127,10 +127,10 @@ class Broker:
 
 
 @pytest.fixture
-def broker(monkeypatch):
+def broker(monkeypatch, tmp_path):
     monkeypatch.setattr("pytest_flux.reactor.virtual_clock._real_now", lambda: 0)
     monkeypatch.setenv(clock_socket.VARIABLE, "/outer/clock")
-    return Broker()
+    return Broker(rundir=tmp_path)
 
 
 def submission(topic="job-ingest.submit", routes=("client",)):
@@ -140,14 +140,9 @@ def submission(topic="job-ingest.submit", routes=("client",)):
 def test_advances(broker):
     broker.timer(5)
     broker.timer(9)
-    for goal, options, now, stepped in (
-        (4, {"is_step": True}, 0, False),
-        (5, {"is_step": True}, 5, True),
-        (None, {"by": S}, 6, False),
-        (2, {}, 6, False),
-    ):
+    for goal, options, now in ((5, {}, 5), (None, {"by": S}, 6), (2, {}, 6)):
         made = broker.advance(goal, **options)
-        assert (answer_to(made)["now"] - START, answer_to(made)["stepped"]) == (now, stepped)
+        assert answer_to(made)["now"] - START == now
         made.release.assert_called_once_with(made)
     assert answer_to(made)["next"] == START + 9
 
@@ -421,7 +416,10 @@ def test_a_rank_reports_changes_to_its_parent(broker):
     rank, reports = Broker(Timekeeper), []
     rank.overlay.online.append(2)
     rank.keeper.set(request(start=5 * S, moment=S, base=None, mode="auto", socket="/new"))
-    assert (rank.is_stirred, rank.attributes) == (True, {"clock.mode": "auto", "broker.starttime": "5.00"})
+    assert (rank.is_stirred, rank.attributes) == (
+        True,
+        {"clock.mode": "auto", "rundir": "", "broker.starttime": "5.00"},
+    )
     assert rank.sent("set")[0][0][1] == {"start": 5 * S, "moment": S, "base": None, "mode": "auto", "socket": "/new"}
     heartbeat = mock.Mock(topic=None, type=CONTROL, aux1=HEARTBEAT)
     for message in (submission("clock-follow.set"), heartbeat, submission(), heartbeat):
@@ -476,12 +474,12 @@ def test_a_nested_instance_without_an_outer_clock_runs_in_real_time(broker):
 def block(broker, tmp_path, monkeypatch):
     """A block has ended, which the jobs 1 (f2) and 2 (f3) outlive. A process's id is the digit in its job's id."""
     monkeypatch.setattr(leader, "ClockListener", mock.Mock())
-    monkeypatch.setattr(leader, "report_limit", mock.Mock())
-    monkeypatch.setattr(leader, "environment_of", lambda pid: b"FLUX_JOB_ID_PATH=/f%d/f9\0" % pid)
+    monkeypatch.setattr(outliving, "report_limit", mock.Mock())
+    monkeypatch.setattr(outliving, "environment_of", lambda pid: b"FLUX_JOB_ID_PATH=/f%d/f9\0" % pid)
     broker.keeper.listen(f"{tmp_path}/clock")
-    assert not broker.keeper.end_block()
+    assert not broker.keeper.outliving.note_end_of_block()
     broker.change(live_jobs=[1, 2], busy=True)
-    assert broker.keeper.end_block()
+    assert broker.keeper.outliving.note_end_of_block()
     yield following.directory_of(f"{tmp_path}/clock")
     broker.keeper.close()
     assert (os.listdir(tmp_path), leader.ClockListener().close.called) == ([], True)
@@ -513,7 +511,7 @@ def test_auto_ends_the_job_of_a_process_off_the_clock_after_a_while(broker, bloc
     else:
         broker.keeper.set_mode(mode)
     broker.run(1)
-    assert len(broker.sent("raise")) == leader.report_limit.call_count == ended
+    assert len(broker.sent("raise")) == outliving.report_limit.call_count == ended
 
 
 def test_a_process_off_the_clock_after_a_jump_ends_its_job(broker, block):
@@ -576,7 +574,7 @@ def test_holds(broker, service):
 
 @pytest.mark.parametrize(
     ("method", "fields"),
-    [("advance", {"seconds": -1}), ("advance", {"to": START - 1}), ("step", {"limit": -1}), ("mode", {"mode": "x"})]
+    [("advance", {"seconds": -1}), ("advance", {"to": START - 1}), ("mode", {"mode": "x"})]
     + [(method, {"time": start.LAST_DATE + 1}) for method in ("at", "hold_time")],
 )
 def test_invalid_requests(service, method, fields):
@@ -588,7 +586,7 @@ def test_invalid_requests(service, method, fields):
 def test_the_limits_of_requests_are_inclusive(broker, service):
     for fields in ({"seconds": 0}, {"to": START}, {"seconds": start.LAST_DATE}):
         service.advance(request(**fields))
-    service.step(made := request(limit=0))
+    service.next(made := request())
     assert (broker.run(), made.respond.called) == (start.LAST_DATE, True)
     with pytest.raises(Exception, match="lists of process ids"):
         service.look(request(passive=["7"]))
