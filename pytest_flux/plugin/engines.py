@@ -31,6 +31,19 @@ def skip_message(reason: str, remedy: str) -> str:
     return f"Skipped: {reason}"
 
 
+def watch_starts(config: pytest.Config) -> None:
+    """Let the instances of ``pytest_flux.start()`` count for ``--flux-require``, too."""
+    from pytest_flux.instance import lifecycle, standalone
+    from pytest_flux.system import notices
+
+    def note(started: lifecycle.Lifecycle) -> None:
+        if isinstance(started, standalone.StandaloneLifecycle) and started.engine() == "system":
+            notices.notify("engines", "system")
+
+    lifecycle.observers.append(note)
+    config.add_cleanup(lambda: lifecycle.observers.remove(note))
+
+
 def record(item: pytest.Item, report: pytest.TestReport, instances: list[FluxInstance]) -> None:
     """Note in the report of a Flux test which brokers it ran on, or how to get it to run."""
     skipped = report.longrepr[2] if isinstance(report.longrepr, tuple) else ""
