@@ -18,7 +18,7 @@ from pytest_flux.simtime import reports, thresholds
 from pytest_flux.simtime.arbiter import JUMP, Arbiter
 from pytest_flux.simtime.errors import MOVE_THE_CLOCK, ClockError
 from pytest_flux.simtime.holds import UNASKED, Hold
-from pytest_flux.system import waiting
+from pytest_flux.system import notices, waiting
 from pytest_flux.system.unpatched import _thread, os, time
 
 _FEW_POLLS = 2
@@ -86,10 +86,11 @@ class StallWatch:
             self.explain(text)
 
     def explain(self, problem: object) -> None:
-        """Write to stderr, once."""
+        """Write to stderr, once, and to the terminal if pytest captures stderr."""
         if not self._has_explained:
             self._has_explained = True
             print(f"pytest-flux: {problem}", file=sys.stderr, flush=True)
+            notices.notify("terminal", f"pytest-flux: {problem}")
 
     @contextmanager
     def in_background(self, on_stall: Callable[[ClockError], None], *, may_ask: bool = True) -> Iterator[None]:
