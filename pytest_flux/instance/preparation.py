@@ -20,6 +20,9 @@ from pytest_flux.system.unpatched import open, os, shutil, subprocess
 CORES_PER_RANK = 2
 """Number of fake cores of each rank in the personality ``job``."""
 
+prefers_embedded = False
+"""Set by ``--flux-verify``, because only embedded brokers record their submissions."""
+
 _SCRIPTS = os.path.join(os.path.dirname(os.path.dirname(os.path.abspath(__file__))), "embedded", "libexec")
 # The first release of flux-core whose rc scripts use `flux modprobe`. (Embedded instances need no rc scripts: their
 # services are built in, and cost nothing until they are used.)
@@ -58,6 +61,8 @@ class Preparation(NamedTuple):
 def with_capable_broker(settings: Settings) -> Settings:
     """Replace ``broker="auto"`` by the embedded broker if the installed Flux cannot provide the settings."""
     if settings.broker == "auto":
+        if prefers_embedded:
+            return dataclasses.replace(settings, broker="embedded")
         # The start reports these errors.
         with contextlib.suppress(LaunchError, SettingsError):
             engine = find_engine("auto", os.environ, dry_run=True)

@@ -75,7 +75,7 @@ class Tally:
         self._is_unmet = False
 
     def collect(self, report: pytest.TestReport) -> None:
-        """Count a report. ``--flux-verify`` adds the kind ``verified`` to those of :func:`record`."""
+        """Count a report."""
         if hasattr(report, "flux_engines"):
             self._kinds.setdefault(report.nodeid, set()).update(report.flux_engines)
         if remedy := getattr(report, "flux_remedy", None):
@@ -89,11 +89,10 @@ class Tally:
         config = session.config
         if hasattr(config, "workerinput") or config.getoption("setuponly", False) or session.exitstatus:
             return
-        if (
-            options.value_of(config, "require")
-            and self._kinds
-            and not self._count("system") + self._count("verified")
-        ):
+        if config.option.flux_verify is not None:
+            # plugin/verify.py enforces a stricter rule.
+            return
+        if options.value_of(config, "require") and self._kinds and not self._count("system"):
             self._is_unmet = True
             session.exitstatus = pytest.ExitCode.TESTS_FAILED
 
