@@ -9,20 +9,18 @@ from __future__ import annotations
 import json
 from collections import Counter
 from collections.abc import Generator
-from dataclasses import replace
 from itertools import pairwise
 from typing import Any
 
 import pytest
 
 from pytest_flux.client import Flux
-from pytest_flux.instance import lifecycle
+from pytest_flux.instance import lifecycle, preparation
 from pytest_flux.instance.errors import InstanceError
-from pytest_flux.instance.settings import Settings
 from pytest_flux.launcher import forkserver
 from pytest_flux.launcher.engine import find_engine
 from pytest_flux.launcher.spec import LaunchError
-from pytest_flux.plugin import options, resolve_settings, summary
+from pytest_flux.plugin import options, resolve_settings
 from pytest_flux.protocol.job_request import counted
 from pytest_flux.system import waiting
 from pytest_flux.system.unpatched import os
@@ -54,7 +52,7 @@ def register(config: pytest.Config) -> None:
         raise pytest.UsageError(f"{_OPTION} cannot be combined with --flux-uri or --flux-attach")
     settings = resolve_settings.of_run(config)
     if settings.broker == "auto":
-        # For the header. The hook below decides for each instance.
+        # The header names this broker.
         config.option.flux_broker = "embedded"
     uri = None if config.option.flux_verify == _INSTALLED else config.option.flux_verify
     config.pluginmanager.register(Collection(wants_models=uri is not None), "flux-verify-collection")
@@ -97,6 +95,7 @@ class Collection:
         self._models: dict[str, str] = {}
         self._has_unrecorded = False
         lifecycle.observers.append(self._watch)
+        preparation.prefers_embedded = True
 
     def _watch(self, instance: lifecycle.Lifecycle) -> None:
         if instance.engine() != "embedded":
@@ -107,14 +106,6 @@ class Collection:
         if self._wants_models and cluster is not None:
             files = ", ".join(map(str, cluster)) if isinstance(cluster, tuple) else str(cluster)
             self._models[files + " with conf=" * bool(instance.settings.conf)] = json.dumps(ask_site(instance.client))
-
-    @pytest.hookimpl(wrapper=True)
-    def pytest_flux_settings(self, settings: Settings) -> Generator[None, object, object]:
-        """Let ``auto`` mean embedded brokers, although a Flux is installed: only they record submissions."""
-        chosen = (yield) or settings
-        return (
-            replace(chosen, broker="embedded") if isinstance(chosen, Settings) and chosen.broker == "auto" else chosen
-        )
 
     @pytest.hookimpl(wrapper=True)
     def pytest_runtest_makereport(self) -> Generator[None, pytest.TestReport, pytest.TestReport]:
@@ -128,6 +119,7 @@ class Collection:
     def pytest_unconfigure(self) -> None:
         """Stop recording."""
         lifecycle.observers.remove(self._watch)
+        preparation.prefers_embedded = False
         self._recorder.close()
 
 
@@ -173,9 +165,7 @@ class Verification:
             self._verifier.close()
             self._unchecked.setdefault("the verification failed", []).extend([report.nodeid] * len(lines))
             return f"flux: cannot verify the requests with {name}: {error}"
-        if any(verdict.is_compared for _, verdict in verdicts):
-            self._has_compared = True
-            summary.add(report, "engines", ["verified"])
+        self._has_compared |= any(verdict.is_compared for _, verdict in verdicts)
         found: dict[str, list[str]] = {}
         for job, verdict in verdicts:
             if verdict.disagreement:

@@ -25,7 +25,7 @@ VARIABLE = "PYTEST_FLUX_SPOOL"
 """The environment variable that names this directory to instances at any depth."""
 
 SUBMISSIONS = "submissions"
-"""The file in that directory in which instances record all submissions, if ``--flux-verify`` has created it."""
+"""The file beside that directory in which instances record all submissions, if ``--flux-verify`` has created it."""
 
 ADMISSION_TABLES = ("ingest", "policy", "queues")
 """The configuration tables that are recorded with a submission."""

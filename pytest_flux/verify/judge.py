@@ -48,6 +48,7 @@ class Answer(NamedTuple):
     defaults: dict[str, Any]
     resources: str = ""
     reason: str = ""
+    allocation: ResourceSet | None = None
 
     def __str__(self) -> str:
         defaults = f"; defaults {json.dumps(self.defaults, sort_keys=True)}" if self.defaults else ""
@@ -166,7 +167,8 @@ class Judge:
         system = system_attributes(self._remove(jobid))
         defaults = {name: value for name, value in system.items() if submission.system.get(name) != value}
         if "R" in entry:
-            return Answer(ALLOCATED, defaults, _describe(ResourceSet.decode(entry["R"])))
+            allocation = _without_gaps(ResourceSet.decode(entry["R"]))
+            return Answer(ALLOCATED, defaults, _describe(allocation), allocation=allocation)
         return Answer(DENIED, defaults, reason=entry["events"][0]["context"].get("note", ""))
 
     def _remove(self, jobid: int) -> dict[str, Any]:

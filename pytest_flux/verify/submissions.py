@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import json
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any, BinaryIO
 
-from pytest_flux.protocol.fluid import f58
+from pytest_flux.protocol.fluid import f58, parse_fluid
 from pytest_flux.protocol.job_spool import SUBMISSIONS
 from pytest_flux.protocol.jobspec import Jobspec, decode_jobspec, system_attributes
 from pytest_flux.protocol.signed_jobspec import unwrap_none
-from pytest_flux.system.unpatched import open
+from pytest_flux.system.unpatched import open, os
 from pytest_flux.verify.site import Site
 
 if TYPE_CHECKING:
@@ -20,6 +21,7 @@ class Submission:
     """One line of the log. Raises ValueError, LookupError or TypeError if the request contains no jobspec.
 
     ``data`` is the jobspec as it was sent. ``error`` is the reason if the test's instance rejected it.
+    ``parents`` are the enclosing jobs, outermost first. ``address`` identifies the job among those of all instances.
     """
 
     def __init__(self, line: str) -> None:
@@ -31,10 +33,11 @@ class Submission:
         self.urgency, self.flags = int(request["urgency"]), int(request["flags"])
         self.is_guest: bool = entry["is_guest"]
         self.error: str = entry["error"]
-        self.parent: str | None = entry["parent"]
+        self.parents = [parse_fluid(name) for name in entry["parents"].split("/") if name]
+        self.address = (entry["log"], *self.parents, entry["jobid"])
         self.site = Site(**entry["site"])
         job = "a rejected job" if self.error else f"job {f58(entry['jobid'])}"
-        self.title = f"{job} inside job {self.parent}" if self.parent else job
+        self.title = f"{job} inside job {f58(self.parents[-1])}" if self.parents else job
 
     def without(self, *names: str, **changes: object) -> Jobspec:
         """The jobspec without these system attributes, and with the changed ones."""
@@ -49,7 +52,7 @@ class Submission:
         if isinstance(environment, dict):
             environment = [item for item in environment.items() if not _is_ordinary(item[1])]
         jobspec = self.without(environment=environment, cwd=_is_ordinary(self.system.get("cwd")))
-        return json.dumps([jobspec, self.urgency, self.flags, self.is_guest, self.error])
+        return json.dumps([jobspec, self.urgency, self.flags, self.is_guest, self.error, bool(self.parents)])
 
     def constrains(self, operator: str) -> bool:
         """Whether the constraints (RFC 31) use this operator at any depth."""
@@ -64,23 +67,24 @@ class Recorder:
     """Makes instances record their submissions, and reads them."""
 
     def __init__(self) -> None:
-        self._files: dict[Lifecycle, BinaryIO] = {}
+        self._logs: dict[str, tuple[Lifecycle, BinaryIO]] = {}
         self._lines: list[str] = []
 
     def watch(self, lifecycle: Lifecycle) -> None:
-        """Record the submissions to an embedded instance from now on."""
-        if lifecycle in self._files:
-            with self._files.pop(lifecycle) as file:
+        """Record the submissions to an embedded instance from now on, until it stops."""
+        path = f"{lifecycle.rundir}/{SUBMISSIONS}"
+        if path in self._logs:
+            with self._logs.pop(path)[1] as file:
                 self._read(file)
         # The file stays open, so that we can still read it after the instance has removed its directory.
-        self._files[lifecycle] = open(f"{lifecycle.history.spools}/{SUBMISSIONS}", "a+b")
+        self._logs[path] = lifecycle, open(path, "a+b")
 
     def take(self) -> list[str]:
         """Return the lines that were recorded since the last call."""
-        for lifecycle, file in list(self._files.items()):
+        for path, (lifecycle, file) in list(self._logs.items()):
             self._read(file)
             if not lifecycle.is_running:
-                self._files.pop(lifecycle).close()
+                self._drop(path)
         lines, self._lines = self._lines, []
         return lines
 
@@ -89,7 +93,15 @@ class Recorder:
         file.seek(file.tell() - len(incomplete))
         self._lines += lines
 
+    def _drop(self, path: str) -> None:
+        lifecycle, file = self._logs.pop(path)
+        file.close()
+        # The rundir may outlive the run. Only an instance that other workers share must go on recording.
+        if lifecycle.can_be_restored:
+            with suppress(FileNotFoundError):
+                os.unlink(path)
+
     def close(self) -> None:
-        """Close all files."""
-        while self._files:
-            self._files.popitem()[1].close()
+        """Stop recording."""
+        for path in list(self._logs):
+            self._drop(path)

@@ -18,11 +18,13 @@ class Verdict(NamedTuple):
     """The result for one request. It agrees if there is neither a ``disagreement`` nor a reason in ``unchecked``.
 
     ``is_compared`` means that two answers were compared, even if they cover only a part of the request.
+    ``allocation`` is what the job would get at the actual site.
     """
 
     disagreement: str = ""
     unchecked: str = ""
     is_compared: bool = False
+    allocation: ResourceSet | None = None
 
 
 class Verifier:
@@ -36,6 +38,7 @@ class Verifier:
         self._embedded, self._real = embedded, real
         self._loaded: tuple[Site, Site, bool] | None = None
         self._verdicts: dict[str, dict[str, Verdict]] = {}
+        self._allocations: dict[tuple[object, ...], ResourceSet | None] = {}
 
     def close(self) -> None:
         """Kill both instances. The next request starts them again."""
@@ -45,24 +48,48 @@ class Verifier:
 
     def verify(self, lines: Iterable[str]) -> Iterator[tuple[str, Verdict]]:
         """Yield the job and the verdict for each line of a submission log. Raises InstanceError or OSError."""
-        by_site: dict[str, list[tuple[str, Submission]]] = {}
+        by_depth: dict[int, list[Submission]] = {}
         for line in lines:
             try:
                 each = Submission(line)
             except (ValueError, LookupError, TypeError):
                 yield "", Verdict(unchecked="the request contains no readable jobspec")
             else:
-                by_site.setdefault(json.dumps([each.site, each.parent is None]), []).append((each.key(), each))
-        for site, submissions in by_site.items():
-            known = self._verdicts.setdefault(site, {})
-            if new := {key: each for key, each in submissions if key not in known}:
-                known.update(zip(new, self._judge(list(new.values())), strict=True))
-            yield from ((each.title, known[key]) for key, each in submissions)
+                by_depth.setdefault(len(each.parents), []).append(each)
+        # Enclosing jobs come first, because their allocations are the sites of the others.
+        for depth in sorted(by_depth):
+            by_site: dict[str, list[Submission]] = {}
+            for each in by_depth[depth]:
+                by_site.setdefault(json.dumps([each.site, self._real_site(each)]), []).append(each)
+            for site, submissions in by_site.items():
+                yield from self._look_up(submissions, self._verdicts.setdefault(site, {}))
+
+    def _look_up(self, submissions: list[Submission], known: dict[str, Verdict]) -> Iterator[tuple[str, Verdict]]:
+        keys = {each: each.key() for each in submissions}
+        if new := {key: each for each, key in keys.items() if key not in known}:
+            known.update(zip(new, self._judge(list(new.values())), strict=True))
+        for each, key in keys.items():
+            self._allocations[each.address] = known[key].allocation
+            yield each.title, known[key]
+
+    def _real_site(self, submission: Submission) -> Site | None:
+        """The site that the real Flux models for a submission; None if the enclosing job got no resources there."""
+        if self.actual is None or not submission.parents:
+            return self.actual or submission.site
+        allocation = self._allocations.get(submission.address[:-1])
+        if allocation is None:
+            return None
+        # A nested instance inherits the scheduler, but not its configuration.
+        policy = self.actual.match_policy and (submission.site.match_policy or "first")
+        return submission.site._replace(
+            resources=allocation.encode(), hostlist=allocation.nodelist, match_policy=policy
+        )
 
     def _judge(self, submissions: Sequence[Submission]) -> list[Verdict]:
         """Judge the submissions to one site."""
-        model = submissions[0].site
-        site = model if submissions[0].parent or self.actual is None else self.actual
+        model, site = submissions[0].site, self._real_site(submissions[0])
+        if site is None:
+            return [Verdict(unchecked="the enclosing job has no allocation at the site")] * len(submissions)
         if model.resources is None:
             return [Verdict(unchecked="the test has removed or replaced the scheduler")] * len(submissions)
         try:
@@ -84,15 +111,21 @@ class Verifier:
     def _compare(self, submission: Submission, site: Site, ours: Answer, theirs: Answer) -> Verdict:
         if reason := _why_incomparable(submission, site, ours, theirs):
             return Verdict(unchecked=reason)
-        if site is self.actual:
+        if self.actual is not None:
             # Other defaults and other nodes are drift. They matter to a job only if they keep it from running.
             agree = (ours.outcome == ALLOCATED) == (theirs.outcome == ALLOCATED)
         else:
-            agree = ours._replace(reason="") == theirs._replace(reason="")
+            agree = (ours.outcome, ours.defaults, ours.resources) == (
+                theirs.outcome,
+                theirs.defaults,
+                theirs.resources,
+            )
         if agree:
             part = _unchecked_part(submission, site)
             unchecked = f"{part}; the rest of the request agrees" if part and theirs.outcome != REJECTED else ""
-            return Verdict(unchecked=unchecked, is_compared=True)
+            return Verdict(
+                unchecked=unchecked, is_compared=True, allocation=theirs.allocation if self.actual else None
+            )
         request = json.dumps(submission.without("environment", "files", "shell"))
         request = request if len(request) <= _LONGEST_REQUEST else f"{request[:_LONGEST_REQUEST]} ..."
         return Verdict(f"  request: {request}\n  embedded broker: {ours}\n  {self.name}: {theirs}", is_compared=True)
@@ -106,6 +139,8 @@ def _why_incomparable(submission: Submission, site: Site, ours: Answer, theirs: 
         return f"accepted only because the test has changed modules or plugins: {ours.reason}"
     if ours.reason.endswith("(pedantic mode)") and theirs.outcome != ours.outcome:
         return f"rejected as not portable: {ours.reason}"
+    if submission.parents and submission.constrains("hostlist") and site.hostlist != submission.site.hostlist:
+        return "a constraint on hosts, inside a job that gets other hosts at the site"
     if submission.constrains("ranks"):
         resources = ResourceSet.decode(site.resources)
         if max(resources, default=0) >= len(resources):

@@ -108,7 +108,7 @@ def test_fixtures_and_standalone_instances_count_but_other_users_do_not(verify):
             flux_instance.submit_mock("2h")
 
         def test_it(busy, monkeypatch):
-            with pytest_flux.start(2, broker="embedded") as flux:
+            with pytest_flux.start(2) as flux:
                 flux.submit_mock("1h", nodes=2)
             monkeypatch.setenv("PATH", "/nowhere")
     """)
@@ -234,6 +234,33 @@ def test_a_guest_finds_what_has_changed_at_the_site(verify, pytester, workers):
             "  cpu[7-8]: core[0-7] cpu here, absent at the site",
         ]
     )
+
+
+def test_nested_jobs_must_fit_into_their_allocation_at_the_site(verify, pytester):
+    changed = pytester.makefile(".toml", changed=SITE.replace("0-3", "0-1").replace("2h", "1h"))
+    inner = "flux alloc -q gpu -N1 flux alloc -N1 flux run"
+    source = module(f"{inner} -g2 true", f"{inner} -g4 true", "flux alloc -N1 -t90m flux run true")
+    with pytest_flux.start(broker="embedded", role="guest", cluster=changed) as site:
+        result = verify(source, f"--flux-verify={site.uri}")
+    result.assert_outcomes(passed=1, failed=2)
+    result.stdout.fnmatch_lines(["job * inside job *", "5 requests *; 2 disagree; 1 not checked", "*no allocation*"])
+
+
+def test_the_teardown_of_a_wide_fixture_is_checked(verify, tmp_path_factory):
+    rundir = tmp_path_factory.mktemp("r")
+    result = verify(f"""
+        import pytest
+
+        @pytest.fixture(scope="module")
+        def flux(flux_instance_factory):
+            yield (flux := flux_instance_factory(rundir="{rundir}"))
+            flux.run("flux alloc -n1 flux run true", check=True)
+
+        def test_it(flux):
+            flux.run("flux run true", check=True)
+    """)
+    result.stdout.fnmatch_lines(["3 requests of 1 test agree with *; 0 not checked"])
+    assert not (rundir / "submissions").exists()
 
 
 _PIPELINE = "embedded/broker/jobs/pipeline.py"

@@ -29,7 +29,7 @@ class SubmissionLog:
         directory = job_spool.find_directory(
             os.environ if parent else {}, parent or attributes.get("local-uri") or ""
         )
-        self._path = f"{directory}/{job_spool.SUBMISSIONS}"
+        self._path = f"{os.path.dirname(directory)}/{job_spool.SUBMISSIONS}"
         self._encoded: tuple[ResourceSet | None, dict[str, Any] | None] = None, None
 
     def record(self, request: Request, *, jobid: int | None = None, error: str = "") -> None:
@@ -41,7 +41,8 @@ class SubmissionLog:
             "is_guest": not request.is_owner,
             "jobid": jobid,
             "error": error,
-            "parent": self._attributes.get("jobid"),
+            "log": self._path,
+            "parents": self._attributes.get("jobid-path") or "/",
             "site": self._describe_site(),
         }
         try:
