@@ -5,7 +5,7 @@ from __future__ import annotations
 import errno
 
 MOVE_THE_CLOCK = (
-    "for jobs, sleep or a slow() fault to get any further, wait inside `with flux_instance.clock.follow():` (with "
+    "jobs, sleep and slow() faults need virtual time to pass. Wait inside `with flux_instance.clock.follow():` (with "
     "processes=True for a Python tool), call wait_all() or clock.advance() first, or use clock='auto'"
 )
 
