@@ -20,6 +20,8 @@ from pytest_flux.embedded.broker.core.attributes import Attributes
 from pytest_flux.embedded.broker.core.log import BrokerLog
 from pytest_flux.embedded.broker.core.service import Answer, LazyService, Request, Service, method
 from pytest_flux.embedded.broker.kvs.namespace import Waiter
+from pytest_flux.embedded.broker.kvs.tree import WAITCREATE, WATCH, WATCH_APPEND
+from pytest_flux.embedded.broker.kvs.watch import Watch
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.message import REQUEST, FrameDecoder, Message, encode_frame
 from pytest_flux.protocol.stdlog import LOG_INFO, decode_entry
@@ -262,8 +264,10 @@ def version(rig: Rig) -> None:
 
 def watcher(rig: Rig) -> None:
     kvs, seen, ends = rig.broker.subsystems.kvs, list[bytes](), list[int]()
-    kvs.watch("w", rig.raises, lambda error: ends.append(error.errnum if error else 0))
-    kvs.watch("w", seen.append, lambda _: None)
+    flags = WATCH | WATCH_APPEND | WAITCREATE
+    for tell in (rig.raises, lambda value: seen.append(value.value())):
+        watch = Watch("w", flags, kvs.credentials, tell, lambda error: ends.append(error.errnum if error else 0))
+        kvs.add_watch("primary", watch)
     kvs.put("w", "b")
     rig.run_until(lambda: seen == [b"b"])
     assert ends == [errno.EIO]
