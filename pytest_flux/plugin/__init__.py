@@ -79,6 +79,7 @@ def pytest_configure(config: pytest.Config) -> None:
     """Add the markers, and check the options."""
     state = state_of(config)
     _configs.append(config)
+    state.keep_terminal(config)
     _safeguards.listeners.append(state.receive_notice)
     config.add_cleanup(lambda: _configs.remove(config))
     config.add_cleanup(lambda: _safeguards.listeners.remove(state.receive_notice))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import posix
+from contextlib import suppress
 from weakref import WeakKeyDictionary
 
 import pytest
@@ -26,6 +27,7 @@ class State:
     is_active = is_called = is_teardown = False
     item: pytest.Item | None = None
     next_item: pytest.Item | None = None
+    terminal: int | None = None
 
     def __init__(self) -> None:
         # Tests patch os, not posix. Using unpatched.os would make every run build the copies.
@@ -35,9 +37,21 @@ class State:
         self.definitions: WeakKeyDictionary[pytest.FixtureRequest, pytest.FixtureDef[object]] = WeakKeyDictionary()
         self.notices: dict[tuple[str, str], None] = {}
 
+    def keep_terminal(self, config: pytest.Config) -> None:
+        """Copy stderr before tests capture it, as pytest's faulthandler plugin does."""
+        if config.getoption("capture", "no") != "no":
+            with suppress(OSError):
+                self.terminal = terminal = posix.dup(2)
+                config.add_cleanup(lambda: posix.close(terminal))
+
     def receive_notice(self, section: str, text: str) -> None:
         """Keep a notice (``system/notices.py``) for the report of the current test."""
-        self.notices[section, text] = None
+        if section != "terminal":
+            self.notices[section, text] = None
+        elif self.terminal is not None and self.item is not None:
+            # A test that hangs never gets a report.
+            with suppress(OSError):
+                posix.write(self.terminal, f"\n{self.item.nodeid}: {text}\n".encode(errors="replace"))
 
 
 _STATE: pytest.StashKey[State] = pytest.StashKey()

@@ -103,6 +103,8 @@ def configure(config: pytest.Config) -> None:
     _check(config)
     if options.value_of(config, "bindings"):
         enable_bindings()
+    if options.value_of(config, "require"):
+        engines.watch_starts(config)
     flux_workers.fix_basetemp(config)
 
 
