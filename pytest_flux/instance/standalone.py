@@ -85,7 +85,4 @@ def start(size: int | None = None, /, **given: Unpack[SettingsKeywords]) -> Flux
     settings = update(Settings(), with_size(size, given), "pytest_flux.start()")
     instance = FluxInstance(lifecycle=StandaloneLifecycle(with_capable_broker(settings)))
     instance.start()
-    if instance.lifecycle.engine() == "system":
-        # This counts for --flux-require (plugin/engines.py).
-        notices.notify("engines", "system")
     return instance

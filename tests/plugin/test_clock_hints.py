@@ -1,5 +1,7 @@
 """The report of a failed test says where virtual time may be the cause."""
 
+import pytest
+
 
 def test_python_that_saw_the_real_date(run):
     source = """
@@ -35,3 +37,25 @@ def test_a_timeout_command_that_virtual_time_ended(run):
     result = run(source)
     result.assert_outcomes(passed=1, failed=1)
     result.stdout.fnmatch_lines(["*flux: virtual time (*", "virtual time ended a `timeout` command after 60 s; *"])
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("option", ["--capture=fd", "--capture=no", "-n1"])
+def test_a_stalled_subprocess_is_explained_while_it_hangs(pytester, option):
+    source = """
+        import os, subprocess, time, pytest
+
+        @pytest.mark.flux(broker="embedded", clock="manual", timeout=3)
+        def test(flux_instance):
+            with flux_instance.environ(), subprocess.Popen(["flux", "run", "sleep", "1h"]):
+                deadline = time.monotonic() + 30
+                # pytester sends the stderr of this run to that file.
+                while not (is_told := os.path.getsize("stderr")) and time.monotonic() < deadline:
+                    time.sleep(0.1)
+                flux_instance.wait_all()
+            assert is_told
+        """
+    pytester.makepyfile(source)
+    result = pytester.runpytest_subprocess(option)
+    result.assert_outcomes(passed=1)
+    assert result.stderr.str().count("nothing has moved the manual clock") == 1
