@@ -81,7 +81,7 @@ def _never_called(instance: FluxInstance) -> Iterator[str]:
             # A task's own command finds the stand-in, so this task has not got that far.
             words.difference_update(job.command[:1])
         for name in sorted(names & words):
-            yield f"{name} was never called, although job {job} names it; {_BYPASS}"
+            yield f"{name} was never called, although job {job} names it; {_cause(job)}"
         if not (names := names - words):
             return
 
@@ -96,8 +96,15 @@ def _called_only_by_others(instance: FluxInstance) -> Iterator[str]:
             callers = {call.job for call in calls}
             for job in _started(instance.jobs):
                 if job not in callers and job.command[0] != name and name in _names_in(job, _COMMAND):
-                    yield f"job {job} may have run the real {name}; {_BYPASS}"
+                    yield f"job {job} may have run the real {name}; {_cause(job)}"
                     break
+
+
+def _cause(job: Job) -> str:
+    # An unfinished job is listed too, because it may be running the real program right now.
+    if job.status in ("COMPLETED", "FAILED"):
+        return _BYPASS
+    return f"the job ({job.status}) may just not have got that far; otherwise, {_BYPASS}"
 
 
 def _lost_in_login_shell(instance: FluxInstance) -> Iterator[str]:

@@ -79,6 +79,15 @@ def test_the_summary_names_a_passing_test(run, apps):
     assert named == [f"test_it.py::test[{name}]" for name in ("absolute", "batch", "script", "inner")]
 
 
+def test_a_running_job_may_not_have_reached_the_stand_in(run):
+    source = """
+        def test(flux_instance):
+            flux_instance.program("solver")
+            flux_instance.submit("sleep 1000; solver").wait("RUN")
+        """
+    run(source).stdout.fnmatch_lines(["*solver was never called*the job (RUN) may just not have got that far*"])
+
+
 def test_a_direct_call_beside_a_task_is_reported(run, apps):
     source = f"""
         import pytest
