@@ -42,7 +42,7 @@ def sharing_waits(request: Request, clock: str) -> Iterator[None]:
 def _set_hold(connection: socket, pid: int, is_firm: bool) -> None:
     # The instance may have ended.
     with suppress(OSError):
-        connection.sendall(b'{"calling": %d, "thread": %d}\n' % (pid, get_native_id() if is_firm else 0))
+        connection.sendall(b'{"calling": %d, "thread": %d, "reads": %d}\n' % (pid, get_native_id(), not is_firm))
 
 
 def _wait_as_process(

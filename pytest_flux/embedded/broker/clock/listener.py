@@ -6,7 +6,7 @@ The client side is ``system/clock_socket.py``. Each message is a line of JSON, a
     The answer is the time, in microseconds since the epoch.
 ``{"sleep": SECONDS, "pid": PID, "or_real": BOOLEAN, "watch": BOOLEAN, "works": BOOLEAN}``
     The answer is sent when the time has passed. SECONDS is null for a sleep without end. See ``sleepers.py``.
-``{"calling": PID, "thread": ID}``
+``{"calling": PID, "thread": ID, "reads": BOOLEAN}``
     A stand-in is asking the test what to do, until it closes the connection. There is no answer. See ``table.py``.
 ``{"alarm": SECONDS, "pid": PID}``
     The process gets SIGALRM when the time has passed; 0 cancels that. The answer is sent immediately.

@@ -9,10 +9,10 @@ from pytest_flux.reactor.virtual_clock import MICROSECONDS
 from pytest_flux.simtime import reports, thresholds
 from pytest_flux.simtime.activity import ProcessWatch
 from pytest_flux.simtime.descriptions import describe, find_real_timer
-from pytest_flux.simtime.holds import CHANGED, FIRM, WAITING, WORKING, Hold
+from pytest_flux.simtime.holds import FIRM, WAITING, WORKING, Hold
 from pytest_flux.simtime.orphans import ancestors_of
-from pytest_flux.simtime.thread_states import LOCK, PASSIVE, POLLING, state_of
-from pytest_flux.system.process_table import has_exited, is_runnable, name_of, parent_of, read_file
+from pytest_flux.simtime.thread_states import LOCK, PASSIVE, POLLING, UNKNOWN, read_thread, state_of
+from pytest_flux.system.process_table import has_exited, has_proc, is_runnable, name_of, parent_of, read_file
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -58,8 +58,8 @@ class HoldTable:
         self._reactor = reactor
         self._sleepers = sleepers
         self._look_again = look_again
-        # The stand-ins that are asking the test what to do, each with the thread that runs its function, or 0.
-        self._callers: dict[Channel, tuple[int, int]] = {}
+        # The stand-ins that are asking the test: the pid, the function's thread or 0, and whether that reads stdin.
+        self._callers: dict[Channel, tuple[int, int, bool]] = {}
         self._lapses: dict[str, tuple[object, Timer, float]] = {}
         self._examined: dict[int, float] = {}
         self._reported: set[int] = set()
@@ -70,7 +70,11 @@ class HoldTable:
         """Record a stand-in, until the channel is closed."""
 
         def update(message: dict[str, Any]) -> None:
-            self._callers[channel] = int(message["calling"]), int(message.get("thread", 0))
+            self._callers[channel] = (
+                int(message["calling"]),
+                int(message.get("thread", 0)),
+                bool(message.get("reads")),
+            )
 
         def forget() -> None:
             del self._callers[channel]
@@ -113,8 +117,10 @@ class HoldTable:
         roots, sleeping = [*report.roots, *look.programs, *look.members], set(self._sleepers.pids)
         clients = {*report.clients, *sleeping}
         # For each stand-in, the entry with a thread comes last.
-        callers = {pid: thread for pid, thread in sorted(self._callers.values()) if pid not in sleeping}
-        for pid, thread in list(callers.items()):
+        callers = {
+            pid: (thread, reads) for pid, thread, reads in sorted(self._callers.values()) if pid not in sleeping
+        }
+        for pid, (thread, _) in list(callers.items()):
             # A function that waits for a command such as `flux run` waits on the clock, as any other parent does.
             children = _awaited_children(thread)
             if children and any(children & {each, *ancestors_of(each)} for each in clients):
@@ -128,15 +134,22 @@ class HoldTable:
             {*report.ignored, look.driver},
             [*look.passive, *look.members],
         )
-        holds = [each._replace(in_job=each.root not in look.programs) for each in found if each.pid not in callers]
-        holds += [_hold_of_stand_in(pid, thread) for pid, thread in callers.items() if pid in watch.cpu]
+        holds = [
+            each._replace(in_job=each.root not in look.programs)
+            for each in found
+            if each.pid not in callers or each.kind != WAITING
+        ]
+        holds += [_hold_of_stand_in(pid, *each) for pid, each in callers.items() if pid in watch.cpu]
         return [*holds, _NESTED] if report.unsettled else holds
 
     def _of_scripts(self, report: Report) -> list[Hold]:
         if not self.scripts or self._sleepers.are_due:
             return []
         holds = self._script_watch.look(self.scripts, {*report.clients, *self._sleepers.pids}, ())
-        holds = [each for each in holds if each.kind in (WORKING, CHANGED)]
+        # A command that has only just blocked may have sent a request that we have yet to read.
+        holds = [
+            each._replace(kind=WORKING) for each in holds if each.kind != WAITING or not self._script_watch.was_still
+        ]
         # The script may be a daemon that never waits on the clock again.
         if self.has_lapsed("scripts", bool(holds)):
             reports.report_jump(describe(holds[0]))
@@ -170,12 +183,22 @@ def _awaited_children(thread: int) -> set[int]:
     return set(map(int, children)) if children and state_of(thread, thread) in (PASSIVE, POLLING) else set()
 
 
-def _hold_of_stand_in(pid: int, thread: int) -> Hold:
+def _hold_of_stand_in(pid: int, thread: int, reads: bool) -> Hold:
     # A function that only the idle test can release, as from an Event, is not running. Waiting would be a deadlock.
     is_stuck = state_of(thread, thread) in (PASSIVE, LOCK) and not (_awaited_children(thread) or is_runnable(thread))
+    if reads:
+        is_stuck = not has_proc() or (read_thread(thread, thread) or [""])[0] in (POLLING, UNKNOWN)
     if thread and not is_stuck:
         return Hold(FIRM, pid, root=pid, in_job=True, reason="is a stand-in whose function is running")
-    return Hold(WAITING, pid, root=pid, in_job=True, reason="is a stand-in that waits for the test or for input")
+    # The wait for the answer after the function is another hold, with its own grace period.
+    return Hold(
+        WAITING,
+        pid,
+        thread,
+        root=thread or pid,
+        in_job=True,
+        reason="is a stand-in that waits for the test or for input",
+    )
 
 
 def _only_traps(pid: int) -> bool:
