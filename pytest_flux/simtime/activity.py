@@ -42,7 +42,7 @@ class ProcessWatch:
         self._quiet_since: float | None = None
         self._last: dict[int, _Process] = {}
         # Whether nothing in the last tree had changed. A change can give other processes new children.
-        self.was_still = False
+        self._was_still = False
         # The processes that have just begun to run.
         self._starting: list[int] = []
 
@@ -67,9 +67,10 @@ class ProcessWatch:
         kinds, parents = self._find_changes(), {child: pid for pid in tree for child in tree[pid].children}
         working = [pid for pid, kind in kinds.items() if kind == WORKING]
         self._starting = list(set(working).difference(each.pid for each in self.holds if each.kind == WORKING))
-        kinds |= dict.fromkeys(self._find_waiting(parents, clients, {*passive, *working}), WAITING)
+        # A waiting process that has run is also CHANGED: it may have sent a request that no broker has read yet.
+        waiting = dict.fromkeys(self._find_waiting(parents, clients, {*passive, *working}), WAITING)
         self.holds = []
-        for pid, kind in kinds.items():
+        for pid, kind in (*kinds.items(), *waiting.items()):
             root = next((each for each in _lineage(pid, parents) if each in roots), pid)
             self.holds.append(Hold(kind, pid, 0, self.cpu.get(pid, 0.0), root))
         return self.holds
@@ -84,7 +85,7 @@ class ProcessWatch:
         }
         if not kinds and not previous.keys() <= self.cpu.keys():
             kinds[0] = CHANGED
-        self.was_still = not kinds
+        self._was_still = not kinds
         if kinds or self._quiet_since is None:
             self._quiet_since = time.monotonic()
         if not kinds and any(UNKNOWN in process.states for process in self._last.values()):
@@ -115,7 +116,7 @@ class ProcessWatch:
     def note_blocked(self, pid: int, cpu: float) -> None:
         """Record the result of :func:`blocked_cpu`, which counts as the previous look at this process."""
         if self.cpu.get(pid, cpu) != cpu:
-            self.cpu[pid], self.was_still, self._quiet_since = cpu, False, None
+            self.cpu[pid], self._was_still, self._quiet_since = cpu, False, None
 
     def _read_tree(self, roots: Iterable[int], ignored: Collection[int]) -> dict[int, _Process]:
         """Read the live processes among ``roots`` and their descendants, parents before their children.
@@ -132,7 +133,7 @@ class ProcessWatch:
             if pid in ignored:
                 tree[pid] = _Process(set(), 0.0, children_of(pid))
             elif (last := self._last.get(pid)) is not None and _has_slept(pid, last):
-                if not self.was_still:
+                if not self._was_still:
                     last = _Process(last.states, last.cpu, process_table.children_of_single_thread(pid, children_of))
                 tree[pid] = last
             elif (found := read(pid)) is not None:

@@ -108,3 +108,9 @@ def test_a_process_that_was_seen_blocked_needs_only_one_more_look(runs_again, st
         if runs_again:
             let_it_answer()
         assert kind_of(watch.look([process.pid], [process.pid], ())) == state
+
+
+def test_a_wait_must_be_seen_twice(system):
+    with shell("exec CLIENT") as (root, _):
+        assert kind_of(settle(root, [])) == WAITING
+        assert kind_of(ProcessWatch().look([root], [], ())) in (CHANGED, WORKING)

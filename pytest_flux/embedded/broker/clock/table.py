@@ -146,10 +146,7 @@ class HoldTable:
         if not self.scripts or self._sleepers.are_due:
             return []
         holds = self._script_watch.look(self.scripts, {*report.clients, *self._sleepers.pids}, ())
-        # A command that has only just blocked may have sent a request that we have yet to read.
-        holds = [
-            each._replace(kind=WORKING) for each in holds if each.kind != WAITING or not self._script_watch.was_still
-        ]
+        holds = [each for each in holds if each.kind != WAITING]
         # The script may be a daemon that never waits on the clock again.
         if self.has_lapsed("scripts", bool(holds)):
             reports.report_jump(describe(holds[0]))

@@ -680,11 +680,3 @@ def test_the_socket_is_private_and_closes_on_garbage(tmp_path, monkeypatch):
     listener.close()
     reactor.close()
     assert os.listdir() == []
-
-
-def test_a_woken_script_holds_time_until_its_wait_has_been_seen_twice(broker):
-    holds = broker.keeper._table
-    holds.scripts.add(7)
-    for was_still, count in ((False, 1), (True, 0)):
-        holds._script_watch = mock.Mock(was_still=was_still, look=lambda *_: [Hold(table.WAITING, 8)])
-        assert len(broker.look()["holds"]) == count
