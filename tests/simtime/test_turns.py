@@ -20,7 +20,8 @@ pytest.importorskip("time_machine")
 
 pytestmark = pytest.mark.slow
 
-instance = flux_instance(broker="embedded", clock="manual")
+# Threads get a quarter of the timeout, and an overloaded machine needs more than 15 s for 650 thread switches.
+instance = flux_instance(broker="embedded", clock="manual", timeout=240)
 
 MOVES = {
     "advance": lambda flux, _: flux.clock.advance("2h"),
