@@ -60,7 +60,7 @@ test -e succeeded
 """
 _FLUXION = """
 flux run --dry-run true | sed 's/"type": *"core"/&, "note": "x"/' >jobspec
-flux-start -s1 --broker=embedded --scheduler=fluxion sh -c 'flux job status $(flux job submit jobspec)'
+flux start -s1 --broker=embedded --scheduler=fluxion sh -c 'flux job status $(flux job submit jobspec)'
 """
 CASES = {
     "unknown key for Fluxion": Case(
