@@ -377,7 +377,7 @@ def test_an_event_orders_a_commit_before_a_lookup(pedantic):
 
 
 def test_the_fixture_is_reliable(pedantic):
-    job = pedantic.submit(["sh", "-c", "echo hello; exec sleep 1000"])
+    job = pedantic.submit(["sh", "-c", "echo hello; exec sleep inf"])
     assert job.state != "NEW"
     job.wait("RUN")
     job.kill(signal.SIGKILL)

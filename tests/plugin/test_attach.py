@@ -98,7 +98,8 @@ def test_failures_have_no_log_of_earlier_runs(run: Run) -> None:
             flux_instance.run("flux logger 'of run NUMBER'", check=True)
             assert False
         """
-    first, second = (run(source.replace("NUMBER", number), "--flux-keep-alive") for number in "12")
+    # pytest reuses the bytecode of a file that has the same size and was written in the same second.
+    first, second = (run(source.replace("NUMBER", number), "--flux-keep-alive") for number in ("1", "22"))
     first.stdout.fnmatch_lines(["(normal boot)", "*logger.notice[[]0]: of run 1"])
     assert "of run 1" not in second.stdout.str()
     run("", "--flux-sweep")
