@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 
 from pytest_flux.client.story import STANDS_STILL
 from pytest_flux.instance.job import Job, JobTimeout
-from pytest_flux.instance.job_sync import GRACE, time_left
+from pytest_flux.instance.job_sync import GRACE, begin_cancel, time_left
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.job_state import INACTIVE
 from pytest_flux.simtime.clock import ClockError, InstanceClock, cause_of_delay
@@ -125,13 +125,7 @@ def cancel_all(flux: Flux, list_jobs: ListJobs, note: str | None) -> None:
     """Cancel the test's unfinished jobs, and give them a moment to stop, as ``Job.cancel`` does."""
     jobs = _unfinished(flux, list_jobs())
     # Cancel the latest job first. Otherwise it could start on freed resources, or fail because of its dependency.
-    for request in [flux.jobs.begin_raise(job, note=note) for job in reversed(jobs)]:
-        try:
-            request.get()
-        except FluxError as error:
-            # The job has finished, and perhaps been purged, in the meantime.
-            if error.errnum not in (errno.EINVAL, errno.ENOENT):
-                raise
+    begin_cancel(flux, [job.id for job in reversed(jobs)], note)
     with waiting.real_time:
         deadline = time.monotonic() + GRACE
         for job in jobs:

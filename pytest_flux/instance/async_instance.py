@@ -118,7 +118,7 @@ class AsyncJob(Hinting):
         return await self._unless_stalled(lambda client: client.result(self.id))
 
     async def _unless_stalled(self, wait: Callable[[AsyncFlux], Awaitable[_T]]) -> _T:
-        """Await ``wait``, which may be repeated. Raise ClockError if it waits for a clock that nobody moves."""
+        """Await ``wait``, which may be repeated. Raise ClockError if it waits for a stopped clock."""
         client, watch = await self._instance.client(), self._instance.instance._stall_watch()
         while watch is not None:
             with suppress(TimeoutError):

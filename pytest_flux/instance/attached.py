@@ -28,7 +28,7 @@ class AttachedLifecycle(Lifecycle):
     """The instance at ``uri``. ``start`` waits until it runs; ``stop`` only closes our connections.
 
     ``log`` is the file with the instance's output, if known. Operations that would harm the instance are refused
-    unless it ``is_ours``.
+    unless it ``is_ours``. There is no session, so the inherited methods neither signal nor observe any process.
     """
 
     def __init__(self, uri: str, settings: Settings, *, log: str | None = None, is_ours: bool = False) -> None:
@@ -77,23 +77,9 @@ class AttachedLifecycle(Lifecycle):
         """Whether another process may still be starting the instance."""
         return self.is_ours
 
-    def begin_stop(self) -> None:
-        """Close our connections."""
-        self._close_connections()
-
     def finish_stop(self) -> None:
         """Close our copy of the log."""
         self._end()
-
-    def kill(self) -> None:
-        """Close our connections and our copy of the log."""
-        self._close_connections()
-        self._end()
-
-    @property
-    def is_stopping(self) -> bool:
-        """Always False: the instance continues to run."""
-        return False
 
     @property
     def can_be_restored(self) -> bool:
@@ -123,10 +109,6 @@ class AttachedLifecycle(Lifecycle):
                 f"brokers of {self.uri}: this instance was not started for tests, so its brokers cannot be controlled"
             )
         return super().brokers
-
-    def dead_brokers(self) -> dict[int, int]:
-        """Always empty: we are not notified when brokers end."""
-        return {}
 
     @property
     def log(self) -> LogText:

@@ -52,7 +52,7 @@ class ProgramTimeout(subprocess.TimeoutExpired):
 
 
 class ProgramStalled(ProgramTimeout, ClockError):
-    """A program waits for a clock that nobody moves."""
+    """A program waits for a stopped clock."""
 
     problem = ""
 

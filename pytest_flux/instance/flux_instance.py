@@ -490,7 +490,7 @@ class FluxInstance(Hinting):
         Keywords are those of flux-core's ``JobspecV1.from_command``, and most long options of `flux submit`:
         ``num_tasks`` (default: one for each of ``nodes``), ``nodes``, ``cores_per_task``, ``gpus_per_task``,
         ``exclusive``, ``time_limit`` (in seconds, or as in RFC 23), ``env`` (added to our environment),
-        ``environment`` (instead of it), ``cwd``, ``job_name``, ``queue``, ``bank``, ``input``, ``output``, ``error``
+        ``environment`` (instead of it), ``cwd``, ``name``, ``queue``, ``bank``, ``input``, ``output``, ``error``
         (paths), ``label_io``, ``unbuffered``, ``dependency`` (``"afterok:ƒ2oLkTLb"``), ``begin_time`` (a datetime, or
         seconds since the epoch), ``requires`` (RFC 35), ``attributes``, ``shell_options`` (both by dotted path),
         ``urgency``, ``flags`` (``"waitable,debug"``). Raises TypeError for others.

@@ -40,7 +40,7 @@ class JobTimeout(TimeoutError):
 
 
 class StalledJobTimeout(JobTimeout, ClockError):
-    """A job waits for a clock that nobody moves."""
+    """A job waits for a stopped clock."""
 
 
 class JobLookupError(LookupError):

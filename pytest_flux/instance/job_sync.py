@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import errno
 import json
+from collections.abc import Iterable
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
@@ -90,6 +91,17 @@ def cancel(flux: Flux, jobid: int, note: str | None, timeout: float) -> None:
         flux.jobs.wait_state(jobid, "CLEANUP", timeout)
         with suppress(TimeoutError):
             flux.jobs.result(jobid, GRACE)
+
+
+def begin_cancel(flux: Flux, jobids: Iterable[int], note: str | None = None) -> None:
+    """Cancel jobs in this order, without waiting for them to stop."""
+    for request in [flux.jobs.begin_raise(jobid, note=note) for jobid in jobids]:
+        try:
+            request.get()
+        except FluxError as error:
+            # The job has finished, and perhaps been purged, in the meantime.
+            if error.errnum not in (errno.EINVAL, errno.ENOENT):
+                raise
 
 
 def kill(flux: Flux, jobid: int, signum: int | str, timeout: float) -> None:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
 
 from pytest_flux.protocol.idset import encode_idset
 from pytest_flux.system.unpatched import open, os, tempfile
@@ -162,16 +161,10 @@ def last_words(text: str) -> str:
 def progress(text: str, size: int) -> str:
     """How far each rank got while the instance was starting: a line for each state, from the log."""
     states: dict[str, list[int]] = {}
-    reached = dict(_transitions(text))
+    reached = {int(rank): state for rank, state in _TRANSITION.findall(text)}
     for rank in range(size):
         state = reached.get(rank)
         states.setdefault(f"in state {state}" if state else "not started, or no state logged", []).append(rank)
     return "\n".join(
         f"{'rank' if len(ranks) == 1 else 'ranks'} {encode_idset(ranks)}: {state}" for state, ranks in states.items()
     )
-
-
-def _transitions(text: str) -> Iterator[tuple[int, str]]:
-    """The changes of brokers' states in a log, as pairs of rank and new state, in order."""
-    for match in _TRANSITION.finditer(text):
-        yield int(match[1]), match[2]

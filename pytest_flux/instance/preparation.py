@@ -153,11 +153,11 @@ def _bootstrap_from_file(settings: Settings, spec: LaunchSpec, rundir: str, envi
     os.mkdir(f"{rundir}/state")
     bootstrap = [
         "[bootstrap]",
+        f'curve_cert = "{_make_certificate(engine, rundir, environ)}"',
         f'default_bind = "ipc://{rundir}/tbon-%h"',
         f'default_connect = "ipc://{rundir}/tbon-%h"',
         f'hosts = [{{ host = "{hosts}" }}]',
     ]
-    bootstrap.insert(1, f'curve_cert = "{_make_certificate(engine, rundir, environ)}"')
     _write(f"{directory}/bootstrap.toml", *bootstrap)
     _write(f"{rundir}/R", json.dumps(_resources(hosts, settings.size)))
     _write(f"{directory}/resource.toml", "[resource]", f'path = "{rundir}/R"', "noverify = true")

@@ -363,10 +363,12 @@ def _count_hosts(hosts: str) -> int:
         return 1
 
 
+def non_defaults(settings: Settings) -> dict[str, Any]:
+    """The settings that differ from the defaults, by name."""
+    default = Settings()
+    return {name: getattr(settings, name) for name in NAMES if getattr(settings, name) != getattr(default, name)}
+
+
 def describe(settings: Settings) -> str:
     """Show the settings that differ from the defaults, as keywords: ``size=4, broker='embedded'``."""
-    default = Settings()
-    parts = [
-        f"{name}={getattr(settings, name)!r}" for name in NAMES if getattr(settings, name) != getattr(default, name)
-    ]
-    return ", ".join(parts) or "size=1"
+    return ", ".join(f"{name}={value!r}" for name, value in non_defaults(settings).items()) or "size=1"

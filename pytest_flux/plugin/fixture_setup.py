@@ -20,14 +20,14 @@ from pytest_flux.client.releases import ask
 from pytest_flux.instance.attached import attached_instance
 from pytest_flux.instance.errors import InstanceError
 from pytest_flux.instance.flux_instance import FluxInstance
-from pytest_flux.instance.settings import DEFINING, SettingsError, describe
+from pytest_flux.instance.settings import DEFINING, SettingsError, describe, non_defaults
 from pytest_flux.launcher.engine import find_engine
 from pytest_flux.launcher.requirements import unmet_requirement
 from pytest_flux.launcher.role import BESIDE_SYSTEM
 from pytest_flux.launcher.spec import LaunchError
 from pytest_flux.plugin import failure_report, options, resolve_settings
 from pytest_flux.plugin.bad_days import attempt
-from pytest_flux.plugin.current import current_item, current_request, is_teardown
+from pytest_flux.plugin.current import add_finalizer, current_item, current_request
 from pytest_flux.plugin.engines import USE_EMBEDDED, skip
 from pytest_flux.plugin.sharing.leased import KeptLifecycle
 from pytest_flux.plugin.sharing.pool import Place, with_engine
@@ -63,12 +63,15 @@ def provide(
         with contextlib.nullcontext() if run is None else run.live(held.instance):
             yield held.instance
     finally:
-        # If a second ^C interrupts the teardown, pytest never finishes this fixture. The pool has then stopped the
-        # instance already.
-        if held in pool.held:
-            last = current_item(request.config)
-            failure_report.note_end(last, held)
-            failure_report.add_leaks(last, pool.release(held, last), strict=pool.strict)
+        _release(pool, held)
+
+
+def _release(pool: Pool, held: Held) -> None:
+    # After a second ^C has interrupted the teardown, the pool has already stopped the instance.
+    if held in pool.held:
+        last = current_item(pool.config)
+        failure_report.note_end(last, held)
+        failure_report.add_leaks(last, pool.release(held, last), strict=pool.strict)
 
 
 def _hold(
@@ -189,7 +192,7 @@ def _spec_of(settings: Settings) -> LaunchSpec:
     try:
         return settings.spec()
     except SettingsError as error:
-        raise pytest.UsageError(f"flux: {error}") from None
+        raise resolve_settings.usage(error) from None
 
 
 def _check_start(settings: Settings) -> None:
@@ -204,17 +207,9 @@ def _check_start(settings: Settings) -> None:
             raise pytest.UsageError(f"flux: {describe(settings)}: {error}") from None
 
 
-def refuse_if_attached(config: pytest.Config, what: str) -> None:
-    """Skip a test that starts instances if the run has to use an existing one."""
-    uri = attached_uri(config)
-    if uri is not None:
-        skip(f"{what} cannot start instances, because this run uses the one at {uri}", _DETACH)
-
-
 def _attach(uri: str, settings: Settings) -> FluxInstance:
     instance = attached_instance(uri, settings)
-    default = type(settings)()
-    wanted = [name for name in DEFINING if getattr(settings, name) != getattr(default, name)]
+    wanted = [name for name in non_defaults(settings) if name in DEFINING]
     if wanted:
         try:
             mode = instance.getattr("clock.mode") if "clock.mode" in instance.client.lsattr() else None
@@ -285,7 +280,8 @@ class FluxInstanceFactory:
         request = current_request(self._config)
         item = current_item(self._config)
         node: Any = item if request is None or request.scope == "function" else request.node
-        refuse_if_attached(self._config, NAME)
+        if uri := attached_uri(self._config):
+            skip(f"{NAME} cannot start instances, because this run uses the one at {uri}", _DETACH)
         settings = self._pool.settle(
             resolve_settings.of_node(node, self._config, resolve_settings.with_size(size, given)), node.nodeid
         )
@@ -295,17 +291,6 @@ class FluxInstanceFactory:
         held.request = request
         if scope != "function":
             self._pool.prepare(held, item)
-        if request is not None:
-            request.addfinalizer(lambda: self._release(held))
-        elif item is not None and not is_teardown(self._config):
-            # Finalizers run in reverse order. So an instance that the test started is released before the test's
-            # fixtures are torn down. Their teardown can thus check what the instance has left behind. If a fixture
-            # started the instance, all fixtures that were set up after it are torn down first.
-            item.addfinalizer(lambda: self._release(held))
+        # Finalizers run in reverse order, so the teardown of earlier fixtures can check what the instance has left.
+        add_finalizer(self._config, partial(_release, self._pool, held))
         return held.instance
-
-    def _release(self, held: Held) -> None:
-        if held in self._pool.held:
-            last = current_item(self._config)
-            failure_report.note_end(last, held)
-            failure_report.add_leaks(last, self._pool.release(held, last), strict=self._pool.strict)

@@ -38,14 +38,15 @@ from pytest_flux.plugin import options
 from pytest_flux.plugin.bad_days import attempt
 from pytest_flux.plugin.current import is_subtest
 from pytest_flux.plugin.failure_report import STARTED, facts
+from pytest_flux.plugin.sharing.pool import OBSERVER, Held, Pool
 from pytest_flux.protocol.stdlog import LOG_INFO, SEVERITY_NAMES
+from pytest_flux.report import collect, page
 from pytest_flux.system.unpatched import os, time
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Generator, Iterator
 
     from pytest_flux.instance.flux_instance import FluxInstance
-    from pytest_flux.plugin.sharing.pool import Held, Pool
 
 _POOL_PATIENCE = 5.0
 _LONGEST_TEXT = 20000
@@ -80,12 +81,10 @@ class _Use:
 
     def note_time(self) -> None:
         """Update ``now``, and the end of the latest test."""
-        from pytest_flux.report.collect import own_times
-
         times = None
         if self.is_answering():
             with contextlib.suppress(OSError):
-                times = own_times(self.instance.lifecycle.client, _POOL_PATIENCE)
+                times = collect.own_times(self.instance.lifecycle.client, _POOL_PATIENCE)
         if times is None:
             return
         if self.now is None:
@@ -141,10 +140,8 @@ class Recorder:
         """Collect the jobs of a test before its instance is restored, because restoring purges the jobs."""
         use = self._find(held)
         if use is not None and use.is_answering():
-            from pytest_flux.report.collect import collect_jobs
-
             lifecycle = use.instance.lifecycle
-            use.note_jobs(collect_jobs(lifecycle.client, _POOL_PATIENCE, lifecycle.history.listed))
+            use.note_jobs(collect.collect_jobs(lifecycle.client, _POOL_PATIENCE, lifecycle.history.listed))
             use.note_time()
 
     def _find(self, held: Held) -> _Use | None:
@@ -272,21 +269,16 @@ class Recorder:
 
     def _write(self) -> None:
         """Write the page. Raises OSError."""
-        from pytest_flux.report import page
-
-        keys = list(self._instances)
-        numbers = {key: number for number, key in enumerate(keys)}
+        numbers = {key: number for number, key in enumerate(self._instances)}
         tests = [test for test in self._tests.values() if test["instances"] or test["outcome"] in ("failed", "error")]
         for test in tests:
             test["seconds"] = test["ended"] - test["started"]
             # Skip instances whose worker crashed: they are unknown here.
             test["instances"] = [numbers[key] for key in test["instances"] if key in numbers]
-        from pytest_flux.report.collect import moment
-
         arguments = shlex.join(["pytest", *map(str, self._config.invocation_params.args)])
         data = {
             "title": f"Flux report: {self._config.rootpath.name}",
-            "about": f"{moment(self._began)}, pytest-flux {__version__}, {arguments}",
+            "about": f"{collect.moment(self._began)}, pytest-flux {__version__}, {arguments}",
             "others": len(self._tests) - len(tests),
             "tests": tests,
             "instances": list(self._instances.values()),
@@ -303,8 +295,6 @@ def register(config: pytest.Config, pool: Callable[[], Pool | None]) -> Recorder
         raise pytest.UsageError(f"--flux-report={given}: is a directory; expected a file name")
     if not hasattr(config, "workerinput"):
         _check_place(given, os.path.dirname(path))
-    from pytest_flux.plugin.sharing.pool import OBSERVER
-
     recorder = Recorder(config, path, pool)
     config.pluginmanager.register(recorder, OBSERVER)
     return recorder
@@ -330,8 +320,6 @@ def _text(report: Any) -> str:  # noqa: ANN401 - of pytest
 
 def _collect(use: _Use) -> dict[str, Any]:
     """The data about an instance for the page, with its output."""
-    from pytest_flux.report import collect
-
     instance = use.instance
     asked: dict[str, Any] = {"size": instance.size, "hosts": [], "overlay": [], "jobs": [], "stories": {}, "log": []}
     dead = instance.lifecycle.dead_brokers()

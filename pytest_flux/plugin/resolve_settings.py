@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 import pytest
 
 from pytest_flux.instance import settings as instance_settings
-from pytest_flux.instance.settings import NAMES, Settings, SettingsError, update
+from pytest_flux.instance.settings import NAMES, Settings, SettingsError
 from pytest_flux.plugin import given_settings
 from pytest_flux.plugin.cluster import find_cluster
 from pytest_flux.plugin.tracebacks import is_plain
@@ -46,6 +46,13 @@ def with_size(size: object, given: Given) -> Given:
     """Add ``size``, the first argument of a call or a marker, to its keywords. Raises UsageError."""
     try:
         return instance_settings.with_size(size, given)
+    except SettingsError as error:
+        raise usage(error) from None
+
+
+def _update(settings: Settings, given: Given, where: str, others: tuple[str, ...] = ()) -> Settings:
+    try:
+        return instance_settings.update(settings, given, where, others)
     except SettingsError as error:
         raise usage(error) from None
 
@@ -100,10 +107,7 @@ def check(given: Given, where: str, others: tuple[str, ...] = ()) -> None:
             raise pytest.UsageError(f"flux: {where}: {name}=[]: the list must not be empty")
     for variant in variants(given):
         known = {name: value for name, value in variant.items() if not callable(value) or name not in NAMES}
-        try:
-            update(Settings(), known, where, others)
-        except SettingsError as error:
-            raise usage(error) from None
+        _update(Settings(), known, where, others)
 
 
 def generate(metafunc: pytest.Metafunc) -> None:
@@ -166,16 +170,12 @@ def _merge(config: pytest.Config, node: Node, parameter: Given, given: Given, wh
             )
             raise pytest.UsageError(f"flux: {where}: {name}={keywords[name]}: {text}")
     keywords.update(parameter)
-    own = {**keywords}
-    is_fresh = bool(keywords.pop(FRESH, False))
+    is_fresh = bool(keywords.pop(FRESH, False)) or _is_harmful(keywords)
     keywords.update(given)
     if keywords.get("cluster"):
         keywords["cluster"] = find_cluster(keywords["cluster"], node)
-    try:
-        settings = update(of_run(config), keywords, where, (FRESH,))
-    except SettingsError as error:
-        raise usage(error) from None
-    return Wanted(settings, is_fresh or _is_harmful(own))
+    settings = _update(of_run(config), keywords, where, (FRESH,))
+    return Wanted(settings, is_fresh)
 
 
 def _parameters(node: Node) -> Mapping[str, Any]:
@@ -204,10 +204,6 @@ def _decode(value: object, fixture: str) -> dict[str, Any]:
 
 def of_run(config: pytest.Config) -> Settings:
     """The settings from the command line and ini files. Raises UsageError."""
-    settings = config.stash.get(_RUN, None)
-    if settings is None:
-        try:
-            settings = config.stash[_RUN] = update(Settings(), given_settings.shape_of(config), "settings")
-        except SettingsError as error:
-            raise usage(error) from None
-    return settings
+    if _RUN not in config.stash:
+        config.stash[_RUN] = _update(Settings(), given_settings.shape_of(config), "settings")
+    return config.stash[_RUN]

@@ -49,9 +49,10 @@ def _sweep_leftovers(*, kept: bool) -> Iterator[str]:
 
 def _orphaned(directory: str, *, kept: bool) -> Iterator[str]:
     with os.scandir(directory) as entries:
-        names = [entry.path for entry in entries if entry.name.startswith("flux-") and _is_our_directory(entry)]
+        names = [entry.path for entry in entries if entry.name.startswith("flux-")]
     for path in sorted(names):
         try:
+            check_private(path)
             values = json.loads(_read_ours(f"{path}/{MARKER}"))
             # If the marker file does not say whether the directory is kept, look for a log: only kept directories
             # have one.
@@ -61,14 +62,6 @@ def _orphaned(directory: str, *, kept: bool) -> Iterator[str]:
                 yield path
         except (OSError, ValueError, KeyError, TypeError):
             continue
-
-
-def _is_our_directory(entry: os.DirEntry[str]) -> bool:
-    try:
-        check_private(entry.path)
-    except OSError:
-        return False
-    return True
 
 
 def _read_ours(path: str) -> bytes:

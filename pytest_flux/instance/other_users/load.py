@@ -8,6 +8,7 @@ from collections.abc import Iterator, Mapping
 from typing import TYPE_CHECKING, Any
 
 from pytest_flux.protocol.duration import parse_duration
+from pytest_flux.protocol.json_value import value_at
 from pytest_flux.protocol.record import NamedTuple
 
 if TYPE_CHECKING:
@@ -70,7 +71,7 @@ def read_policy(config: Mapping[str, Any], name: str | None, up: ResourceSet) ->
 
 def time_limit_for(config: Mapping[str, Any], queue: object, runtime: float) -> float:
     """A time limit that covers ``runtime``. If the queue allows none, the instance rejects the result."""
-    name = queue or _value_at(config, "policy", "jobspec", "defaults", "system", "queue")
+    name = queue or value_at(config, "policy", "jobspec", "defaults", "system", "queue")
     return max(runtime, min(runtime + _MARGIN, _longest_duration(config, str(name))))
 
 
@@ -79,16 +80,10 @@ def _longest_duration(config: Mapping[str, Any], queue: str | None) -> float:
 
 
 def _find_limit(config: Mapping[str, Any], queue: str | None, *path: str) -> Any:  # noqa: ANN401 - JSON
-    table = _value_at(config, "queues", queue)
-    parent = _value_at(config, "queues", _value_at(table, "parent"))
-    found = (_value_at(each, "policy", "limits", *path) for each in (table, parent, config))
+    table = value_at(config, "queues", queue or "")
+    parent = value_at(config, "queues", value_at(table, "parent"))
+    found = (value_at(each, "policy", "limits", *path) for each in (table, parent, config))
     return next((value for value in found if value is not None), None)
-
-
-def _value_at(value: Any, *path: str | None) -> Any:  # noqa: ANN401 - JSON
-    for key in path:
-        value = value.get(key) if isinstance(value, Mapping) else None
-    return value
 
 
 class LoadPlanner:

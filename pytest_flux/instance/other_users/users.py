@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import errno
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
@@ -15,7 +14,6 @@ from pytest_flux.client.resources import Resources
 from pytest_flux.instance import job_sync
 from pytest_flux.instance.other_users.load import LoadPlanner, PlannedJob, read_policy, time_limit_for
 from pytest_flux.instance.submission import Submission
-from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.json_value import compact
 from pytest_flux.protocol.signed_jobspec import sign_none
 from pytest_flux.protocol.simulated_users import MAX_USERS, SIMULATED_USERIDS
@@ -132,13 +130,7 @@ class OtherUsers:
         # Waiting jobs are listed first, so none of them starts on the nodes of a canceled one.
         jobids = [job["id"] for job in listed if job["userid"] in SIMULATED_USERIDS]
         for start in range(0, len(jobids), _WINDOW):
-            for request in [flux.jobs.begin_raise(jobid) for jobid in jobids[start : start + _WINDOW]]:
-                try:
-                    request.get()
-                except FluxError as error:
-                    # The job has finished in the meantime.
-                    if error.errnum not in (errno.EINVAL, errno.ENOENT):
-                        raise
+            job_sync.begin_cancel(flux, jobids[start : start + _WINDOW])
         # An epilog may keep the nodes for longer, or until a manual clock is moved.
         with waiting.real_time, suppress(TimeoutError):
             for jobid in jobids[-1:]:

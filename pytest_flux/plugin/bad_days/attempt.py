@@ -11,7 +11,7 @@ import math
 import time  # noqa: TID251 - measures the followed clock
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
-from dataclasses import fields, replace
+from dataclasses import replace
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 import pytest
@@ -91,13 +91,12 @@ class Attempt:
 
     def settings(self) -> dict[str, Any]:
         """The settings that the test wants, as keywords for ``bad_days``."""
-        wanted = self._wanted
-        assert wanted is not None
-        default = type(wanted)()
-        names = [field.name for field in fields(wanted) if field.name not in _OF_THE_DAY]
-        given = {name: getattr(wanted, name) for name in names if getattr(wanted, name) != getattr(default, name)}
+        from pytest_flux.instance.settings import non_defaults
+
+        assert self._wanted is not None
+        given = {name: value for name, value in non_defaults(self._wanted).items() if name not in _OF_THE_DAY}
         # Pass the size even if it is the default of the fixture, because ``bad_days`` has another default.
-        return {"size": wanted.size, **given}
+        return {"size": self._wanted.size, **given}
 
     def prepare(self, settings: Settings) -> Settings:
         """Change the settings of the first instance, so that faults can happen in it."""

@@ -38,6 +38,7 @@ from pytest_flux.client.releases import OTHER_NAMES, ask
 from pytest_flux.plugin.sharing.reloads import Loads, read_loads, reloaded, request_log
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.fluid import f58
+from pytest_flux.protocol.idset import decode_idset
 from pytest_flux.protocol.job_state import CANCELED, INACTIVE
 from pytest_flux.protocol.simulated_users import SIMULATED_USERIDS
 from pytest_flux.protocol.site_model import is_idle
@@ -100,9 +101,8 @@ class Facts:
 class Inquiry:
     """Requests the facts of an instance: all requests are sent before any answer is read."""
 
-    def __init__(self, instance: FluxInstance, timeout: float) -> None:
+    def __init__(self, instance: FluxInstance) -> None:
         self._instance = instance
-        self._timeout = timeout
         self._changeable: list[str] | None = None
         self._queues: list[str] | None = None
         self._absent: set[str] = set()
@@ -123,7 +123,7 @@ class Inquiry:
         log = request_log(self._client)
         answers = {topic: self._receive(rpc) for topic, rpc in simple.items()}
         facts = _read(answers)
-        facts.loads = read_loads(log, self._timeout)
+        facts.loads = read_loads(log, _PATIENCE)
         roots = {name: self._send("kvs.getroot", _root(name)) for name in facts.namespaces}
         facts.inactive = self.inactive(answers["job-manager.stats-get"].get("inactive_jobs", 0))
         facts.attributes = dict.fromkeys(answers["attr.list"].get("names", ()), _NOT_ASKED)
@@ -161,10 +161,6 @@ class Inquiry:
             found = [job["id"] for job in self._receive(self._send(topic, request)).get("jobs", ())]
         return found
 
-    def root(self, namespace: str) -> str:
-        """The present root reference of a namespace."""
-        return self.kvs(namespace).root().ref
-
     def entries(self, namespace: str) -> Entries:
         """The entries of a namespace's root directory as tree objects, without the keys of services."""
         found = self.kvs(namespace).ls()
@@ -180,7 +176,7 @@ class Inquiry:
         if rpc is None:
             return {}
         try:
-            return rpc.get(self._timeout)
+            return rpc.get(_PATIENCE)
         except FluxError as error:
             # ENOSYS means that the service does not exist; EHOSTUNREACH that the broker is down, which `health`
             # shows; ENOTSUP that a namespace was removed after it was listed.
@@ -238,16 +234,10 @@ def _read(answers: Mapping[str, dict[str, Any]]) -> Facts:
     facts.namespaces = frozenset(name for name in names if not name.startswith("job-"))
     facts.jobs = {job["id"]: job for job in answers["job-manager.list"].get("jobs", ())}
     for ranks, drain in answers["resource.status"].get("drain", {}).items():
-        facts.drains.update(dict.fromkeys(_ranks(ranks), str(drain.get("reason", ""))))
+        facts.drains.update(dict.fromkeys(map(str, decode_idset(ranks)), str(drain.get("reason", ""))))
     facts.cron = {str(task["id"]): str(task.get("name", "")) for task in answers["cron.list"].get("entries", ())}
     facts.health = str(answers["overlay.health"].get("status", "full"))
     return facts
-
-
-def _ranks(idset: str) -> list[str]:
-    from pytest_flux.protocol.idset import decode_idset
-
-    return [str(rank) for rank in decode_idset(idset)]
 
 
 class Verdict:
@@ -312,7 +302,7 @@ class Baseline:
 
     def __init__(self, instance: FluxInstance, path: str | None = None) -> None:
         self._instance = instance
-        self._inquiry = Inquiry(instance, _PATIENCE)
+        self._inquiry = Inquiry(instance)
         # The original state, and the state after the set-up of each fixture of wide scope that has not ended yet. The
         # last state is the baseline.
         self._states = [self._ask() if path is None else _load(path)]
@@ -415,7 +405,7 @@ class Baseline:
             facts = self._inquiry.ask()
             verdict.broken = _difference(before, facts, verdict.leaks)
         if has_purged and PRIMARY in facts.roots:
-            facts.roots[PRIMARY] = self._inquiry.root(PRIMARY)
+            facts.roots[PRIMARY] = self._inquiry.kvs(PRIMARY).root().ref
         for name, root in facts.roots.items():
             if name in before.roots and not (may_skip_keys and root == before.roots[name]):
                 before.roots[name] = self._restore_keys(name, root, verdict.leaks)
@@ -471,7 +461,6 @@ class _Restoration:
 
     def __init__(self, instance: FluxInstance, before: Facts, now: Facts, leaks: list[str]) -> None:
         self._has_purged = False
-        self._instance = instance
         self._client = instance.lifecycle.client
         self._before = before
         self._now = now

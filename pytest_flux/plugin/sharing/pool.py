@@ -430,16 +430,12 @@ class Pool:
         """After the set-up of a fixture of wide scope, make the present state the baseline."""
         for held in self.held:
             # Skip the fixture that provides the instance: the baseline already includes its work.
-            is_its_own = held.request is request and held.name == request.fixturename
-            if (
-                held.scope != "function"
-                and held.instance.is_running
-                and not is_its_own
-                and not is_subtest(self.config)
-            ):
+            if held.scope == "function" or (held.request is request and held.name == request.fixturename):
+                continue
+            if held.instance.is_running and not is_subtest(self.config):
                 # The fixture's jobs are not the test's. But if the test is already running, keep its jobs.
                 held.instance.lifecycle.record_jobs(skip_existing=True)
-            if held.scope != "function" and held.baseline is not None and not is_its_own:
+            if held.baseline is not None:
                 with contextlib.suppress(FluxError, OSError):
                     request.addfinalizer(partial(self._go_back, held, held.baseline.adopt()))
 

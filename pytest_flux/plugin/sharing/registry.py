@@ -128,7 +128,7 @@ class Store:
 
     def _lease_at(self, path: str, settings: Settings, lifeline: int, how: int) -> Lease:
         """Lease the instance with the record ``path``. Raises BlockingIOError if it is in use."""
-        with _locked(f"{path}.lock"):
+        with _locked(f"{path}.lock", fcntl.LOCK_EX):
             lock = _lock(f"{path}.use", how)
             try:
                 record = self._load(path)
@@ -148,13 +148,9 @@ class Store:
         for record in sorted(others, key=_last_use):
             if excess <= 0:
                 return
-            with contextlib.suppress(OSError):
-                lock = _lock(f"{record.path}.use", fcntl.LOCK_EX | fcntl.LOCK_NB)
-                try:
-                    record.stop()
-                    excess -= 1
-                finally:
-                    _unlock(lock)
+            with contextlib.suppress(OSError), _locked(f"{record.path}.use", fcntl.LOCK_EX | fcntl.LOCK_NB):
+                record.stop()
+                excess -= 1
 
     def _start(self, settings: Settings, path: str, lifeline: int) -> Record:
         for suffix in _FILES:
@@ -256,8 +252,8 @@ def _unlock(descriptor: int) -> None:
 
 
 @contextlib.contextmanager
-def _locked(path: str) -> Iterator[None]:
-    descriptor = _lock(path, fcntl.LOCK_EX)
+def _locked(path: str, how: int) -> Iterator[None]:
+    descriptor = _lock(path, how)
     try:
         yield
     finally:
