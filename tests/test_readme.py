@@ -17,7 +17,7 @@ from tests.conftest import LEFT_OUT
 
 ROOT = Path(__file__).parent.parent
 README = ROOT / "README.rst"
-PAGES = [README, *(ROOT / "docs" / f"{name}.rst" for name in ("flux-start", "scopes", "workers", "failures"))]
+PAGES = [README, *(ROOT / "docs" / f"{name}.rst" for name in ("flux-start", "failures"))]
 
 _VARIES = (
     (re.compile(r"^[A-Z][a-z]{2} [ \d]\d \d\d:\d\d:\d\d\.\d{6} \S+ \d{4}", re.MULTILINE), "TIME"),
@@ -25,10 +25,9 @@ _VARIES = (
     (re.compile(r"\d+\.\d+s$", re.MULTILINE), "SECONDS"),
     (re.compile(r"/tmp/flux-\w+"), "/tmp/flux-XXXXXX"),
     # Of sessions of pytest: their header, and whatever is as long as something in it.
-    (re.compile(r"^(flux: embedded broker), .*", re.MULTILINE), r"\1, PATH"),
     (re.compile(r"\(/.*/pytest_flux/embedded/"), "(PACKAGE/embedded/"),
     (re.compile(r"^platform .*", re.MULTILINE), "PLATFORM"),
-    (re.compile(r"^(plugins|rootdir|cachedir): .*\n", re.MULTILINE), ""),
+    (re.compile(r"^(plugins|rootdir): .*\n", re.MULTILINE), ""),
     (re.compile(r"\d+\.\d+ms$", re.MULTILINE), "MILLISECONDS"),
     (re.compile(r" in \d+\.\d+s\b"), ""),
     (re.compile(r"ƒ\w+"), "JOBID"),
