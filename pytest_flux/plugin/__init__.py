@@ -269,7 +269,7 @@ def pytest_runtest_makereport(
 ) -> Generator[None, pytest.TestReport, pytest.TestReport]:
     """Add logs and facts to a report."""
     state = state_of(item.config)
-    if call.excinfo is not None and (state.is_active or _is_library_loaded()):
+    if call.excinfo is not None and (state.is_active or _is_loaded("protocol", "errors")):
         from pytest_flux.plugin import tracebacks
 
         tracebacks.skip_without_bindings(call)
@@ -283,7 +283,7 @@ def pytest_runtest_makereport(
 
         run.complete_report(item, report)
     # The teardown report is the only one that every test has.
-    if report.when == "teardown" and _is_library_loaded():
+    if report.when == "teardown" and _is_loaded("system", "notices"):
         from pytest_flux.plugin import current, summary
 
         for section, text in current.take_notices(item.config):
@@ -291,10 +291,10 @@ def pytest_runtest_makereport(
     return report
 
 
-def _is_library_loaded() -> bool:
-    """Whether anybody has imported a part of our package that an unused plugin does not load."""
+def _is_loaded(package: str, module: str) -> bool:
+    """Whether one of our modules was imported. Tests can use the library without activating the plugin."""
     # A package keeps its attributes even if a test removes the modules from sys.modules.
-    return "system" in vars(_PACKAGE) or "protocol" in vars(_PACKAGE)
+    return hasattr(vars(_PACKAGE).get(package), module)
 
 
 def pytest_runtest_logreport(report: pytest.TestReport) -> None:

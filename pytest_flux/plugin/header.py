@@ -13,9 +13,16 @@ _PC_FILES = ("lib/pkgconfig", "lib64/pkgconfig", "share/pkgconfig")
 
 def describe_engine(config: pytest.Config) -> str:
     """Return the header line that names the default engine. With ``-v``, it includes the broker's path."""
-    if not state_of(config).is_active and config.getoption("verbose") <= 0 and not _may_have_flux():
-        return "flux: embedded broker"
-    return _find_and_describe(config)
+    is_verbose = config.getoption("verbose") > 0
+    if not state_of(config).is_active:
+        return _describe("auto", is_verbose=is_verbose) if is_verbose or _may_have_flux() else "flux: embedded broker"
+    from pytest_flux.plugin import given_settings, options
+    from pytest_flux.system.unpatched import os
+
+    uri = options.value_of(config, "uri")
+    if uri or options.value_of(config, "attach"):
+        return f"flux: the instance at {uri or os.environ.get('FLUX_URI', '(FLUX_URI is not set)')}"
+    return _describe(given_settings.shape_of(config).get("broker", "auto"), is_verbose=is_verbose)
 
 
 def is_system_default(config: pytest.Config) -> bool:
@@ -32,16 +39,11 @@ def _may_have_flux() -> bool:
     return any(posix.access(directory + b"/flux", posix.X_OK) for directory in environ[b"PATH"].split(b":"))
 
 
-def _find_and_describe(config: pytest.Config) -> str:
+def _describe(broker: str, *, is_verbose: bool) -> str:
     from pytest_flux.launcher.engine import find_engine
     from pytest_flux.launcher.spec import LaunchError
-    from pytest_flux.plugin import given_settings, options
     from pytest_flux.system.unpatched import os
 
-    broker = given_settings.shape_of(config).get("broker", "auto")
-    uri = options.value_of(config, "uri")
-    if uri or options.value_of(config, "attach"):
-        return f"flux: the instance at {uri or os.environ.get('FLUX_URI', '(FLUX_URI is not set)')}"
     try:
         engine = find_engine(broker, os.environ, dry_run=True)
     except LaunchError as error:
@@ -49,7 +51,7 @@ def _find_and_describe(config: pytest.Config) -> str:
     name = "embedded broker" if engine.kind == "embedded" else f"flux-core {_version(engine.prefix(os.environ))}"
     if engine.kind != "embedded" and broker == "auto":
         name += " (or the embedded broker, if a test needs it)"
-    return f"flux: {name}, {engine.broker}" if config.getoption("verbose") > 0 else f"flux: {name}"
+    return f"flux: {name}, {engine.broker}" if is_verbose else f"flux: {name}"
 
 
 def _version(prefix: str) -> str:

@@ -1,6 +1,7 @@
 """Every use of pytest's private names, each with its reason, and a fallback for a pytest that lacks the name.
 
-An unused plugin never imports this module. ``tests/plugin/test_pytest_private.py`` rejects uses in other modules.
+They are used only while the plugin is active (``current.py:is_active``), or to add our sections to a JUnit file.
+``tests/plugin/test_pytest_private.py`` rejects uses in other modules.
 """
 
 from __future__ import annotations

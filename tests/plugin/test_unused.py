@@ -58,6 +58,14 @@ def test_what_an_unused_plugin_imports(pytester, monkeypatch):
     assert set(result.outlines[-1].split()[1:]) == LOADED
 
 
+def test_looking_for_flux_loads_no_more_of_the_plugin(pytester, monkeypatch):
+    monkeypatch.setenv("FLUX_EXEC_PATH", str(pytester.path))
+    pytester.makepyfile(test_it=UNRELATED)
+    loaded = set(pytester.run(sys.executable, "-c", MAIN).outlines[-1].split()[1:])
+    assert "launcher.engine" in loaded
+    assert [name for name in loaded - LOADED if name.startswith("plugin")] == []
+
+
 @pytest.mark.parametrize("variable", ["PATH", "FLUX_EXEC_PATH", "FLUX_EXEC_PATH_PREPEND"])
 def test_the_header_names_an_installed_flux(run, pytester, monkeypatch, variable):
     for name in ("bin/flux", "libexec/flux/cmd/flux-broker"):
