@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from pytest_flux import pedantic
 from pytest_flux.protocol import schedulers
+from pytest_flux.protocol.json_value import value_at
 from pytest_flux.system.login_shell import kept_directories
 from pytest_flux.system.stand_in import LINK_SUFFIX
 from pytest_flux.system.unpatched import os
@@ -133,19 +134,14 @@ def check_config(config: Mapping[str, Any], before: Mapping[str, Any]) -> None:
     if not config:
         return
     for key, effect in CONFIG.items():
-        if (value := _find_dotted_key(config, key)) != _find_dotted_key(before, key):
+        path = key.split(".")
+        if (value := value_at(config, *path)) != value_at(before, *path):
             _check_setting(key, value, effect)
     queues = config.get("queues")
     if isinstance(queues, dict) and queues != before.get("queues"):
         for name, table in queues.items():
             if isinstance(table, dict) and "parent" in table:
                 pedantic.check("virtual queues", queue=name)
-
-
-def _find_dotted_key(table: object, key: str) -> object:
-    for name in key.split("."):
-        table = table.get(name) if isinstance(table, dict) else None
-    return table
 
 
 def _check_setting(name: str, value: object, effect: str) -> None:
@@ -173,7 +169,7 @@ def check_job(system: Mapping[str, Any], encoded: bytes, environment: object) ->
     """
     if "batch" in system:
         pedantic.check("system.batch is not read")
-    if options := _find_dotted_key(system, "shell.options"):
+    if options := value_at(system, "shell", "options"):
         _check_shell_options(options)
     if any(prefix.encode() in encoded for prefix in _STREAM_PREFIXES):
         from pytest_flux.pedantic.stream_paths import opened_by_job
@@ -227,14 +223,14 @@ def _report_streams(paths: Iterable[str]) -> None:
 
 def _check_shell_options(options: object) -> None:
     for name, effect in SHELL_OPTIONS.items():
-        if not _find_dotted_key(options, name):
+        if not value_at(options, *name.split(".")):
             continue
         if effect == _REXEC:
             # These options only tune that command, so they cannot make a wrong test pass.
             report_setting(f"the shell option {name}", effect)
         else:
             pedantic.check("ignored settings", setting=f"the shell option {name}", effect=effect)
-    for name in str(_find_dotted_key(options, "pmi")).split(","):
+    for name in str(value_at(options, "pmi")).split(","):
         if name in _PMI_PLUGINS:
             # Not an error in pedantic mode: flux-core ignores the name too, unless the site has installed the plugin.
             report_setting(f"the shell option pmi={name}", "uses that plugin where it is installed")

@@ -19,8 +19,9 @@ from collections.abc import Sequence
 from itertools import count, dropwhile
 
 from pytest_flux.embedded.broker.exec.job_path import prefer_stand_ins
-from pytest_flux.embedded.broker.exec.options import nested, shell_options
+from pytest_flux.embedded.broker.exec.options import shell_options
 from pytest_flux.embedded.broker.exec.placement import Placement
+from pytest_flux.protocol.json_value import value_at
 from pytest_flux.system.stand_in import RANKS_SUFFIX
 
 TYPE_CHECKING = False
@@ -47,7 +48,7 @@ def representatives(jobspec: dict[str, Any], placement: Placement) -> tuple[int,
         is_test_mode = command[1] == "start" and any(word.startswith(("-s", "--test")) for word in command[2:])
         has_broker_per_node = placement.ntasks == len(placement.ranks) and first_of_leader == [0]
         return (0,) if has_broker_per_node and not is_test_mode else ()
-    templates = [command, nested(shell_options(jobspec), "output")]
+    templates = [command, value_at(shell_options(jobspec), "output")]
     special = None if re.search(_TAG_OF_TASK_OR_NODE, repr(templates)) else _special_ranks(jobspec)
     if special is None:
         return ()

@@ -68,7 +68,7 @@ from pytest_flux.embedded.broker.exec.messages import (
     TasksDone,
     Write,
 )
-from pytest_flux.embedded.broker.exec.options import WARNING, ShellFailure, failure_of, nested, shell_options
+from pytest_flux.embedded.broker.exec.options import WARNING, ShellFailure, failure_of, shell_options
 from pytest_flux.embedded.broker.exec.placement import LimitExceeded, Placement, place
 from pytest_flux.embedded.broker.exec.shells import Link, Shells, service_name
 from pytest_flux.embedded.broker.exec.terminal import SESSION, terminal_options
@@ -77,6 +77,7 @@ from pytest_flux.protocol.duration import format_duration
 from pytest_flux.protocol.fluid import f58_for
 from pytest_flux.protocol.hostlist import encode_hostlist
 from pytest_flux.protocol.idset import encode_idset
+from pytest_flux.protocol.json_value import value_at
 from pytest_flux.protocol.proctable import Process, encode_proctable
 from pytest_flux.protocol.resource_set import ResourceSet
 from pytest_flux.protocol.wait_status import exit_code, signal_text
@@ -130,7 +131,7 @@ _DOOMED = (State.ENDING, State.DRAINING)
 
 def method_of(config: Mapping[str, Any]) -> str:
     """The configured ``exec.method``: "bgexec" or "bulkexec". Here, both methods run jobs in the same way."""
-    return "bgexec" if nested({**config}, "exec", "method") == "bgexec" else "bulkexec"
+    return "bgexec" if value_at({**config}, "exec", "method") == "bgexec" else "bulkexec"
 
 
 class Execution:
@@ -258,7 +259,7 @@ class Execution:
 
     def _test_option(self, name: str) -> object:
         """The value of an option for flux-core's tests: ``attributes.system.exec.METHOD.NAME`` in the jobspec."""
-        return nested(self._work.jobspec, "attributes", "system", "exec", self._method, name)
+        return value_at(self._work.jobspec, "attributes", "system", "exec", self._method, name)
 
     @property
     def _mock_exception(self) -> object:
@@ -428,7 +429,7 @@ class Execution:
         self._work.callbacks.exception("exec", 0, note)
 
     def _log(self, level: int, message: str, component: str) -> None:
-        if any(nested(self._options, "output", stream, "path") for stream in ("stdout", "stderr")):
+        if any(value_at(self._options, "output", stream, "path") for stream in ("stdout", "stderr")):
             self._links[self._leader].command(Log(level, message, component))
         else:
             # Write to the log directly, because the leading shell may have ended.

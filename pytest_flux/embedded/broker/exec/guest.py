@@ -12,7 +12,6 @@ from pytest_flux.embedded.broker.exec.options import (
     ShellFailure,
     batch_timeout,
     input_limit,
-    nested,
     output_limit,
     reads_file,
 )
@@ -21,6 +20,7 @@ from pytest_flux.embedded.broker.kvs import Op
 from pytest_flux.protocol import treeobj
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.fluid import kvs_key
+from pytest_flux.protocol.json_value import value_at
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -173,18 +173,18 @@ class Streams:
     def configure(self, shell_options: dict[str, Any]) -> None:
         """Read the limits from the shell options. Raises ShellFailure."""
         self._limit = output_limit(shell_options, self._limit)
-        if (given := nested(shell_options, "output", "limit")) is not None:
+        if (given := value_at(shell_options, "output", "limit")) is not None:
             self._limit_text = str(given)
         self._input_limit = input_limit(shell_options)
         self._batch_timeout = batch_timeout(shell_options)
-        seconds = nested(shell_options, "output", "batch-timeout")
+        seconds = value_at(shell_options, "output", "batch-timeout")
         self._is_batched = not isinstance(seconds, (int, float)) or seconds >= races.steps.OUTPUT_BATCH
 
     def begin(self, shell_options: dict[str, Any], ntasks: int) -> None:
         """Write the headers of the logs. Call this after ``configure``, even if that has failed."""
         self._guest.begin("output", stdout=ntasks, stderr=ntasks)
         self._guest.begin("input", stdin=1)
-        path = nested(shell_options, "input", "stdin", "path")
+        path = value_at(shell_options, "input", "stdin", "path")
         if reads_file(shell_options) and isinstance(path, str):
             redirect: dict[str, object] = {"stream": "stdin", "rank": "all", "path": path}
             self._guest.log_input("redirect", redirect, self._batch_timeout)

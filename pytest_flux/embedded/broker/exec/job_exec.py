@@ -15,7 +15,6 @@ from pytest_flux.embedded.broker.exec.ending import is_time_limit
 from pytest_flux.embedded.broker.exec.execution import Execution, method_of
 from pytest_flux.embedded.broker.exec.fake_nodes import ProcessLimit
 from pytest_flux.embedded.broker.exec.guest import Guest
-from pytest_flux.embedded.broker.exec.options import nested
 from pytest_flux.embedded.broker.exec.shells import signal_for
 from pytest_flux.embedded.broker.jobs.start import Work, full_jobspec, signed_environment
 from pytest_flux.protocol.duration import parse_duration
@@ -23,7 +22,7 @@ from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.fluid import f58_for, kvs_key
 from pytest_flux.protocol.idset import decode_idset
 from pytest_flux.protocol.job_state import OUR_MOCK
-from pytest_flux.protocol.json_value import unpack
+from pytest_flux.protocol.json_value import unpack, value_at
 from pytest_flux.protocol.resource_set import ResourceSet
 from pytest_flux.protocol.stdlog import LOG_DEBUG, LOG_ERR
 from pytest_flux.protocol.wait_status import exit_code
@@ -63,7 +62,7 @@ _HARMLESS = frozenset(
 
 def is_mock(jobspec: dict[str, Any]) -> bool:
     """Whether a jobspec describes a mock job, even if its settings are invalid."""
-    execution = nested(jobspec, "attributes", "system", "exec")
+    execution = value_at(jobspec, "attributes", "system", "exec")
     return isinstance(execution, dict) and "test" in execution
 
 
@@ -347,7 +346,11 @@ class JobExec:
     def _forbids_mock(self, work: Work) -> bool:
         """Whether a guest has set ``exec.test`` without the site's permission. An owner's use is only reported."""
         mode, test = self._attributes.get("guests.mode"), work.jobspec["attributes"]["system"]["exec"]["test"]
-        if mode is None or nested(test, OUR_MOCK) or nested(dict(self._config), "exec", "testexec", "allow-guests"):
+        if (
+            mode is None
+            or value_at(test, OUR_MOCK)
+            or value_at(dict(self._config), "exec", "testexec", "allow-guests")
+        ):
             return False
         if mode == "report":
             owner_rights.report("the job attributes exec.test")
@@ -374,7 +377,7 @@ class JobExec:
             raise ProtocolError("R_lite has no ranks: the scheduler allocated no resources")
         method = method_of(self._config)
         try:
-            unpack(nested(work.jobspec, "attributes", "system", "exec", method) or {}, _METHOD_OPTIONS)
+            unpack(value_at(work.jobspec, "attributes", "system", "exec", method) or {}, _METHOD_OPTIONS)
         except ProtocolError as error:
             what = f"failed to unpack system.exec.{method}"
             self._log.write(LOG_ERR, f"{what} for {f58_for(work.job_id, os.environ)}: {error}", "job-exec")
@@ -399,7 +402,7 @@ class JobExec:
 
     def _check_shell(self, jobspec: dict[str, Any]) -> None:
         """Raise ProtocolError if a job requests a job shell other than flux-core's, which is built in here."""
-        wanted = nested(jobspec, "attributes", "system", "exec", "job_shell")
+        wanted = value_at(jobspec, "attributes", "system", "exec", "job_shell")
         if wanted is None:
             wanted = (self._config.get("exec") or {}).get("job-shell", _SHELL)
         if os.path.basename(str(wanted)) != _SHELL:

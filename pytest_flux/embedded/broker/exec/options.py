@@ -8,7 +8,7 @@ from collections.abc import Sequence
 
 from pytest_flux.protocol.duration import parse_duration
 from pytest_flux.protocol.errors import ProtocolError
-from pytest_flux.protocol.json_value import kind_of, unpack
+from pytest_flux.protocol.json_value import kind_of, unpack, value_at
 from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.protocol.size import parse_size
 
@@ -106,8 +106,7 @@ class SignalOptions(NamedTuple):
 
 def shell_options(jobspec: dict[str, Any]) -> dict[str, Any]:
     """The shell options of a jobspec, which are not checked yet."""
-    shell = jobspec["attributes"].get("system", {}).get("shell")
-    options = shell.get("options") if isinstance(shell, dict) else None
+    options = value_at(jobspec["attributes"].get("system", {}).get("shell"), "options")
     return options if isinstance(options, dict) else {}
 
 
@@ -120,13 +119,13 @@ def check_options(options: dict[str, Any], size: int, shell: int = 0) -> list[Me
         # A Lua script reads `userrc`, and 0 is true in Lua.
         if is_set(options, name) or (name == "userrc" and type(options.get(name)) is int):
             raise ShellFailure(f"{name}: this option needs flux-core: embedded brokers have no job shell to extend")
-    if is_set(options, "hwloc") and nested(options, "hwloc", "xmlfile") not in (None, 0):
+    if value_at(options, "hwloc", "xmlfile") not in (None, 0):
         raise ShellFailure("hwloc.xmlfile: this option needs flux-core: embedded brokers do not have hwloc")
     if options.get("mpi") == "spectrum":
         raise ShellFailure("mpi=spectrum: this option needs flux-core: embedded brokers do not have its MPI plugins")
     _check_input(options)
     output_limit(options)
-    seconds = nested(options, "output", "batch-timeout")
+    seconds = value_at(options, "output", "batch-timeout")
     if seconds is not None:
         expect(seconds, float, "output", (ERROR, "invalid output.batch-timeout option", "output.kvs"))
     timeout = options.get("rexec-shutdown-timeout")
@@ -143,10 +142,10 @@ def check_options(options: dict[str, Any], size: int, shell: int = 0) -> list[Me
 
 def _check_output(options: dict[str, Any]) -> list[Message]:
     messages: list[Message] = []
-    mode = nested(options, "output", "mode")
+    mode = value_at(options, "output", "mode")
     if isinstance(mode, str) and mode not in ("append", "truncate") and _has_file(options):
         messages.append((WARNING, f"ignoring invalid output.mode={mode}", "output.task"))
-    kinds = [nested(options, "output", stream, "buffer", "type") for stream in ("stdout", "stderr")]
+    kinds = [value_at(options, "output", stream, "buffer", "type") for stream in ("stdout", "stderr")]
     return messages + [
         (ERROR, f"invalid buffer type specified: {kind}", "output.config")
         for kind in kinds
@@ -155,11 +154,11 @@ def _check_output(options: dict[str, Any]) -> list[Message]:
 
 
 def _has_file(options: dict[str, Any]) -> bool:
-    return any(nested(options, "output", stream, "path") is not None for stream in ("stdout", "stderr"))
+    return any(value_at(options, "output", stream, "path") is not None for stream in ("stdout", "stderr"))
 
 
 def _check_input(options: dict[str, Any]) -> None:
-    kind = nested(options, "input", "stdin", "type")
+    kind = value_at(options, "input", "stdin", "type")
     if kind is not None:
         expect(kind, str, "input.service")
         if kind not in ("service", "file"):
@@ -182,7 +181,7 @@ def _check_pmi(options: dict[str, Any], size: int) -> list[Message]:
     kvs = pmi.get("kvs", "exchange")
     if kvs not in ("exchange", "native"):
         raise plugin_failure("pmi-simple", (ERROR, f"Unknown kvs implementation {kvs}", "pmi-simple"))
-    fanout = nested(pmi, "exchange", "k")
+    fanout = value_at(pmi, "exchange", "k")
     if not isinstance(fanout, int) or fanout <= 0 or kvs != "exchange":
         return []
     if fanout > size:
@@ -255,10 +254,9 @@ def output_options(options: dict[str, Any]) -> tuple[OutputOptions, OutputOption
     By default, standard error has the options of standard output, but is unbuffered.
     """
     output = options.get("output")
-    output = output if isinstance(output, dict) else {}
-    append = output.get("mode") == "append"
-    out = _stream_options("stdout", output.get("stdout"), OutputOptions(None, False, True, append))
-    err = _stream_options("stderr", output.get("stderr"), out._replace(by_line=False))
+    append = value_at(output, "mode") == "append"
+    out = _stream_options("stdout", value_at(output, "stdout"), OutputOptions(None, False, True, append))
+    err = _stream_options("stderr", value_at(output, "stderr"), out._replace(by_line=False))
     return out, err
 
 
@@ -266,7 +264,7 @@ def output_marks(options: dict[str, Any]) -> tuple[int, int]:
     """The low and high water marks for output on the way to the leading shell. Raises ShellFailure."""
     chosen = []
     for name, default in (("lwm", _LOW_MARK), ("hwm", _HIGH_MARK)):
-        value = nested(options, "output", "client", name)
+        value = value_at(options, "output", "client", name)
         if value is not None:
             expect(value, int, "output", (ERROR, "failed to read stdout output options", "output.config"))
         chosen.append(value if isinstance(value, int) else default)
@@ -280,8 +278,7 @@ def output_marks(options: dict[str, Any]) -> tuple[int, int]:
 def _stream_options(stream: str, value: object, default: OutputOptions) -> OutputOptions:
     if not isinstance(value, dict):
         return default
-    path, label, buffer = value.get("path"), value.get("label"), value.get("buffer")
-    kind = buffer.get("type") if isinstance(buffer, dict) else None
+    path, label, kind = value.get("path"), value.get("label"), value_at(value, "buffer", "type")
     unreadable = (ERROR, f"failed to read {stream} output options", "output.config")
     for text in (path, value.get("type"), kind):
         if text is not None:
@@ -298,7 +295,7 @@ def _stream_options(stream: str, value: object, default: OutputOptions) -> Outpu
 
 def output_limit(options: dict[str, Any], default: int = OUTPUT_LIMIT) -> int:
     """The maximum size of each output stream in the KVS, in bytes. Raises ShellFailure."""
-    value = nested(options, "output", "limit")
+    value = value_at(options, "output", "limit")
     size = default if value is None else _size(value)
     if size is None:
         raise plugin_failure("output", (NOTICE, f"Invalid KVS output.limit={value}", "output.kvs"))
@@ -307,7 +304,7 @@ def output_limit(options: dict[str, Any], default: int = OUTPUT_LIMIT) -> int:
 
 def input_limit(options: dict[str, Any]) -> tuple[int, str]:
     """The maximum size of a job's input in the KVS: in bytes, and as text for errors. Raises ShellFailure."""
-    value = nested(options, "input", "limit")
+    value = value_at(options, "input", "limit")
     if value is None:
         return INPUT_LIMIT, "10M"
     size = _size(value, _MAX_INPUT_LIMIT)
@@ -322,7 +319,7 @@ def input_limit(options: dict[str, Any]) -> tuple[int, str]:
 
 def batch_timeout(options: dict[str, Any]) -> float:
     """The time, in seconds, to collect input before it is written to the KVS. Raises ShellFailure."""
-    value = nested(options, "input", "batch-timeout")
+    value = value_at(options, "input", "batch-timeout")
     if value is None:
         return _BATCH_TIMEOUT
     if isinstance(value, bool) or not isinstance(value, (int, float)):
@@ -340,16 +337,6 @@ def _size(value: object, largest: int = OUTPUT_LIMIT) -> int | None:
     return size if size and size <= largest else None
 
 
-def nested(options: dict[str, Any], *names: str) -> object:
-    """The value at the end of a path through nested objects; None if it is missing."""
-    value: Any = options
-    for name in names:
-        if not isinstance(value, dict) or name not in value:
-            return None
-        value = value[name]
-    return value
-
-
 def reads_file(options: dict[str, Any]) -> bool:
     """Whether the tasks read their input from a file, instead of from clients."""
-    return nested(options, "input", "stdin", "type") == "file"
+    return bool(value_at(options, "input", "stdin", "type") == "file")

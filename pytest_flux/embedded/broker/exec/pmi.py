@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from functools import partial
 
-from pytest_flux.embedded.broker.exec.options import ShellFailure, nested
+from pytest_flux.embedded.broker.exec.options import ShellFailure
+from pytest_flux.protocol.json_value import value_at
 from pytest_flux.protocol.pmi import VALLEN_MAX, encode_line
 from pytest_flux.protocol.pmi_server import Abort, ClientError, Event, PmiServer, Reply
 from pytest_flux.reactor.reactor import Reactor
@@ -44,7 +45,7 @@ def pmi_values(attributes: Attributes, taskmap: Taskmap, options: dict[str, Any]
     hint = attributes.get("tbon.interface-hint")
     if hint is not None:
         values["flux.tbon-interface-hint"] = hint
-    if not nested(options, "pmi-simple", "nomap"):
+    if not value_at(options, "pmi-simple", "nomap"):
         values["PMI_process_mapping"] = taskmap.encode_pmi()
         values["flux.taskmap"] = taskmap.encode_wrapped()
     return {key: value for key, value in values.items() if len(value) < VALLEN_MAX}

@@ -31,7 +31,6 @@ from pytest_flux.embedded.broker.exec.options import (
     NOTICE,
     WARNING,
     ShellFailure,
-    nested,
     plugin_failure,
 )
 from pytest_flux.embedded.broker.exec.output import Output, Send
@@ -40,6 +39,7 @@ from pytest_flux.embedded.broker.exec.shell_process import ShellProcess
 from pytest_flux.embedded.broker.resource import discovery
 from pytest_flux.protocol.fluid import f58_for, f58plain
 from pytest_flux.protocol.hostlist import encode_hostlist
+from pytest_flux.protocol.json_value import value_at
 from pytest_flux.protocol.resource_set import ids_of, text_of
 from pytest_flux.reactor.clock import Clock
 from pytest_flux.reactor.program import Program
@@ -200,7 +200,7 @@ class TaskSetup:
     def _find_input(self) -> str | None:
         if not options.reads_file(self._options):
             return None
-        path = options.nested(self._options, "input", "stdin", "path")
+        path = value_at(self._options, "input", "stdin", "path")
         if not isinstance(path, str):
             text = "path for stdin file input not specified"
             raise plugin_failure("input.file", (ERROR, text, "input.file"))
@@ -255,14 +255,14 @@ def job_text(job_id: int, jobspec: dict[str, Any]) -> str:
 
     The id is in ASCII if the broker's locale, the broker's environment or the job's environment requires that.
     """
-    if nested(jobspec, "attributes", "system", "environment", "FLUX_F58_FORCE_ASCII") is not None:
+    if value_at(jobspec, "attributes", "system", "environment", "FLUX_F58_FORCE_ASCII") is not None:
         return f58plain(job_id)
     return f58_for(job_id, os.environ)
 
 
 def find_tmpdir(jobspec: dict[str, Any]) -> str:
     """Return the TMPDIR of a job, and create it if necessary. If it is unset or cannot be created, return /tmp."""
-    wanted = nested(jobspec, "attributes", "system", "environment", "TMPDIR")
+    wanted = value_at(jobspec, "attributes", "system", "environment", "TMPDIR")
     if isinstance(wanted, str):
         try:
             os.makedirs(wanted, mode=0o700, exist_ok=True)
@@ -301,7 +301,7 @@ def job_environ(
         following.invite(environ, directory)
     if "HOSTNAME" in environ:
         environ["HOSTNAME"] = attributes.get("hostname") or ""
-    if nested(jobspec, "attributes", "system", "shell", "options", "mpi") != "none":
+    if value_at(jobspec, "attributes", "system", "shell", "options", "mpi") != "none":
         # Use a separate directory for Open MPI's shared memory, because several jobs may run on a node.
         environ["OMPI_MCA_btl_vader_backing_directory"] = tmpdir
     return environ

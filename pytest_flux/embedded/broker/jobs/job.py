@@ -19,7 +19,7 @@ from pytest_flux.protocol.hostlist import decode_host_ranges, encode_hostlist, e
 from pytest_flux.protocol.idset import decode_ranges, encode_ranges, merge_ranges
 from pytest_flux.protocol.job_state import NEW, job_result
 from pytest_flux.protocol.jobspec import Counts, jobspec_counts, set_path, system_attributes
-from pytest_flux.protocol.json_value import compact
+from pytest_flux.protocol.json_value import compact, value_at
 from pytest_flux.protocol.limits import MAX_NODES
 from pytest_flux.protocol.message import ROLE_ADMIN, ROLE_OWNER, ROLE_WATCHED
 from pytest_flux.protocol.record import NamedTuple
@@ -102,9 +102,9 @@ def _from_jobspec(jobspec: dict[str, Any]) -> tuple[Facts, Counts | None]:
 
 
 def _name(jobspec: dict[str, Any], system: dict[str, Any]) -> str | None:
-    job = system.get("job")
-    if isinstance(job, dict) and isinstance(job.get("name"), str):
-        return sys.intern(job["name"])
+    name = value_at(system, "job", "name")
+    if isinstance(name, str):
+        return sys.intern(name)
     try:
         command = jobspec["tasks"][0]["command"][0]
     except (KeyError, IndexError, TypeError):
@@ -116,7 +116,7 @@ def _name(jobspec: dict[str, Any], system: dict[str, Any]) -> str | None:
 
 def _tasks(jobspec: dict[str, Any], counts: Counts, nnodes: int | None, ncores: int | None) -> int | None:
     options = system_attributes(jobspec).get("shell", {}).get("options", {})
-    per_resource = options.get("per-resource") if isinstance(options, dict) else None
+    per_resource = value_at(options, "per-resource")
     if isinstance(per_resource, dict):
         count = per_resource.get("count", 1)
         if per_resource.get("type") == "node":
@@ -331,8 +331,7 @@ class Job:
     @property
     def name(self) -> str | None:
         """The name in the jobspec; None if it has none."""
-        job = system_attributes(self.jobspec).get("job")
-        name = job.get("name") if isinstance(job, dict) else None
+        name = value_at(system_attributes(self.jobspec), "job", "name")
         return name if isinstance(name, str) else None
 
     @property

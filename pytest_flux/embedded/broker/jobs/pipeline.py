@@ -18,6 +18,7 @@ from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.fluid import MAX_GENERATOR
 from pytest_flux.protocol.job_state import FLAG_NOVALIDATE
 from pytest_flux.protocol.jobspec import all_resources, jobspec_counts, system_attributes, validate_jobspec
+from pytest_flux.protocol.json_value import value_at
 from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.system.cli_plugins import find_cli_plugins, has_bindings
 
@@ -195,12 +196,6 @@ class Pipeline:
 _SIZES = ("nnodes", "ncores", "ngpus")
 
 
-def _dig(table: object, *path: str) -> Any:  # noqa: ANN401 - configuration has any type
-    for name in path:
-        table = table.get(name) if isinstance(table, dict) else None
-    return table
-
-
 def _queue_table(config: dict[str, Any], queue: str | None) -> dict[str, Any]:
     return queue_table(config, queue) if queue is not None else {}
 
@@ -212,14 +207,14 @@ def apply_defaults(config: dict[str, Any], jobspec: dict[str, Any]) -> None:
     with EPERM.
     """
     queues = config.get("queues") or {}
-    defaults = _dig(config, "policy", "jobspec", "defaults", "system") or {}
+    defaults = value_at(config, "policy", "jobspec", "defaults", "system") or {}
     system = jobspec["attributes"]["system"]
     queue = system.get("queue") or defaults.get("queue")
     if queue is None and queues:
         raise FluxError(errno.EPERM, "no queue specified")
     if queue is not None and queues:
         _check_queue(queues, queue)
-    own = _dig(_queue_table(config, queue), "policy", "jobspec", "defaults", "system") or {}
+    own = value_at(_queue_table(config, queue), "policy", "jobspec", "defaults", "system") or {}
     for name, value in {**defaults, **own}.items():
         if name == "duration":
             if not system.get("duration"):
@@ -262,9 +257,9 @@ def _constrain(system: dict[str, Any], properties: list[str]) -> None:
 
 def check_limits(config: dict[str, Any], jobtap: Jobtap, jobspec: dict[str, Any]) -> None:
     """Raise FluxError EINVAL, in flux-core's words, if a job requests more or less than the policy allows."""
-    if not _dig(config, "policy", "limits") and not config.get("queues"):
+    if not value_at(config, "policy", "limits") and not config.get("queues"):
         return
-    queue = _dig(jobspec, "attributes", "system", "queue")
+    queue = value_at(jobspec, "attributes", "system", "queue")
     where = f" for queue {queue}" if queue else ""
     try:
         counts = jobspec_counts(jobspec)
@@ -297,8 +292,8 @@ def _check_size(config: dict[str, Any], queue: str | None, counts: Counts, where
 
 
 def _limit(config: dict[str, Any], queue: str | None, *path: str) -> Any:  # noqa: ANN401
-    own = _dig(_queue_table(config, queue), "policy", "limits", *path)
-    return own if own is not None else _dig(config, "policy", "limits", *path)
+    own = value_at(_queue_table(config, queue), "policy", "limits", *path)
+    return own if own is not None else value_at(config, "policy", "limits", *path)
 
 
 def _check_duration(text: object, duration: float, where: str) -> None:
