@@ -34,28 +34,6 @@ TIMEOUT_NOTE = "resource allocation expired"
 _MAX_START_DELAY_PERCENT = 25.0
 
 
-class Callbacks(Protocol):
-    """The functions that an executor calls for one job, in this order."""
-
-    def started(self, then: Callable[[], None]) -> None:
-        """Shells are about to start. ``then`` is called when the event ``start`` is on disk."""
-
-    def reattached(self) -> None:
-        """A job that was started by another executor is still running."""
-
-    def exception(self, kind: str, severity: int, note: str) -> None:
-        """An error has occurred. If the severity is 0, the executor itself ends the tasks."""
-
-    def put(self, name: str, value: bytes) -> None:
-        """Set a key in the job's directory in the KVS (RFC 16), together with other changes of jobs."""
-
-    def finished(self, status: int) -> None:
-        """All tasks have ended. ``status`` is the shells' highest wait status. Not called if no task started."""
-
-    def released(self, ranks: str = "all", *, final: bool = True) -> None:
-        """The job has released resources. ``final`` means that it has released all, and its logs are complete."""
-
-
 class Executor(Protocol):
     """The interface to a part that runs jobs.
 
@@ -73,8 +51,8 @@ class Executor(Protocol):
         """Apply a new time limit; 0 means none."""
 
 
-class _Running:
-    """A job that was passed to the executor."""
+class Callbacks:
+    """A job that was passed to the executor, which reports its progress through these methods, in this order."""
 
     def __init__(self, start: Start, job: Job) -> None:
         self._start = start
@@ -84,29 +62,36 @@ class _Running:
         """The seconds between the start time in R and the request to start the job."""
 
     def started(self, then: Callable[[], None]) -> None:
+        """Shells are about to start. ``then`` is called when the event ``start`` is on disk."""
         if not self.job.was_started:
             self._start.post(self.job, "start")
         self._start.batch.preserved(then)
 
     def reattached(self) -> None:
+        """A job that was started by another executor is still running."""
         if self.job.flags & FLAG_DEBUG:
             self._start.post(self.job, "debug.exec-reattach-finish")
 
     def exception(self, kind: str, severity: int, note: str) -> None:
+        """An error has occurred. If the severity is 0, the executor itself ends the tasks."""
         self._start.exception(self.job, kind, severity, note)
 
     def put(self, name: str, value: bytes) -> None:
+        """Set a key in the job's directory in the KVS (RFC 16), together with other changes of jobs."""
         self._start.batch.put_of_job(self.job.id, name, value)
 
     def finished(self, status: int) -> None:
+        """All tasks have ended. ``status`` is the shells' highest wait status. Not called if no task started."""
         self.cancel_timer()
         self._start.post(self.job, "finish", {"status": status})
 
     def released(self, ranks: str = "all", *, final: bool = True) -> None:
+        """The job has released resources. ``final`` means that it has released all, and its logs are complete."""
         context = {"ranks": ranks, "final": final}
         races.delay(races.steps.RELEASE, self.job.id, lambda: self._start.post(self.job, "release", context))
 
     def cancel_timer(self) -> None:
+        """Stop watching the time limit. Executors do not call this."""
         if self.timer is not None:
             self.timer.cancel()
             self.timer = None
@@ -136,7 +121,7 @@ class Start:
         self._is_recovery = is_recovery
         self.batch = batch
         self._executor: Executor | None = None
-        self._running: dict[int, _Running] = {}
+        self._running: dict[int, Callbacks] = {}
         events.listen(self._event)
 
     @property
@@ -180,7 +165,7 @@ class Start:
         job.start_pending = True
         if job.flags & FLAG_DEBUG:
             self.post(job, "debug.start-request")
-        running = self._running[job.id] = _Running(self, job)
+        running = self._running[job.id] = Callbacks(self, job)
         if (starttime := resources["execution"].get("starttime")) and not job.was_started:
             running.delay = self._reactor.clock.time() - starttime
         self._arm(running, resources["execution"].get("expiration", 0.0))
@@ -195,13 +180,13 @@ class Start:
             running.released()
         job.environment = None
 
-    def _arm(self, running: _Running, expiration: float) -> None:
+    def _arm(self, running: Callbacks, expiration: float) -> None:
         running.cancel_timer()
         if expiration:
             left = expiration + self._extension(running, expiration) - self._reactor.clock.time()
             running.timer = self._reactor.clock.call_later(max(0.0, left), lambda: self._expired(running.job))
 
-    def _extension(self, running: _Running, expiration: float) -> float:
+    def _extension(self, running: Callbacks, expiration: float) -> float:
         """The start delay, if it is a large part of the time limit, and otherwise 0 (flux-config-exec(5)).
 
         A prolog causes such a delay, and so does Fluxion, which rounds start times down to whole seconds.
