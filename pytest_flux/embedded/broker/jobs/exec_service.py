@@ -24,14 +24,17 @@ if TYPE_CHECKING:
     from pytest_flux.protocol.message import Message
 
 
-class ExecServices:
-    """The service that runs the jobs at the moment, if there is one."""
+class ExecService:
+    """An executor that passes jobs to the service of a client, once a client has offered one."""
 
     def __init__(self, router: Router, start: Start, complain: Callable[[str], None]) -> None:
         self._router = router
         self._start = start
         self._complain = complain
-        self._current: ExecService | None = None
+        self._name = ""
+        self._sender: str | None = None
+        # Counts the lost services, whose late responses must be ignored.
+        self._generation = 0
 
     def check(self) -> None:
         """Raise FluxError EINVAL if jobs are running, because another executor cannot take them over."""
@@ -40,39 +43,20 @@ class ExecServices:
 
     def use(self, name: str, sender: str) -> None:
         """Let a service run the jobs until the client ``sender`` disconnects."""
-        self._lose("replaced")
-        self._current = ExecService(self._router, name, sender, self._lose, self._complain)
-        self._start.use(self._current)
+        if self._sender is not None:
+            self._lose("replaced")
+        self._name, self._sender = name, sender
+        self._start.use(self)
 
     def forget(self, sender: str) -> None:
         """Called when the client ``sender`` has disconnected. If it ran the jobs, its service is no longer used."""
-        if self._current is not None and self._current.sender == sender:
+        if sender == self._sender:
             self._lose("disconnect")
 
     def _lose(self, note: str) -> None:
-        if self._current is not None:
-            self._current.is_over = True
-            self._current = None
-            self._start.lose(note)
-
-
-class ExecService:
-    """An executor that passes jobs to a service. ``lost`` is called with the reason when the service is gone."""
-
-    def __init__(
-        self,
-        router: Router,
-        name: str,
-        sender: str,
-        lost: Callable[[str], None],
-        complain: Callable[[str], None],
-    ) -> None:
-        self.sender = sender
-        self.is_over = False
-        self._router = router
-        self._name = name
-        self._lost = lost
-        self._complain = complain
+        self._sender = None
+        self._generation += 1
+        self._start.lose(note)
 
     def start(self, job: Job, resources: dict[str, Any], callbacks: Callbacks) -> None:
         """See Executor in start.py."""
@@ -83,7 +67,8 @@ class ExecService:
             "reattach": job.was_started,
             "R": resources,
         }
-        self._router.rpc(f"{self._name}.start", request, partial(self._receive, callbacks), streaming=True)
+        receive = partial(self._receive, self._generation, callbacks)
+        self._router.rpc(f"{self._name}.start", request, receive, streaming=True)
 
     def terminate(self, job_id: int, kind: str, wait_status: int | None) -> None:
         """Do nothing: the client follows the job's events, and itself ends the job after an exception."""
@@ -92,11 +77,11 @@ class ExecService:
         """See Executor in start.py."""
         self._router.rpc(f"{self._name}.expiration", {"id": job_id, "expiration": expiration})
 
-    def _receive(self, callbacks: Callbacks, message: Message) -> None:
-        if self.is_over:
+    def _receive(self, generation: int, callbacks: Callbacks, message: Message) -> None:
+        if generation != self._generation:
             return
         if message.errnum:
-            self._lost(f"start response error: {os.strerror(message.errnum)}")
+            self._lose(f"start response error: {os.strerror(message.errnum)}")
             return
         try:
             response = message.json()

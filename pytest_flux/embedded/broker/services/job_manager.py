@@ -10,7 +10,7 @@ from functools import partial
 
 from pytest_flux.embedded.broker import races
 from pytest_flux.embedded.broker.core.service import ALL, LATER, Answer, Later, Request, Service, method
-from pytest_flux.embedded.broker.jobs.exec_service import ExecServices
+from pytest_flux.embedded.broker.jobs.exec_service import ExecService
 from pytest_flux.embedded.broker.jobs.job import JOBID_ANY, authorize, check_unrestricted
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.job_state import RUNNING, URGENCY_DEFAULT, URGENCY_MAX, URGENCY_MIN
@@ -56,7 +56,7 @@ class JobManagerService(Service):
         self._manager = manager
         self._table = manager.table
         self._events = manager.events
-        self._exec_services = ExecServices(router, manager.start, partial(self.log, LOG_ERR))
+        self._exec_service = ExecService(router, manager.start, partial(self.log, LOG_ERR))
 
     # -- requests that flux-core's job-ingest and job-exec send
 
@@ -70,9 +70,9 @@ class JobManagerService(Service):
     def exec_hello(self, request: Request) -> Later:
         """``{service}`` → empty: from now on, this service runs the jobs. EINVAL if jobs are running."""
         name = request.field("service", str)
-        self._exec_services.check()
+        self._exec_service.check()
         request.respond()
-        self._exec_services.use(name, request.sender)
+        self._exec_service.use(name, request.sender)
         return LATER
 
     # -- external scheduler modules (RFC 27)
@@ -264,7 +264,7 @@ class JobManagerService(Service):
     def disconnect(self, request: Request) -> Answer:
         """See Service."""
         self._manager.alloc.module.disconnected(request.sender)
-        self._exec_services.forget(request.sender)
+        self._exec_service.forget(request.sender)
         return super().disconnect(request)
 
     def open_requests(self) -> Iterator[Request]:
