@@ -20,9 +20,9 @@ class Queue:
     started.
     """
 
-    def __init__(self, name: str | None, requires: list[str] | None = None) -> None:
+    def __init__(self, name: str | None) -> None:
         self.name = name
-        self.requires = requires
+        self.requires: list[str] | None = None
         self.parent: Queue | None = None
         self.is_enabled = True
         self.disable_reason: str | None = None
@@ -69,14 +69,13 @@ class Queues:
     """All queues. ``changed`` is called with each queue that was started or stopped."""
 
     def __init__(self, config: dict[str, Any], changed: Callable[[Queue], None]) -> None:
-        self._anonymous = Queue(None)
-        self._named: dict[str, Queue] = {}
+        # Either the named queues, or the anonymous one under the key None.
+        self._queues: dict[str | None, Queue] = {}
         self._changed = changed
-        self._stops_on_restart = False
         self.configure(config)
         if (config.get("fake-resources") or {}).get("start-queues"):
             # On the site, an administrator has started the queues long ago.
-            for queue in self._named.values():
+            for queue in self._queues.values():
                 queue.is_started = queue.is_started_sticky = True
 
     def configure(self, config: dict[str, Any]) -> None:
@@ -86,41 +85,34 @@ class Queues:
         is removed, a new anonymous queue is created, enabled and started.
         """
         tables = config.get("queues") or {}
-        if self._named and not tables:
-            self._anonymous = Queue(None)
-        named = {name: self._named.get(name) or Queue(name) for name in tables}
+        queues = {name: self._queues.get(name) or Queue(name) for name in tables or [None]}
         for name, table in tables.items():
-            named[name].requires = queue_table(config, name).get("requires")
-            named[name].parent = named.get(table.get("parent"))
-        self._named = named
+            queues[name].requires = queue_table(config, name).get("requires")
+            queues[name].parent = queues.get(table.get("parent"))
+        self._queues = queues
         self.settings = _settings(config)
         self._stops_on_restart = bool((config.get("job-manager") or {}).get("stop-queues-on-restart"))
 
     @property
     def names(self) -> list[str]:
         """The names of the queues; empty if there is only the anonymous one."""
-        return list(self._named)
+        return [name for name in self._queues if name is not None]
 
     @property
     def parents(self) -> dict[str, str | None]:
         """The parent of each virtual queue."""
-        return {name: queue.parent.name for name, queue in self._named.items() if queue.parent is not None}
+        return {name: parent.name for name in self.names if (parent := self._queues[name].parent) is not None}
 
     def find(self, name: str | None) -> Queue:
         """The queue with this name. Raises FluxError EINVAL, in flux-core's words, if there is none."""
-        if name is None:
-            if self._named:
-                raise FluxError(errno.EINVAL, "a named queue is required")
-            return self._anonymous
-        if name not in self._named:
-            raise FluxError(errno.EINVAL, f"'{name}' is not a valid queue")
-        return self._named[name]
+        if name not in self._queues:
+            text = "a named queue is required" if name is None else f"'{name}' is not a valid queue"
+            raise FluxError(errno.EINVAL, text)
+        return self._queues[name]
 
     def is_started(self, name: str | None) -> bool:
         """Whether the jobs of this queue are scheduled; False if the queue was removed."""
-        if name is None:
-            return not self._named and self._anonymous.is_started
-        queue = self._named.get(name)
+        queue = self._queues.get(name)
         return queue is not None and queue.is_open
 
     def check_submit(self, name: str | None) -> None:
@@ -131,10 +123,10 @@ class Queues:
             raise FluxError(errno.EINVAL, f"job submission{where} is disabled: {queue.disable_reason}")
 
     def _selected(self, name: str | None, *, everything: bool) -> Iterable[Queue]:
-        if name is None and self._named:
+        if name is None and self.names:
             if not everything:
                 raise FluxError(errno.EINVAL, "Use --all to apply this command to all queues")
-            return list(self._named.values())
+            return list(self._queues.values())
         return [self.find(name)]
 
     def enable(self, name: str | None, *, enable: bool, reason: str | None, everything: bool) -> None:
@@ -161,25 +153,24 @@ class Queues:
 
     def halt(self) -> None:
         """Stop all queues until the instance is restarted. Stopped queues keep the reason why they were stopped."""
-        for queue in self._named.values() or [self._anonymous]:
+        for queue in self._queues.values():
             queue.is_started = False
             self._tell(queue)
 
     def _tell(self, queue: Queue) -> None:
         """Call ``changed`` for a queue and its virtual queues."""
-        for changed in (queue, *(virtual for virtual in self._named.values() if virtual.parent is queue)):
+        for changed in (queue, *(virtual for virtual in self._queues.values() if virtual.parent is queue)):
             self._changed(changed)
 
     def save(self) -> list[dict[str, Any]]:
         """The states of all queues for the checkpoint."""
-        return [queue.save() for queue in self._named.values() or [self._anonymous]]
+        return [queue.save() for queue in self._queues.values()]
 
     def restore(self, saved: list[dict[str, Any]]) -> None:
         """Restore the states from :meth:`save`, for queues that still exist."""
         for entry in saved:
-            name = entry.get("name")
-            queue = self._anonymous if name is None else self._named.get(name)
-            if queue is None or (name is None and self._named):
+            queue = self._queues.get(entry.get("name"))
+            if queue is None:
                 continue
             queue.is_enabled = bool(entry.get("enable", True))
             queue.disable_reason = entry.get("disable_reason")
