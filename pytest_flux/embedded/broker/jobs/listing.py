@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import partial
+from operator import ge, gt, le, lt
 from types import MappingProxyType
 
 from pytest_flux.protocol import job_state
@@ -204,12 +205,7 @@ _MAX_HOSTS = 1024
 _TIMES = ("t_submit", "t_depend", "t_priority", "t_sched", "t_run", "t_cleanup", "t_inactive")
 _ALL_STATES = job_state.NEW | job_state.ACTIVE | INACTIVE
 _ALL_RESULTS = job_state.COMPLETED | job_state.FAILED | job_state.CANCELED | job_state.TIMEOUT
-_COMPARE: dict[str, Callable[[float, float], bool]] = {
-    ">=": lambda time, bound: time >= bound,
-    "<=": lambda time, bound: time <= bound,
-    ">": lambda time, bound: time > bound,
-    "<": lambda time, bound: time < bound,
-}
+_COMPARE: dict[str, Callable[[float, float], bool]] = {">=": ge, "<=": le, ">": gt, "<": lt}
 
 
 def compile_match(
@@ -295,22 +291,20 @@ def _userid(means_all: Callable[[int], bool], values: list[object]) -> Matcher:
     return lambda job: is_anybody or job.userid in wanted
 
 
-def _strings(operator: str, values: list[object]) -> set[str]:
-    strings = set()
+def _strings(what: str, values: list[object]) -> Iterator[str]:
     for value in values:
         if not isinstance(value, str):
-            raise ProtocolError(f"{operator} value must be a string")
-        strings.add(value)
-    return strings
+            raise ProtocolError(f"{what} value must be a string")
+        yield value
 
 
 def _name(values: list[object]) -> Matcher:
-    wanted = _strings("name", values)
+    wanted = set(_strings("name", values))
     return lambda job: job.facts.name in wanted
 
 
 def _queue(parents: Mapping[str, str | None], values: list[object]) -> Matcher:
-    wanted = _strings("queue", values)
+    wanted = set(_strings("queue", values))
     wanted |= {name for name, parent in parents.items() if parent in wanted}
     return lambda job: job.facts.queue in wanted
 
@@ -344,9 +338,7 @@ def _results(values: list[object]) -> Matcher:
 
 def _hostlist(most: int, values: list[object]) -> Matcher:
     ranges = []
-    for value in values:
-        if not isinstance(value, str):
-            raise ProtocolError("host value must be a string")
+    for value in _strings("host", values):
         try:
             ranges += decode_host_ranges(value)
         except ProtocolError:
@@ -364,9 +356,7 @@ def _hostlist(most: int, values: list[object]) -> Matcher:
 
 def _ranks(most: int, values: list[object]) -> Matcher:
     wanted: set[int] = set()
-    for value in values:
-        if not isinstance(value, str):
-            raise ProtocolError("ranks value must be a string")
+    for value in _strings("ranks", values):
         try:
             wanted.update(decode_idset(value, limit=most))
         except ProtocolError as error:
@@ -384,9 +374,7 @@ def _ranks(most: int, values: list[object]) -> Matcher:
 def _time(name: str, values: list[object]) -> Matcher:
     if not values:
         raise ProtocolError("timestamp value not specified")
-    text = values[0]
-    if not isinstance(text, str):
-        raise ProtocolError(f"{name} value must be a string")
+    text = next(_strings(name, values))
     operator = text[:2] if text[:2] in _COMPARE else text[:1]
     if operator not in _COMPARE:
         raise ProtocolError("timestamp comparison operator not specified")
@@ -400,8 +388,6 @@ def _time(name: str, values: list[object]) -> Matcher:
 
     def match(job: Job) -> bool:
         time: float = getattr(job, name)
-        if name == "t_run" and not job.states_mask & RUN:
-            return False
         return time > 0 and compare(time, bound)
 
     return match

@@ -78,7 +78,7 @@ class JobListService(Service):
             match = compile_match(chosen_by, self._means_all, limit_of_all, self._queues.parents, nnodes)
         except ProtocolError as error:
             raise FluxError(errno.EPROTO, f"invalid payload: constraint object invalid: {error}") from None
-        found = describe_all(self._select(self._visible(request, match), since, limit), attributes)
+        found = describe_all(islice(self._select(self._visible(request, match), since), limit or None), attributes)
         if not request.message.is_streaming:
             return {"jobs": list(found)}
         version: dict[str, Any] = {"version": 1}
@@ -101,16 +101,13 @@ class JobListService(Service):
     def _may_see(self, request: Request, job: Job) -> bool:
         return self._visible(request, lambda _: True)(job)
 
-    def _select(self, match: Matcher, since: float, limit: int) -> Iterator[Job]:
+    def _select(self, match: Matcher, since: float) -> Iterator[Job]:
         """Yield pending jobs, then running ones, then inactive ones, each group in flux-core's order."""
         active = [job for job in self._table.active.values() if job.state != NEW and match(job)]
         pending = [job for job in active if job.state & PENDING]
         running = [job for job in active if job.state & RUNNING]
         pending.sort(key=lambda job: (-job.priority, job.id))
         running.sort(key=lambda job: job.t_run, reverse=True)
-        yield from islice(self._chain(pending, running, since, match), limit or None)
-
-    def _chain(self, pending: list[Job], running: list[Job], since: float, match: Matcher) -> Iterator[Job]:
         yield from pending
         yield from running
         for job in _latest_first(self._table.inactive.values()):
