@@ -470,27 +470,14 @@ class Events:
 # The journal: it sends all events of all jobs to the clients that request them (flux-core's journal.c).
 
 
-class _Listener:
-    """One streaming request, and the events that it selects."""
-
-    def __init__(self, request: Request) -> None:
-        self.request = request
-        self.allow = self._names("allow")
-        self.deny = self._names("deny")
-
-    def _names(self, key: str) -> dict[str, Any] | None:
-        payload = self.request.json()
-        if key not in payload:
-            return None
-        names = payload[key]
-        if not isinstance(names, dict):
+def _event_filter(request: Request) -> Callable[[str], bool]:
+    """A function that tells whether a request selects the events with a name. Raises FluxError EPROTO."""
+    payload = request.json()
+    for key in ("allow", "deny"):
+        if not isinstance(payload.get(key, {}), dict):
             raise FluxError(errno.EPROTO, f"job-manager.events {key} should be an object")
-        return names
-
-    def wants(self, name: str) -> bool:
-        if self.allow is not None and name not in self.allow:
-            return False
-        return self.deny is None or name not in self.deny
+    allow, deny = payload.get("allow"), payload.get("deny", {})
+    return lambda name: (allow is None or name in allow) and name not in deny
 
 
 class Journal:
@@ -498,7 +485,7 @@ class Journal:
 
     def __init__(self, table: JobTable, events: Events) -> None:
         self._table = table
-        self._listeners: list[_Listener] = []
+        self._listeners: dict[Request, Callable[[str], bool]] = {}
         self.count = 0
         events.listen(self._event)
 
@@ -509,27 +496,27 @@ class Journal:
         """Add a listener. Raises FluxError EPROTO if the request is not a streaming one."""
         if not request.message.is_streaming:
             raise FluxError(errno.EPROTO, "job-manager.events requires streaming RPC flag")
-        listener = _Listener(request)
+        wants = _event_filter(request)
         full = request.field("full", bool, False)
         for job in [*(self._table.inactive.values() if full else ()), *self._table.active.values()]:
-            self._send_past(listener, job)
+            request.respond(self._past(job, wants))
         request.respond({"id": -1, "events": []})
-        self._listeners.append(listener)
+        self._listeners[request] = wants
 
     @staticmethod
-    def _send_past(listener: _Listener, job: Job) -> None:
+    def _past(job: Job, wants: Callable[[str], bool]) -> dict[str, Any]:
         answer: dict[str, Any] = {
             "id": job.id,
-            "events": [event for event in job.eventlog if listener.wants(event["name"])],
+            "events": [event for event in job.eventlog if wants(event["name"])],
             "jobspec": job.jobspec,
         }
         if (resources := job.R) is not None:
             answer["R"] = resources
-        listener.request.respond(answer)
+        return answer
 
     def remove(self, request: Request) -> None:
         """Remove a listener that has disconnected or cancelled its request."""
-        self._listeners = [listener for listener in self._listeners if listener.request is not request]
+        self._listeners.pop(request, None)
 
     def _event(self, job: Job, event: Event, _: bool) -> None:
         self.count += 1
@@ -540,6 +527,6 @@ class Journal:
             answer["jobspec"] = job.jobspec
         elif event["name"] == "alloc":
             answer["R"] = job.R
-        for listener in list(self._listeners):
-            if listener.wants(event["name"]):
-                listener.request.respond(answer)
+        for request, wants in list(self._listeners.items()):
+            if wants(event["name"]):
+                request.respond(answer)

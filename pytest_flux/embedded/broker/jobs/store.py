@@ -14,6 +14,7 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Protocol
 
+    from pytest_flux.embedded.broker.core.service import Answer, Request
     from pytest_flux.embedded.broker.kvs import Kvs
     from pytest_flux.reactor.reactor import Reactor
 else:
@@ -224,6 +225,10 @@ class Batch:
         self._afterwards.append(callback)
         self._preserves |= preserve
         self._plan()
+
+    def respond(self, request: Request, answer: Answer = None) -> None:
+        """Answer a request after the commit of the changes made so far, even if that fails."""
+        self.afterwards(lambda _: request.respond(answer))
 
     def preserved(self, then: Callable[[], None]) -> None:
         """Call back when all changes made so far are on disk; immediately if the store is volatile."""

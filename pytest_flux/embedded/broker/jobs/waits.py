@@ -63,19 +63,16 @@ class Waits:
 
         FluxError ECHILD if there is no job to wait for.
         """
-        if job_id in (JOBID_ANY, -1):
-            if self.zombies:
-                self._respond(request, self.zombies.popitem(last=False)[1])
-                return
-            self._anybody.append(request)
-        elif job_id in self.zombies:
+        if job_id in self.zombies:
             self._respond(request, self.zombies.pop(job_id))
-            return
-        else:
+        elif job_id not in (JOBID_ANY, -1):
             self._wait_for(request, job_id)
-            return
-        if len(self._anybody) + self._waiters > self._waitables:
-            self._anybody.pop().error(errno.ECHILD, "there are no more waitable jobs")
+        elif self.zombies:
+            self._respond(request, self.zombies.popitem(last=False)[1])
+        elif len(self._anybody) + self._waiters < self._waitables:
+            self._anybody.append(request)
+        else:
+            raise FluxError(errno.ECHILD, "there are no more waitable jobs")
 
     def _wait_for(self, request: Request, job_id: int) -> None:
         job = self._table.active.get(job_id)
@@ -132,12 +129,9 @@ class Waits:
         if not self._table.active:
             answered, self._drains = self._drains, []
             for request in answered:
-                self._batch.afterwards(lambda _, request=request: request.respond())  # type: ignore[misc]
+                self._batch.respond(request)
         if self._idles and not self._table.running and not self._alloc.counts()["alloc_pending"]:
             pending = sum(not job.state & RUNNING for job in self._table.active.values())
             answered, self._idles = self._idles, []
             for request in answered:
-                answer = {"pending": pending}
-                self._batch.afterwards(
-                    lambda _, request=request, answer=answer: request.respond(answer)  # type: ignore[misc]
-                )
+                self._batch.respond(request, {"pending": pending})

@@ -158,7 +158,7 @@ class JobListService(Service):
                     continue
                 answer = {"job": describe(job, readers(names_of(request.json().get("attrs"))))}
                 # Respond after the commit, so that the client finds the data of the new state in the KVS.
-                self._batch.afterwards(partial(_respond, request, answer))
+                self._batch.respond(request, answer)
         if not waiting:
             del self._waiting[job.id]
 
@@ -225,10 +225,6 @@ def _shows_other_users(manager: JobManager, userid: int) -> bool:
         return False
     jobs = (*manager.table.active.values(), *manager.table.inactive.values())
     return any(job.userid != manager.owner for job in jobs) and pedantic.tolerate("recovery shows all jobs")
-
-
-def _respond(request: Request, answer: dict[str, Any], _: int) -> None:
-    request.respond(answer)
 
 
 def _is_awaited(job: Job, state: int) -> bool:
