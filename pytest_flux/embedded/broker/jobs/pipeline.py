@@ -137,14 +137,11 @@ class Pipeline:
         worker = self._worker("validator")
         if worker.is_disabled or flags & FLAG_NOVALIDATE:
             return False
-        checks = {
-            "jobspec": self._check_jobspec,
-            "schema": self._check_jobspec,
-            "require-instance": self._check_instance,
-        }
         for plugin in worker.plugins:
-            if plugin != "feasibility":
-                checks[plugin](jobspec, worker)
+            if plugin in ("jobspec", "schema"):
+                validate_jobspec(jobspec, self._hosts())
+            elif plugin == "require-instance":
+                self._check_instance(jobspec, worker)
         return "feasibility" in worker.plugins
 
     def _frobnicate(self, jobspec: Jobspec) -> None:
@@ -162,9 +159,6 @@ class Pipeline:
             validate_jobspec(jobspec)
         for plugin in worker.plugins:
             {"defaults": apply_defaults, "constraints": apply_constraints}[plugin](config, jobspec)
-
-    def _check_jobspec(self, jobspec: Jobspec, worker: _Worker) -> None:
-        validate_jobspec(jobspec, self._hosts())
 
     def _check_instance(self, jobspec: Jobspec, worker: _Worker) -> None:
         """Refuse a large job, unless the job starts an instance of Flux."""

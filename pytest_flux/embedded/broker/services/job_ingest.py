@@ -43,8 +43,6 @@ if TYPE_CHECKING:
     from pytest_flux.protocol.message import Message
     from pytest_flux.reactor.reactor import Reactor
 
-    Admit = Callable[[dict[str, Any]], None]
-
 _FLAGS = FLAG_DEBUG | FLAG_WAITABLE | FLAG_NOVALIDATE
 
 
@@ -118,14 +116,14 @@ class JobIngestService(Service):
         jobspec = self._unwrap(request, signed)
         job = {"jobspec": jobspec, "userid": request.message.userid, "urgency": urgency, "flags": flags}
         kinds = ("frobnicator",) if flags & FLAG_NOVALIDATE else ("frobnicator", "validator")
-        self._process(request, job, kinds, lambda final: self._admit(request, signed, final, urgency, flags))
+        self._process(request, job, kinds)
 
-    def _process(self, request: Request, job: dict[str, Any], kinds: tuple[str, ...], admit: Admit) -> None:
-        """Complete and check a jobspec, then call ``admit`` with it. Errors are raised, or sent to the client."""
+    def _process(self, request: Request, job: dict[str, Any], kinds: tuple[str, ...]) -> None:
+        """Complete and check a jobspec, then admit the job. Errors are raised, or sent to the client."""
         for position, kind in enumerate(kinds, 1):
+            go_on = partial(self._go_on, request, job, kinds[position:])
             arguments = self._pipeline.worker_arguments(kind)
             if arguments is not None:
-                go_on = partial(self._go_on, request, job, kinds[position:], admit)
                 self._worker(kind, arguments).ask(job, go_on)
                 return
             try:
@@ -134,10 +132,9 @@ class JobIngestService(Service):
                 # flux-core's validator answers every error with the errno 1, which is EPERM.
                 raise FluxError(errno.EPERM, str(error)) from None
             if asks_scheduler:
-                go_on = partial(self._go_on, request, job, kinds[position:], admit)
                 self._check_feasibility(job["jobspec"], go_on)
                 return
-        admit(job["jobspec"])
+        self._admit(request, job["jobspec"], job["urgency"], job["flags"])
 
     def _check_feasibility(self, jobspec: dict[str, Any], go_on: Callable[[dict[str, Any]], None]) -> None:
         def answered(message: Message) -> None:
@@ -158,15 +155,13 @@ class JobIngestService(Service):
             self._workers[wanted] = IngestWorker(self._reactor, self._attributes, kind, arguments)
         return self._workers[wanted]
 
-    def _go_on(
-        self, request: Request, job: dict[str, Any], kinds: tuple[str, ...], admit: Admit, answer: dict[str, Any]
-    ) -> None:
+    def _go_on(self, request: Request, job: dict[str, Any], kinds: tuple[str, ...], answer: dict[str, Any]) -> None:
         """Continue after an answer from a worker or from the scheduler."""
         try:
             if answer["errnum"]:
                 raise FluxError(answer["errnum"], answer.get("errstr"))
             job["jobspec"] = answer.get("data", job["jobspec"])
-            self._process(request, job, kinds, admit)
+            self._process(request, job, kinds)
         except FluxError as error:
             self._note_rejection(request, error)
             request.error(error.errnum, error.text)
@@ -207,7 +202,7 @@ class JobIngestService(Service):
             return False
         return self._known_hosts() != {gethostname()}
 
-    def _admit(self, request: Request, signed: str, jobspec: dict[str, Any], urgency: int, flags: int) -> None:
+    def _admit(self, request: Request, jobspec: dict[str, Any], urgency: int, flags: int) -> None:
         environment = system_attributes(jobspec).pop("environment", None)
         # Do not sort the members, because flux-core does not either.
         encoded = encode_value(jobspec)
@@ -219,7 +214,7 @@ class JobIngestService(Service):
         job = Job(self._fluids.generate(self._now()), *self._latest)
         job.environment = self._shared(environment) if isinstance(environment, dict) else None
         self._manager.submit(job, request.message.userid, urgency, flags)
-        self._batch.put_of_job(job.id, "J", signed.encode())
+        self._batch.put_of_job(job.id, "J", request.field("J", str).encode())
         self._batch.put_of_job(job.id, "jobspec", encoded)
         self._submissions.record(request, jobid=job.id)
         if races.active is not None:
