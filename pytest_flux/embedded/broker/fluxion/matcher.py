@@ -11,6 +11,7 @@ history (see ``Matcher.note``).
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import lru_cache
 from itertools import islice
@@ -131,7 +132,7 @@ class Matcher:
                     return chosen
             found = self._in_order_of_r([*found, *offers])
         scores, owners = self._score_slots(need, found)
-        return _count(owners[place] for place in best(scores, need.nslots))
+        return Counter(owners[place] for place in best(scores, need.nslots))
 
     def _choose_without_ties(
         self, need: Need, found: list[_Offer], offers: Iterator[_Offer]
@@ -147,7 +148,7 @@ class Matcher:
         order = sorted(range(len(scores)), key=scores.__getitem__)
         if len(order) > need.nslots and scores[order[need.nslots - 1]] == scores[order[need.nslots]]:
             return None
-        return _count(owners[place] for place in order[: need.nslots])
+        return Counter(owners[place] for place in order[: need.nslots])
 
     def _score_slots(self, need: Need, offers: list[_Offer]) -> tuple[list[int], list[_Offer]]:
         """Return the score of each slot in these offers, and its offer."""
@@ -179,10 +180,3 @@ def _slot_scores(cores: int, gpus: int, ncores: int, ngpus: int, sign: int) -> t
         sign * sum(core_ids[i * ncores : (i + 1) * ncores] + gpu_ids[i * ngpus : (i + 1) * ngpus])
         for i in range(count)
     )
-
-
-def _count(owners: Iterable[_Offer]) -> dict[_Offer, int]:
-    counts: dict[_Offer, int] = {}
-    for offer in owners:
-        counts[offer] = counts.get(offer, 0) + 1
-    return counts

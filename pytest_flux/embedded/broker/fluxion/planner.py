@@ -10,6 +10,7 @@ from pytest_flux.embedded.broker.fluxion.node_index import NodeIndex
 from pytest_flux.embedded.broker.fluxion.options import MatchPolicy
 from pytest_flux.embedded.broker.fluxion.timeline import Span, Timeline
 from pytest_flux.embedded.broker.jobs.request import Request
+from pytest_flux.protocol.containers import Cache
 from pytest_flux.protocol.resource_pool import ResourcePool
 from pytest_flux.protocol.resource_set import ResourceSet
 
@@ -55,12 +56,12 @@ class Planner:
         return int(self.pool.resources.expiration) or END_OF_TIME
 
     def _read_resources(self) -> None:
-        self._index = NodeIndex(self.pool.resources, self._policy)
+        index = self._index = NodeIndex(self.pool.resources, self._policy)
         self._matcher = Matcher(self._index, self._policy)
         self._idle = Timeline(self._index, END_OF_TIME)
         # Caches by Request.key and Request.constraint_key.
         self._satisfiable: dict[str, bool] = {}
-        self._eligible: dict[str, int] = {}
+        self._eligible: Cache[str, int] = Cache(lambda key: index.matching(json.loads(key or "{}")), _MAX_CACHED)
 
     def _read_down(self) -> None:
         self._down = self.pool.down_ranks
@@ -122,12 +123,7 @@ class Planner:
         return Span(begin, end, ResourceSet(nodes, self.resources.properties), room.is_whole)
 
     def _eligible_nodes(self, request: Request) -> int:
-        key = request.constraint_key
-        if key not in self._eligible:
-            if len(self._eligible) >= _MAX_CACHED:
-                self._eligible.clear()
-            self._eligible[key] = self._index.matching(json.loads(key or "{}"))
-        return self._eligible[key]
+        return self._eligible[request.constraint_key]
 
     # -- changes
 

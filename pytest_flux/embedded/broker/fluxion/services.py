@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from pytest_flux.embedded.broker.core.service import ALL, Answer, Request, Service, method
 from pytest_flux.embedded.broker.fluxion.graph_options import graph_params
 from pytest_flux.embedded.broker.fluxion.options import QUEUE_POLICIES
-from pytest_flux.protocol.fluid import f58
+from pytest_flux.protocol.fluid import f58plain
 from pytest_flux.protocol.schedulers import FEASIBILITY, QMANAGER, RESOURCE
 
 TYPE_CHECKING = False
@@ -104,7 +104,7 @@ def _describe(queue: Queue) -> dict[str, Any]:
 
 
 def _names(job_ids: Iterable[int]) -> list[str]:
-    return [f58(job_id).replace("ƒ", "f") for job_id in job_ids]
+    return [f58plain(job_id) for job_id in job_ids]
 
 
 def _join(params: dict[str, str]) -> str:
