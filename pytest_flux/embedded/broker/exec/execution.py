@@ -13,7 +13,7 @@ A job ends in one of three ways:
   raised.
 * A user or the job manager raises a fatal exception: any state -> ENDING. If tasks may be running, they get signals
   until they end; otherwise the shells are killed directly. Then all shells exit, and the job is OVER. If the leading
-  shell exits before others, the event ``shell-exit`` is logged immediately and lists them: -> DRAINING.
+  shell exits before others, the event ``shell-exit`` is logged immediately and lists them.
 * A shell fails. The first failure determines the job's status. Its reason is sent to the job manager, with a request
   to raise an exception. So the job ends in the second way; or in the first way if all shells exit before the
   exception.
@@ -108,8 +108,6 @@ class State(Enum):
     """All tasks have started."""
     ENDING = auto()
     """A fatal exception was raised: the tasks are being killed."""
-    DRAINING = auto()
-    """As ENDING, but the leading shell has exited before others."""
     OVER = auto()
     """Everything has ended."""
 
@@ -120,13 +118,10 @@ _AFTER = {
     State.PREPARING: {State.LAUNCHING, State.ENDING, State.OVER},
     State.LAUNCHING: {State.RUNNING, State.ENDING, State.OVER},
     State.RUNNING: {State.ENDING, State.OVER},
-    State.ENDING: {State.DRAINING, State.OVER},
-    State.DRAINING: {State.OVER},
+    State.ENDING: {State.OVER},
     State.OVER: set[State](),
 }
 """The states that may follow each state."""
-
-_DOOMED = (State.ENDING, State.DRAINING)
 
 
 def method_of(config: Mapping[str, Any]) -> str:
@@ -268,7 +263,7 @@ class Execution:
     def _fail_to_start(self, note: str, status: int = 1 << 8) -> None:
         """Raise an exception and end the job before any shell is started."""
         self._enter(State.OVER)
-        self._work.callbacks.exception("exec", 0, note)
+        self._fail(note)
         self._work.callbacks.finished(status)
         self._guest.log("done")
         self._guest.end(self._work.release)
@@ -276,7 +271,7 @@ class Execution:
     def _start_shells(self) -> None:
         if self._state is State.OVER:
             return
-        if self._state in _DOOMED:
+        if self._state is State.ENDING:
             for rank in self._links.keys() - self._statuses.keys():
                 self._shell_ended(rank, signal.SIGKILL)
             return
@@ -380,7 +375,7 @@ class Execution:
                 self._given_up = report
                 self._raise(report.note, report.wait_status)
         elif isinstance(report, Exited):
-            if os.WIFSIGNALED(report.status) and self._state not in _DOOMED:
+            if os.WIFSIGNALED(report.status) and self._state is not State.ENDING:
                 self._shell_killed(rank, report.status)
             self._shell_ended(rank, report.status)
 
@@ -403,7 +398,7 @@ class Execution:
 
     def _hangs_at_start(self) -> None:
         """Called when shells were not ready in time: end the job, and drain the nodes of these shells."""
-        if self._state in (*_DOOMED, State.OVER):
+        if self._state in (State.ENDING, State.OVER):
             return
         ranks, count = encode_idset(self._not_ready), len(self._not_ready)
         reason = f"job {f58_for(self._work.job_id, os.environ)} start timeout: possible node hang"
@@ -413,7 +408,7 @@ class Execution:
 
     def _hangs_at_end(self) -> None:
         """Called when shells have not exited in time after the end of all tasks."""
-        if self._state in (*_DOOMED, State.OVER):
+        if self._state in (State.ENDING, State.OVER):
             return
         active = [rank for rank in self._active if rank != self._leader]
         hosts = encode_hostlist(map(self._host_of, active))
@@ -439,7 +434,7 @@ class Execution:
         if self._leader in self._statuses:
             # As in flux-core, ignore the end of a task if the leading shell has already ended.
             return
-        if self._not_running and self._state not in _DOOMED:
+        if self._not_running and self._state is not State.ENDING:
             # Other shells may not have started their tasks yet, so handle this task's end after the start barrier.
             self._early_exit = self._early_exit or ended
         elif self._exit_policy is not None and not self._has_task_ended and self._placement is not None:
@@ -519,7 +514,7 @@ class Execution:
             "critical_ranks": encode_idset(critical),
             "multiuser": 0,
             "has_namespace": 1,
-            "exception_in_progress": int(self._state in _DOOMED),
+            "exception_in_progress": int(self._state is State.ENDING),
             "started": int(self._state not in (State.NEW, State.RECORDING)),
             "running": int(self._state is State.RUNNING),
             "finalizing": 0,
@@ -545,7 +540,7 @@ class Execution:
             return
         if self._exception_status is None:
             self._exception_status = wait_status
-        if self._state not in _DOOMED:
+        if self._state is not State.ENDING:
             self._enter(State.ENDING)
         signum = kill_config(self._config).term_signal
         if is_time_limit(kind, self._expiration, self._reactor.clock.time()):
@@ -581,9 +576,9 @@ class Execution:
         if rank in self._critical:
             if rank != self._leader:
                 self._log(WARNING, text, "exception")
-            if self._state not in _DOOMED:
+            if self._state is not State.ENDING:
                 self._enter(State.ENDING)
-                self._work.callbacks.exception("exec", 0, f"node failure on {host} (rank {rank})")
+                self._fail(f"node failure on {host} (rank {rank})")
         else:
             self._work.callbacks.exception("node-failure", 2, text)
             if self._exit_policy is not None:
@@ -601,8 +596,7 @@ class Execution:
         """
         shell, host = self._ranks.index(rank), self._host_of(rank)
         if rank in self._not_ready:
-            text = f"{host} (ranks {rank}) terminated before first barrier"
-            self._work.callbacks.exception("exec", 0, text)
+            self._fail(f"{host} (ranks {rank}) terminated before first barrier")
             return
         if rank == self._leader:
             # `_leader_ended` handles the end of the leading shell.
@@ -644,18 +638,14 @@ class Execution:
         if active:
             context["active_ranks"] = encode_idset(active)
         self._guest.log("shell-exit", context)
-        if not active:
-            return
-        if self._state is State.ENDING:
-            self._enter(State.DRAINING)
-        elif os.WIFSIGNALED(status) and self._state is not State.DRAINING:
+        if active and os.WIFSIGNALED(status) and self._state is not State.ENDING:
             note = f"shell rank 0 (on {self._host_of(self._leader)}): {signal_text(os.WTERMSIG(status))}"
             self._fail(note)
 
     def _complete(self) -> None:
         if self._state is State.OVER:
             return
-        is_doomed = self._state in _DOOMED
+        is_doomed = self._state is State.ENDING
         self._enter(State.OVER)
         self._ladder.stop()
         self._stop_timer()
