@@ -29,13 +29,17 @@ _WARNING = "signal"
 
 
 class KillConfig(NamedTuple):
-    """The settings for killing jobs from the ``[exec]`` table of the configuration (flux-config-exec(5))."""
+    """The settings for killing jobs and waiting for shells, from the ``[exec]`` table (flux-config-exec(5))."""
 
     timeout: float = 5.0
     term_signal: int = signal.SIGTERM
     kill_signal: int = signal.SIGKILL
     max_count: int = 8
     max_timeout: float = -1.0
+    barrier: float = 1800.0
+    """Seconds between the first shell that is ready to start its tasks and the last one; 0 means no limit."""
+    shell_exit: float = 30.0
+    """Seconds between the end of all tasks and the end of all shells; 0 means no limit."""
 
     @property
     def effective_max_timeout(self) -> float:
@@ -50,18 +54,21 @@ class KillConfig(NamedTuple):
 
 
 def kill_config(config: Mapping[str, Any]) -> KillConfig:
-    """Read the settings for killing jobs. Invalid values are replaced by the defaults."""
+    """Read the ``[exec]`` table. Invalid values are replaced by the defaults."""
     table = config.get("exec")
     if not isinstance(table, dict):
         return KillConfig()
     chosen = KillConfig()
     count = str(table.get("max-kill-count", ""))
-    return chosen._replace(
+    waits_forever = table.get("shell-exit-timeout") == "none"
+    return KillConfig(
         timeout=_seconds(table, "kill-timeout", chosen.timeout),
         term_signal=find_signal(table.get("term-signal")) or chosen.term_signal,
         kill_signal=find_signal(table.get("kill-signal")) or chosen.kill_signal,
         max_count=int(count) if count.isdigit() and int(count) else chosen.max_count,
         max_timeout=_seconds(table, "max-kill-timeout", chosen.max_timeout),
+        barrier=_seconds(table, "barrier-timeout", chosen.barrier),
+        shell_exit=0.0 if waits_forever else _seconds(table, "shell-exit-timeout", chosen.shell_exit),
     )
 
 
@@ -70,27 +77,6 @@ def _seconds(table: Mapping[str, Any], name: str, default: float) -> float:
         return parse_duration(str(table[name]))
     except (KeyError, ProtocolError):
         return default
-
-
-class WaitConfig(NamedTuple):
-    """Time limits for shells, from the ``[exec]`` table; 0 means no limit (flux-config-exec(5))."""
-
-    barrier: float = 1800.0
-    """Seconds between the first shell that is ready to start its tasks and the last one."""
-    shell_exit: float = 30.0
-    """Seconds between the end of all tasks and the end of all shells."""
-
-
-def wait_config(config: Mapping[str, Any]) -> WaitConfig:
-    """Read the time limits for shells. Invalid values are replaced by the defaults."""
-    table = config.get("exec")
-    if not isinstance(table, dict):
-        return WaitConfig()
-    chosen, name = WaitConfig(), "shell-exit-timeout"
-    return WaitConfig(
-        _seconds(table, "barrier-timeout", chosen.barrier),
-        0.0 if table.get(name) == "none" else _seconds(table, name, chosen.shell_exit),
-    )
 
 
 def find_signal(name: object) -> int | None:

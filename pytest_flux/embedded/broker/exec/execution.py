@@ -32,14 +32,7 @@ from collections.abc import Callable, Mapping, Sequence
 from enum import Enum, auto
 
 from pytest_flux.embedded.broker import races
-from pytest_flux.embedded.broker.exec.ending import (
-    ExitPolicy,
-    KillLadder,
-    LimitWarning,
-    is_time_limit,
-    kill_config,
-    wait_config,
-)
+from pytest_flux.embedded.broker.exec.ending import ExitPolicy, KillLadder, LimitWarning, is_time_limit, kill_config
 from pytest_flux.embedded.broker.exec.fake_nodes import ProcessLimit
 from pytest_flux.embedded.broker.exec.guest import Guest, Streams
 from pytest_flux.embedded.broker.exec.messages import (
@@ -175,12 +168,12 @@ class Execution:
         self._exception_status: int | None = None
         self._failure: ShellFailure | None = None
         self._placement: Placement | None = None
-        self._ladder = KillLadder(reactor, kill_config(config), self._kill, self._kill_shells, self._abandon)
+        self._limits = kill_config(config)
+        self._ladder = KillLadder(reactor, self._limits, self._kill, self._kill_shells, self._abandon)
         self._exit_policy: ExitPolicy | None = None
         self._warning: LimitWarning | None = None
         self._pids: dict[int, list[int]] = {}
         self._is_debugged = False
-        self._waits = wait_config(config)
         self._timer: Timer | None = None
         self._has_logged_exit = False
 
@@ -384,7 +377,7 @@ class Execution:
     @property
     def _barrier_timeout(self) -> float:
         of_job = self._test_option("barrier-timeout")
-        return float(of_job) if isinstance(of_job, (int, float)) else self._waits.barrier
+        return float(of_job) if isinstance(of_job, (int, float)) else self._limits.barrier
 
     def _arm(self, seconds: float, function: Callable[[], None]) -> None:
         if seconds > 0:
@@ -413,7 +406,7 @@ class Execution:
         active = [rank for rank in self._active if rank != self._leader]
         hosts = encode_hostlist(map(self._host_of, active))
         where = f"{hosts} (rank{'s' if len(active) > 1 else ''} {encode_idset(active)})"
-        limit = format_duration(self._waits.shell_exit)
+        limit = format_duration(self._limits.shell_exit)
         self._fail(f"job shells still active on {where} {limit} after leader shell exit")
         for rank in active:
             # The tasks of these shells have ended, so killing the shells only loses unwritten output.
@@ -621,7 +614,7 @@ class Execution:
             self._links[self._leader].command(Finish())
         elif self._timer is None and active <= self._tasks_done:
             # All tasks have ended. As flux-core does, set a time limit for the exit of the other shells.
-            self._arm(self._waits.shell_exit, self._hangs_at_end)
+            self._arm(self._limits.shell_exit, self._hangs_at_end)
 
     def _shell_ended(self, rank: int, status: int) -> None:
         self._statuses[rank] = status

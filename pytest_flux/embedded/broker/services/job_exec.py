@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from math import ceil
 
 from pytest_flux.embedded.broker.core.service import ALL, Answer, Later, Request, Service, method
-from pytest_flux.embedded.broker.exec.ending import find_signal, kill_config, wait_config
+from pytest_flux.embedded.broker.exec.ending import find_signal, kill_config
 from pytest_flux.embedded.broker.exec.messages import Exited, OutputLines, Report, decode_command, encode_report
 from pytest_flux.protocol.config_tables import EXEC_METHODS
 from pytest_flux.protocol.duration import finite, parse_duration
@@ -105,7 +105,7 @@ class JobExecService(Service):
     @method("stats-get")
     def stats_get(self, request: Request) -> Answer:
         """→ information about each job, and the settings for starting and killing jobs."""
-        config, waits = kill_config(self._config), wait_config(self._config)
+        config = kill_config(self._config)
         table = self._config.get("exec")
         told = table if isinstance(table, dict) else {}
         # Limit the value, because flux-core keeps it in a C int.
@@ -122,8 +122,8 @@ class JobExecService(Service):
             "config": {
                 "default_cwd": "/tmp",
                 "default_job_shell": told.get("job-shell", "flux-shell"),
-                "default_barrier_timeout": finite(waits.barrier),
-                "shell_exit_timeout": finite(waits.shell_exit),
+                "default_barrier_timeout": finite(config.barrier),
+                "shell_exit_timeout": finite(config.shell_exit),
                 "exec_service": told.get("service", "rexec"),
                 "sdexec_stop_timer_sec": told.get("sdexec-stop-timer-sec", stop_timer),
                 **{name: told[key] for name, key in _OPTIONAL if key in told},
