@@ -80,7 +80,7 @@ Answer = Callable[[int, int], None]
 class ShellProcess:
     """The broker's side of one process. ``ended`` is called with the wait status if the process ends by itself."""
 
-    def __init__(self, reactor: Reactor, name: str) -> None:
+    def __init__(self, reactor: Reactor) -> None:
         self._reactor = reactor
         self.ended: Callable[[int], None] = _ignore
         self.backlogged: Callable[[bool], None] = _ignore
@@ -108,7 +108,7 @@ class ShellProcess:
             theirs.close()
             raise
         if self.pid == 0:
-            _become(theirs, name)
+            _become(theirs)
         theirs.close()
         reactor.on_child(self.pid, self._exited)
         reactor.on_readable(self._socket.fileno(), self._readable)
@@ -150,7 +150,7 @@ class ShellProcess:
         self._starting += 1
         self._job = program.environ.get("FLUX_JOB_TMPDIR", "")
         self.is_shared = self.is_shared or (program.group is None and program.terminal is None)
-        request = ("spawn", *_packed(program), self.cpus, cpus, tuple(streams), input_path)
+        request = ("spawn", _packed(program), self.cpus, cpus, tuple(streams), input_path)
         self._request(request, answered, tuple(streams.values()))
 
     def open(self, path: str, flags: int, answered: Answer) -> None:
@@ -283,7 +283,8 @@ class ShellProcess:
         is_lost = self.ended is not _ignore and not all(map(has_exited, tasks))
         self.spares_tasks = is_lost and not pedantic.tolerate("tasks end with their shell")
         if not self.spares_tasks:
-            _kill_all(orphans)
+            for pid in orphans:
+                send_signal(pid, signal.SIGKILL, to_group=False)
         self._close()
         self.pid = 0
         self.ended(status)
@@ -294,10 +295,13 @@ def _find_by_directory(directory: str) -> list[int]:
     return list(with_environment([os.fsencode(f"FLUX_JOB_TMPDIR={directory}\0")]))
 
 
-def _kill_all(pids: Sequence[int]) -> None:
-    for pid in pids:
-        with contextlib.suppress(ProcessLookupError, PermissionError):
-            os.kill(pid, signal.SIGKILL)
+def send_signal(pid: int, signum: int, *, to_group: bool) -> None:
+    """Signal a process, or the group that it leads, unless it has exited or belongs to another user."""
+    with contextlib.suppress(ProcessLookupError, PermissionError):
+        if to_group:
+            os.killpg(pid, signum)
+        else:
+            os.kill(pid, signum)
 
 
 def _ignore(_: object) -> None:
@@ -330,7 +334,7 @@ class ShellProcesses:
         elif self._free:
             process = self._free.pop()
         else:
-            process = ShellProcess(self._reactor, "flux-shell")
+            process = ShellProcess(self._reactor)
         process.cpus = cpus
         self._used.add(process)
         return process
@@ -359,7 +363,7 @@ class ShellProcesses:
 # -- in the process
 
 
-def _become(connection: socket, name: str) -> NoReturn:
+def _become(connection: socket) -> NoReturn:
     """Turn a forked child of the broker into the process of a job shell."""
     status = 1
     try:
@@ -374,7 +378,7 @@ def _become(connection: socket, name: str) -> NoReturn:
         os.setpgid(0, 0)
         number = connection.detach()
         close_all_but(number)
-        name_process(name)
+        name_process("flux-shell")
         _Server(socket(fileno=number)).run()
         status = 0
     finally:
@@ -410,11 +414,7 @@ class _Server:
 
     def _kill(self, signum: int) -> None:
         for pid, leads_group in self._children.items():
-            with contextlib.suppress(ProcessLookupError, PermissionError):
-                if leads_group:
-                    os.killpg(pid, signum)
-                else:
-                    os.kill(pid, signum)
+            send_signal(pid, signum, to_group=leads_group)
 
     def _die(self, signum: int) -> None:
         """Kill the tasks, then end this process with the signal that it has received."""
@@ -448,28 +448,23 @@ class _Server:
 
     def _spawn(
         self,
-        argv: list[str],
-        environ: dict[str, str],
-        cwd: str | None,
-        group: int | None,
-        limits: Sequence[tuple[int, int]],
-        terminal: str | None,
+        packed: tuple[Any, ...],
         of_job: frozenset[int] | None,
         cpus: frozenset[int] | None,
         targets: Sequence[int],
         input_path: str | None,
         descriptors: Sequence[int] = (),
     ) -> int:
+        program = Program(*packed)
         streams = dict(zip(targets, descriptors, strict=True))
         try:
             if input_path is not None:
                 streams = {STDIN: os.open(input_path, os.O_RDONLY), **streams}
             self._bind(self._cpus if of_job is None else of_job, cpus)
-            program = Program(argv, environ, cwd, group, limits, terminal)
             pid = spawn(program, streams, partial(forked_tasks.replacement, program, streams))
         finally:
             close_all(streams.values())
-        leads_group = group is not None or terminal is not None
+        leads_group = program.group is not None or program.terminal is not None
         self._children[pid] = leads_group
         self._reactor.on_child(pid, lambda status: self._exited(pid, status))
         return pid

@@ -7,7 +7,6 @@ could do. The broker does not wait for it, and a file system that hangs delays o
 
 from __future__ import annotations
 
-import contextlib
 import errno
 import os
 import signal
@@ -22,7 +21,7 @@ from pytest_flux.embedded.broker.exec.options import (
     ShellFailure,
     plugin_failure,
 )
-from pytest_flux.embedded.broker.exec.shell_process import ShellProcess
+from pytest_flux.embedded.broker.exec.shell_process import ShellProcess, send_signal
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.json_value import unpack
 from pytest_flux.protocol.record import NamedTuple
@@ -124,8 +123,7 @@ class Staging:
         """Stop the running program. ``done`` is not called."""
         self._is_over = True
         if self._pid and self._status is None:
-            with contextlib.suppress(ProcessLookupError, PermissionError):
-                os.killpg(self._pid, signal.SIGKILL)
+            send_signal(self._pid, signal.SIGKILL, to_group=True)
         if self._reader is not None:
             self._reader.close()
 

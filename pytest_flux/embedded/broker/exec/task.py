@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
 import errno
 import os
 import signal
@@ -11,7 +10,7 @@ from collections.abc import Callable, Mapping
 from pytest_flux import pedantic
 from pytest_flux.embedded.broker.exec.mustache import TagsOfTask
 from pytest_flux.embedded.broker.exec.output import Output
-from pytest_flux.embedded.broker.exec.shell_process import ShellProcess
+from pytest_flux.embedded.broker.exec.shell_process import ShellProcess, send_signal
 from pytest_flux.embedded.broker.exec.terminal import Terminal
 from pytest_flux.pedantic.stdio import make_stream
 from pytest_flux.protocol import schedulers
@@ -241,11 +240,7 @@ class Task:
         return pedantic.tolerate("signals reach what a task has left")
 
     def _kill(self, signum: int) -> None:
-        with contextlib.suppress(ProcessLookupError, PermissionError):
-            if self._leads_group:
-                os.killpg(self.pid, signum)
-            else:
-                os.kill(self.pid, signum)
+        send_signal(self.pid, signum, to_group=self._leads_group)
 
     def destroy(self, *, kill: bool) -> None:
         """Close the streams and, with ``kill``, kill the task's remaining processes. The shell is not notified."""
