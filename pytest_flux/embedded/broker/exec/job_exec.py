@@ -81,6 +81,8 @@ class MockExecution:
     ``complain`` logs an error. ``host_of`` returns the host name of a rank.
     """
 
+    is_recoverable = True
+
     def __init__(
         self,
         reactor: Reactor,
@@ -174,11 +176,6 @@ class MockExecution:
         self._exception_status = wait_status
         is_late = is_time_limit(kind, self._expiration, self._reactor.clock.time())
         self._complete(self._status_of_loss or (signal.SIGALRM if is_late else signal.SIGTERM))
-
-    @property
-    def is_recoverable(self) -> bool:
-        """See Execution."""
-        return True
 
     def kill(self, signum: int) -> None:
         """End the job as if the signal had killed its tasks: the job shell's exit code is then 128 + ``signum``."""

@@ -15,21 +15,22 @@ def with_our_flux(environ: dict[str, str], rundir: str) -> dict[str, str]:
     """Return ``environ`` with the `flux` of the broker in ``rundir``, unless the submitter has chosen another."""
     if "PATH" not in environ:
         return environ
-    found = _first_flux(environ["PATH"])
+    found = first_on_path("flux", environ["PATH"])
     if found is not None and found != f"{rundir}/bin/flux" and _is_temporary(found, rundir):
         # The job comes from another instance, as with `flux --parent`, and may outlive that instance's `flux`.
         places = [place for place in environ["PATH"].split(os.pathsep) if place != os.path.dirname(found)]
         return environ | defaults.environ(rundir, {**environ, "PATH": os.pathsep.join(places)})
     # Jobs that pytest submits have no `flux`, or only the one that was installed before the instance started.
     is_from_inside = environ.get("FLUX_URI", "").startswith(f"local://{rundir}/")
-    if found is None or (not is_from_inside and found == _first_flux(os.environ.get("PATH", os.defpath))):
+    if found is None or (not is_from_inside and found == first_on_path("flux", os.environ.get("PATH", os.defpath))):
         return environ | defaults.environ(rundir, environ)
     return environ
 
 
-@lru_cache(maxsize=16)
-def _first_flux(path: str) -> str | None:
-    return _find("flux", path)
+@lru_cache(maxsize=32)
+def first_on_path(name: str, path: str) -> str | None:
+    """The first program with this name on a search path. Cached, because every job asks."""
+    return _find(name, path)
 
 
 def _find(name: str, path: str, cwd: str = "") -> str | None:

@@ -10,6 +10,7 @@ from __future__ import annotations
 import os
 from functools import lru_cache
 
+from pytest_flux.embedded.broker.exec.job_path import first_on_path
 from pytest_flux.system import open_mpi
 
 TYPE_CHECKING = False
@@ -32,7 +33,7 @@ def may_use_open_mpi(command: Sequence[str], environ: Mapping[str, str], cwd: st
     names = "\0".join(("", *environ, "")).replace(f"\0{_ALWAYS_SET}\0", "\0")
     if "\0OMPI_" in names or "\0OPAL_" in names:
         return True
-    if _find(("orted",), environ.get("PATH", os.defpath)) is not None:
+    if first_on_path("orted", environ.get("PATH", os.defpath)) is not None:
         return True
     return open_mpi.find_program(command, environ, cwd) is not None
 
@@ -42,12 +43,6 @@ def variables(environ: Mapping[str, str], rundir: str) -> dict[str, str]:
     # Open MPI names its session directory after the host, so brokers on one machine would delete each other's files.
     # In a nested instance, the inherited value is the directory of the enclosing job, so it is replaced too.
     return {"FLUX_PMI_LIBRARY_PATH": _library(rundir, environ.get("PATH", "")), _SESSIONS: environ["FLUX_JOB_TMPDIR"]}
-
-
-@lru_cache(maxsize=16)
-def _find(programs: tuple[str, ...], search_path: str) -> str | None:
-    paths = (os.path.join(place, name) for name in programs for place in search_path.split(os.pathsep))
-    return next((path for path in paths if os.access(path, os.X_OK)), None)
 
 
 @lru_cache(maxsize=1)
@@ -84,7 +79,8 @@ def _compile(path: str, search_path: str) -> None:
 
     # Prefer the system's compiler: a test may have put a stand-in for `cc` on PATH.
     search_path = os.defpath + os.pathsep + search_path
-    compiler = _find(("cc", "gcc", "clang", "mpicc"), search_path)
+    compilers = (first_on_path(name, search_path) for name in ("cc", "gcc", "clang", "mpicc"))
+    compiler = next(filter(None, compilers), None)
     if compiler is None:
         raise BuildError("found none of cc, gcc, clang and mpicc on PATH")
     # Other brokers may be compiling at the same time, so publish only a complete file.

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 
 from pytest_flux.protocol.duration import parse_duration
 from pytest_flux.protocol.errors import ProtocolError
-from pytest_flux.protocol.json_value import kind_of, unpack, value_at
+from pytest_flux.protocol.json_value import unpack, value_at
 from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.protocol.size import parse_size
 
@@ -230,14 +230,12 @@ def signal_options(options: dict[str, Any]) -> SignalOptions | None:
     value = options.get("signal", 0)
     if value == 0:
         return None
-    signum: object = signal.SIGUSR1.value
-    timeleft: object = 60.0
-    if isinstance(value, dict):
-        signum, timeleft = value.get("signum", signum), value.get("timeleft", timeleft)
-    elif not isinstance(value, int):
-        raise _signal_failure(f"error in shell `signal' option: Expected object, got {kind_of(value)}")
-    if not isinstance(signum, int) or isinstance(signum, bool):
-        raise _signal_failure(f"error in shell `signal' option: Expected integer, got {kind_of(signum)}")
+    table = {} if isinstance(value, int) else value
+    try:
+        unpack(table, {"signum": int}, strict=False)
+    except ProtocolError as error:
+        raise _signal_failure(f"error in shell `signal' option: {error}") from None
+    signum, timeleft = table.get("signum", signal.SIGUSR1.value), table.get("timeleft", 60.0)
     seconds = _seconds(timeleft)
     if seconds is None:
         raise _signal_failure(f"signal.timeleft={timeleft} is invalid")

@@ -153,9 +153,7 @@ def _spread(jobspec: dict[str, Any], resources: ResourceSet, limit: int) -> list
     cores = [node.cores.bit_count() for node in resources.nodes.values()]
     size = sum(cores) // slots or sum(cores) // tasks
     _check_tasks(tasks, limit)
-    if not size:
-        raise ShellFailure(f"error distributing {tasks} tasks over R")
-    return _deal(cores, min(size, *cores) if len(cores) > 1 else min(size, cores[0]), tasks)
+    return _deal(cores, min(size, *cores), tasks)
 
 
 def _check_tasks(count: int, limit: int) -> None:
@@ -167,17 +165,15 @@ def _check_tasks(count: int, limit: int) -> None:
 
 def _deal(cores: list[int], size: int, tasks: int) -> list[int]:
     """Distribute tasks over nodes one by one, the largest node first. When all are full, begin another round."""
-    counts = [0] * len(cores)
     if size <= 0 or tasks <= 0:
         raise ShellFailure(f"error distributing {tasks} tasks over R")
     if len(set(cores)) == 1:
         each, extra = divmod(tasks, len(cores))
         return [each + 1] * extra + [each] * (len(cores) - extra)
     rounds = max(0, tasks // sum(free // size for free in cores) - 1)
-    if rounds:
-        # Compute all complete rounds in one step, because each complete round fills all nodes.
-        counts = [rounds * (free // size) for free in cores]
-        tasks -= sum(counts)
+    # Compute all complete rounds in one step, because each complete round fills all nodes.
+    counts = [rounds * (free // size) for free in cores]
+    tasks -= sum(counts)
     left: deque[tuple[int, int]] = deque()
     while tasks:
         if not left:

@@ -299,23 +299,20 @@ class StdinService:
                 self._disconnect(message)
             elif method == SESSION:
                 self._reach_terminal(message)
-                return
             elif method == LIST:
                 self._list_terminals(message)
-                return
             elif method == "proctable":
                 self._check_user(message)
                 self._debuggers.append(message)
                 self._shell.report(ProctableRequest())
-                return
-            else:
+            elif method == "stdin" and not reads_file(self._shell.options):
                 self._take(message)
+            else:
+                raise self._unknown(message)
         except FluxError as error:
             self._router.refuse(message, error.errnum, error.text)
         except ProtocolError as error:
             self._router.refuse(message, errno.EPROTO, str(error))
-        else:
-            self._router.refuse(message, 0)
 
     def _unknown(self, message: Message) -> FluxError:
         return FluxError(errno.ENOSYS, f"No service matching {message.topic} is registered")
@@ -346,10 +343,9 @@ class StdinService:
         terminal = self._shell.terminal(0)
         if terminal is not None and message.routes:
             terminal.detach(message.routes[0])
+        self._router.refuse(message, 0)
 
     def _take(self, message: Message) -> None:
-        if (message.topic or "").partition(".")[2] != "stdin" or reads_file(self._shell.options):
-            raise self._unknown(message)
         self._check_user(message)
         request = message.json()
         piece = decode_io(request)
@@ -361,6 +357,7 @@ class StdinService:
             self._closed |= ranks
             self._is_closed_for_all = piece.rank == "all" or len(self._closed) == size
         self._shell.report(StdinData(request, len(piece.data)))
+        self._router.refuse(message, 0)
 
 
 # The connection between a job, on rank 0, and one of its shells, which may run at another broker.

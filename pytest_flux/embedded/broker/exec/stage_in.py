@@ -147,11 +147,11 @@ class Staging:
         def read(data: bytes) -> None:
             self._text += data
             if not data:
-                self._check(name, names)
+                self._check(names)
 
         def exited(status: int) -> None:
             self._status = status
-            self._check(name, names)
+            self._check(names)
 
         def started(pid: int, errnum: int) -> None:
             self._pid = pid
@@ -164,7 +164,7 @@ class Staging:
         program = Program(argv, self._environ, self._cwd, 0)
         self._process.spawn(program, None, {STDERR: theirs}, None, started, exited)
 
-    def _check(self, name: str, names: Iterator[str]) -> None:
+    def _check(self, names: Iterator[str]) -> None:
         """Continue with the next archive if the program has ended and all its output has been read."""
         if self._status is None or self._reader is None or self._reader.is_open or self._is_over:
             return
