@@ -206,17 +206,12 @@ class _Event(_Trigger):
         self._min_interval = _number(arguments, "min_interval", 0)
         self._counter = 0
         self._fired = -math.inf
-        self._active = False
 
     def start(self) -> None:
-        self._counter, self._active = 0, True
-
-    def stop(self) -> None:
-        self._active = False
-        super().stop()
+        self._counter = 0
 
     def event(self, topic: str) -> float:
-        if not self._active or not topic.startswith(str(self._topic)):
+        if not topic.startswith(str(self._topic)):
             return 0.0
         self._counter += 1
         if self._timer is not None or self._counter < self._after:
@@ -298,7 +293,7 @@ class _Task:
         self.rank = rank
         self.pid = self.status = self.errnum = 0
         self.timer: Timer | None = None
-        self.timed_out = self.exited = self.finished = False
+        self.timed_out = self.exited = False
         self.times = {"create": now}
 
     @property
@@ -327,7 +322,7 @@ class _Task:
             value["rexec_errno"] = self.errnum
         if self.timed_out:
             value["timedout"] = True
-        if self.finished:
+        if "end" in self.times:
             value["code"] = exit_code(self.status)
         return value | {f"{name}-time": time for name, time in self.times.items()}
 
@@ -377,15 +372,13 @@ class _Entry:
             self.stop()
 
     def stop(self) -> None:
-        """Stop the trigger. FluxError EINVAL if it is already stopped."""
-        if self.stopped:
-            raise FluxError(errno.EINVAL)
+        """Stop the trigger, if it is running."""
         self.stopped = True
         self._trigger.stop()
 
     def event(self, topic: str) -> None:
-        """Pass an event to the trigger."""
-        delay = self._trigger.event(topic)
+        """Pass an event to the trigger, if it is running."""
+        delay = 0.0 if self.stopped else self._trigger.event(topic)
         if delay:
             self._service.log(LOG_DEBUG, f"cron-{self.id}: delaying {delay:.3f}s due to min interval")
 
@@ -396,7 +389,7 @@ class _Entry:
         self.task = _Task(self.rank, self._service.reactor.clock.time())
         self._stats["total"] += 1
         self._stats["count"] += 1
-        if self._stats["count"] == self._repeat and not self.stopped:
+        if self._stats["count"] == self._repeat:
             self.stop()
         self._stop_if_over()
         if self._service.defer(self):
@@ -451,7 +444,7 @@ class _Entry:
             self._service.router.rpc("rexec.kill", {"pid": self.task.pid, "signum": signum}, nodeid=self.rank)
 
     def _finish(self, task: _Task, now: float) -> None:
-        task.finished, task.times["end"] = True, now
+        task.times["end"] = now
         if task.timer is not None:
             task.timer.cancel()
         self.task = None
@@ -471,8 +464,7 @@ class _Entry:
         if self._stop_on_failure and self._stats["failcount"] >= self._stop_on_failure:
             text = f"cron-{self.id}: exceeded failure limit of {self._stop_on_failure}. stopping"
             self._service.log(LOG_ERR, text)
-            if not self.stopped:
-                self.stop()
+            self.stop()
 
     def json(self) -> dict[str, Any]:
         """The entry as JSON, with its tasks, the newest first."""
@@ -527,8 +519,7 @@ class CronService(Service):
         super().end()
         self.router.unsubscribe(self._event)
         for entry in self._entries.values():
-            if not entry.stopped:
-                entry.stop()
+            entry.stop()
         self._entries.clear()
 
     def _event(self, message: Message) -> None:
@@ -580,8 +571,7 @@ class CronService(Service):
         answer = entry.json()
         if request.field("kill", bool, False):
             entry.kill(signal.SIGTERM)
-        if not entry.stopped:
-            entry.stop()
+        entry.stop()
         if entry.task is None or entry in self._deferred:
             self.forget(entry)
         entry.is_deleted = True
@@ -601,6 +591,8 @@ class CronService(Service):
     def stop(self, request: Request) -> Answer:
         """``{id}`` → the entry."""
         entry = self._entry(request)
+        if entry.stopped:
+            raise FluxError(errno.EINVAL)
         entry.stop()
         return entry.json()
 
