@@ -14,7 +14,7 @@ from pytest_flux.embedded.broker.core.service import ALL, LATER, Answer, Later, 
 from pytest_flux.embedded.broker.kvs.content_store import BlobCache
 from pytest_flux.protocol.blobref import DIGEST_SIZES, decode_blobref
 from pytest_flux.protocol.errors import FluxError, ProtocolError
-from pytest_flux.protocol.message import NODEID_ANY, Message
+from pytest_flux.protocol.message import Message
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -320,18 +320,12 @@ class RemoteContentService(Service):
         blob = self._cache.get(digest)
         if blob is not None:
             return blob or None
-
-        def answer(response: Message) -> None:
-            if not response.errnum:
-                self._cache.add(digest, response.payload or b"")
-            _relay(request, response)
-
-        return self._ask(request, answer)
+        return self._ask(request, lambda loaded: self._cache.add(digest, loaded))
 
     @method("store")
     def store(self, request: Request) -> Later:
         """As on rank 0. The response is sent when rank 0 has the blob."""
-        return self._ask(request, lambda response: _relay(request, response))
+        return self._ask(request)
 
     @method("flush")
     def flush(self, request: Request) -> Answer:
@@ -352,28 +346,30 @@ class RemoteContentService(Service):
     @method("checkpoint-get")
     def checkpoint_get(self, request: Request) -> Later:
         """As on rank 0."""
-        return self._ask(request, lambda response: _relay(request, response))
+        return self._ask(request)
 
     @method("checkpoint-put")
     def checkpoint_put(self, request: Request) -> Later:
         """As on rank 0."""
-        return self._ask(request, lambda response: _relay(request, response))
+        return self._ask(request)
 
     @method("stats-get")
     def stats_get(self, request: Request) -> Answer:
         """→ statistics about the blobs in memory."""
         return _stats(len(self._cache), 0, self._cache.size)
 
-    def _ask(self, request: Request, callback: Callable[[Message], None]) -> Later:
-        self.router.rpc(request.topic, request.message.payload, callback, nodeid=NODEID_ANY, upstream=True)
+    def _ask(self, request: Request, keep: Callable[[bytes], None] = lambda _: None) -> Later:
+        """Forward a request to the parent, and relay its response. ``keep`` gets the payload of a success."""
+
+        def relay(response: Message) -> None:
+            if response.errnum:
+                request.error(response.errnum, response.text())
+            else:
+                keep(response.payload or b"")
+                request.respond(response.payload)
+
+        self.router.rpc(request.topic, request.message.payload, relay, upstream=True)
         return LATER
-
-
-def _relay(request: Request, response: Message) -> None:
-    if response.errnum:
-        request.error(response.errnum, response.text())
-    else:
-        request.respond(response.payload)
 
 
 def _stats(count: int, dirty: int, size: int) -> dict[str, Any]:

@@ -12,7 +12,7 @@ from pytest_flux.embedded.broker.core.flow import WIDE, Flow
 from pytest_flux.embedded.broker.core.service import ALL, LATER, Answer, Later, Request, Service, method
 from pytest_flux.embedded.broker.kvs.namespace import PRIMARY, Waiter
 from pytest_flux.embedded.broker.kvs.transaction import SYNC, Op, Transaction, decode_op, steps_of
-from pytest_flux.embedded.broker.kvs.tree import TREEOBJ, Credentials, Lookup
+from pytest_flux.embedded.broker.kvs.tree import TREEOBJ, Credentials
 from pytest_flux.embedded.broker.kvs.watch import Watch, check_flags
 from pytest_flux.pedantic.ignored import check_overwrite
 from pytest_flux.protocol.errors import FluxError, ProtocolError
@@ -65,7 +65,7 @@ class KvsService(Service):
         large = request.field("large", int, 0)
         if large and value.type == VAL and value.size > large and request.is_owner:
             key, flags = request.field("key", str), request.field("flags", int)
-            value = self._where(ref, credentials_of(request)).find(key, flags | TREEOBJ) or value
+            value = self._kvs.lookup_in(ref, credentials_of(request)).find(key, flags | TREEOBJ) or value
         return encode_value(value)
 
     @method("lookup-plus", roles=ALL)
@@ -90,15 +90,12 @@ class KvsService(Service):
             self._kvs.settle()
             namespace = self._kvs.namespace(name, credentials)
             ref, sequence = namespace.ref, namespace.sequence
-        return self._where(ref, credentials).find(key, flags), sequence, ref
+        return self._kvs.lookup_in(ref, credentials).find(key, flags), sequence, ref
 
     def _exists(self, key: str) -> bool:
         self._kvs.settle()
         primary = self._kvs.namespace(PRIMARY, self._kvs.credentials)
-        return self._where(primary.ref, self._kvs.credentials).find(key, TREEOBJ) is not None
-
-    def _where(self, ref: str, credentials: Credentials) -> Lookup:
-        return self._kvs.lookup_in(ref, credentials)
+        return self._kvs.lookup_in(primary.ref, self._kvs.credentials).find(key, TREEOBJ) is not None
 
     @method("getroot", roles=ALL)
     def getroot(self, request: Request) -> Answer:
@@ -260,8 +257,7 @@ class KvsWatchService(Service):
     def __init__(self, router: Router, log: BrokerLog, kvs: Kvs) -> None:
         super().__init__(router, log)
         self._kvs = kvs
-        self._watches: dict[Request, tuple[str, Watch]] = {}
-        self._flows: dict[Request, Flow] = {}
+        self._watches: dict[Request, tuple[str, Watch, Flow]] = {}
 
     @method("lookup", roles=ALL, waits=True)
     def lookup(self, request: Request) -> Later:
@@ -278,14 +274,13 @@ class KvsWatchService(Service):
 
         def end(error: FluxError | None) -> None:
             self._watches.pop(request, None)
-            self._flows.pop(request, None)
             self.release(request)
             if error is not None:
                 request.error(error.errnum, error.text)
 
-        flow = self._flows[request] = Flow(request, lambda: self._kvs.resume_watch(namespace, watch), WIDE)
+        flow = Flow(request, lambda: self._kvs.resume_watch(namespace, watch), WIDE)
         watch = Watch(key, flags, credentials_of(request), tell, end, is_open=lambda: flow.is_open)
-        self._watches[request] = namespace, watch
+        self._watches[request] = namespace, watch, flow
         self.hold(request)
         self._kvs.add_watch(namespace, watch)
         return LATER
@@ -298,14 +293,13 @@ class KvsWatchService(Service):
     @method("credit")
     def credit(self, request: Request) -> Answer:
         """``{matchtag, size}``: the client of this request has read ``size`` bytes. There is no response."""
-        for flow in list(self._flows.values()):
+        for _, _, flow in list(self._watches.values()):
             flow.credit(request)
         return None
 
     def abandoned(self, request: Request) -> None:
         """Remove the watcher of a client that has disconnected or cancelled its request."""
-        self._flows.pop(request, None)
-        namespace, watch = self._watches.pop(request)
+        namespace, watch, _ = self._watches.pop(request)
         self._kvs.unwatch(namespace, watch)
 
     @method("stats-get", roles=ALL)
@@ -313,7 +307,7 @@ class KvsWatchService(Service):
         """→ the number of watchers in each namespace, including those of other services."""
         known = {each.name: each for each in self._kvs.namespaces()}
         counts = {name: len(each.watchers) for name, each in known.items() if each.watchers}
-        for name, _ in self._watches.values():
+        for name, _, _ in self._watches.values():
             if name not in known:
                 # The watch is waiting for this namespace to be created.
                 counts[name] = counts.get(name, 0) + 1

@@ -47,10 +47,8 @@ class ResourceService(Service):
     def status(self, request: Request) -> Answer:
         """→ ``{R, drain: {idset: {timestamp, reason}}, online, offline, exclude, torpid}``."""
         inventory = self._inventory
-        encoded = inventory.resources.encode()
-        encoded.pop("scheduling", None)
         return {
-            "R": encoded,
+            "R": _plain(inventory.resources),
             "drain": inventory.drains.encode(),
             "online": encode_idset(inventory.online),
             "offline": encode_idset(inventory.offline),

@@ -43,15 +43,17 @@ def read_depth(options: Mapping[str, Any]) -> int | None:
     return int(depth)
 
 
-class SchedService(Service):
+class _SchedulerService(Service):
+    def __init__(self, router: Router, log: BrokerLog, alloc: Alloc) -> None:
+        super().__init__(router, log)
+        self._alloc = alloc
+
+
+class SchedService(_SchedulerService):
     """Answers requests from clients. The job manager calls the built-in scheduler directly, without messages."""
 
     name = "sched"
     is_module = False
-
-    def __init__(self, router: Router, log: BrokerLog, alloc: Alloc) -> None:
-        super().__init__(router, log)
-        self._alloc = alloc
 
     @method("expiration")
     def expiration(self, request: Request) -> Answer:
@@ -74,14 +76,10 @@ class SchedService(Service):
         return {name: resources.encode() for name, resources in sets.items()}
 
 
-class SchedSimpleService(Service):
+class SchedSimpleService(_SchedulerService):
     """The service `sched-simple`, named after flux-core's module for `sched`."""
 
     name = "sched-simple"
-
-    def __init__(self, router: Router, log: BrokerLog, alloc: Alloc) -> None:
-        super().__init__(router, log)
-        self._alloc = alloc
 
     @method("stats-get")
     def stats_get(self, request: Request) -> Answer:
@@ -101,15 +99,11 @@ class SchedSimpleService(Service):
         return answer
 
 
-class FeasibilityService(Service):
+class FeasibilityService(_SchedulerService):
     """Answers whether a job could ever run in this instance (RFC 27, "Feasibility")."""
 
     name = "feasibility"
     is_module = False
-
-    def __init__(self, router: Router, log: BrokerLog, alloc: Alloc) -> None:
-        super().__init__(router, log)
-        self._alloc = alloc
 
     @method("check")
     def check(self, request: Request) -> Answer:
