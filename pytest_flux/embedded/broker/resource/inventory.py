@@ -340,7 +340,7 @@ class Inventory:
                 complaint = modes.missing(rank, expected, actual) or modes.extra(rank, expected, actual)
             if complaint and rank not in self.drains and rank not in self.excluded:
                 self._log.write(LOG_ERR, f"draining: {complaint}", "resource")
-                self._drain({rank}, complaint, 0, named=False)
+                self._drain({rank}, complaint, None)
 
     def define(self, resources: ResourceSet, method: str) -> None:
         """Use ``resources`` from now on. ``method`` tells their origin."""
@@ -512,17 +512,10 @@ class Inventory:
             self.drains.check_drain(ranks, self.excluded)
         self._drain(ranks, reason, MODES[mode])
 
-    def _drain(self, ranks: set[int], reason: str | None, overwrite: int, *, named: bool = True) -> None:
+    def _drain(self, ranks: set[int], reason: str | None, overwrite: int | None) -> None:
         timestamp = self._clock.time()
-        self.drains.drain(ranks, timestamp, reason, overwrite)
-        context: dict[str, Any] = {"idset": encode_idset(ranks), "nodelist": self._hosts(sorted(ranks))}
-        if reason is not None:
-            context["reason"] = reason
-        if named:
-            context["overwrite"] = overwrite
-        self._log_change("drain", context, overwrite, reason)
-        self.journal.post("drain", context, timestamp=timestamp)
-        self._changed()
+        self.drains.drain(ranks, timestamp, reason, overwrite or 0)
+        self._announce("drain", ranks, reason, overwrite, timestamp)
 
     def undrain(self, targets: str, reason: str | None, mode: str | None) -> None:
         """Undrain ranks. Raises FluxError, as ``drain`` does."""
@@ -532,17 +525,19 @@ class Inventory:
         if mode is None:
             self.drains.check_undrain(ranks)
         self.drains.undrain(ranks)
+        self._announce("undrain", ranks, reason, MODES[mode], self._clock.time())
+
+    def _announce(self, name: str, ranks: set[int], reason: str | None, overwrite: int | None, when: float) -> None:
+        """Log and post a drain or undrain. ``overwrite`` is None if no client has requested the change."""
         context: dict[str, Any] = {"idset": encode_idset(ranks), "nodelist": self._hosts(sorted(ranks))}
         if reason is not None:
             context["reason"] = reason
-        context["overwrite"] = MODES[mode]
-        self._log_change("undrain", context, MODES[mode], reason)
-        self.journal.post("undrain", context)
-        self._changed()
-
-    def _log_change(self, name: str, context: dict[str, Any], overwrite: int, reason: str | None) -> None:
+        if overwrite is not None:
+            context["overwrite"] = overwrite
         where = f"idset={context['idset']} nodelist={context['nodelist']}"
-        self._log.write(LOG_INFO, f"{name} {where} overwrite={overwrite} reason={reason or ''}", "resource")
+        self._log.write(LOG_INFO, f"{name} {where} overwrite={overwrite or 0} reason={reason or ''}", "resource")
+        self.journal.post(name, context, timestamp=when)
+        self._changed()
 
     def set_expiration(self, expiration: float) -> None:
         """Change the end time of the instance's resources, because the enclosing instance requests it."""
