@@ -29,7 +29,14 @@ from pytest_flux.system.unpatched import os, select, time
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Callable, Iterator, Sequence
+    from typing import Any
+
+    from typing_extensions import Self
+
+    from pytest_flux.client.timeouts import Timeout
+
+    Payload = dict[str, Any] | bytes | None
 
 # Connecting to a broker: through a local socket, or through a `flux relay` that ssh starts on another host.
 
@@ -207,17 +214,6 @@ def _wait_for_any(rest: dict[tuple[int, int], bytes]) -> None:
 
 # The longest timeout in seconds: poll(2) accepts at most 31 bits of milliseconds.
 _LONGEST_POLL = 1e6
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
-    from typing import Any
-
-    from typing_extensions import Self
-
-    from pytest_flux.client.timeouts import Timeout
-
-    Payload = dict[str, Any] | bytes | None
 
 _CHUNK = 1 << 16
 _MAX_WRITE = 1 << 20

@@ -230,12 +230,10 @@ class JobFailed(RuntimeError):
     __module__ = "pytest_flux"
 
     def __init__(self, result: JobResult) -> None:
-        from pytest_flux.protocol.fluid import f58
-
         how = describe_failure(result.waitstatus) if result.waitstatus else ""
         if result.exception is not None and result.fatal_exception is not None:
             how = f"{result.fatal_exception}: {result.exception[2]}"
-        super().__init__(f"job {f58(result.id)} {result.name.lower()}" + (f" ({how})" if how else ""))
+        super().__init__(f"job {result.f58} {result.name.lower()}" + (f" ({how})" if how else ""))
         self.result = result
 
     def __reduce__(self) -> tuple[type[JobFailed], tuple[JobResult], dict[str, Any]]:

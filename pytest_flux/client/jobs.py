@@ -28,7 +28,7 @@ from pytest_flux.client.releases import answers_of_job_list
 from pytest_flux.client.timeouts import optional_seconds
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.eventlog import decode_eventlog
-from pytest_flux.protocol.fluid import f58
+from pytest_flux.protocol.fluid import f58, parse_fluid
 from pytest_flux.protocol.job_state import URGENCY_DEFAULT, with_names
 from pytest_flux.protocol.message import encode_json
 from pytest_flux.protocol.signed_jobspec import sign_none
@@ -98,8 +98,6 @@ def job_id(job: JobId) -> int:
     """The id of a job as a number."""
     found = getattr(job, "id", job)
     if isinstance(found, str):
-        from pytest_flux.protocol.fluid import parse_fluid
-
         return parse_fluid(found)
     if not isinstance(found, int):
         raise TypeError(f"{job!r}: expected a job or job id")

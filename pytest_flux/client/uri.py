@@ -9,6 +9,7 @@ from pytest_flux.client.handle import Flux
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.fluid import parse_fluid
 from pytest_flux.protocol.job_state import RUN
+from pytest_flux.system.unpatched import os
 
 _LOCAL, _SSH = "local://", "ssh://"
 _FLUX_CORE_SCHEMES = ("lsf", "openpmix", "slurm")
@@ -30,8 +31,6 @@ def remote_uri(uri: str, host: str | None = None) -> str:
     if not uri.startswith(_LOCAL):
         raise ValueError(f"Cannot convert JobURI with scheme {uri.partition(':')[0]} to remote")
     if host is None:
-        from pytest_flux.system.unpatched import os
-
         host = os.uname().nodename
     return _SSH + host + _path(uri[len(_LOCAL) :])
 
@@ -104,7 +103,6 @@ def _uri_of_process(pid: str) -> str:
     import psutil
 
     from pytest_flux.system.process_table import environment_of
-    from pytest_flux.system.unpatched import os
 
     try:
         process = psutil.Process(int(pid))

@@ -11,7 +11,7 @@ from typing import IO, TYPE_CHECKING, Any, cast
 
 from pytest_flux.protocol.blobref import encode_blobref, hasher
 from pytest_flux.protocol.errors import FluxError, ProtocolError
-from pytest_flux.protocol.kvs_tree import TreeBuilder
+from pytest_flux.protocol.kvs_tree import TreeBuilder, walk
 from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.protocol.treeobj import SYMLINK as LINK
 from pytest_flux.protocol.treeobj import VAL, VALREF
@@ -262,8 +262,6 @@ def write_archive(path: str, load: Callable[[str], bytes], root: str, timestamp:
     Return a line for each lost entry. Raises FluxError or ProtocolError if the root itself is lost, and OSError if
     the archive cannot be written.
     """
-    from pytest_flux.protocol.kvs_tree import walk
-
     lost: list[str] = []
     with create(path) as file:
         writer = ArchiveWriter(file, timestamp)
@@ -442,8 +440,6 @@ def _decompress(file: IO[bytes], data: bytes, make: Callable[[], Any]) -> Iterat
 
 def check_name(path: str) -> None:
     """Raise FluxError EINVAL, in libarchive's words, unless the name has the suffix of a known format."""
-    from pytest_flux.protocol.errors import FluxError
-
     if path != "-" and not path.endswith(_FORMATS):
         raise FluxError(errno.EINVAL, f"No such format '{path}'")
 

@@ -21,7 +21,7 @@ from pytest_flux.protocol.record import NamedTuple
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Mapping, Sequence
+    from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
     from typing import Any, Protocol
 
     class Item(Protocol):
@@ -29,8 +29,6 @@ if TYPE_CHECKING:
 
         def field(self, name: str) -> Any:  # noqa: ANN401
             """Return the value of a field. Raises AttributeError."""
-
-    from collections.abc import Iterator
 
     Formats = Mapping[str, tuple[str, str]]
 

@@ -40,7 +40,6 @@ def lptest(options: Options, context: Context) -> int:
 
 def keygen(options: Options, context: Context) -> int:
     """Fail, because the certificates are for ZeroMQ, which embedded brokers do not use."""
-    del options, context
     raise CommandError("CURVE certificates require flux-core; embedded brokers do not use ZeroMQ and need none")
 
 
@@ -49,7 +48,6 @@ def keygen(options: Options, context: Context) -> int:
 
 def version(options: Options, context: Context) -> int:
     """Print the versions as Flux does, and a note that the commands come from pytest-flux."""
-    del options
     from pytest_flux._version import __version__
 
     print(f"commands:    \t\t{site_environ.version()}")

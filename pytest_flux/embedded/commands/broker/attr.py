@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 def get_attribute(options: Options, context: Context) -> int:
     """Print the value of an attribute."""
     name = options.arguments[0]
-    with context.open() as flux, naming(f"{name}"):
+    with context.open() as flux, naming(name):
         print(_of_fake_node(name, flux) or flux.getattr(name))
     return 0
 
@@ -37,7 +37,7 @@ SETATTR_OPTIONS = (Option("force", "f", usage="Set the attribute even if it is n
 def set_attribute(options: Options, context: Context) -> int:
     """Set an attribute."""
     name, value = options.arguments
-    with context.open() as flux, explaining(f"{name}"):
+    with context.open() as flux, explaining(name):
         flux.setattr(name, value, force=options.has("force"))
     return 0
 

@@ -142,7 +142,7 @@ def debug(options: Options, context: Context) -> int:
             if options.has(name):
                 request = {"op": operation, "flags": _parse_mask(options.get(name) or "")}
                 break
-    with context.open() as flux, naming(f"{topic}"):
+    with context.open() as flux, naming(topic):
         print(f"{flux.rpc(topic, request).get()['flags']:#x}")
     return 0
 
@@ -278,14 +278,12 @@ def run(options: Options, context: Context) -> int:
 
 def rc1(options: Options, context: Context) -> int:
     """Load the modules, and run the scripts of the directories rc1.d."""
-    del context
     os.environ["FLUX_RC_USE_MODPROBE"] = "t"
     return _run_tasks(options, "rc1", timing=options.has("timing"))
 
 
 def rc3(options: Options, context: Context) -> int:
     """Remove the modules, and run the scripts of the directories rc3.d."""
-    del context
     os.environ["FLUX_RC_USE_MODPROBE"] = "t"
     modprobe = _modprobe(verbose=options.has("verbose"), dry_run=options.has("dry-run"))
     modprobe.set_remove()

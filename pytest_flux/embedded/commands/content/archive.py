@@ -432,7 +432,6 @@ def remove(options: Options, context: Context) -> int:
 
 def filemap(options: Options, context: Context) -> int:
     """Fail, because flux-core has deprecated this command."""
-    del options, context
     raise CommandError("This command is deprecated.  Use flux-archive(1) instead.")
 
 

@@ -286,7 +286,6 @@ class Check:
 
     def run(self, root: str) -> None:
         """Check all keys below a root directory."""
-        from pytest_flux.protocol.kvs_tree import walk
 
         def visit(path: tuple[str, ...]) -> None:
             if self._verbose:

@@ -11,6 +11,7 @@ from pytest_flux.embedded.commands.command import Command, CommandError, Context
 from pytest_flux.embedded.commands.content.content import BlobClient, choose_checkpoint, is_kvs_running
 from pytest_flux.protocol import treeobj
 from pytest_flux.protocol.errors import FluxError, ProtocolError
+from pytest_flux.protocol.kvs_tree import walk
 from pytest_flux.protocol.options import Option
 
 TYPE_CHECKING = False
@@ -108,8 +109,6 @@ def dump(options: Options, context: Context) -> int:
 
 
 def _write(client: BlobClient, root: str, writer: ArchiveWriter, progress: Progress, options: Options) -> None:
-    from pytest_flux.protocol.kvs_tree import walk
-
     for found in walk(client.load, root):
         name = "/".join(found.path)
         try:

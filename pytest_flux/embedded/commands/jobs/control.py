@@ -52,7 +52,7 @@ def urgency(options: Options, context: Context) -> int:
         if not text.isdigit():
             raise CommandError(f'error parsing urgency: "{text}"')
         value = int(text)
-    with context.open() as flux, explaining(f"{name}"):
+    with context.open() as flux, explaining(name):
         old = flux.jobs.urgency(jobid, value)
     if options.has("verbose"):
         sys.stderr.write(f"old urgency: { {0: 'job held', 31: 'job expedited'}.get(old, old) }\n")
@@ -256,7 +256,7 @@ def _all(options: Options, context: Context, method: str, request: dict[str, obj
 
 
 def _ask(flux: Flux, method: str, request: dict[str, object]) -> dict[str, int]:
-    with explaining(f"{method}"):
+    with explaining(method):
         return flux.rpc(f"job-manager.{method}", request).get()
 
 

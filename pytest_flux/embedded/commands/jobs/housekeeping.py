@@ -82,7 +82,6 @@ def _ranks_of(target: str, hosts: HostMap) -> frozenset[int]:
 
 def list_jobs(options: Options, context: Context) -> int:
     """Print the jobs whose nodes are being cleaned up."""
-    del context
     output = Format(find_format(options.get("format") or "default", FORMATS, "flux-housekeeping"), HEADINGS)
     with connect() as flux:
         hosts, now = HostMap.of(flux), instance_time(flux)

@@ -313,8 +313,6 @@ class _Listing:
 
     def _descend(self, record: JobRecord, use: Any) -> None:  # noqa: ANN401
         """Print the jobs of an instance. Skip it if it cannot be reached or is not ready."""
-        from pytest_flux.client import Flux
-
         try:
             with Flux(record.uri) as flux:
                 found, _ = fetch(flux, self._query, [])

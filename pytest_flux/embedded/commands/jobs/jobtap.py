@@ -47,7 +47,6 @@ def _request(request: dict[str, Any], name: str) -> dict[str, Any]:
 
 def list_plugins(options: Options, context: Context) -> int:
     """Print the names of plugins."""
-    del context
     for name in _request({"query_only": True}, "")["plugins"]:
         if options.has("all") or not name.startswith("."):
             print(name)

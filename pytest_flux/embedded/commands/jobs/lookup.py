@@ -80,7 +80,6 @@ def list_ids(options: Options, context: Context) -> int:
 
 def stats(options: Options, context: Context) -> int:
     """Print the number of jobs by state."""
-    del options
     with context.open() as flux, explaining("stats"):
         print(flux.rpc("job-list.job-stats").get_text())
     return 0
@@ -125,7 +124,6 @@ _MAX_SECONDS = 2**32 - 1
 
 def convert(options: Options, context: Context) -> int:
     """Print job ids in another form."""
-    del context
     form = options.get("to") or "dec"
     words = options.arguments or [word for _, word in numbered_lines(read_stdin())]
     for word in words:
@@ -184,7 +182,6 @@ def last(options: Options, context: Context) -> int:
 
 def namespace(options: Options, context: Context) -> int:
     """Print the names of jobs' KVS namespaces."""
-    del context
     for word in options.arguments or [word for _, word in numbered_lines(read_stdin())]:
         print(f"job-{parse_id(word)}")
     return 0

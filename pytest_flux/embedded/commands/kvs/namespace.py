@@ -41,7 +41,7 @@ def create(options: Options, context: Context) -> int:
         raise CommandError("--owner requires an unsigned integer argument")
     with context.open() as flux:
         for name in options.arguments:
-            with explaining(f"{name}"):
+            with explaining(name):
                 Kvs(flux).create_namespace(name, owner=int(owner) & _UNKNOWN, rootref=options.get("rootref"))
     return 0
 

@@ -29,7 +29,6 @@ if TYPE_CHECKING:
 
 def start(options: Options, context: Context) -> int:
     """Start an instance as `flux-start` does."""
-    del context
     from pytest_flux.launcher.flux_start import main
 
     return main(options.arguments)
@@ -37,7 +36,6 @@ def start(options: Options, context: Context) -> int:
 
 def broker(options: Options, context: Context) -> int:
     """Run an embedded broker."""
-    del context
     from pytest_flux.embedded.broker.main import main
 
     return main(options.arguments)
@@ -126,8 +124,6 @@ def _remove_attribute(flux: Flux, name: str) -> None:
 
 def _wants_collection(flux: Flux, options: Options) -> bool:
     """Return whether the configuration asks for a garbage collection, and the user agrees to it."""
-    from pytest_flux.client.kvs import Kvs
-
     try:
         version = Kvs(flux).getroot()["rootseq"]
     except FluxError as error:
@@ -235,7 +231,6 @@ _UNITS = ((60.0, 1.0, "s"), (3600.0, 60.0, "m"), (86400.0, 3600.0, "h"), (float(
 
 def uptime(options: Options, context: Context) -> int:
     """Print how long the instance has been running, its size, and whether resources are drained or queues stopped."""
-    del options
     with context.open() as flux:
         owner = _attribute(flux, "security.owner")
         size = int(_attribute(flux, "size"))
@@ -268,7 +263,7 @@ def _request(
     flux: Flux, topic: str, payload: dict[str, Any] | None, complaint: str, *, any_rank: bool = False
 ) -> dict[str, Any]:
     rpc = flux.rpc(topic, payload) if any_rank else flux.rpc(topic, payload, nodeid=0)
-    with explaining(f"{complaint}"):
+    with explaining(complaint):
         return rpc.get()
 
 

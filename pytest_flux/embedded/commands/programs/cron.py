@@ -263,7 +263,6 @@ def _is_whole(command: str) -> bool:
 
 def list_entries(options: Options, context: Context) -> int:
     """Print the entries."""
-    del options
     print(_LINE.format("ID", "CMD/NAME", "STATE", "#RUNS", "LASTRUN", "STATUS"))
     for entry in _call(context, "cron.list", {})["entries"]:
         count = str(entry["stats"]["count"]) + (f"/{entry['repeat']}" if entry["repeat"] > 0 else "")

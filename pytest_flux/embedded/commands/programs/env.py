@@ -18,7 +18,6 @@ _PATHS = ("PATH", "PYTHONPATH")
 
 def env(options: Options, context: Context) -> int:
     """Print the variables that `flux` sets or reads, or run a command with them."""
-    del context
     _add_python_path()
     if not options.arguments:
         names = sorted(name for name in os.environ if name in _PATHS or name.startswith("FLUX_"))
@@ -82,7 +81,6 @@ def become(program: str, words: list[str]) -> str:
 
 def enter_parent(options: Options, context: Context) -> int:
     """Set FLUX_URI and FLUX_KVS_NAMESPACE to those of the parent instance, if there is one."""
-    del options
     with context.open() as flux:
         uri = find_attribute(flux, "parent-uri")
         if uri is None:

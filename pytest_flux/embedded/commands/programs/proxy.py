@@ -159,8 +159,6 @@ def _listen(path: str, uri: str) -> None:
 
 
 def _serve_client(client: socket, uri: str) -> None:
-    from pytest_flux.client.connection import relay
-
     try:
         broker = connect(uri)
     except (OSError, ValueError):

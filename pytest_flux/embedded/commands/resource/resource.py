@@ -563,7 +563,6 @@ def reload(options: Options, context: Context) -> int:
 
 def acquire_mute(options: Options, context: Context) -> int:
     """Stop telling the scheduler about changes of resources, because the instance shuts down."""
-    del options, context
     with connect() as flux:
         flux.rpc("resource.acquire-mute", {}, nodeid=0).get()
     return 0

@@ -320,7 +320,6 @@ def run(options: Options, context: Context) -> int:
 
 def attach(flux: Flux, jobid: int, request: Request) -> int:
     """Attach to a new job as `flux job attach` does, and return the exit code."""
-    from pytest_flux.embedded.commands.command import CommandError
     from pytest_flux.embedded.commands.jobs.attach import AttachOptions, AttachSession
 
     outlive_readers()
