@@ -183,9 +183,10 @@ class ArgumentCommand(Command):
             summary=summary,
             options=options,
             subcommands=subcommands,
-            prefix=(log_name or _log_name(program)) + ": ERROR",
+            prefix=log_name,
             permute=permute and not subcommands,
         )
+        self.prefix += ": ERROR"
         self.rewrites = rewrites
 
     def parser(self) -> ArgumentParser:
@@ -219,16 +220,6 @@ class ArgumentCommand(Command):
             return "the following arguments are required: subcommand"
         known = ", ".join(repr(command.name) for command in self.subcommands)
         return f"argument subcommand: invalid choice: {subcommand!r} (choose from {known})"
-
-    def usage_error(self) -> OptionExit:
-        """Return the error for a wrong number of arguments."""
-        return self.parser().usage_error("wrong number of arguments")
-
-
-def _log_name(program: str) -> str:
-    """Return the name before a program's messages: `flux-queue` for `flux queue start`, `flux-run` for `flux run`."""
-    words = program.split(" ")
-    return words[0] if "-" in words[0] else "-".join(words[:2])
 
 
 def _refusing(run: Run) -> Run:

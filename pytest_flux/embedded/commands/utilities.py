@@ -22,11 +22,8 @@ _MOST = 10_000_000
 
 def lptest(options: Options, context: Context) -> int:
     """Print a test pattern: each line is the previous one, shifted by one character."""
-    words = options.arguments
-    if len(words) > 2:
-        raise context.command.usage_error()
     numbers = {"length": 79, "count": 200}
-    for name, word in zip(numbers, words, strict=False):
+    for name, word in zip(numbers, options.arguments, strict=False):
         if not word.isdecimal():
             raise CommandError(f"error parsing {name}")
         if int(word) > _MOST:
@@ -65,6 +62,7 @@ COMMANDS = (
     Command(
         "flux lptest",
         lptest,
+        nargs=(0, 2),
         usage="[length] [count]",
         summary="Print a ripple pattern, for testing standard I/O",
         prefix="flux-lptest",

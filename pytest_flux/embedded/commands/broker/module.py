@@ -246,11 +246,6 @@ def _disable(modprobe: Any, values: Iterable[str] = ()) -> None:  # noqa: ANN401
             modprobe.disable(name)
 
 
-def _modules(options: Options, context: Context) -> list[str]:
-    """Return the module names on the command line. Raises OptionExit if there are none."""
-    return options.arguments or positional(options, context, "MODULE")
-
-
 def _run_tasks(options: Options, script: str, *, timing: bool = False) -> int:
     modprobe = _modprobe(timing=timing, verbose=options.has("verbose"), dry_run=options.has("dry-run"))
     start = modprobe.timestamp
@@ -294,7 +289,7 @@ def rc3(options: Options, context: Context) -> int:
 
 def load_required(options: Options, context: Context) -> int:
     """Load modules and their dependencies, unless they are loaded already."""
-    modules = _modules(options, context)
+    modules = positional(options, context, "MODULE")
     modprobe = _modprobe(dry_run=options.has("dry-run"))
     try:
         modprobe.load(modules)
@@ -305,7 +300,7 @@ def load_required(options: Options, context: Context) -> int:
 
 def remove_unneeded(options: Options, context: Context) -> int:
     """Remove modules, and dependencies that no other module needs."""
-    modules = _modules(options, context)
+    modules = positional(options, context, "MODULE")
     modprobe = _modprobe(dry_run=options.has("dry-run"))
     modprobe.remove(modules)
     return int(modprobe.exitcode)

@@ -351,17 +351,12 @@ def _walk(paths: list[str]) -> Iterator[str]:
             yield path
 
 
-def _pattern(options: Options, context: Context) -> str | None:
-    if len(options.arguments) > 1:
-        raise context.command.usage_error()
-    return options.arguments[0] if options.arguments else None
-
-
-def _select(files: list[FileObject], pattern: str | None, context: Context) -> list[FileObject]:
-    if pattern is None:
+def _select(files: list[FileObject], options: Options, context: Context) -> list[FileObject]:
+    if not options.arguments:
         return files
     from fnmatch import fnmatchcase
 
+    (pattern,) = options.arguments
     found = [file for file in files if fnmatchcase(str(file.get("path", "")), pattern)]
     if not found:
         context.log(f"No files matched pattern '{pattern}'")
@@ -370,7 +365,6 @@ def _select(files: list[FileObject], pattern: str | None, context: Context) -> l
 
 def extract(options: Options, context: Context) -> int:
     """Copy files from an archive."""
-    pattern = _pattern(options, context)
     flags = WAITCREATE if options.has("waitcreate") else 0
     timeout = None
     if options.get("waitcreate") is not None:
@@ -383,7 +377,7 @@ def extract(options: Options, context: Context) -> int:
     _change_directory(options)
     with context.open() as flux:
         archive = _Archive(flux, options)
-        files = _select(archive.load(flags, timeout), pattern, context)
+        files = _select(archive.load(flags, timeout), options, context)
         if options.has("list-only"):
             for file in files:
                 print(_line(file, _CONTENTS_WIDTH, long=options.has("verbose")))
@@ -409,9 +403,8 @@ def _extract(extraction: Extraction, file: FileObject) -> None:
 
 def list_files(options: Options, context: Context) -> int:
     """Print the names of the files in an archive."""
-    pattern = _pattern(options, context)
     with context.open() as flux:
-        files = _select(_Archive(flux, options).load(), pattern, context)
+        files = _select(_Archive(flux, options).load(), options, context)
     for file in files:
         if options.has("raw"):
             sys.stdout.write(compact(file))
@@ -459,6 +452,7 @@ COMMANDS = (
             Command(
                 "flux archive extract",
                 extract,
+                nargs=(0, 1),
                 usage="[-n NAME] [--overwrite] [-C DIR] [PATTERN]",
                 summary="Extract files from an archive",
                 options=EXTRACT_OPTIONS,
@@ -466,6 +460,7 @@ COMMANDS = (
             Command(
                 "flux archive list",
                 list_files,
+                nargs=(0, 1),
                 usage="[-n NAME] [PATTERN]",
                 summary="List the files in an archive",
                 options=LIST_OPTIONS,

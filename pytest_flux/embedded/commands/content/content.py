@@ -136,17 +136,15 @@ def store(options: Options, context: Context) -> int:
 
 def flush(options: Options, context: Context) -> int:
     """Write all cached blobs to the backing store."""
-    return _call("content.flush", options, context)
+    return _call("content.flush", context)
 
 
 def dropcache(options: Options, context: Context) -> int:
     """Empty the cache, except for blobs that are not in the backing store yet."""
-    return _call("content.dropcache", options, context)
+    return _call("content.dropcache", context)
 
 
-def _call(topic: str, options: Options, context: Context) -> int:
-    if options.arguments:
-        raise context.command.usage_error()
+def _call(topic: str, context: Context) -> int:
     with context.open() as flux, naming(topic):
         flux.rpc(topic).get()
     return 0
@@ -412,8 +410,8 @@ COMMANDS = (
                 options=LOAD_OPTIONS,
             ),
             Command("flux content store", store, summary="Store stdin, print blobrefs", options=STORE_OPTIONS),
-            Command("flux content dropcache", dropcache, summary="Drop clean blobs from the cache"),
-            Command("flux content flush", flush, summary="Flush all blobs to disk"),
+            Command("flux content dropcache", dropcache, nargs=0, summary="Drop clean blobs from the cache"),
+            Command("flux content flush", flush, nargs=0, summary="Flush all blobs to disk"),
             Command(
                 "flux content checkpoint",
                 summary="Manage KVS checkpoints",

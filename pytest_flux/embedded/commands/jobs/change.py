@@ -8,7 +8,7 @@ import os
 import sys
 
 from pytest_flux.client.handle import instance_time
-from pytest_flux.embedded.commands.argument_values import job_ids, json_or_text
+from pytest_flux.embedded.commands.argument_values import job_ids, json_or_text, positional
 from pytest_flux.embedded.commands.arguments import ArgumentCommand, connect, warn
 from pytest_flux.embedded.commands.command import CommandError, Context
 from pytest_flux.embedded.commands.jobs.common import collect, user_argument
@@ -127,12 +127,11 @@ _CURRENT = 3
 
 def update(options: Options, context: Context) -> int:
     """Change attributes of a job."""
-    words = options.arguments
-    jobid = next(iter(job_ids(words[:1], context)), None)
-    if jobid is None or len(words) < 2:
-        missing = "KEY=VALUE" if words else "JOBID, KEY=VALUE"
-        raise context.command.parser().usage_error(f"the following arguments are required: {missing}")
-    updates = dict(_update(jobid, word) for word in words[1:])
+    # Like argparse, report an invalid id before a missing argument.
+    ids = job_ids(options.arguments[:1], context)
+    _, *settings = positional(options, context, "JOBID", "KEY=VALUE")
+    jobid = ids[0]
+    updates = dict(_update(jobid, word) for word in settings)
     if options.has("dry-run"):
         print(json.dumps(updates))
         return 0

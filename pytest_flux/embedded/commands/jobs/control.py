@@ -43,8 +43,6 @@ _FLAGS = {**SUBMISSION_FLAGS, "signed": 0}
 
 def urgency(options: Options, context: Context) -> int:
     """Set the urgency of a job."""
-    if len(options.arguments) != 2:
-        raise context.command.usage_error()
     name, text = options.arguments
     jobid = parse_id(name)
     value = URGENCIES.get(text.lower())
@@ -264,6 +262,7 @@ COMMANDS = (
     Command(
         "flux-job urgency",
         urgency,
+        nargs=2,
         usage="[OPTIONS] id urgency",
         options=(Option("verbose", "v", usage="Output old urgency value on success"),),
     ),

@@ -7,7 +7,7 @@ import sys
 
 from pytest_flux.client import Flux
 from pytest_flux.client.job_record import JobRecord
-from pytest_flux.embedded.commands.argument_values import color_is_on, integer, job_ids, queue_names
+from pytest_flux.embedded.commands.argument_values import color_is_on, integer, job_ids, positional, queue_names
 from pytest_flux.embedded.commands.arguments import ArgumentCommand, connect, warn
 from pytest_flux.embedded.commands.command import CommandError, reason
 from pytest_flux.embedded.commands.format import Format, find_format
@@ -420,8 +420,7 @@ def find(flux: Flux, options: Options, context: Context, query: Query) -> list[J
 
 
 def _query_of(options: Options, context: Context, fields: Sequence[str]) -> Query:
-    if not options.arguments:
-        raise context.command.parser().usage_error("the following arguments are required: EXPRESSION")
+    positional(options, context, "EXPRESSION")
     query = Query()
     query.set_user(options)
     query.queues = queue_names(options)

@@ -30,11 +30,6 @@ def _settings(words: list[str]) -> dict[str, Any]:
     return values
 
 
-def _one(options: Options, context: Context) -> str:
-    (name,) = positional(options, context, "plugin")
-    return name
-
-
 def _request(request: dict[str, Any], name: str) -> dict[str, Any]:
     with connect() as flux:
         try:
@@ -69,14 +64,14 @@ def load(options: Options, context: Context) -> int:
 
 def remove(options: Options, context: Context) -> int:
     """Remove plugins."""
-    name = _one(options, context)
+    (name,) = positional(options, context, "plugin")
     _request({"remove": name}, name)
     return 0
 
 
 def query(options: Options, context: Context) -> int:
     """Print a plugin's description of itself."""
-    name = _one(options, context)
+    (name,) = positional(options, context, "plugin")
     with connect() as flux:
         print(flux.rpc("job-manager.jobtap-query", {"name": name}).get_text())
     return 0

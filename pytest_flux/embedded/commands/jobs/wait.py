@@ -56,8 +56,6 @@ WAIT_OPTIONS = (
 def status(options: Options, context: Context) -> int:
     """Wait for jobs, and return the highest of their exit codes."""
     names = options.arguments
-    if not names:
-        raise context.command.usage_error()
     verbose, code = options.count("verbose"), 0
     if verbose and len(names) > 1:
         context.log(f"fetching status for {len(names)} jobs")
@@ -282,7 +280,7 @@ def _lookup_error(error: FluxError, name: str, path: str, function: str) -> Comm
 
 
 COMMANDS = (
-    Command("flux-job status", status, usage="id [id...]", options=STATUS_OPTIONS, permute=True),
+    Command("flux-job status", status, nargs=(1, None), usage="id [id...]", options=STATUS_OPTIONS, permute=True),
     Command("flux-job wait", wait, nargs=(0, 1), usage="[--all] [id]", options=WAIT_OPTIONS, permute=True),
     Command("flux-job eventlog", eventlog, nargs=1, usage="[OPTIONS] id", options=EVENTLOG_OPTIONS, permute=True),
     Command(
