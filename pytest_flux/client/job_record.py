@@ -279,10 +279,10 @@ def _describe_exit(code: int | str) -> str:
     return words.get(code, f"Exit {code}") if isinstance(code, int) else f"Exit {code}"
 
 
-def _username(record: JobRecord) -> str:
+def user_name(userid: int) -> str:
+    """The login name of a user, or the number if the system does not know the user."""
     import pwd
 
-    userid = record.values["userid"]
     try:
         return pwd.getpwuid(userid).pw_name
     except KeyError:
@@ -295,7 +295,7 @@ def _status_abbreviation(record: JobRecord) -> str:
 
 
 _COMPUTED: dict[str, Callable[[JobRecord], Any]] = {
-    "username": _username,
+    "username": lambda record: user_name(record.values["userid"]),
     "state": lambda record: record.state,
     "state_single": lambda record: record.state[0],
     "state_emoji": lambda record: _STATE_EMOJI[record.state],

@@ -6,6 +6,8 @@ from pytest_flux.client.releases import running_housekeeping
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.hostlist import decode_hostlist
 from pytest_flux.protocol.idset import decode_idset
+from pytest_flux.protocol.json_value import value_at
+from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.protocol.resource_set import ResourceSet
 
 TYPE_CHECKING = False
@@ -30,11 +32,7 @@ class ResourceList:
     @classmethod
     def decode(cls, answer: dict[str, Any]) -> ResourceList:
         """Decode the answer of ``resource.sched-status``. Absent members mean no resources. Raises ProtocolError."""
-        sets = []
-        for state in ("all", "down", "allocated"):
-            value = answer.get(state)
-            sets.append(ResourceSet.decode(value) if _has_ranks(value) else ResourceSet())
-        return cls(*sets)
+        return cls(*(_decode_set(answer.get(state)) for state in ("all", "down", "allocated")))
 
     @property
     def up(self) -> ResourceSet:
@@ -56,28 +54,23 @@ class ResourceList:
         return ResourceList(change(self.all), change(self.down), change(self.allocated))
 
 
-def _has_ranks(value: object) -> bool:
-    """Whether an R has any resources. Do not decode an empty R, because its node list is invalid."""
-    execution = value.get("execution") if isinstance(value, dict) else None
-    return bool(execution.get("R_lite")) if isinstance(execution, dict) else False
+def _decode_set(value: object) -> ResourceSet:
+    """Decode an R that may be missing or empty. The node list of an empty R is invalid."""
+    return ResourceSet.decode(value) if value_at(value, "execution", "R_lite") else ResourceSet()
 
 
-class Drain:
+class Drain(NamedTuple):
     """The reason and the time of a rank's drain."""
 
-    __slots__ = ("reason", "timestamp")
-
-    def __init__(self, timestamp: float, reason: str) -> None:
-        self.timestamp = timestamp
-        self.reason = reason
+    timestamp: float
+    reason: str
 
 
 class ResourceStatus:
     """Resources as administrators see them: the ranks in each state, and the reasons of drains."""
 
     def __init__(self, status: dict[str, Any], allocated: Collection[int], housekeeping: Collection[int]) -> None:
-        R = status["R"]  # noqa: N806, the name it has
-        self.resources = ResourceSet.decode(R) if _has_ranks(R) else ResourceSet()
+        self.resources = _decode_set(status["R"])
         self.all = frozenset(self.resources)
         self.online, self.offline, self.exclude = (
             frozenset(decode_idset(status[name])) for name in ("online", "offline", "exclude")

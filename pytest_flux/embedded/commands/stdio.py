@@ -179,18 +179,8 @@ class _WaitingOutput(io.FileIO):
         return len(data)
 
 
-class _LastingOutput(_WaitingOutput):
-    """A descriptor that discards output after its reader has gone."""
-
-    def write(self, data: Any, /) -> int:  # noqa: ANN401, any buffer
-        try:
-            return super().write(data)
-        except BrokenPipeError:
-            return len(data)
-
-
 class _LenientOutput(_WaitingOutput):
-    """Like _LastingOutput, for commands whose originals in flux-core fail instead."""
+    """A descriptor that discards output after its reader has gone, and reports that flux-core's command fails."""
 
     _discards = False
 
@@ -204,6 +194,12 @@ class _LenientOutput(_WaitingOutput):
             if not self._discards:
                 raise
             return len(data)
+
+
+class _LastingOutput(_LenientOutput):
+    """The same without a report, for commands whose originals in flux-core continue too."""
+
+    _discards = True
 
 
 def await_readers() -> None:

@@ -7,6 +7,7 @@ import os
 import re
 from math import isfinite
 
+from pytest_flux.embedded.commands.argument_values import set_dotted
 from pytest_flux.embedded.commands.command import Command, CommandError, Context, explaining
 from pytest_flux.embedded.text_file import read_stdin
 from pytest_flux.protocol.duration import parse_duration
@@ -130,6 +131,8 @@ def _load(path: str) -> dict[str, Any]:
         raise CommandError(str(error).removeprefix("Config file error: ")) from None
 
 
+_NOT_UPDATED = "Error updating config object"
+
 SET_OPTIONS = (
     Option(
         "type",
@@ -196,7 +199,7 @@ _PARSERS: dict[str, tuple[Callable[[str], object], str]] = {
 def parse_value(text: str, kind: str) -> object:
     """Parse a value of the type ``kind``. Raises CommandError."""
     if kind not in _PARSERS:
-        raise CommandError("Error updating config object")
+        raise CommandError(_NOT_UPDATED)
     parse, what = _PARSERS[kind]
     try:
         return parse(text)
@@ -206,13 +209,7 @@ def parse_value(text: str, kind: str) -> object:
 
 def _type_of(value: object) -> str:
     """Return the name of a value's type."""
-    kinds = (("boolean", bool), ("integer", int), ("real", float), ("string", str), ("array", list), ("object", dict))
-    return next((name for name, kind in kinds if isinstance(value, kind)), "any")
-
-
-def _split(name: str) -> list[str]:
-    keys = name.split(".")
-    return keys if all(keys) else []
+    return next((name for name, kinds in _TYPES.items() if type(value) in kinds), "any")
 
 
 def set_value(options: Options, context: Context) -> int:
@@ -231,13 +228,9 @@ def set_value(options: Options, context: Context) -> int:
         except (LookupError, CommandError):
             raise CommandError("Type is unknown, please specify --type") from None
     value = parse_value(text, kind)
-    *tables, last = _split(name) or [""]
-    table: object = config
-    for key in tables:
-        table = table.setdefault(key, {}) if isinstance(table, dict) else None
-    if not last or not isinstance(table, dict):
-        raise CommandError("Error updating config object")
-    table[last] = value
+    if "" in name.split("."):
+        raise CommandError(_NOT_UPDATED)
+    set_dotted(config, name, value, _NOT_UPDATED)
     return _update(config, context)
 
 
@@ -245,8 +238,8 @@ def unset_value(options: Options, context: Context) -> int:
     """Remove one value from the broker's configuration."""
     name = options.arguments[0]
     config = _fetch(context)
-    *tables, last = _split(name) or [""]
-    if not last:
+    *tables, last = name.split(".")
+    if "" in (*tables, last):
         raise CommandError(f"Error deleting {name} from config object: {os.strerror(errno.EINVAL)}")
     table = value_at(config, *tables)
     if isinstance(table, dict):
@@ -254,8 +247,8 @@ def unset_value(options: Options, context: Context) -> int:
     return _update(config, context)
 
 
-def _update(config: dict[str, Any], context: Context) -> int:
-    with context.open() as flux, explaining("Error updating config object"):
+def _update(config: dict[str, Any], context: Context, complaint: str = _NOT_UPDATED) -> int:
+    with context.open() as flux, explaining(complaint):
         flux.rpc("config.load", config).get()
     return 0
 
@@ -269,9 +262,7 @@ def load(options: Options, context: Context) -> int:
             raise CommandError(f"Error parsing config: {error}") from None
     else:
         config = _read_stdin()
-    with context.open() as flux, explaining("load"):
-        flux.rpc("config.load", config).get()
-    return 0
+    return _update(config, context, "load")
 
 
 def _read_stdin() -> dict[str, Any]:

@@ -15,16 +15,7 @@ from pytest_flux.embedded.commands.jobs.common import collect, user_argument
 from pytest_flux.protocol.duration import format_duration, parse_duration
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.fluid import f58
-from pytest_flux.protocol.job_state import (
-    ACTIVE,
-    CLEANUP,
-    DEPEND,
-    PENDING,
-    PRIORITY,
-    RUN,
-    RUNNING,
-    SCHED,
-)
+from pytest_flux.protocol.job_state import parse_state
 from pytest_flux.protocol.options import Option
 
 TYPE_CHECKING = False
@@ -43,16 +34,7 @@ CANCEL_OPTIONS = (
     Option("state", argument="STATES", hidden=True),
     Option("message", "m", "NOTE", usage="Why"),
 )
-_STATES = {
-    "depend": DEPEND,
-    "priority": PRIORITY,
-    "sched": SCHED,
-    "run": RUN,
-    "cleanup": CLEANUP,
-    "pending": PENDING,
-    "running": RUNNING,
-    "active": ACTIVE,
-}
+_STATES = ("depend", "priority", "sched", "run", "cleanup", "pending", "running", "active")
 
 
 def cancel(options: Options, context: Context) -> int:
@@ -102,7 +84,7 @@ def _states(options: Options) -> int:
     for name in ",".join(options.all("states")).split(",") if options.has("states") else ["active"]:
         if name.lower() not in _STATES:
             raise ValueError(f"Invalid state {name} specified")
-        mask |= _STATES[name.lower()]
+        mask |= parse_state(name)
     return mask
 
 

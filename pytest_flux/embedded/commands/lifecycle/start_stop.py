@@ -8,6 +8,7 @@ import sys
 import time
 
 from pytest_flux.client.handle import instance_time
+from pytest_flux.client.job_record import user_name
 from pytest_flux.client.kvs import SYNC, Kvs
 from pytest_flux.embedded.commands.broker.attr import find_attribute
 from pytest_flux.embedded.commands.command import Command, CommandError, Context, explaining, naming, reason
@@ -226,8 +227,6 @@ def _list(flux: Flux, events: list[Event], version: int, options: Options) -> in
 
 # `flux uptime` shows how long the instance has been running, in one or two lines.
 
-_UNITS = ((60.0, 1.0, "s"), (3600.0, 60.0, "m"), (86400.0, 3600.0, "h"), (float("inf"), 86400.0, "d"))
-
 
 def uptime(options: Options, context: Context) -> int:
     """Print how long the instance has been running, its size, and whether resources are drained or queues stopped."""
@@ -244,19 +243,11 @@ def uptime(options: Options, context: Context) -> int:
             extra = _count_nodes(flux, size)
             notes = ",  ".join(_queue_notes(flux))
     clock = time.strftime("%H:%M:%S", time.localtime(now))
-    text = format_uptime(duration)
-    print(f" {clock} {state['state']} {text},  owner {_user_name(int(owner))},  depth {depth},  size {size}{extra}")
+    text = brief_duration(duration)
+    print(f" {clock} {state['state']} {text},  owner {user_name(int(owner))},  depth {depth},  size {size}{extra}")
     if notes:
         print(f"  {notes}")
     return 0
-
-
-def format_uptime(seconds: float) -> str:
-    """Format a Flux Standard Duration with two significant digits."""
-    if 0 != seconds < 0.1:
-        return f"{seconds * 1000:.2g}ms"
-    scale, unit = next((scale, unit) for limit, scale, unit in _UNITS if seconds < limit)
-    return f"{seconds / scale:.2g}{unit}"
 
 
 def _request(
@@ -309,15 +300,6 @@ def _queue_notes(flux: Flux) -> list[str]:
     states = [_request(flux, "job-manager.queue-status", request, complaint) for request in requests]
     notes = (("enable", "submit disabled"), ("start", "scheduler stopped"))
     return [note for key, note in notes if not any(state[key] for state in states)]
-
-
-def _user_name(userid: int) -> str:
-    import pwd
-
-    try:
-        return pwd.getpwuid(userid).pw_name
-    except KeyError:
-        return str(userid)
 
 
 COMMANDS = (

@@ -13,29 +13,12 @@ from pytest_flux.protocol.options import Option
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable
-    from typing import Protocol, TypeVar
+    from typing import TypeVar
 
+    from pytest_flux.embedded.broker.boot.methods import Store
     from pytest_flux.protocol.options import Options
 
     Result = TypeVar("Result")
-
-    class _Store(Protocol):
-        """A connection to a process management interface: the methods that `flux pmi` calls."""
-
-        @property
-        def method(self) -> str: ...
-        @property
-        def name(self) -> str: ...
-        @property
-        def rank(self) -> int: ...
-        @property
-        def size(self) -> int: ...
-        def initialize(self) -> None: ...
-        def get(self, key: str) -> str: ...
-        def put(self, key: str, value: str) -> None: ...
-        def barrier(self) -> None: ...
-        def finalize(self) -> None: ...
-        def abort(self, code: int, message: str) -> None: ...
 
 
 OPTIONS = (
@@ -57,7 +40,7 @@ EXCHANGE_OPTIONS = (Option("count", argument="N", usage="Repeat N times (default
 class Client:
     """A PMI client. It can print each operation, and turns errors into CommandError."""
 
-    def __init__(self, store: _Store, *, trace: bool) -> None:
+    def __init__(self, store: Store, *, trace: bool) -> None:
         self.store = store
         self._trace = trace
         self._attempt("initialize", store.initialize, "")
@@ -126,7 +109,7 @@ def open_client(general: Options, context: Context) -> Client:
     raise CommandError(complaint)
 
 
-def _open_store(method: str) -> _Store:
+def _open_store(method: str) -> Store:
     from pytest_flux.embedded.broker.boot.methods import BootError, open_store
 
     try:

@@ -10,7 +10,7 @@ from contextlib import contextmanager
 
 from pytest_flux.client import Flux
 from pytest_flux.client.connection import connect, relay
-from pytest_flux.client.uri import local_uri, remote_uri, resolve
+from pytest_flux.client.uri import host_of, local_uri, remote_uri, resolve
 from pytest_flux.embedded.commands.argument_values import positional
 from pytest_flux.embedded.commands.arguments import ArgumentCommand
 from pytest_flux.embedded.commands.command import Command, CommandError, Context, reason
@@ -85,8 +85,8 @@ def _run(flux: Flux, words: list[str], context: Context, *, stays: bool) -> int:
         path = os.path.join(directory, "local")
         _listen(path, flux.uri)
         environment = {**os.environ, "FLUX_URI": f"local://{path}"}
-        if flux.uri.startswith("ssh://"):
-            environment["FLUX_PROXY_REMOTE"] = flux.uri[len("ssh://") :].partition("/")[0]
+        if (host := host_of(flux.uri)) is not None:
+            environment["FLUX_PROXY_REMOTE"] = host
         sys.stdout.flush()
         with subprocess.Popen(command, env=environment) as process:
             if not stays:

@@ -10,8 +10,8 @@ from typing import Any
 
 import pytest
 
+from pytest_flux.embedded.commands.dates import brief_duration
 from pytest_flux.embedded.commands.flux import main
-from pytest_flux.embedded.commands.lifecycle.start_stop import format_uptime
 from tests.client.scripted_broker import ScriptedBroker
 
 Capture = pytest.CaptureFixture[str]
@@ -82,4 +82,4 @@ def test_uptime_that_fails(bed: ScriptedBroker, capsys: Capture) -> None:
     [(0, "0s"), (0.05, "50ms"), (0.994, "0.99s"), (72, "1.2m"), (5400, "1.5h"), (86400 * 12.34, "12d")],
 )
 def test_uptime_has_two_digits(seconds: float, text: str) -> None:
-    assert format_uptime(seconds) == text
+    assert brief_duration(seconds) == text
