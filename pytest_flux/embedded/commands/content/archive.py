@@ -14,7 +14,7 @@ import sys
 
 from pytest_flux import pedantic
 from pytest_flux.client.kvs import PRIMARY, WAITCREATE, Kvs, value_of
-from pytest_flux.embedded.commands.command import Command, CommandError, Context, reason
+from pytest_flux.embedded.commands.command import Command, CommandError, Context, explaining, reason
 from pytest_flux.embedded.commands.content.content import BlobClient
 from pytest_flux.protocol import treeobj
 from pytest_flux.protocol.blobref import blobref_of
@@ -270,10 +270,8 @@ def create(options: Options, context: Context) -> int:
             files.append(writer.add(path, chunk_size, small))
         for number, ref in enumerate(writer.blobs if options.has("preserve") else ()):
             changes.put_entry(f"{archive.blobs_key}.{number}", treeobj.valref([ref]))
-        try:
+        with explaining("kvs commit"):
             changes.put_json(archive.key, files).commit()
-        except FluxError as error:
-            raise CommandError(f"kvs commit: {reason(error)}") from None
     return 0
 
 
@@ -310,10 +308,8 @@ class _Writer:
 
     def _map(self, path: str, chunk_size: int) -> None:
         request = {"path": os.path.realpath(path), "chunksize": chunk_size, "tag": self._archive.name}
-        try:
+        with explaining(path):
             self._archive.flux.rpc("content.mmap-add", request, nodeid=0).get()
-        except FluxError as error:
-            raise CommandError(f"{path}: {reason(error)}") from None
 
 
 def _check(flux: Flux, options: Options) -> None:

@@ -10,7 +10,7 @@ from pytest_flux.client.kvs import Kvs
 from pytest_flux.embedded.commands.command import Command, CommandError, Context, explaining, reason
 from pytest_flux.embedded.commands.content.content import BlobClient, choose_checkpoint, is_kvs_running
 from pytest_flux.protocol import treeobj
-from pytest_flux.protocol.errors import FluxError, ProtocolError
+from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.kvs_tree import walk
 from pytest_flux.protocol.options import Option
 
@@ -96,8 +96,6 @@ def dump(options: Options, context: Context) -> int:
                 writer = ArchiveWriter(file, timestamp)
                 _write(client, root, writer, progress, options)
                 writer.close()
-        except ProtocolError as error:
-            raise CommandError(str(error)) from None
         except OSError as error:
             if isinstance(error, (BrokenPipeError, FluxError)):
                 raise
@@ -197,11 +195,8 @@ def _restore(client: BlobClient, file: IO[bytes], options: Options) -> Restored:
         name = f"{item.member.name} -> {target}" if target else item.member.name
         progress.key(name, builder.keys, f"restored {builder.keys} keys ({builder.blobs} blobs)")
 
-    try:
-        with explaining("error storing blob"):
-            restored = restore_archive(file, client.store, size_limit=limit, progress=told)
-    except ProtocolError as error:
-        raise CommandError(str(error)) from None
+    with explaining("error storing blob"):
+        restored = restore_archive(file, client.store, size_limit=limit, progress=told)
     progress.end(f"restored {restored.keys} keys ({restored.blobs} blobs)")
     return restored
 

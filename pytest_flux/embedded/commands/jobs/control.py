@@ -241,8 +241,8 @@ def killall(options: Options, context: Context) -> int:
 
 
 def _all(options: Options, context: Context, method: str, request: dict[str, object], done: str) -> int:
-    with context.open() as flux:
-        answer = _ask(flux, method, request)
+    with context.open() as flux, explaining(method):
+        answer = flux.rpc(f"job-manager.{method}", request).get()
     count, errors = answer["count"], answer["errors"]
     if count > 0 and not options.has("force"):
         context.log(f"Command matched {count} jobs (-f to confirm)")
@@ -251,11 +251,6 @@ def _all(options: Options, context: Context, method: str, request: dict[str, obj
     else:
         context.log("Command matched 0 jobs")
     return 0
-
-
-def _ask(flux: Flux, method: str, request: dict[str, object]) -> dict[str, int]:
-    with explaining(method):
-        return flux.rpc(f"job-manager.{method}", request).get()
 
 
 COMMANDS = (

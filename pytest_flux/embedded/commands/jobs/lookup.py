@@ -133,10 +133,7 @@ def convert(options: Options, context: Context) -> int:
             raise CommandError(f"{word}: malformed input") from None
         if form not in FORMS:
             raise CommandError(f"Unknown to={form}")
-        try:
-            print(encode_fluid(jobid, form))
-        except ValueError as error:
-            raise CommandError(str(error)) from None
+        print(encode_fluid(jobid, form))
     return 0 if words else 1
 
 

@@ -80,8 +80,6 @@ def replay(options: Options, context: Context) -> int:
         raise CommandError(f"{reason(error)}{hint}") from None
     except OSError as error:
         raise CommandError(f"{error.filename}: {error.strerror}") from None
-    except ProtocolError as error:
-        raise CommandError(str(error)) from None
     for name, why in zip(result.refused, result.reasons, strict=True):
         context.log(f"job {name} was rejected: {why}")
     if not result.jobs:

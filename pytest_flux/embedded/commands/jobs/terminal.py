@@ -7,6 +7,7 @@ import errno
 import os
 import signal
 
+from pytest_flux.embedded.commands.command import reason
 from pytest_flux.embedded.commands.stdio import write
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.ioencode import decode_data, encode_data
@@ -74,10 +75,9 @@ class PtyClient:
             try:
                 answer = rpc.get()
             except FluxError as error:
-                known = error.errnum in (errno.ENODATA, errno.ENOSYS)
-                text = "No such session" if error.errnum == errno.ENOSYS else os.strerror(error.errnum)
                 if error.errnum != errno.ENODATA:
-                    self._message, self._status = text if known else error.text or text, 1
+                    self._message = "No such session" if error.errnum == errno.ENOSYS else reason(error)
+                    self._status = 1
                 self._end()
                 return
             self._take(answer)

@@ -12,7 +12,7 @@ from pytest_flux.embedded.commands.command import Command, CommandError, Context
 from pytest_flux.embedded.commands.kvs.namespace import NAMESPACE, open_kvs
 from pytest_flux.embedded.commands.stdio import encode, write
 from pytest_flux.protocol import treeobj
-from pytest_flux.protocol.errors import FluxError, ProtocolError
+from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.options import Option
 from pytest_flux.protocol.treeobj import DIR as DIRECTORY
 from pytest_flux.protocol.treeobj import DIRREF, SYMLINK, join_key
@@ -411,11 +411,7 @@ def _put(transaction: Transaction, key: str, value: bytes, options: Options) -> 
     if value == b"-" and (options.has("treeobj") or options.has("raw")):
         value = sys.stdin.buffer.read()
     if options.has("treeobj"):
-        try:
-            entry = treeobj.load_treeobj(value)
-        except ProtocolError:
-            raise FluxError(errno.EPROTO) from None
-        transaction.put_entry(key, entry)
+        transaction.put_entry(key, treeobj.load_treeobj(value))
     elif options.has("append"):
         transaction.append(key, value)
     else:

@@ -180,11 +180,9 @@ def startlog(options: Options, context: Context) -> int:
 def _post(flux: Flux, key: str, name: str, context: dict[str, Any], *, flags: int = 0) -> None:
     if flux.rank > 0:
         raise CommandError("Startlog events may only be posted from rank 0")
-    try:
+    with naming(f"Error committing {name} event"):
         event = encode_event(make_event(name, context, timestamp=instance_time(flux)))
         Kvs(flux).transaction().append(key, event).commit(flags)
-    except FluxError as error:
-        raise CommandError(f"Error committing {name} event: {os.strerror(error.errnum)}") from None
 
 
 def _fetch(flux: Flux, key: str) -> list[Event]:
@@ -234,7 +232,8 @@ def uptime(options: Options, context: Context) -> int:
         owner = _attribute(flux, "security.owner")
         size = int(_attribute(flux, "size"))
         depth = _attribute(flux, "instance-level")
-        state = _request(flux, "state-machine.get", None, "Error fetching broker state", any_rank=True)
+        with explaining("Error fetching broker state"):
+            state = flux.rpc("state-machine.get").get()
         now = instance_time(flux)
         duration = float(state["duration"])
         extra = notes = ""
@@ -250,18 +249,15 @@ def uptime(options: Options, context: Context) -> int:
     return 0
 
 
-def _request(
-    flux: Flux, topic: str, payload: dict[str, Any] | None, complaint: str, *, any_rank: bool = False
-) -> dict[str, Any]:
-    rpc = flux.rpc(topic, payload) if any_rank else flux.rpc(topic, payload, nodeid=0)
+def _request(flux: Flux, topic: str, payload: dict[str, Any], complaint: str) -> dict[str, Any]:
     with explaining(complaint):
-        return rpc.get()
+        return flux.rpc(topic, payload, nodeid=0).get()
 
 
-def _request_optional(flux: Flux, topic: str, payload: dict[str, Any] | None, complaint: str) -> dict[str, Any]:
+def _request_optional(flux: Flux, topic: str, complaint: str) -> dict[str, Any]:
     """Return the response to a request; {} if the service does not exist, because its module is not loaded."""
     try:
-        return flux.rpc(topic, payload, nodeid=0).get()
+        return flux.rpc(topic, nodeid=0).get()
     except FluxError as error:
         if error.errnum != errno.ENOSYS:
             raise CommandError(f"{complaint}: {reason(error)}") from None
@@ -283,7 +279,7 @@ def _start_time(flux: Flux) -> float:
 
 
 def _count_nodes(flux: Flux, size: int) -> str:
-    drain = _request_optional(flux, "resource.status", None, "Error fetching resource status").get("drain", {})
+    drain = _request_optional(flux, "resource.status", "Error fetching resource status").get("drain", {})
     drained = sum(len(decode_idset(ranks)) for ranks in drain)
     group = "broker.online"
     online = _request(flux, "groups.get", {"name": group}, f"Error fetching {group} group")["members"]
@@ -292,7 +288,7 @@ def _count_nodes(flux: Flux, size: int) -> str:
 
 
 def _queue_notes(flux: Flux) -> list[str]:
-    queues = _request_optional(flux, "job-manager.queue-list", None, "queue-list")
+    queues = _request_optional(flux, "job-manager.queue-list", "queue-list")
     if not queues:
         return []
     requests: list[dict[str, Any]] = [{"name": name} for name in queues["queues"]] or [{}]

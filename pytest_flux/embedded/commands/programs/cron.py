@@ -34,12 +34,9 @@ def parse_time(text: str) -> float:
     """Parse a number of seconds, or a number with another unit. Raises CommandError."""
     unit = text[-1:].lower()
     number = text[:-1] if unit in _UNITS else text
-    try:
-        if not number.replace(".", "", 1).isdecimal():
-            raise ValueError
-        return float(number) * _UNITS.get(unit, 1)
-    except ValueError:
-        raise CommandError(f"Invalid duration '{text}'") from None
+    if not number.replace(".", "", 1).isdecimal():
+        raise CommandError(f"Invalid duration '{text}'")
+    return float(number) * _UNITS.get(unit, 1)
 
 
 def _time(options: Options, name: str) -> float | None:

@@ -20,7 +20,7 @@ from pytest_flux.client.process import (
 )
 from pytest_flux.embedded.commands.argument_values import integer, positional
 from pytest_flux.embedded.commands.arguments import ArgumentCommand, connect
-from pytest_flux.embedded.commands.command import Command, CommandError, Context, reason
+from pytest_flux.embedded.commands.command import Command, CommandError, Context, naming, reason
 from pytest_flux.embedded.commands.stdio import MAX_READ, Stdin, outlive_readers, write_to
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.idset import decode_idset, encode_idset
@@ -329,11 +329,8 @@ def _complete(flux: Flux, command: dict[str, Any], *, with_imp: bool) -> None:
         if path is None:
             raise CommandError(f"--with-imp: exec.imp path not found in config: {os.strerror(errno.ENOENT)}")
         command["cmdline"][:0] = [path, "run"]
-    try:
+    with naming("failed to fetch security.owner attribute"):
         owner = flux.getattr("security.owner")
-    except FluxError as error:
-        text = os.strerror(error.errnum)
-        raise CommandError(f"failed to fetch security.owner attribute: {text}") from None
     command["env"].setdefault("DBUS_SESSION_BUS_ADDRESS", f"unix:path=/run/user/{owner}/bus")
 
 

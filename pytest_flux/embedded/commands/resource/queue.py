@@ -8,13 +8,12 @@ from math import inf
 from pytest_flux.client.resources import STATES, ResourceList, Resources
 from pytest_flux.embedded.commands.argument_values import queue_names
 from pytest_flux.embedded.commands.arguments import ArgumentCommand, connect
-from pytest_flux.embedded.commands.command import CommandError, explaining, reason
+from pytest_flux.embedded.commands.command import CommandError, explaining
 from pytest_flux.embedded.commands.format import Format, find_format
 from pytest_flux.embedded.commands.resource.resource import in_queue
 from pytest_flux.embedded.commands.timeouts import wait_for_response
 from pytest_flux.protocol.config_tables import queue_table
 from pytest_flux.protocol.duration import parse_duration
-from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.json_value import value_at
 from pytest_flux.protocol.options import Option
 
@@ -271,31 +270,29 @@ def _print_requests(flux: Flux) -> None:
 
 def drain(options: Options, context: Context) -> int:
     """Wait until all jobs have ended."""
-    _wait(options, context, "drain")
+    _wait(options, "drain")
     return 0
 
 
 def idle(options: Options, context: Context) -> int:
     """Wait until no job is running."""
-    pending = _wait(options, context, "idle")["pending"]
+    pending = _wait(options, "idle")["pending"]
     if not options.has("quiet") or pending > 0:
         sys.stdout.write(f"{pending} jobs\n")
     return 0
 
 
-def _wait(options: Options, context: Context, method: str) -> dict[str, Any]:
+def _wait(options: Options, method: str) -> dict[str, Any]:
     from pytest_flux.embedded.commands.submit.request import parse_fsd
 
     timeout = parse_fsd(options.get("timeout") or "") if options.has("timeout") else None
-    with connect() as flux:
+    with connect() as flux, explaining(method):
         try:
             rpc = flux.rpc(f"job-manager.{method}")
             wait_for_response(flux, rpc, timeout)
             return rpc.get()
         except TimeoutError:
             raise CommandError(f"{method}: timeout") from None
-        except FluxError as error:
-            raise CommandError(f"{method}: {reason(error)}") from None
 
 
 def _subcommand(name: str, run: Run, usage: str, options: tuple[Option, ...]) -> ArgumentCommand:
