@@ -10,6 +10,7 @@ import time
 
 from pytest_flux import pedantic
 from pytest_flux.client.handle import instance_time
+from pytest_flux.client.kvs import NO_MERGE, PRIMARY, SYNC, Kvs
 from pytest_flux.embedded.commands.command import Command, CommandError, Context, explaining, naming
 from pytest_flux.embedded.commands.stdio import write
 from pytest_flux.embedded.text_file import read_stdin
@@ -21,7 +22,7 @@ from pytest_flux.protocol.kvs_tree import walk
 from pytest_flux.protocol.message import NODEID_ANY
 from pytest_flux.protocol.options import Option
 from pytest_flux.protocol.text import numbered_lines
-from pytest_flux.protocol.treeobj import DIR, DIRREF, VALREF, decode_treeobj
+from pytest_flux.protocol.treeobj import DIR, DIRREF, VALREF
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -31,7 +32,6 @@ if TYPE_CHECKING:
     from pytest_flux.client import Flux
     from pytest_flux.protocol.kvs_tree import Found
     from pytest_flux.protocol.options import Options
-    from pytest_flux.protocol.treeobj import TreeObject
 
 
 class BlobClient:
@@ -83,7 +83,7 @@ def choose_checkpoint(client: BlobClient) -> tuple[str, float]:
 def is_kvs_running(flux: Flux) -> bool:
     """Return whether a KVS runs. If so, checkpoints must not be changed, because the KVS would not notice."""
     try:
-        flux.rpc("kvs.getroot", {"namespace": "primary", "flags": 0}).get()
+        Kvs(flux, PRIMARY).getroot()
     except FluxError as error:
         return error.errnum != errno.ENOSYS
     return True
@@ -191,8 +191,6 @@ def update_checkpoint(options: Options, context: Context) -> int:
 # `flux fsck`: check that the content store has all blobs that the key-value store refers to.
 
 LOST_AND_FOUND = "lost+found"
-_NO_MERGE, _SYNC = 1, 4
-_TREEOBJ = 16
 
 
 class Repair:
@@ -200,24 +198,25 @@ class Repair:
 
     def __init__(self, client: BlobClient) -> None:
         self._client = client
-        self._ops: list[dict[str, Any]] = []
+        self._kvs = Kvs(client.flux, PRIMARY)
+        self._changes = self._kvs.transaction()
         self.jobs: dict[str, None] = {}
         self.moved = 0
         self.unlinked = 0
         # Save the current root as a checkpoint, by an empty commit. `flux fsck` then checks the same root that the
         # repairs change.
-        self._commit([])
+        self._commit()
 
     def unlink(self, key: str) -> None:
         """Remove the key of a directory whose blob is missing."""
-        self._op(key, None)
+        self._changes.unlink(key)
         self.unlinked += 1
 
     def move(self, key: str, found: Found) -> None:
         """Move a value to lost+found, without the blobs that are missing."""
         refs = [ref for ref, blob in zip(found.entry.data, found.blobs, strict=True) if isinstance(blob, bytes)]
-        self._op(f"{LOST_AND_FOUND}.{key}", treeobj.valref(refs) if refs else treeobj.val(b""))
-        self._op(key, None)
+        self._changes.put_entry(f"{LOST_AND_FOUND}.{key}", treeobj.valref(refs) if refs else treeobj.val(b""))
+        self._changes.unlink(key)
         self.moved += 1
 
     def move_job(self, key: str) -> None:
@@ -226,37 +225,31 @@ class Repair:
 
     def commit(self) -> bool:
         """Commit the repairs. Return whether there were any."""
-        if not self._ops:
+        if not self._changes:
             return False
-        self._commit(self._ops)
-        jobs: list[dict[str, Any]] = []
-        self._ops = jobs
+        self._commit()
         for key in self.jobs:
             self._move_directory(key)
-        if jobs:
-            self._commit(jobs)
+        if self._changes:
+            self._commit()
         return True
 
     def _move_directory(self, key: str) -> None:
-        request = {"key": key, "namespace": "primary", "flags": _TREEOBJ}
         try:
-            entry = decode_treeobj(self._client.flux.rpc("kvs.lookup", request).get()["val"])
+            entry = self._kvs.entry(key)
             if entry.type != DIRREF:
                 return
             for found in walk(self._client.load, entry.data[0], load_values=lambda _: b""):
                 if found.entry.type not in (DIR, DIRREF):
-                    self._op(".".join((LOST_AND_FOUND, key, *found.path)), found.entry)
+                    self._changes.put_entry(".".join((LOST_AND_FOUND, key, *found.path)), found.entry)
         except (FluxError, ProtocolError) as error:
             raise CommandError(f"cannot move {key}: {error}") from None
-        self._op(key, None)
+        self._changes.unlink(key)
 
-    def _op(self, key: str, entry: TreeObject | None) -> None:
-        self._ops.append({"key": key, "flags": 0, "dirent": None if entry is None else entry.json()})
-
-    def _commit(self, ops: list[dict[str, Any]]) -> None:
-        request = {"namespace": "primary", "flags": _NO_MERGE | _SYNC, "ops": ops}
+    def _commit(self) -> None:
         with explaining("cannot repair"):
-            self._client.flux.rpc("kvs.commit", request).get()
+            self._changes.commit(NO_MERGE | SYNC)
+        self._changes = self._kvs.transaction()
 
 
 OPTIONS = (
