@@ -199,9 +199,8 @@ class Jobs(Hinting):
                 seen += len(events)
                 yield from events
         finally:
-            if not rpc.finished:
-                rpc.cancel(CANCEL_TOPIC)
-                rpc.abandon()
+            rpc.cancel(CANCEL_TOPIC)
+            rpc.abandon()
 
     def _past_events(self, jobid: JobId, path: str) -> Sequence[Event]:
         """The events that a log contains now; none if it does not exist or the broker does not respond."""

@@ -189,9 +189,8 @@ class Kvs(Hinting):
                 if answer:
                     yield value_of(answer).value()
         finally:
-            if not rpc.finished:
-                rpc.cancel()
-                rpc.abandon()
+            rpc.cancel()
+            rpc.abandon()
 
     def wait_create(self, key: str, timeout: Timeout | None = None) -> bytes:
         """Wait until a key exists, and return its value."""

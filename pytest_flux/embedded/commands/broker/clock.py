@@ -53,11 +53,13 @@ def advance(options: Options, context: Context) -> int:
     if len(options.arguments) != (0 if options.has("next") else 1):
         raise context.command.usage_error()
     with context.open() as flux:
-        answer = _ask(flux, "next") if options.has("next") else _advance(flux, options.arguments[0])
         if options.has("next"):
+            answer = _ask(flux, "next")
             if answer["next"] is None:
                 raise CommandError("no timer is pending: the instance is waiting for jobs or commands")
             answer = _ask(flux, "advance", {"seconds": answer["next"] - answer["now"]})
+        else:
+            answer = _advance(flux, options.arguments[0])
         _print_time(answer["now"], raw=options.has("raw"))
     return 0
 

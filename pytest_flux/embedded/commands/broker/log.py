@@ -164,7 +164,6 @@ LOGGER_OPTIONS = (
 )
 
 # flux-core shortens names to the limits of RFC 5424.
-_MAX_HOSTNAME = 255
 _MAX_APPNAME = 48
 
 
@@ -194,8 +193,7 @@ def format_header(level: int, rank: int, appname: str, now: int) -> str:
     """
     seconds, rest = divmod(now, 10**9)
     stamp = time.strftime("%Y-%m-%dT%H:%M:%S", time.gmtime(seconds))
-    host = str(rank)[:_MAX_HOSTNAME]
-    return f"<{level << 3}>1 {stamp}.{rest // 1000:06d}Z {host} {appname[:_MAX_APPNAME]} {os.getpid()} - - "
+    return f"<{level << 3}>1 {stamp}.{rest // 1000:06d}Z {rank} {appname[:_MAX_APPNAME]} {os.getpid()} - - "
 
 
 COMMANDS = (

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import time
+from functools import cache
 
 from pytest_flux.client.hosts import HostMap
 from pytest_flux.embedded.commands.command import (
@@ -25,7 +26,7 @@ from pytest_flux.protocol.record import NamedTuple
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
+    from collections.abc import Iterator
     from typing import Any
 
     from pytest_flux.client import Flux
@@ -139,6 +140,7 @@ class Style(NamedTuple):
     color: bool
     tree: bool
     ghosts: bool
+    only_bad: bool
     marked: frozenset[int]
 
 
@@ -151,7 +153,7 @@ class StatusTree:
         self._timeout = timeout
         self._wait = wait
         self._hosts = HostMap.of(flux)
-        self._topology: Topology | None = None
+        self._topology = cache(lambda: fetch_topology(flux))
         self._asked = 0.0
 
     def print_summary(self, rank: int) -> None:
@@ -159,14 +161,13 @@ class StatusTree:
         node, _ = self._ask(rank)
         print(f"{self._paint(node)}{self._since(node)}{self._elapsed()}")
 
-    def print_tree(self, rank: int, *, only_bad: bool) -> None:
+    def print_tree(self, rank: int) -> None:
         """Print all brokers, or only those that are not "full". Raises CommandError if ``rank`` does not answer."""
-        shown = (lambda node: node.status != "full") if only_bad else (lambda _: True)
         try:
             node, children = self._ask(rank)
         except OSError as error:
             raise CommandError(reason(error)) from None
-        self._walk(node, children, "", "", shown)
+        self._walk(node, children, "", "")
 
     def _ask(self, rank: int) -> tuple[Node, list[Node]]:
         """Ask a broker for its own state and the states of its children."""
@@ -185,26 +186,22 @@ class StatusTree:
         return Node(rank, value["status"], float(value["duration"]), self._subtree(rank), value.get("error") or "")
 
     def _subtree(self, rank: int) -> frozenset[int]:
-        if self._topology is None:
-            self._topology = fetch_topology(self._flux)
-        part = self._topology.find(rank)
+        part = self._topology().find(rank)
         return frozenset(part.ranks if part is not None else (rank,))
 
-    def _walk(
-        self, node: Node, children: list[Node], indent: str, connector: str, shown: Callable[[Node], bool]
-    ) -> None:
+    def _walk(self, node: Node, children: list[Node], indent: str, connector: str) -> None:
         """Print a broker that has answered, and those below it. Lines begin with ``indent`` and ``connector``."""
-        if not shown(node):
+        if self._style.only_bad and node.status == "full":
             return
         self._print(node, indent, connector, elapsed=self._elapsed())
         below = indent + _continuation(connector)
         for number, child in enumerate(children):
             last = number == len(children) - 1
-            self._visit(child, below, _ELBOW if last else _TEE, shown)
+            self._visit(child, below, _ELBOW if last else _TEE)
 
-    def _visit(self, node: Node, indent: str, connector: str, shown: Callable[[Node], bool]) -> None:
+    def _visit(self, node: Node, indent: str, connector: str) -> None:
         """Print a child. If it has children and can be reached, ask it for their states, too."""
-        if not shown(node):
+        if self._style.only_bad and node.status == "full":
             return
         self._print_hearsay(node, indent, connector)
         if not self._goes_deeper(node):
@@ -216,23 +213,21 @@ class StatusTree:
                 # The broker is lost, but its parent has not noticed yet. Print the error instead of the state.
                 self._complain(node, indent, connector, reason(error))
             else:
-                self._walk(answer, children, indent, connector, shown)
+                self._walk(answer, children, indent, connector)
                 return
         if self._style.ghosts:
-            self._haunt(node, indent + _continuation(connector), shown)
+            self._haunt(node, indent + _continuation(connector))
 
-    def _haunt(self, parent: Node, indent: str, shown: Callable[[Node], bool]) -> None:
+    def _haunt(self, parent: Node, indent: str) -> None:
         """Print the brokers below ``parent``, which does not answer. Show the parent's state for all of them."""
-        part = self._topology.find(parent.rank) if self._topology is not None else None
+        part = self._topology().find(parent.rank)
         children = part.children if part is not None else []
         for number, child in enumerate(children):
             connector = _ELBOW if number == len(children) - 1 else _TEE
             node = Node(child.rank, parent.status, -1.0, frozenset(child.ranks), is_ghost=True)
-            if not shown(node):
-                continue
             self._print_hearsay(node, indent, connector)
             if self._goes_deeper(node):
-                self._haunt(node, indent + _continuation(connector), shown)
+                self._haunt(node, indent + _continuation(connector))
 
     def _goes_deeper(self, node: Node) -> bool:
         return len(node.ranks) > 1 or self._style.verbose >= 2
@@ -294,13 +289,14 @@ def status(options: Options, context: Context) -> int:
             color,
             not options.has("no-pretty"),
             not options.has("no-ghost"),
+            options.has("down"),
             frozenset(_marked_ranks(flux, options.all("highlight"))),
         )
         tree = StatusTree(flux, style, timeout=timeout or None, wait=wait)
         if options.has("summary"):
             tree.print_summary(rank)
         else:
-            tree.print_tree(rank, only_bad=options.has("down"))
+            tree.print_tree(rank)
     return 0
 
 
@@ -346,7 +342,7 @@ class _ErrorCollector:
         self.ranks: dict[str, set[int]] = {}
         self._flux = flux
         self._timeout = timeout
-        self._topology: Topology | None = None
+        self._topology = cache(lambda: fetch_topology(flux))
 
     def ask(self, rank: int) -> None:
         """Collect the errors of all brokers below a rank."""
@@ -366,9 +362,7 @@ class _ErrorCollector:
 
     def _lose(self, rank: int, text: str) -> None:
         self.ranks.setdefault(text, set()).add(rank)
-        if self._topology is None:
-            self._topology = fetch_topology(self._flux)
-        part = self._topology.find(rank)
+        part = self._topology().find(rank)
         below = part.ranks - {rank} if part is not None else set()
         if below:
             self.ranks.setdefault("lost parent", set()).update(below)

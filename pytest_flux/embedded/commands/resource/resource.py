@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from typing import Any
 
     from pytest_flux.client import Flux
-    from pytest_flux.embedded.commands.command import Context
+    from pytest_flux.embedded.commands.command import Context, Run
     from pytest_flux.protocol.options import Options
 
     Event = dict[str, Any]
@@ -156,13 +156,9 @@ def print_list(options: Options, states_text: str, form: str, *, header: bool = 
     ]
     lines = _list_lines(resources, states, queues, shown, output)
     lines.sort(key=lambda line: (states.index(line.state), next(iter(line.resources), -1)))
-    names = options.names
-    skip = "skip-empty" in names and (
-        options.has("skip-empty") or (options.get("include") and not options.has("no-skip-empty"))
-    )
-    if skip:
+    if options.has("skip-empty") or (options.get("include") and not options.has("no-skip-empty")):
         lines = [line for line in lines if len(line.resources)]
-    output.print(lines, header=header and not ("no-header" in names and options.has("no-header")))
+    output.print(lines, header=header and not options.has("no-header"))
 
 
 def _list_lines(
@@ -260,12 +256,13 @@ class StatusLine:
         return values[name]
 
 
-def print_status(options: Options, context: Context, *, color: bool, drained: bool) -> None:
+def print_status(options: Options, context: Context, *, drained: bool) -> int:
     """Print the lines of `flux resource status` or, with ``drained``, of `flux resource drain`."""
-    text = None if drained or "states" not in options.names else options.get("states")
+    color = color_is_on(options, context)
+    text = None if drained else options.get("states")
     if text == "help":
         warn(context, f"valid states: {','.join(_VALID)}", "INFO")
-        return
+        return 0
     states = _states("drain" if drained else text, context)
     formats, table = (DRAIN_FORMATS, "drain") if drained else (STATUS_FORMATS, "status")
     output = Format(find_format(options.get("format") or "default", formats, "flux-resource", table), STATUS_HEADINGS)
@@ -275,13 +272,14 @@ def print_status(options: Options, context: Context, *, color: bool, drained: bo
     for state in ("draining", "drained"):
         if state in states or "all" in states:
             status.torpid -= status.of(state)
-    skip_empty = drained or not text or ("skip-empty" in options.names and options.has("skip-empty"))
+    skip_empty = not text or options.has("skip-empty")
     lines = [
         line
         for line in merge(_status_lines(status, states), output)
         if line.field("nnodes") or not (skip_empty or (not line.online and "offline" not in states))
     ]
     output.print(lines, header=not options.has("no-header"))
+    return 0
 
 
 def _states(text: str | None, context: Context) -> set[str]:
@@ -492,7 +490,7 @@ def _targets_and_reason(words: list[str]) -> tuple[str, str]:
 def drain(options: Options, context: Context) -> int:
     """Drain ranks or hosts; without arguments, list the drained ones."""
     if not options.arguments:
-        return _show_status(options, context, drained=True)
+        return print_status(options, context, drained=True)
     mode = _mode(options)
     with connect() as flux:
         try:
@@ -517,12 +515,7 @@ def undrain(options: Options, context: Context) -> int:
 
 def status(options: Options, context: Context) -> int:
     """Print which ranks are available, drained or excluded."""
-    return _show_status(options, context, drained=False)
-
-
-def _show_status(options: Options, context: Context, *, drained: bool) -> int:
-    print_status(options, context, color=color_is_on(options, context), drained=drained)
-    return 0
+    return print_status(options, context, drained=False)
 
 
 def list_resources(options: Options, context: Context) -> int:
@@ -569,9 +562,8 @@ def acquire_mute(options: Options, context: Context) -> int:
 
 
 def _subcommand(
-    name: str, run: object, usage: str, options: tuple[Option, ...], *, permute: bool = True
+    name: str, run: Run, usage: str, options: tuple[Option, ...], *, permute: bool = True
 ) -> ArgumentCommand:
-    assert callable(run)
     return ArgumentCommand(
         f"flux-resource {name}", run, usage=usage, options=options, permute=permute, rewrites=_REWRITES
     )
