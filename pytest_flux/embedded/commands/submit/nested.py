@@ -197,10 +197,7 @@ def _with_directives(script: str, name: str, request: Request, context: Context)
         directives = parse_directives(script)
     except ValueError as error:
         raise ValueError(f"{name}: {error}") from None
-    if not directives:
-        return request
-    values: dict[str, list[str]] = {}
-    flags = dict.fromkeys(request.flags, 0)
+    requests = []
     for directive in directives:
         try:
             options = context.command.parse(directive.words)
@@ -208,18 +205,17 @@ def _with_directives(script: str, name: str, request: Request, context: Context)
                 where = f"{name}: line {directive.line}"
                 surplus = " ".join(options.arguments)
                 raise ValueError(f"{where}: {surplus!r} is unexpected: quote arguments that contain spaces")
-            said = _request(options, context, BATCH_OPTIONS)
+            requests.append(_request(options, context, BATCH_OPTIONS))
         except OptionExit as end:
             sys.stderr.write(end.text)
             raise CommandError(f"argument parsing failed at {name} line {directive.line}", 2) from None
-        for option, count in said.flags.items():
+    values: dict[str, list[str]] = {}
+    flags = dict.fromkeys(request.flags, 0)
+    for each in (*requests, request):
+        for option, count in each.flags.items():
             flags[option] += count
-        for option, texts in said.values.items():
+        for option, texts in each.values.items():
             values[option] = values.get(option, []) + texts
-    for option, count in request.flags.items():
-        flags[option] += count
-    for option, texts in request.values.items():
-        values[option] = values.get(option, []) + texts
     return Request(values, flags, request.command)
 
 

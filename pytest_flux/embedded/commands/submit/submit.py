@@ -18,7 +18,7 @@ from pytest_flux.embedded.commands.submit.request import (
     is_idset,
     make_jobspec,
 )
-from pytest_flux.embedded.commands.submit.watch import Destination, WatchSession
+from pytest_flux.embedded.commands.submit.watch import Destination, Progress, WatchSession
 from pytest_flux.embedded.text_file import read_input
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.fluid import f58
@@ -131,16 +131,19 @@ class SubmitSession:
         if self._flux is None:
             outlive_readers(is_lenient=True)
             self._flux = connect()
+            progress = Progress(
+                self._total,
+                shown=self._progress,
+                jobs_per_second=self._request.has("jps"),
+                submission_only=not (self._watches or self._wait_event),
+            )
             self._watch = WatchSession(
                 self._flux,
+                progress,
                 watch=self._watches,
                 label=self._request.has("label-io"),
                 log_status=self._request.has("verbose"),
                 log_events=self._request.count("verbose") > 1,
-                progress=self._progress,
-                jobs_per_second=self._request.has("jps"),
-                total=self._total,
-                submission_only=not (self._watches or self._wait_event),
             )
         return self._flux
 

@@ -87,7 +87,7 @@ class Progress:
         self._states[jobid] = state
         self._in_state[state] += 1
 
-    def done(self, jobid: int) -> None:
+    def done(self) -> None:
         """Count a job as done."""
         self._count += 1
 
@@ -169,21 +169,16 @@ class WatchSession:
     def __init__(
         self,
         flux: Flux,
+        progress: Progress,
         *,
         watch: bool = True,
         label: bool = False,
         log_status: bool = False,
         log_events: bool = False,
-        progress: bool = False,
-        jobs_per_second: bool = False,
-        total: int = 0,
-        submission_only: bool = False,
         started: float | None = None,
     ) -> None:
         self.exit_code = 0
-        self.progress = Progress(
-            total, jobs_per_second=jobs_per_second, submission_only=submission_only, shown=progress, started=started
-        )
+        self.progress = progress
         self._flux = flux
         self._watch = watch
         self._label = label
@@ -213,11 +208,10 @@ class WatchSession:
             self._zero = timestamp
         destination.error(f"{f58(jobid)}: {timestamp - self._zero:4.3f}s: {text}\n")
 
-    def ended(self, jobid: int, code: int = 0) -> None:
+    def ended(self, jobid: int) -> None:
         """Count a job as done."""
         self._active.discard(jobid)
-        self.exit_code = max(self.exit_code, code)
-        self.progress.done(jobid)
+        self.progress.done()
 
 
 class _WatchedJob:
@@ -235,7 +229,7 @@ class _WatchedJob:
         follower.on_output = self._output if self._session._watch else None
         needs_exec = self._session._watch or self._wait_event.startswith("exec.")
         follower.on_exec = self._exec_event if needs_exec else None
-        follower.on_done = self._done
+        follower.on_done = lambda: self._session.ended(self._jobid)
         follower.start()
 
     def _event(self, event: Event) -> None:
@@ -301,9 +295,6 @@ class _WatchedJob:
             data = "".join(f"{prefix}{line}\n" for line in lines).encode(errors="surrogateescape")
         self._destination.data(io.stream, data)
 
-    def _done(self) -> None:
-        self._session.ended(self._jobid)
-
 
 WATCH_OPTIONS = (
     Option("active", "a", usage="Watch all of your active jobs"),
@@ -351,12 +342,10 @@ def watch(options: Options, context: Context) -> int:
             progress = False
         session = WatchSession(
             flux,
+            Progress(len(records), shown=progress, jobs_per_second=options.has("jps"), started=started),
             label=options.has("label-io"),
             log_status=options.has("verbose"),
             log_events=options.count("verbose") > 1,
-            progress=progress,
-            jobs_per_second=options.has("jps"),
-            total=len(records),
             started=started,
         )
         for record in records:
