@@ -286,11 +286,8 @@ class AsyncFlux:
 
     async def so_far(self, jobid: JobId) -> JobResult:
         """Return the job's current state and result without waiting."""
-        result = JobResult(job_id(jobid))
-        answer = await self.rpc("job-info.lookup", {"id": result.id, "keys": [MAIN], "flags": 0})
-        for event in decode_eventlog(answer[MAIN]):
-            result.add(event)
-        return result
+        answer = await self.rpc("job-info.lookup", {"id": job_id(jobid), "keys": [MAIN], "flags": 0})
+        return JobResult(job_id(jobid), decode_eventlog(answer[MAIN]))
 
     async def result(self, jobid: JobId) -> JobResult:
         """Wait for the job to finish and return its result."""

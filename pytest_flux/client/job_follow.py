@@ -24,7 +24,7 @@ from pytest_flux.protocol.wait_status import describe_failure, exit_code, return
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
+    from collections.abc import Callable, Iterable, Iterator
 
     from pytest_flux.client.connection import Connection, Rpc
     from pytest_flux.protocol.eventlog import Event
@@ -70,11 +70,13 @@ class JobResult(Hinting):
     __slots__ = ("_exception", "_has_succeeded", "_state", "values")
     _others = _OTHER_NAMES
 
-    def __init__(self, jobid: int) -> None:
+    def __init__(self, jobid: int, events: Iterable[Event] = ()) -> None:
         self.values: dict[str, Any] = {"id": jobid, "exception_occurred": False}
         self._state = NEW
         self._exception: tuple[str, int, str] | None = None
         self._has_succeeded = False
+        for event in events:
+            self.add(event)
 
     def __repr__(self) -> str:
         end = f", exit code {self.exit_code}" if self._state == INACTIVE else ""
@@ -433,7 +435,7 @@ class JobFollower:
 
     def start(self) -> None:
         """Start following. The callbacks must be set before this call."""
-        self._watch(MAIN)
+        self._watch(MAIN, self._main_event)
 
     def detach(self) -> None:
         """Stop following. ``done`` is set when the service has confirmed that."""
@@ -452,12 +454,11 @@ class JobFollower:
         """Follow the output log, unless that has begun already or there is no callback for it."""
         if not self.has_output_begun and self.on_output is not None:
             self.has_output_begun = True
-            self._watch(OUTPUT, self._output_flags)
+            self._watch(OUTPUT, self.on_output, self._output_flags)
 
-    def _watch(self, path: str, flags: int = 0) -> None:
+    def _watch(self, path: str, handler: EventCallback, flags: int = 0) -> None:
         rpc = watch_log(self._flux, self.jobid, path, flags)
         self._watches[path] = rpc
-        handler = {MAIN: self._main_event, EXEC: self._exec_event, OUTPUT: self._output_event}[path]
         rpc.then(lambda rpc: self._take(rpc, path, handler))
 
     def _take(self, rpc: Rpc, path: str, handler: EventCallback) -> None:
@@ -475,7 +476,7 @@ class JobFollower:
     def _main_event(self, event: Event) -> None:
         self.on_event(event)
         if event["name"] == "submit" and (self.on_exec is not None or self.on_output is not None):
-            self._watch(EXEC)
+            self._watch(EXEC, self._exec_event)
         if event["name"] == self.wait_event:
             self.stop(MAIN)
 
@@ -484,10 +485,6 @@ class JobFollower:
             self.start_output()
         if self.on_exec is not None:
             self.on_exec(event)
-
-    def _output_event(self, event: Event) -> None:
-        if self.on_output is not None:
-            self.on_output(event)
 
     def _end(self, path: str, error: FluxError) -> None:
         self._watches.pop(path, None)

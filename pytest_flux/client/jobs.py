@@ -202,11 +202,14 @@ class Jobs(Hinting):
             rpc.cancel(CANCEL_TOPIC)
             rpc.abandon()
 
+    def _read_log(self, jobid: JobId, path: str, timeout: Timeout | None) -> Sequence[Event]:
+        request = {"id": job_id(jobid), "keys": [path], "flags": 0}
+        return decode_eventlog(self.flux.rpc("job-info.lookup", request).get(timeout)[path])
+
     def _past_events(self, jobid: JobId, path: str) -> Sequence[Event]:
         """The events that a log contains now; none if it does not exist or the broker does not respond."""
-        request = {"id": job_id(jobid), "keys": [path], "flags": 0}
         try:
-            return decode_eventlog(self.flux.rpc("job-info.lookup", request).get(_LAST_LOOK)[path])
+            return self._read_log(jobid, path, _LAST_LOOK)
         except (FluxError, TimeoutError):
             return ()
 
@@ -221,10 +224,7 @@ class Jobs(Hinting):
 
     def result(self, jobid: JobId, timeout: Timeout | None = None) -> JobResult:
         """Wait for the job to finish and return its result."""
-        result = JobResult(job_id(jobid))
-        for event in self.watch(jobid, timeout=timeout):
-            result.add(event)
-        return result
+        return JobResult(job_id(jobid), self.watch(jobid, timeout=timeout))
 
     def wait_state(self, jobid: JobId, state: str, timeout: Timeout | None = None) -> None:
         """Wait until the job is or was in a state, such as ``RUN``, or has a result, such as ``FAILED``.
@@ -240,11 +240,7 @@ class Jobs(Hinting):
 
     def so_far(self, jobid: JobId, timeout: Timeout | None = None) -> JobResult:
         """Return the job's current state and result without waiting."""
-        result = JobResult(job_id(jobid))
-        request = {"id": result.id, "keys": [MAIN], "flags": 0}
-        for event in decode_eventlog(self.flux.rpc("job-info.lookup", request).get(timeout)[MAIN]):
-            result.add(event)
-        return result
+        return JobResult(job_id(jobid), self._read_log(jobid, MAIN, timeout))
 
     def output(self, jobid: JobId, timeout: Timeout | None = None) -> JobOutput:
         """Wait for the job to finish and return its output."""

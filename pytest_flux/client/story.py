@@ -161,9 +161,7 @@ def _tell_some(jobs: list[tuple[Flux, int]]) -> list[str]:
 
 def _logged_state(jobid: int, events: list[Any]) -> str:
     """The state of a job that job-list does not know, such as an archived one."""
-    result = JobResult(jobid)
-    for event in events:
-        result.add(event)
+    result = JobResult(jobid, events)
     if result.state == "INACTIVE":
         return f"{result.status.lower()}, exit code {result.exit_code}"
     return result.state if events else "unknown to job-list"
