@@ -346,6 +346,22 @@ class SqliteBacking:
         return os.stat(self.path).st_size, space.f_bsize * space.f_bavail
 
 
+@contextmanager
+def replace_database(path: str, temporary: str, max_checkpoints: int = MAX_CHECKPOINTS) -> Iterator[SqliteBacking]:
+    """Yield a new database at ``temporary``. It replaces ``path`` if the block succeeds, and is removed otherwise."""
+    remove_database(temporary)
+    backing = SqliteBacking(temporary, volatile=True, max_checkpoints=max_checkpoints)
+    try:
+        yield backing
+    except BaseException:
+        backing.close()
+        remove_database(temporary)
+        raise
+    backing.close()
+    remove_database(path)
+    os.rename(temporary, path)
+
+
 def remove_database(path: str) -> None:
     """Remove a database and the files that SQLite keeps next to it, if they exist."""
     for suffix in ("", "-wal", "-shm", "-journal"):

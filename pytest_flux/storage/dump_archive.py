@@ -183,12 +183,9 @@ def unpack(
     Raises ProtocolError if the archive is damaged; with ``partial``, only if nothing can be read. Raises FluxError if
     the database cannot be written, and OSError if a file cannot be read, removed or renamed.
     """
-    from pytest_flux.storage.content_sqlite import SqliteBacking, remove_database
+    from pytest_flux.storage.content_sqlite import replace_database
 
-    temporary = f"{path}.restore"
-    remove_database(temporary)
-    backing = SqliteBacking(temporary, volatile=True)
-    try:
+    with replace_database(path, f"{path}.restore") as backing:
         sink = _Sink(backing, hash_name)
 
         def look(item: Item, _: TreeBuilder) -> None:
@@ -202,13 +199,6 @@ def unpack(
         backing.put_checkpoint(
             {"version": 1, "rootref": restored.rootref, "sequence": 0, "timestamp": restored.timestamp}
         )
-    except BaseException:
-        backing.close()
-        remove_database(temporary)
-        raise
-    backing.close()
-    remove_database(path)
-    os.rename(temporary, path)
     return restored
 
 

@@ -10,6 +10,7 @@ from __future__ import annotations
 import errno
 import sqlite3
 import stat
+from contextlib import closing
 from typing import TYPE_CHECKING, Any
 
 from pytest_flux.protocol.blobref import DIGEST_SIZES, decode_blobref, hasher
@@ -19,7 +20,7 @@ from pytest_flux.storage.content_sqlite import (
     check_schema,
     decode_checkpoint,
     decode_object,
-    remove_database,
+    replace_database,
 )
 from pytest_flux.system.unpatched import fcntl, open, os
 
@@ -114,16 +115,11 @@ def _copy(source: str, target: str) -> None:
     with open(source, "rb") as original, open(target, "wb") as copy:
         os.fchmod(copy.fileno(), 0o600)
         size = os.fstat(original.fileno()).st_size
-        for start, end in data_extents(original.fileno(), size):
-            original.seek(start)
-            copy.seek(start)
-            while start < end and (piece := original.read(min(_PIECE, end - start))):
-                start += len(piece)
-                # Do not write pages of zeros: they stay holes.
-                if piece.strip(b"\0"):
-                    copy.write(piece)
-                else:
-                    copy.seek(len(piece), os.SEEK_CUR)
+        for offset, piece in data_chunks(original.fileno(), size, _PIECE):
+            # Do not write pages of zeros: they stay holes.
+            if piece.strip(b"\0"):
+                copy.seek(offset)
+                copy.write(piece)
         copy.truncate(size)
 
 
@@ -144,23 +140,11 @@ def _salvage(path: str, name: str) -> list[str]:
 
     Raises FluxError EINVAL if there is no intact row.
     """
-    temporary = f"{path}.salvage"
-    remove_database(temporary)
-    target = SqliteBacking(temporary, volatile=True, max_checkpoints=1 << 20)
-    try:
-        reader = _Reader(path)
-        try:
-            lines = reader.save(target, name)
-        finally:
-            reader.close()
-    except BaseException:
-        target.close()
-        remove_database(temporary)
-        raise
-    target.close()
-    remove_database(path)
-    os.rename(temporary, path)
-    return lines
+    with (
+        replace_database(path, f"{path}.salvage", max_checkpoints=1 << 20) as target,
+        closing(_Reader(path)) as reader,
+    ):
+        return reader.save(target, name)
 
 
 class _Reader:
