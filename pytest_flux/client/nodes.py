@@ -8,7 +8,7 @@ from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
 from pytest_flux.client.hints import nearest
-from pytest_flux.client.resources import ResourceStatus
+from pytest_flux.client.resources import ResourceStatus, in_queue
 from pytest_flux.protocol.config_tables import queue_table
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.hostlist import HostSet, decode_host_ranges
@@ -78,10 +78,7 @@ def ranks_of_queue(flux: Flux, name: str) -> list[int]:
         hint = nearest(str(name), names) if names else "the instance has no named queues"
         raise ValueError(f"no such queue: {hint}")
     status = read_status(flux)
-    ranks = status.all - status.exclude
-    for required in queue_table(config, name).get("requires") or ():
-        having = status.resources.properties.get(required.removeprefix("^"), frozenset())
-        ranks = ranks - having if required.startswith("^") else ranks & having
+    ranks = set(in_queue(status.resources, queue_table(config, name))) - status.exclude
     if not ranks:
         raise ValueError(f"the queue {name!r} has no nodes")
     return sorted(ranks)

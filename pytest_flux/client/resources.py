@@ -165,6 +165,15 @@ class Resources:
         self.flux.rpc(topic, request, nodeid=0).get()
 
 
+def in_queue(resources: ResourceSet, queue: dict[str, Any]) -> ResourceSet:
+    """The resources with the properties that a queue requires. ``^NAME`` excludes a property (RFC 31)."""
+    ranks = frozenset(resources)
+    for required in queue.get("requires") or ():
+        having = resources.properties.get(required.removeprefix("^"), frozenset())
+        ranks = ranks - having if required.startswith("^") else ranks & having
+    return resources.select(sorted(ranks))
+
+
 def ranks_of(targets: str, resources: ResourceSet) -> frozenset[int]:
     """The ranks in an idset, or the lowest rank on each host of a hostlist, as in flux-core. Raises ValueError."""
     try:

@@ -5,12 +5,11 @@ from __future__ import annotations
 import sys
 from math import inf
 
-from pytest_flux.client.resources import STATES, ResourceList, Resources
+from pytest_flux.client.resources import STATES, ResourceList, Resources, in_queue
 from pytest_flux.embedded.commands.argument_values import queue_names
 from pytest_flux.embedded.commands.arguments import ArgumentCommand, connect
 from pytest_flux.embedded.commands.command import CommandError, explaining
 from pytest_flux.embedded.commands.format import Format, find_format
-from pytest_flux.embedded.commands.resource.resource import in_queue
 from pytest_flux.embedded.commands.timeouts import wait_for_response
 from pytest_flux.protocol.config_tables import queue_table
 from pytest_flux.protocol.duration import parse_duration

@@ -7,7 +7,7 @@ import os
 import sys
 import time
 
-from pytest_flux.client.resources import STATES, ResourceList, Resources, ResourceStatus, ranks_of
+from pytest_flux.client.resources import STATES, ResourceList, Resources, ResourceStatus, in_queue, ranks_of
 from pytest_flux.embedded.commands.argument_values import color_is_on, invalid, json_or_text, positional, queue_names
 from pytest_flux.embedded.commands.arguments import ArgumentCommand, connect, warn
 from pytest_flux.embedded.commands.command import CommandError, reason
@@ -136,12 +136,6 @@ def ranks_of_queues(resources: ResourceSet, queues: dict[str, Any], options: Opt
             raise ValueError(f"--queue: {name}: no such queue")
         ranks.update(in_queue(resources, queues[name]))
     return frozenset(ranks)
-
-
-def in_queue(resources: ResourceSet, queue: dict[str, Any]) -> ResourceSet:
-    """Return the resources of a queue: those that have all properties which the queue requires."""
-    wanted = queue.get("requires", ())
-    return resources.select(rank for rank in resources if resources.properties_of(rank).issuperset(wanted))
 
 
 def print_list(options: Options, states_text: str, form: str, *, header: bool = True) -> None:

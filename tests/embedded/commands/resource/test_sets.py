@@ -64,6 +64,16 @@ def test_characters_of_properties(capsys: Capture, monkeypatch: pytest.MonkeyPat
     )
 
 
+def test_a_queue_that_excludes_a_property(capsys: Capture, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    assert _run(["R", "encode", "-Hn[0-2]", "-pgpu:1"], "", monkeypatch) == 0
+    status = json.dumps({"all": json.loads(capsys.readouterr().out)})
+    config = tmp_path / "config.json"
+    config.write_text('{"queues": {"cpu": {"requires": ["^gpu"]}}}')
+    command = ["resource", "list", "--from-stdin", f"--config-file={config}", "-qcpu", "-sall", "-no{nodelist}"]
+    assert _run(command, status, monkeypatch) == 0
+    assert capsys.readouterr().out == "n[0,2]\n"
+
+
 def test_the_set_of_this_machine(capsys: Capture, monkeypatch: pytest.MonkeyPatch) -> None:
     assert _run(["R", "encode", "--local"], "", monkeypatch) == 0
     assert json.loads(capsys.readouterr().out)["execution"]["R_lite"][0]["children"]["core"].startswith("0")
