@@ -209,10 +209,12 @@ def rerank(options: Options, context: Context) -> int:
     if len(hosts) != len(resources):
         few = "few" if len(hosts) < len(resources) else "many"
         raise CommandError(f"Too {few} hosts specified (expected {len(resources)})")
-    known = {node.hostname: rank for rank, node in resources.nodes.items()}
-    if not known.keys() <= set(hosts):
+    if sorted(hosts) != sorted(resources.hosts):
         raise CommandError("failed to find one or more provided hosts in R")
-    _print(_renumbered(resources, {known[host]: rank for rank, host in enumerate(hosts)}))
+    # Ranks that share a host keep their order.
+    old = sorted(resources, key=lambda rank: resources.nodes[rank].hostname)
+    new = sorted(range(len(hosts)), key=lambda rank: hosts[rank])
+    _print(_renumbered(resources, dict(zip(old, new, strict=True))))
     return 0
 
 

@@ -74,6 +74,16 @@ def test_a_queue_that_excludes_a_property(capsys: Capture, monkeypatch: pytest.M
     assert capsys.readouterr().out == "n[0,2]\n"
 
 
+def test_reranking_ranks_that_share_a_host(capsys: Capture, monkeypatch: pytest.MonkeyPatch) -> None:
+    assert _run(["R", "encode", "-Ha,a,b", "-px:1"], "", monkeypatch) == 0
+    written = capsys.readouterr().out
+    assert _run(["R", "rerank", "a,b,a"], written, monkeypatch) == 0
+    execution = json.loads(capsys.readouterr().out)["execution"]
+    assert (execution["nodelist"], execution["properties"]) == (["a,b,a"], {"x": "2"})
+    assert _run(["R", "rerank", "a,b,c"], written, monkeypatch) == 1
+    assert capsys.readouterr().err == "flux-R: failed to find one or more provided hosts in R\n"
+
+
 def test_the_set_of_this_machine(capsys: Capture, monkeypatch: pytest.MonkeyPatch) -> None:
     assert _run(["R", "encode", "--local"], "", monkeypatch) == 0
     assert json.loads(capsys.readouterr().out)["execution"]["R_lite"][0]["children"]["core"].startswith("0")
