@@ -19,6 +19,7 @@ from pytest_flux.embedded.text_file import read_input, read_stdin
 from pytest_flux.protocol.fluid import f58, parse_fluid
 from pytest_flux.protocol.job_state import ACTIVE, INACTIVE, URGENCY_DEFAULT
 from pytest_flux.protocol.options import Option
+from pytest_flux.protocol.wait_status import signal_text
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -229,15 +230,13 @@ def raiseall(options: Options, context: Context) -> int:
 
 def killall(options: Options, context: Context) -> int:
     """Send a signal to many jobs."""
-    import signal
-
     signum = parse_signal_name(options.get("signal") or "SIGTERM", "killall")
     request: dict[str, object] = {
         "dry_run": not options.has("force"),
         "userid": user_option(options),
         "signum": signum,
     }
-    return _all(options, context, "killall", request, signal.strsignal(signum) or f"Signal {signum}")
+    return _all(options, context, "killall", request, signal_text(signum))
 
 
 def _all(options: Options, context: Context, method: str, request: dict[str, object], done: str) -> int:

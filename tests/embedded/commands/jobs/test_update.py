@@ -17,6 +17,11 @@ def job(flux: Commands) -> Iterator[str]:
     flux("cancel", found)
 
 
+def test_killall_with_an_unknown_signal(flux: Commands) -> None:
+    told = flux("job", "killall", "-s", "999")
+    assert (told.code, told.err) == (1, "flux-job: killall: Invalid signal number\n")
+
+
 def _duration(flux: Commands, job: str) -> str:
     return flux("jobs", "-n", "-o", "{duration}", job).out.strip()
 
