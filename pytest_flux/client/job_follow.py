@@ -245,8 +245,8 @@ class JobFailed(RuntimeError):
 _OTHER_OUTPUT = {
     "job.wait()": "returncode exit_code succeeded success status check_returncode",
     "'stdout'": "decode splitlines split strip read readlines output out",
-    "err": "'stderr'",
-    "text": "output(text=True)",
+    "'stderr'": "err",
+    "output(text=True)": "text",
 }
 
 

@@ -11,7 +11,7 @@ import pytest
 
 from pytest_flux.client import Flux
 from pytest_flux.client.aio import AsyncFlux
-from pytest_flux.client.job_follow import JobFailed, JobFollower
+from pytest_flux.client.job_follow import JobFailed, JobFollower, JobOutput
 from pytest_flux.client.jobspec import from_command, nested, per_resource
 from pytest_flux.client.resources import Resources
 from pytest_flux.protocol.errors import FluxError
@@ -223,3 +223,8 @@ def test_cancel_at_any_moment(uri: str) -> None:
             # Long before the job would end by itself.
             result = flux.jobs.result(job, timeout=WAIT / 2)
             assert result.name == "CANCELED"
+
+
+def test_output_suggests_how_to_get_text() -> None:
+    with pytest.raises(AttributeError, match=r"did you mean output\(text=True\)"):
+        _ = JobOutput().text  # type: ignore[attr-defined]
