@@ -29,14 +29,16 @@ _INT = 1 << 31
 _UNFIT_PROPERTY = frozenset(" \t!&'\"`|()")
 
 
-def unpack_table(prefix: str, table: object, kinds: dict[str, type], *, strict: bool = True) -> None:
-    """Unpack a table, which may be missing. Errors begin with ``prefix``."""
+def unpack_table(prefix: str, table: object, kinds: dict[str, type], *, strict: bool = True) -> Config:
+    """Check a table and return it, or an empty one if it is missing. Errors begin with ``prefix``."""
     if table is None:
-        return
+        return {}
     try:
         unpack(table, kinds, strict=strict)
     except ProtocolError as error:
         raise ProtocolError(f"{prefix}{error}") from None
+    assert isinstance(table, dict)
+    return table
 
 
 def _is_duration(value: object) -> bool:
@@ -55,15 +57,14 @@ def _is_strings(value: object, banned: frozenset[str] = frozenset()) -> bool:
 
 def check_access(config: Config) -> None:
     """Check ``[access]`` with its roles (flux-core's connector-local and librouter/roleconf.c)."""
-    table = config.get("access")
     kinds: dict[str, type] = {
         "allow-guest-user": bool,
         "allow-root-owner": bool,
         "private-mode": bool,
         "roles": object,
     }
-    unpack_table("error parsing [access] configuration: ", table, kinds)
-    roles = table.get("roles") if isinstance(table, dict) else None
+    table = unpack_table("error parsing [access] configuration: ", config.get("access"), kinds)
+    roles = table.get("roles")
     if roles is None:
         return
     if not isinstance(roles, dict):
@@ -82,21 +83,19 @@ def check_access(config: Config) -> None:
 
 def heartbeat_settings(config: Config) -> tuple[float, float, int]:
     """Return the period, the timeout (-1 for none) and the warning threshold (flux-core's heartbeat.c)."""
-    table = config.get("heartbeat")
     kinds: dict[str, type] = {"period": str, "timeout": str, "warn_thresh": int}
-    unpack_table("error reading [heartbeat] config table: ", table, kinds)
-    told = table if isinstance(table, dict) else {}
+    table = unpack_table("error reading [heartbeat] config table: ", config.get("heartbeat"), kinds)
     for name in ("period", "timeout"):
-        if name in told and not _is_duration(told[name]):
+        if name in table and not _is_duration(table[name]):
             raise ProtocolError(f"error parsing heartbeat.{name} FSD value")
-    period, timeout = parse_duration(told.get("period", "2s")), parse_duration(told.get("timeout", "5m"))
+    period, timeout = parse_duration(table.get("period", "2s")), parse_duration(table.get("timeout", "5m"))
     if period <= 0:
         raise ProtocolError("heartbeat.period must be a positive FSD value")
     if timeout == 0 or math.isinf(timeout):
         timeout = -1.0
     elif timeout < period * 2:
         raise ProtocolError("heartbeat.timeout must be >= 2*heartbeat.period, infinity, or 0")
-    warn_thresh: int = told.get("warn_thresh", 3)
+    warn_thresh: int = table.get("warn_thresh", 3)
     if warn_thresh <= 0:
         raise ProtocolError("heartbeat.warn_thresh must be positive")
     return period, timeout, warn_thresh
@@ -112,9 +111,9 @@ def check_heartbeat(config: Config) -> None:
 
 def check_kvs(config: Config) -> None:
     """Check ``[kvs]`` (flux-core's kvs_checkpoint.c)."""
-    table = config.get("kvs")
-    unpack_table("error reading config for kvs: ", table, {"checkpoint-period": str}, strict=False)
-    period = table.get("checkpoint-period") if isinstance(table, dict) else None
+    kinds: dict[str, type] = {"checkpoint-period": str}
+    table = unpack_table("error reading config for kvs: ", config.get("kvs"), kinds, strict=False)
+    period = table.get("checkpoint-period")
     if period is not None and not _is_duration(period):
         raise ProtocolError(f"invalid checkpoint-period config: {period}")
 
@@ -143,8 +142,7 @@ def _check_queue(name: str, entry: object) -> None:
     prefix = f"error parsing [queues.{name}] config table: "
     if entry is None:
         raise ProtocolError(f"{prefix}Expected object, got null")
-    unpack_table(prefix, entry, {"policy": object, "requires": object, "parent": object})
-    assert isinstance(entry, dict)
+    entry = unpack_table(prefix, entry, {"policy": object, "requires": object, "parent": object})
     if _check_policy(entry.get("policy"), f"queues.{name}.policy") is not None:
         raise ProtocolError(f"{prefix}'policy' must not define a default queue!")
     if "requires" in entry and not _is_strings(entry["requires"], _UNFIT_PROPERTY):
@@ -199,27 +197,21 @@ def overlaid(base: Config, over: Config) -> Config:
 def _check_policy(policy: object, key: str) -> str | None:
     """Check a policy table; return the default queue that it defines."""
     kinds: dict[str, type] = {"jobspec": object, "limits": object, "access": object, "scheduler": object}
-    unpack_table(f"error parsing [{key}] config table: ", policy, kinds)
-    if not isinstance(policy, dict):
-        return None
+    policy = unpack_table(f"error parsing [{key}] config table: ", policy, kinds)
     default_queue = _check_defaults(policy.get("jobspec"), f"error parsing [{key}.jobspec] config table: ")
     _check_limits(policy.get("limits"), f"{key}.limits")
-    access, prefix = policy.get("access"), f"error parsing [{key}.access] config table: "
-    unpack_table(prefix, access, {"allow-user": object, "allow-group": object})
+    prefix = f"error parsing [{key}.access] config table: "
+    access = unpack_table(prefix, policy.get("access"), {"allow-user": object, "allow-group": object})
     for name in ("allow-user", "allow-group"):
-        if isinstance(access, dict) and name in access and not _is_strings(access[name]):
+        if name in access and not _is_strings(access[name]):
             raise ProtocolError(f"{prefix}'{name}' must be a string array")
     return default_queue
 
 
 def _check_defaults(jobspec: object, prefix: str) -> str | None:
-    unpack_table(prefix, jobspec, {"defaults": dict})
-    defaults = jobspec.get("defaults") if isinstance(jobspec, dict) else None
-    unpack_table(prefix, defaults, {"system": dict})
-    system = defaults.get("system") if isinstance(defaults, dict) else None
-    unpack_table(prefix, system, {"duration": object, "queue": object})
-    if not isinstance(system, dict):
-        return None
+    jobspec = unpack_table(prefix, jobspec, {"defaults": dict})
+    defaults = unpack_table(prefix, jobspec.get("defaults"), {"system": dict})
+    system = unpack_table(prefix, defaults.get("system"), {"duration": object, "queue": object})
     if "duration" in system and not _is_duration(system["duration"]):
         raise ProtocolError(f"{prefix}'defaults.system.duration' is not a valid FSD")
     queue = system.get("queue")
@@ -230,18 +222,15 @@ def _check_defaults(jobspec: object, prefix: str) -> str | None:
 
 def _check_limits(limits: object, key: str) -> None:
     prefix = f"error parsing [{key}] config table: "
-    unpack_table(prefix, limits, {"job-size": object, "duration": object})
-    if not isinstance(limits, dict):
-        return
+    limits = unpack_table(prefix, limits, {"job-size": object, "duration": object})
     if "duration" in limits and not _is_duration(limits["duration"]):
         raise ProtocolError(f"{prefix}'duration' is not a valid FSD")
-    sizes = limits.get("job-size")
-    unpack_table(f"error parsing [{key}.job-size] config table: ", sizes, {"min": object, "max": object})
+    prefix = f"error parsing [{key}.job-size] config table: "
+    sizes = unpack_table(prefix, limits.get("job-size"), {"min": object, "max": object})
     for bound in ("min", "max"):
-        size = sizes.get(bound) if isinstance(sizes, dict) else None
         prefix = f"error parsing [{key}.{bound}] config table: "
-        unpack_table(prefix, size, {"nnodes": int, "ncores": int, "ngpus": int})
-        if isinstance(size, dict) and any(value < -1 for value in size.values()):
+        size = unpack_table(prefix, sizes.get(bound), {"nnodes": int, "ncores": int, "ngpus": int})
+        if any(value < -1 for value in size.values()):
             raise ProtocolError(f"{prefix}values must be >= -1")
 
 
@@ -253,11 +242,8 @@ def check_job_manager(config: Config) -> None:
 
         decode_accounts(config)
     unpack_table("", config.get("access"), {"private-mode": bool}, strict=False)
-    table = config.get("job-manager")
     kinds: dict[str, type] = {"inactive-age-limit": str, "inactive-num-limit": int}
-    unpack_table("job-manager.max-inactive-*: ", table, kinds, strict=False)
-    if not isinstance(table, dict):
-        return
+    table = unpack_table("job-manager.max-inactive-*: ", config.get("job-manager"), kinds, strict=False)
     if "inactive-age-limit" in table and not _is_duration(table["inactive-age-limit"]):
         raise ProtocolError("job-manager.inactive-age-limit: invalid FSD")
     if table.get("inactive-num-limit", -1) < -1:
@@ -288,11 +274,8 @@ def _check_housekeeping(table: object, execution: object) -> None:
 
 def check_ingest(config: Config) -> None:
     """Check ``[ingest]`` (flux-core's job-ingest.c and pipeline.c)."""
-    table = config.get("ingest")
     kinds: dict[str, type] = {"batch-count": int, "buffer-size": str}
-    unpack_table("error reading [ingest] config table: ", table, kinds, strict=False)
-    if not isinstance(table, dict):
-        return
+    table = unpack_table("error reading [ingest] config table: ", config.get("ingest"), kinds, strict=False)
     if "buffer-size" in table:
         from pytest_flux.protocol.size import parse_size
 
@@ -300,11 +283,9 @@ def check_ingest(config: Config) -> None:
         if size is None or size >= _INT:
             raise ProtocolError(f"Invalid buffer-size: '{table['buffer-size']}'")
     for name in ("validator", "frobnicator"):
-        worker = table.get(name)
         prefix = f"error parsing [ingest.{name}] config table: "
-        unpack_table(prefix, worker, {"args": object, "plugins": object, "disable": bool}, strict=False)
-        if not isinstance(worker, dict):
-            continue
+        kinds = {"args": object, "plugins": object, "disable": bool}
+        worker = unpack_table(prefix, table.get(name), kinds, strict=False)
         for key in ("plugins", "args"):
             if key in worker and not _is_strings(worker[key]):
                 raise ProtocolError(f"error in [ingest.{name}] {key} array")
@@ -349,7 +330,6 @@ def _check_worker(name: str, worker: dict[str, Any]) -> None:
 
 def check_exec(config: Config) -> None:
     """Check ``[exec]`` (flux-core's job-exec.c and exec_config.c; flux-config-exec(5))."""
-    table = config.get("exec")
     kinds: dict[str, type] = {
         "max-start-delay-percent": float,
         "kill-timeout": str,
@@ -358,9 +338,7 @@ def check_exec(config: Config) -> None:
         "max-kill-count": int,
         "max-kill-timeout": str,
     }
-    unpack_table("Error reading [exec] table: ", table, kinds, strict=False)
-    if not isinstance(table, dict):
-        return
+    table = unpack_table("Error reading [exec] table: ", config.get("exec"), kinds, strict=False)
     if table.get("max-kill-count", 1) <= 0:
         raise ProtocolError(f"invalid max-kill-count={table['max-kill-count']}")
     for name in ("kill-timeout", "kill-signal", "term-signal", "max-kill-timeout"):
@@ -411,9 +389,9 @@ def _is_signal(name: str) -> bool:
 
 def check_job_list(config: Config) -> None:
     """Check ``[job-list]`` (flux-core's job-list/match.c)."""
-    table = config.get("job-list")
-    unpack_table("error reading config for job-list: ", table, {"max_comparisons": int}, strict=False)
-    if isinstance(table, dict) and table.get("max_comparisons", 0) < 0:
+    kinds: dict[str, type] = {"max_comparisons": int}
+    table = unpack_table("error reading config for job-list: ", config.get("job-list"), kinds, strict=False)
+    if table.get("max_comparisons", 0) < 0:
         raise ProtocolError("job-list.max_comparisons must be >= 0")
 
 
@@ -423,10 +401,8 @@ QUEUE_POLICIES = ("fcfs", "easy", "conservative")
 
 def check_scheduler(config: Config) -> None:
     """Check ``[sched-simple]``, an extension of pytest-flux. flux-core's module has arguments, but no such table."""
-    table = config.get("sched-simple")
-    unpack_table("error reading config for sched-simple: ", table, {"queue-policy": str, "queue-depth": object})
-    if not isinstance(table, dict):
-        return
+    kinds: dict[str, type] = {"queue-policy": str, "queue-depth": object}
+    table = unpack_table("error reading config for sched-simple: ", config.get("sched-simple"), kinds)
     policy = table.get("queue-policy", QUEUE_POLICIES[0])
     if policy not in QUEUE_POLICIES:
         raise ProtocolError(f"sched-simple.queue-policy={policy!r}: expected one of {', '.join(QUEUE_POLICIES)}")
