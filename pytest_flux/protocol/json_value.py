@@ -21,7 +21,8 @@ if TYPE_CHECKING:
 _SAFE_DIGITS = 18
 
 
-def _integer(text: str) -> int:
+def json_integer(text: str) -> int:
+    """Convert an integer token. Raises ValueError if it does not fit into 64 bits."""
     if len(text) <= _SAFE_DIGITS:
         return int(text)
     if len(text) > 2 * _SAFE_DIGITS or not -(1 << 63) <= (value := int(text)) < 1 << 63:
@@ -29,7 +30,8 @@ def _integer(text: str) -> int:
     return value
 
 
-def _real(text: str) -> float:
+def json_real(text: str) -> float:
+    """Convert a real token. Raises ValueError if it is not finite."""
     value = float(text)
     if value - value != 0.0:
         raise ValueError("real number overflow")
@@ -85,7 +87,7 @@ class _Decoder:
         ).decode(text)
 
 
-_decode = _Decoder(_integer, _real, _constant).decode
+_decode = _Decoder(json_integer, json_real, _constant).decode
 _decode_leniently = _Decoder(int, float, float).decode
 
 

@@ -20,6 +20,7 @@ from __future__ import annotations
 
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.idset import decode_ranges, encode_ranges
+from pytest_flux.protocol.json_value import kind_of, unpack
 from pytest_flux.protocol.record import NamedTuple
 
 TYPE_CHECKING = False
@@ -283,8 +284,8 @@ def _taskids(first: int, last: int, participle: str = "") -> str:
 def _decode_json(text: str) -> list[Block]:
     value = _load_json(text)
     if isinstance(value, dict):
-        version = _integer(_item(value, "version"))
-        value = _item(value, "map")
+        unpack(value, {"version": int, "map": object}, required=("version", "map"), strict=False)
+        version, value = value["version"], value["map"]
         if version != 1:
             raise ProtocolError(f"expected version=1, got {version}")
         if not isinstance(value, list):
@@ -298,21 +299,11 @@ def _decode_json(text: str) -> list[Block]:
         if len(entry) < 4:
             raise ProtocolError(f"error in taskmap entry: Array index {len(entry)} out of range")
         # RFC 34 defines four numbers. Ignore any more numbers, as flux-core does.
-        blocks.append(Block(*(_integer(number, "error in taskmap entry: ") for number in entry[:4])))
+        for number in entry[:4]:
+            if type(number) is not int:
+                raise ProtocolError(f"error in taskmap entry: Expected integer, got {kind_of(number)}")
+        blocks.append(Block(*entry[:4]))
     return blocks
-
-
-def _item(values: dict[str, object], key: str) -> object:
-    if key not in values:
-        raise ProtocolError(f"Object item not found: {key}")
-    return values[key]
-
-
-def _integer(value: object, context: str = "") -> int:
-    if type(value) is int:
-        return value
-    names = {str: "string", float: "real", list: "array", dict: "object", type(None): "null"}
-    raise ProtocolError(f"{context}Expected integer, got {names.get(type(value), str(value).lower())}")
 
 
 def _load_json(text: str) -> object:

@@ -12,6 +12,7 @@ from contextlib import contextmanager
 from pytest_flux.embedded.broker.core.config import Config, ConfigError
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.hostlist import decode_hostlist
+from pytest_flux.protocol.json_value import unpack
 from pytest_flux.protocol.record import NamedTuple
 
 TYPE_CHECKING = False
@@ -22,7 +23,6 @@ if TYPE_CHECKING:
 _MAX_URI = 2048
 _MAX_SOCKET_PATH = 108
 
-_JSON_TYPES: dict[type, str] = {dict: "object", list: "array", str: "string", int: "integer", float: "real"}
 _UNFIT_FOR_DOMAIN = re.compile(r"[^0-9A-Za-z-]")
 
 
@@ -51,15 +51,15 @@ def bootstrap_hosts(config: Config, hostname: str) -> Bootstrap | None:
         return None
     try:
         return _parse_bootstrap(config["bootstrap"], hostname)
-    except ConfigError as error:
+    except (ConfigError, ProtocolError) as error:
         raise ConfigError(f"Config file error [bootstrap]: {error}") from None
 
 
-def _parse_bootstrap(table: object, hostname: str) -> Bootstrap:
-    table = _unpack(
+def _parse_bootstrap(table: Config, hostname: str) -> Bootstrap:
+    unpack(
         table,
         {
-            "hosts": None,
+            "hosts": object,
             "curve_cert": str,
             "default_port": int,
             "default_bind": str,
@@ -93,17 +93,13 @@ def _parse_bootstrap(table: object, hostname: str) -> Bootstrap:
 def _naming(index: int) -> Iterator[None]:
     try:
         yield
-    except ConfigError as error:
+    except (ConfigError, ProtocolError) as error:
         raise ConfigError(f"invalid hosts[{index}]: {error}") from None
 
 
-def _collect_hosts(entry: object, hosts: dict[str, dict[str, Any]]) -> None:
+def _collect_hosts(entry: Config, hosts: dict[str, dict[str, Any]]) -> None:
     """Add the hosts of an entry. If an earlier entry has the same host, the earlier entry's keys take precedence."""
-    if not isinstance(entry, dict):
-        raise ConfigError(f"Expected object, got {_json_type(entry)}")
-    if "host" not in entry:
-        raise ConfigError("Object item not found: host")
-    _expect(entry["host"], str)
+    unpack(entry, {"host": str}, required=("host",), strict=False)
     try:
         names = decode_hostlist(entry["host"])
     except ProtocolError:
@@ -114,7 +110,7 @@ def _collect_hosts(entry: object, hosts: dict[str, dict[str, Any]]) -> None:
 
 def _complete_host(host: dict[str, Any], hosts: dict[str, dict[str, Any]], defaults: Config, port: int) -> None:
     """Check a host, add the defaults, and replace ``%h`` and ``%p``."""
-    _unpack(host, {"host": str, "bind": str, "connect": str, "parent": str})
+    unpack(host, {"host": str, "bind": str, "connect": str, "parent": str})
     name = host["host"]
     parent = host.get("parent")
     if parent == name:
@@ -164,28 +160,3 @@ def _check_domain(name: str) -> None:
             raise ConfigError(f"{name} domain label must not start or end with '-'")
         if unfit := _UNFIT_FOR_DOMAIN.search(label):
             raise ConfigError(f"{name} domain label contains invalid character '{unfit[0]}' ({ord(unfit[0]):#x})")
-
-
-def _unpack(value: object, types: dict[str, type | None]) -> Config:
-    """Check that ``value`` is an object that has only the keys in ``types``, with values of these types."""
-    if not isinstance(value, dict):
-        raise ConfigError(f"Expected object, got {_json_type(value)}")
-    for key, wanted in types.items():
-        if wanted is not None and key in value:
-            _expect(value[key], wanted)
-    extra = [key for key in value if key not in types]
-    if extra:
-        raise ConfigError(f"{len(extra)} object item(s) left unpacked: {', '.join(extra)}")
-    return value
-
-
-def _expect(value: object, wanted: type) -> None:
-    if type(value) is not wanted:
-        name = "true or false" if wanted is bool else _JSON_TYPES[wanted]
-        raise ConfigError(f"Expected {name}, got {_json_type(value)}")
-
-
-def _json_type(value: object) -> str:
-    if isinstance(value, bool):
-        return "true" if value else "false"
-    return _JSON_TYPES.get(type(value), "null")

@@ -16,7 +16,7 @@ from datetime import date, datetime, time
 from pytest_flux.embedded.broker.core.files import read_regular
 from pytest_flux.embedded.text_file import checked_text, read_text
 from pytest_flux.protocol.errors import ProtocolError
-from pytest_flux.protocol.json_value import merge_tables
+from pytest_flux.protocol.json_value import json_integer, json_real, merge_tables
 from pytest_flux.protocol.limits import MAX_CONFIG_FILE
 
 TYPE_CHECKING = False
@@ -167,20 +167,8 @@ def _as_json(value: object, where: str) -> object:
 def _parse_json(text: str) -> object:
     import json
 
-    def integer(digits: str) -> int:
-        number = int(digits)
-        if not -(2**63) <= number < 2**63:
-            raise ValueError("too big integer")
-        return number
-
-    def real(digits: str) -> float:
-        number = float(digits)
-        if not abs(number) < float("inf"):
-            raise ValueError("real number overflow")
-        return number
-
     try:
-        value: object = json.loads(text, parse_int=integer, parse_float=real, parse_constant=real)
+        value: object = json.loads(text, parse_int=json_integer, parse_float=json_real, parse_constant=json_real)
     except json.JSONDecodeError as error:
         raise _ParserError(error.msg, error.lineno) from None
     except (ValueError, RecursionError) as error:
