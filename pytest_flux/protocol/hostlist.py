@@ -40,18 +40,6 @@ _SEPARATORS = ",\t "
 _NOT_IN_NAMES = frozenset(_SEPARATORS + "[]\0")
 
 
-class _Run(NamedTuple):
-    """Names that differ in a number only: ``prefix``, then ``low`` to ``high`` padded to ``width`` digits.
-
-    A name without a number at its end is a run by itself: it is all prefix, and its width is 0.
-    """
-
-    prefix: str
-    low: int
-    high: int
-    width: int
-
-
 def decode_hostlist(text: str, *, limit: int = MAX_HOSTS) -> list[str]:
     """The names that ``text`` stands for, in order.
 
@@ -242,8 +230,8 @@ def encode_hostlist(hosts: Iterable[str]) -> str:
     return ",".join(expressions)
 
 
-def _runs(hosts: Iterable[str]) -> Iterator[_Run]:
-    current: _Run | None = None
+def _runs(hosts: Iterable[str]) -> Iterator[HostRange]:
+    current: HostRange | None = None
     prefix, high, width = "", 0, 0
     for name in hosts:
         # Fast path: nearly every host follows the one before it. Compare with the next number, padded to the width of
@@ -257,22 +245,22 @@ def _runs(hosts: Iterable[str]) -> Iterator[_Run]:
             if current is not None:
                 yield current._replace(high=high)
             current = _run_of(name)
-            prefix, _, high, width = current
+            prefix, _, high, width, _ = current
     if current is not None:
         yield current._replace(high=high)
 
 
-def _run_of(name: str) -> _Run:
+def _run_of(name: str) -> HostRange:
     if not name or not _NOT_IN_NAMES.isdisjoint(name):
         raise ProtocolError("not a host name", repr(name[:80]))
     _check_length(name)
     prefix = name.rstrip("0123456789")
     digits = name[len(prefix) :]
     if not digits or int(digits) > _MAX_NUMBER:
-        return _Run(name, 0, 0, 0)
-    return _Run(prefix, int(digits), int(digits), len(digits))
+        return HostRange(name, 0, 0, 0, "")
+    return HostRange(prefix, int(digits), int(digits), len(digits), "")
 
 
-def _encode_range(run: _Run) -> str:
+def _encode_range(run: HostRange) -> str:
     low = f"{run.low:0{run.width}}"
     return low if run.low == run.high else f"{low}-{run.high:0{run.width}}"

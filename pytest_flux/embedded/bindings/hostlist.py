@@ -3,18 +3,15 @@
 from __future__ import annotations
 
 import errno
-import re
 from collections.abc import Callable
-from functools import cmp_to_key
 from typing import Any
 
 from pytest_flux.embedded.bindings import library
 from pytest_flux.embedded.bindings.ffi import NULL, chars, ctype, fail, text
 from pytest_flux.embedded.bindings.library import F
 from pytest_flux.protocol.errors import ProtocolError
-from pytest_flux.protocol.hostlist import decode_hostlist, encode_hostlist
+from pytest_flux.protocol.hostlist import decode_hostlist, encode_hostlist, host_order
 
-_NUMBERED = re.compile(r"(.*?)([0-9]*)", re.DOTALL)
 _NOT_IN_NAMES = frozenset(",[]\t ")
 
 
@@ -34,34 +31,6 @@ lib = library.hostlist
 def function(signature: str) -> Callable[[F], F]:
     """A decorator that adds a function to this library."""
     return library.function(signature, lib)
-
-
-def _compare(one: str, other: str) -> int:
-    """Compare two host names as flux-core does: by prefix, then by number.
-
-    Numbers that cannot be in the same range, such as 01 and 001, are compared by their number of digits.
-    """
-    prefix, digits = _split(one)
-    other_prefix, other_digits = _split(other)
-    if prefix != other_prefix:
-        return -1 if prefix < other_prefix else 1
-    if not digits or not other_digits:
-        return len(digits) - len(other_digits)
-    number, other_number = int(digits), int(other_digits)
-    width, other_width = len(digits), len(other_digits)
-    padded = _zeros(number, width) != _zeros(number, other_width)
-    other_padded = _zeros(other_number, other_width) != _zeros(other_number, width)
-    return width - other_width if padded and other_padded else number - other_number
-
-
-def _split(name: str) -> tuple[str, str]:
-    match = _NUMBERED.fullmatch(name)
-    assert match is not None
-    return match[1], match[2]
-
-
-def _zeros(number: int, width: int) -> int:
-    return max(width - len(str(number)), 0)
 
 
 def _decode(value: Any) -> list[str] | None:
@@ -166,13 +135,13 @@ def hostlist_count(hl: Any) -> int:
 @function("struct hostlist * -> void")
 def hostlist_sort(hl: Hostlist) -> None:
     """Sort a list: hostlist.h."""
-    hl.hosts.sort(key=cmp_to_key(_compare))
+    hl.hosts.sort(key=host_order)
 
 
 @function("struct hostlist * -> void")
 def hostlist_uniq(hl: Hostlist) -> None:
     """Sort a list, and remove duplicates: hostlist.h."""
-    hl.hosts = sorted(dict.fromkeys(hl.hosts), key=cmp_to_key(_compare))
+    hl.hosts = sorted(dict.fromkeys(hl.hosts), key=host_order)
 
 
 @function("struct hostlist * -> char *")
