@@ -45,7 +45,6 @@ EMOJI = (
 
 
 _DIGITS = "123456789ABCDEFGHJKLMNPQRSTUVWXYZabcdefghijkmnopqrstuvwxyz"
-_VALUES = {digit: value for value, digit in enumerate(_DIGITS)}
 _MAX_F58 = 12
 _MAX_EMOJI = 7
 _MAX = 2**64 - 1
@@ -76,17 +75,17 @@ def write_ascii(is_ascii: bool) -> None:
 
 def f58(fluid: int) -> str:
     """The form that people see: ``ƒ`` (or ``f``, see :func:`write_ascii`) and base58 digits without leading zeros."""
-    return _SIGNS[0] + _base58(fluid)
+    return _SIGNS[0] + _encode_digits(fluid, _DIGITS)
 
 
 def f58plain(fluid: int) -> str:
     """F58 that begins with ``f``, for places that take ASCII only."""
-    return "f" + _base58(fluid)
+    return "f" + _encode_digits(fluid, _DIGITS)
 
 
 def f58_for(fluid: int, environ: Mapping[str, str]) -> str:
     """F58 as a program with this environment prints it: with ``ƒ``, unless :func:`wants_ascii` says otherwise."""
-    return f58plain(fluid) if wants_ascii(environ) else "ƒ" + _base58(fluid)
+    return f58plain(fluid) if wants_ascii(environ) else "ƒ" + _encode_digits(fluid, _DIGITS)
 
 
 def wants_ascii(environ: Mapping[str, str]) -> bool:
@@ -100,12 +99,12 @@ def wants_ascii(environ: Mapping[str, str]) -> bool:
     return not has_utf8 or "FLUX_F58_FORCE_ASCII" in environ
 
 
-def _base58(fluid: int) -> str:
+def _encode_digits(fluid: int, alphabet: str) -> str:
     fluid, digits = _checked(fluid), ""
     while fluid:
-        fluid, rest = divmod(fluid, 58)
-        digits = _DIGITS[rest] + digits
-    return digits or "1"
+        fluid, rest = divmod(fluid, len(alphabet))
+        digits = alphabet[rest] + digits
+    return digits or alphabet[0]
 
 
 def dothex(fluid: int) -> str:
@@ -124,11 +123,7 @@ _job_directories: Cache[int, str] = Cache(lambda fluid: "job." + dothex(fluid), 
 
 def emoji(fluid: int) -> str:
     """Encode a FLUID in base 576, with emoji as digits (RFC 19, "FLUID Emoji Encoding")."""
-    fluid, text = _checked(fluid), ""
-    while fluid:
-        fluid, rest = divmod(fluid, len(EMOJI))
-        text = EMOJI[rest] + text
-    return text or EMOJI[0]
+    return _encode_digits(fluid, EMOJI)
 
 
 def words(fluid: int) -> str:
@@ -170,9 +165,9 @@ def parse_fluid(text: str | int) -> int:
         if "-" in stripped:
             return _parse_words(stripped)
         if stripped[:1] in ("ƒ", "f"):
-            return _parse_f58(stripped[1:])
+            return _parse_digits(stripped[1:], _DIGITS, _MAX_F58)
         if stripped[:1] > "\uffff":
-            return _parse_emoji(stripped.rstrip(_SPACE))
+            return _parse_digits(stripped.rstrip(_SPACE), EMOJI, _MAX_EMOJI)
         return _parse_integer(stripped.rstrip(_SPACE))
     except _NoWords:
         raise
@@ -197,22 +192,12 @@ def _parse_dothex(text: str) -> int:
     return fluid
 
 
-def _parse_f58(digits: str) -> int:
-    if not 0 < len(digits) <= _MAX_F58:
+def _parse_digits(digits: str, alphabet: str, longest: int) -> int:
+    if not 0 < len(digits) <= longest:
         raise ValueError
     fluid = 0
     for digit in digits:
-        fluid = fluid * 58 + _VALUES[digit]
-    return _checked(fluid)
-
-
-def _parse_emoji(text: str) -> int:
-
-    if len(text) > _MAX_EMOJI:
-        raise ValueError
-    fluid = 0
-    for digit in text:
-        fluid = fluid * len(EMOJI) + EMOJI.index(digit)
+        fluid = fluid * len(alphabet) + alphabet.index(digit)
     return _checked(fluid)
 
 
