@@ -91,22 +91,21 @@ class ResourcePool:
             if rank in self._down:
                 self._down.remove(rank)
                 self._down_ranks = None
-                self._enter(rank)
+                self._insert(_key(self._free[rank]), [rank])
 
     def mark_down(self, ranks: Iterable[int]) -> None:
         """Stop these ranks from being chosen."""
         for rank in ranks:
             if rank in self._free and rank not in self._down:
-                self._leave(rank)
+                self._remove(_key(self._free[rank]), [rank])
                 self._down.add(rank)
                 self._down_ranks = None
 
     def shrink(self, ranks: Iterable[int]) -> None:
         """Remove these ranks for good, so that no job waits for them."""
         gone = [rank for rank in ranks if rank in self._free]
+        self.mark_down(gone)
         for rank in gone:
-            if rank not in self._down:
-                self._leave(rank)
             self._down.discard(rank)
             del self._free[rank]
         if gone:
@@ -163,8 +162,7 @@ class ResourcePool:
 
     def free_all(self) -> None:
         """Mark everything as free."""
-        for group in self.resources.groups:
-            self._change(group.ranks, group.cores, group.gpus, are_free=True)
+        self.give_back(self.resources)
 
     def _change(self, ranks: list[int], cores: int, gpus: int, *, are_free: bool) -> None:
         """Mark these cores and gpus of each rank as free or allocated. The ranks must ascend.
@@ -190,12 +188,12 @@ class ResourcePool:
 
     def _move(self, ranks: list[int], before: tuple[int, int], after: tuple[int, int]) -> None:
         if ranks and before != after:
-            self.free_cores += (after[0] - before[0]) * len(ranks)
             self._remove(before, ranks)
             self._insert(after, ranks)
 
     def _insert(self, key: tuple[int, int], ranks: list[int]) -> None:
         """Put ranks, which ascend, into a bucket."""
+        self.free_cores += key[0] * len(ranks)
         bucket = self._buckets.setdefault(key, [])
         first = bisect_left(bucket, ranks[0])
         if first == len(bucket) or bucket[first] > ranks[-1]:
@@ -210,6 +208,7 @@ class ResourcePool:
 
     def _remove(self, key: tuple[int, int], ranks: list[int]) -> None:
         """Remove ranks, which ascend, from a bucket."""
+        self.free_cores -= key[0] * len(ranks)
         bucket = self._buckets[key]
         if len(bucket) == len(ranks):
             del self._buckets[key]
@@ -223,16 +222,6 @@ class ResourcePool:
         else:
             gone = frozenset(ranks)
             bucket[:] = [rank for rank in bucket if rank not in gone]
-
-    def _enter(self, rank: int) -> None:
-        key = _key(self._free[rank])
-        self.free_cores += key[0]
-        self._insert(key, [rank])
-
-    def _leave(self, rank: int) -> None:
-        key = _key(self._free[rank])
-        self.free_cores -= key[0]
-        self._remove(key, [rank])
 
     # -- choosing
 

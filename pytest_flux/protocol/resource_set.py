@@ -7,6 +7,7 @@ an enclosing instance.
 
 from __future__ import annotations
 
+from pytest_flux.protocol.containers import Cache
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.hostlist import HostRange, decode_host_ranges, encode_hostlist, expand
 from pytest_flux.protocol.idset import decode_idset, decode_ranges, encode_idset
@@ -22,7 +23,7 @@ if TYPE_CHECKING:
 _UNFIT = frozenset("!&'\"^`|()")
 """Characters that a property's name may not contain (RFC 20, "R Format", properties)."""
 
-_MASK_TEXTS: dict[int, str] = {}
+_MASK_TEXTS: Cache[int, str] = Cache(lambda mask: encode_idset(ids_of(mask)), 4096)
 _SINGLE_NODES: dict[str, dict[int, Node]] = {}
 _MAX_SINGLE_NODES, _MAX_KEY = 256, 200
 _FEW_PROPERTIES = 16
@@ -68,12 +69,7 @@ def ids_of(mask: int) -> list[int]:
 
 def text_of(mask: int) -> str:
     """The idset for a bit mask."""
-    text = _MASK_TEXTS.get(mask)
-    if text is None:
-        if len(_MASK_TEXTS) > 4096:
-            _MASK_TEXTS.clear()
-        text = _MASK_TEXTS[mask] = encode_idset(ids_of(mask))
-    return text
+    return _MASK_TEXTS[mask]
 
 
 def children_text(cores: int, gpus: int) -> str:
