@@ -129,15 +129,6 @@ class Taskmap:
             raise ProtocolError("no such node in the task map", str(node))
         return tasks
 
-    def append(self, nodeid: int, nnodes: int, ppn: int) -> Taskmap:
-        """A map with ``ppn`` more tasks on each of ``nnodes`` nodes, compacted by flux-core's rules.
-
-        Only the last block of this map may change. Raises ProtocolError for a number out of range.
-        """
-        blocks = list(self._blocks)
-        _append(blocks, Block(nodeid, nnodes, ppn))
-        return Taskmap(blocks)
-
     def encode_json(self) -> str:
         """The array of RFC 34, without spaces."""
         return str([list(block) for block in self._blocks]).replace(" ", "")

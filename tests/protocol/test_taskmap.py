@@ -249,15 +249,13 @@ def test_equal_maps_are_one_in_a_set() -> None:
     ],
 )
 def test_append(before: str, added: tuple[int, int, int], after: str) -> None:
-    taskmap = decode_taskmap(before)
-    assert taskmap.append(*added).encode_json() == after
-    assert taskmap.encode_json() == before
+    assert Taskmap.compact([*decode_taskmap(before).blocks, Block(*added)]).encode_json() == after
 
 
 @pytest.mark.parametrize("added", [(-1, 1, 1), (0, 0, 1), (0, 1, 0), (2**31, 1, 1)])
 def test_append_refuses_numbers_out_of_range(added: tuple[int, int, int]) -> None:
     with pytest.raises(ProtocolError, match="invalid entry"):
-        Taskmap().append(*added)
+        Taskmap.compact([Block(*added)])
 
 
 def test_a_hostile_map_is_not_expanded() -> None:
@@ -288,17 +286,13 @@ def test_lookups_do_as_the_rfc_says(parts: list[Block]) -> None:
 
 @given(appended)
 def test_append_loses_no_task(steps: list[tuple[int, int, int]]) -> None:
-    taskmap = Taskmap()
-    for step in steps:
-        taskmap = taskmap.append(*step)
+    taskmap = Taskmap.compact(Block(*step) for step in steps)
     assert nodes(taskmap) == expand([Block(*step) for step in steps])
 
 
 @given(appended)
 def test_round_trip_of_what_was_appended(steps: list[tuple[int, int, int]]) -> None:
-    taskmap = Taskmap()
-    for step in steps:
-        taskmap = taskmap.append(*step)
+    taskmap = Taskmap.compact(Block(*step) for step in steps)
     assert decode_taskmap(taskmap.encode_json()) == decode_taskmap(taskmap.encode_wrapped()) == taskmap
     # Decoding the PMI form puts blocks together that appending tasks bit by bit leaves apart.
     assert nodes(decode_taskmap(taskmap.encode_pmi())) == nodes(taskmap)
