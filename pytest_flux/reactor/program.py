@@ -134,12 +134,12 @@ def spawn(
             for kind, soft in limits:
                 before = resource.getrlimit(kind)
                 resource.setrlimit(kind, (soft, before[1]))
-                restore.append(_later(resource.setrlimit, kind, before))
+                restore.append(partial(resource.setrlimit, kind, before))
             limits = ()
         for target, source in streams.items():
             if source == target:
                 os.set_inheritable(source, True)
-                restore.append(_later(os.set_inheritable, source, False))
+                restore.append(partial(os.set_inheritable, source, False))
         return _execute(path, program, streams, limits, replacement(path))
     finally:
         for undo in reversed(restore):
@@ -207,10 +207,6 @@ def _execute(
         if error.errno != errno.ENOEXEC or not program.to_sh:
             raise
     return start("/bin/sh", ["sh", path, *program.argv[1:]])
-
-
-def _later(function: Callable[..., None], *arguments: object) -> Callable[[], None]:
-    return lambda: function(*arguments)
 
 
 def _enter(directory: str) -> Callable[[], None]:

@@ -42,7 +42,7 @@ import math
 from collections import deque
 from collections.abc import Callable
 
-from pytest_flux.reactor.clock import Clock, Timer, Timers
+from pytest_flux.reactor.clock import Clock, Timer
 from pytest_flux.system.optional_features import epoll
 from pytest_flux.system.unpatched import os, select, signal, time
 
@@ -97,7 +97,7 @@ class Reactor:
         self._callbacks: dict[int, list[Callback | None]] = {}
         self._outputs: dict[int, Callback] = {}
         self._poll_outputs: Any = None
-        self._timers = Timers()
+        self._real_clock = Clock()
         self._soon: deque[Callback] = deque()
         self._batched: deque[Timer] = deque()
         self._is_idle = True
@@ -202,23 +202,14 @@ class Reactor:
     def _timeout(self) -> float | None:
         if self._soon or not self._is_idle:
             return 0
-        due, wait = self._timers.due(), self.clock.wait()
-        if due is not None:
-            left = max(0.0, due - self.monotonic())
+        left, wait = self._real_clock.wait(), self.clock.wait()
+        if left is not None:
             wait = left if wait is None else min(wait, left)
         return None if wait is None else min(wait, _MAX_TIMEOUT)
 
     def _run_timers(self) -> bool:
         has_run = self.clock.run_due(self.call)
-        if not self._timers:
-            return has_run
-        now = self.monotonic()
-        while (timer := self._timers.take(now)) is not None:
-            callback, timer.callback = timer.callback, None
-            if callback is not None:
-                has_run = True
-                self.call(callback)
-        return has_run
+        return self._real_clock.run_due(self.call) or has_run
 
     def _note_idle(self, *, is_idle: bool) -> None:
         """If there is nothing else to do, run batched work. If there is no batched work, call ``on_idle``."""
@@ -243,7 +234,7 @@ class Reactor:
 
     def call_later(self, delay: float, callback: Callback) -> Timer:
         """Call back after ``delay`` seconds of real time, unless the timer is cancelled."""
-        return self._timers.add(Timer(self.monotonic() + delay, callback))
+        return self._real_clock.call_later(delay, callback)
 
     def batch(self, delay: float, callback: Callback) -> Timer:
         """Call back after ``delay`` seconds, in order to gather work that can be done together.
