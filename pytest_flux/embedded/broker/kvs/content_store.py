@@ -173,9 +173,6 @@ class ContentStore:
         except OSError as error:
             self._is_backed = False
             raise FluxError(error.errno or errno.EIO) from None
-        except FluxError:
-            self._is_backed = False
-            raise
         self._flush_in_background()
 
     def detach(self) -> bool:

@@ -68,10 +68,7 @@ class _Chunk:
     def weight(self) -> int:
         """The number of entries, plus the number of blobs that the entries refer to."""
         if not self._weight:
-            self._weight = len(self.entries)
-            for entry in self.entries.values():
-                if entry.type == VALREF:
-                    self._weight += len(entry.data)
+            self._weight = _weight_of(self.entries)
         return self._weight
 
 
@@ -105,9 +102,6 @@ class Entries(Mapping[str, TreeObject]):
     def get(self, name: str, default: Any = None) -> Any:  # noqa: ANN401 - as Mapping has it
         """The entry with this name; ``default`` if there is none."""
         return self.chunks[self.place(name)].entries.get(name, default) if self.chunks else default
-
-    def __contains__(self, name: object) -> bool:
-        return isinstance(name, str) and self.get(name) is not None
 
     def __iter__(self) -> Iterator[str]:
         for chunk in self.chunks:
@@ -147,8 +141,12 @@ def weight(directory: TreeObject) -> int:
     if isinstance(directory, Directory):
         entries: Entries = directory.data
         return _EMPTY_WEIGHT + sum([chunk.weight for chunk in entries.chunks])
-    size = _EMPTY_WEIGHT + len(directory.data)
-    for entry in directory.data.values():
+    return _EMPTY_WEIGHT + _weight_of(directory.data)
+
+
+def _weight_of(entries: dict[str, TreeObject]) -> int:
+    size = len(entries)
+    for entry in entries.values():
         if entry.type == VALREF:
             size += len(entry.data)
     return size
@@ -166,9 +164,9 @@ class Directory(TreeObject):
         self._states: list[tuple[int, Any]] = [] if states is None else states
 
     @classmethod
-    def of(cls, entries: Mapping[str, TreeObject]) -> Directory:
+    def of(cls, entries: dict[str, TreeObject]) -> Directory:
         """A directory with these entries."""
-        return cls(entries if isinstance(entries, Entries) else Entries(_chunks(dict(entries))))
+        return cls(Entries(_chunks(entries)))
 
     @property
     def is_large(self) -> bool:
@@ -180,7 +178,7 @@ class Directory(TreeObject):
         entries: Entries = self.data
         if not entries.chunks:
             added = {name: entry for name, entry in changes.items() if entry is not None}
-            return Directory(Entries(_chunks(added)))
+            return Directory.of(added)
         by_chunk: dict[int, dict[str, TreeObject | None]] = {}
         for name, entry in changes.items():
             by_chunk.setdefault(entries.place(name), {})[name] = entry
@@ -197,10 +195,6 @@ class Directory(TreeObject):
     def encode(self) -> bytes:
         """The canonical encoding."""
         return _HEAD + b",".join([chunk.encoded for chunk in self.data.chunks]) + _TAIL
-
-    def json(self) -> dict[str, Any]:
-        """The object as JSON."""
-        return {"ver": 1, "type": DIR, "data": {name: entry.json() for name, entry in self.data.items()}}
 
     def digest(self, hash_name: str) -> bytes:
         """The hash of the encoding."""

@@ -54,19 +54,17 @@ from pytest_flux.protocol.treeobj import TreeObject, normalize_key
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
+    from collections.abc import Callable, Iterator, Sequence
     from typing import Any
 
     from pytest_flux.embedded.broker.core.log import BrokerLog
     from pytest_flux.embedded.broker.core.router import Router
     from pytest_flux.embedded.broker.kvs.content_store import ContentStore
+    from pytest_flux.reactor.clock import Timer
     from pytest_flux.reactor.reactor import Reactor
 
     Publish = Callable[[str, bytes], None]
     Json = Any
-    from collections.abc import Callable, Iterator
-
-    from pytest_flux.reactor.clock import Timer
 
 # Limits for appending. The broker's services often append small pieces to event logs and output. Each time, the list
 # of all parts of the value is written again, so many small pieces are expensive.

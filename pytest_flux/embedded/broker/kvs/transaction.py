@@ -10,7 +10,7 @@ import errno
 import math
 
 from pytest_flux.embedded.broker.kvs.directory import changed
-from pytest_flux.embedded.broker.kvs.tree import ENOTRECOVERABLE
+from pytest_flux.embedded.broker.kvs.tree import only_ref
 from pytest_flux.protocol import treeobj
 from pytest_flux.protocol.blobref import MAX_STRING_SIZE
 from pytest_flux.protocol.errors import FluxError, ProtocolError
@@ -191,9 +191,7 @@ class Change:
             return None
         if entry.type == DIR:
             return self._enter(draft, name, _inline(entry))
-        if len(entry.data) != 1:
-            raise FluxError(ENOTRECOVERABLE)
-        ref: str = entry.data[0]
+        ref = only_ref(entry)
         return self._enter(draft, name, _Draft(self._tree.directory(ref), ref))
 
     @staticmethod

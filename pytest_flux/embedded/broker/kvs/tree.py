@@ -193,14 +193,10 @@ class Lookup(NamedTuple):
         entry = self._walk(self.root, key, flags & (READLINK | TREEOBJ), 0)
         if entry is None or flags & TREEOBJ:
             return entry
+        if flags & READLINK and entry.type != SYMLINK:
+            raise FluxError(errno.EINVAL)
         if entry.type in (DIR, DIRREF):
             return self._read_directory(entry, flags)
-        if entry.type == SYMLINK:
-            if flags & READDIR:
-                raise FluxError(errno.ENOTDIR)
-            return entry
-        if flags & READLINK:
-            raise FluxError(errno.EINVAL)
         if flags & READDIR:
             raise FluxError(errno.ENOTDIR)
         return self.tree.resolved(entry)
@@ -213,11 +209,9 @@ class Lookup(NamedTuple):
         return self.tree.directory(self.root, is_root=True)
 
     def _read_directory(self, entry: TreeObject, flags: int) -> TreeObject:
-        if flags & READLINK:
-            raise FluxError(errno.EINVAL)
         if not flags & READDIR:
             raise FluxError(errno.EISDIR)
-        return entry if entry.type == DIR else self.tree.directory(_only_ref(entry))
+        return entry if entry.type == DIR else self.tree.directory(only_ref(entry))
 
     def _walk(self, root: str, path: str, keep_link: int, links: int) -> TreeObject | None:
         """Find the entry at ``path`` below ``root``. Follow a link at the end of the path unless ``keep_link``."""
@@ -227,7 +221,7 @@ class Lookup(NamedTuple):
             if entry.type in (VAL, VALREF):
                 return None
             if entry.type == DIRREF:
-                found = self.tree.directory(_only_ref(entry), is_root=index == 0 and links == 0).data.get(name)
+                found = self.tree.directory(only_ref(entry), is_root=index == 0 and links == 0).data.get(name)
             elif entry.type == DIR:
                 found = entry.data.get(name)
             else:
@@ -251,7 +245,8 @@ class Lookup(NamedTuple):
         return self._walk(root, target, 0, links)
 
 
-def _only_ref(entry: TreeObject) -> str:
+def only_ref(entry: TreeObject) -> str:
+    """The blobref of a dirref. FluxError ENOTRECOVERABLE if it has several."""
     if len(entry.data) != 1:
         raise FluxError(ENOTRECOVERABLE)
     ref: str = entry.data[0]
