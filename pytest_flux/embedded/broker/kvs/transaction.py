@@ -77,25 +77,16 @@ def _entries(entry: TreeObject) -> int:
     return len(entry.data) + sum(map(_entries, entry.data.values())) if entry.type == DIR else 0
 
 
-class Transaction:
+class Transaction(NamedTuple):
     """Operations that are carried out together, or not at all.
 
     ``done`` is called with three arguments: the error or None, and the blobref and sequence number of the new root.
     """
 
-    __slots__ = ("done", "flags", "name", "ops")
-
-    def __init__(
-        self,
-        name: str,
-        ops: list[Op],
-        flags: int = 0,
-        done: Callable[[FluxError | None, str, int], None] | None = None,
-    ) -> None:
-        self.name = name
-        self.ops = ops
-        self.flags = flags
-        self.done = done
+    name: str
+    ops: list[Op]
+    flags: int = 0
+    done: Callable[[FluxError | None, str, int], None] | None = None
 
     def merges_with(self, other: Transaction) -> bool:
         """Whether two transactions may become one new root. The flags NO_MERGE and SYNC forbid it (RFC 11)."""

@@ -159,14 +159,11 @@ WATCH_INITIAL_SENTINEL = 1024
 _MAX_LINKS = 10
 
 
-class Credentials:
+class Credentials(NamedTuple):
     """The sender of a request: the user id, and the roles."""
 
-    __slots__ = ("rolemask", "userid")
-
-    def __init__(self, userid: int, rolemask: int) -> None:
-        self.userid = userid
-        self.rolemask = rolemask
+    userid: int
+    rolemask: int
 
     def check(self, owner: int) -> None:
         """Raise FluxError EPERM unless the sender is the instance owner, or a guest who owns the namespace."""
