@@ -108,12 +108,8 @@ def main(argv: Sequence[str] | None = None, lifeline: Lifeline | None = None) ->
     attributes = Attributes()
     try:
         take_settings(attributes, options)
-    except StartError as error:
-        print(f"flux-broker: {error}", file=sys.stderr)
-        return 1
-    try:
         clock = _make_clock(attributes)
-    except ValueError as error:
+    except (StartError, ValueError) as error:
         print(f"flux-broker: {error}", file=sys.stderr)
         return 1
     log = BrokerLog(attributes, clock=clock)

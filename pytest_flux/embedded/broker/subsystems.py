@@ -15,7 +15,7 @@ import os
 from collections.abc import Callable, Mapping
 
 from pytest_flux.embedded.broker import races
-from pytest_flux.embedded.broker.boot.recovery import discards_changes, is_recovery, place
+from pytest_flux.embedded.broker.boot.recovery import discards_changes, is_recovery, place, restore
 from pytest_flux.embedded.broker.core import defaults
 from pytest_flux.embedded.broker.modules.table import Arguments, ModuleConfig, Modules
 from pytest_flux.protocol.blobref import DIGEST_SIZES
@@ -374,8 +374,6 @@ class Subsystems:
         if self._router.rank > 0 or self.modules.is_explicit:
             return
         if "content.restore" in attributes:
-            from pytest_flux.embedded.broker.boot.recovery import restore
-
             restore(attributes, self._log)
         directory, volatile = place(attributes)
         database = f"{directory}/content.sqlite"

@@ -76,16 +76,10 @@ class Boot:
     def get(self, key: str) -> str | None:
         """The value of ``key``; None if it does not exist. Raises BootError if the PMI server is gone."""
         try:
-            return self._lookup(key)
-        except Refused:
-            return None
-
-    def _lookup(self, key: str) -> str:
-        try:
             value = self._store.get(key)
         except Refused as error:
             self._note(f"get key={key}: {error}")
-            raise
+            return None
         except BootError as error:
             self._fail(f"get key={key}", error)
         self._note(f"get key={key} value={value}: success")

@@ -29,25 +29,14 @@ class Store(Protocol):
     All methods raise Refused if the server answers with an error code, and BootError if the server is gone.
     """
 
-    @property
-    def method(self) -> str:
-        """The name of the bootstrap method."""
-
-    @property
-    def name(self) -> str:
-        """The name that the server gives the store."""
-
-    @property
-    def rank(self) -> int:
-        """The rank of this broker."""
-
-    @property
-    def size(self) -> int:
-        """The number of brokers."""
-
-    @property
-    def hosts(self) -> Sequence[Mapping[str, str]]:
-        """The configured brokers, in the order of ranks: ``{host, bind?, connect?, parent?}``."""
+    method: str
+    """The name of the bootstrap method."""
+    name: str
+    """The name that the server gives the store."""
+    rank: int
+    size: int
+    hosts: Sequence[Mapping[str, str]]
+    """The configured brokers, in the order of ranks: ``{host, bind?, connect?, parent?}``."""
 
     def initialize(self) -> None:
         """Begin the conversation."""

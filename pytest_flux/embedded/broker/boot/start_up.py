@@ -47,12 +47,10 @@ def take_settings(attributes: Attributes, options: Options) -> None:
     verbose = options.integer("verbose", 0)
     attributes.has_fake_nodes = fake_node.HOST in os.environ
     os.environ.pop(fake_node.RANK, None)
-    if "hostname" not in attributes:
-        attributes.set("hostname", os.environ.get(fake_node.HOST) or gethostname())
-    if verbose and "log-stderr-mode" not in attributes:
-        attributes.set("log-stderr-mode", "local")
-    if "log-stderr-level" not in attributes:
-        attributes.set("log-stderr-level", str({0: LOG_ERR, 1: LOG_INFO}.get(verbose, LOG_DEBUG)))
+    attributes.setdefault("hostname", os.environ.get(fake_node.HOST) or gethostname())
+    if verbose:
+        attributes.setdefault("log-stderr-mode", "local")
+    attributes.setdefault("log-stderr-level", str({0: LOG_ERR, 1: LOG_INFO}.get(verbose, LOG_DEBUG)))
 
 
 def configure(attributes: Attributes, options: Options) -> dict[str, Any]:
