@@ -124,14 +124,6 @@ _FAMILIES = {
 _INTEGER = r"[ \t\n\v\f\r]*([+-]?)0*([0-9]{1,19})"
 
 
-def registered_flags(name: str) -> int | None:
-    """The flags of an attribute; None if no attribute can have this name."""
-    flags = _REGISTERED.get(name)
-    if flags is None:
-        flags = next((flags for start, flags in _FAMILIES.items() if name.startswith(start)), None)
-    return flags
-
-
 class Attributes:
     """The attributes of one broker. Errors are FluxError, with Flux's text if Flux has one.
 
@@ -161,7 +153,9 @@ class Attributes:
 
     def flags(self, name: str) -> int:
         """The flags of ``name``. Raises FluxError(ENOENT) if no attribute can have this name."""
-        flags = registered_flags(name)
+        flags = _REGISTERED.get(name)
+        if flags is None:
+            flags = next((flags for start, flags in _FAMILIES.items() if name.startswith(start)), None)
         if flags is None:
             raise FluxError(errno.ENOENT, "unknown attribute")
         return flags

@@ -39,6 +39,8 @@ if TYPE_CHECKING:
     from typing import Final, TextIO
 
 _RING_SIZE: Final = 1024
+# Negative levels are valid: they hide all messages.
+_LEVELS: Final = range(-(2**31), LOG_DEBUG + 1)
 _INVALID: Final = os.strerror(errno.EINVAL)
 
 
@@ -76,12 +78,12 @@ class BrokerLog:
             # Only rank 0 writes a file; on other ranks the attribute is empty.
             attributes.delete("log-filename")
             attributes.set("log-filename", None)
-        self._level = self._register_level("log-level", LOG_DEBUG)
-        self._stderr_level = self._register_level("log-stderr-level", LOG_ERR)
-        self._forward_level = self._register_level("log-forward-level", LOG_ERR)
-        self._critical_level = self._register_level("log-critical-level", LOG_CRIT)
-        self._syslog_level = self._register_level("log-syslog-level", LOG_ERR)
-        ring_size = self._register_ring_size()
+        self._level = self._register_number("log-level", LOG_DEBUG)
+        self._stderr_level = self._register_number("log-stderr-level", LOG_ERR)
+        self._forward_level = self._register_number("log-forward-level", LOG_ERR)
+        self._critical_level = self._register_number("log-critical-level", LOG_CRIT)
+        self._syslog_level = self._register_number("log-syslog-level", LOG_ERR)
+        ring_size = self._register_number("log-ring-size", _RING_SIZE, range(2**63))
         use_syslog = self._register_syslog_enable()
         mode = attributes.setdefault("log-stderr-mode", "leader")
         if mode not in {"leader", "local"}:
@@ -183,10 +185,7 @@ class BrokerLog:
             self._file = None
 
     def _append_early(self, line: bytes, entry: LogEntry | None) -> None:
-        try:
-            level = self._attributes.integer("log-stderr-level")
-        except FluxError:
-            level = None
+        level = parse_integer(self._attributes.get("log-stderr-level"))
         # While the level is unset or invalid, print everything.
         if entry is None or level is None or level > LOG_DEBUG or entry.severity <= level:
             self._print(line, entry, local=self._attributes.get("log-stderr-mode") == "local")
@@ -207,20 +206,11 @@ class BrokerLog:
         if stream is not None:
             write_stream(stream, format_line(line, entry, local=local))
 
-    def _register_level(self, name: str, default: int) -> int:
-        self._attributes.setdefault(name, str(default))
-        level = self._attributes.integer(name)
-        # Negative levels are valid: they hide all messages.
-        if level is None or not -(2**31) <= level <= LOG_DEBUG:
+    def _register_number(self, name: str, default: int, valid: range = _LEVELS) -> int:
+        number = parse_integer(self._attributes.setdefault(name, str(default)))
+        if number is None or number not in valid:
             raise FluxError(errno.EINVAL, f"{name}: {_INVALID}")
-        return level
-
-    def _register_ring_size(self) -> int:
-        self._attributes.setdefault("log-ring-size", str(_RING_SIZE))
-        size = self._attributes.integer("log-ring-size")
-        if size is None or size < 0:
-            raise FluxError(errno.EINVAL, f"log-ring-size: {_INVALID}")
-        return size
+        return number
 
     def _register_syslog_enable(self) -> bool:
         enable = parse_integer(self._attributes.setdefault("log-syslog-enable", "0"))
