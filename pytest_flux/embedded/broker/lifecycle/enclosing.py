@@ -17,8 +17,6 @@ from pytest_flux.protocol.message import (
     FLAG_STREAMING,
     NODEID_ANY,
     REQUEST,
-    ROLE_NONE,
-    USERID_UNKNOWN,
     FrameDecoder,
     Message,
     encode_frame,
@@ -128,25 +126,14 @@ class Enclosing:
             self._receive(data)
         return self._resources
 
-    def close(self) -> None:
-        """Disconnect."""
-        self._stream.close()
-
     def _rpc(
         self, topic: str, payload: dict[str, Any], callback: Callable[[Message], None], *, streaming: bool = False
     ) -> None:
         matchtag = next(self._matchtags)
         self._callbacks[matchtag] = callback
+        flags = FLAG_STREAMING if streaming else 0
         message = Message(
-            REQUEST,
-            topic,
-            encode_json(payload),
-            flags=FLAG_STREAMING if streaming else 0,
-            userid=USERID_UNKNOWN,
-            rolemask=ROLE_NONE,
-            aux1=NODEID_ANY,
-            aux2=matchtag,
-            routes=[],
+            REQUEST, topic, encode_json(payload), flags=flags, aux1=NODEID_ANY, aux2=matchtag, routes=[]
         )
         self._stream.write(encode_frame(message))
 

@@ -78,7 +78,7 @@ class Quorum:
         self._reactor = reactor
         self._router = router
         self._attributes = attributes
-        self._broker_log = log
+        self._log = log
         self._groups = groups
         self._state = state
         self._post = post
@@ -95,7 +95,7 @@ class Quorum:
         if value in ("0", f"0-{size - 1}"):
             quorum = 1 if value == "0" else size
             if self._router.rank == 0:
-                self._log(LOG_ERR, f"warning: broker.quorum is now a size - assuming {quorum}")
+                self._log.write(LOG_ERR, f"warning: broker.quorum is now a size - assuming {quorum}")
             return quorum
         number = re.match(_NUMBER, value)
         if number is None or not 1 <= int(number[1]) <= size:
@@ -115,24 +115,24 @@ class Quorum:
             now = self._reactor.monotonic()
             if members and (reached or now - self._told > _QUIET):
                 self._told = now
-                self._log(LOG_INFO, f"online: {hosts(self._attributes, self._online)} (ranks {members})")
+                self._log.write(LOG_INFO, f"online: {hosts(self._attributes, self._online)} (ranks {members})")
             if reached:
                 self._reached()
         lost = before - self._online
         if lost and state in ("run", "cleanup"):
-            self._log(LOG_ERR, f"dead to Flux: {hosts(self._attributes, lost)} (rank {encode_idset(lost)})")
+            self._log.write(LOG_ERR, f"dead to Flux: {hosts(self._attributes, lost)} (rank {encode_idset(lost)})")
 
     def _reached(self) -> None:
         self._post("quorum-full")
         if self._warned:
-            self._log(LOG_ERR, "quorum reached")
+            self._log.write(LOG_ERR, "quorum reached")
             self._warned = False
 
     def _warn(self) -> None:
         if self._state() != "quorum":
             return
         missing = set(range(self._router.size)) - self._online
-        self._log(
+        self._log.write(
             LOG_ERR, f"quorum delayed: waiting for {hosts(self._attributes, missing)} (rank {encode_idset(missing)})"
         )
         self._warned = True
@@ -143,9 +143,6 @@ class Quorum:
         period = self._attributes.duration("broker.quorum-warn")
         if period > 0:
             self._reactor.call_later(period, self._warn)
-
-    def _log(self, severity: int, text: str) -> None:
-        self._broker_log.write(severity, text)
 
 
 # The states of a broker, and the events that lead from one to another (flux-core's state_machine.c).
@@ -264,7 +261,7 @@ class StateMachine:
         self._clock = reactor.clock
         self._router = router
         self._attributes = attributes
-        self._broker_log = log
+        self._log = log
         self._overlay = overlay
         self._runat = runat
         self._groups = groups
@@ -342,11 +339,11 @@ class StateMachine:
     def _apply(self, event: str) -> None:
         following = NEXT.get((self.state, event), self.state)
         if following == self.state:
-            self._log(LOG_DEBUG, f"{event}: ignored in {self.state}")
+            self._log.write(LOG_DEBUG, f"{event}: ignored in {self.state}")
             return
         # A virtual clock can be set back a little: see VirtualClock.follow.
         now = max(self._clock.monotonic(), self.since)
-        self._log(LOG_INFO, f"{event}: {self.state}->{following} {format_duration(now - self.since)}")
+        self._log.write(LOG_INFO, f"{event}: {self.state}->{following} {format_duration(now - self.since)}")
         self.state, self.since = following, now
         while self._timers:
             self._timers.pop().cancel()
@@ -450,11 +447,11 @@ class StateMachine:
     def _warn_shutdown(self) -> None:
         online = self._overlay.online
         names = f"{hosts(self._attributes, online)} (rank {encode_idset(online)})"
-        self._log(LOG_ERR, f"shutdown delayed: waiting for {len(online)} peers: {names}")
+        self._log.write(LOG_ERR, f"shutdown delayed: waiting for {len(online)} peers: {names}")
         self._after(self._attributes.duration("broker.shutdown-warn"), self._warn_shutdown)
 
     def _shutdown_timeout(self) -> None:
-        self._log(LOG_ERR, "shutdown timeout")
+        self._log.write(LOG_ERR, "shutdown timeout")
         self.post("children-complete")
 
     def _enter_finalize(self) -> None:
@@ -467,7 +464,7 @@ class StateMachine:
             self._overlay.part(lambda: self.post("goodbye"))
 
     def _goodbye_timeout(self) -> None:
-        self._log(LOG_ERR, f"goodbye timeout after {_GOODBYE_TIMEOUT:.1f}s")
+        self._log.write(LOG_ERR, f"goodbye timeout after {_GOODBYE_TIMEOUT:.1f}s")
         self.post("goodbye")
 
     def _enter_unload_builtins(self) -> None:
@@ -491,7 +488,7 @@ class StateMachine:
             # Apply the event immediately: if it were queued, other events could change the state first.
             self._apply(ABORTED[self.state])
         else:
-            self._log(LOG_INFO, f"ignored signal {signum} in {self.state}")
+            self._log.write(LOG_INFO, f"ignored signal {signum} in {self.state}")
 
     def shut_down(self) -> None:
         """Begin an orderly shutdown of the instance. ValueError, in Flux's words, if that is not possible."""
@@ -502,6 +499,3 @@ class StateMachine:
         self.exit_code = self._norestart() or self.exit_code
         if not self._runat.abort("rc2"):
             self.post("shutdown")
-
-    def _log(self, severity: int, text: str) -> None:
-        self._broker_log.write(severity, text)
