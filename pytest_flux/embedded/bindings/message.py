@@ -32,16 +32,6 @@ _TYPES = {REQUEST: "request", RESPONSE: "response", EVENT: "event", CONTROL: "co
 _STREAMING_FLAGS = FLAG_STREAMING | FLAG_NORESPONSE
 
 
-def payload_string(message: Message) -> bytes | None:
-    """The payload as a string, with its NUL. Raises OSError (EPROTO) if it is not a string."""
-    payload = message.payload
-    if not payload:
-        return None
-    if payload[-1]:
-        raise OSError(errno.EPROTO, "payload is not a string")
-    return payload
-
-
 def as_payload(value: Any) -> bytes | None:
     """The payload for a ``const char *``: the string with its NUL (RFC 3)."""
     if value is NULL or value is None:
@@ -56,12 +46,10 @@ def raw_payload(data: Any, size: int) -> bytes | None:
     return None if data is NULL or not size else bytes(data[:size])
 
 
-def request(topic: Any, payload: bytes | None) -> Message:
-    """A request to any rank. Raises OSError (EINVAL) without a topic."""
+def request(topic: Any, payload: bytes | None) -> Any:
+    """Make a request to any rank. Returns NULL, with errno set, if the topic is NULL."""
     name = text(topic)
-    if name is None:
-        raise OSError(errno.EINVAL, "a request needs a topic")
-    return Message(REQUEST, name, payload, aux1=NODEID_ANY, routes=[])
+    return fail(errno.EINVAL, NULL) if name is None else Message(REQUEST, name, payload, aux1=NODEID_ANY, routes=[])
 
 
 # -- making and copying
@@ -173,11 +161,9 @@ def flux_msg_set_payload(msg: Message, buf: Any, size: int) -> int:
 @function("flux_msg_t *, char ** -> int")
 def flux_msg_get_string(msg: Message, s: Any) -> int:
     """The payload as a string; NULL if there is none: message.h."""
-    try:
-        string = payload_string(msg)
-    except OSError:
+    if msg.payload and msg.payload[-1] != 0:
         return int(fail(errno.EPROTO))
-    s[0] = NULL if string is None else string
+    put(s, msg.payload or NULL)
     return 0
 
 
@@ -438,20 +424,13 @@ def flux_msg_route_string(msg: Message) -> Any:
 @function("char *, char * -> flux_msg_t *")
 def flux_request_encode(topic: Any, s: Any) -> Any:
     """Make a request: flux_request_encode(3)."""
-    payload = as_payload(s)
-    try:
-        return request(topic, payload)
-    except OSError as error:
-        return fail(error.errno or errno.EINVAL, NULL)
+    return request(topic, as_payload(s))
 
 
 @function("char *, void *, size_t -> flux_msg_t *")
 def flux_request_encode_raw(topic: Any, data: Any, size: int) -> Any:
     """Make a request with bytes: flux_request_encode(3)."""
-    try:
-        return request(topic, raw_payload(data, size))
-    except OSError as error:
-        return fail(error.errno or errno.EINVAL, NULL)
+    return request(topic, raw_payload(data, size))
 
 
 def _decode(msg: Any, type: int, topic: Any, s: Any) -> int:

@@ -7,11 +7,11 @@ from typing import Any
 
 from pytest_flux.embedded.bindings.constants import FLUX_NODEID_ANY, FLUX_NODEID_UPSTREAM
 from pytest_flux.embedded.bindings.dispatch import Dispatch, dispatch_of
-from pytest_flux.embedded.bindings.ffi import NULL, chars, fail, put, text
+from pytest_flux.embedded.bindings.ffi import NULL, chars, fail, put
 from pytest_flux.embedded.bindings.future import Call, Future
 from pytest_flux.embedded.bindings.handle import Handle, send
 from pytest_flux.embedded.bindings.library import function
-from pytest_flux.embedded.bindings.message import as_payload, payload_string, raw_payload
+from pytest_flux.embedded.bindings.message import as_payload, flux_msg_get_string, raw_payload, request
 from pytest_flux.protocol.json_value import compact, decode_json
 from pytest_flux.protocol.message import (
     FLAG_NORESPONSE,
@@ -119,9 +119,9 @@ def _wait_in_vain(timeout: float) -> int:
     return int(fail(errno.ETIMEDOUT))
 
 
-def call(handle: Any, message: Message, nodeid: int, flags: int) -> Any:
+def call(handle: Any, message: Any, nodeid: int, flags: int) -> Any:
     """Send a request. Returns the future of its response, or NULL with errno set."""
-    if not isinstance(handle, Handle) or flags & ~(NORESPONSE | STREAMING):
+    if message is NULL or not isinstance(handle, Handle) or flags & ~(NORESPONSE | STREAMING):
         return fail(errno.EINVAL, NULL)
     if nodeid == FLUX_NODEID_UPSTREAM:
         rank = get_attribute(handle, "rank")
@@ -197,21 +197,13 @@ def get_attribute(handle: Handle, name: str) -> str | None:
 @function("flux_t *, char *, char *, uint32_t, int -> flux_future_t *")
 def flux_rpc(h: Handle, topic: Any, s: Any, nodeid: int, flags: int) -> Any:
     """Send a request with a string: flux_rpc(3)."""
-    payload = as_payload(s)
-    name = text(topic)
-    if name is None:
-        return fail(errno.EINVAL, NULL)
-    return call(h, Message(REQUEST, name, payload, routes=[]), nodeid, flags)
+    return call(h, request(topic, as_payload(s)), nodeid, flags)
 
 
 @function("flux_t *, char *, void *, size_t, uint32_t, int -> flux_future_t *")
 def flux_rpc_raw(h: Handle, topic: Any, data: Any, size: int, nodeid: int, flags: int) -> Any:
     """Send a request with bytes: flux_rpc(3)."""
-    name = text(topic)
-    if name is None:
-        return fail(errno.EINVAL, NULL)
-    payload = raw_payload(data, size)
-    return call(h, Message(REQUEST, name, payload, routes=[]), nodeid, flags)
+    return call(h, request(topic, raw_payload(data, size)), nodeid, flags)
 
 
 @function("flux_t *, flux_msg_t *, uint32_t, int -> flux_future_t *")
@@ -228,12 +220,7 @@ def flux_rpc_get(f: Future, s: Any) -> int:
         return -1
     if message is NULL:
         return int(fail(errno.EINVAL))
-    try:
-        string = payload_string(message)
-    except OSError:
-        return int(fail(errno.EPROTO))
-    put(s, NULL if string is None else string)
-    return 0
+    return flux_msg_get_string(message, s)
 
 
 @function("flux_future_t *, void **, size_t * -> int")
