@@ -9,7 +9,7 @@ from typing import Any
 from pytest_flux.embedded.bindings.ffi import NULL, chars, fail, put, set_error, text
 from pytest_flux.embedded.bindings.handle import Handle
 from pytest_flux.embedded.bindings.library import core, function
-from pytest_flux.embedded.bindings.rpc import call_json, get_attribute, response_member
+from pytest_flux.embedded.bindings.rpc import call_json, consume, get_attribute, response_member
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.hostlist import decode_hostlist, encode_hostlist
 from pytest_flux.protocol.idset import decode_idset, encode_idset
@@ -96,10 +96,7 @@ def flux_get_size(h: Handle, size: Any) -> int:
 def flux_get_instance_starttime(h: Handle, starttime: Any) -> int:
     """When the instance began: flux_get_rank(3)."""
     future = call_json(h, "attr.get", {"name": "broker.starttime"}, 0)
-    if future is NULL:
-        return -1
-    value = response_member(future, "value")
-    future.destroy()
+    value = consume(future, response_member, "value")
     if value is None:
         return -1
     starttime[0] = float(value)

@@ -12,7 +12,7 @@ from pytest_flux.embedded.bindings.future import Future
 from pytest_flux.embedded.bindings.handle import Handle
 from pytest_flux.embedded.bindings.library import function
 from pytest_flux.embedded.bindings.message import as_payload, raw_payload
-from pytest_flux.embedded.bindings.rpc import call_json, response_member
+from pytest_flux.embedded.bindings.rpc import call_json, finish, put_member
 from pytest_flux.protocol.message import FLAG_PRIVATE
 
 
@@ -21,15 +21,6 @@ def _named(h: Handle, service: str, member: str, name: Any, flags: int = 0) -> A
     if value is None:
         return fail(errno.EINVAL, NULL)
     return call_json(h, service, {member: value}, FLUX_NODEID_ANY, flags)
-
-
-def _finish(future: Any) -> int:
-    """Wait for a future, then destroy it. Returns 0, or -1 with errno set."""
-    if future is NULL:
-        return -1
-    done = future.get() is not None
-    future.destroy()
-    return 0 if done else -1
 
 
 @function("flux_t *, char *, int -> flux_future_t *")
@@ -47,13 +38,13 @@ def flux_event_unsubscribe_ex(h: Handle, topic: Any, flags: int) -> Any:
 @function("flux_t *, char * -> int")
 def flux_event_subscribe(h: Handle, topic: Any) -> int:
     """Subscribe to events, and wait for the broker's answer: flux_event_subscribe(3)."""
-    return 0 if h.flags & FLUX_O_TEST_NOSUB else _finish(flux_event_subscribe_ex(h, topic, 0))
+    return 0 if h.flags & FLUX_O_TEST_NOSUB else finish(flux_event_subscribe_ex(h, topic, 0))
 
 
 @function("flux_t *, char * -> int")
 def flux_event_unsubscribe(h: Handle, topic: Any) -> int:
     """End a subscription to events, and wait for the broker's answer: flux_event_subscribe(3)."""
-    return 0 if h.flags & FLUX_O_TEST_NOSUB else _finish(flux_event_unsubscribe_ex(h, topic, 0))
+    return 0 if h.flags & FLUX_O_TEST_NOSUB else finish(flux_event_unsubscribe_ex(h, topic, 0))
 
 
 def _publish(h: Handle, topic: Any, flags: int, payload: bytes | None) -> Any:
@@ -81,11 +72,7 @@ def flux_event_publish_raw(h: Handle, topic: Any, flags: int, data: Any, size: i
 @function("flux_future_t *, int * -> int")
 def flux_event_publish_get_seq(f: Future, seq: Any) -> int:
     """The sequence number of an event: flux_event_publish(3)."""
-    value = response_member(f, "seq")
-    if value is None:
-        return -1
-    seq[0] = value
-    return 0
+    return put_member(f, "seq", seq)
 
 
 @function("flux_t *, char * -> flux_future_t *")

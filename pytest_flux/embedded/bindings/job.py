@@ -14,13 +14,15 @@ from pytest_flux.embedded.bindings.constants import (
     FLUX_NODEID_ANY,
 )
 from pytest_flux.embedded.bindings.ffi import NULL, chars, fail, ffi, put, set_error, text
-from pytest_flux.embedded.bindings.future import Future
+from pytest_flux.embedded.bindings.future import Future, flux_future_get
 from pytest_flux.embedded.bindings.handle import Handle
 from pytest_flux.embedded.bindings.library import function
 from pytest_flux.embedded.bindings.rpc import (
     NORESPONSE,
     STREAMING,
     call_json,
+    consume,
+    finish,
     flux_rpc_get,
     get_attribute,
     put_member,
@@ -309,11 +311,7 @@ def flux_job_event_watch_cancel(f: Future) -> int:
     if handle is None or f.rpc is None:
         return int(fail(errno.EINVAL))
     payload = {"matchtag": f.rpc.matchtag}
-    future = call_json(handle, "job-info.eventlog-watch-cancel", payload, FLUX_NODEID_ANY, NORESPONSE)
-    if future is NULL:
-        return -1
-    future.destroy()
-    return 0
+    return finish(call_json(handle, "job-info.eventlog-watch-cancel", payload, FLUX_NODEID_ANY, NORESPONSE))
 
 
 # -- results
@@ -385,11 +383,7 @@ def flux_job_result(h: Handle, id: int, flags: int) -> Any:
 @function("flux_future_t *, char ** -> int")
 def flux_job_result_get(f: Future, json_str: Any) -> int:
     """The result of a job: job.h."""
-    value = f.get()
-    if value is None:
-        return -1
-    put(json_str, value)
-    return 0
+    return flux_future_get(f, json_str)
 
 
 # -- lists
@@ -425,14 +419,14 @@ def _instance_time(h: Handle) -> float | None:
     if get_attribute(h, "clock.mode") is None:
         return followed_time().time() if ffi.errno == errno.ENOENT else None
     future = call_json(h, "clock.now", {}, 0)
-    now = None if future is NULL else response_member(future, "now")
+    now = consume(future, response_member, "now")
     return None if now is None else float(now)
 
 
 def _instance_expiration(h: Handle, errp: Any) -> float | None:
     """When the instance ends; 0 if never. After an error, return None, and set errno and an error text."""
     future = call_json(h, "resource.status", {}, 0)
-    answer = None if future is NULL else response_json(future)
+    answer = consume(future, response_json)
     if answer is None:
         set_error(errp, "failed to get instance expiration")
         return None

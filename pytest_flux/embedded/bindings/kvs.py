@@ -29,6 +29,8 @@ from pytest_flux.embedded.bindings.rpc import (
     NORESPONSE,
     STREAMING,
     call_json,
+    consume,
+    finish,
     get_attribute,
     put_member,
     response_json,
@@ -203,11 +205,7 @@ def flux_kvs_lookup_cancel(f: Future) -> int:
     if lookup is None or handle is None or f.rpc is None or not lookup.flags & _WATCH_SERVICE:
         return int(fail(errno.EINVAL))
     payload = {"matchtag": f.rpc.matchtag}
-    future = call_json(handle, "kvs-watch.cancel", payload, FLUX_NODEID_ANY, NORESPONSE)
-    if future is NULL:
-        return -1
-    future.destroy()
-    return 0
+    return finish(call_json(handle, "kvs-watch.cancel", payload, FLUX_NODEID_ANY, NORESPONSE))
 
 
 # -- directories
@@ -582,8 +580,4 @@ def flux_kvs_get_version(h: Handle, ns: Any, versionp: Any) -> int:
 def flux_kvs_wait_version(h: Handle, ns: Any, version: int) -> int:
     """Wait until the KVS has reached a version: flux_kvs_getroot(3)."""
     future = call_json(h, "kvs.wait-version", {"namespace": _namespace(ns), "rootseq": version})
-    if future is NULL:
-        return -1
-    answer = response_json(future)
-    future.destroy()
-    return -1 if answer is None else 0
+    return -1 if consume(future, response_json) is None else 0

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+from collections.abc import Callable
 from typing import Any
 
 from pytest_flux.embedded.bindings.constants import FLUX_NODEID_ANY, FLUX_NODEID_UPSTREAM
@@ -176,16 +177,26 @@ def response_member(future: Future, name: str) -> Any:
     return fail(errno.EPROTO, None) if found is None else found
 
 
+def consume(future: Any, read: Callable[..., Any], *arguments: str) -> Any:
+    """Return ``read(future, *arguments)`` and destroy the future; None, with errno set, if the request failed."""
+    if future is NULL:
+        return None
+    value = read(future, *arguments)
+    future.destroy()
+    return value
+
+
+def finish(future: Any) -> int:
+    """Wait for a future, then destroy it. Returns 0, or -1 with errno set."""
+    return -1 if consume(future, Future.get) is None else 0
+
+
 def get_attribute(handle: Handle, name: str) -> str | None:
     """The value of an attribute; None, with errno set, if there is none. Constant attributes are cached."""
     known = handle.aux.setdefault("attributes", {})
     if name in known:
         return str(known[name])
-    future = call_json(handle, "attr.get", {"name": name})
-    if future is NULL:
-        return None
-    answer = response_json(future)
-    future.destroy()
+    answer = consume(call_json(handle, "attr.get", {"name": name}), response_json)
     if answer is None:
         return None
     value = str(answer.get("value", ""))
