@@ -214,9 +214,6 @@ class FFI(threading.local):
     CData = object
     errno = 0
 
-    def __init__(self) -> None:
-        self.errno = 0
-
     def new(self, name: str, value: Any = None) -> Any:
         """Make a C value: an array as list or bytearray, a struct as :class:`Struct`."""
         zeros = _zeros.get(name)

@@ -373,22 +373,25 @@ def _errnum(future: Future) -> int:
     return outcome[0] if outcome is not None else 0
 
 
+def _bind(cb: Any, arg: Any) -> Callable[[Future], None]:
+    """Bind a C callback to its ``void *arg``."""
+    argument = Argument(arg)
+
+    def call(future: Future) -> None:
+        value = argument.get()
+        if value is not None:
+            cb(future, value)
+
+    return call
+
+
 # -- creating and waiting
 
 
 @function("flux_future_init_f *, void * -> flux_future_t *")
 def flux_future_create(cb: Any, arg: Any) -> Future:
     """Make a future: flux_future_create(3)."""
-    if cb is NULL:
-        return Future()
-    argument = Argument(arg)
-
-    def init(future: Future) -> None:
-        value = argument.get()
-        if value is not None:
-            cb(future, value)
-
-    return Future(init)
+    return Future(None if cb is NULL else _bind(cb, arg))
 
 
 @function("flux_future_t * -> void")
@@ -415,14 +418,7 @@ def flux_future_then(f: Future, timeout: float, cb: Any, arg: Any) -> int:
     """Call back when a future is fulfilled: flux_future_get(3)."""
     if cb is NULL or f.reactor is None:
         return int(fail(errno.EINVAL))
-    argument = Argument(arg)
-
-    def continuation(future: Future) -> None:
-        value = argument.get()
-        if value is not None:
-            cb(future, value)
-
-    f.then(continuation, timeout)
+    f.then(_bind(cb, arg), timeout)
     return 0
 
 

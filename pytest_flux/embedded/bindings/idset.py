@@ -94,17 +94,13 @@ def idset_encode(idset: Any, flags: int) -> Any:
 @function("char * -> struct idset *")
 def idset_decode(s: Any) -> Any:
     """Decode a set from text: idset_encode(3), RFC 22."""
-    return _decode(text(s), NULL)
+    return idset_decode_ex(s, -1, 0, 0, NULL)
 
 
 @function("char *, ssize_t, ssize_t, int, idset_error_t * -> struct idset *")
 def idset_decode_ex(s: Any, length: int, size: int, flags: int, error: Any) -> Any:
     """Decode a set from text; a failure also gives an error text: idset_encode(3)."""
     words = text(s if length < 0 or s is NULL else s[:length])
-    return _decode(words, error)
-
-
-def _decode(words: str | None, error: Any) -> Any:
     if words is None:
         set_error(error, "invalid argument")
         return fail(errno.EINVAL, NULL)
@@ -118,8 +114,7 @@ def _decode(words: str | None, error: Any) -> Any:
 @function("char *, ssize_t -> bool")
 def idset_decode_empty(s: Any, length: int) -> bool:
     """Whether a text stands for the empty set: idset_encode(3)."""
-    words = text(s if length < 0 or s is NULL else s[:length])
-    found = _decode(words, NULL)
+    found = idset_decode_ex(s, length, 0, 0, NULL)
     return found is not NULL and not found.ids
 
 

@@ -132,8 +132,6 @@ def _format(names: tuple[str, str] | None, fmt: Any) -> bytes:
     """A name in the form ``L`` (long), ``S`` (short), ``l`` (long, in lower case) or ``s`` (short, in lower case)."""
     form = (text(fmt) or "L")[:1]
     long, short = names or ("(unknown)", "?")
-    if names is None:
-        return chars(short if form in "sS" else long)
     return chars({"s": short.lower(), "S": short, "l": long.lower()}.get(form, long))
 
 

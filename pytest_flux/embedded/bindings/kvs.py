@@ -141,16 +141,13 @@ def flux_kvs_lookup_get_raw(f: Future, data: Any, size: Any) -> int:
     """The value of a key as bytes: flux_kvs_lookup(3)."""
     ffi.errno = 0
     found = _found(f)
-    if found is None:
-        if ffi.errno:
-            return -1
-        content: bytes | None = b""
-    else:
-        content = _value(found)
-        if content is None:
-            return -1
+    if found is None and ffi.errno:
+        return -1
+    content = b"" if found is None else _value(found)
+    if content is None:
+        return -1
     put(data, content or NULL)
-    put(size, len(content or b""))
+    put(size, len(content))
     return 0
 
 

@@ -39,7 +39,6 @@ _REASONS = {
     "flux_msg_fprint": "it prints to a C stream",
     "flux_msg_aux_": "use Python attributes instead",
     "flux_periodic_watcher_": "no Python file of the wheel uses it; a timer watcher repeats, too",
-    "flux_stat_watcher_": _UNUSED,
     "flux_future_and_then": "its callbacks are C functions; from Python, use FutureExt",
     "flux_future_or_then": "its callbacks are C functions; from Python, use FutureExt",
     "flux_future_continue": "its callbacks are C functions; from Python, use FutureExt",
@@ -51,9 +50,6 @@ _REASONS = {
     "flux_clr_msgcounters": "messages are not counted",
     "flux_match_": "it fills a struct that Python makes by ffi.new()",
     "flux_control_": "control messages pass between brokers only",
-    "flux_msg_": _UNUSED,
-    "idset_": _UNUSED,
-    "hostlist_": _UNUSED,
 }
 
 
@@ -61,7 +57,7 @@ def reason(name: str) -> str:
     """Why a function is missing."""
     if name.endswith(("pack", "pack_ex", "log_verror", "vlog", "llog", "asprintf", "set_prefix")):
         return _VARIADIC
-    for prefix, why in sorted(_REASONS.items(), key=lambda item: -len(item[0])):
+    for prefix, why in _REASONS.items():
         if name.startswith(prefix):
             return why
     return _UNUSED

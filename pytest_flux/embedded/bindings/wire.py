@@ -50,18 +50,10 @@ class Wire:
     """
 
     def __init__(self, uri: str) -> None:
-        self.messages: deque[Message] = deque()
-        self.error = 0
-        self._forgotten: dict[int, bool] = {}
-        self._crowd = _FEW
-        self._bell: tuple[select.epoll, int] | None = None
+        self._init_state()
         self._decoder = FrameDecoder()
         self._userid = int(os.environ.get("FLUX_HANDLE_USERID", USERID_UNKNOWN))
         self._rolemask = int(os.environ.get("FLUX_HANDLE_ROLEMASK", str(ROLE_NONE)), 0)
-        self.last_matchtag = 0
-        self.matchtags: set[int] = set()
-        self.turns = Turns()
-        self.reactor_thread = 0
         scheme, _, place = uri.partition("://")
         # fd://N is one end of a socket pair, which a broker hands to its module processes.
         self._socket = _Connection(fileno=int(place) if scheme == "fd" else connect(uri).detach())
@@ -77,6 +69,18 @@ class Wire:
         self._socket.setblocking(False)
         self._poll = select.poll()
         self._poll.register(self._socket, select.POLLIN)
+
+    def _init_state(self) -> None:
+        """Set the attributes that do not depend on a socket."""
+        self.messages: deque[Message] = deque()
+        self.error = 0
+        self._forgotten: dict[int, bool] = {}
+        self._crowd = _FEW
+        self._bell: tuple[select.epoll, int] | None = None
+        self.last_matchtag = 0
+        self.matchtags: set[int] = set()
+        self.turns = Turns()
+        self.reactor_thread = 0
 
     def fileno(self) -> int:
         """The descriptor of the connection."""
@@ -217,15 +221,7 @@ class LoopWire(Wire):
     """The connector ``loop``: every sent message is received by the sender."""
 
     def __init__(self) -> None:
-        self.messages = deque()
-        self.error = 0
-        self._forgotten = {}
-        self._crowd = _FEW
-        self._bell = None
-        self.last_matchtag = 0
-        self.matchtags = set()
-        self.turns = Turns()
-        self.reactor_thread = 0
+        self._init_state()
 
     def fileno(self) -> int:
         """Return -1, because there is no socket."""
