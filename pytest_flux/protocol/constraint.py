@@ -114,8 +114,9 @@ class _Compiler:
     def _hostlist(self, texts: list[str]) -> Matcher:
         ranges = []
         for text in texts:
-            ranges += decode_host_ranges(text)
-            self._values.spend(len(ranges))
+            found = decode_host_ranges(text)
+            self._values.spend(len(found))
+            ranges += found
         wanted = HostSet(ranges)
         if self._hosts is not None and (unknown := wanted.first_unknown(self._hosts)) is not None:
             raise ProtocolError(f"host constraint contains invalid hosts: host '{unknown[:200]}' not found")

@@ -130,3 +130,10 @@ def test_hostile_text(text: str) -> None:
     # Operators may be anything; otherwise it is a constraint.
     with suppress(ProtocolError):
         validate_constraint(constraint)
+
+
+def test_each_hostlist_counts_once_against_the_limit() -> None:
+    matches = compile_constraint({"hostlist": [f"a{number}" for number in range(1000)]})
+    assert [node.rank for node in NODES if matches(node)] == [0, 1]
+    with pytest.raises(ProtocolError, match="values in a constraint"):
+        compile_constraint({"hostlist": ["a," * 5000, "b," * 5000]})
