@@ -214,15 +214,6 @@ class Attributes:
         self.check_update(name, force=force)
         self.set(name, value)
 
-    def integer(self, name: str) -> int | None:
-        """The value of ``name`` as a number; None if it is not set. FluxError(EINVAL) if it is not a number."""
-        if name not in self._values:
-            return None
-        number = parse_integer(self._values[name])
-        if number is None:
-            raise FluxError(errno.EINVAL, f"{name}: {os.strerror(errno.EINVAL)}")
-        return number
-
     def duration(self, name: str) -> float:
         """The value of ``name``, a duration (RFC 23), in seconds; negative for "none" and if it is not set.
 

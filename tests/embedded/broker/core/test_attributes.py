@@ -142,16 +142,5 @@ def test_users_cannot_change_what_is_immutable(attributes: Attributes, force: bo
         pytest.param("0" * 5000 + "7", 7, id="long zeros"),
     ],
 )
-def test_integers(attributes: Attributes, value: str | None, number: int | None) -> None:
+def test_integers(value: str | None, number: int | None) -> None:
     assert parse_integer(value) == number
-    attributes.set("log-level", value)
-    if number is None:
-        with pytest.raises(FluxError) as raised:
-            attributes.integer("log-level")
-        assert errors_of(raised) == (errno.EINVAL, "log-level: Invalid argument")
-    else:
-        assert attributes.integer("log-level") == number
-
-
-def test_no_integer_where_nothing_is_set(attributes: Attributes) -> None:
-    assert attributes.integer("log-level") is None
