@@ -36,8 +36,7 @@ class LaunchSpec(NamedTuple):
     ``notes`` name the parts of the site's files that the instance does not use.
 
     ``test_options`` names the given options that need a ``size``, in Flux's order. Without a ``size``, these
-    options are refused, even if they repeat a default. If the caller does not know which options were given,
-    ``test_options`` is None. Then the options that differ from their defaults are refused.
+    options are rejected, even if they repeat a default.
     """
 
     command: tuple[str, ...] = ()
@@ -63,7 +62,7 @@ class LaunchSpec(NamedTuple):
     clock: str | None = None
     verbose: int = 0
     noexec: bool = False
-    test_options: tuple[str, ...] | None = None
+    test_options: tuple[str, ...] = ()
     pedantic: bool = False
     scheduler: str | None = None
     role: str = "owner"
@@ -90,9 +89,8 @@ def validate(spec: LaunchSpec) -> None:
     if spec.role not in ROLES:
         raise LaunchError(f"invalid --role={spec.role}: expected {' or '.join(ROLES)}")
     if spec.size is None:
-        needless = next(iter(_test_options(spec)), None)
-        if needless is not None:
-            raise LaunchError(f"--{needless} only works with --test-size")
+        if spec.test_options:
+            raise LaunchError(f"--{spec.test_options[0]} only works with --test-size")
         return
     if spec.size <= 0:
         raise LaunchError("--test-size argument must be > 0")
@@ -116,22 +114,6 @@ def hostnames(hosts: str) -> tuple[str, ...]:
 
 
 _decoded: dict[str, tuple[str, ...]] = {}
-
-
-def _test_options(spec: LaunchSpec) -> list[str]:
-    if spec.test_options is not None:
-        return list(spec.test_options)
-    default = LaunchSpec()
-    fields = {
-        "test-hosts": "hosts",
-        "test-exit-timeout": "exit_timeout",
-        "test-exit-mode": "exit_mode",
-        "test-start-mode": "start_mode",
-        "rundir" if spec.rundir_create else "test-rundir": "rundir",
-        "test-rundir-cleanup": "rundir_cleanup",
-        "test-pmi-clique": "pmi_clique",
-    }
-    return [name for name, field in fields.items() if getattr(spec, field) != getattr(default, field)]
 
 
 def _check_clique(clique: str) -> None:

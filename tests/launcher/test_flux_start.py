@@ -245,12 +245,13 @@ def test_rundir_is_made_and_removed(place: Place) -> None:
 @pytest.mark.parametrize(
     ("args", "text"),
     [
+        (["--test-exit-timeout=1"], "--test-exit-timeout only works with --test-size"),
         (["--rundir=r"], "--rundir only works with --test-size"),
         (["-s1", "--rundir=a/b"], "a/b: No such file or directory"),
         (["-s1", "--rundir=a", "--test-rundir=a"], "--rundir and --test-rundir are mutually exclusive"),
     ],
 )
-def test_rundir_refused(args: list[str], text: str, place: Place) -> None:
+def test_options_of_test_mode_refused(args: list[str], text: str, place: Place) -> None:
     assert place.run(*args) == (1, "", f"flux-start: {text}\n")
 
 

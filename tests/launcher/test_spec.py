@@ -78,10 +78,6 @@ def test_what_is_accepted(spec: LaunchSpec) -> None:
         (LaunchSpec(size=1, hosts=""), "--test-hosts hostlist has incorrect size"),
         (LaunchSpec(size=2, hosts="foo]"), "could not decode --test-hosts hostlist"),
         (LaunchSpec(size=1, pmi_clique="bad"), "test-pmi-clique: error parsing range 'bad'"),
-        (LaunchSpec(hosts="foo"), "--test-hosts only works with --test-size"),
-        (LaunchSpec(exit_timeout=1), "--test-exit-timeout only works with --test-size"),
-        (LaunchSpec(rundir="/tmp"), "--test-rundir only works with --test-size"),
-        (LaunchSpec(rundir="/tmp", rundir_create=True), "--rundir only works with --test-size"),
         (LaunchSpec(test_options=("test-exit-mode",)), "--test-exit-mode only works with --test-size"),
     ],
 )
