@@ -11,7 +11,8 @@ from collections.abc import Callable, Mapping
 
 from pytest_flux.launcher import forkserver
 from pytest_flux.launcher.spec import LaunchError, LaunchSpec
-from pytest_flux.system.unpatched import os, select, signal, time
+from pytest_flux.system.current_process import is_readable
+from pytest_flux.system.unpatched import os, signal, time
 
 _KILLED = 128 + signal.SIGKILL
 # The time, in seconds, within which a killed session must end. The supervisor gives its brokers less time.
@@ -139,9 +140,7 @@ class DetachedSession:
 
     def _read_status(self, timeout: float) -> bool:
         """Read the session's reports. Return False if none arrives in time, and after the last one."""
-        poll = select.poll()
-        poll.register(self._status, select.POLLIN)
-        if not poll.poll(max(timeout, 0) * 1000):
+        if not is_readable(self._status, timeout):
             return False
         data = os.read(self._status, 4096)
         *lines, self._unread = (self._unread + data).split(b"\n")

@@ -8,7 +8,8 @@ import sys
 from pytest_flux.launcher.spec import LaunchError
 from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.protocol.release import FOLLOWED, parse_release
-from pytest_flux.system.unpatched import open, os
+from pytest_flux.system.current_process import is_readable
+from pytest_flux.system.unpatched import open, os, time
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -252,13 +253,9 @@ def _ask(command: str, argv: list[str], environ: Mapping[str, str]) -> bytes:
 
 def _read_all(reader: int) -> bytes:
     """Read up to the end of the file; return nothing if that takes too long, or if there is too much data."""
-    from pytest_flux.system.unpatched import select, time
-
-    poll = select.poll()
-    poll.register(reader, select.POLLIN)
     deadline = time.monotonic() + PATIENCE
     answer = bytearray()
-    while len(answer) <= _MAX_ANSWER and poll.poll(max(0, deadline - time.monotonic()) * 1000):
+    while len(answer) <= _MAX_ANSWER and is_readable(reader, deadline - time.monotonic()):
         piece = os.read(reader, 65536)
         if not piece:
             return bytes(answer)

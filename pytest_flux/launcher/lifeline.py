@@ -15,8 +15,9 @@ from __future__ import annotations
 
 from pytest_flux.launcher.descendants import kill_descendants, kill_marked
 from pytest_flux.launcher.rundir import Rundir, remove_leftovers
+from pytest_flux.system.current_process import is_readable
 from pytest_flux.system.optional_features import become_subreaper, wake_with_parent
-from pytest_flux.system.unpatched import os, select, signal
+from pytest_flux.system.unpatched import os, signal
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -45,9 +46,7 @@ class Lifeline:
 
     def has_ended(self) -> bool:
         """Whether both front and supervisor are dead."""
-        poll = select.poll()
-        poll.register(self.descriptor, select.POLLIN)
-        return bool(poll.poll(0))
+        return is_readable(self.descriptor)
 
     def perish(self, clean_up: Callable[[], None]) -> NoReturn:
         """Kill the rest of the instance, call ``clean_up``, remove the rundir and exit."""

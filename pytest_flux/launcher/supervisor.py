@@ -42,8 +42,9 @@ from pytest_flux.launcher.signal_pipe import STOP_SIGNALS, Debounce, Links, deco
 from pytest_flux.launcher.spec import LaunchError, LaunchSpec
 from pytest_flux.launcher.stderr import report
 from pytest_flux.reactor.reactor import Reactor
+from pytest_flux.system.current_process import is_readable
 from pytest_flux.system.optional_features import become_subreaper, name_process, wake_with_parent
-from pytest_flux.system.unpatched import os, select, signal
+from pytest_flux.system.unpatched import os, signal
 
 # Programs that outlive the brokers (daemons) get SIGTERM, and this many seconds later SIGKILL.
 _SWEEP_GRACE = 0.5
@@ -168,10 +169,8 @@ class Supervisor:
         """Whether the process that started us has ended. Always False if it gave us no lifeline."""
         if self._links.lifeline is None:
             return False
-        ended = select.poll()
-        ended.register(self._links.lifeline, select.POLLIN)
         try:
-            return bool(ended.poll(0)) and not os.read(self._links.lifeline, 4096)
+            return is_readable(self._links.lifeline) and not os.read(self._links.lifeline, 4096)
         except OSError:
             return True
 

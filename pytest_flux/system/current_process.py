@@ -67,6 +67,13 @@ def _is_open(descriptor: int) -> bool:
     return True
 
 
+def is_readable(descriptor: int, timeout: float = 0.0) -> bool:
+    """Whether a descriptor has data, or is at end of file, within ``timeout`` seconds."""
+    poll = select.poll()
+    poll.register(descriptor, select.POLLIN)
+    return bool(poll.poll(max(timeout, 0) * 1000))
+
+
 _stuck: set[int] = set()
 """Descriptors of pipes whose reader did not read in time."""
 
