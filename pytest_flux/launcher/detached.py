@@ -71,29 +71,27 @@ class DetachedSession:
 
     def wait_booted(self, rank: int, timeout: float) -> None:
         """Wait until a rank accepts clients. Raises TimeoutError, or LaunchError if the session ends first."""
-        self._wait_until(lambda: rank in self._booted, timeout)
+        if not self._wait_until(lambda: rank in self._booted, timeout):
+            self.check()
 
     def wait_rundir(self, timeout: float) -> str:
         """Wait until the run directory is known, and return it. Raises the same errors as :meth:`wait_booted`."""
-        self._wait_until(lambda: self.rundir is not None, timeout)
+        if not self._wait_until(lambda: self.rundir is not None, timeout):
+            self.check()
         assert self.rundir is not None
         return self.rundir
 
     def wait_ended(self, rank: int, timeout: float) -> None:
         """Wait until a rank, or the session, has ended. Raises TimeoutError."""
+        self._wait_until(lambda: rank in self.exit_codes, timeout)
+
+    def _wait_until(self, condition: Callable[[], bool], timeout: float) -> bool:
+        """Read reports until the condition holds or the session ends. Return whether the condition holds."""
         deadline = time.monotonic() + timeout
-        while self.poll() is None and rank not in self.exit_codes:
+        while self.poll() is None and not condition():
             if not self._read_status(deadline - time.monotonic()) and self._status >= 0:
                 raise TimeoutError
-
-    def _wait_until(self, is_so: Callable[[], bool], timeout: float) -> None:
-        deadline = time.monotonic() + timeout
-        self.poll()
-        while not is_so():
-            self.check()
-            # Test again: check() may already have read the report that we are waiting for.
-            if not is_so() and not self._read_status(deadline - time.monotonic()) and self._status >= 0:
-                raise TimeoutError
+        return condition()
 
     def check(self) -> None:
         """Raise LaunchError if the session has ended before it was running."""
@@ -103,29 +101,26 @@ class DetachedSession:
 
     def terminate(self) -> None:
         """Begin an orderly shutdown without waiting for it."""
+        self._signal(signal.SIGTERM)
+
+    def _signal(self, signum: int) -> None:
         if self.poll() is None:
             try:
-                os.kill(self.pid, signal.SIGTERM)
+                os.kill(self.pid, signum)
             except ProcessLookupError:
                 return
 
     def wait(self, timeout: float) -> int:
         """Wait until the session has ended, and return the exit code. Raises TimeoutError."""
-        deadline = time.monotonic() + timeout
-        while self.exit_code is None:
-            if not self._read_status(deadline - time.monotonic()) and self._status >= 0:
-                raise TimeoutError
+        self._wait_until(lambda: self.exit_code is not None, timeout)
+        assert self.exit_code is not None
         return self.exit_code
 
     def kill(self) -> int:
         """Kill the whole session at once, and return the exit code."""
-        has_lifeline = self._lifeline >= 0
+        if self._lifeline < 0:
+            self._signal(signal.SIGKILL)
         self._cut_lifeline()
-        if not has_lifeline and self.poll() is None:
-            try:
-                os.kill(self.pid, signal.SIGKILL)
-            except ProcessLookupError:
-                pass
         try:
             return self.wait(_KILL_LIMIT)
         except TimeoutError:
