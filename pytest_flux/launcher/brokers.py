@@ -195,8 +195,7 @@ class Brokers:
         self._statedir.close()
         self._stopping.close()
         self._reaper.cancel()
-        if self._pmi is not None:
-            self._pmi.close()
+        self._disconnect()
         if self._control is not None:
             self._control.close()
         elif self._listener is not None:

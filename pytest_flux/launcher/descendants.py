@@ -33,7 +33,7 @@ def signal_descendants(signum: int) -> None:
     """Send a signal once to each of our descendants."""
     from pytest_flux.system.process_table import descendants
 
-    _signal(descendants(), signum)
+    signal_each(descendants(), signum)
 
 
 def reap() -> bool:
@@ -81,7 +81,7 @@ def kill_job_shells() -> None:
     """Kill the shells of all jobs, which ends these jobs even if a process still holds their output open."""
     from pytest_flux.system.process_table import descendants, name_of
 
-    _signal([pid for pid in descendants() if name_of(pid) == "flux-shell"], signal.SIGKILL)
+    signal_each([pid for pid in descendants() if name_of(pid) == "flux-shell"], signal.SIGKILL)
 
 
 def kill_marked(*rundirs: str) -> None:
@@ -96,7 +96,7 @@ def end_orphans(rundir: str, grace: float) -> None:
     def find() -> list[int]:
         return [pid for pid in _marked([rundir], _OF_INSTANCE, _OF_JOB) if parent_of(pid) == 1]
 
-    _signal(find(), signal.SIGTERM)
+    signal_each(find(), signal.SIGTERM)
     deadline = time.monotonic() + grace
     while time.monotonic() < deadline:
         if not find():
@@ -108,17 +108,17 @@ def end_orphans(rundir: str, grace: float) -> None:
 def kill_jobs(rundir: str) -> None:
     """Kill the processes of the instance's jobs. They may fork in the meantime, so call this repeatedly."""
     for _ in range(_JOB_ROUNDS):
-        if not _signal(_marked([rundir], _OF_JOB), signal.SIGKILL):
+        if not signal_each(_marked([rundir], _OF_JOB), signal.SIGKILL):
             return
 
 
 def _kill_until_gone(find: Callable[[], list[int]]) -> None:
     deadline = time.monotonic() + _KILL_LIMIT
-    while _signal(find(), signal.SIGKILL) and time.monotonic() < deadline:
+    while signal_each(find(), signal.SIGKILL) and time.monotonic() < deadline:
         time.sleep(_INTERVAL)
 
 
-def _signal(processes: Sequence[int], signum: int) -> bool:
+def signal_each(processes: Sequence[int], signum: int) -> bool:
     """Send a signal to these processes. Return whether there were any."""
     for pid in processes:
         try:

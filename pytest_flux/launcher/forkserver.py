@@ -39,7 +39,8 @@ import sys
 import threading
 from collections.abc import Mapping
 
-from pytest_flux.launcher.spec import PROCESS_LIMITS, LaunchError, LaunchSpec
+from pytest_flux.launcher.descendants import kill_marked, signal_each
+from pytest_flux.launcher.spec import PROCESS_LIMITS, LaunchError, LaunchSpec, validate
 from pytest_flux.system import process_table
 from pytest_flux.system.current_process import surroundings, take_surroundings
 from pytest_flux.system.optional_features import name_process, wake_with_parent
@@ -76,7 +77,6 @@ _MAX_DESCRIPTORS = 3
 _MODULES = (
     "pytest_flux.embedded.broker.main",
     "pytest_flux.launcher.control",
-    "pytest_flux.launcher.descendants",
     "pytest_flux.launcher.pmi_service",
     "pytest_flux.launcher.session",
     "pytest_flux.launcher.supervisor",
@@ -350,17 +350,11 @@ def _watch(descriptor: int, guardian: str) -> select.poll:
 
 def _end_sessions() -> None:
     """Kill the fronts of all sessions. Their supervisors then kill everything else."""
-    for pid in list(_sessions):
-        try:
-            os.kill(pid, signal.SIGKILL)
-        except ProcessLookupError:
-            continue
+    signal_each(list(_sessions), signal.SIGKILL)
 
 
 def _end_programs() -> None:
     """Kill the programs that tests have started beside an instance, if the instance has ended."""
-    from pytest_flux.launcher.descendants import kill_marked
-
     kill_marked(*(rundir for rundir in _rundirs if not os.path.exists(f"{rundir}/start")))
 
 
@@ -441,7 +435,6 @@ def _run(
 def _run_session(spec: LaunchSpec, lifeline: int | None, status: int) -> int:
     from pytest_flux.launcher.engine import find_engine
     from pytest_flux.launcher.session import run_session
-    from pytest_flux.launcher.spec import validate
     from pytest_flux.launcher.stderr import report
 
     try:

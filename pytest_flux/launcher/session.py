@@ -16,7 +16,6 @@ from __future__ import annotations
 
 import gc
 import marshal
-import sys
 
 from pytest_flux.launcher.descendants import end_descendants, kill_marked
 from pytest_flux.launcher.engine import Engine
@@ -28,7 +27,7 @@ from pytest_flux.launcher.sweeper import Sweeper
 from pytest_flux.launcher.terminal import Terminal
 from pytest_flux.system.current_process import keep_to_ourselves, open_standard_descriptors
 from pytest_flux.system.optional_features import become_subreaper, wait_for_signal
-from pytest_flux.system.program_exit import flush_output
+from pytest_flux.system.program_exit import exit_after, flush_output
 from pytest_flux.system.unpatched import open, os, signal
 
 # The first signal shuts the instance down, and the second kills it. With the third one, the front kills the
@@ -81,7 +80,8 @@ def run_session(spec: LaunchSpec, engine: Engine, *, lifeline: int | None = None
     if pid == 0:
         os.close(signal_writer)
         os.close(take_notes)
-        _supervise(spec, engine, Links(signal_reader, notes, group, terminal, lifeline, status, watch, sweeper))
+        links = Links(signal_reader, notes, group, terminal, lifeline, status, watch, sweeper)
+        exit_after(lambda: _supervise(spec, engine, links))
     for theirs in (signal_reader, notes, watch):
         os.close(theirs)
     try:
@@ -90,22 +90,13 @@ def run_session(spec: LaunchSpec, engine: Engine, *, lifeline: int | None = None
         signal.pthread_sigmask(signal.SIG_SETMASK, before)
 
 
-def _supervise(spec: LaunchSpec, engine: Engine, links: Links) -> None:
-    code = 1
-    try:
-        # Disable garbage collection until the loop runs: there are many objects to search, but no garbage yet.
-        gc.disable()
-        # Import after the fork, because the front does not need this module.
-        from pytest_flux.launcher.supervisor import Supervisor
+def _supervise(spec: LaunchSpec, engine: Engine, links: Links) -> int:
+    # Disable garbage collection until the loop runs: there are many objects to search, but no garbage yet.
+    gc.disable()
+    # Import after the fork, because the front does not need this module.
+    from pytest_flux.launcher.supervisor import Supervisor
 
-        code = Supervisor(spec, engine, links).run()
-    except BaseException:  # noqa: BLE001 - the frames above are the front's
-        import traceback
-
-        traceback.print_exc()
-        sys.stderr.flush()
-    finally:
-        os._exit(code)
+    return Supervisor(spec, engine, links).run()
 
 
 class _Front:

@@ -20,6 +20,7 @@ from pytest_flux.launcher.cluster.files import Document, Key, Site, has_key, tim
 from pytest_flux.launcher.spec import LaunchError
 from pytest_flux.protocol.config_names import find_mistake
 from pytest_flux.protocol.errors import ProtocolError
+from pytest_flux.protocol.json_value import value_at
 from pytest_flux.protocol.site_model import TABLE, check_model
 
 TYPE_CHECKING = False
@@ -73,7 +74,7 @@ def check_queues(site: Site, config: dict[str, Any]) -> None:
 
 
 def _resource_entries(config: dict[str, Any]) -> list[Any]:
-    entries = config["resource"]["config"] if has_key(config, ("resource", "config")) else []
+    entries = value_at(config, "resource", "config")
     return entries if isinstance(entries, list) else []
 
 
