@@ -36,6 +36,7 @@ from functools import partial
 from pytest_flux.launcher.engine import Engine
 from pytest_flux.launcher.lifeline import Lifeline
 from pytest_flux.launcher.spec import PROCESS_LIMITS, LaunchError
+from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.system.current_process import keep_to_ourselves, open_descriptors
 from pytest_flux.system.optional_features import name_process
 from pytest_flux.system.program_exit import exit_after, flush_output
@@ -167,14 +168,11 @@ class Spawner:
         return main(launch.argv[1:], self._lifeline)
 
 
-class _Limits:
+class _Limits(NamedTuple):
     """The limit of open files (RLIMIT_NOFILE): the user's, and the raised one of the supervisor."""
 
-    __slots__ = ("original", "raised")
-
-    def __init__(self, original: tuple[int, int], raised: tuple[int, int]) -> None:
-        self.original = original
-        self.raised = raised
+    original: tuple[int, int]
+    raised: tuple[int, int]
 
     def lower(self) -> None:
         """Lower the supervisor's limit of open files to the user's, which the next program then inherits."""

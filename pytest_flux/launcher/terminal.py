@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.system.unpatched import os, signal
 
 TYPE_CHECKING = False
@@ -9,15 +10,12 @@ if TYPE_CHECKING:
     from typing import Any
 
 
-class Terminal:
+class Terminal(NamedTuple):
     """The settings and the foreground process group of the terminal at the start of a session."""
 
-    __slots__ = ("_group", "_settings", "_was_foreground")
-
-    def __init__(self, settings: list[Any], group: int, was_foreground: bool) -> None:
-        self._settings = settings
-        self._group = group
-        self._was_foreground = was_foreground
+    settings: list[Any]
+    group: int
+    was_foreground: bool
 
     @classmethod
     def save(cls) -> Terminal | None:
@@ -42,14 +40,14 @@ class Terminal:
 
         foreground = _foreground_group()
         try:
-            if foreground not in (self._group, None):
+            if foreground not in (self.group, None):
                 # Another group is in the foreground. If it belonged to the instance and is dead, take the terminal
                 # back. If it is the user's shell, because we run in the background, leave the terminal alone.
-                if not self._was_foreground or _exists(foreground):
+                if not self.was_foreground or _exists(foreground):
                     return
-                os.tcsetpgrp(0, self._group)
+                os.tcsetpgrp(0, self.group)
             # TCSADRAIN would wait for output, which ^S may hold back. TCSAFLUSH would drop what the user has typed.
-            termios.tcsetattr(0, termios.TCSANOW, self._settings)
+            termios.tcsetattr(0, termios.TCSANOW, self.settings)
         except (OSError, termios.error):
             # The terminal is gone.
             return
