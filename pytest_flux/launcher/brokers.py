@@ -269,7 +269,7 @@ class Brokers:
 
     # -- stopping
 
-    def stop(self, signum: int, *, delivered: bool = False) -> None:
+    def stop(self, signum: int, *, delivered: bool) -> None:
         """Shut the instance down in an orderly way. The second call kills the instance (see Stopping)."""
         self._stopping.request(signum, delivered=delivered)
 

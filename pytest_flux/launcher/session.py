@@ -54,7 +54,6 @@ def run_session(spec: LaunchSpec, engine: Engine, *, lifeline: int | None = None
     # Do not let the sweeper inherit our descriptors, such as pipes of pytest: it would keep them open.
     keep_to_ourselves()
     sweeper = Sweeper()
-    sweeper.settle()
     become_subreaper()
     # Set a handler for SIGCHLD. The signal may be inherited as ignored, and BSDs drop a blocked signal whose action
     # is the default.

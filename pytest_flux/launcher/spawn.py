@@ -76,18 +76,11 @@ class Spawner:
     """
 
     def __init__(
-        self,
-        engine: Engine,
-        size: int,
-        group: int,
-        lifeline: Lifeline,
-        *,
-        wrap: bool,
-        at_once: int | None = None,
+        self, engine: Engine, size: int, group: int, lifeline: Lifeline, *, wrap: bool, at_once: int
     ) -> None:
         self._group = group
         self._lifeline = lifeline
-        self._limits = _raise_open_files(size, size if at_once is None else at_once)
+        self._limits = _raise_open_files(size, at_once)
         self._main: BrokerMain | None = None
         keep_to_ourselves()
         if engine.kind == "embedded" and not wrap:

@@ -123,7 +123,6 @@ class Stopping:
         for timer in (self._job_timer, self._shell_timer):
             if timer is not None:
                 timer.cancel()
-        self._job_timer = self._shell_timer = None
         self._cancel_query()
 
     def _cancel_query(self) -> None:

@@ -77,14 +77,14 @@ class Supervisor:
                 rundir.claim()
             self._remember(rundir)
             self._links.sweeper.mark(rundir.path)
-            if not self._notify(f"rundir {self._directories[0].path}"):
+            if not self._notify(f"rundir {rundir.path}"):
                 # The process that started us is gone, and nobody else would stop this instance: end here.
                 return 128 + signal.SIGTERM
             brokers = self._brokers = Brokers(
                 self._reactor,
                 self._spec,
                 self._engine,
-                self._directories[0].path,
+                rundir.path,
                 self._links.group,
                 Lifeline(self._links.watch, rundir),
                 ended=self._reactor.stop,
@@ -113,7 +113,7 @@ class Supervisor:
         self._adopts = become_subreaper()
         wake_with_parent()
         for signum in STOP_SIGNALS:
-            self._reactor.on_signal(signum, self._take_signal)
+            self._reactor.on_signal(signum, self._stop)
         signal.pthread_sigmask(signal.SIG_SETMASK, ())
         os.set_blocking(self._links.signals, False)
         self._reactor.on_readable(self._links.signals, self._read_signals)
@@ -140,9 +140,6 @@ class Supervisor:
                 return False
         return True
 
-    def _take_signal(self, signum: int) -> None:
-        self._stop(signum, delivered=False)
-
     def _read_signals(self) -> None:
         try:
             data = os.read(self._links.signals, 4096)
@@ -153,7 +150,7 @@ class Supervisor:
         for signum, delivered in decode_signals(data):
             self._stop(signum, delivered=delivered)
 
-    def _stop(self, signum: int, *, delivered: bool) -> None:
+    def _stop(self, signum: int, *, delivered: bool = False) -> None:
         if not self._debounce.is_new(signum):
             return
         if self._brokers is not None:

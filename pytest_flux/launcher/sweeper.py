@@ -64,7 +64,10 @@ _PATIENCE = 0.5
 
 
 class Sweeper:
-    """A running sweeper. It acts when this process, and all processes that are forked from it later, have ended."""
+    """A running sweeper. It acts when this process, and all processes that are forked from it later, have ended.
+
+    Create it before becoming a subreaper, which would adopt it.
+    """
 
     def __init__(self) -> None:
         reader, self._pipe = os.pipe()
@@ -74,19 +77,14 @@ class Sweeper:
         package = os.path.dirname(os.path.dirname(os.path.abspath(__file__)))
         command = (sys.executable, "-I", "-c", _PYTHON.format(path=os.path.dirname(package)))
         argv = ["flux-sweeper", "-c", _SCRIPT, "flux-sweeper", *command]
-        self._parent = -1
         try:
-            self._parent = posix_spawn(_SHELL, argv, environ, actions, session=True)
+            outer_shell = posix_spawn(_SHELL, argv, environ, actions, session=True)
         except OSError:
             # Continue without a sweeper: there is no /bin/sh, or no process can be started.
-            pass
+            return
         finally:
             os.close(reader)
-
-    def settle(self) -> None:
-        """Wait until the sweeper is no longer our child. Call this once, before becoming a subreaper."""
-        if self._parent > 0:
-            os.waitpid(self._parent, 0)
+        os.waitpid(outer_shell, 0)
 
     def mark(self, rundir: str) -> None:
         """Tell the sweeper to kill the processes of the instance in this run directory."""

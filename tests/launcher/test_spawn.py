@@ -43,7 +43,7 @@ def start(spawner, rank, argv, environ):
 
 def run(main, size=200):
     module.main = main
-    spawner = Spawner(Engine("embedded", "/flux-broker", {}), size, os.getpgrp(), lifeline, wrap=False)
+    spawner = Spawner(Engine("embedded", "/flux-broker", {}), size, os.getpgrp(), lifeline, wrap=False, at_once=size)
     assert resource.getrlimit(resource.RLIMIT_NOFILE)[0] >= size
     print(start(spawner, 7, ["/flux-broker", "-v", "true"], {"PMI_RANK": "7"}))
 """
@@ -122,9 +122,9 @@ run(lambda argv, lifeline: 0)
 def test_group_outside_of_our_container_is_left_alone() -> None:
     code = """
 module.main = lambda argv, lifeline: print(os.getpgrp() == os.getpgid(os.getppid())) or 0
-spawner = Spawner(Engine("embedded", "/flux-broker", {}), 1, 0, lifeline, wrap=False)
+spawner = Spawner(Engine("embedded", "/flux-broker", {}), 1, 0, lifeline, wrap=False, at_once=1)
 start(spawner, 0, [""], {})
-spawner = Spawner(Engine("system", "/bin/sh", {}), 1, 0, lifeline, wrap=False)
+spawner = Spawner(Engine("system", "/bin/sh", {}), 1, 0, lifeline, wrap=False, at_once=1)
 start(spawner, 0, ["sh", "-c", f"exec {sys.executable} -c 'import os; print(os.getpgrp())'"], os.environ)
 """
     output, errors = run(code)

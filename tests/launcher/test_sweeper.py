@@ -21,7 +21,6 @@ def directory(path, cleanup=True, wrong=0):
     status = os.stat(path)
     return Rundir(path, cleanup, os.path.realpath(path), (status.st_dev, status.st_ino + wrong))
 sweeper = Sweeper()
-sweeper.settle()
 path = sys.argv[1]
 """
 
