@@ -20,7 +20,6 @@ VARIABLE = "PYTEST_FLUX_FOLLOW"
 JOB_PATH = "PYTEST_FLUX_JOB_PATH"
 """Under a clock, a batch script has this variable in place of FLUX_JOB_ID_PATH, which its broker removes."""
 
-_STARTUP = os.path.join(os.path.dirname(os.path.dirname(os.path.abspath(__file__))), "simtime", "startup")
 _SUFFIX = ".d"
 
 
@@ -77,7 +76,7 @@ def has_outlived(environ: Mapping[str, str], directory: str) -> bool:
 def invite(environ: MutableMapping[str, str], directory: str) -> None:
     """Change an environment so that Python programs join at ``directory``."""
     environ[VARIABLE] = directory
-    environ["PYTHONPATH"] = os.pathsep.join([_STARTUP, *_other_places(environ)])
+    environ["PYTHONPATH"] = os.pathsep.join([site_environ.STARTUP, *_other_places(environ)])
 
 
 def uninvite(environ: MutableMapping[str, str]) -> None:
@@ -112,12 +111,12 @@ def lacks(environ: Mapping[str, str], directory: str) -> bool:
     clock = directory.removesuffix(_SUFFIX)
     if environ.get("PYTEST_FLUX_CLOCK", clock) != clock or not all(isinstance(name, str) for name in environ):
         return False
-    return environ.get(VARIABLE) != directory or not str(environ.get("PYTHONPATH")).startswith(_STARTUP)
+    return environ.get(VARIABLE) != directory or not str(environ.get("PYTHONPATH")).startswith(site_environ.STARTUP)
 
 
 def _other_places(environ: Mapping[str, str]) -> list[str]:
     value = os.fsdecode(environ.get("PYTHONPATH") or "")
-    return [place for place in value.split(os.pathsep) if place != _STARTUP] if value else []
+    return [place for place in value.split(os.pathsep) if place != site_environ.STARTUP] if value else []
 
 
 def move_instance(directory: str, moment: int) -> None:

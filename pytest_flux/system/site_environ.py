@@ -21,7 +21,8 @@ RUNDIR_PREFIX = "flux-fake-"
 UNLISTED_LOGIN = "login1"
 """The host name of the login node if the site's files describe only compute nodes."""
 
-_STARTUP = os.path.join(os.path.dirname(os.path.dirname(os.path.abspath(__file__))), "simtime", "startup")
+STARTUP = os.path.join(os.path.dirname(os.path.dirname(os.path.abspath(__file__))), "simtime", "startup")
+"""The directory with our ``sitecustomize``."""
 
 
 def version() -> str:
@@ -48,5 +49,5 @@ def inherit(environ: MutableMapping[str, str], broker: Mapping[str, str]) -> Non
         if name in broker:
             environ[name] = broker[name]
     path = environ.get("PYTHONPATH", "")
-    if HOSTS_FILE in environ and _STARTUP not in path.split(os.pathsep):
-        environ["PYTHONPATH"] = os.pathsep.join(filter(None, (_STARTUP, path)))
+    if HOSTS_FILE in environ and STARTUP not in path.split(os.pathsep):
+        environ["PYTHONPATH"] = os.pathsep.join(filter(None, (STARTUP, path)))
