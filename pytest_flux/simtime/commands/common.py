@@ -9,7 +9,7 @@ from pytest_flux.system.unpatched import open, os
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Container, Sequence
     from typing import NoReturn
 
 _UNITS = {"s": 1, "m": 60, "h": 3600, "d": 86400}
@@ -21,6 +21,11 @@ def parse_duration(word: str) -> float:
     if not seconds >= 0 or "_" in word or word.startswith("-"):
         raise ValueError(word)
     return seconds
+
+
+def other_options(pairs: Sequence[tuple[str, str]], omitted: Container[str]) -> list[str]:
+    """Convert the options that getopt has parsed back to arguments, except those in ``omitted``."""
+    return [f"{name}={value}" if value else name for name, value in pairs if name not in omitted]
 
 
 def find_real_command(name: str) -> str | None:

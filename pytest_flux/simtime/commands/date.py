@@ -7,7 +7,7 @@ import re
 import sys
 from datetime import date, timedelta
 
-from pytest_flux.simtime.commands.common import find_real_command, run_real_command
+from pytest_flux.simtime.commands.common import find_real_command, other_options, run_real_command
 from pytest_flux.simtime.commands.converter import Converter
 from pytest_flux.system.clock_socket import read_clock
 from pytest_flux.system.unpatched import open, os, subprocess, time
@@ -47,7 +47,7 @@ def at_time(arguments: list[str], now: int) -> list[str]:
         return ["-r", str(seconds), *arguments]
     files = [value for name, value in pairs if name in ("-r", "--reference")]
     if files:
-        return _for_file(files[-1], [pair for pair in pairs if pair[0] not in ("-r", "--reference")], iso, operands)
+        return [*_for_file(files[-1]), *other_options(pairs, ("-r", "--reference")), *iso, *operands]
     if any(name in ("-f", "--file") for name, _ in pairs):
         return _for_list(pairs, [*iso, *operands], seconds) or arguments
     wanted = [value for name, value in pairs if name in ("-d", "--date")]
@@ -55,7 +55,7 @@ def at_time(arguments: list[str], now: int) -> list[str]:
         # BusyBox rejects a fraction, so we pass one only if it may be shown.
         is_precise = any("N" in word or word.endswith("ns") for word in arguments)
         return ["-d", f"@{seconds}.{microseconds:06}" if is_precise else f"@{seconds}", *arguments]
-    options = [f"{name}={value}" if value else name for name, value in pairs if name not in ("-d", "--date")]
+    options = other_options(pairs, ("-d", "--date"))
     return ["-d", _complete_date(wanted[-1], seconds, is_utc=not _UTC.isdisjoint(options)), *options, *iso, *operands]
 
 
@@ -64,7 +64,7 @@ def _for_list(pairs: list[tuple[str, str]], others: list[str], now: int) -> list
     from pytest_flux.system.unpatched import tempfile
 
     path = [value for name, value in pairs if name in ("-f", "--file")][-1]
-    options = [f"{name}={value}" if value else name for name, value in pairs if name not in ("-f", "--file")]
+    options = other_options(pairs, ("-f", "--file"))
     try:
         with open(0 if path == "-" else path, errors="replace", closefd=path != "-") as file:
             lines = [_complete_date(line.strip(), now, is_utc=not _UTC.isdisjoint(options)) for line in file]
@@ -79,24 +79,22 @@ def _for_list(pairs: list[tuple[str, str]], others: list[str], now: int) -> list
 
 def parse_date(text: str, now: int) -> int:
     """Parse a date as ``date -d`` does at the time ``now``. Both times are in nanoseconds. Raises ValueError."""
-    command = [
-        find_real_command("date") or "false",
-        "-d",
-        _complete_date(text, now // _SECOND, is_utc=False),
-        "+%s %N",
-    ]
-    seconds, nanoseconds = subprocess.run(command, capture_output=True, check=False).stdout.split()
+    completed = _complete_date(text, now // _SECOND, is_utc=False)
+    seconds, nanoseconds = _run_date("-d", completed, "+%s %N").stdout.split()
     return int(seconds) * _SECOND + int(nanoseconds)
 
 
-def _for_file(path: str, pairs: list[tuple[str, str]], iso: list[str], operands: list[str]) -> list[str]:
+def _run_date(*arguments: str) -> subprocess.CompletedProcess[bytes]:
+    return subprocess.run([find_real_command("date") or "false", *arguments], capture_output=True, check=False)
+
+
+def _for_file(path: str) -> list[str]:
     """The arguments that show when a file was modified."""
-    options = [f"{name}={value}" if value else name for name, value in pairs]
     try:
         seconds, nanoseconds = divmod(Converter().to_virtual(os.stat(path).st_mtime_ns), 1_000_000_000)
     except (OSError, LookupError):
-        return ["-r", path, *options, *iso, *operands]
-    return ["-d", f"@{seconds}.{nanoseconds:09}", *options, *iso, *operands]
+        return ["-r", path]
+    return ["-d", f"@{seconds}.{nanoseconds:09}"]
 
 
 def _complete_date(text: str, now: int, *, is_utc: bool) -> str:
@@ -119,8 +117,7 @@ def _complete_date(text: str, now: int, *, is_utc: bool) -> str:
     # `date` rejects a string with two dates or two times. A string with a date, or an empty one, means midnight.
     forms = ("%F",) if not text.strip() else ("%F %T", "%F")
     for candidate in (f"{text} {time.strftime(form, moment)}" for form in forms):
-        probe = [find_real_command("date") or "false", "-d", candidate]
-        if subprocess.run(probe, capture_output=True, check=False).returncode == 0:
+        if _run_date("-d", candidate).returncode == 0:
             return candidate
     return text
 

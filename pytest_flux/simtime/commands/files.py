@@ -7,7 +7,7 @@ import re
 import sys
 from contextlib import suppress
 
-from pytest_flux.simtime.commands.common import find_real_command, run_real_command
+from pytest_flux.simtime.commands.common import find_real_command, other_options, run_real_command
 from pytest_flux.simtime.commands.converter import Converter
 from pytest_flux.simtime.commands.date import parse_date
 from pytest_flux.system import following
@@ -171,7 +171,7 @@ def _run_touch(arguments: list[str], converter: Converter) -> NoReturn:
         run_real_command("touch", arguments)
     now = converter.to_virtual(os.stat(given["r"]).st_mtime_ns) if "r" in given else converter.now
     stamp = converter.make_stamp(parse_date(given["d"], now), paths)
-    options = [f"{name}={value}" if value else name for name, value in pairs if name not in _TOUCH_TIMES]
+    options = other_options(pairs, _TOUCH_TIMES)
     run_real_command("touch", [*options, "-d", _as_date(stamp), "--", *paths])
 
 
