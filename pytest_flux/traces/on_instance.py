@@ -18,7 +18,7 @@ from collections.abc import Iterable
 
 from pytest_flux.client.jobs import signed_request
 from pytest_flux.protocol.errors import FluxError
-from pytest_flux.protocol.job_state import URGENCY_DEFAULT
+from pytest_flux.protocol.job_state import INACTIVE, URGENCY_DEFAULT
 from pytest_flux.traces.job import ReplayedJob, TraceJob
 from pytest_flux.traces.options import ReplayOptions
 from pytest_flux.traces.result import Replay
@@ -30,7 +30,6 @@ if TYPE_CHECKING:
 _PURGE_BATCH = 100
 _WINDOW = 500
 """Number of submissions that are sent at a time."""
-_INACTIVE = 64
 _PATIENCE = 1.0
 """Seconds to wait for jobs before asking whether anything can still happen in the instance."""
 _REFUSALS = (errno.EINVAL, errno.EPERM, errno.EOVERFLOW)
@@ -150,14 +149,12 @@ class _Replaying:
         request = {
             "max_entries": 0,
             "attrs": ["t_submit", "t_run", "t_cleanup", "t_inactive", "exception_note"],
-            "constraint": {"states": [_INACTIVE]},
+            "constraint": {"states": [INACTIVE]},
         }
         inactive = self._flux.rpc("job-list.list", request).get()["jobs"]
-        ours = [values["id"] for values in inactive if values["id"] in self._submitted]
-        for values in inactive:
-            if values["id"] not in self._submitted:
-                continue
-            place, job = self._submitted.pop(values["id"])
+        ours = {values["id"]: values for values in inactive if values["id"] in self._submitted}
+        for jobid, values in ours.items():
+            place, job = self._submitted.pop(jobid)
             if not values.get("t_run"):
                 self._refused[place] = job.name, values.get("exception_note", "")
                 continue

@@ -49,12 +49,7 @@ class ReplayOptions(NamedTuple):
         """
         self.check()
         everything = list(jobs)
-        if not everything:
-            raise ProtocolError("nothing to replay: no job in the trace ever ran")
-        if self.first >= len(everything):
-            raise ProtocolError(
-                f"nothing to replay: the first {self.first} jobs are skipped, and the trace has {len(everything)}"
-            )
+        self._check_length(len(everything))
         for job in everything:
             if not math.isfinite(job.submit):
                 # Raise the error here, even if the job might be skipped: without a submit time, it cannot be sorted.
@@ -85,6 +80,9 @@ class ReplayOptions(NamedTuple):
                 )
             begin, before = job.submit if math.isnan(begin) else begin, job.submit
             yield count - 1, self._scale(job, begin)
+        self._check_length(count)
+
+    def _check_length(self, count: int) -> None:
         if not count:
             raise ProtocolError("nothing to replay: no job in the trace ever ran")
         if count <= self.first:
