@@ -164,12 +164,10 @@ class Fault:
 
         ``others``, here and below, are such copies of the faults of this kind that still last.
         """
-        del flux, job_id, others
         return self
 
     def describe_target(self, flux: Instance) -> str:
         """Words for the history, if the call does not show what the fault hits."""
-        del flux
         return ""
 
     @property
@@ -196,7 +194,6 @@ class Fault:
 
     def is_redundant(self, flux: Instance, others: Sequence[Self]) -> bool:
         """Whether :meth:`begin` must be skipped, because one of ``others`` has the same effect."""
-        del flux, others
         return False
 
 
@@ -230,7 +227,6 @@ class OfJob(Fault):
 
     def aim(self, flux: Instance, job_id: int | None, others: Sequence[Self]) -> Self:
         """Replace ``job`` by the id."""
-        del flux, others
         assert job_id is not None
         return replace(self, job=job_id)
 

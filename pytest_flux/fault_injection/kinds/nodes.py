@@ -72,7 +72,6 @@ class OfNodes(Lasting):
 
     def aim(self, flux: Instance, job_id: int | None, others: Sequence[Self]) -> Self:
         """Replace the selector by ranks."""
-        del others
         ranks = encode_idset(self._select_ranks(flux, job_id))
         return replace(self, rank=ranks, host=None, queue=None, job=None, node=None)
 
