@@ -191,7 +191,8 @@ class _Removal:
         moved = -1
         while moved < self._moved:
             moved = self._moved
-            problem = problem or _clear(self._directory, self._remove_below)
+            latest = _clear(self._directory, self._remove_below)
+            problem = problem or latest
         return problem
 
     def _remove_below(self, name: str) -> None:

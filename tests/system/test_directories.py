@@ -6,9 +6,11 @@ import os
 import resource
 from collections.abc import Iterator
 from pathlib import Path
+from unittest import mock
 
 import pytest
 
+from pytest_flux.system import unpatched
 from pytest_flux.system.directories import make_temporary_directory, remove_tree
 
 AS_ROOT = os.geteuid() == 0
@@ -88,3 +90,13 @@ def test_what_is_mounted_is_left_alone(top: str, tmp_path: Path, place: str) -> 
         assert os.listdir(f"{top}/{place}") == ["precious"]
     finally:
         library.umount2(f"{top}/{place}".encode(), 2)
+
+
+def test_a_file_that_cannot_be_removed_does_not_protect_other_directories(top, monkeypatch):
+    os.makedirs(f"{top}/a/b/c/d")
+    Path(top, "busy").touch()
+    with monkeypatch.context() as patch:
+        patch.setattr(unpatched.os, "unlink", mock.Mock(side_effect=PermissionError))
+        with pytest.raises(PermissionError):
+            remove_tree(top, identity(top))
+    assert os.listdir(top) == ["busy"]
