@@ -13,6 +13,7 @@ from pytest_flux.launcher.stderr import report
 from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.system.directories import (
     MAX_RUNDIR,
+    has_room_for_rundir,
     make_directory,
     make_temporary_directory,
     remove_tree,
@@ -96,7 +97,7 @@ def _make_missing(path: str) -> bool:
 def _make_temporary() -> str:
     """Create a directory ``flux-XXXXXX`` (see temporary_parent); in /tmp if $TMPDIR is too long for sockets."""
     parent = temporary_parent(os.environ)
-    if len(os.fsencode(parent)) + len("/flux-XXXXXX") > MAX_RUNDIR:
+    if not has_room_for_rundir(parent, os.environ):
         parent = "/tmp"
     try:
         return make_temporary_directory(parent)

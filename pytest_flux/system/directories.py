@@ -37,10 +37,15 @@ def temporary_parent(environ: Mapping[str, str]) -> str:
     removed when the job ends. If its path is too long for sockets, one of its parent directories may be short enough.
     """
     for place in _enclosing(environ):
-        if len(os.fsencode(place)) + len(f"/{_prefix(environ)}XXXXXX") <= MAX_RUNDIR and _is_ours(place):
+        if has_room_for_rundir(place, environ) and _is_ours(place):
             return place
     # Return an absolute path: programs may change their working directory.
     return os.path.abspath(environ.get("TMPDIR") or "/tmp")
+
+
+def has_room_for_rundir(parent: str, environ: Mapping[str, str]) -> bool:
+    """Whether the path of a temporary directory in ``parent`` would be short enough for sockets."""
+    return len(os.fsencode(parent)) + len(f"/{_prefix(environ)}XXXXXX") <= MAX_RUNDIR
 
 
 def _prefix(environ: Mapping[str, str]) -> str:

@@ -12,6 +12,7 @@ import pytest
 from pytest_flux.launcher.rundir import Rundir, prepare_rundir
 from pytest_flux.launcher.spec import LaunchError, LaunchSpec
 from pytest_flux.system.directories import MAX_RUNDIR
+from pytest_flux.system.site_environ import HOSTS_FILE, RUNDIR_PREFIX
 
 AS_ROOT = os.geteuid() == 0
 
@@ -66,14 +67,18 @@ def test_tmpdir_that_is_missing(monkeypatch: pytest.MonkeyPatch) -> None:
     assert re.fullmatch(r"mkdtemp /noexist/flux-\w{6}: No such file or directory", refusal(LaunchSpec(size=1)))
 
 
-def test_tmpdir_that_is_too_long_for_sockets(here: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    longest = here / ("x" * (MAX_RUNDIR - len("/flux-XXXXXX") - len(str(here)) - 1))
+@pytest.mark.parametrize("prefix", ["flux-", RUNDIR_PREFIX])
+def test_tmpdir_that_is_too_long_for_sockets(here: Path, monkeypatch: pytest.MonkeyPatch, prefix: str) -> None:
+    if prefix == RUNDIR_PREFIX:
+        monkeypatch.setenv(HOSTS_FILE, os.devnull)
+    longest = here / ("x" * (MAX_RUNDIR - len(f"/{prefix}XXXXXX") - len(str(here)) - 1))
     longest.mkdir()
     monkeypatch.setenv("TMPDIR", str(longest))
     rundir = prepare_rundir(LaunchSpec(size=1))
     assert os.path.dirname(rundir.path) == str(longest)
     assert len(rundir.path) == MAX_RUNDIR
     rundir.remove()
+    os.mkdir(f"{longest}x")
     monkeypatch.setenv("TMPDIR", f"{longest}x")
     rundir = prepare_rundir(LaunchSpec(size=1))
     assert os.path.dirname(rundir.path) == "/tmp"
