@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     JobSelector = int | str | HasId
 
 REASON = "a bad day"
-"""The reason that Flux shows for drained nodes and stopped queues. It tells them from those of the test."""
+"""The reason that Flux shows for drained nodes and stopped queues. It distinguishes them from the test's own."""
 
 _WHEN = ("at", "after_job", "when", "lasts")
 """The fields that all faults have. They are shown last, and only if they are not the default."""
@@ -167,7 +167,7 @@ class Fault:
         return self
 
     def describe_target(self, flux: Instance) -> str:
-        """Words for the history, if the call does not show what the fault hits."""
+        """Describe the fault's target for the history, if the call does not show it."""
         return ""
 
     @property

@@ -25,7 +25,7 @@ _END_OF_BACKLOG = -1
 
 @dataclass
 class KnownJob:
-    """What the journal has said about a job. ``is_doomed`` is set once a fault has been sent to end it."""
+    """A job's state according to the journal. ``is_doomed`` is set once a fault has been sent to end it."""
 
     id: int
     name: str = ""

@@ -1,4 +1,4 @@
-"""What fault injection needs of an instance. ``FluxInstance`` provides it, but lies in a higher layer."""
+"""The instance interface for fault injection. ``FluxInstance`` provides it, but lies in a higher layer."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ if TYPE_CHECKING:
     from pytest_flux.simtime.clock import InstanceClock
 
 Condition = Callable[[Any], object]
-"""A function of the user's. It receives the user's whole instance, which we only pass on."""
+"""A user-supplied function. It receives the user's whole instance, which we only pass on."""
 
 
 class _Broker(Protocol):

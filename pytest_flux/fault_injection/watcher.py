@@ -1,8 +1,8 @@
 """The thread that acts when a fault is due or something has happened in the instance.
 
 With a virtual clock, the thread asks the instance to stop time (``clock.hold``), carries out the plan, and lets time
-continue. So a fault happens at exactly its time, whoever moves the clock, and its consequences happen before time
-moves on. Without a virtual clock, the thread waits in real time.
+continue. So a fault happens at exactly its time, however the clock is advanced, and its consequences happen before
+time moves on. Without a virtual clock, the thread waits in real time.
 
 Each job event wakes the thread. It reacts immediately, with one exception: under ``clock.follow()``, the events of
 mock jobs are handled only when time is about to move, that is, when all threads of the test wait. Reacting earlier

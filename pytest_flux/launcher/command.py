@@ -127,7 +127,7 @@ def broker_environ(
         # job on fake nodes.
         disabled = filter(None, (environ.get("FLUX_MODPROBE_DISABLE"), "job-exec", "cron"))
         environ["FLUX_MODPROBE_DISABLE"] = ",".join(disabled)
-        # Without job-exec, the cleanup at shutdown would wait for ever for the jobs that have resources.
+        # Without job-exec, the cleanup at shutdown would wait forever for the jobs that have resources.
         environ["FLUX_DISABLE_JOB_CLEANUP"] = "1"
     if spec.scheduler is not None:
         from pytest_flux.launcher.scheduler import choose_scheduler
@@ -227,7 +227,7 @@ def _can_be_copied(path: str) -> bool:
     """Whether the statedir has a readable database. That is enough for embedded brokers, which work on a copy."""
     database = f"{path}/content.sqlite"
     try:
-        # Refuse pipes, which would block us.
+        # Reject pipes, which would block us.
         if not stat.S_ISREG(os.stat(database).st_mode):
             return False
         with open(database, "rb") as file:

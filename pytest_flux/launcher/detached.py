@@ -117,7 +117,7 @@ class DetachedSession:
         return self.exit_code
 
     def kill(self) -> int:
-        """Kill the whole session at once, and return the exit code."""
+        """Kill the whole session immediately, and return the exit code."""
         if self._lifeline < 0:
             self._signal(signal.SIGKILL)
         self._cut_lifeline()

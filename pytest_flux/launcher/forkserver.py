@@ -1,15 +1,15 @@
 """The *fork server*: a process that has imported launcher and embedded broker, and forks sessions.
 
-The problem: a test wants its instance at once, and an instance of four brokers is six processes. Starting a Python
+The problem: a test needs its instance quickly, and an instance of four brokers is six processes. Starting a Python
 interpreter for each, and importing a broker, takes longer than the boot of the instance.
 
-Three ways were open. Forking from pytest itself is fastest, but copies everything that tests have loaded: locks of
-threads that do not exist in the child, descriptors, gigabytes of arrays. Starting `flux-start` for each instance is
-safe and slow. `multiprocessing` has a fork server, but it imports far more modules, and its children depend on it. So
-we have a small server: pytest sends a launch spec, an environment and descriptors over a socket (`ForkServer.start`),
-and the server forks the front of a session (`_run`): the process that `flux-start` would be.
+We rejected three alternatives. Forking from pytest itself is fastest, but copies everything that tests have loaded:
+locks of threads that do not exist in the child, descriptors, gigabytes of arrays. Starting `flux-start` for each
+instance is safe and slow. `multiprocessing` has a fork server, but it imports far more modules, and its children
+depend on it. So we have a small server: pytest sends a launch spec, an environment and descriptors over a socket
+(`ForkServer.start`), and the server forks the front of a session (`_run`): the process that `flux-start` would be.
 
-What must stay true:
+Invariants:
 
 * The server has one thread. It is started on first use, once for each process that needs it.
 * Running sessions do not need the server. If the server is killed, sessions continue. The next call then starts a new
@@ -204,7 +204,7 @@ def current() -> ForkServer:
         if not _servers or not _servers[0].is_running:
             _close_server()
             # Block signals until the server is in the list. If a handler raised an exception before that, the process
-            # id would be lost, and nobody would wait for the server.
+            # id would be lost, and the server would never be reaped.
             before = signal.pthread_sigmask(signal.SIG_BLOCK, ())
             try:
                 signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())

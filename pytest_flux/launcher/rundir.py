@@ -75,7 +75,7 @@ def prepare_rundir(spec: LaunchSpec) -> Rundir:
     except OSError as error:
         raise LaunchError(f"{path}: {error.strerror}") from None
     if stat.S_ISLNK(link.st_mode) and link.st_uid not in (0, os.geteuid()):
-        # Refuse the link: it could lead to another directory of ours, which we would then use and perhaps remove.
+        # Reject the link: it could lead to another directory of ours, which we would then use and perhaps remove.
         raise LaunchError(f"{path}: symlink owned by another user (uid {link.st_uid})")
     _check(path, status)
     cleanup = created or spec.rundir_cleanup

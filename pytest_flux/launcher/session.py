@@ -44,7 +44,7 @@ def run_session(spec: LaunchSpec, engine: Engine, *, lifeline: int | None = None
     if signal n stops it. SIGTERM, SIGINT and SIGHUP begin an orderly shutdown of the instance. A second signal kills
     the instance. During the shutdown, the instance is also killed if no broker exits for ``spec.exit_timeout``
     seconds, or for 20 seconds if that timeout is infinite. If this process is killed, or the descriptor ``lifeline``
-    is closed, the whole session is killed at once. For ``status`` see Links.
+    is closed, the whole session is killed immediately. For ``status`` see Links.
 
     Call this in the main thread of a process without other threads or children. Raises LaunchError if nothing can be
     started.

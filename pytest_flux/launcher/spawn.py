@@ -4,13 +4,13 @@ The problem: the supervisor has changed all of these for itself. It blocks and h
 open files, and leads a process group. Brokers and their jobs must not inherit that. And with a thousand brokers, each
 millisecond and each page of memory counts a thousand times.
 
-Three ways were open. `subprocess` imports threading, whose hooks at fork make 0.4 MiB private to each broker.
-Executing an interpreter for each embedded broker would import the same modules a thousand times. So a program (a real
-broker, or anything under ``--wrap``) is started with posix_spawn, which resets signals and joins the group in the
-child; and embedded brokers are forked from the supervisor, which has already imported their modules (`_fork`), and
-then run `main`.
+The obvious methods cost too much. `subprocess` imports threading, whose hooks at fork make 0.4 MiB private to each
+broker. Executing an interpreter for each embedded broker would import the same modules a thousand times. So a program
+(a real broker, or anything under ``--wrap``) is started with posix_spawn, which resets signals and joins the group in
+the child; and embedded brokers are forked from the supervisor, which has already imported their modules (`_fork`),
+and then run `main`.
 
-What must stay true:
+Invariants:
 
 * A forked broker never returns into the supervisor's frames (`exit_after`).
 * Signals are blocked from before the fork until the child has its own handlers. Otherwise the supervisor's handlers

@@ -75,7 +75,7 @@ def validate(spec: LaunchSpec) -> None:
 
     Values that depend on the file system (rundir, recovery target, broker) are checked when they are used.
     """
-    # `not >=` instead of `<`, to refuse NaN, too.
+    # `not >=` instead of `<`, to reject NaN, too.
     if not spec.exit_timeout >= 0:
         raise LaunchError(f"Invalid argument for option 'test-exit-timeout': '{spec.exit_timeout}'")
     if spec.exit_mode not in EXIT_MODES:

@@ -14,6 +14,6 @@ def report(text: str) -> None:
 def write_error(lines: str) -> None:
     """Write complete lines to stderr in one piece, because brokers also write to stderr.
 
-    Bytes from arguments are written unchanged. If nobody reads stderr, that is not an error.
+    Bytes from arguments are written unchanged. It is not an error if stderr has no reader.
     """
     write_all(2, os.fsencode(lines))

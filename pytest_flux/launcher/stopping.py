@@ -115,7 +115,7 @@ class Stopping:
         self._wait()
         if rank == 0:
             # After an orderly end of rank 0, the other ranks end by themselves, so give them time. If rank 0 was
-            # killed, signal the other ranks at once.
+            # killed, signal the other ranks immediately.
             self._reactor.call_later(_FOLLOW_GRACE if code >= 0 else 0, self._forward)
 
     def close(self) -> None:

@@ -4,17 +4,17 @@ The problem: if `flux-start` is killed, by whatever signal, no broker, job, sock
 `flux start` itself, a SIGTERM to the launcher leaves brokers, initial program and rundir behind. Signal handlers do
 not help against SIGKILL, which test runners, batch systems and the OOM killer send.
 
-Three ways were open. PR_SET_PDEATHSIG kills children with their parent, but follows the *thread* that forked, is
+There are three options. PR_SET_PDEATHSIG kills children with their parent, but follows the *thread* that forked, is
 cleared by set-uid programs, reaches no grandchildren, and is Linux only. A watcher that polls the launcher's pid is
-late, and pids are reused. A separate process that holds a pipe (s6, testcontainers' Ryuk) notices the end at once,
-whatever its reason. We chose the pipe, and the process that holds it does all the work.
+late, and pids are reused. A separate process that holds a pipe (s6, testcontainers' Ryuk) notices the exit
+immediately, whatever its reason. We chose the pipe, and the process that holds it does all the work.
 
 So `flux-start` is two processes that watch each other. The front (`session.py`) is the parent of the supervisor and
 sees its end by SIGCHLD; the supervisor sees the front's end by EOF on the pipe ``signals``. The survivor kills and
 removes everything. If both are killed at the same moment, the brokers do this (`lifeline.py`), or else the sweeper
 (`sweeper.py`).
 
-What must stay true:
+Invariants:
 
 * The supervisor is in a separate process group: a signal to the group of the brokers, from a terminal or a test
   runner, does not reach it.
@@ -78,7 +78,7 @@ class Supervisor:
             self._remember(rundir)
             self._links.sweeper.mark(rundir.path)
             if not self._notify(f"rundir {rundir.path}"):
-                # The process that started us is gone, and nobody else would stop this instance: end here.
+                # The process that started us is gone, so exit: this instance would never be stopped.
                 return 128 + signal.SIGTERM
             brokers = self._brokers = Brokers(
                 self._reactor,
@@ -172,7 +172,7 @@ class Supervisor:
             return True
 
     def _perish(self) -> None:
-        """Kill everything at once, because the front, or the owner of the lifeline, is gone."""
+        """Kill everything immediately, because the front, or the owner of the lifeline, is gone."""
         self._reactor.on_readable(self._links.signals, None)
         if self._links.lifeline is not None:
             self._reactor.on_readable(self._links.lifeline, None)

@@ -2,17 +2,17 @@
 
 The problem: front and supervisor watch each other, and embedded brokers watch both. But all of them may get SIGKILL,
 from the OOM killer, or from a user who kills everything that a search has found. Then tasks of jobs may continue to
-run, and no process of ours is left to remove the run directory. Real brokers watch nobody.
+run, and no process of ours is left to remove the run directory. Real brokers do not watch the launcher.
 
-Three ways were open. PR_SET_PDEATHSIG ends children with their parent, but reaches no grandchildren and removes no
+There are three options. PR_SET_PDEATHSIG ends children with their parent, but reaches no grandchildren and removes no
 directory. Another Python process costs 10 ms of CPU for each instance if it is executed; if it is forked, it looks
 like our other processes, and is killed with them. So the sweeper is a process of a few hundred kilobytes whose only
 connection to us is a pipe: a shell with an empty environment, in a session of its own, without a parent. It reads
-lines, and sleeps until the pipe ends. Only then it executes Python, which does the work (`main`). Shell commands
+lines, and sleeps until the pipe ends. Only then does it execute Python, which does the work (`main`). Shell commands
 could not do it, because they differ too much between systems: busybox's ``grep`` finds nothing in an environment, and
 GNU's ``ls`` fails in gVisor.
 
-What must stay true:
+Invariants:
 
 * Only front and supervisor hold the writing end of the pipe. When the pipe ends, both are dead.
 * At an orderly end of the session, the sweeper gets a line that ends it, and removes nothing. Otherwise it first

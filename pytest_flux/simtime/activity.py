@@ -173,7 +173,7 @@ def find_passive(known: list[int], holds: list[Hold], *, sees_input: bool) -> li
 
 
 def is_passive(pid: int, *, sees_input: bool = False) -> bool:
-    """Whether a process is blocked until another acts. ``sees_input``: we watch whoever writes the input of jobs."""
+    """Whether a process is blocked until another acts. ``sees_input``: the writers of job input are watched."""
     found = _read_from_proc(pid) if process_table.has_proc() else None
     if found is None or found[0] != {POLLING}:
         return found is not None and found[0] == {PASSIVE}

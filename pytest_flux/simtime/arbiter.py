@@ -1,11 +1,11 @@
 """The rule of virtual time (docs/architecture/time.rst).
 
 Time jumps to the earliest deadline when nothing holds it. While a hold exists, time first *stands still*, so that
-starting a process takes no time and two runs have the same event logs. If it stood still for ever, a loop that spins
+starting a process takes no time and two runs have the same event logs. If it stood still forever, a loop that spins
 until a deadline would hang the test, so after a grace period it *runs* at real speed. A caller that uses *force*
 jumps over the hold instead, which is reported.
 
-Whoever drives the clock calls :meth:`Arbiter.move` after each look at the holds. Times are in microseconds.
+The clock's driver calls :meth:`Arbiter.move` after each look at the holds. Times are in microseconds.
 """
 
 from __future__ import annotations

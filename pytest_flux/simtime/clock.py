@@ -61,7 +61,7 @@ class InstanceClock:
 
     @property
     def holds(self) -> list[Hold]:
-        """What keeps time from jumping at this moment. Each entry has an ``owner``, a ``reason`` and a ``remedy``."""
+        """The current reasons why time cannot jump. Each entry has an ``owner``, a ``reason`` and a ``remedy``."""
         with waiting.real_time:
             holds = [Hold(*each) for each in self._ask("holds")["holds"]]
         return [each for each in holds if each.thread != get_native_id()]

@@ -1,4 +1,4 @@
-"""Put holds into words, and recognize the processes whose timers we cannot see."""
+"""Describe holds for messages, and recognize the processes whose timers we cannot see."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ _JOIN = (
 
 
 def describe(hold: Hold) -> Hold:
-    """Add the words that a hold lacks."""
+    """Fill in the missing owner, reason and remedy of a hold."""
     pid = hold.pid
     if hold.reason:
         return hold._replace(owner=hold.owner or name_process(pid))

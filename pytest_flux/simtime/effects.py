@@ -27,7 +27,7 @@ class Effects:
         self._waits: set[float] = set()
 
     def ignore_writes(self) -> None:
-        """Forget the writes so far, because everything has come to rest after them."""
+        """Forget the writes so far, because all processes have become idle since."""
         self._writes = _count_writes()
 
     def is_only_polling(self, length: float) -> bool:

@@ -8,7 +8,7 @@ WORKING = "working"  # A process or thread computes.
 CHANGED = "changed"  # It has run since the last look, and may have woken another. The next look will tell.
 WAITING = "waiting"  # It waits for something other than the clock.
 FIRM = "firm"  # A hold that is never overridden, such as the function of a stand-in.
-UNASKED = "unasked"  # In the mode "auto": nobody waits for the next deadline.
+UNASKED = "unasked"  # In the mode "auto": no process is waiting for the next deadline.
 
 
 class Hold(NamedTuple):
@@ -22,7 +22,7 @@ class Hold(NamedTuple):
     root: int = 0
     """The job shell or program from which the process descends."""
     in_job: bool = False
-    # These are expensive for processes, so ``descriptions.py`` adds them when somebody asks.
+    # These are expensive for processes, so ``descriptions.py`` adds them on demand.
     owner: str = ""
     reason: str = ""
     remedy: str = ""

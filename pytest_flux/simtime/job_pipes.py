@@ -1,4 +1,4 @@
-"""What the pipes between a broker and its tasks tell us about a job shell that only waits (Linux)."""
+"""Inspect the pipes between a broker and its tasks to find out why a job shell is waiting (Linux)."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from pytest_flux.system.process_table import open_files
 
 
 def find_orphans(shell: int) -> list[int]:
-    """The orphans of jobs whose output the broker of ``shell`` reads; none if that process is no job shell.
+    """The orphans of jobs whose output the broker of ``shell`` reads; none if that process is not a job shell.
 
     A job runs until its output is closed. The broker reads that output. The processes that a task leaves are
     adopted by that broker or, in a nested instance, by one of its ancestors.

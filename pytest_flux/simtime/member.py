@@ -191,7 +191,7 @@ class Member(Follower):
         self._finish_waits_in_real_time()
 
     def _listen(self) -> bool:
-        """Connect to the driver, and obey it. Return whether it is gone, or cannot be reached."""
+        """Connect to the driver, and handle its messages. Return whether it is gone, or cannot be reached."""
         try:
             self._connection = connection = PrivateSocket(socket(AF_UNIX, SOCK_STREAM))
         except OSError as error:

@@ -1,7 +1,7 @@
 """The monotonic clocks of a process that follows, or has followed, the clock of an instance.
 
 They never go back. Code may keep a deadline that it has computed in virtual time, hours ahead of the system's clock.
-So afterwards a clock runs at real speed but keeps its *lead*, for the rest of the process. A clock that nobody has
+So afterwards a clock runs at real speed but keeps its *lead*, for the rest of the process. A clock that was never
 read in virtual time gets no lead, so that it can measure how long the block really took.
 """
 

@@ -3,9 +3,9 @@
 A tool that polls its jobs once a minute spends its life in ``time.sleep(60)``. In a test that minute must take no
 real time, yet everything that the instance does during it must have happened.
 
-The mover collects the holds of threads and processes, asks ``arbiter.py`` how far time moves, and wakes whoever is
-due. The instance's events come first. Then the test's threads wake one at a time, in the order in which they were
-started, so that their order does not depend on the OS. Processes in ``sleep`` follow, and members come last.
+The mover collects the holds of threads and processes, asks ``arbiter.py`` how far time moves, and wakes the waiters
+that are due. The instance's events come first. Then the test's threads wake one at a time, in the order in which they
+were started, so that their order does not depend on the OS. Processes in ``sleep`` follow, and members come last.
 """
 
 from __future__ import annotations
@@ -143,7 +143,7 @@ class Mover:
         if step.gives_up_at != math.inf and time.monotonic() > step.gives_up_at:
             driver.wake(step)
             return LONGEST_PAUSE
-        # While time certainly stands still, asking rank 0 would only take CPU time from those who hold it.
+        # While time certainly stands still, asking rank 0 would only take CPU time from the running threads.
         if not arbiter.is_running and step.force is over_none and any(each.kind != WAITING for each in threads):
             arbiter.note(threads)
             return arbiter.pause if driver.link.is_busy else LONGEST_PAUSE
@@ -258,7 +258,7 @@ class Mover:
             return self._wake_next(due, requests, progress, has_running=has_running)
 
     def _reach(self, goal: int, due: float, *, is_deadline: bool) -> tuple[float, bool]:
-        """Move the instance. Return its next timer, and whether everything is still resting."""
+        """Move the instance. Return its next timer, and whether everything is still idle."""
         driver, link = self.driver, self.driver.link
         if driver.members is None or goal == due or link.has_ended:
             due, holds = driver.look(goal, is_event=goal == due, is_deadline=is_deadline)
@@ -289,7 +289,7 @@ class Mover:
         return SHORTEST_PAUSE if is_woken else 0.0
 
     def _run_to(self, goal: int) -> None:
-        """Let time pass at real speed. Whoever is due wakes, in no particular order."""
+        """Let time pass at real speed. Expired waits end in no particular order."""
         driver = self.driver
         driver.end_local_jumps()
         with driver.moving:

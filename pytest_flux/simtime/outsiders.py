@@ -38,7 +38,7 @@ class Outsiders:
         self._reported: set[str] = set()
 
     def detached(self) -> list[int]:
-        """Programs that were started in the block, but are no descendants of the test: daemons, for example.
+        """Programs that were started in the block, but are not descendants of the test: daemons, for example.
 
         A daemon has left the test's tree long before its interpreter joins, and time must not jump in between.
         """
@@ -48,7 +48,7 @@ class Outsiders:
     def find_holds(self, members: Collection[int], inferred: Collection[int]) -> list[Hold]:
         """Find the programs with a real timeout, such as a shell in ``read -t``.
 
-        The broker has ``inferred`` that these processes are resting, for example because a child waits on the clock.
+        The broker has ``inferred`` that these processes are idle, for example because a child waits on the clock.
         """
         self._resting = sorted(set(inferred).difference(members))
         holds = []
@@ -67,7 +67,7 @@ class Outsiders:
                 warnings.warn(f"the clock jumps while {hold}", stacklevel=1)
 
     def _state_of(self, pid: int, thread: int) -> str:
-        # A resting process that runs again has probably been woken by a short timeout.
+        # An idle process that runs again has probably been woken by a short timeout.
         if real_sleep.has_timeout(pid, thread, if_running=None if pid in self._of_earlier_blocks else True):
             return TIMED
         return state_of(pid, thread) if pid in self._of_earlier_blocks else UNKNOWN

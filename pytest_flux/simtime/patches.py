@@ -120,8 +120,8 @@ def follow_dates() -> Iterator[None]:
 def follow(flux: Flux, now: int, timeout: float) -> Iterator[None]:
     """Let this thread, and the threads that it starts, wait in the time of an instance.
 
-    ``now`` is the current time of the instance, in microseconds since the epoch. ``flux`` is a connection that nobody
-    else uses.
+    ``now`` is the current time of the instance, in microseconds since the epoch. ``flux`` is a dedicated
+    connection.
     """
     if driver_of() is not None:
         raise RuntimeError("clock.follow(): this process already follows the clock of another instance or thread")

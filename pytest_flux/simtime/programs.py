@@ -22,7 +22,7 @@ class Programs:
         children, mark = process_table.children() - process_table.own_servers, os.fsencode(f"_URI={uri}\0")
         self._ignored = {pid for pid in children if mark not in process_table.environment_of(pid)}
         self.may_exist = self._ignored != children
-        """False if there are certainly no such children, so that nobody needs to list them."""
+        """False if there are certainly no such children, so that listing them can be skipped."""
         self._passive: list[int] = []
         self.read: set[int] = set()
         """The children whose output the test is reading to its end."""

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from pytest_flux.simtime.driver import Driver
 
 _FEWEST_JUMPS = 50
-"""Fewer short jumps are no polling: the program has been working between them."""
+"""Fewer short jumps do not count as polling: the program has been working between them."""
 
 _SPINNING = "a thread of the test polls the instance without a pause; call time.sleep() between the polls"
 

@@ -1,8 +1,8 @@
-"""Notice that a call blocks on virtual time which nobody moves.
+"""Detect calls that block because the virtual clock is never advanced.
 
 Calls such as ``run()`` have no default timeout, because a program may compute for as long as it likes. But if nothing
 holds the clock, nothing is computing, and only the next deadline can end the wait. A manual clock never gets there,
-so that is an error. An automatic clock may only be waiting to be asked, so we ask it.
+so that is an error. An automatic clock may just need a request to advance, so we send one.
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ class StallWatch:
         self._has_explained = False
 
     def check(self, *, may_ask: bool = True) -> None:
-        """Look at the clock. Raise ClockError if the call has waited in vain for the timeout."""
+        """Query the clock. Raise ClockError if the call has been stalled for longer than the timeout."""
         programs = list(self._programs()) if self._programs else []
         # The program or a fault may have stopped the instance.
         with waiting.real_time, suppress(OSError), connect(self._uri, thresholds.IDLE) as flux:

@@ -61,7 +61,7 @@ class Stepper:
         if (mover := self._needed_mover()) is None:
             reason = self._step_directly()
         else:
-            # Outside follow(), the test's own threads and programs hold nothing, so here they cannot hold for ever.
+            # Outside follow(), the test's own threads and programs hold nothing, so here they cannot hold forever.
             reason = self._step_with(mover, over_none if mover.driver.members else lambda hold: not hold.in_job)
         if not reason and self._arbiter.duration > self._timeout:
             return f"the clock has run in real time for {self._timeout:g} s because {explain(self._arbiter.holds)}"

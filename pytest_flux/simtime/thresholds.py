@@ -7,16 +7,16 @@ WAIT_GRACE = 0.1
 """Time stands still this long for a wait that is not on the clock: enough for a local server to answer."""
 
 SETTLE = 0.5
-"""What is under way out of our sight, such as the reconnection of a zmq socket, has happened after this long."""
+"""The time allowed for activity that we cannot observe, such as the reconnection of a zmq socket."""
 
 GRACE = 2.0
 """The grace period of a hold: enough to start a large program. Work gets CPU seconds, whatever the load."""
 
 IDLE = 5.0
-"""A hold that only guesses that somebody is about to act lapses after this long, so that no guess causes a hang."""
+"""A hold that is based on a heuristic lapses after this long, so that a wrong guess cannot cause a hang."""
 
 NOTICE = 10.0
-"""A user starts to wonder after this long, so we say what holds the clock."""
+"""After this long, a notice tells the user why the clock is held."""
 
 LONGEST_GRACE = 20.0
 """Ends a grace period that CPU time does not, as for an endless series of short processes."""

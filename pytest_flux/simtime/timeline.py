@@ -4,12 +4,12 @@
 replace their waits (``follower.py``), so we know which of them are waiting, and until when. A thread counts as
 running from the moment it is woken, not from when the OS schedules it, because time could otherwise move in between.
 
-**Local jumps.** A process that is woken while everything else rests is told when anything else is next due. Up to
+**Local jumps.** A process that is woken while everything else is idle is told when anything else is next due. Up to
 that moment it moves time by itself, until it does something that others may notice. The instance catches up before
 that. So a wait in a polling loop costs microseconds.
 
 **No locks.** The garbage collector can run a finalizer, and Python a signal handler, at any call of ours, and
-these may wait for other threads. A lock that we held at that moment would stop those threads for ever. Instead, each
+these may wait for other threads. A lock that we held at that moment would stop those threads forever. Instead, each
 wait is an object of its own, and ``changes`` counts all changes: a decision is only carried out if the count is the
 same as before the decision.
 """
@@ -57,7 +57,7 @@ class Timeline:
         raise NotImplementedError
 
     def _announce_change(self) -> None:
-        """Tell whoever moves time that a thread has started or stopped waiting."""
+        """Tell the clock's driver that a thread has started or stopped waiting."""
         raise NotImplementedError
 
     def _is_passive(self, thread: FollowedThread) -> bool:

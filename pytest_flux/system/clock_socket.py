@@ -34,7 +34,7 @@ _LONGEST_REAL_SLEEP = 86400.0
 def sleep_on_clock(seconds: float, *, or_real: bool = False, parent: int | None = None) -> None:
     """Block until ``seconds`` have passed on the instance's clock, or in real time if there is no such clock.
 
-    With ``or_real``, also return after that much real time if nobody is going to move the clock. With
+    With ``or_real``, also return after that much real time if the clock is not being advanced. With
     ``parent``, raise SystemExit once the process :func:`is_abandoned`.
     """
     start = time.monotonic()

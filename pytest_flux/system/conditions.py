@@ -1,4 +1,4 @@
-"""The truth of a user's condition."""
+"""Evaluate the result of a user-supplied condition."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from types import AsyncGeneratorType, CoroutineType, FunctionType, GeneratorType
 
 
 def is_true(value: object, where: str) -> bool:
-    """Return the truth of what a condition has returned. Raises TypeError if it would be true whatever happened."""
+    """Return the truth value of a condition's result. Raises TypeError if the result is always true."""
     if isinstance(value, (CoroutineType, AsyncGeneratorType)):
         if isinstance(value, CoroutineType):
             # Otherwise Python would also warn that it was never awaited.

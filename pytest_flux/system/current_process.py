@@ -106,7 +106,7 @@ def write_all(descriptor: int, data: bytes) -> None:
 
 
 def surroundings() -> Surroundings:
-    """The working directory (the root if it has been removed), the umask, the limits by kind, the processors."""
+    """The working directory (the root if it has been removed), the umask, the limits by kind, the CPUs."""
     from pytest_flux.system.limits import own_limits
 
     try:

@@ -32,7 +32,7 @@ _OPEN = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
 def temporary_parent(environ: Mapping[str, str]) -> str:
     """The parent for new run directories: the directory of the enclosing job or instance, else $TMPDIR.
 
-    If an instance is killed with all its processes, nobody cleans up. Its directory is then removed together with
+    If an instance is killed with all its processes, it cannot clean up. Its directory is then removed together with
     that of the enclosing job or instance. The job's directory (FLUX_JOB_TMPDIR) is the best place, because it is
     removed when the job ends. If its path is too long for sockets, one of its parent directories may be short enough.
     """
@@ -62,7 +62,7 @@ def _enclosing(environ: Mapping[str, str]) -> Iterator[str]:
 
 
 def _is_ours(path: str) -> bool:
-    """Whether the path is a directory, not a link, that belongs to our user and that nobody else may change."""
+    """Whether the path is a directory, not a link, that belongs to our user and that others cannot write to."""
     try:
         status = os.lstat(path)
     except OSError:
@@ -108,7 +108,7 @@ def make_directory(path: str) -> None:
 
 
 def check_private(path: str) -> None:
-    """Check that the path is a directory, not a link, that belongs to our user and that nobody else may enter.
+    """Check that the path is a directory, not a link, that belongs to our user and that others cannot access.
 
     In /tmp, others may have created a directory of a well-known name first. After a successful check, the directory
     is safe to use: only we can change it, and in a directory with the sticky bit only we can replace it. Raises
@@ -139,8 +139,9 @@ def _name_of(uid: int) -> str:
 def remove_tree(path: str, identity: tuple[int, int]) -> None:
     """Remove a directory tree, if its root has this device and inode number and belongs to our user.
 
-    Links are removed, never followed. Mounts, and directories of other users, are left alone. It is no error if the
-    directory does not exist. If something cannot be removed, everything else is removed, and then OSError is raised.
+    Links are removed, never followed. Mounts, and directories of other users, are left alone. It is not an error if
+    the directory does not exist. If something cannot be removed, everything else is removed, and then OSError is
+    raised.
     """
     # Repeat: a dying process may still create files, and another process that removes the same tree moves directories
     # within it (see _Removal).
@@ -178,7 +179,7 @@ def _remove(path: str, identity: tuple[int, int]) -> OSError | None:
 class _Removal:
     """Removes the content of an open directory, as far as possible.
 
-    It uses descriptors, not paths, because somebody could replace a path by a link. It moves subdirectories up
+    It uses descriptors, not paths, because another process could replace a path by a link. It moves subdirectories up
     instead of descending into them: a tree may be deeper than the limits of descriptors and of the stack.
     """
 

@@ -1,4 +1,4 @@
-"""Functions that a system or its Python may lack, each with a fallback. Other modules do not test for features.
+"""Optional OS features, each with a fallback. Other modules do not test for features.
 
 A system call may be missing in three ways, and users meet all of them:
 
@@ -117,7 +117,7 @@ def room_for_writing(descriptor: int) -> int:
         size = fcntl.fcntl(descriptor, fcntl.F_GETPIPE_SZ)
         waiting = int.from_bytes(fcntl.ioctl(descriptor, termios.FIONREAD, bytes(4)), sys.byteorder)
     except (AttributeError, OSError):
-        # The descriptor is no pipe, or the system does not tell the size of pipes.
+        # The descriptor is not a pipe, or the system does not report the size of pipes.
         return select.PIPE_BUF
     return max(1, min(select.PIPE_BUF, size - waiting))
 
@@ -136,7 +136,7 @@ def terminals_hang_up() -> bool:
 
 
 def allowed_cpus() -> frozenset[int]:
-    """The processors that this process may use, within its cgroup. If the system does not tell, all processors."""
+    """The CPUs that this process may use, within its cgroup; all CPUs if the affinity is unavailable."""
     try:
         return frozenset(os.sched_getaffinity(0))
     except (AttributeError, OSError):
@@ -144,7 +144,7 @@ def allowed_cpus() -> frozenset[int]:
 
 
 def use_cpus(cpus: Set[int]) -> bool:
-    """Restrict this process to these processors. Return whether that worked."""
+    """Restrict this process to these CPUs. Return whether that worked."""
     try:
         os.sched_setaffinity(0, cpus)
         return os.sched_getaffinity(0) == cpus
@@ -191,7 +191,7 @@ def open_nameless(directory: str) -> int:
 
 
 def forbids_programs(directory: str) -> bool:
-    """Whether the file system is mounted with noexec. False if the system does not tell (macOS, some sandboxes)."""
+    """Whether the file system is mounted with noexec. False if that is unknown (macOS, some sandboxes)."""
     try:
         return bool(os.statvfs(directory).f_flag & getattr(os, "ST_NOEXEC", 0))
     except OSError:

@@ -31,7 +31,7 @@ def exit_after(main: Callable[[], int]) -> NoReturn:
 
 
 def end_program(status: int) -> int:
-    """Flush the output and end this program at once, without the interpreter's own clean-up.
+    """Flush the output and exit immediately, without the interpreter's own clean-up.
 
     That clean-up touches each object of each module, which takes a twentieth of the time of a short command. If the
     output cannot be written, this function returns, and the interpreter ends the program with its usual error.

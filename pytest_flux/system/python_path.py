@@ -8,7 +8,7 @@ conflict with the `_flux` in the wheel of ``flux-python``.
 
 The directory must come first on the path: otherwise Python would find the `_flux` of the wheel. Our `_flux` does not
 hide an installed Flux: the `flux` command of an installed Flux puts its own directory first, and if the C module next
-to the Python files can be loaded, our `_flux` loads it instead. What must stay true: these directories contain
+to the Python files can be loaded, our `_flux` loads it instead. These directories must contain
 nothing but `_flux`, and `flux` for platforms without a wheel, because they come before everything that users have
 installed.
 

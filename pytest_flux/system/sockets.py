@@ -71,17 +71,17 @@ def socketpair(family: int = AF_UNIX, type: int = SOCK_STREAM) -> tuple[socket, 
 
 def accept(listener: socket) -> socket:
     """Accept the next client, and return its connection. Raises OSError; BlockingIOError if there is none."""
-    # `socket.socket.accept` would also return the address, which nobody needs here.
+    # `socket.socket.accept` would also return the address, which is not needed here.
     return socket(fileno=listener._accept()[0])  # type: ignore[attr-defined]
 
 
 def is_served(path: str) -> bool:
-    """Whether anybody listens at a UNIX socket."""
+    """Whether a server is listening on a UNIX socket."""
     visitor = socket(AF_UNIX, SOCK_STREAM)
     visitor.setblocking(False)
     try:
         visitor.connect(path)
-    except BlockingIOError:  # somebody listens, but the queue is full
+    except BlockingIOError:  # a server is listening, but its backlog is full
         return True
     except OSError:
         return False

@@ -73,7 +73,7 @@ wait_for_input: Callable[..., list[tuple[int, int]]] = _poll
 
 
 rundirs: set[str] = set()
-"""The directories of the instances of this process. A wait for one of them is no wait for the clock of another."""
+"""The rundirs of this process's instances. Waiting for one instance must not advance the clock of another."""
 
 clocks: _Time = time
 

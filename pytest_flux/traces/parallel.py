@@ -1,9 +1,9 @@
 """Call a function with several arguments at the same time, each in a new Python process.
 
-``concurrent.futures`` and ``multiprocessing`` do not fit. A fork copies the locks that other threads hold, and nobody
-releases them in the copy. ``spawn`` runs the user's script again unless it has a ``__main__`` guard, and leaves a
-resource tracker running. Neither stops a busy worker when the caller is killed. So this module starts interpreters
-itself. The function arrives on standard input, as a pickle, and the result leaves on standard output.
+``concurrent.futures`` and ``multiprocessing`` do not fit. A fork copies the locks that other threads hold, which the
+child never releases. ``spawn`` runs the user's script again unless it has a ``__main__`` guard, and leaves a resource
+tracker running. Neither stops a busy worker when the caller is killed. So this module starts interpreters itself. The
+function arrives on standard input, as a pickle, and the result leaves on standard output.
 
 The caller keeps the standard input of each process open. When the caller ends, for whatever reason, the process reads
 the end of the file there, and exits. So no process is left behind.
@@ -28,7 +28,7 @@ _Result = TypeVar("_Result")
 
 _PROGRAM = "import sys; sys.path[:] = sys.argv[1:]; from pytest_flux.traces.parallel import work; work()"
 _UNFIT = (pickle.PicklingError, AttributeError, TypeError)
-"""What pickle raises for a function that another process cannot import."""
+"""The errors that pickle raises for a function that another process cannot import."""
 
 
 def call_each(function: Callable[[_Argument], _Result], arguments: Sequence[_Argument]) -> dict[_Argument, _Result]:
@@ -36,7 +36,7 @@ def call_each(function: Callable[[_Argument], _Result], arguments: Sequence[_Arg
 
     Raises the errors of the function, and ChildProcessError if a process was killed.
 
-    If there is only one processor, or if no process can be started, the function is called in this process, with one
+    If there is only one CPU, or if no process can be started, the function is called in this process, with one
     argument after the other. The same happens if other processes cannot import the function, because it is a lambda
     or is defined in the user's main program.
     """
@@ -122,7 +122,7 @@ def _close(process: subprocess.Popen[bytes]) -> None:
 
 
 def work() -> None:
-    """What a new process does: read a function and its argument, call it, write the result."""
+    """The main function of a worker: read a function and its argument, call it, write the result."""
     answers = os.fdopen(os.dup(1), "wb")
     # Redirect what the function prints to standard error, because the caller reads standard output.
     os.dup2(2, 1)

@@ -1,4 +1,4 @@
-"""What our versions of ``sleep``, ``timeout`` and ``date`` share. This imports little, so that they start fast."""
+"""Shared code of our ``sleep``, ``timeout`` and ``date``. This imports little, so that they start fast."""
 
 from __future__ import annotations
 

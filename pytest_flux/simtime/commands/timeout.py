@@ -58,14 +58,14 @@ def parse_signal(word: str) -> int:
 
 
 class Alarm:
-    """Rings after ``seconds`` on the clock. If the instance has exited, real time counts instead."""
+    """Expires after ``seconds`` on the clock. If the instance has exited, real time counts instead."""
 
     def __init__(self, seconds: float) -> None:
         self.connection: socket | None = start_alarm(seconds, or_real=True, watch=True)
         self._deadline = time.monotonic() + seconds
 
     def wait(self, wakeup: int) -> bool:
-        """Wait until the alarm rings or ``wakeup`` is readable. Return whether the alarm has rung."""
+        """Wait until the alarm expires or ``wakeup`` is readable. Return whether the alarm has expired."""
         poll = select.poll()
         poll.register(wakeup, select.POLLIN)
         if self.connection is None:
@@ -151,7 +151,7 @@ class Timeout:
             except BlockingIOError:
                 received = set()
             if self._alarm.connection is None and not self._has_timed_out and is_abandoned(self._parent):
-                # Nobody waits for the command any more, and its virtual limit would take as long in real time.
+                # The caller has exited, and its virtual limit would take as long in real time.
                 has_rung = True
             if has_rung or signal.SIGALRM in received:
                 self._has_timed_out = True

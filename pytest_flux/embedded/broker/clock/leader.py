@@ -194,7 +194,7 @@ class LeadingTimekeeper(Timekeeper):
             super()._send_state(child, answered)
 
     def _is_stuck(self) -> bool:
-        """Whether time will not move for now: nobody drives the clock, or it waits for a job that is being killed."""
+        """Whether time will not move for now: the clock has no driver, or waits for a job that is being killed."""
         is_held = not self._is_on or self._workload.unsettled() or any(each.unsettled for each in self._reports)
         return is_held or not self._is_driven
 
@@ -268,7 +268,7 @@ class LeadingTimekeeper(Timekeeper):
         self._advances.append(advance)
         self._delays_sleepers = False
         has_programs = advance.look is not None and bool(advance.look.programs or advance.look.members)
-        # A client jumps just after a look has found everything resting. The survey after the jump is enough then.
+        # A client jumps just after a look has found all processes idle. The survey after the jump is enough then.
         is_jump = advance.look is not None and self._was_resting and (advance.goal or 0) > self.clock.state[0]
         self._was_resting = False
         if (has_programs or self._is_busy) and not is_jump:

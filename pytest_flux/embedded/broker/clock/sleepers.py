@@ -45,7 +45,7 @@ class _Work:
 
 
 class Sleepers:
-    """The sleeping processes and their timers. ``is_stuck`` tells whether nobody is going to move the clock.
+    """The sleeping processes and their timers. ``is_stuck`` tells whether the clock will stay stopped.
 
     ``on_waking`` gets the id of a process that is due, and its limit if it is the command ``timeout``.
     """
@@ -88,7 +88,7 @@ class Sleepers:
 
     @property
     def real_ends(self) -> dict[int, float]:
-        """The real times at which processes wake even if nobody moves the clock."""
+        """The real times at which processes wake even if the clock is never advanced."""
         return {sleep.pid: sleep.timers["real"].when for sleep in self._sleeps.values() if "real" in sleep.timers}
 
     @property
@@ -131,8 +131,8 @@ class Sleepers:
         """Answer on ``channel`` after ``seconds``; never if that is None.
 
         With ``or_real``, the sleep also ends after that much real time if the clock is stuck. So a job that runs
-        ``sleep 0.1`` finishes on a clock that the test never moves, and so does the signal handler of a job that is
-        being killed.
+        ``sleep 0.1`` finishes even if the test never advances the clock, and so does the signal handler of a job that
+        is being killed.
 
         ``watch`` is for ``timeout``, whose command may work although it belongs to no job. The process stays watched
         after the answer, until it closes the channel. ``works`` is for stand-ins: see :meth:`pause_suspended`.

@@ -1,4 +1,4 @@
-"""The table of holds in rank 0: all that keeps time from jumping, apart from brokers that have work to do."""
+"""The table of holds in rank 0: everything that keeps time from jumping, apart from brokers that have work to do."""
 
 from __future__ import annotations
 
@@ -103,7 +103,7 @@ class HoldTable:
         holds = self.of_processes(self.watch, report, look) + self._of_scripts(report)
         self.inferred = list(self.watch.cpu.keys() - {*report.clients, *self._sleepers.pids})
         self._sleepers.pause_suspended(self.watch.is_suspended)
-        # Housekeeping that has exited keeps its node until its broker notices, which a child can delay for ever.
+        # Housekeeping that has exited keeps its node until its broker notices, which a child can delay indefinitely.
         dead = [pid for pid in report.roots if has_exited(pid)] if has_commands else []
         return [*holds, _OPEN_OUTPUT] if not self.has_lapsed("exit", dead, thresholds.GRACE) and dead else holds
 
