@@ -6,13 +6,12 @@ import errno
 import sys
 from typing import Any
 
+from pytest_flux.client.hosts import HostMap
 from pytest_flux.embedded.bindings.ffi import NULL, chars, fail, put, set_error, text
 from pytest_flux.embedded.bindings.handle import Handle
 from pytest_flux.embedded.bindings.library import core, function
 from pytest_flux.embedded.bindings.rpc import call_json, consume, get_attribute, response_member
-from pytest_flux.protocol.errors import ProtocolError
-from pytest_flux.protocol.hostlist import decode_hostlist, encode_hostlist
-from pytest_flux.protocol.idset import decode_idset, encode_idset
+from pytest_flux.protocol.hostlist import decode_hostlist
 from pytest_flux.protocol.release import parse_release
 from pytest_flux.system import site_environ
 from pytest_flux.system.unpatched import os
@@ -140,31 +139,13 @@ def flux_get_rankbyhost(h: Handle, host: Any) -> int:
 def flux_hostmap_lookup(h: Handle, targets: Any, errp: Any) -> Any:
     """Convert ranks to their hosts, or hosts to their ranks: hosts.h."""
     hosts = _hosts(h)
-    wanted = text(targets) or ""
     if hosts is None:
         return NULL
     try:
-        ranks = decode_idset(wanted)
-    except ProtocolError:
-        return _ranks_of(hosts, wanted, errp)
-    beyond = [rank for rank in ranks if rank >= len(hosts)]
-    if beyond:
-        set_error(errp, f"rank {beyond[0]} is not in host map")
+        return chars(HostMap(hosts).lookup(text(targets) or ""))
+    except LookupError as error:
+        set_error(errp, str(error))
         return fail(errno.ENOENT, NULL)
-    return chars(encode_hostlist(hosts[rank] for rank in ranks))
-
-
-def _ranks_of(hosts: list[str], wanted: str, errp: Any) -> Any:
-    try:
-        names = decode_hostlist(wanted)
-    except ProtocolError:
-        set_error(errp, "target must be a valid Idset or Hostlist")
-        return fail(errno.EINVAL, NULL)
-    unknown = [name for name in names if name not in hosts]
-    if unknown:
-        set_error(errp, f"host {unknown[0]} not found in host map")
-        return fail(errno.ENOENT, NULL)
-    return chars(encode_idset(rank for rank, host in enumerate(hosts) if host in names))
 
 
 # Configuration, version, and the symbols that MPI debuggers read.

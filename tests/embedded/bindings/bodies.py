@@ -703,6 +703,9 @@ def descriptors():
 
 def attributes():
     assert (handle.attr_get("rank"), handle.get_rank(), handle.attr_get("size")) == ("0", 0, "2")
+    # Both brokers run on one host, which stands for the lower rank.
+    host = raw.flux_hostmap_lookup(handle.handle, "1", ffi.NULL)
+    assert raw.flux_hostmap_lookup(handle.handle, host, ffi.NULL) == b"0"
     handle.attr_set("test.words", "ƒ Φ")
     assert handle.attr_get("test.words") == "ƒ Φ"
     raises(ValueError, handle.attr_set, "test.x", 1)
