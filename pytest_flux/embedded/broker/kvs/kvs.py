@@ -558,7 +558,8 @@ class Kvs:
     def configure(self, config: dict[str, Any]) -> None:
         """Apply the table ``kvs`` of a checked configuration. If it sets no checkpoint period, keep the old one."""
         table = config.get("kvs", {})
-        self._is_counted = table.get("gc-threshold", 0) > 0
+        threshold = table.get("gc-threshold")
+        self._is_counted = isinstance(threshold, int) and threshold > 0
         period = table.get("checkpoint-period")
         if period is not None:
             self.checkpoint_every(parse_duration(period))

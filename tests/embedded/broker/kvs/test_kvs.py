@@ -736,6 +736,9 @@ def test_whoever_counts_versions_gets_them(store: Store) -> None:
     assert store.kvs.is_watched
     store.kvs.configure({})
     assert not store.kvs.is_watched
+    # flux-core accepts a threshold of any type.
+    store.kvs.configure({"kvs": {"gc-threshold": "x"}})
+    assert not store.kvs.is_watched
 
 
 def test_a_failed_sync_loses_nothing(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
