@@ -104,7 +104,9 @@ def format_value(value: object, kind: str, name: str) -> str:
     if not isinstance(value, str):
         return compact(value)
     if kind == "fsd-integer":
-        return str(int(parse_duration(value)))
+        if (seconds := parse_duration(value)) == float("inf"):
+            raise CommandError(f"{name} is {value!r}, which is not an integer: use --type=fsd-real")
+        return str(int(seconds))
     return f"{parse_duration(value):f}" if kind == "fsd-real" else value
 
 

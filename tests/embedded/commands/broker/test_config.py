@@ -91,3 +91,9 @@ def test_config_reload(bed: ScriptedBroker, capsys: Capture) -> None:
     bed.requests.clear()
     assert main(["config", "reload", "--follower-noop"]) == 0
     assert "config.reload" not in bed.requests
+
+
+def test_infinite_duration_is_not_an_integer(bed: ScriptedBroker, capsys: Capture) -> None:
+    bed.on("config.get", {"period": "inf"})
+    assert main(["config", "get", "--type=fsd-integer", "period"]) == 1
+    assert "period is 'inf', which is not an integer: use --type=fsd-real" in capsys.readouterr().err
