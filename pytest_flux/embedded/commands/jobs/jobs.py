@@ -192,8 +192,6 @@ def jobs(options: Options, context: Context) -> int:
     if options.has("json") and (options.has("stats") or options.has("stats-only")):
         raise CommandError("--json incompatible with --stats or --stats-only")
     ids = job_ids(options.arguments, context)
-    if ids and query_of(options, context).filtered and not options.has("recursive"):
-        warn(context, "Filtering options ignored with jobid list")
     form = find_format(options.get("format", "default") or "", FORMATS, "flux-jobs")
     listing = _Listing(options, context, form)
     if options.has("from-stdin"):
@@ -241,6 +239,8 @@ class _Listing:
         if options.has("recursive") or self._recurse_all:
             self._levels = integer(options, context, "level", 9999)
         self._query = query_of(options, context)
+        if options.arguments and self._query.filtered and not options.has("recursive"):
+            warn(context, "Filtering options ignored with jobid list")
         try:
             self._format = Format(form, headings_for(form))
         except ValueError as error:
