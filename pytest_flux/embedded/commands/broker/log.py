@@ -17,10 +17,17 @@ from pytest_flux.embedded.commands.command import (
     wants_color,
 )
 from pytest_flux.embedded.commands.event_format import HumanTimes
-from pytest_flux.protocol.errors import FluxError
+from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.options import Option
-from pytest_flux.protocol.record import NamedTuple
-from pytest_flux.protocol.stdlog import SEVERITY_NAMES, severity_name
+from pytest_flux.protocol.stdlog import (
+    SEVERITY_NAMES,
+    LogEntry,
+    decode_entry,
+    encode_entry,
+    format_timestamp,
+    severity_name,
+    split_text,
+)
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -44,38 +51,6 @@ _TIME_BREAK = "\x1b[1m\x1b[32m"
 _COLORS = ("\x1b[7m\x1b[31m", "\x1b[7m\x1b[31m", "\x1b[1m\x1b[31m", "\x1b[31m", "\x1b[1m", "", "", "\x1b[34m")
 
 
-class Entry(NamedTuple):
-    """The parts of a log line. ``stamp`` is its time as text."""
-
-    level: int
-    stamp: str
-    rank: int
-    appname: str
-    text: str
-
-
-def parse_entry(line: str) -> Entry | None:
-    """Parse a log line in Flux's form of RFC 5424 (see ``format_header``). Return None for any other text."""
-    priority, bracket, rest = line.partition(">")
-    fields = rest.split(" ", 6)
-    if not bracket or not priority.startswith("<") or not priority[1:].isdecimal() or len(fields) < 7:
-        return None
-    _, stamp, host, appname, _, _, body = fields
-    _, space, text = _split_structured_data(body)
-    if not space:
-        return None
-    return Entry(int(priority[1:]) >> 3, stamp, int(host) if host.isdecimal() else 0, appname, text)
-
-
-def _split_structured_data(body: str) -> tuple[str, str, str]:
-    depth = 0
-    for index, letter in enumerate(body):
-        depth += {"[": 1, "]": -1}.get(letter, 0)
-        if letter == " " and depth == 0:
-            return body[:index], " ", body[index + 1 :]
-    return body, "", ""
-
-
 class Printer:
     """Formats log lines according to the options. For human times, it remembers the previous line."""
 
@@ -86,13 +61,14 @@ class Printer:
 
     def format(self, line: str) -> str:
         """Return the line to print, without a newline."""
-        entry = parse_entry(line)
-        if entry is None:
+        try:
+            entry = decode_entry(line)
+        except ProtocolError:
             return line
-        stamp = self._format_human(entry.stamp) if self._human else self._paint(_TIME, iso_time(entry.stamp))
-        level = severity_name(entry.level)
-        name = self._paint(_NAME, f"{entry.appname}.{level}[{entry.rank}]")
-        start = _COLORS[entry.level] if self._color and entry.level < len(_COLORS) else ""
+        stamp = self._format_human(entry.timestamp) if self._human else self._paint(_TIME, iso_time(entry.timestamp))
+        level = severity_name(entry.severity)
+        name = self._paint(_NAME, f"{entry.appname}.{level}[{entry.rank if entry.rank.isdecimal() else 0}]")
+        start = _COLORS[entry.severity] if self._color and entry.severity < len(_COLORS) else ""
         return f"{stamp} {name}: {start}{entry.text}{_RESET if self._color else ''}"
 
     def _paint(self, color: str, text: str) -> str:
@@ -163,37 +139,20 @@ LOGGER_OPTIONS = (
     Option("appname", "n", "NAME", usage="Application name (default: logger)"),
 )
 
-# flux-core shortens names to the limits of RFC 5424.
-_MAX_APPNAME = 48
-
 
 def logger(options: Options, context: Context) -> int:
     """Log the arguments as one message, or each line of stdin as a message."""
     severity = (options.get("severity", "notice") or "").lower()
     if severity not in SEVERITY_NAMES:
         raise CommandError("invalid severity: Use emerg|alert|crit|err|warning|notice|info|debug")
-    if options.arguments:
-        text = os.fsencode(" ".join(options.arguments))
-    else:
-        text = sys.stdin.buffer.read()
+    text = " ".join(options.arguments) if options.arguments else os.fsdecode(sys.stdin.buffer.read())
+    level = SEVERITY_NAMES.index(severity)
     appname = options.get("appname", "logger") or "logger"
     with context.open() as flux:
-        for line in text.replace(b"\r", b"\n").split(b"\n"):
-            if line:
-                header = format_header(SEVERITY_NAMES.index(severity), flux.rank, appname, time.time_ns())
-                flux.post("log.append", header.encode("utf-8", "surrogateescape") + line, flags=0)
+        for line in filter(None, split_text(text)):
+            entry = LogEntry(level, 0, format_timestamp(time.time()), str(flux.rank), appname, str(os.getpid()), line)
+            flux.post("log.append", encode_entry(entry), flags=0)
     return 0
-
-
-def format_header(level: int, rank: int, appname: str, now: int) -> str:
-    """Format the header of a message; ``now`` is nanoseconds since the epoch.
-
-    The header follows RFC 5424 except for the priority, which flux-core computes as severity * 8 + facility, not
-    facility * 8 + severity.
-    """
-    seconds, rest = divmod(now, 10**9)
-    stamp = time.strftime("%Y-%m-%dT%H:%M:%S", time.gmtime(seconds))
-    return f"<{level << 3}>1 {stamp}.{rest // 1000:06d}Z {rank} {appname[:_MAX_APPNAME]} {os.getpid()} - - "
 
 
 COMMANDS = (

@@ -11,7 +11,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from pytest_flux.embedded.commands.broker.log import Entry, Printer, iso_time, parse_entry, parse_stamp
+from pytest_flux.embedded.commands.broker.log import Printer, iso_time, parse_stamp
 from pytest_flux.embedded.commands.flux import main
 from pytest_flux.protocol.message import Message
 from pytest_flux.reactor.usock import Connection
@@ -52,20 +52,18 @@ def answer_log(bed: ScriptedBroker, connection: Connection, request: Message) ->
     bed.answer(connection, request, errnum=errno.ENODATA)
 
 
-def test_entry() -> None:
-    assert parse_entry(LINES[0]) == Entry(7, "2026-11-22T11:53:07.508577Z", 0, "job-manager", "scheduler: ready")
+format_line = Printer(color=False, human=False, delta=False).format
 
 
 def test_entry_with_structured_data() -> None:
-    entry = parse_entry('<8>1 - host app - - [id a="b c"] text [x]')
-    assert entry == Entry(1, "-", 0, "app", "text [x]")
+    assert format_line('<8>1 - host app - - [id a="b c"] text [x]') == "- app.alert[0]: text [x]"
 
 
 @pytest.mark.parametrize(
     "line", ["", "<", "<x>1 a b c d e f", "no", "<8>1 a b c d", "<8>1 a b c d e f", "8>1 a b c d e f g"]
 )
 def test_what_is_no_entry(line: str) -> None:
-    assert parse_entry(line) is None
+    assert format_line(line) == line
 
 
 @pytest.mark.parametrize("stamp", ["", "x", "2026-13-22T11:53:07Z", "2026-11-22T11:53:07.xZ"])
