@@ -49,7 +49,7 @@ IN_REAL_TIME = {
     "embedded.broker.clock.request_queue": "ranks that may never become idle",
     "embedded.broker.clock.table": "holds that lapse",
     "embedded.broker.clock.listener": "a lack of descriptors",
-    "embedded.broker.clock.sleepers": "sleep(1) on a clock that nobody moves",
+    "embedded.broker.clock.sleepers": "sleep(1) on a clock that is not moved",
 }
 
 CLOCKS = frozenset({"time", "time_ns", "monotonic", "monotonic_ns", "perf_counter", "perf_counter_ns"})

@@ -11,11 +11,10 @@ import errno
 from pytest_flux.client.connection import Connection
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.fluid import parse_fluid
-from pytest_flux.protocol.job_state import FLAG_DEBUG, FLAG_NOVALIDATE, FLAG_WAITABLE
+from pytest_flux.protocol.job_state import SUBMISSION_FLAGS
 from pytest_flux.system import login_node
 from pytest_flux.system.unpatched import open, os, shutil, subprocess
 
-_FLAGS = {"debug": FLAG_DEBUG, "waitable": FLAG_WAITABLE, "novalidate": FLAG_NOVALIDATE}
 _UNSIGNED = ("sign-type=none", "mechanism=none")
 """Parts of the errors with which job-ingest and flux-security reject a job without a signature."""
 
@@ -62,7 +61,7 @@ def submit_signed(uri: str, jobspec: bytes, urgency: int, flags: int) -> int:
     if command is None or _is_our_script(command):
         raise FluxError(errno.EPERM, f"the instance at {uri} accepts only signed jobs: put the site's flux on PATH")
     argv = [command, "job", "submit", f"--urgency={urgency}"]
-    argv += [f"--flags={name}" for name, flag in _FLAGS.items() if flags & flag]
+    argv += [f"--flags={name}" for name, flag in SUBMISSION_FLAGS.items() if flags & flag]
     environ = {**os.environ, "FLUX_URI": uri, "FLUX_F58_FORCE_ASCII": "1"}
     login_node.unblock(environ)
     try:

@@ -8,8 +8,6 @@ from typing import TYPE_CHECKING
 from pytest_flux.client.timeouts import to_seconds
 
 if TYPE_CHECKING:
-    from types import TracebackType
-
     from pytest_flux.client import Flux
     from pytest_flux.client.timeouts import Timeout
     from pytest_flux.protocol.message import Message
@@ -30,9 +28,7 @@ class Events:
     def __enter__(self) -> Events:
         return self
 
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
-    ) -> None:
+    def __exit__(self, *_: object) -> None:
         self.close()
 
     def __iter__(self) -> Iterator[Message]:

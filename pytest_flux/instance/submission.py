@@ -15,16 +15,17 @@ from pytest_flux.client.hints import nearest
 from pytest_flux.client.jobspec import from_command, set_attribute, set_option
 from pytest_flux.instance.settings import Path
 from pytest_flux.protocol.duration import parse_duration
-from pytest_flux.protocol.job_state import URGENCY_DEFAULT, URGENCY_EXPEDITE, URGENCY_HOLD
+from pytest_flux.protocol.job_state import (
+    SUBMISSION_FLAGS,
+    URGENCIES,
+    URGENCY_DEFAULT,
+)
 from pytest_flux.system.unpatched import os
 
 if TYPE_CHECKING:
     from pytest_flux.client.jobs import HasJobspec
 
 Command = str | os.PathLike[str] | Sequence[str | os.PathLike[str]]
-
-FLAGS = {"debug": 2, "waitable": 4, "novalidate": 8}
-"""Flags of a submission, by the names of `flux submit --flags` (flux-core's job.h)."""
 
 
 class SubmitKeywords(TypedDict, total=False):
@@ -118,8 +119,6 @@ _KINDS: dict[str, tuple[type, str]] = {
     **dict.fromkeys(_TEXTS, (str, "a string")),
     **dict.fromkeys(_TRUTHS, (bool, "True or False")),
 }
-_URGENCIES = {"hold": URGENCY_HOLD, "default": URGENCY_DEFAULT, "expedite": URGENCY_EXPEDITE}
-"""The words that `flux submit --urgency` accepts."""
 
 _PATHS = ("cwd", "stdin", "stdout", "stderr")
 
@@ -211,8 +210,8 @@ def _working_directory() -> str:
 
 
 def _checked(name: str, known: str, value: Any) -> Any:  # noqa: ANN401 - of any type
-    if name == "urgency" and value in _URGENCIES:
-        return _URGENCIES[value]
+    if name == "urgency" and value in URGENCIES:
+        return URGENCIES[value]
     if known in _KINDS:
         kind, words = _KINDS[known]
         # Check for bool separately: it is a subclass of int.
@@ -266,9 +265,9 @@ def _dependency(text: str) -> dict[str, str]:
 def _flags(flags: Sequence[str]) -> int:
     result = 0
     for name in flags:
-        if name not in FLAGS:
-            raise ValueError(f"submit(): flags={name!r}: {nearest(name, tuple(FLAGS))}")
-        result |= FLAGS[name]
+        if name not in SUBMISSION_FLAGS:
+            raise ValueError(f"submit(): flags={name!r}: {nearest(name, tuple(SUBMISSION_FLAGS))}")
+        result |= SUBMISSION_FLAGS[name]
     return result
 
 

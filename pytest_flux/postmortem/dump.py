@@ -23,7 +23,6 @@ from pytest_flux.traces.job import TraceJob
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence
-    from types import TracebackType
 
     from pytest_flux.protocol.treeobj import TreeObject
     from pytest_flux.storage.content_sqlite import SqliteBacking
@@ -405,9 +404,7 @@ class Dump:
     def __enter__(self) -> Dump:
         return self
 
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
-    ) -> None:
+    def __exit__(self, *_: object) -> None:
         self.close()
 
     def __repr__(self) -> str:

@@ -87,8 +87,8 @@ def finite(seconds: float) -> float:
     return min(seconds, _LARGEST)
 
 
-def format_duration(seconds: float) -> str:
-    """The text that flux-core prints for a duration: six significant digits, in the largest unit that fits.
+def format_duration(seconds: float, digits: int = 6) -> str:
+    """A duration as flux-core prints it: with ``digits`` significant digits, in the largest unit that fits.
 
     Durations below 0.1 s are in ``ms``, but zero is ``0s``. Raises ProtocolError for a negative number and for NaN.
     """
@@ -97,9 +97,9 @@ def format_duration(seconds: float) -> str:
     if isinf(seconds):
         return "infinity"
     if seconds < 0.1 and seconds != 0:
-        return f"{seconds * 1000:.6g}ms"
+        return f"{seconds * 1000:.{digits}g}ms"
     unit = "s" if seconds < 60 else "m" if seconds < 3600 else "h" if seconds < 86400 else "d"
-    return f"{seconds / _SECONDS[unit]:.6g}{unit}"
+    return f"{seconds / _SECONDS[unit]:.{digits}g}{unit}"
 
 
 def short_duration(seconds: float) -> str:

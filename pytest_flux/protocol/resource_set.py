@@ -215,6 +215,13 @@ class ResourceSet:
         """The resources of these ranks."""
         return self._with({rank: self.nodes[rank] for rank in ranks if rank in self.nodes})
 
+    def renumbered(self, ranks: dict[int, int] | None = None) -> ResourceSet:
+        """The resources without their times, and with the new ``ranks`` by old rank; by default, counted from 0."""
+        new = ranks or {rank: position for position, rank in enumerate(self)}
+        properties = {name: frozenset(new[rank] for rank in having) for name, having in self.properties.items()}
+        nodes = {new[rank]: node for rank, node in self.nodes.items()}
+        return ResourceSet(nodes, properties, scheduling=self.scheduling)
+
     def without(self, ranks: Iterable[int]) -> ResourceSet:
         """The resources of all ranks except these."""
         gone = frozenset(ranks)

@@ -117,7 +117,7 @@ class Clock:
         return self._timers.add(Timer(self.monotonic() + period, callback, period))
 
     def wait(self) -> float | None:
-        """Seconds of real time until the first timer is due, if nobody moves the clock; None if there is no timer."""
+        """Seconds of real time until the first timer is due, unless the clock is moved; None if there is no timer."""
         if not self._timers:
             return None
         due = self._timers.due()

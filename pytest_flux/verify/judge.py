@@ -194,9 +194,7 @@ class _Private(Lifecycle):
 
 def _without_gaps(resources: ResourceSet) -> ResourceSet:
     """Renumber the ranks, because flux-core never marks a fake node as up if R has a gap before it."""
-    new = {rank: index for index, rank in enumerate(resources)}
-    properties = {name: frozenset(new[rank] for rank in ranks) for name, ranks in resources.properties.items()}
-    return ResourceSet(dict(enumerate(resources.nodes.values())), properties)
+    return ResourceSet(resources.nodes, resources.properties).renumbered()
 
 
 def _redirect(dependencies: Any, jobid: int) -> Any:  # noqa: ANN401 - a rejected jobspec may contain any JSON

@@ -7,6 +7,7 @@ import json
 import math
 from typing import Any
 
+from pytest_flux.client.job_follow import JobResult
 from pytest_flux.embedded.bindings.constants import (
     FLUX_JOB_EVENT_WATCH_INITIAL_SENTINEL,
     FLUX_JOB_EVENT_WATCH_WAITCREATE,
@@ -319,7 +320,7 @@ class _Following:
     """Computes the result of a job from its events (flux-core's ``result.c``)."""
 
     def __init__(self, id: int, events: Future) -> None:
-        self.result: dict[str, Any] = {"id": id, "exception_occurred": False}
+        self._result = JobResult(id)
         self._events = events
 
     def initialize(self, future: Future) -> None:
@@ -330,7 +331,7 @@ class _Following:
         event: list[Any] = [NULL]
         if flux_job_event_watch_get(events, event) == 0:
             try:
-                self._add(decode_event(event[0]))
+                self._result.add(decode_event(event[0]))
             except (KeyError, TypeError, ValueError):
                 future.fulfill((errno.EPROTO, None, NULL))
                 return
@@ -341,28 +342,10 @@ class _Following:
         if errnum != errno.ENODATA:
             future.fulfill((errnum, None, NULL))
             return
-        result = self.result
+        result = self._result.values
         succeeded = result.get("t_run", -1.0) > 0 and result.get("waitstatus", -1) == 0
         result["result"] = job_result(succeeded, result.get("exception_type"))
         future.fulfill((0, None, chars(json.dumps(result, separators=(",", ":"), ensure_ascii=False))))
-
-    def _add(self, event: dict[str, Any]) -> None:
-        result, context = self.result, event.get("context", {})
-        if event["name"] == "submit":
-            result["t_submit"] = event["timestamp"]
-        elif event["name"] == "alloc":
-            result["t_run"] = event["timestamp"]
-        elif event["name"] == "finish":
-            result["t_cleanup"] = event["timestamp"]
-            result["waitstatus"] = context["status"]
-        elif event["name"] == "exception":
-            # Keep the previous exception if it is more severe (has a smaller number). But replace an exception of
-            # severity 0, as flux-core does.
-            if 0 < result.get("exception_severity", -1) < context["severity"]:
-                return
-            result["exception_occurred"] = True
-            for member in ("type", "note", "severity"):
-                result[f"exception_{member}"] = context[member]
 
 
 @function("flux_t *, flux_jobid_t, int -> flux_future_t *")

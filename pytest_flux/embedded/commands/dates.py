@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import time
 
-from pytest_flux.protocol.duration import parse_duration
+from pytest_flux.protocol.duration import format_duration, parse_duration
 
 
 def parse_date(text: str, now: float) -> float:
@@ -54,9 +54,4 @@ def _parse_iso(text: str) -> float | None:
 
 def brief_duration(seconds: float) -> str:
     """Format a duration with two significant digits, like fsd_format_duration_ex in flux-core."""
-    if 0 < seconds < 0.1:
-        return f"{seconds * 1000:.2g}ms"
-    for unit, size, end in (("s", 1, 60), ("m", 60, 3600), ("h", 3600, 86400)):
-        if seconds < end:
-            return f"{seconds / size:.2g}{unit}"
-    return f"{seconds / 86400:.2g}d"
+    return format_duration(max(seconds, 0.0), digits=2)

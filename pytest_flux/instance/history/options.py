@@ -12,12 +12,14 @@ from collections.abc import Iterator, Mapping
 from typing import Any
 
 from pytest_flux.protocol.duration import format_duration
-from pytest_flux.protocol.job_state import FLAG_DEBUG, FLAG_NOVALIDATE, FLAG_WAITABLE, URGENCY_DEFAULT
+from pytest_flux.protocol.job_state import (
+    SUBMISSION_FLAGS,
+    URGENCY_DEFAULT,
+)
 from pytest_flux.protocol.jobspec import Jobspec, jobspec_counts, system_attributes
 from pytest_flux.system.limits import soft_limits
 from pytest_flux.system.shadowing import import_standard
 
-_FLAGS = {"debug": FLAG_DEBUG, "novalidate": FLAG_NOVALIDATE, "waitable": FLAG_WAITABLE}
 _SHOWN_ELSEWHERE = frozenset(
     f"system.{name}"
     for name in (
@@ -53,7 +55,7 @@ def describe(
         yield "slots", str(counts.nslots)
     if submit["urgency"] != URGENCY_DEFAULT:
         yield "urgency", str(submit["urgency"])
-    if flags := [name for name, flag in _FLAGS.items() if submit["flags"] & flag]:
+    if flags := [name for name, flag in sorted(SUBMISSION_FLAGS.items()) if submit["flags"] & flag]:
         yield "flags", ", ".join(flags)
     if system.get("constraints"):
         yield "requires", _as_text(system["constraints"])

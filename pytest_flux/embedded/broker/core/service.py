@@ -121,6 +121,11 @@ class Request:
             raise FluxError(errno.EINVAL, str(error)) from None
         return set(decode_idset(text, limit=limit))
 
+    def require_streaming(self, text: str | None = None) -> None:
+        """Raise FluxError EPROTO with this text unless the request asks for several responses."""
+        if not self.message.is_streaming:
+            raise FluxError(errno.EPROTO, text)
+
     def respond(self, payload: dict[str, Any] | bytes | None = None) -> None:
         """Answer with success. A streaming request can be answered several times."""
         self._send(encode_json(payload) if isinstance(payload, dict) else payload, 0)

@@ -494,8 +494,7 @@ class Journal:
 
     def add(self, request: Request) -> None:
         """Add a listener. Raises FluxError EPROTO if the request is not a streaming one."""
-        if not request.message.is_streaming:
-            raise FluxError(errno.EPROTO, "job-manager.events requires streaming RPC flag")
+        request.require_streaming("job-manager.events requires streaming RPC flag")
         wants = _event_filter(request)
         full = request.field("full", bool, False)
         for job in [*(self._table.inactive.values() if full else ()), *self._table.active.values()]:

@@ -306,8 +306,7 @@ class Inventory:
             rank: node._replace(cores=(1 << node.cores.bit_count()) - 1)
             for rank, node in enumerate(given.nodes.values())
         }
-        new_rank = {rank: position for position, rank in enumerate(given)}
-        properties = {name: frozenset(new_rank[rank] for rank in of) for name, of in given.properties.items()}
+        properties = given.renumbered().properties
         return ResourceSet(
             nodes, properties, starttime=given.starttime, expiration=given.expiration, scheduling=given.scheduling
         )

@@ -312,8 +312,7 @@ class LogService(Service):
     def dmesg(self, request: Request) -> Answer | Later:
         """``{follow, nobacklog?}`` → one line in each response, as a string with a NUL. Ends with ENODATA."""
         follow = request.field("follow", bool)
-        if not request.message.is_streaming:
-            raise FluxError(errno.EPROTO)
+        request.require_streaming()
         if not request.field("nobacklog", bool, False):
             for line in self._log.lines():
                 request.respond(line + b"\0")

@@ -41,8 +41,7 @@ class JobShellService(Service):
     @method("start")
     def start(self, request: Request) -> Later:
         """``{id, userid, jobspec, R}`` → ``{report, particulars}`` until the shell has ended."""
-        if not request.message.is_streaming:
-            raise FluxError(errno.EPROTO)
+        request.require_streaming()
         job_id, userid = request.field("id", int), request.field("userid", int)
         jobspec, resources = request.field("jobspec", dict), ResourceSet.decode(request.field("R", dict))
         later = self.hold(request)

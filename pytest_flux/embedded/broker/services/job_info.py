@@ -132,8 +132,7 @@ class JobInfoService(Service):
         path, flags = request.field("path", str), request.field("flags", int)
         if flags & ~(WAIT_FOR_CREATION | INITIAL_SENTINEL):
             raise FluxError(errno.EPROTO, "eventlog-watch request rejected with invalid flag")
-        if not request.message.is_streaming:
-            raise FluxError(errno.EPROTO, "eventlog-watch request rejected without streaming RPC flag")
+        request.require_streaming("eventlog-watch request rejected without streaming RPC flag")
         job = self._job(request)
         kind = GuestFollower if path.startswith("guest.") else Follower
         follower = kind(self._kvs, request, job, path, self._over)
@@ -168,8 +167,7 @@ class JobInfoService(Service):
         key = request.field("key", str)
         if request.field("flags", int):
             raise FluxError(errno.EPROTO, "update-watch request rejected with invalid flag")
-        if not request.message.is_streaming:
-            raise FluxError(errno.EPROTO, "update-watch request rejected without streaming RPC flag")
+        request.require_streaming("update-watch request rejected without streaming RPC flag")
         if key not in UPDATES:
             raise FluxError(errno.EINVAL, "update-watch unsupported key specified")
         job = self._job(request)

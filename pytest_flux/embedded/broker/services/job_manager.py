@@ -81,8 +81,7 @@ class JobManagerService(Service):
     def sched_hello(self, request: Request) -> Later:
         """``{partial-ok?}``, streaming → ``{id, priority, userid, t_submit, free?}`` for each job with resources."""
         partial_ok = bool(request.message.payload) and request.field("partial-ok", bool, False)
-        if not request.message.is_streaming:
-            raise FluxError(errno.EPROTO)
+        request.require_streaming()
         self.log(LOG_DEBUG, f"scheduler: hello{' +partial-ok' if partial_ok else ''}")
         for job, free in self._manager.alloc.hello(partial_ok=partial_ok):
             answer = {name: getattr(job, name) for name in ("id", "priority", "userid", "t_submit")}

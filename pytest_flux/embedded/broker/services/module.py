@@ -158,8 +158,7 @@ class ModuleService(Service):
     def trace(self, request: Request) -> Later:
         """``{names, typemask, topic_glob, full?}`` → each request to a module, and each response from it."""
         request.field("names", list)
-        if not request.message.is_streaming:
-            raise FluxError(errno.EPROTO)
+        request.require_streaming()
         self._tracers[request] = Tracer(request, self._clock)
         self.router.tracers.append(self._tracers[request])
         return self.hold(request)

@@ -145,8 +145,7 @@ class OverlayService(Service):
     @method("monitor", waits=True)
     def monitor(self, request: Request) -> Answer | Later:
         """→ ``{rank, status, torpid}`` for each child that is not offline, and again after each change."""
-        if not request.message.is_streaming:
-            raise FluxError(errno.EPROTO)
+        request.require_streaming()
         for child in self._overlay.children.values():
             if child.status != OFFLINE or child.is_torpid:
                 self._tell(request, child)
@@ -155,8 +154,7 @@ class OverlayService(Service):
     @method("trace", waits=True)
     def trace(self, request: Request) -> Later:
         """``{typemask, topic_glob, nodeid, full?}`` → each selected message from or to a neighbour."""
-        if not request.message.is_streaming:
-            raise FluxError(errno.EPROTO)
+        request.require_streaming()
         tracer = Tracer(request, self._clock)
         self._tracers[request] = tracer
         self._overlay.tracers.append(tracer)

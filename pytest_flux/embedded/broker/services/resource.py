@@ -187,8 +187,7 @@ class ResourceService(Service):
     @method("journal", waits=True)
     def journal(self, request: Request) -> Later:
         """→ ``{events, R?}``: past events, an empty list, then each new event."""
-        if not request.message.is_streaming:
-            raise FluxError(errno.EPROTO, "journal requires streaming RPC flag")
+        request.require_streaming("journal requires streaming RPC flag")
         self._inventory.journal.follow(request)
         return self.hold(request)
 

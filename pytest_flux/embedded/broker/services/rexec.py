@@ -210,8 +210,7 @@ class RexecService(Service):
         """
         self._refuse_signature(request)
         flags = request.field("flags", int)
-        if not request.message.is_streaming:
-            raise FluxError(errno.EPROTO, "attach request is missing STREAMING flag")
+        request.require_streaming("attach request is missing STREAMING flag")
         try:
             process = self._process(request)
         except FluxError as error:

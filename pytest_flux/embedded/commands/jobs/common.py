@@ -8,12 +8,6 @@ from pytest_flux.embedded.commands.command import CommandError, Context, reason
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.fluid import parse_fluid
 from pytest_flux.protocol.job_state import (
-    FLAG_DEBUG,
-    FLAG_NOVALIDATE,
-    FLAG_WAITABLE,
-    URGENCY_DEFAULT,
-    URGENCY_EXPEDITE,
-    URGENCY_HOLD,
     parse_state,
 )
 
@@ -26,8 +20,6 @@ if TYPE_CHECKING:
     from pytest_flux.protocol.options import Options
 
 ANY_USER = 0xFFFFFFFF
-SUBMISSION_FLAGS = {"debug": FLAG_DEBUG, "waitable": FLAG_WAITABLE, "novalidate": FLAG_NOVALIDATE}
-URGENCIES = {"hold": URGENCY_HOLD, "default": URGENCY_DEFAULT, "expedite": URGENCY_EXPEDITE}
 _LEVELS = ("FATAL", "FATAL", "FATAL", "ERROR", " WARN", "", "DEBUG", "TRACE")
 """The names of the job shell's log levels in messages (RFC 24)."""
 

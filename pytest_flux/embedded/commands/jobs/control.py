@@ -7,8 +7,6 @@ import sys
 from pytest_flux.embedded.commands.argument_values import json_or_text, set_dotted
 from pytest_flux.embedded.commands.command import Command, CommandError, Context, explaining
 from pytest_flux.embedded.commands.jobs.common import (
-    SUBMISSION_FLAGS,
-    URGENCIES,
     collect,
     parse_id,
     parse_signal_name,
@@ -17,7 +15,7 @@ from pytest_flux.embedded.commands.jobs.common import (
 )
 from pytest_flux.embedded.text_file import read_input, read_stdin
 from pytest_flux.protocol.fluid import f58, parse_fluid
-from pytest_flux.protocol.job_state import ACTIVE, INACTIVE, URGENCY_DEFAULT
+from pytest_flux.protocol.job_state import ACTIVE, INACTIVE, SUBMISSION_FLAGS, URGENCIES, URGENCY_DEFAULT
 from pytest_flux.protocol.options import Option
 from pytest_flux.protocol.wait_status import signal_text
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import socket
 from functools import reduce
-from itertools import count
 
 from pytest_flux.embedded.commands.command import Command, CommandError, Context
 from pytest_flux.embedded.text_file import read_input, read_stdin
@@ -180,15 +179,9 @@ def intersection(options: Options, context: Context) -> int:
     return _combine("intersect", ResourceSet.intersect)
 
 
-def _renumbered(resources: ResourceSet, ranks: dict[int, int]) -> ResourceSet:
-    properties = {name: frozenset(ranks[rank] for rank in of_name) for name, of_name in resources.properties.items()}
-    nodes = {ranks[rank]: node for rank, node in resources.nodes.items()}
-    return ResourceSet(nodes, properties, scheduling=resources.scheduling)
-
-
 def remap(options: Options, context: Context) -> int:
     """Print the union of all sets, with ranks, cores and GPUs renumbered from 0."""
-    resources = _renumbered(union := _union(), dict(zip(union, count(), strict=False)))
+    resources = _union().renumbered()
     nodes = {
         rank: Node(node.hostname, (1 << node.cores.bit_count()) - 1, (1 << node.gpus.bit_count()) - 1)
         for rank, node in resources.nodes.items()
@@ -214,7 +207,7 @@ def rerank(options: Options, context: Context) -> int:
     # Ranks that share a host keep their order.
     old = sorted(resources, key=lambda rank: resources.nodes[rank].hostname)
     new = sorted(range(len(hosts)), key=lambda rank: hosts[rank])
-    _print(_renumbered(resources, dict(zip(old, new, strict=True))))
+    _print(resources.renumbered(dict(zip(old, new, strict=True))))
     return 0
 
 

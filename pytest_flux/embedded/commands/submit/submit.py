@@ -7,7 +7,6 @@ import sys
 
 from pytest_flux.embedded.commands.arguments import ArgumentCommand, connect
 from pytest_flux.embedded.commands.command import CommandError
-from pytest_flux.embedded.commands.jobs.common import SUBMISSION_FLAGS, URGENCIES
 from pytest_flux.embedded.commands.stdio import outlive_readers
 from pytest_flux.embedded.commands.submit.request import (
     BULK,
@@ -23,6 +22,7 @@ from pytest_flux.embedded.text_file import read_input
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.fluid import f58
 from pytest_flux.protocol.idset import decode_idset
+from pytest_flux.protocol.job_state import SUBMISSION_FLAGS, URGENCIES
 from pytest_flux.protocol.options import Option, OptionExit
 
 TYPE_CHECKING = False
