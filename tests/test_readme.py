@@ -24,6 +24,9 @@ _VARIES = (
     (re.compile(r"pid \d+"), "pid PID"),
     (re.compile(r"\d+\.\d+s$", re.MULTILINE), "SECONDS"),
     (re.compile(r"/tmp/flux-\w+"), "/tmp/flux-XXXXXX"),
+    # pytest 7 writes these two differently.
+    (re.compile(r", (?=configfile: )"), "\n"),
+    (re.compile(r"<bound method \w+\.(\w+) of <.*?>>"), r"\1"),
     # Of sessions of pytest: their header, and whatever is as long as something in it.
     (re.compile(r"\(/.*/pytest_flux/embedded/"), "(PACKAGE/embedded/"),
     (re.compile(r"^platform .*", re.MULTILINE), "PLATFORM"),
