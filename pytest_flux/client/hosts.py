@@ -10,6 +10,10 @@ if TYPE_CHECKING:
     from pytest_flux.client.handle import Flux
 
 
+class InvalidTargetError(LookupError):
+    """A text is neither an idset nor a hostlist."""
+
+
 class HostMap:
     """The broker attribute ``hostlist``: the host of each rank, in order. Hosts may repeat."""
 
@@ -53,7 +57,7 @@ class HostMap:
         try:
             hosts = decode_hostlist(target)
         except ValueError:
-            raise LookupError("target must be a valid idset or hostlist") from None
+            raise InvalidTargetError("target must be a valid idset or hostlist") from None
         ranks = []
         for host in hosts:
             rank = self.rank_of(host)

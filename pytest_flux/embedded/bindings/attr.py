@@ -6,7 +6,7 @@ import errno
 import sys
 from typing import Any
 
-from pytest_flux.client.hosts import HostMap
+from pytest_flux.client.hosts import HostMap, InvalidTargetError
 from pytest_flux.embedded.bindings.ffi import NULL, chars, fail, put, set_error, text
 from pytest_flux.embedded.bindings.handle import Handle
 from pytest_flux.embedded.bindings.library import core, function
@@ -145,7 +145,7 @@ def flux_hostmap_lookup(h: Handle, targets: Any, errp: Any) -> Any:
         return chars(HostMap(hosts).lookup(text(targets) or ""))
     except LookupError as error:
         set_error(errp, str(error))
-        return fail(errno.ENOENT, NULL)
+        return fail(errno.EINVAL if isinstance(error, InvalidTargetError) else errno.ENOENT, NULL)
 
 
 # Configuration, version, and the symbols that MPI debuggers read.

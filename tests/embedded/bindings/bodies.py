@@ -706,6 +706,8 @@ def attributes():
     # Both brokers run on one host, which stands for the lower rank.
     host = raw.flux_hostmap_lookup(handle.handle, "1", ffi.NULL)
     assert raw.flux_hostmap_lookup(handle.handle, host, ffi.NULL) == b"0"
+    assert error_of(raw.flux_hostmap_lookup, handle.handle, "a[", ffi.NULL)[0] == "EINVAL"
+    assert error_of(raw.flux_hostmap_lookup, handle.handle, "no-such-host", ffi.NULL)[0] == "ENOENT"
     handle.attr_set("test.words", "ƒ Φ")
     assert handle.attr_get("test.words") == "ƒ Φ"
     raises(ValueError, handle.attr_set, "test.x", 1)
