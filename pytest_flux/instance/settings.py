@@ -84,6 +84,7 @@ class MarkerKeywords(TypedDict, total=False):
     scheduler: str | list[str] | None
     role: str | list[str]
     fresh: bool
+    stall_timeout: Timeout | None
 
 
 class FixtureKeywords(TypedDict, total=False):
@@ -202,7 +203,7 @@ class Settings:
         if self.clock is not None and "clock.mode" in self.attrs:
             raise SettingsError(f"clock={self.clock!r}, attrs={{'clock.mode': ...}}: these are mutually exclusive")
         for name in _SECONDS:
-            object.__setattr__(self, name, _seconds(name, getattr(self, name)))
+            object.__setattr__(self, name, parse_seconds(name, getattr(self, name)))
         if self.personality == "system":
             if self.hosts is not None:
                 raise SettingsError("hosts=, personality='system': that personality sets its own hostnames")
@@ -281,7 +282,8 @@ DEFINING = tuple(name for name in NAMES if name not in _OF_USE)
 """The settings that an existing instance must match for a test to run on it."""
 
 
-def _seconds(name: str, value: Timeout) -> float:
+def parse_seconds(name: str, value: Timeout) -> float:
+    """The seconds of the keyword ``name``. Raises SettingsError."""
     with suppress(TypeError, ValueError):
         if not isinstance(value, bool) and (seconds := to_seconds(value)) >= 0:
             return seconds
@@ -321,6 +323,7 @@ _OTHER_NAMES = {
     "'hosts'": "hostnames nodelist",
     "'cluster'": "site machine cores gpus resources",
     "pytest.mark.flux_faults(...), or flux_instance.faults": "faults fault",
+    "pytest.mark.flux(stall_timeout=...), which applies to a whole test": "stall_timeout",
 }
 """Other names that people try for the settings."""
 

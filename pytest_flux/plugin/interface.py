@@ -47,6 +47,7 @@ RUN = (
     Setting("scope", "SCOPE", "function", "scope of the flux_instance fixture", SCOPES),
     Setting("shared", "", False, "share flux_instance between all pytest-xdist workers"),
     Setting("strict", "", False, "report state leaked into a reused instance as an error"),
+    Setting("stall_timeout", "SECONDS", 0.0, "fail a test if no job is submitted or changes state for this long"),
     Setting(
         "keep", "failed|all", "no", "keep the rundir, state and log of instances, and print their location", KEPT
     ),

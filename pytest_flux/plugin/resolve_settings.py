@@ -13,7 +13,7 @@ import pytest
 
 from pytest_flux.instance import settings as instance_settings
 from pytest_flux.instance.settings import NAMES, Settings, SettingsError
-from pytest_flux.plugin import given_settings
+from pytest_flux.plugin import given_settings, options
 from pytest_flux.plugin.cluster import find_cluster
 from pytest_flux.plugin.tracebacks import is_plain
 
@@ -23,6 +23,10 @@ FIXTURE = "flux_instance"
 
 FRESH = "fresh"
 """The keyword of a marker that requests an instance for one test alone."""
+
+STALL_TIMEOUT = "stall_timeout"
+_OF_TEST = (FRESH, STALL_TIMEOUT)
+"""The keywords of a marker that are not settings of the instance."""
 
 _RUN = pytest.StashKey[Settings]()
 
@@ -114,7 +118,8 @@ def generate(metafunc: pytest.Metafunc) -> None:
     """Run a test once for each combination of the values in its marker's lists."""
     given = marked(metafunc.definition)
     axes = axes_of(given)
-    check({name: value for name, value in given.items() if name != FRESH}, metafunc.definition.nodeid, (FRESH,))
+    check({name: given[name] for name in given if name not in _OF_TEST}, metafunc.definition.nodeid, _OF_TEST)
+    stall_timeout_of(metafunc.definition)
     if not axes:
         return
     for marker in metafunc.definition.iter_markers("parametrize"):
@@ -159,6 +164,7 @@ def of_item(item: pytest.Item, fixture: str = FIXTURE, given: Given | None = Non
 
 def _merge(config: pytest.Config, node: Node, parameter: Given, given: Given, where: str) -> Wanted:
     keywords = marked(node)
+    keywords.pop(STALL_TIMEOUT, None)
     for name in axes_of(keywords):
         variant = _parameters(node).get(FIXTURE)
         if isinstance(variant, Mapping) and name in variant:
@@ -174,7 +180,7 @@ def _merge(config: pytest.Config, node: Node, parameter: Given, given: Given, wh
     keywords.update(given)
     if keywords.get("cluster"):
         keywords["cluster"] = find_cluster(keywords["cluster"], node)
-    settings = _update(of_run(config), keywords, where, (FRESH,))
+    settings = _update(of_run(config), keywords, where, _OF_TEST)
     return Wanted(settings, is_fresh)
 
 
@@ -200,6 +206,15 @@ def _decode(value: object, fixture: str) -> dict[str, Any]:
         text = f"{value!r}: expected a number of brokers or a mapping of keywords"
         raise pytest.UsageError(f"flux: parameter of {fixture}: {text}")
     return dict(value or {})
+
+
+def stall_timeout_of(node: Node) -> float:
+    """The seconds without progress after which a test fails; 0 if there is no limit. Raises UsageError."""
+    value = marked(node).get(STALL_TIMEOUT, options.value_of(node.config, STALL_TIMEOUT))
+    try:
+        return 0.0 if value is None else instance_settings.parse_seconds(STALL_TIMEOUT, value)
+    except SettingsError as error:
+        raise pytest.UsageError(f"flux: {node.nodeid}: {error}") from None
 
 
 def of_run(config: pytest.Config) -> Settings:
