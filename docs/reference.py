@@ -19,6 +19,7 @@ from pytest_flux import plugin
 from pytest_flux.embedded import broker
 from pytest_flux.embedded.broker.core.service import Service
 from pytest_flux.embedded.commands import LACKING
+from pytest_flux.embedded.commands.jobs import account
 from pytest_flux.embedded.commands.manual import ONLY_ERRORS, flux_topic
 from pytest_flux.pedantic import ignored
 from pytest_flux.plugin import essentials, hooks, interface
@@ -42,14 +43,14 @@ Commands
 --------
 
 {commands}
-``flux clock`` and ``flux replay`` are extensions.
+``flux clock`` and ``flux replay`` are extensions. ``flux account`` needs a site with `banks <banks.rst>`_.
 Not implemented: {lacking}.
 
 Services
 --------
 
 Every service also implements ``disconnect`` and ``stats-get``, and services that are modules in flux-core implement
-{common}. Other requests fail with ``ENOSYS``.
+{common}. Other requests fail, usually with ``ENOSYS``.
 
 {services}"""
 EMBEDDED = """\
@@ -163,15 +164,23 @@ def _supported() -> str:
     for service in _subclasses(Service):
         if service.name and service.__module__.startswith(broker.__name__):
             ignored = {"disconnect", "stats-get", *(common if service.is_module else ())}
-            services.setdefault(service.name, set()).update(set(service._methods) - ignored)
+            services.setdefault(service.name, set()).update(_working_methods(service) - ignored)
     topics = [topic for topic in flux_topic().subtopics if topic.name not in ONLY_ERRORS]
     commands = {topic.name: {each.name.split()[-1] for each in topic.subtopics} for topic in topics}
+    commands["flux account"] -= {command.name for command in account.REFUSED}
+    services["accounting"] = {name.replace("-", "_") for name in commands["flux account"]}
     return SUPPORTED.format(
         commands=_listing(commands),
         lacking=_names([*ONLY_ERRORS, *(f"flux {name}" for name in LACKING)]),
         common=_names(common),
         services=_listing(services),
     )
+
+
+def _working_methods(service: type[Service]) -> set[str]:
+    """A method that only explains why it is unsupported is annotated with NoReturn."""
+    returns = {name: handler.__annotations__.get("return") for name, (handler, *_) in service._methods.items()}
+    return {name for name, annotation in returns.items() if annotation != "NoReturn"}
 
 
 def _subclasses(base: type[Service]) -> Iterator[type[Service]]:

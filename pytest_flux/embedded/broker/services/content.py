@@ -19,7 +19,7 @@ from pytest_flux.protocol.message import Message
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable
-    from typing import Any
+    from typing import Any, NoReturn
 
     from pytest_flux.embedded.broker.core.attributes import Attributes
     from pytest_flux.embedded.broker.core.log import BrokerLog
@@ -157,7 +157,7 @@ class ContentService(Service):
         return None
 
     @method("register-backing")
-    def register_backing(self, request: Request) -> Answer:
+    def register_backing(self, request: Request) -> NoReturn:
         """``{name}``: refused. Only the module content-sqlite can store blobs in a file."""
         request.field("name", str)
         if self._store.is_backed:
@@ -165,7 +165,7 @@ class ContentService(Service):
         raise FluxError(errno.ENOTSUP, "embedded brokers support only the content-sqlite backing store")
 
     @method("unregister-backing")
-    def unregister_backing(self, request: Request) -> Answer:
+    def unregister_backing(self, request: Request) -> NoReturn:
         """Refused. Remove the module content-sqlite instead."""
         if not self._store.is_backed:
             raise FluxError(errno.EINVAL, "content backing store is not active")
@@ -339,7 +339,7 @@ class RemoteContentService(Service):
         return None
 
     @method("register-backing")
-    def register_backing(self, request: Request) -> Answer:
+    def register_backing(self, request: Request) -> NoReturn:
         """Refused on this rank."""
         raise FluxError(errno.EINVAL, "content backing store can only be registered on rank 0")
 

@@ -20,7 +20,7 @@ from pytest_flux.protocol.resource_set import ResourceSet
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from typing import Any
+    from typing import Any, NoReturn
 
     from pytest_flux.embedded.broker.core.log import BrokerLog
     from pytest_flux.embedded.broker.core.router import Router
@@ -75,7 +75,7 @@ class JobExecService(Service):
         self._config = config
 
     @method("start")
-    def start(self, request: Request) -> Answer:
+    def start(self, request: Request) -> NoReturn:
         """``{id, userid, owner, reattach, R}``: refused, because the built-in job manager starts jobs directly."""
         request.field("id", int)
         raise FluxError(errno.ENOSYS, "an embedded broker starts jobs by itself")

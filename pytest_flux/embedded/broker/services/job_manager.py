@@ -22,7 +22,7 @@ from pytest_flux.protocol.stdlog import LOG_DEBUG, LOG_ERR
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable
-    from typing import Any
+    from typing import Any, NoReturn
 
     from pytest_flux.embedded.broker.core.log import BrokerLog
     from pytest_flux.embedded.broker.core.router import Router
@@ -61,7 +61,7 @@ class JobManagerService(Service):
     # -- requests that flux-core's job-ingest and job-exec send
 
     @method("submit")
-    def submit(self, request: Request) -> Answer:
+    def submit(self, request: Request) -> NoReturn:
         """``{jobs}``: refused. Jobs must be submitted to ``job-ingest``, which assigns their ids."""
         request.field("jobs", list)
         raise FluxError(errno.ENOSYS, "an embedded broker takes jobs through job-ingest.submit")

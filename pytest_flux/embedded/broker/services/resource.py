@@ -16,7 +16,7 @@ from pytest_flux.protocol.resource_set import ResourceSet
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable
-    from typing import Any
+    from typing import Any, NoReturn
 
     from pytest_flux.embedded.broker.core.log import BrokerLog
     from pytest_flux.embedded.broker.core.router import Router
@@ -174,7 +174,7 @@ class ResourceService(Service):
                 request.respond()
 
     @method("topo-get", roles=ALL)
-    def topo_get(self, request: Request) -> Answer:
+    def topo_get(self, request: Request) -> NoReturn:
         """Refused, because an embedded broker has no hwloc XML."""
         raise FluxError(errno.ENOSYS, "embedded brokers have no hwloc topology: install flux-core")
 

@@ -83,6 +83,8 @@ def _make_refused(topic: str) -> ArgumentCommand:
     return command
 
 
+REFUSED = [_make_refused(topic) for topic in (*NOT_MODELLED, *FOR_ADMINISTRATORS) if topic != "shutdown_service"]
+
 COMMANDS = (
     ArgumentCommand(
         "flux-account",
@@ -97,7 +99,7 @@ COMMANDS = (
             _make_query("list-queues", "List the limits of queues", _LIST),
             _make_query("view-project", "Show a project", (_PARSABLE, _FORMAT), "project"),
             _make_query("list-projects", "List projects", _LIST),
-            *(_make_refused(topic) for topic in (*NOT_MODELLED, *FOR_ADMINISTRATORS) if topic != "shutdown_service"),
+            *REFUSED,
         ),
     ),
 )
