@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from functools import partial
 from typing import Any, NamedTuple
 
 import pytest
@@ -83,33 +82,38 @@ COMMANDS = {
 SWEEP = "clean up after earlier runs and exit; all also removes directories saved by --flux-keep"
 VERIFY = "check the job requests of each test with the installed Flux; with URI, for the site at that URI"
 
+MOST_USED = "size broker cluster role bindings stall_timeout timeout pedantic verify report keep scope show_config"
+"""``pytest --help`` lists these first."""
+
 
 def add_options(parser: pytest.Parser) -> None:
     """Declare ``--flux-NAME`` and the ini setting ``flux_NAME``."""
-    group = parser.getgroup("flux", "Flux instances")
-    # If a test module loads us, pytest 7 only sets the defaults that are explicit.
-    add_option = partial(group.addoption, default=None)
+    options: dict[str, dict[str, Any]] = {}
+    ini_settings: dict[str, dict[str, Any]] = {}
     # Since pytest 9, numbers and booleans in TOML files must be declared.
     types: dict[type, Any] = {bool: "bool"}
     if pytest.version_tuple >= (8, 4):
         types |= {int: "int", float: "float"}
     for setting in (*SHAPE, *RUN):
-        dest = f"flux_{setting.name}"
         text = f"{setting.text} (default: {setting.default})" if setting.default else setting.text
-        option = f"--{dest.replace('_', '-')}"
-        if setting.default is False:
-            add_option(option, dest=dest, action="store_true", help=text)
-        else:
-            add_option(option, dest=dest, metavar=setting.metavar, help=text)
-        parser.addini(dest, text, type=types.get(type(setting.default)), default=None)
+        argument = {"action": "store_true"} if setting.default is False else {"metavar": setting.metavar}
+        options[setting.name] = {"help": text, **argument}
+        ini_settings[setting.name] = {"help": text, "type": types.get(type(setting.default)), "default": None}
     for name, (metavar, text) in PAIRS.items():
-        option, dest = f"--flux-{name}", f"flux_{name}"
-        add_option(option, dest=dest, action="append", metavar=metavar, help=f"{text}; repeatable")
-        parser.addini(dest, f"{text}, one per line", type="linelist")
+        options[name] = {"help": f"{text}; repeatable", "action": "append", "metavar": metavar}
+        ini_settings[name] = {"help": f"{text}, one per line", "type": "linelist"}
     for name, text in COMMANDS.items():
-        add_option(f"--flux-{name.replace('_', '-')}", action="store_true", default=False, help=text)
-    add_option("--flux-sweep", dest="flux_sweep", nargs="?", const="leftovers", metavar="all", help=SWEEP)
-    add_option("--flux-verify", dest="flux_verify", nargs="?", const="system", metavar="URI", help=VERIFY)
+        options[name] = {"help": text, "action": "store_true", "default": False}
+    options["sweep"] = {"help": SWEEP, "nargs": "?", "const": "leftovers", "metavar": "all"}
+    options["verify"] = {"help": VERIFY, "nargs": "?", "const": "system", "metavar": "URI"}
+
+    group = parser.getgroup("flux", "Flux instances")
+    for name in dict.fromkeys([*MOST_USED.split(), *options]):
+        # If a test module loads us, pytest 7 only sets the defaults that are explicit.
+        options[name].setdefault("default", None)
+        group.addoption(f"--flux-{name.replace('_', '-')}", dest=f"flux_{name}", **options[name])
+        if name in ini_settings:
+            parser.addini(f"flux_{name}", **ini_settings[name])
 
 
 def is_given(config: pytest.Config, *names: str) -> bool:

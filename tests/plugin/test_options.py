@@ -47,3 +47,9 @@ def test_an_ini_setting_has_its_type(pytester, run_pytest):
 @pytest.mark.parametrize("argument", ["--help", "-h", "-qh"])
 def test_the_help_lists_the_options(run_pytest, argument):
     run_pytest(argument).stdout.fnmatch_lines(["*--flux-size=N*default number*", "*flux_size (*default number*"])
+
+
+def test_help_starts_with_the_most_used_options(run_pytest):
+    options = [line.split()[0].partition("=")[0] for line in run_pytest("--help").outlines if line[:9] == "  --flux-"]
+    assert options[:3] == ["--flux-size", "--flux-broker", "--flux-cluster"]
+    assert options.index("--flux-verify") < options.index("--flux-personality")
