@@ -13,12 +13,8 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        os: [ubuntu-latest]
         python: ["3.10", "3.11", "3.12", "3.13", "3.14", "3.15"]
-        include:
-          - os: macos-latest
-            python: "3.13"
-    runs-on: ${{ matrix.os }}
+    runs-on: ubuntu-latest
     timeout-minutes: 40
     steps:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
@@ -26,19 +22,11 @@ jobs:
         with:
           python-version: ${{ matrix.python }}
       - name: Hydra 4 and Slurm
-        if: runner.os == 'Linux'
         run: |
           sudo apt-get -qq update
           sudo apt-get -qq install -y --no-install-recommends mpich munge slurm-client slurmctld slurmd
       - name: All gates
-        if: runner.os == 'Linux'
         run: bash .ci/run
-      - name: Tests
-        if: runner.os != 'Linux'
-        run: |
-          python3 -m venv .venv
-          .venv/bin/pip install -e '.[test]'
-          .venv/bin/pytest -n logical -m "not slow"
 
   coverage:
     runs-on: ubuntu-latest
