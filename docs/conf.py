@@ -22,6 +22,8 @@ from sphinx.util.nodes import make_refnode
 import pytest_flux
 
 ROOT = Path(__file__).parent.parent
+# Files in the root of the repository, and the pages that include them.
+INCLUDED = {ROOT / name: ROOT / "docs" / name.lower() for name in ("CHANGELOG.rst", "CONTRIBUTING.rst")}
 
 project = "pytest-flux"
 author = "The pytest-flux developers"
@@ -47,12 +49,14 @@ _log = logging.getLogger(__name__)
 
 def resolve_files(app: Sphinx, doctree: nodes.document) -> None:
     """Turn links to files into links to pages, or into downloads."""
-    page = Path(app.env.docname)
+    page = ROOT / "docs" / f"{app.env.docname}.rst"
+    base = ROOT if page in INCLUDED.values() else page.parent
     for link in list(doctree.findall(nodes.reference)):
         uri = link.get("refuri", "")
         if not uri or ":" in uri or uri.startswith("#"):
             continue
-        target = (ROOT / "docs" / page.parent / uri).resolve()
+        target = (base / uri).resolve()
+        target = INCLUDED.get(target, target)
         inside = target.relative_to(ROOT / "docs") if target.is_relative_to(ROOT / "docs") else None
         if inside is not None and str(inside.with_suffix("")) in app.env.found_docs and target.suffix == ".rst":
             cross = addnodes.pending_xref(

@@ -92,6 +92,12 @@ def test_written_pages_are_current(page: str) -> None:
     assert (DOCS / page).read_text(encoding="utf-8") == pages[page], "run: python docs/reference.py"
 
 
+def test_only_what_works_is_listed_as_supported() -> None:
+    listed = set(re.findall(r"[\w-]+", (DOCS / "supported.rst").read_text(encoding="utf-8")))
+    assert {"view-user", "view_user", "undrain"} <= listed
+    assert listed & {"add-bank", "show-usage", "topo-get", "register-backing"} == set()
+
+
 def test_lists_of_options_and_keywords_are_complete() -> None:
     keywords = [*NAMES, FRESH]
     assert [name for name in keywords if f"{name}=" not in MARKER] == []
@@ -129,8 +135,8 @@ def test_the_followed_release_is_named_in_one_place() -> None:
 
 @pytest.mark.parametrize("index", [DOCS / "index.rst", MAP / "index.rst"], ids=["docs", "architecture"])
 def test_index_leads_to_every_page(index: Path) -> None:
-    links = _links(index)
-    assert {page.name for page in index.parent.glob("*.rst")} - {"index.rst"} <= links
+    in_sidebar = set(re.findall(r"^   ([\w-]+)$", index.read_text(encoding="utf-8"), re.MULTILINE))
+    assert {page.stem for page in index.parent.glob("*.rst")} - {"index"} == in_sidebar
 
 
 def test_index_leads_to_the_map_and_to_contributing() -> None:
@@ -190,8 +196,10 @@ def test_site_builds_without_a_warning(tmp_path: Path) -> None:
     assert done.returncode == 0
     index = (tmp_path / "index.html").read_text(encoding="utf-8")
     assert 'href="architecture/index.html"' in index
-    (contributing,) = re.findall(r'href="(_downloads/\w+/CONTRIBUTING\.rst)"', index)
-    assert (tmp_path / contributing).exists()
+    assert "_downloads" not in index
+    assert 'href="contributing.html"' in index
+    assert "Running tests" in (tmp_path / "contributing.html").read_text(encoding="utf-8")
+    assert 'id="changelog"' in (tmp_path / "changelog.html").read_text(encoding="utf-8")
 
 
 @pytest.mark.parametrize("page", _pages(), ids=lambda page: page.stem)

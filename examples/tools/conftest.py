@@ -10,3 +10,11 @@ def pytest_addoption(parser):
 @pytest.fixture
 def takes(request):
     return timedelta(hours=request.config.getoption("hours"))
+
+
+@pytest.fixture
+def site(flux_instance, tmp_path, monkeypatch):
+    """The tool runs in an empty directory, finds the instance, and waits in virtual time."""
+    monkeypatch.chdir(tmp_path)
+    with flux_instance.environ(), flux_instance.clock.follow(processes=True):
+        yield flux_instance

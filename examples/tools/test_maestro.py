@@ -16,12 +16,11 @@ study:
 
 
 @pytest.mark.flux(cluster="site.toml", clock="manual")
-def test_maestro(flux_instance, tmp_path, takes):
-    lammps = flux_instance.program("lmp", takes=["1d", takes])
+def test_maestro(site, tmp_path, takes):
+    lammps = site.program("lmp", takes=["1d", takes])
     (tmp_path / "study.yaml").write_text(STUDY.replace("LIMIT", str(takes.seconds // 60 + 5)))
-    with flux_instance.clock.follow(processes=True):
-        flux_instance.run("maestro run -y -o out study.yaml", cwd=tmp_path, check=True)
-        while "FINISHED" not in "".join(path.read_text() for path in tmp_path.glob("out/status.csv")):
-            time.sleep(600)
-    assert [job.status for job in flux_instance.jobs] == ["TIMEOUT", "COMPLETED"]
+    site.run("maestro run -y -o out study.yaml", check=True)
+    while "FINISHED" not in "".join(path.read_text() for path in tmp_path.glob("out/status.csv")):
+        time.sleep(600)
+    assert [job.status for job in site.jobs] == ["TIMEOUT", "COMPLETED"]
     assert [call.argv[-1] for call in lammps.calls] == ["melt", "restart"]

@@ -16,13 +16,12 @@ SITE = """site_configuration = {"systems": [{"name": "site", "hostnames": [".*"]
 
 
 @pytest.mark.flux(cluster="site.toml", clock="manual")
-def test_reframe(flux_instance, tmp_path, takes):
-    flux_instance.program("lmp", takes=takes, stdout=["ERROR: Lost atoms", "Total wall time: 2:00:00"])
+def test_reframe(site, tmp_path, takes):
+    site.program("lmp", takes=takes, stdout=["ERROR: Lost atoms", "Total wall time: 2:00:00"])
     (tmp_path / "check.py").write_text(CHECK)
     (tmp_path / "config.py").write_text(SITE)
     command = f"HOME={tmp_path} reframe -C config.py -c check.py --max-retries=1 --run"
-    with flux_instance.clock.follow(processes=True):
-        flux_instance.run(["flux", "batch", "-N4", "-t8h", "--wrap", command], cwd=tmp_path, check=True)
-        [batch] = flux_instance.wait_all()
+    site.run(["flux", "batch", "-N4", "-t8h", "--wrap", command], check=True)
+    [batch] = site.wait_all()
     assert batch.status == "COMPLETED"
     assert [job.runtime >= takes for job in batch.jobs] == [True, True]

@@ -15,11 +15,10 @@ rule melt:
 
 
 @pytest.mark.flux(cluster="site.toml", clock="manual")
-def test_snakemake(flux_instance, tmp_path, takes):
-    flux_instance.program("lmp", takes=takes, status=[1, 0], writes={"log.lammps": "done"})
+def test_snakemake(site, tmp_path, takes):
+    site.program("lmp", takes=takes, status=[1, 0], writes={"log.lammps": "done"})
     (tmp_path / "Snakefile").write_text(SNAKEFILE)
-    with flux_instance.clock.follow(processes=True):
-        flux_instance.run("snakemake --executor flux --jobs 10 --retries 1", cwd=tmp_path, check=True)
-    assert [job.status for job in flux_instance.jobs] == ["FAILED", "COMPLETED"]
-    assert all(job.runtime >= takes for job in flux_instance.jobs)
+    site.run("snakemake --executor flux --jobs 10 --retries 1", check=True)
+    assert [job.status for job in site.jobs] == ["FAILED", "COMPLETED"]
+    assert all(job.runtime >= takes for job in site.jobs)
     assert (tmp_path / "log.lammps").read_text() == "done"

@@ -351,8 +351,9 @@ class FluxInstance(Hinting):
     ) -> subprocess.CompletedProcess[str]:
         """Run a program in the instance's environment and wait for it to exit.
 
-        Accepts the arguments of ``subprocess.run``. A string is run by a shell. Output is captured as text by
-        default, with invalid UTF-8 replaced by U+FFFD; pass ``text=False`` for bytes. ``env=`` replaces the
+        Accepts the arguments of ``subprocess.run``. A string is run by a shell. Both streams are captured, unless you
+        pass ``stdout=`` or ``stderr=``: to capture them merged, pass ``stdout=PIPE, stderr=STDOUT``. The output is
+        text, with invalid UTF-8 replaced by U+FFFD; pass ``text=False`` for bytes. ``env=`` replaces the
         environment, except for the instance's ``FLUX_URI`` and `flux` command. Exceptions raised for ``check=True``
         and ``timeout=`` include the output. There is no timeout by default. A timeout also kills the
         descendants of the program, unless they have cleared their environment; its jobs keep running.

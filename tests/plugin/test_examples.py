@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 import shutil
+import textwrap
 from pathlib import Path
 
 import pytest
@@ -12,6 +13,20 @@ from tests.plugin.conftest import Run
 
 ROOT = Path(__file__).parent.parent.parent
 SNIPPET = re.compile(r"^\.\. code-block:: python\n\n((?:    .*\n|\n)+)", re.MULTILINE)
+OTHER_FILE = re.compile(r"^\.\. code-block:: (?:ini|toml|sh)\n\n    # (\w+\.\w+)\n((?:    .*\n|\n)+)", re.MULTILINE)
+
+
+def write_snippets(page: Path, directory: Path) -> dict[str, str]:
+    """Save each snippet of a page in the file that its first line names. Return the Python files."""
+    source = page.read_text(encoding="utf-8")
+    files: dict[str, str] = {}
+    for text in map(textwrap.dedent, SNIPPET.findall(source)):
+        name = re.match(r"# (\S+\.py)\n", text)
+        assert name is not None, f"{page.name}: a snippet does not say which file it is: {text[:60]}"
+        files[name[1]] = files.get(name[1], "") + text
+    for file, text in [*files.items(), *OTHER_FILE.findall(source)]:
+        (directory / file).write_text(textwrap.dedent(text), encoding="utf-8")
+    return files
 
 
 @pytest.fixture
@@ -42,6 +57,23 @@ def test_report_of_a_failure(run_pytest: Run) -> None:
     )
 
 
+def test_landing_page_shows_the_report_of_its_test(pytester, run_pytest):
+    page = ROOT / "docs" / "index.rst"
+    [file] = write_snippets(page, pytester.path)
+    [shown] = re.findall(r"code-block:: text\n\n((?:    .*\n)+)", page.read_text(encoding="utf-8"))
+    lines = re.sub(r"ƒ\w+|-{3,}|\.{3}", "*", textwrap.dedent(shown)).splitlines()
+    run_pytest("--flux-broker=embedded", file).stdout.fnmatch_lines(lines)
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("flux_python")
+def test_starter(pytester):
+    write_snippets(ROOT / "docs" / "starter.rst", pytester.path)
+    result = pytester.runpytest_subprocess("-Werror")
+    result.assert_outcomes(passed=3)
+    result.stdout.no_fnmatch_line("=* flux: *")
+
+
 @pytest.mark.parametrize("page", sorted((ROOT / "docs").glob("*.rst")), ids=lambda page: page.stem)
 @pytest.mark.slow
 @pytest.mark.since("0.88", "the manual describes that release")
@@ -49,14 +81,7 @@ def test_snippets(
     pytester: pytest.Pytester, run_pytest: Run, page: Path, engine: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The snippets of a page make up a project, whose tests pass on every engine or are skipped with a reason."""
-    files: dict[str, str] = {}
-    for match in SNIPPET.finditer(page.read_text(encoding="utf-8")):
-        text = re.sub(r"^    ", "", match[1], flags=re.MULTILINE)
-        name = re.match(r"# (\S+\.py)\n", text)
-        assert name is not None, f"{page.name}: a snippet does not say which file it is: {text[:60]}"
-        files[str(name[1])] = files.get(str(name[1]), "") + text
-    for file, text in files.items():
-        (pytester.path / file).write_text(text, encoding="utf-8")
+    files = write_snippets(page, pytester.path)
     if not files:
         return
     # Modules of brokers are loaded by a test.
