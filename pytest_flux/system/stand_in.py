@@ -20,6 +20,12 @@ LINK_SUFFIX = ".stand-in"
 RANKS_SUFFIX = ".ranks"
 """Beside each stand-in executable, a file with this suffix lists the ranks that have a behavior of their own."""
 
+BY_PATH_SUFFIX = ".by-path"
+"""The executable of a stand-in for a path has this suffix, so that a search of PATH for the plain name misses it."""
+
+REPLACES_SUFFIX = ".replaces"
+"""Beside such an executable, a link with this suffix holds the path that it stands for."""
+
 ANSWER, WAIT, RESUME = b"a", b"w", b"r"
 """The first byte of a message from the test. For the last two, see ``instance/programs/waits.py``."""
 

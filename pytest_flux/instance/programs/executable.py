@@ -26,17 +26,23 @@ posix._exit(main({address!a}, [{name!a}, *sys.argv[1:]]))
 
 
 def check_name(name: object) -> str:
-    """Return ``name`` if a stand-in can have it. Raises TypeError and ValueError."""
+    """Return the name or path of a stand-in as a string. A path has a slash. Raises TypeError and ValueError."""
+    if isinstance(name, os.PathLike):
+        name = os.fsdecode(name)
+        # pathlib drops the start of "./solver".
+        name = name if "/" in name else f"./{name}"
     if not isinstance(name, str):
-        raise TypeError(f"program({name!r}): expected the name of an executable, such as 'solver'")
-    if "/" in name:
-        way = f"use program({os.path.basename(name)!r}), and pass its .path to the code that needs a path"
-        raise ValueError(f"program({name!r}): a stand-in is found through PATH, so its name has no slash; {way}")
-    if name in ("", ".", "..") or "\0" in name:
+        raise TypeError(f"program({name!r}): expected the name or path of an executable, such as 'solver'")
+    if os.path.basename(name) in ("", ".", "..") or "\0" in name:
         raise ValueError(f"program({name!r}): not a valid file name")
-    if name == "flux":
-        raise ValueError("program('flux'): the instance needs its own flux command")
-    return name
+    if os.path.basename(name) == "flux":
+        raise ValueError(f"program({name!r}): the instance needs its own flux command")
+    return os.path.expanduser(name) if "/" in name else name
+
+
+def file_name(name: str) -> str:
+    """The name of the executable of the stand-in for a name or a path."""
+    return os.path.basename(name) + stand_in.BY_PATH_SUFFIX if "/" in name else name
 
 
 def write_executable(path: str, address: str, special_ranks: Iterable[int]) -> None:

@@ -113,5 +113,6 @@ def _is_command_of_job(call: Call) -> bool:
     """Whether every task of the call's job runs the program, as opposed to a script that may run it."""
     with suppress(OSError):
         command = [] if call.job is None else call.job.command
-        return bool(command) and [os.path.basename(command[0]), *command[1:]] == call.argv
+        name, *arguments = call.argv
+        return bool(command) and os.path.basename(command[0]) == os.path.basename(name) and command[1:] == arguments
     return False

@@ -3,6 +3,8 @@
 The executable is a small script in a directory at the front of PATH. Jobs inherit PATH from their submitter, so the
 script is found in jobs, batch scripts and nested instances alike. It runs ``system/stand_in.py``, a real process that
 Flux can signal and time out. That process asks the test what to do, so that the answer can come from a closure.
+
+A stand-in for a path is started by the job shell instead (``embedded/broker/exec/task_command.py``).
 """
 
 from __future__ import annotations
@@ -12,7 +14,13 @@ from typing import TYPE_CHECKING, Any, Protocol
 
 from pytest_flux.client.hints import Hinting
 from pytest_flux.instance.programs.call import Call
-from pytest_flux.instance.programs.executable import add_to_path, check_name, remove_from_path, write_executable
+from pytest_flux.instance.programs.executable import (
+    add_to_path,
+    check_name,
+    file_name,
+    remove_from_path,
+    write_executable,
+)
 from pytest_flux.instance.programs.launches import Launch, Launches
 from pytest_flux.instance.programs.origin import Origins
 from pytest_flux.instance.programs.outcome import Behaviour, Outcome, Plan
@@ -47,6 +55,8 @@ class _Lifecycle(Protocol):
     @property
     def can_be_restored(self) -> bool: ...
 
+    def engine(self) -> str | None: ...
+
     def variables(self) -> dict[str, str]: ...
 
     def close_connection(self) -> None: ...
@@ -65,9 +75,9 @@ class Program(Hinting):
     __module__ = "pytest_flux"
 
     name: str
-    """The name of the executable."""
+    """The name or path that the program stands in for."""
     path: str
-    """The path of the executable, for code that does not search PATH."""
+    """The path of the stand-in's own executable, for code that does not search PATH."""
     calls: list[Call]
     """The launches so far, in order."""
 
@@ -78,6 +88,12 @@ class Program(Hinting):
         self.calls = []
         self._behaviour = Behaviour(self.name, function, keywords)
         self._lifecycle = lifecycle = instance.lifecycle
+        if "/" in self.name and lifecycle.engine() != "embedded":
+            raise ValueError(
+                f"program({self.name!r}): only embedded brokers that were started for tests can intercept a path; "
+                f"set broker='embedded', or use program({os.path.basename(self.name)!r}) and pass its .path to the "
+                "code that needs a path"
+            )
         self._clock = lifecycle.variables().get(clock_socket.VARIABLE, "")
         self._process = os.getpid()
         self._lock = _thread.allocate_lock()
@@ -96,9 +112,11 @@ class Program(Hinting):
             # The rundir is removed even if pytest is killed. It has room for socket names of ten characters.
             self._directory = tempfile.mkdtemp(prefix=prefix, dir=lifecycle.rundir)
             address = f"{lifecycle.rundir}/p{self._directory[-8:]}"
-        self.path = os.path.join(self._directory, "bin", self.name)
+        self.path = os.path.join(self._directory, "bin", file_name(self.name))
         try:
             write_executable(self.path, address, self._behaviour.special_ranks)
+            if "/" in self.name:
+                os.symlink(self.name, self.path + stand_in.REPLACES_SUFFIX)
             self._server = Server(address, self._answer_request)
             self.add_to(os.environ)
         except BaseException:
@@ -175,7 +193,7 @@ class Program(Hinting):
     def _join_launch(self, request: Request) -> tuple[Launch, int]:
         with self._lock:
             origin = self._origins.find(request.env, request.pid)
-            launch = self._launches.join(request.argv, request.cwd, request.env, origin)
+            launch = self._launches.join([self.name, *request.argv[1:]], request.cwd, request.env, origin)
             self._most_tasks = max(self._most_tasks, launch.size)
             return launch, origin.rank or 0
 

@@ -14,7 +14,7 @@ from pytest_flux.system.directories import make_socket_directory
 from pytest_flux.system.login_shell import kept_directories
 
 
-@pytest.mark.parametrize("name", [None, "", ".", "..", "a\0b", "a/b", "flux"])
+@pytest.mark.parametrize("name", [None, "", ".", "..", "a\0b", "a/", "a/..", "flux", "/bin/flux"])
 def test_invalid_names(name):
     with pytest.raises((TypeError, ValueError), match=r"^program\("):
         check_name(name)

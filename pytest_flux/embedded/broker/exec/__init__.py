@@ -7,7 +7,7 @@ communicates with the other shells by messages of the service ``job-shell``. The
 * ``job_exec``: all running jobs, on rank 0; ``execution``: one of them; ``messages``: between a job and its shells;
 * ``shells``: the shells of one broker; ``shell``: one of them; ``shell_process``: its process; ``task``: one task;
   ``task_setup``: environment, files, limits and processors of tasks; ``output``, ``terminal``, ``pmi``: their
-  connections; ``forked_tasks``: tasks that need no new interpreter;
+  connections; ``forked_tasks``: tasks that need no new interpreter; ``task_command``: stand-ins for paths;
 * ``placement``: which tasks run where; ``options``, ``mustache``: check the options of a jobspec, and fill in its
   templates;
 * ``fake_nodes``, ``condensing``, ``limit_report``: large jobs on one machine; ``job_path``: our commands on PATH;

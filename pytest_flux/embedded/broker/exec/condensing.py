@@ -14,13 +14,12 @@ from __future__ import annotations
 
 import os
 import re
-import shlex
-from collections.abc import Sequence
-from itertools import count, dropwhile
+from itertools import count
 
 from pytest_flux.embedded.broker.exec.job_path import prefer_stand_ins
 from pytest_flux.embedded.broker.exec.options import shell_options
 from pytest_flux.embedded.broker.exec.placement import Placement
+from pytest_flux.embedded.broker.exec.task_command import program_of, with_path_stand_in
 from pytest_flux.protocol.json_value import value_at
 from pytest_flux.system.stand_in import RANKS_SUFFIX
 
@@ -28,8 +27,6 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any
 
-_SHELLS = ("sh", "bash", "dash")
-_MORE_THAN_ONE_COMMAND = r"[$`;|()\n]|(?<![<>])&"
 _TAG_OF_TASK_OR_NODE = r"\{\{(task|node\.|tmpdir)"
 
 
@@ -59,10 +56,10 @@ def representatives(jobspec: dict[str, Any], placement: Placement) -> tuple[int,
 def _special_ranks(jobspec: dict[str, Any]) -> set[int] | None:
     """The ranks with a behavior of their own, if the job's command is a stand-in."""
     system = jobspec["attributes"].get("system", {})
-    program = _program_of(jobspec["tasks"][0]["command"])
     cwd, given = str(system.get("cwd") or ""), system.get("environment")
     environ = {name: str(value) for name, value in given.items()} if isinstance(given, dict) else {}
     prefer_stand_ins(environ, jobspec["tasks"][0]["command"][0], cwd)
+    program = program_of(with_path_stand_in(jobspec["tasks"][0]["command"], environ, cwd))
     for place in [""] if "/" in program else environ.get("PATH", os.defpath).split(os.pathsep):
         path = os.path.join(cwd, place, program)
         try:
@@ -72,18 +69,3 @@ def _special_ranks(jobspec: dict[str, Any]) -> set[int] | None:
         except (OSError, ValueError):
             return None
     return None
-
-
-def _program_of(command: Sequence[str]) -> str:
-    """The program that a command runs, seen through ``sh -c``, ``exec`` and ``env``; empty if that is not certain."""
-    if len(command) == 3 and os.path.basename(command[0]) in _SHELLS and command[1] == "-c":
-        try:
-            command = [] if re.search(_MORE_THAN_ONE_COMMAND, command[2].strip()) else shlex.split(command[2])
-        except ValueError:
-            return ""
-    return next(dropwhile(_is_prefix, command), "")
-
-
-def _is_prefix(word: str) -> bool:
-    name, is_assignment, _ = word.partition("=")
-    return name.isidentifier() and name != "PATH" if is_assignment else os.path.basename(word) in ("env", "exec")

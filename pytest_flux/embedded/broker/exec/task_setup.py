@@ -36,6 +36,7 @@ from pytest_flux.embedded.broker.exec.options import (
 from pytest_flux.embedded.broker.exec.output import Output, Send
 from pytest_flux.embedded.broker.exec.placement import Placement
 from pytest_flux.embedded.broker.exec.shell_process import ShellProcess
+from pytest_flux.embedded.broker.exec.task_command import with_path_stand_in
 from pytest_flux.embedded.broker.resource import discovery
 from pytest_flux.protocol.fluid import f58_for, f58plain
 from pytest_flux.protocol.hostlist import encode_hostlist
@@ -242,7 +243,7 @@ class TaskSetup:
         command = self._jobspec["tasks"][0]["command"]
         argv = [self._tags.render(word, node=self._shell, task=task) for word in command]
         return Program(
-            argv,
+            with_path_stand_in(argv, environ, self._cwd),
             environ | lmod_hook(argv, self._cwd),
             self._cwd,
             None if options.is_set(self._options, "nosetpgrp") else 0,
