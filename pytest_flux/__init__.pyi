@@ -28,6 +28,7 @@ from pytest_flux.postmortem.dump import Dump, DumpJob, DumpKvs, open_dump
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.simtime.clock import ClockError, InstanceClock
 from pytest_flux.simtime.holds import Hold
+from pytest_flux.system.rejection_log import Rejection
 from pytest_flux.traces.api import replay
 from pytest_flux.traces.job import ReplayedJob, TraceJob
 from pytest_flux.traces.result import Replay
@@ -72,6 +73,7 @@ __all__ = [
     "ProgramFailed",
     "ProgramTimeout",
     "ProtocolError",
+    "Rejection",
     "Replay",
     "ReplayedJob",
     "Rpc",

@@ -44,6 +44,7 @@ PLACES = {
     "ProgramFailed": "instance.errors",
     "ProgramTimeout": "instance.errors",
     "ProtocolError": "protocol.errors",
+    "Rejection": "system.rejection_log",
     "Replay": "traces.result",
     "ReplayedJob": "traces.job",
     "Rpc": "client.connection",

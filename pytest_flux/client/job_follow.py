@@ -227,19 +227,19 @@ class JobResult(Hinting):
 
 
 class JobFailed(RuntimeError):
-    """A job did not succeed. See ``result`` for details."""
+    """A job, or something inside it, did not succeed. ``result`` is the result of the job itself."""
 
     __module__ = "pytest_flux"
 
-    def __init__(self, result: JobResult) -> None:
+    def __init__(self, result: JobResult, message: str = "") -> None:
         how = describe_failure(result.waitstatus) if result.waitstatus else ""
         if result.exception is not None and result.fatal_exception is not None:
             how = f"{result.fatal_exception}: {result.exception[2]}"
-        super().__init__(f"job {result.f58} {result.name.lower()}" + (f" ({how})" if how else ""))
+        super().__init__(message or f"job {result.f58} {result.name.lower()}" + (f" ({how})" if how else ""))
         self.result = result
 
-    def __reduce__(self) -> tuple[type[JobFailed], tuple[JobResult], dict[str, Any]]:
-        return type(self), (self.result,), self.__dict__
+    def __reduce__(self) -> tuple[type[JobFailed], tuple[JobResult, str], dict[str, Any]]:
+        return type(self), (self.result, str(self)), self.__dict__
 
 
 _OTHER_OUTPUT = {

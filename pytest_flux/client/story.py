@@ -46,15 +46,15 @@ _HELD = 0
 _FAILURES = (OSError, ProtocolError, LookupError, TypeError, ValueError, AttributeError)
 
 
-def tell(flux: Flux, jobid: int, job: dict[str, Any] | None = None) -> str:
+def tell(flux: Flux, jobid: int, job: dict[str, Any] | None = None, *, with_steps: bool = True) -> str:
     """Describe a job in several lines. ``job`` holds its attributes from `job-list`, if the caller knows them."""
     if job is None:
         request = {"id": jobid, "attrs": ["all"]}
         job = _quietly(lambda: flux.rpc("job-list.list-id", request).get(_TIMEOUT)["job"], {})
-    return "\n".join(_lines(flux, jobid, job or {}))
+    return "\n".join(_lines(flux, jobid, job or {}, with_steps))
 
 
-def _lines(flux: Flux, jobid: int, job: dict[str, Any]) -> Iterator[str]:
+def _lines(flux: Flux, jobid: int, job: dict[str, Any], with_steps: bool) -> Iterator[str]:
     request = {"id": jobid, "keys": ["eventlog", "jobspec"], "flags": 0}
     values = _quietly(lambda: flux.rpc("job-info.lookup", request).get(_TIMEOUT), {})
     events = _quietly(lambda: decode_eventlog(values["eventlog"]), [])
@@ -73,7 +73,8 @@ def _lines(flux: Flux, jobid: int, job: dict[str, Any]) -> Iterator[str]:
             yield f"{title}:"
             yield text if len(text) <= _MAX_OUTPUT else f"[...]{text[-_MAX_OUTPUT:]}"
     yield from _quietly(lambda: mpi_hints(jobspec, job, "".join(output.values())), [])
-    yield from _quietly(lambda: _inner_jobs(flux, jobid, events), [])
+    if with_steps:
+        yield from _quietly(lambda: _inner_jobs(flux, jobid, events), [])
 
 
 def _command(jobspec: Jobspec) -> str:

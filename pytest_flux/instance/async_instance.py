@@ -117,6 +117,11 @@ class AsyncJob(Hinting):
             return await self._within(timeout, self.result, lambda job: job.result(0))
         return await self._unless_stalled(lambda client: client.result(self.id))
 
+    async def check(self, timeout: Timeout | None = None) -> None:
+        """Wait for the job to finish, and raise JobFailed unless it and everything inside it have succeeded."""
+        await self.result(timeout)
+        await self._instance.call(lambda flux: flux.job(self.id).check())
+
     async def _unless_stalled(self, wait: Callable[[AsyncFlux], Awaitable[_T]]) -> _T:
         """Await ``wait``, which may be repeated. Raise ClockError if it waits for a stopped clock."""
         client, watch = await self._instance.client(), self._instance.instance._stall_watch()

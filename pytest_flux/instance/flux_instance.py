@@ -58,6 +58,7 @@ if TYPE_CHECKING:
     from pytest_flux.instance.submission import Command, SubmitKeywords
     from pytest_flux.simtime.clock import InstanceClock
     from pytest_flux.simtime.stalls import StallWatch
+    from pytest_flux.system.rejection_log import Rejection
 
 OVERLAY_STATUS = ("full", "partial", "degraded", "lost", "offline")
 """States of the overlay network below a rank (flux-core's overlay.c)."""
@@ -314,9 +315,16 @@ class FluxInstance(Hinting):
                 program.add_to(os.environ)
 
     def program(
-        self, name: str, function: Callable[[Call], object] | None = None, /, **how: Unpack[ProgramKeywords]
+        self,
+        name: str | os.PathLike[str],
+        function: Callable[[Call], object] | None = None,
+        /,
+        **how: Unpack[ProgramKeywords],
     ) -> Program:
         """Put a stand-in for the executable ``name`` on PATH, for jobs and subprocesses, until the test finishes.
+
+        If ``name`` is a path, such as ``"./solver"``, tasks whose command is that path run the stand-in, whether or
+        not the file exists. A relative path starts at the task's working directory. This needs embedded brokers.
 
         A launch ``takes`` some time (seconds, ``"2h"`` or a timedelta; virtual if the instance has a clock). Then it
         ``writes`` files (a mapping from paths, relative to its working directory, to contents), prints ``stdout``
@@ -556,6 +564,17 @@ class FluxInstance(Hinting):
     def jobs(self) -> JobList:
         """Every job submitted since the test started, by any program, in order. Purged jobs are included."""
         return JobList(self.lifecycle.history.jobs(self._own_job))
+
+    @property
+    def rejections(self) -> list[Rejection]:
+        """Every submission that was rejected since the test started, in order, including those inside batch jobs."""
+        rejections = self.lifecycle.history.rejections()
+        if rejections is None:
+            raise RuntimeError(
+                "rejections are recorded only by a running embedded instance that was started for tests; "
+                "set broker='embedded', or assert on the stderr of the submitting command"
+            )
+        return rejections
 
     def wait_all(self, timeout: Timeout | None = None) -> JobList:
         """Wait until all :attr:`jobs` have finished, including those submitted meanwhile, and return them.

@@ -7,7 +7,7 @@ from contextlib import nullcontext
 from typing import TYPE_CHECKING, Any, ClassVar, Literal, SupportsIndex, TypeVar, overload
 
 from pytest_flux.client.handle import own_time
-from pytest_flux.client.job_follow import JobText
+from pytest_flux.client.job_follow import JobFailed, JobText
 from pytest_flux.client.story import STANDS_STILL
 from pytest_flux.client.timeouts import to_seconds
 from pytest_flux.instance import job_sync
@@ -54,7 +54,7 @@ OTHER_NAMES = {
     "'returncode'": "code exitcode exit_status retcode status_code",
     "output()": "communicate logs log stdout stderr read attach",
     "kill()": "terminate send_signal signal",
-    "wait()": "join wait_for wait_status wait_until wait_state until exit_code success succeeded exception check "
+    "wait()": "join wait_for wait_status wait_until wait_state until exit_code success succeeded exception "
     "get cancelled",
     "cancel()": "stop abort delete remove",
     "info()": "t_submit t_run t_cleanup",
@@ -184,6 +184,19 @@ class Job(JobDetails):
     def result(self, timeout: Timeout | None = None) -> JobResult:
         """An alias of :meth:`wait` without a state."""
         return self._wait("finished", timeout, lambda flux, patience: flux.jobs.result(self.id, patience))
+
+    def check(self, timeout: Timeout | None = None) -> None:
+        """Wait for the job to finish, and raise JobFailed unless it and everything inside it have succeeded.
+
+        A batch job is COMPLETED if the last line of its script succeeds. This call also fails if, at any depth, a
+        step did not complete, a submission was rejected, or a shell could not find a command, file or directory.
+        The message lists these problems, with the script's stderr and the stories of the steps.
+        """
+        from pytest_flux.instance.history.problems import describe, find_problems
+
+        result = self.result(timeout)
+        if problems := find_problems(self):
+            raise JobFailed(result, describe(self, problems))
 
     @overload
     def output(

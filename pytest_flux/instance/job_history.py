@@ -16,6 +16,7 @@ from pytest_flux.instance.history.purged import PurgedFile, PurgedRoots
 from pytest_flux.instance.history.sources import JobSource, in_order
 from pytest_flux.launcher.engine import EMBEDDED_BROKER
 from pytest_flux.protocol import job_spool
+from pytest_flux.system import rejection_log
 from pytest_flux.system.unpatched import os, shutil, time
 
 if TYPE_CHECKING:
@@ -28,8 +29,11 @@ _RC_EXTRA = os.path.join(os.path.dirname(EMBEDDED_BROKER), "archive")
 class History(JobSource):
     """The jobs that were submitted to a test's instance since the test started."""
 
-    def __init__(self, connect: Callable[[], Flux]) -> None:
+    def __init__(self, connect: Callable[[], Flux], list_stand_ins: Callable[[], list[str]] = list) -> None:
         super().__init__(connect)
+        self._list_stand_ins = list_stand_ins
+        # A shared instance keeps the rejections of earlier tests.
+        self._earlier_rejections = 0
         self._engine: str | None = None
         # Set for a guest of an instance that was not started for tests, where the user may have other jobs.
         self._own: OwnJobs | None = None
@@ -57,6 +61,7 @@ class History(JobSource):
                 self._purged = PurgedRoots(uri, self.timeout)
             os.makedirs(f"{rundir}/{job_spool.DIRECTORY}", mode=0o700, exist_ok=True)
             self.spools, self._owns_spools = f"{rundir}/{job_spool.DIRECTORY}", exclusive
+            self._earlier_rejections = len(rejection_log.read(self.spools))
 
     def close(self) -> None:
         """See JobSource."""
@@ -64,6 +69,19 @@ class History(JobSource):
         if self._owns_spools and self.spools is not None:
             shutil.rmtree(self.spools, ignore_errors=True)
         self.spools, self._listed = None, (None, {})
+
+    def rejections(self) -> list[rejection_log.Rejection] | None:
+        """See JobSource."""
+        if self._engine != "embedded" or self.spools is None:
+            return None
+        # If pytest itself runs in a job, the test's submissions have the variables of that job.
+        outside = rejection_log.job_of(self._environ)
+        recorded = rejection_log.read(self.spools)[self._earlier_rejections :]
+        return [each._replace(jobid=None) if each.jobid == outside else each for each in recorded]
+
+    def stand_ins(self) -> list[str]:
+        """See JobSource."""
+        return self._list_stand_ins()
 
     def inherited_environ(self) -> Mapping[str, str]:
         """See JobSource. This is the environment at the start of the test."""

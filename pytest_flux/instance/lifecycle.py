@@ -93,7 +93,7 @@ class Lifecycle:
         self.faults: Faults | None = None
         # Whether earlier tests may have used the instance.
         self.is_reused = False
-        self.history = JobHistory(lambda: self.client)
+        self.history = JobHistory(lambda: self.client, lambda: [program.name for program in self.programs])
         self.programs: list[Program] = []
         # The plugin sets this. It arranges for a call at the end of the current test or fixture.
         self.add_finalizer: Callable[[Callable[[], None]], None] | None = None

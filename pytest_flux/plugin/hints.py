@@ -1,4 +1,4 @@
-"""Hints about how our own features may have changed a test's result. Each appears only where it can apply."""
+"""Explain a test's result: what went wrong out of its sight, and how our own features may have changed it."""
 
 from __future__ import annotations
 
@@ -8,9 +8,9 @@ from contextlib import suppress
 from itertools import chain, islice
 from typing import TYPE_CHECKING
 
+from pytest_flux.instance.history.problems import find_problems, first_lines, only_tasks
 from pytest_flux.simtime import reports
 from pytest_flux.system import following, stand_in
-from pytest_flux.system.login_shell import LOGIN_SHELL
 from pytest_flux.system.unpatched import open, os
 
 if TYPE_CHECKING:
@@ -20,15 +20,13 @@ if TYPE_CHECKING:
 _TIMEOUT = 2.0
 _MAX_SCRIPT = 2**16
 _MAX_JOBS = 200
-_NOT_FOUND = 127
-_CANNOT_EXECUTE = (126, _NOT_FOUND)
+_CANNOT_EXECUTE = (126, 127)
 _COMMENT = re.compile(r"(^|\s)#(?!!).*")
 _WORD = re.compile(r"[\w.+@/-]+")
 _COMMAND = re.compile(
     rf"(?:^|[;&|(]|\b(?:exec|time|then|else|do) )[ \t]*(?:\w+=\S* +)*({_WORD.pattern})", re.MULTILINE
 )
 _PYTHON = re.compile(r"python[\d.]*")
-_BYPASS = "an absolute path, or a direct call after a change of PATH, misses a stand-in: use its .path or `flux run`"
 _BLOCKED_LIBFLUX = (
     "A guest cannot use the bindings of an installed Flux, which would connect to the real cluster.",
     "Install 'pytest-flux[bindings]', keep the installed ones off Python's path, and pass",
@@ -40,9 +38,16 @@ def of_failure(instance: FluxInstance, log: str, error: str) -> dict[str, list[s
     """The hints for a failed test, by title. ``log`` is the instance's log during the test."""
     if instance.is_running and instance.is_suspended:
         return {}
+    rejections = [str(each) for each in instance.lifecycle.history.rejections() or ()]
+    problems = _collect(instance, _problems(instance))
     found = {
+        "rejected submissions": first_lines(rejections),
+        # The error of Job.check() lists them already.
+        "problems in jobs": first_lines(text for text in problems if text not in error and text not in rejections),
         "stand-ins that were never called": sorted(_uncalled(instance)),
-        "PATH": _collect(instance, _lost_in_login_shell(instance)) or bypasses(instance),
+        "stand-ins that may have been bypassed": [
+            line for line in bypasses(instance) if not line.endswith(tuple(problems))
+        ],
     }
     if instance.settings.clock is not None:
         logged = [*reports.find_reports(log), *reports.find_reports(log, reports.EXPIRED)]
@@ -73,47 +78,70 @@ def _collect(instance: FluxInstance, lines: Iterator[str]) -> list[str]:
     return found
 
 
+def _problems(instance: FluxInstance) -> Iterator[str]:
+    """The problems that the stories of failed jobs do not show, or show without a remedy."""
+    for job in instance.jobs[:_MAX_JOBS]:
+        # Reading the output of all other jobs could take long.
+        if job._current().is_instance or job.returncode in _CANNOT_EXECUTE:
+            yield from (problem.text for problem in find_problems(job) if not problem.is_obvious)
+
+
 def _never_called(instance: FluxInstance) -> Iterator[str]:
     names = _uncalled(instance)
     for job in _started(instance.jobs) if names else ():
+        # A fixture may create more stand-ins than one test needs, so only those that a job mentions are reported.
         words = _names_in(job, _WORD)
+        named = {name for name in names if os.path.basename(name) in words}
         if job.status != "COMPLETED":
             # A task's own command finds the stand-in, so this task has not got that far.
-            words.difference_update(job.command[:1])
-        for name in sorted(names & words):
-            yield f"{name} was never called, although job {job} names it; {_cause(job)}"
-        if not (names := names - words):
+            named.difference_update(job.command[:1])
+        for name in sorted(named):
+            yield f"{name} was never called, although job {job} names it; {_cause(job, name)}"
+        if not (names := names - named):
             return
 
 
 def _called_only_by_others(instance: FluxInstance) -> Iterator[str]:
-    """If calls had the real program on their PATH too, look for a job that ran the command without making a call."""
+    """If calls could have found the real program too, look for a job that ran the command without making a call."""
     programs = instance.lifecycle.programs
     for name in sorted({program.name for program in programs}):
         calls = [call for program in programs if program.name == name for call in program.calls]
-        paths = {f"{place}/{name}" for call in calls for place in call.env.get("PATH", "").split(os.pathsep)}
-        if any(os.path.isfile(path) and not os.path.islink(path + stand_in.LINK_SUFFIX) for path in paths):
+        if "/" in name:
+            places = {call.cwd for call in calls}
+        else:
+            places = {place for call in calls for place in call.env.get("PATH", "").split(os.pathsep)}
+        if any(_is_real(os.path.join(place, name)) for place in places):
             callers = {call.job for call in calls}
             for job in _started(instance.jobs):
-                if job not in callers and job.command[0] != name and name in _names_in(job, _COMMAND):
-                    yield f"job {job} may have run the real {name}; {_cause(job)}"
+                is_silent = job not in callers and job.command[0] != name
+                if is_silent and os.path.basename(name) in _names_in(job, _COMMAND):
+                    yield f"job {job} may have run the real {name}; {_reach(name)}"
                     break
 
 
-def _cause(job: Job) -> str:
-    # An unfinished job is listed too, because it may be running the real program right now.
-    if job.status in ("COMPLETED", "FAILED"):
-        return _BYPASS
-    return f"the job ({job.status}) may just not have got that far; otherwise, {_BYPASS}"
+def _is_real(path: str) -> bool:
+    return os.path.isfile(path) and not os.path.islink(os.path.realpath(path) + stand_in.LINK_SUFFIX)
 
 
-def _lost_in_login_shell(instance: FluxInstance) -> Iterator[str]:
-    for job in islice(_started(instance.jobs), _MAX_JOBS):
-        if job.returncode == _NOT_FOUND and re.search(LOGIN_SHELL, _text_of(job)):
-            yield f"Job {job} could not find a command in a login shell, whose profile may have replaced PATH."
-            yield "For an installed `flux`, add its directory in the profile, or use broker='embedded'."
-            yield "For stand-ins, use bash; if the profile sets BASH_ENV, also start pytest from a login shell."
-            return
+def _cause(job: Job, name: str) -> str:
+    """Say what happened in a job instead of a call of the stand-in ``name``."""
+    for each in _started([job]):
+        command = each.command[0]
+        if command != name and os.path.basename(command) == os.path.basename(name):
+            return f"the command of job {each} is {command}: to replace it, call flux_instance.program({command!r})"
+    problems = [problem.text for problem in find_problems(job)]
+    if problems:
+        return next((text for text in problems if os.path.basename(name) in text), problems[0])
+    if job.state != "INACTIVE":
+        # An unfinished job is listed too, because it may be running the real program right now.
+        return f"the job ({job.status}) may just not have got that far"
+    return f"the job had no errors, so it skipped the call or ran the real program; {_reach(name)}"
+
+
+def _reach(name: str) -> str:
+    if "/" in name:
+        return only_tasks(name)
+    return "a direct call by path, or after a change of PATH, misses a stand-in: use its .path or `flux run`"
 
 
 def _python_off_the_clock(instance: FluxInstance) -> Iterator[str]:
@@ -145,7 +173,7 @@ def _text_of(job: Job) -> str:
     texts = [job.script or " ".join(job.command)]
     for word in job.command[:2]:
         path = os.path.join(job.cwd or "", word)
-        if os.path.isfile(path) and not os.path.islink(path + stand_in.LINK_SUFFIX):
+        if _is_real(path):
             with suppress(OSError), open(path, "rb") as file:
                 if b"\0" not in (data := file.read(_MAX_SCRIPT)):
                     texts.append(data.decode(errors="replace"))

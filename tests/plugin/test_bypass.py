@@ -117,8 +117,8 @@ def test_login_shells(run, engine, monkeypatch):
         """
     result = run(source, f"--flux-broker={engine}")
     result.assert_outcomes(passed=1, failed=1)
-    result.stdout.fnmatch_lines(["Job * could not find a command in a login shell*"])
-    result.stdout.no_fnmatch_line("*absolute path*")
+    result.stdout.fnmatch_lines(["job * printed *solver: not found*PATH was replaced, as by a login shell*"])
+    result.stdout.no_fnmatch_line("*misses a stand-in*")
 
 
 def test_a_shell_that_cannot_start_is_not_mistaken_for_a_bypass(run, engine):
@@ -129,4 +129,4 @@ def test_a_shell_that_cannot_start_is_not_mistaken_for_a_bypass(run, engine):
         """
     result = run(source, f"--flux-broker={engine}")
     result.stdout.fnmatch_lines(["log of the job shell:", "*absent/out: No such file or directory"])
-    result.stdout.no_fnmatch_line("*absolute path*")
+    result.stdout.no_fnmatch_line("*misses a stand-in*")

@@ -15,6 +15,7 @@ from typing import Any
 
 from pytest_flux.client.handle import present_time
 from pytest_flux.client.jobspec import MOCK_COMMAND, parse_mock, set_mock
+from pytest_flux.system.rejection_log import record_command
 from pytest_flux.system.unpatched import os
 
 _CLASSES = {
@@ -43,9 +44,26 @@ def main(name: str) -> None:
         command = getattr(import_module(f"flux.cli.{name}"), _CLASSES[name])(f"flux {name}")
         if name not in ("alloc", "batch"):
             _add_mock_option(command)
-        command.run_command()
+        _run_and_record(name, command)
 
     util.CLIMain(logging.getLogger(f"flux-{name}"))(run)
+
+
+def _run_and_record(name: str, command: Any) -> None:
+    """Run the command, and record a submission that it rejects. The broker's rejections arrive as OSError."""
+    exit_with_error = command.parser.error
+
+    def error(message: str) -> None:
+        record_command(name, sys.argv[1:], message)
+        exit_with_error(message)
+
+    command.parser.error = error
+    try:
+        command.run_command()
+    except Exception as failure:
+        if not isinstance(failure, OSError) or failure.filename:
+            record_command(name, sys.argv[1:], str(failure))
+        raise
 
 
 def _add_mock_option(command: Any) -> None:

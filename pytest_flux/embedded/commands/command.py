@@ -134,11 +134,12 @@ class _GroupParser(OptionParser):
 class Context:
     """The context of a command: the command itself, and the options of its parent command."""
 
-    __slots__ = ("command", "parent")
+    __slots__ = ("command", "has_submitted", "parent")
 
     def __init__(self, command: Command, parent: Options | None = None) -> None:
         self.command = command
         self.parent = parent
+        self.has_submitted = False
 
     @property
     def general(self) -> Options:
@@ -173,12 +174,16 @@ def run_command(command: Command, argv: Sequence[str], parent: Options | None = 
         return command.run(options, context)
     except OptionExit as end:
         sys.stderr.write(end.text)
+        if end.status:
+            _note_rejection(context, argv, end.text)
         return end.status
     except CommandError as error:
         context.log(str(error))
+        _note_rejection(context, argv, str(error))
         return error.status
     except FluxError as error:
         context.log(reason(error))
+        _note_rejection(context, argv, reason(error))
     except ProtocolError as error:
         # The response has an unexpected form, for example because a key holds no eventlog.
         context.log(str(error))
@@ -189,6 +194,17 @@ def run_command(command: Command, argv: Sequence[str], parent: Options | None = 
         # The connection to the broker was lost.
         context.log(": ".join(str(part) for part in (error.filename, error.strerror or error) if part))
     return 1
+
+
+def _note_rejection(context: Context, argv: Sequence[str], message: str) -> None:
+    """Record the error of a submission command whose job has not reached the broker, which records the others."""
+    from pytest_flux.system.cli_plugins import COMMANDS
+
+    name = context.command.program.removeprefix("flux ")
+    if name in COMMANDS and not context.has_submitted:
+        from pytest_flux.system.rejection_log import record_command
+
+        record_command(name, argv, message)
 
 
 def _choose(command: Command, options: Options) -> Command:

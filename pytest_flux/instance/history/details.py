@@ -77,6 +77,10 @@ class JobDetails(Hinting):
         """Return another job of the same instance."""
         raise NotImplementedError
 
+    def _so_far(self) -> JobResult:
+        """Return the job's result, which is incomplete while the job is active."""
+        raise NotImplementedError
+
     def _now(self) -> float:
         """Return the time of the job's instance."""
         raise NotImplementedError

@@ -30,6 +30,7 @@ from pytest_flux.system.unpatched import open, os
 if TYPE_CHECKING:
     from pytest_flux.client import Flux
     from pytest_flux.protocol.eventlog import Event
+    from pytest_flux.system.rejection_log import Rejection
 
 _T = TypeVar("_T")
 _PROBE_TIMEOUT = 2.0
@@ -111,6 +112,14 @@ class JobSource:
     def ids(self) -> list[int]:
         """Return the ids of all jobs, in order of submission."""
         return in_order(self._submit_times())
+
+    def rejections(self) -> list[Rejection] | None:
+        """Return the test's rejected submissions, at any level; None if they are not recorded."""
+        return None
+
+    def stand_ins(self) -> list[str]:
+        """Return the names and paths that have a stand-in."""
+        return []
 
     def inherited_environ(self) -> Mapping[str, str]:
         """Return the environment that jobs have if their submitter changes nothing."""

@@ -82,7 +82,11 @@ class Program(Hinting):
     """The launches so far, in order."""
 
     def __init__(
-        self, instance: _Instance, name: str, function: Callable[[Call], object] | None, keywords: Mapping[str, Any]
+        self,
+        instance: _Instance,
+        name: object,
+        function: Callable[[Call], object] | None,
+        keywords: Mapping[str, Any],
     ) -> None:
         self.name = check_name(name)
         self.calls = []

@@ -100,8 +100,12 @@ class JobIngestService(Service):
         return LATER
 
     def _note_rejection(self, request: Request, error: FluxError | ProtocolError) -> None:
+        from pytest_flux.embedded.broker.jobs.rejections import record_rejection
+
         self._counts["errors"] += 1
-        self._submissions.record(request, error=str(error.strerror if isinstance(error, FluxError) else error))
+        reason = str(error.strerror if isinstance(error, FluxError) else error)
+        self._submissions.record(request, error=reason)
+        record_rejection(self._attributes, request, reason)
 
     def _submit(self, request: Request) -> None:
         try:

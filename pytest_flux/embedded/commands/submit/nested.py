@@ -186,7 +186,7 @@ def batch(options: Options, context: Context) -> int:
         print_jobspec(jobspec)
         return 0
     with connect() as flux:
-        jobid = submit_one(flux, request, jobspec)
+        jobid = submit_one(flux, request, jobspec, context)
     if not request.has("quiet"):
         print(f58(jobid))
     return 0
@@ -207,8 +207,8 @@ def _with_directives(script: str, name: str, request: Request, context: Context)
                 raise ValueError(f"{where}: {surplus!r} is unexpected: quote arguments that contain spaces")
             requests.append(_request(options, context, BATCH_OPTIONS))
         except OptionExit as end:
-            sys.stderr.write(end.text)
-            raise CommandError(f"argument parsing failed at {name} line {directive.line}", 2) from None
+            failure = f"{context.command.prefix}: argument parsing failed at {name} line {directive.line}"
+            raise OptionExit(2, f"{end.text}{failure}\n") from None
     values: dict[str, list[str]] = {}
     flags = dict.fromkeys(request.flags, 0)
     for each in (*requests, request):
@@ -246,7 +246,7 @@ def alloc(options: Options, context: Context) -> int:
         print_jobspec(jobspec)
         return 0
     with connect() as flux:
-        jobid = submit_one(flux, request, jobspec)
+        jobid = submit_one(flux, request, jobspec, context)
         if background:
             return _wait_until_ready(flux, jobid, request)
         return attach(flux, jobid, request)

@@ -61,9 +61,11 @@ def print_jobspec(jobspec: dict[str, Any]) -> None:
     print(json.dumps(jobspec, ensure_ascii=False))
 
 
-def submit_one(flux: Flux, request: Request, jobspec: dict[str, Any]) -> int:
+def submit_one(flux: Flux, request: Request, jobspec: dict[str, Any], context: Context) -> int:
     """Submit one job, and return its id."""
-    return flux.jobs.submit(jobspec, urgency=urgency_of(request), flags=submission_flags(request))
+    urgency, flags = urgency_of(request), submission_flags(request)
+    context.has_submitted = True
+    return flux.jobs.submit(jobspec, urgency=urgency, flags=flags)
 
 
 def copies_of(request: Request) -> list[int | None]:
@@ -318,7 +320,7 @@ def run(options: Options, context: Context) -> int:
         return 0
     submission_flags(request), urgency_of(request)
     with connect() as flux:
-        return attach(flux, submit_one(flux, request, jobspec), request)
+        return attach(flux, submit_one(flux, request, jobspec, context), request)
 
 
 def attach(flux: Flux, jobid: int, request: Request) -> int:

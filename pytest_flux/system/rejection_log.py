@@ -1,0 +1,74 @@
+"""The file in which embedded brokers and their commands record the submissions that they reject.
+
+A rejected submission leaves no job, and scripts and tools often swallow its message. The file lies with the spools of
+nested instances (``protocol/job_spool.py``), so all levels share it, and it is written only while a test is running.
+"""
+
+from __future__ import annotations
+
+import json
+import shlex
+from contextlib import suppress
+
+from pytest_flux.protocol import job_spool
+from pytest_flux.protocol.errors import ProtocolError
+from pytest_flux.protocol.fluid import f58, parse_fluid
+from pytest_flux.protocol.record import NamedTuple
+from pytest_flux.system.login_node import instance_uri
+from pytest_flux.system.unpatched import open, os
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Mapping, Sequence
+
+_FILE = "rejections"
+_MAX_TEXT = 1000
+
+
+class Rejection(NamedTuple):
+    """A submission that did not become a job.
+
+    ``reason`` is Flux's message. ``command`` is the job's command, or the `flux` command line if that was invalid.
+    ``jobid`` is the id of the job that made the submission, or None if it came from outside all jobs.
+    """
+
+    command: str
+    reason: str
+    jobid: int | None
+
+    def __str__(self) -> str:
+        where = "" if self.jobid is None else f" in job {f58(self.jobid)}"
+        return f"`{self.command}`{where} was rejected: {self.reason}"
+
+
+def job_of(environ: Mapping[str, object]) -> int | None:
+    """The id of the job whose task or script has this environment."""
+    try:
+        return parse_fluid(str(environ.get("FLUX_JOB_ID") or environ["FLUX_ENCLOSING_ID"]))
+    except (KeyError, ProtocolError):
+        return None
+
+
+def record(directory: str, command: str, reason: str, jobid: int | None) -> None:
+    """Append a rejection to the file in ``directory``, if a test has created that directory."""
+    line = json.dumps([command[:_MAX_TEXT], reason[:_MAX_TEXT], jobid]) + "\n"
+    # A single write keeps the lines of several processes apart.
+    with suppress(OSError), open(f"{directory}/{_FILE}", "ab", buffering=0) as file:
+        file.write(line.encode())
+
+
+def record_command(name: str, arguments: Sequence[str], message: str) -> None:
+    """Record that this process, the command `flux NAME`, has rejected its arguments with ``message``."""
+    if (uri := instance_uri(os.environ)) and "--dry-run" not in arguments:
+        reason = "; ".join(line for line in message.splitlines() if not line.startswith("usage: "))
+        command = shlex.join(["flux", name, *arguments])
+        record(job_spool.find_directory(os.environ, uri), command, reason, job_of(os.environ))
+
+
+def read(directory: str) -> list[Rejection]:
+    """Return the rejections so far. An incomplete last line is ignored, because it may still be being written."""
+    try:
+        with open(f"{directory}/{_FILE}", "rb") as file:
+            return [Rejection(*json.loads(line)) for line in file.read().split(b"\n")[:-1]]
+    except FileNotFoundError:
+        return []
