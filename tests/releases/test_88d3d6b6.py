@@ -40,7 +40,7 @@ def test_a_site_has_a_version_and_banks(site):
 def test_a_prolog_takes_virtual_time(site):
     job = site.submit_mock("1h")
     site.wait_all()
-    prolog = job.wait_event("prolog-finish").timestamp - job.wait_event("prolog-start").timestamp
+    prolog = job.wait_event("prolog-finish")["timestamp"] - job.wait_event("prolog-start")["timestamp"]
     assert prolog == pytest.approx(20, abs=0.1)
 
 
