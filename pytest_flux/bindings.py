@@ -7,8 +7,8 @@ brokers through :mod:`pytest_flux.client`. Put this directory on PYTHONPATH, bef
 There were three ways. A package `flux` of our own would have to follow an API of a hundred modules. Changing the
 wheel's files would break with each of its releases, and they are LGPL, as flux-core is. The C API that the files use
 is small (about 110 functions), documented (flux-core's manual, section 3) and changes little. So we replace this API.
-What must stay true: the wheel's files are never changed or copied, and if libflux can be loaded, the wheel's own
-``_flux`` is used.
+The wheel's files are never changed or copied. Where the C module can be loaded too, ``system/bindings_choice.py``
+decides between the two.
 """
 
 from __future__ import annotations
@@ -21,18 +21,18 @@ import warnings
 from importlib import import_module
 
 from pytest_flux.protocol.release import FOLLOWED, parse_release
-from pytest_flux.system import python_path
+from pytest_flux.system import bindings_choice, login_node, python_path
 from pytest_flux.system.unpatched import os
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Mapping, Sequence
+    from collections.abc import Iterator, Mapping, Sequence
     from types import ModuleType
 
 FLUX_PYTHON = FOLLOWED.rpartition(".")[0]
 """The newest release of `flux-python` with which this replacement was tested."""
 
-OLDEST = "0.82"
+OLDEST = bindings_choice.OLDEST
 """The oldest release of `flux-python` whose Python files work with this replacement."""
 
 
@@ -60,10 +60,44 @@ def installed_directories(environ: Mapping[str, str]) -> list[str]:
     return []
 
 
+@contextlib.contextmanager
+def importable(environ: Mapping[str, str]) -> Iterator[list[str]]:
+    """Let this process import `flux` for the instance that ``environ`` belongs to. Yield the directories for that."""
+    with contextlib.ExitStack() as stack:
+        adviser = functools.partial(bindings_choice.is_simulated, environ)
+        bindings_choice.advisers.append(adviser)
+        stack.callback(bindings_choice.advisers.remove, adviser)
+        places = _directories_for(environ)
+        added = [place for place in places if place not in sys.path]
+        # Our `_flux` makes the choice, so it must be found first.
+        index = sys.path.index(directory()) + 1 if directory() in sys.path else 0
+        sys.path[index:index] = added
+        stack.callback(_remove_from_path, added)
+        if added:
+            forget_failed_import()
+        if login_node.is_blocked(environ):
+            from pytest_flux.simtime.c_bindings import CONNECTING, refusing
+
+            stack.enter_context(refusing(CONNECTING, "connect as a guest", lambda: login_node.is_blocked(os.environ)))
+        yield places
+
+
+def _directories_for(environ: Mapping[str, str]) -> list[str]:
+    installed = installed_directories(environ)
+    # Prefer the wheel's Python files for the replacement, because the installed ones may be too old for it.
+    if installed and "flux" not in sys.modules and not (_installed_version() and bindings_choice.wants_replacement()):
+        return [directory(), *installed]
+    return [place for place in python_path.directories(environ) if place in environ.get("PYTHONPATH", "").split(":")]
+
+
+def _remove_from_path(places: Sequence[str]) -> None:
+    sys.path[:] = [place for place in sys.path if place not in places]
+
+
 def import_flux(places: Sequence[str]) -> ModuleType:
     """Import `flux` from an instance's directories, or else on top of our ``_flux``. Raises ImportError."""
     if "flux" not in sys.modules:
-        if directory() not in places:
+        if list(places) != python_path.directories(os.environ):
             sys.path[:0] = [place for place in places if place not in sys.path]
             forget_failed_import()
             with contextlib.suppress(ImportError):
@@ -123,11 +157,11 @@ def _warn_of(version: str) -> None:
 def enable() -> None:
     """Put our ``_flux`` on the path of this Python, so that ``import flux`` works. The path is not restored later.
 
-    If the path has the bindings of an installed Flux, ``import flux`` still uses those. Raises ImportError, as
-    :func:`check` does, and leaves the path unchanged in that case.
+    If Flux's C module can be loaded, ``import flux`` still uses it unless the process needs the replacement. Raises
+    ImportError, as :func:`check` does, and leaves the path unchanged in that case.
     """
-    before = list(sys.path)
-    sys.path[:0] = [place for place in python_path.directories(os.environ) if place not in before]
+    before, ours = list(sys.path), python_path.directories(os.environ)
+    sys.path[:] = [*ours, *(place for place in before if place not in ours)]
     try:
         if not _has_real_bindings():
             check()

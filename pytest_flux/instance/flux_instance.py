@@ -35,7 +35,7 @@ from pytest_flux.instance.settings import NAMES, Settings, describe, wrap_words
 from pytest_flux.pedantic import host_names
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.message import NODEID_ANY
-from pytest_flux.system import process_table, python_path
+from pytest_flux.system import process_table
 from pytest_flux.system.login_node import SYSTEM_URI
 from pytest_flux.system.unpatched import os, subprocess, time
 
@@ -294,19 +294,14 @@ class FluxInstance(Hinting):
         before, inside = dict(os.environ), self.env
         changed = [name for name in before.keys() | inside.keys() if before.get(name) != inside.get(name)]
         programs = list(self.lifecycle.programs)
-        added = [place for place in self._python_path() if place not in sys.path]
         try:
             _assign(inside, changed)
-            sys.path[:0] = added
-            if added:
-                bindings.forget_failed_import()
-            with host_names.install(), contextlib.ExitStack() as stack:
+            with bindings.importable(inside), host_names.install(), contextlib.ExitStack() as stack:
                 # We cannot tell whether the test waits for its children, so a message is all that we can give.
                 if watch := self._stall_watch(lambda: process_table.children() - process_table.own_servers):
                     stack.enter_context(watch.in_background(watch.explain, may_ask=False))
                 yield
         finally:
-            sys.path[:] = [place for place in sys.path if place not in added]
             _assign(before, changed)
             # The block may have added programs, or outlived some.
             for program in programs:
@@ -343,13 +338,6 @@ class FluxInstance(Hinting):
         from pytest_flux.instance.programs.program import Program
 
         return Program(self, name, function, how)
-
-    def _python_path(self) -> list[str]:
-        """The directories that make ``import flux`` work with this instance."""
-        inside = self.env
-        places = inside.get("PYTHONPATH", "").split(os.pathsep)
-        ours = [place for place in python_path.directories(inside) if place in places]
-        return ours or bindings.installed_directories(inside)
 
     def run(
         self,
@@ -649,7 +637,8 @@ class FluxInstance(Hinting):
     def handle(self) -> Any:  # noqa: ANN401 - flux.Flux has no types
         """Return a ``flux.Flux`` handle. Skips the test if Flux's Python bindings cannot be imported."""
         try:
-            flux = bindings.import_flux(self._python_path())
+            with bindings.importable(self.env) as places:
+                flux = bindings.import_flux(places)
         except ImportError as error:
             raise BindingsError(f"cannot import Flux's Python bindings: {error}") from None
         return flux.Flux(self._endpoint)

@@ -57,7 +57,7 @@ def pytest_load_initial_conftests(early_config: pytest.Config, args: list[str]) 
         from pytest_flux.plugin import options, run
 
         if options.wants_bindings(early_config):
-            run.enable_bindings()
+            run.enable_bindings(early_config)
     if "--flux-verify" in args:
         from pytest_flux.plugin import verify
 

@@ -9,7 +9,7 @@ import pytest
 
 from pytest_flux._moved import MOVED_FROM_OPTIONS
 from pytest_flux.plugin import pytest_private
-from pytest_flux.plugin.interface import RUN, UNSET, Setting
+from pytest_flux.plugin.interface import RUN, SHAPE, UNSET, Setting
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -85,11 +85,17 @@ def value_of(config: pytest.Config, name: str) -> Any:  # noqa: ANN401 - by the 
     return next(origin(config, setting)[0] for setting in RUN if setting.name == name)
 
 
+def early_value(config: pytest.Config, name: str) -> Any:  # noqa: ANN401 - by the setting's type
+    """The value of any setting. This works before pytest has parsed all options."""
+    setting = next(setting for setting in (*RUN, *SHAPE) if setting.name == name)
+    given = (getattr(parsed, f"flux_{name}", None) for parsed in (config.option, config.known_args_namespace))
+    value = next((value for value in given if value is not None), _ini(config, setting))
+    return setting.default if value in UNSET else convert(setting, value)
+
+
 def wants_bindings(config: pytest.Config) -> bool:
-    """Whether ``--flux-bindings`` or its ini setting is given. This works before pytest has parsed all options."""
-    setting = next(setting for setting in RUN if setting.name == "bindings")
-    given = config.known_args_namespace.flux_bindings
-    return bool(convert(setting, given or config.getini("flux_bindings") or False))
+    """Whether ``--flux-bindings`` or its ini setting is given."""
+    return bool(early_value(config, "bindings"))
 
 
 def __getattr__(name: str) -> object:

@@ -38,8 +38,10 @@ def pool_of(config: pytest.Config) -> Pool:
         # Import late, because most runs of pytest do not use Flux. The fork server does its own imports at the same
         # time.
         _start_fork_server(config)
+        from pytest_flux.plugin import bindings_advice
         from pytest_flux.plugin.sharing.pool import Pool
 
+        bindings_advice.register(config)
         pool = config.stash[_POOL] = Pool(config, failure_report.note_end)
     return pool
 
@@ -85,10 +87,12 @@ def pool_if_any(config: pytest.Config) -> Pool | None:
     return config.stash.get(_POOL, None)
 
 
-def enable_bindings() -> None:
+def enable_bindings(config: pytest.Config) -> None:
     """Put the replacement for libflux on sys.path. Raises UsageError without the right version of `flux-python`."""
     from pytest_flux import bindings
+    from pytest_flux.plugin import bindings_advice
 
+    bindings_advice.register(config)
     try:
         bindings.enable()
     except ImportError as error:
@@ -102,7 +106,7 @@ def configure(config: pytest.Config) -> None:
     """
     _check(config)
     if options.value_of(config, "bindings"):
-        enable_bindings()
+        enable_bindings(config)
     if options.value_of(config, "require"):
         engines.watch_starts(config)
     flux_workers.fix_basetemp(config)

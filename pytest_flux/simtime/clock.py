@@ -196,6 +196,7 @@ class InstanceClock:
 def follow_waits(uri: str, timeout: float, *, stretch: bool, processes: bool) -> Iterator[None]:
     """Move the clock of the instance at ``uri`` as the waits of this process need it: see ``follow()``."""
     from pytest_flux.client.control_connection import connect
+    from pytest_flux.simtime.c_bindings import WAITING, refusing
     from pytest_flux.simtime.current import current
     from pytest_flux.simtime.patches import driver_of, follow, invite_processes
 
@@ -205,6 +206,7 @@ def follow_waits(uri: str, timeout: float, *, stretch: bool, processes: bool) ->
             with waiting.real_time:
                 flux = stack.enter_context(connect(uri))
                 now = flux.rpc("clock.drive", nodeid=0, streaming=True).get(timeout)["now"]
+            stack.enter_context(refusing(WAITING, "follow a virtual clock", lambda: current() is not None))
             stack.enter_context(follow(flux, round(now * 1e6), timeout))
         driver = driver_of(uri)
         assert driver is not None

@@ -133,7 +133,11 @@ def rebind(new: dict[int, Any]) -> None:
     for module in list(sys.modules.values()):
         if is_real(getattr(module, "__name__", None) or ""):
             continue
-        names = getattr(module, "__dict__", {})
+        try:
+            # sys.modules may hold any object. A library of cffi computes its ``__dict__``, which can fail.
+            names = object.__getattribute__(module, "__dict__")
+        except AttributeError:
+            continue
         # This test runs in C, and skips nearly all modules.
         if not new.keys().isdisjoint(map(id, list(names.values()))):
             for name, value in list(names.items()):

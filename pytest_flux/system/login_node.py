@@ -49,7 +49,7 @@ def log_in(environ: Mapping[str, str], inside: Mapping[str, str]) -> dict[str, s
 
 def log_out(environ: MutableMapping[str, str]) -> None:
     """If ``environ`` is that of a login node, make it usable elsewhere: in a job, or for another instance."""
-    if environ.get(RETRIES) == BLOCKED:
+    if is_blocked(environ):
         from pytest_flux.system import fake_node
 
         unblock(environ)
@@ -67,9 +67,14 @@ def instance_uri(environ: Mapping[str, str]) -> str:
     return environ.get("FLUX_URI") or environ.get(SYSTEM_URI, "")
 
 
+def is_blocked(environ: Mapping[str, str]) -> bool:
+    """Whether an installed libflux refuses to connect in this environment."""
+    return environ.get(RETRIES) == BLOCKED
+
+
 def unblock(environ: MutableMapping[str, str]) -> None:
     """Let an installed libflux connect again. Call this for an environment that gets a FLUX_URI."""
-    if environ.get(RETRIES) == BLOCKED:
+    if is_blocked(environ):
         del environ[RETRIES]
 
 

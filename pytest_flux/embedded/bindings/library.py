@@ -174,7 +174,7 @@ def read_header(name: str) -> str:
     """The C declarations that flux-python was built from; empty if `flux` comes from elsewhere."""
     package = sys.modules.get("flux")
     for directory in getattr(package, "__path__", ()):
-        path = os.path.join(os.path.dirname(directory), "src", name)
+        path = os.path.join(os.path.dirname(os.path.realpath(directory)), "src", name)
         if os.path.isfile(path):
             with open(path, encoding="utf-8", errors="replace") as file:
                 return file.read()
@@ -213,7 +213,7 @@ def _missing(name: str, signature: str) -> Callable[..., Any]:
     def function(*_: Any) -> Any:
         raise NotImplementedError(
             f"{name}() of flux-core {_version_of_wheel()} is not implemented by pytest-flux ({_why(name)}); "
-            "with an installed Flux, use its own Python bindings"
+            "to use the C bindings of an installed Flux, set PYTEST_FLUX_BINDINGS=installed"
         )
 
     function.__name__ = name

@@ -3,9 +3,8 @@
 This directory can be on PYTHONPATH of a Python that has no pytest-flux installed. Then `pytest_flux` is loaded from
 the directory that contains this file, and sys.path is not changed.
 
-An embedded instance has this directory on the PYTHONPATH of all its programs, but programs of a real Flux need the C
-modules. So if there are C modules beside the Python files of `flux`, and libflux is installed, the C modules are used
-instead of this package.
+If the C modules beside the Python files of `flux` can be loaded, ``system/bindings_choice.py`` decides whether they
+are used instead of this package. A Python that is too old for pytest-flux always uses them.
 
 Modules that have no replacement here (`_rhwloc_treepool`, which needs hwloc and no Flux) come from the next `_flux`
 on sys.path, if there is one.
@@ -18,30 +17,47 @@ import sys
 
 
 def _hand_over() -> bool:
-    """Use the C modules beside the Python files of `flux` instead of this package, if libflux can be loaded."""
+    """Use the C modules beside the Python files of `flux` instead of this package, if they are the choice."""
     try:
         spec = importlib.util.find_spec("flux")
     except ValueError:
         return False
     if spec is None or not spec.origin:
         return False
-    beside = os.path.join(os.path.dirname(os.path.dirname(spec.origin)), __name__)
+    beside = os.path.join(os.path.dirname(os.path.realpath(os.path.dirname(spec.origin))), __name__)
     if not os.path.isdir(beside):
         return False
-    own = list(__path__)
+    own, is_chosen = list(__path__), False
     __path__[:] = [beside]
+    try:
+        is_chosen = _try_c_module()
+    finally:
+        if not is_chosen:
+            __path__[:] = own
+            globals().pop("_core", None)
+            # cffi registers the second name.
+            for name in ("_core", "_core.lib"):
+                sys.modules.pop(f"{__name__}.{name}", None)
+    return is_chosen
+
+
+def _try_c_module() -> bool:
     try:
         importlib.import_module(f"{__name__}._core")
     except ImportError:
-        __path__[:] = own
         return False
-    return True
+    if sys.version_info < (3, 10):  # noqa: UP036 - any Python may import this file
+        return True
+    _load()
+    from pytest_flux.system.bindings_choice import keeps_c_module
+
+    return keeps_c_module()
 
 
 def _load() -> None:
     if importlib.util.find_spec("pytest_flux") is not None:
         return
-    package = os.path.abspath(os.path.join(os.path.dirname(__file__), "..", "..", "..", ".."))
+    package = os.path.abspath(os.path.join(os.path.realpath(os.path.dirname(__file__)), "..", "..", "..", ".."))
     spec = importlib.util.spec_from_file_location(
         "pytest_flux", os.path.join(package, "__init__.py"), submodule_search_locations=[package]
     )
