@@ -94,3 +94,6 @@ SNAPSHOT = Snapshot()
 
 listeners: list[Callable[[str, str], None]] = []
 """The listeners of ``system/notices.py``. They are here so that an unused plugin need not import that module."""
+
+start_listeners: list[Callable[..., None]] = []
+"""Likewise, the listeners for the starts of instances."""

@@ -35,7 +35,25 @@ def to_seconds(timeout: Timeout) -> float:
     try:
         return parse_duration(timeout)
     except ProtocolError:
-        raise ValueError(problem) from None
+        raise ValueError(problem + suggest_duration(timeout)) from None
+
+
+def suggest_duration(value: object) -> str:
+    """The end of an error message: Flux's form of a duration such as Slurm's ``"1-03:00:00"``, or else nothing."""
+    import re
+
+    match = re.fullmatch(r"(?:(\d{1,9})-)?(\d{1,9}):(\d\d?)(?::(\d\d?))?", value) if isinstance(value, str) else None
+    if match is None:
+        return ""
+    days, hours, minutes, seconds = (int(each or 0) for each in match.groups())
+    total = ((days * 24 + hours) * 60 + minutes) * 60 + seconds
+    # Two numbers are hours and minutes to LSF, but minutes and seconds to Slurm.
+    readings = [total] if match[1] or match[4] else [total, total // 60]
+    return f"; did you mean {' or '.join(repr(_in_whole_units(each)) for each in readings)}?"
+
+
+def _in_whole_units(seconds: int) -> str:
+    return next(f"{seconds // size}{unit}" for unit, size in (("h", 3600), ("m", 60), ("s", 1)) if not seconds % size)
 
 
 def optional_seconds(timeout: Timeout | None) -> float | None:

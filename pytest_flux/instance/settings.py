@@ -11,7 +11,7 @@ from dataclasses import dataclass, field, fields, replace
 from typing import TYPE_CHECKING, Any, TypedDict, TypeVar
 
 from pytest_flux.client.hints import nearest
-from pytest_flux.client.timeouts import to_seconds
+from pytest_flux.client.timeouts import suggest_duration, to_seconds
 from pytest_flux.instance import PERSONALITIES
 from pytest_flux.launcher.spec import CLOCK_MODES, ROLES, START_MODES, LaunchError, LaunchSpec, hostnames
 from pytest_flux.protocol.config_names import find_mistake
@@ -287,7 +287,8 @@ def parse_seconds(name: str, value: Timeout) -> float:
     with suppress(TypeError, ValueError):
         if not isinstance(value, bool) and (seconds := to_seconds(value)) >= 0:
             return seconds
-    raise SettingsError(f"{name}={value!r}: expected seconds, a duration such as '90s', or a timedelta")
+    expected = "expected seconds, a duration such as '90s', or a timedelta"
+    raise SettingsError(f"{name}={value!r}: {expected}{suggest_duration(value)}")
 
 
 def _choose(name: str, value: object, choices: Sequence[str]) -> None:

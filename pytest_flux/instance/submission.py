@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, TypedDict
 
 from pytest_flux.client.hints import nearest
 from pytest_flux.client.jobspec import from_command, set_attribute, set_option
+from pytest_flux.client.timeouts import suggest_duration
 from pytest_flux.instance.settings import Path
 from pytest_flux.protocol.duration import parse_duration
 from pytest_flux.protocol.job_state import (
@@ -225,7 +226,8 @@ def _checked(name: str, known: str, value: Any) -> Any:  # noqa: ANN401 - of any
         try:
             parse_duration(value)
         except ValueError as error:
-            raise ValueError(f"submit(): {name}={value!r}: {error}") from None
+            hint = suggest_duration(value) or "; expected one number with a unit, such as '90m' or '1.5h'"
+            raise ValueError(f"submit(): {name}={value!r}: {error}{hint}") from None
     if known == "duration" and (isinstance(value, bool) or not isinstance(value, (int, float, str))):
         raise TypeError(f"submit(): {name}={value!r}: expected seconds, a duration such as '8h', or a timedelta")
     if known in _PATHS and (not isinstance(value, (str, os.PathLike)) or "\n" in os.fspath(value)):

@@ -30,7 +30,8 @@ START = 6  # The time at the start of the block,
 MONOTONIC = 7  # and the monotonic nanoseconds that the test saw then.
 STRETCHES = 8  # Whether the block has ``stretch=True``.
 ANSWERS_LATE = 9  # Whether a fault delays the instance's answers.
-_FIELDS = 10
+DEBUGGED = 10  # The member that is stopped in a debugger.
+_FIELDS = 11
 
 _HEADER = struct.Struct("6q")
 _MOST_THREADS = 500

@@ -29,3 +29,19 @@ class NothingDue(Exception):
     """Every thread is waiting without a timeout and the instance has nothing to do, so the test would hang."""
 
     __module__ = "pytest_flux.faults"
+
+
+class MovingClock:
+    """Marks the errors that leave a with statement which moves the clock, so that no report advises moving it."""
+
+    def __enter__(self) -> None:
+        pass
+
+    def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
+        if error is not None:
+            vars(error)["_was_moving_flux_clock"] = True
+
+
+def was_moving_clock(error: BaseException) -> bool:
+    """Whether an error, or the one that has caused it, has the mark of :class:`MovingClock`."""
+    return any("_was_moving_flux_clock" in vars(each) for each in (error, error.__context__) if each is not None)

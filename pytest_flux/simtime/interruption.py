@@ -18,10 +18,13 @@ if TYPE_CHECKING:
 # Hardly any program uses this signal, and it is ignored by default, so one that arrives late does no harm.
 _SIGNAL = signal.SIGURG
 
+_pending: list[BaseException] = []
+"""The error of :func:`interrupt_test`, until it has been raised."""
+
 
 @contextmanager
 def allow_interruption() -> Iterator[None]:
-    """Make :func:`interrupt_thread` work during a with statement, unless the test has a use for the signal."""
+    """Make interruptions work during a with statement, unless the test has a use for the signal."""
     is_possible = (
         threading.current_thread() is threading.main_thread() and signal.getsignal(_SIGNAL) == signal.SIG_DFL
     )
@@ -40,7 +43,26 @@ def interrupt_thread(thread: FollowedThread) -> None:
         signal.pthread_kill(thread.ident, _SIGNAL)
 
 
+def interrupt_test(thread: int, error: BaseException) -> None:
+    """Raise an error in the main thread, wherever it is, as Ctrl-C does."""
+    _pending[:] = [error]
+    if signal.getsignal(_SIGNAL) is _raise_error:
+        signal.pthread_kill(thread, _SIGNAL)
+
+
+def is_pending() -> bool:
+    """Whether the error of :func:`interrupt_test` has not reached the test."""
+    return bool(_pending)
+
+
+def withdraw() -> None:
+    """Forget that error."""
+    _pending.clear()
+
+
 def _raise_error(number: int, frame: FrameType | None) -> None:
+    if _pending:
+        raise _pending.pop()
     # An exception in the middle of a request would leave the connection with half a message.
     while frame is not None and not str(frame.f_globals.get("__name__")).startswith("pytest_flux.client"):
         frame = frame.f_back

@@ -12,6 +12,7 @@ import sys
 
 from pytest_flux.simtime.collector import paused_collector
 from pytest_flux.simtime.current import Builtin, active_follower, followers, here
+from pytest_flux.simtime.debuggers import DEBUGGER_PLACES
 from pytest_flux.simtime.file_patches import FILE_PLACES, note_file_change
 from pytest_flux.simtime.io_patches import IO_PLACES, note_program
 from pytest_flux.simtime.member import Member
@@ -141,6 +142,7 @@ WAIT_PLACES: tuple[Places, ...] = (THREAD_PLACES, IO_PLACES, TRIO_PLACES, ZMQ_PL
 SHARING_PLACES: tuple[Places, ...] = (
     PROCESS_PLACES,
     FILE_PLACES,
+    DEBUGGER_PLACES,
     {"multiprocessing.spawn": _spawn_places, "os": _exec_places, "gevent.monkey": _gevent_places},
 )
 """The further replacements if several processes follow the clock."""
