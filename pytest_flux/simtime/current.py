@@ -32,7 +32,7 @@ TOOLS = (
 
 _REAL = frozenset((*TOOLS, "pytest_flux"))
 
-_BINDINGS = "pytest_flux.embedded.bindings"
+BINDINGS = "pytest_flux.embedded.bindings"
 """The one part of this package that uses virtual time: to the tested code, it is Flux's own Python bindings."""
 
 
@@ -44,9 +44,15 @@ here = _Here()
 followers: list[Follower] = []
 """The active follower, if there is one."""
 
+adopted: dict[int, tuple[Follower, FollowedThread]] = {}
+"""The value of ``here.followed`` for each thread that has yet to notice its adoption, by its native id."""
+
 
 def current() -> tuple[Follower, FollowedThread] | None:
     """The follower and its record of the current thread, if the thread uses the time of an instance."""
+    if adopted and (adoption := adopted.pop(threading.get_native_id(), None)):
+        here.followed = adoption
+        adoption[1].attach()
     followed = here.followed
     return None if followed is None or followed[0].is_over or waiting.real_time.depth else followed
 
@@ -61,7 +67,7 @@ def active_follower() -> Follower | None:
 
 def is_real(module: str) -> bool:
     """Whether the clocks of a module stay in real time."""
-    return module.partition(".")[0] in _REAL and not module.startswith(_BINDINGS)
+    return module.partition(".")[0] in _REAL and not module.startswith(BINDINGS)
 
 
 def caller(depth: int) -> str:

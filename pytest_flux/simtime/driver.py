@@ -11,11 +11,13 @@ from typing import TYPE_CHECKING
 from pytest_flux.simtime import board as shared
 from pytest_flux.simtime.arbiter import LONGEST_PAUSE, SHORTEST_PAUSE
 from pytest_flux.simtime.collector import paused_collector
+from pytest_flux.simtime.earlier_threads import EarlierThreads
 from pytest_flux.simtime.follower import Follower
 from pytest_flux.simtime.holds import CHANGED, Hold
 from pytest_flux.simtime.late_waits import finish_in_real_time
-from pytest_flux.simtime.monotonic import continued
-from pytest_flux.simtime.wait import MICROSECONDS, Wait
+from pytest_flux.simtime.monotonic import MonotonicClocks, continued
+from pytest_flux.simtime.thread_states import PASSIVE, state_of
+from pytest_flux.simtime.wait import MICROSECONDS, FollowedThread, Wait
 from pytest_flux.system import waiting
 from pytest_flux.system.sockets import peer_path
 from pytest_flux.system.unpatched import os, time
@@ -43,6 +45,11 @@ class Driver(Follower):
         """Released when all threads wait."""
         self.all_waiting.acquire()
         self._answers_late = False
+        self.earlier_threads = EarlierThreads(self)
+
+    def restart_monotonic(self, lead: float) -> None:
+        """Start the monotonic clocks ``lead`` seconds ahead of real time. Time must not have moved yet."""
+        self.monotonic = MonotonicClocks(continued.monotonic_ns() + round(lead * 1e9), self.now)
 
     @property
     def members(self) -> Members | None:
@@ -118,6 +125,10 @@ class Driver(Follower):
         if self.members is not None:
             self.members.end_local_jumps()
 
+    def _is_passive(self, thread: FollowedThread) -> bool:
+        # The threads of an earlier ThreadPoolExecutor wait for a queue that is written in C.
+        return thread.is_adopted and thread.wait is None and state_of(os.getpid(), thread.native_id) == PASSIVE
+
     def _catch_up(self) -> None:
         if self.now > self.link.reached:
             with paused_collector, self.link.lock:
@@ -181,6 +192,7 @@ class Driver(Follower):
             self._is_over = True
             finish_in_real_time(self.threads[:], self.now)
             self.leader.close()
+            self.earlier_threads.close()
 
     # -- for the mover
 

@@ -175,6 +175,8 @@ class Follower(Timeline):
             poll.unregister(waker.descriptor)
             waker.clear()
             thread.spare_wakers.append(waker)
+            if self._is_over:
+                thread.close()
         if ready:
             self._note_input(thread, ready if is_answer else [])
         self._see_moved_time()

@@ -124,6 +124,7 @@ class Mover:
                     return
                 driver.rounds += 1
                 with paused_collector:
+                    driver.earlier_threads.look()
                     pause = self._move()
         except Exception as error:  # noqa: BLE001
             # Raise the error in the test, for example if the instance has ended. Raise it in all later waits, too.

@@ -135,6 +135,9 @@ def follow(flux: Flux, now: int, timeout: float) -> Iterator[None]:
         # A former member still has its patches.
         if not joining.has_joined():
             stack.enter_context(_replace_waits())
+        handovers = Replacements(driver.earlier_threads.places)
+        stack.callback(handovers.undo)
+        handovers.apply()
         stack.callback(followers.clear)
         stack.callback(setattr, here, "followed", None)
         stack.callback(driver.close)
@@ -143,6 +146,8 @@ def follow(flux: Flux, now: int, timeout: float) -> Iterator[None]:
         mover.start()
         stack.callback(mover.stop)
         followers[:], here.followed = [driver], (driver, driver.leader)
+        with waiting.real_time:
+            driver.earlier_threads.adopt_executors()
         stack.enter_context(allow_interruption())
         yield
 

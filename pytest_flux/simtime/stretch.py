@@ -4,7 +4,8 @@ A thread that polls ten times a second needs 400,000 polls for 12 hours. Such wa
 events, and get their own length back as soon as something happens. This applies to two kinds of waits:
 
 * The idle polls of Flux's ``FluxExecutor``, always. They only look for jobs that a thread has queued, and every other
-  wait counts as an event, so the tested code cannot tell the difference.
+  wait counts as an event, so the tested code cannot tell the difference. An executor that is older than the block may
+  have nothing to do with it, so its polls are no deadlines at all until it has work.
 * With ``follow(stretch=True)``, all waits shorter than a second. They grow to a tenth of the time since the last
   event. Across processes each poll costs milliseconds, so a poll for input grows faster there: input ends it anyway.
 """
@@ -50,6 +51,8 @@ class Stretcher:
         thread.silent_polls = thread.silent_polls + 1 if is_repeated else 0
         thread.last_length, thread.last_deadline = length, wait.deadline
         was_idle_poll, thread.was_idle_poll = thread.was_idle_poll, is_idle_poll
+        if is_idle_poll:
+            wait.has_work = thread.has_work
         if is_idle_poll and was_idle_poll:
             wait.stretched, wait.events = max(wait.deadline, now + min(quiet, 60 * _LONGEST)), self._events
         elif is_idle_poll or not self.stretches_all:
@@ -69,4 +72,6 @@ class Stretcher:
 
     def deadline_of(self, wait: Wait) -> float:
         """When to end a wait."""
+        if wait.has_work is not None and not wait.has_work():
+            return math.inf
         return wait.stretched if wait.events == self._events else wait.deadline

@@ -133,12 +133,21 @@ def _join_thread(self: threading.Thread, timeout: float | None = None) -> None:
     other = getattr(self, "_flux_thread", None)
     if other is not None and current() is not None and self is not threading.current_thread():
         # Wait in virtual time until the thread is about to exit, and then in real time for the exit itself.
-        if not other.done.wait(timeout):
+        if not _wait_until_done(self, other, timeout):
             return
         with waiting.real_time:
             _join(self)
     else:
         _join(self, timeout)
+
+
+def _wait_until_done(thread: threading.Thread, other: FollowedThread, timeout: float | None) -> bool:
+    if not other.is_adopted:
+        return other.done.wait(timeout)
+    # None of our code runs when an adopted thread exits.
+    if thread.is_alive() and (followed := current()) is not None:
+        followed[0].sleep(followed[1], timeout, lambda: not thread.is_alive())
+    return timeout is None or not thread.is_alive()
 
 
 def _is_tool(module: str) -> bool:

@@ -123,11 +123,12 @@ def _has_prompt(threads: Collection[FollowedThread]) -> bool:
 def has_unfollowed_thread(followed: Collection[FollowedThread | threading.Thread]) -> bool:
     """Whether a thread of the user that does not follow the clock may still act by itself."""
     known = {thread.ident for thread in followed}
-    others = (each for each in threading.enumerate() if each.ident not in known and not _belongs_to_tool(each))
+    others = (each for each in threading.enumerate() if each.ident not in known and not belongs_to_tool(each))
     return any(state_of(os.getpid(), each.native_id or 0) != PASSIVE for each in others)
 
 
-def _belongs_to_tool(thread: threading.Thread) -> bool:
-    """Whether a thread runs a function of this package or of the test runner."""
+def belongs_to_tool(thread: threading.Thread) -> bool:
+    """Whether a thread runs a function of this package, of the test runner or of one of its plugins."""
     function = getattr(thread, "_target", None) or getattr(thread, "function", None)
-    return is_real(getattr(function, "__module__", None) or "")
+    module = getattr(function or type(thread), "__module__", None) or ""
+    return is_real(module) or module.startswith("pytest_")

@@ -24,6 +24,21 @@ LONGEST_GRACE = 20.0
 LONGEST_KILL = 120.0
 """More than a job gets between SIGTERM and SIGKILL. Its signal handlers may wait this long in real time."""
 
+SHORTEST_PAUSE = 0.001
+"""The shortest time between two looks at the holds."""
+
+EXECUTOR_CYCLE = 0.25
+"""More than two of FluxExecutor's default poll intervals, after which its timer has forgotten its phase."""
+
+EXECUTOR_ADOPTION = 2.0
+"""The longest time that ``follow()`` waits for the current poll of an earlier FluxExecutor."""
+
+EARLIER_THREADS_POLL = 0.1
+"""The time between two checks for a jump over threads that started before ``follow()``."""
+
+NOTICEABLE_JUMP = 0.5
+"""Virtual time must gain this much on real time between two such checks to be reported."""
+
 # These are not durations, but multiples of the timeout that the user sets.
 SHARE_OF_THREADS = 0.25
 """The test's threads may delay a call that moves time by this much, so that it returns beside endless polls."""

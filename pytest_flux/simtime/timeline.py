@@ -1,8 +1,9 @@
 """The time of one process that follows the clock of an instance, and the deadlines of its threads.
 
-**Followed threads** are the thread that starts to follow, and the threads that followed threads start. The patches
-replace their waits (``follower.py``), so we know which of them are waiting, and until when. A thread counts as
-running from the moment it is woken, not from when the OS schedules it, because time could otherwise move in between.
+**Followed threads** are the thread that starts to follow, the threads that followed threads start, and some earlier
+ones (``earlier_threads.py``). The patches replace their waits (``follower.py``), so we know which of them are
+waiting, and until when. A thread counts as running from the moment it is woken, not from when the OS schedules it,
+because time could otherwise move in between.
 
 **Local jumps.** A process that is woken while everything else is idle is told when anything else is next due. Up to
 that moment it moves time by itself, until it does something that others may notice. The instance catches up before

@@ -95,6 +95,8 @@ class Wait:
     # For stretch.py: a later deadline, which holds as long as the count of events is ``events``.
     stretched = math.inf
     events = -1
+    has_work: Callable[[], bool] | None = None
+    """For a poll: tells whether it would find anything. Until then, its deadline does not count."""
 
     def __init__(self, deadline: float) -> None:
         self.deadline = deadline
@@ -146,7 +148,10 @@ class FollowedThread:
     def __init__(self) -> None:
         self.wait: Wait | None = None
         """The innermost wait: a finalizer or a signal handler may wait in the middle of another wait."""
+        self.is_adopted = False
+        """Whether the thread is older than the block (``earlier_threads.py``)."""
         # These are for stretch.py.
+        self.has_work: Callable[[], bool] | None = None
         self.is_executor = self.was_idle_poll = False
         self.last_long_wait = self.last_length = self.last_deadline = 0.0
         self.silent_polls = 0
@@ -198,5 +203,7 @@ class FollowedThread:
 
     def close(self) -> None:
         """Close the wakers."""
-        while self.spare_wakers:
-            self.spare_wakers.pop().close()
+        # At the end of a block, two threads may do this at the same time.
+        with suppress(IndexError):
+            while True:
+                self.spare_wakers.pop().close()

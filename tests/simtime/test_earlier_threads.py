@@ -1,0 +1,144 @@
+"""A thread that started before follow() either follows the clock, or a jump over it is reported."""
+
+from __future__ import annotations
+
+import gc
+import queue
+import threading
+import time
+from concurrent import futures
+from contextlib import contextmanager
+
+import pytest
+
+from pytest_flux import ClockError, flux_instance
+from pytest_flux.system import notices
+
+pytest.importorskip("time_machine")
+
+instance = flux_instance(broker="embedded", clock="manual", conf={"exec": {"mock": "5m"}}, scope="module")
+
+
+@pytest.fixture
+def told(monkeypatch):
+    texts = []
+    monkeypatch.setattr(notices, "listeners", [lambda _, text: texts.append(text)])
+    return texts
+
+
+@contextmanager
+def flux_executor(instance, **options):
+    """Yield the functions with which to submit a five-minute job, and to shut the executor down."""
+    with instance.environ():
+        job = pytest.importorskip("flux.job")
+        with job.FluxExecutor(**options) as executor:
+            yield lambda: executor.submit(job.JobspecV1.from_command(["work"])), lambda: executor.shutdown()  # noqa: PLW0108
+    # Close the executor's connections.
+    executor = None
+    gc.collect()
+
+
+@contextmanager
+def running(function, stop):
+    thread = threading.Thread(target=function, name="earlier")
+    thread.start()
+    try:
+        yield thread
+    finally:
+        stop()
+        thread.join()
+
+
+@pytest.mark.parametrize(("threads", "processes"), [(1, False), (2, True)])
+def test_flux_executor_follows_each_block(instance, told, threads, processes):
+    with flux_executor(instance, threads=threads) as (submit, _):
+        for _ in range(2):
+            with instance.clock.follow(processes=processes):
+                begin, future = time.time(), submit()
+                with pytest.raises(futures.TimeoutError):
+                    future.result(timeout=299)
+                assert (future.result(timeout=86400), time.time() - begin) == (0, pytest.approx(300, abs=1e-5))
+    assert told == []
+
+
+def test_flux_executor_with_an_earlier_job_shuts_down_in_the_block(instance):
+    with flux_executor(instance) as (submit, shutdown):
+        future = submit()
+        future.jobid()
+        with instance.clock.follow():
+            shutdown()
+            assert future.result(timeout=0) == 0
+            time.sleep(86400)
+
+
+def test_an_idle_flux_executor_has_no_deadlines(instance):
+    with flux_executor(instance), instance.clock.follow():
+        begin = time.time()
+        with pytest.raises(ClockError, match="nothing more is due"):
+            instance.clock.run_until(lambda: False)
+        assert time.time() == begin
+
+
+def test_the_threads_of_a_pool_follow_when_they_get_work(instance, told):
+    with futures.ThreadPoolExecutor(1) as pool:
+        pool.submit(int).result()
+        with instance.clock.follow():
+            begin = time.time()
+            for _ in range(3):
+                pool.submit(time.sleep, 10).result(timeout=11)
+            assert time.time() - begin == pytest.approx(30, abs=1)
+    assert told == []
+
+
+def test_an_idle_worker_follows_when_it_gets_work(instance, told):
+    tasks = queue.Queue()
+
+    def work():
+        seconds = tasks.get()
+        time.sleep(seconds)
+
+    with running(work, lambda: tasks.put(0)) as worker, instance.clock.follow():
+        time.sleep(3600)
+        tasks.put(10)
+        worker.join(9)
+        assert worker.is_alive()
+        worker.join(2)
+        assert not worker.is_alive()
+    assert told == []
+
+
+@pytest.mark.parametrize(("timeout", "jump", "count"), [(600, 3600, 1), (600, 0, 0), (None, 3600, 0)])
+def test_a_jump_over_a_real_timeout_is_reported(instance, told, timeout, jump, count):
+    stop = threading.Event()
+    with running(lambda: stop.wait(timeout), stop.set) as thread, instance.clock.follow():
+        time.sleep(jump)
+        time.sleep(jump)
+        assert thread.is_alive()
+    assert ["thread 'earlier' runs in real time" in text for text in told] == [True] * count
+
+
+def test_a_jump_over_a_thread_of_an_earlier_block_is_reported(instance, told):
+    timer = threading.Timer(600, int)
+    for start in (timer.start, int):
+        with instance.clock.follow():
+            start()
+            time.sleep(60)
+    timer.cancel()
+    timer.join()
+    assert [timer.name in text for text in told] == [True]
+
+
+@pytest.mark.slow
+def test_only_the_threads_of_tests_are_reported(pytester):
+    start = "threading.Thread(target=time.sleep, args=[600], name={!r}, daemon=True).start()"
+    pytester.makeconftest(f"import threading, time\ndef pytest_sessionstart(): {start.format('of-plugin')}")
+    pytester.makepyfile(f"""
+        import threading, time, pytest
+        @pytest.mark.flux(broker="embedded", clock="manual")
+        def test_jump(flux_instance):
+            {start.format("of-test")}
+            with flux_instance.clock.follow():
+                time.sleep(60)
+    """)
+    output = pytester.runpytest_subprocess().stdout.str()
+    assert (output.count("jumped while"), "thread 'of-test'" in output) == (1, True)
