@@ -10,7 +10,7 @@ from __future__ import annotations
 import json
 import shlex
 import stat
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from typing import TYPE_CHECKING, Any
 
 from pytest_flux.client.control_connection import connect
@@ -21,6 +21,7 @@ from pytest_flux.client.mpi_hints import mpi_hints
 from pytest_flux.client.pending_reason import pending_reason, ranks_text
 from pytest_flux.client.uri import local_uri
 from pytest_flux.protocol import job_archive
+from pytest_flux.protocol.duration import format_duration
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.eventlog import decode_eventlog
 from pytest_flux.protocol.fluid import f58
@@ -43,6 +44,7 @@ _MAX_OUTPUT = 4000
 _MAX_COMMAND = 500
 _MAX_INNER_JOBS = 5
 _HELD = 0
+_NOT_FOUND = 127
 _FAILURES = (OSError, ProtocolError, LookupError, TypeError, ValueError, AttributeError)
 
 
@@ -54,6 +56,11 @@ def tell(flux: Flux, jobid: int, job: dict[str, Any] | None = None, *, with_step
     return "\n".join(_lines(flux, jobid, job or {}, with_steps))
 
 
+def without_clock_advice(story: str) -> str:
+    """Remove the advice to move the clock, for a test that does move it."""
+    return story.replace(f"; {STANDS_STILL}", "").replace(f", {STANDS_STILL}", "")
+
+
 def _lines(flux: Flux, jobid: int, job: dict[str, Any], with_steps: bool) -> Iterator[str]:
     request = {"id": jobid, "keys": ["eventlog", "jobspec"], "flags": 0}
     values = _quietly(lambda: flux.rpc("job-info.lookup", request).get(_TIMEOUT), {})
@@ -62,6 +69,7 @@ def _lines(flux: Flux, jobid: int, job: dict[str, Any], with_steps: bool) -> Ite
     name = job.get("name") or _quietly(lambda: name_of(jobspec), "?")
     yield f"{name}: {_state(flux, job, jobspec, events) if job.get('state') else _logged_state(jobid, events)}"
     yield from _quietly(lambda: [_command(jobspec)], [])
+    yield from _quietly(lambda: list(_causes(JobResult(jobid, events), jobspec, job)), [])
     for event in events:
         if event["name"] == "exception":
             context = event["context"]
@@ -82,6 +90,26 @@ def _command(jobspec: Jobspec) -> str:
     text = shlex.join(command_of(jobspec)) if script is None else script.rstrip()
     text = text if len(text) <= _MAX_COMMAND else f"{text[:_MAX_COMMAND]}[...]"
     return f"command: {text}" if script is None else f"script:\n{_indented(text)}"
+
+
+def _causes(result: JobResult, jobspec: Jobspec, job: dict[str, Any]) -> Iterator[str]:
+    """The parts of the request that explain a job's result."""
+    if result.status == "TIMEOUT":
+        if duration := job.get("duration") or system_attributes(jobspec).get("duration"):
+            yield f"time limit: {format_duration(duration)}"
+        else:
+            yield "time limit: none of its own, so that of the enclosing job applies"
+    program, *arguments = command_of(jobspec)
+    if result.status == "FAILED" and result.exit_code == _NOT_FOUND and (advice := suggest_words(program, arguments)):
+        yield advice
+
+
+def suggest_words(program: str, arguments: Sequence[str] = ()) -> str:
+    """Advice for a missing program whose name looks like a whole command line; otherwise nothing."""
+    words = _quietly(lambda: shlex.split(program), [])
+    if len(words) < 2 or len(program) > _MAX_COMMAND or os.path.exists(program):
+        return ""
+    return f"{program!r} was taken as the name of a program; pass each word separately: {[*words, *arguments]!r}"
 
 
 def _indented(text: str) -> str:
@@ -175,7 +203,7 @@ def _state(flux: Flux, job: dict[str, Any], jobspec: Jobspec, events: list[Any])
             f"{result_name(job['result']).lower()}, exit code {exit_code(status or 0) or int(not job.get('success'))}"
         )
     why = _quietly(lambda: _reason(flux, job, jobspec, events), "")
-    clock = _quietly(lambda: _clock_state(flux), {})
+    clock = _quietly(lambda: clock_state(flux), {})
     if clock.get("is_stopped"):
         why = f"{why}; " * bool(why) + STANDS_STILL
     name = state_name(job["state"])
@@ -183,7 +211,7 @@ def _state(flux: Flux, job: dict[str, Any], jobspec: Jobspec, events: list[Any])
     return f"{line}\n{clock['text']}" if clock.get("text") else line
 
 
-def _clock_state(flux: Flux) -> dict[str, Any]:
+def clock_state(flux: Flux) -> dict[str, Any]:
     """What holds the virtual clock. Raises FluxError if the instance has none."""
     flux.rpc("attr.get", {"name": "clock.mode"}).get(_TIMEOUT)
     return flux.rpc("clock.holds", nodeid=0).get(_TIMEOUT)

@@ -7,7 +7,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
-from pytest_flux.client.story import STANDS_STILL
+from pytest_flux.client.story import without_clock_advice
 from pytest_flux.instance.job import Job, JobTimeout
 from pytest_flux.instance.job_sync import GRACE, begin_cancel, time_left
 from pytest_flux.protocol.errors import FluxError
@@ -114,9 +114,7 @@ def _describe(jobs: list[Job], why: str) -> str:
     if not jobs:
         return f"wait_all(): the jobs have not finished {why}, but none is active at this moment"
     count = "1 job has" if len(jobs) == 1 else f"{len(jobs)} jobs have"
-    stories = [f"job {job}: {job.story()}" for job in jobs[:_MAX_STORIES]]
-    # wait_all() has been moving the clock.
-    stories = [story.replace(f"; {STANDS_STILL}", "").replace(f", {STANDS_STILL}", "") for story in stories]
+    stories = [f"job {job}: {without_clock_advice(job.story())}" for job in jobs[:_MAX_STORIES]]
     more = [f"and {len(jobs) - _MAX_STORIES} more"] if len(jobs) > _MAX_STORIES else []
     return "\n".join([f"wait_all(): {count} not finished {why}", *stories, *more])
 

@@ -35,7 +35,9 @@ from pytest_flux.instance.settings import NAMES, Settings, describe, wrap_words
 from pytest_flux.pedantic import host_names
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.message import NODEID_ANY
-from pytest_flux.system import process_table
+from pytest_flux.simtime.debuggers import despite_pauses
+from pytest_flux.simtime.errors import MovingClock
+from pytest_flux.system import notices
 from pytest_flux.system.login_node import SYSTEM_URI
 from pytest_flux.system.unpatched import os, subprocess, time
 
@@ -154,6 +156,7 @@ class FluxInstance(Hinting):
     def start(self) -> None:
         """Start the instance and wait until it is running. Raises InstanceError."""
         self.lifecycle.start()
+        notices.notify_start(self)
 
     def stop(self) -> None:
         """Shut the instance down in an orderly way. Raises InstanceError if it exits with an error.
@@ -296,10 +299,7 @@ class FluxInstance(Hinting):
         programs = list(self.lifecycle.programs)
         try:
             _assign(inside, changed)
-            with bindings.importable(inside), host_names.install(), contextlib.ExitStack() as stack:
-                # We cannot tell whether the test waits for its children, so a message is all that we can give.
-                if watch := self._stall_watch(lambda: process_table.children() - process_table.own_servers):
-                    stack.enter_context(watch.in_background(watch.explain, may_ask=False))
+            with bindings.importable(inside), host_names.install():
                 yield
         finally:
             _assign(before, changed)
@@ -397,14 +397,14 @@ class FluxInstance(Hinting):
                 return subprocess.run(argv, **options)
             return run_unless_stalled(argv, options, self.uri, self.settings.timeout)
 
-    def _stall_watch(self, programs: Callable[[], Iterable[int]] | None = None) -> StallWatch | None:
+    def _stall_watch(self) -> StallWatch | None:
         """A watch for a call that blocks, if the instance has a clock which this process does not follow."""
         has_clock = self.settings.clock is not None or "clock.mode" in self.settings.attrs
         if not has_clock or not self.lifecycle.is_running:
             return None
         from pytest_flux.simtime.stalls import StallWatch
 
-        return None if self.clock._driver() else StallWatch(self.uri, self.settings.timeout, programs)
+        return None if self.clock._driver() else StallWatch(self.uri, self.settings.timeout)
 
     def dump(self, path: str | os.PathLike[str]) -> None:
         """Write the KVS to an archive, like `flux dump`. Raises CalledProcessError on failure."""
@@ -571,8 +571,15 @@ class FluxInstance(Hinting):
         """
         from pytest_flux.instance.all_jobs import wait_all
 
+        def wait() -> None:
+            with MovingClock():
+                wait_all(self.lifecycle.history, lambda: self.jobs, self.lifecycle.patience(timeout))
+
         try:
-            wait_all(self.lifecycle.history, lambda: self.jobs, self.lifecycle.patience(timeout))
+            if timeout is None:
+                despite_pauses(wait)
+            else:
+                wait()
         except (ConnectionError, JobTimeout) as error:
             if history := self.lifecycle.fault_history:
                 note = f"the last fault: {history[-1][1]}"

@@ -16,6 +16,7 @@ from pytest_flux.instance.history.details import JobDetails
 from pytest_flux.instance.history.sources import JobSource
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.fluid import f58
+from pytest_flux.simtime.debuggers import despite_pauses
 from pytest_flux.simtime.errors import MOVE_THE_CLOCK, ClockError
 from pytest_flux.system import waiting
 from pytest_flux.system.unpatched import time
@@ -274,13 +275,18 @@ class Job(JobDetails):
 
     def _wait(self, what: str, timeout: Timeout | None, ask: Callable[[Flux, float], _T]) -> _T:
         """Wait for ``ask`` to succeed. If it fails or times out, the error names ``what`` and describes the job."""
+        if timeout is None:
+            return despite_pauses(lambda: self._wait_once(what, None, ask))
+        return self._wait_once(what, timeout, ask)
+
+    def _wait_once(self, what: str, timeout: Timeout | None, ask: Callable[[Flux, float], _T]) -> _T:
         patience = self._timeout if timeout is None else to_seconds(timeout)
         deadline = time.monotonic() + patience
         watch = self._stall_watch() if self._stall_watch else None
         try:
             with (
                 self._source.answering_within(patience),
-                watch.in_background(watch.explain) if watch else nullcontext(),
+                watch.in_background() if watch else nullcontext(),
             ):
                 return self._name(lambda flux: ask(flux, job_sync.time_left(deadline)))
         except TimeoutError:

@@ -134,6 +134,10 @@ class History(JobSource):
                 # Time alone does not tell old jobs from new ones while a virtual clock stands still.
                 self._start = (own_time(flux) or math.inf, highest)
 
+    def is_new(self, jobid: int, submitted: float) -> bool:
+        """Whether a job is not among those that :meth:`skip_existing` has left out."""
+        return self._start is None or submitted > self._start[0] or jobid > self._start[1]
+
     def ids(self) -> list[int]:
         """See JobSource. In an instance that was not started for tests, only our own user's jobs count."""
         # An instance that was restarted from a state directory also holds the jobs of its earlier runs.

@@ -54,7 +54,7 @@ def run_unless_stalled(
     with subprocess.Popen(argv, **options) as process:
         try:
             watch = StallWatch(uri, patience, lambda: [process.pid])
-            with watch.in_background(give_up if timeout is None else watch.explain):
+            with watch.in_background(give_up if timeout is None else None):
                 stdout, stderr = process.communicate(data, timeout)
         except BaseException:
             process.kill()

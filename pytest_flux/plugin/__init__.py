@@ -83,6 +83,8 @@ def pytest_configure(config: pytest.Config) -> None:
     _safeguards.listeners.append(state.receive_notice)
     config.add_cleanup(lambda: _configs.remove(config))
     config.add_cleanup(lambda: _safeguards.listeners.remove(state.receive_notice))
+    _safeguards.start_listeners.append(_note_start)
+    config.add_cleanup(lambda: _safeguards.start_listeners.remove(_note_start))
     config.addinivalue_line("markers", essentials.MARKER)
     config.addinivalue_line("markers", essentials.FAULTS_MARKER)
     if _must_activate(config):
@@ -93,6 +95,12 @@ def pytest_configure(config: pytest.Config) -> None:
         # A test module can load us with `pytest_plugins`.
         if pytest_private.has_session_started(config):
             run.register_plugins(config)
+
+
+def _note_start(instance: FluxInstance) -> None:
+    from pytest_flux.plugin.stuck.hooks import note_start
+
+    note_start(_configs[-1], instance)
 
 
 def _must_activate(config: pytest.Config) -> bool:

@@ -46,12 +46,7 @@ class State:
 
     def receive_notice(self, section: str, text: str) -> None:
         """Keep a notice (``system/notices.py``) for the report of the current test."""
-        if section != "terminal":
-            self.notices[section, text] = None
-        elif self.terminal is not None and self.item is not None:
-            # A test that hangs never gets a report.
-            with suppress(OSError):
-                posix.write(self.terminal, f"\n{self.item.nodeid}: {text}\n".encode(errors="replace"))
+        self.notices[section, text] = None
 
 
 _STATE: pytest.StashKey[State] = pytest.StashKey()

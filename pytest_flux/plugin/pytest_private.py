@@ -34,7 +34,8 @@ def tmp_path_factory(config: pytest.Config) -> pytest.TempPathFactory | None:
 
 def requested_fixtures(item: pytest.Item) -> Sequence[str]:
     """A test's fixtures, including those of ``getfixturevalue()`` so far. Fallback: only the declared ones."""
-    return getattr(getattr(item, "_request", item), "fixturenames", ())
+    # After Ctrl-C, pytest has already replaced the request with False.
+    return getattr(getattr(item, "_request", None) or item, "fixturenames", ())
 
 
 def fixture_definitions(item: pytest.Item) -> list[pytest.FixtureDef[object]]:

@@ -7,13 +7,15 @@ import sys
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from datetime import datetime, timedelta, timezone
+from functools import partial
 from threading import get_native_id
 from typing import TYPE_CHECKING, Any
 
-from pytest_flux.client.timeouts import to_seconds
+from pytest_flux.client.timeouts import suggest_duration, to_seconds
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.simtime import thresholds
-from pytest_flux.simtime.errors import ClockError, clock_error
+from pytest_flux.simtime.debuggers import despite_pauses
+from pytest_flux.simtime.errors import ClockError, MovingClock, clock_error
 from pytest_flux.simtime.holds import Hold
 from pytest_flux.simtime.stepping import TOO_LATE, Stepper
 from pytest_flux.system import following, waiting
@@ -116,7 +118,8 @@ class InstanceClock:
                 reason = f"that takes longer than {limit}{_ONLY_EVENTS}" if reason == TOO_LATE else reason
                 if stepper.cause and "because" not in reason:
                     reason += f"; the clock runs in real time because {stepper.cause}"
-                raise ClockError(f"run_until: the condition is not met at {self.now()}: {reason}")
+                with MovingClock():
+                    raise ClockError(f"run_until: the condition is not met at {self.now()}: {reason}")
         return self.now()
 
     @contextmanager
@@ -169,7 +172,7 @@ class InstanceClock:
         try:
             while True:
                 with suppress(TimeoutError):
-                    return rpc.get(max(timeout, 0.0))
+                    return despite_pauses(partial(rpc.get, max(timeout, 0.0)))
                 # The timeout does not include grace periods that have run out, or may be about to.
                 graced, text = self._describe_wait(flux)
                 timeout, extended = graced - extended, graced
@@ -200,7 +203,7 @@ def follow_waits(uri: str, timeout: float, *, stretch: bool, processes: bool) ->
     from pytest_flux.simtime.current import current
     from pytest_flux.simtime.patches import driver_of, follow, invite_processes
 
-    with ExitStack() as stack:
+    with MovingClock(), ExitStack() as stack:
         # Blocks may be nested, for example inside the one of a bad day.
         if driver_of(uri) is None or current() is None:
             with waiting.real_time:
@@ -239,7 +242,7 @@ def seconds_of(delay: Delay) -> float:
     try:
         seconds = delay if isinstance(delay, float) else float(to_seconds(delay))
     except ValueError:
-        raise ValueError(problem) from None
+        raise ValueError(problem + suggest_duration(delay)) from None
     if not 0 <= seconds < math.inf:
         raise ValueError(f"invalid duration {delay!r}: expected a finite number of seconds >= 0")
     return seconds

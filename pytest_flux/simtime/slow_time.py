@@ -38,6 +38,11 @@ class SlowTime:
         # The driver's count of readings, when it last grew, and since when it has kept growing while time ran.
         self._readings, self._read_at, self._reading_since = 0, -math.inf, 0.0
 
+    def note_pause(self) -> None:
+        """Record that a debugger has stopped the test. That is not slow time."""
+        self._arbiter.skip()
+        self._stuck_since, self._crawling_since = None, (time.monotonic(), self._driver.now)
+
     def note_jump(self, goal: float, due: float) -> None:
         """Record a jump to ``goal``, with the next event ``due``. Fail if the polls of members make time crawl."""
         driver, real = self._driver, time.monotonic()

@@ -7,7 +7,6 @@ so that is an error. An automatic clock may just need a request to advance, so w
 
 from __future__ import annotations
 
-import sys
 import threading
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
@@ -16,10 +15,11 @@ from typing import Any
 from pytest_flux.client.control_connection import connect
 from pytest_flux.simtime import reports, thresholds
 from pytest_flux.simtime.arbiter import JUMP, Arbiter
+from pytest_flux.simtime.debuggers import is_in_debugger
 from pytest_flux.simtime.errors import MOVE_THE_CLOCK, ClockError
 from pytest_flux.simtime.holds import UNASKED, Hold
-from pytest_flux.system import notices, waiting
-from pytest_flux.system.unpatched import _thread, os, time
+from pytest_flux.system import waiting
+from pytest_flux.system.unpatched import _thread, time
 
 _FEW_POLLS = 2
 
@@ -38,15 +38,15 @@ class StallWatch:
         self._uri = uri
         self._timeout = timeout
         self._programs = programs
+        self._caller = _thread.get_ident()
         self._arbiter = Arbiter()
         self._seen: dict[str, Any] = {}
         self._cpu: dict[int, float] = {}
-        # When the clock last moved, when work was last done, and when the program was last not blocked.
-        self._moved_at = self._worked_at = self._active_at = 0.0
+        # When work was last done, and when the program was last not blocked.
+        self._worked_at = self._active_at = 0.0
         self._polls = 0
-        self._has_explained = False
 
-    def check(self, *, may_ask: bool = True) -> None:
+    def check(self) -> None:
         """Query the clock. Raise ClockError if the call has been stalled for longer than the timeout."""
         programs = list(self._programs()) if self._programs else []
         # The program or a fault may have stopped the instance.
@@ -54,23 +54,23 @@ class StallWatch:
             state = flux.rpc("clock.holds", {"programs": programs}, nodeid=0).get(thresholds.IDLE)
             holds = [Hold(*each) for each in state["holds"]]
             is_blocked = state["next"] is not None and (state["has_client"] or self._programs is None)
-            if may_ask and is_blocked and holds and holds[-1].kind == UNASKED and not _has_other_thread():
+            if is_blocked and holds and holds[-1].kind == UNASKED and not _has_other_thread():
                 due = state["next"] * 1e6
                 if self._arbiter.move(holds[:-1], round(state["now"] * 1e6), due, due)[0] == JUMP:
                     reports.report_jump(holds[-1])
                     flux.rpc("clock.look", {"to": state["next"]}, nodeid=0).get(thresholds.IDLE)
-            self._judge(state, holds, may_wait=bool(programs) or self._programs is None, is_blocked=is_blocked)
+            self._judge(state, holds, is_blocked=is_blocked)
 
-    def _judge(self, state: dict[str, Any], holds: list[Hold], *, may_wait: bool, is_blocked: bool) -> None:
+    def _judge(self, state: dict[str, Any], holds: list[Hold], *, is_blocked: bool) -> None:
         real, before, self._seen = time.monotonic(), self._seen, state
-        if not (may_wait and state["is_stopped"]) or state["next"] is None or state["now"] != before.get("now"):
-            self._moved_at = real
+        is_stopped = state["is_stopped"] and state["next"] is not None and state["now"] == before.get("now")
         # For each hold, and each `sleep` that will soon end in real time: whether it belongs to a job.
         soon = real + self._timeout + thresholds.LONGEST_GRACE
         active = [each.in_job for each in holds] + [in_job for end, in_job in state["sleeps"] if end < soon]
         cpu, self._cpu = self._cpu, {each.pid: each.cpu for each in holds}
         computes = any(each.cpu - cpu.get(each.pid, each.cpu) > thresholds.WAIT_GRACE for each in holds)
-        if self._moved_at == real or any(active) or computes or state["job_events"] != before["job_events"]:
+        has_worked = any(active) or computes or state["job_events"] != before.get("job_events")
+        if not is_stopped or has_worked or is_in_debugger([self._caller]):
             self._worked_at = self._active_at = real
             self._polls = 0
         elif active or not is_blocked:
@@ -78,63 +78,31 @@ class StallWatch:
         # The program waits for its jobs if it is blocked on the instance, or if it keeps asking about them.
         has_polled = state["queries"] != before.get("queries") and not _has_other_thread()
         self._polls += has_polled
-        text = f"nothing has moved the manual clock for {self._timeout:g} s; {MOVE_THE_CLOCK}"
         if real - (self._worked_at if has_polled and self._polls > _FEW_POLLS else self._active_at) > self._timeout:
-            raise ClockError(text)
-        if real - self._moved_at > self._timeout:
-            # A tool that polls a file looks like one that works.
-            self.explain(text)
-
-    def explain(self, problem: object) -> None:
-        """Write to stderr, once, and to the terminal if pytest captures stderr."""
-        if not self._has_explained:
-            self._has_explained = True
-            print(f"pytest-flux: {problem}", file=sys.stderr, flush=True)
-            notices.notify("terminal", f"pytest-flux: {problem}")
+            raise ClockError(f"nothing has moved the manual clock for {self._timeout:g} s; {MOVE_THE_CLOCK}")
 
     @contextmanager
-    def in_background(self, on_stall: Callable[[ClockError], None], *, may_ask: bool = True) -> Iterator[None]:
+    def in_background(self, on_stall: Callable[[ClockError], None] | None = None) -> Iterator[None]:
         """Check during a with statement, in a thread that ``follow()`` does not count as the test's."""
-        blocked, running, ids = _thread.allocate_lock(), _thread.allocate_lock(), []
+        blocked, running = _thread.allocate_lock(), _thread.allocate_lock()
 
         def watch() -> None:
-            ids.append(_thread.get_native_id())
             pause = thresholds.GRACE
             try:
                 while not blocked.acquire(timeout=pause):
-                    pause = thresholds.SETTLE if may_ask else thresholds.GRACE
-                    self.check(may_ask=may_ask)
+                    pause = thresholds.SETTLE
+                    self.check()
             except ClockError as error:
-                on_stall(error)
+                if on_stall is not None:
+                    on_stall(error)
             finally:
                 running.release()
-
-        def stop() -> list[int]:
-            if _watches.pop(self, None):
-                blocked.release()
-                running.acquire()
-            return ids
 
         blocked.acquire()
         running.acquire()
         _thread.start_new_thread(watch, ())
-        # The watch of a blocked call stays, because a fork then comes from a second thread anyway.
-        _watches[self] = lambda: [] if may_ask else stop()
         try:
             yield
         finally:
-            stop()
-
-
-_watches: dict[StallWatch, Callable[[], list[int]]] = {}
-"""For each thread, a function that stops it before a fork, and returns its id."""
-
-
-def _stop_before_fork() -> None:
-    """Python warns if a process with a second thread forks, and a test under ``environ()`` may have only ours."""
-    for thread in [each for stop in list(_watches.values()) for each in stop()]:
-        while os.path.exists(f"/proc/self/task/{thread}"):
-            time.sleep(0)
-
-
-os.register_at_fork(before=_stop_before_fork, after_in_child=_watches.clear)
+            blocked.release()
+            running.acquire()

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any
 from pytest_flux.simtime import reports, thresholds
 from pytest_flux.simtime.activity import find_passive
 from pytest_flux.simtime.arbiter import JUMP, RUN, Arbiter, Force, over_all, over_none
+from pytest_flux.simtime.debuggers import is_in_debugger
 from pytest_flux.simtime.descriptions import explain
 from pytest_flux.simtime.errors import NothingDue
 from pytest_flux.simtime.holds import Hold
@@ -94,7 +95,8 @@ class Stepper:
             mover.step(step)
         except NothingDue:
             return NOTHING_DUE
-        self._budget -= 0.0 if mover.arbiter.is_running else time.monotonic() - started
+        if not mover.arbiter.is_running and step.gives_up_at != math.inf:
+            self._budget -= time.monotonic() - started
         if time.monotonic() > step.gives_up_at:
             self._mover = None
             reports.report(reports.JUMPED + _SKIPPED)
@@ -107,6 +109,8 @@ class Stepper:
         self._arbiter = arbiter
         now, holds = round(state["now"] * MICROSECONDS), [Hold(*each) for each in state["holds"]]
         due = math.inf if state["next"] is None else round(state["next"] * MICROSECONDS)
+        if holds and is_in_debugger():
+            arbiter.skip()
         how, goal = arbiter.move(holds, now, min(due, self._last), due)
         reason = TOO_LATE if how == RUN and goal >= self._last else ""
         if how != JUMP:

@@ -3,19 +3,17 @@
 from __future__ import annotations
 
 import asyncio
-import os
 import subprocess
 import sys
 import threading
 import time
-import warnings
 from contextlib import nullcontext
 from dataclasses import replace
 
 import pytest
 
 from pytest_flux import AsyncFluxInstance, ClockError, InstanceClock, JobTimeout, start
-from pytest_flux.simtime import reports, stalls
+from pytest_flux.simtime import reports
 from pytest_flux.system import notices, unpatched
 from tests.parity.instances import eventually
 from tests.simtime.test_members import python, sees_timeouts
@@ -240,26 +238,7 @@ def test_waits_that_end_are_left_alone(flux, command):
 
 
 @pytest.mark.slow
-def test_a_plain_subprocess_gets_a_message(flux, capsys):
-    flux.settings = replace(flux.settings, timeout=2)
-    with flux.environ(), subprocess.Popen(["flux", "run", "solver"]) as process:
-        try:
-            eventually(lambda: "nothing has moved the manual clock" in capsys.readouterr().err, "no message")
-        finally:
-            process.kill()
-
-
-@pytest.mark.slow
 def test_an_explicit_timeout_wins(flux):
     flux.settings = replace(flux.settings, timeout=1)
     with pytest.raises(subprocess.TimeoutExpired, match="after 5"):
         flux.run("sleep 1h", timeout=5)
-
-
-def test_the_watch_is_gone_when_the_test_forks(flux):
-    threads = len(os.listdir("/proc/self/task"))
-    with flux.environ(), warnings.catch_warnings():
-        warnings.simplefilter("ignore", DeprecationWarning)
-        assert stalls._watches
-        os.waitpid(os.fork() or os._exit(0), 0)
-        assert len(os.listdir("/proc/self/task")) <= threads

@@ -1,0 +1,100 @@
+"""Describe the jobs and the clock of an instance whose test is stuck."""
+
+from __future__ import annotations
+
+import errno
+from collections import Counter
+from collections.abc import Iterator
+from contextlib import suppress
+from textwrap import indent
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from pytest_flux.client.story import clock_state, tell, without_clock_advice
+from pytest_flux.plugin.stuck import remedies
+from pytest_flux.plugin.stuck.progress import open_connection, own_jobs
+from pytest_flux.protocol.duration import format_duration
+from pytest_flux.protocol.errors import FluxError
+from pytest_flux.protocol.fluid import f58
+from pytest_flux.protocol.job_state import INACTIVE, result_name, state_name
+from pytest_flux.protocol.simulated_users import SIMULATED_USERIDS
+
+if TYPE_CHECKING:
+    from pytest_flux.client import Flux
+    from pytest_flux.instance.flux_instance import FluxInstance
+
+_MOST_JOBS = 1000
+_MOST_STORIES = 2
+"""The number of jobs that are described for each state or result."""
+_JOB_TIMES = ("t_submit", "t_run", "t_cleanup", "t_inactive")
+
+
+class Explanation(NamedTuple):
+    """Paragraphs about an instance, and what the user should probably do."""
+
+    facts: list[str]
+    remedies: list[str]
+
+
+def explain(instance: FluxInstance, *, was_moving: bool) -> Explanation:
+    """Explain a wait for an instance. ``was_moving`` says that the wait has moved the clock, or has tried to."""
+    clock: dict[str, Any] = {}
+    try:
+        with open_connection(instance) as flux:
+            with suppress(FluxError):
+                clock = clock_state(flux)
+            jobs = _list_jobs(instance, flux)
+            stories = [_story(flux, job, clock) for job in _examples(jobs)]
+    except Exception as error:  # noqa: BLE001 - the test may have broken the instance in any way
+        if isinstance(error, FluxError) and error.errnum == errno.ENOSYS:
+            return Explanation(["the instance has no job services"], [remedies.NO_JOB_SERVICES])
+        return Explanation([f"the instance does not respond: {error}"], [remedies.NO_RESPONSE])
+    counts = Counter(map(_status, jobs))
+    summary = ", ".join(f"{count} {status}" for status, count in counts.items()) or "none"
+    facts = [f"jobs: {summary}" + ", and more" * (len(jobs) == _MOST_JOBS), *(indent(each, "  ") for each in stories)]
+    is_stopped = bool(clock) and clock["is_stopped"] and clock["next"] is not None and not was_moving
+    found = remedies.of_wait(counts, "\n".join(stories), has_clock=bool(clock), is_stopped=is_stopped)
+    return Explanation([*facts, *_describe_clock(clock, jobs)], list(found))
+
+
+def _list_jobs(instance: FluxInstance, flux: Flux) -> list[dict[str, Any]]:
+    jobs = flux.jobs.list(constraint=own_jobs(instance), max_entries=_MOST_JOBS)
+    is_new = instance.lifecycle.history.is_new
+    return [
+        job
+        for job in jobs
+        if job["userid"] not in SIMULATED_USERIDS and (job["state"] != INACTIVE or is_new(job["id"], job["t_submit"]))
+    ]
+
+
+def _status(job: dict[str, Any]) -> str:
+    return result_name(job["result"]) if job["state"] == INACTIVE else state_name(job["state"])
+
+
+def _examples(jobs: list[dict[str, Any]]) -> Iterator[dict[str, Any]]:
+    seen: Counter[str] = Counter()
+    for job in jobs:
+        seen[_status(job)] += 1
+        if seen[_status(job)] <= _MOST_STORIES:
+            yield job
+
+
+def _story(flux: Flux, job: dict[str, Any], clock: dict[str, Any]) -> str:
+    """Describe a job without the clock, which has its own paragraphs."""
+    story = without_clock_advice(tell(flux, job["id"], job))
+    if holds := clock.get("text"):
+        story = story.replace(f"\n{holds}", "")
+    return f"job {f58(job['id'])}: {story}"
+
+
+def _describe_clock(clock: dict[str, Any], jobs: list[dict[str, Any]]) -> Iterator[str]:
+    if not clock:
+        return
+    now, times = clock["now"], [job[name] for job in jobs for name in _JOB_TIMES if job.get(name)]
+    moved = f"has moved {_span(now - max(times))} since the last change of a job; " if times else ""
+    due = "nothing more is due" if clock["next"] is None else f"the next event is due in {_span(clock['next'] - now)}"
+    yield f"virtual time: {moved}{due}"
+    yield f"holds: {clock['text'] or 'none'}"
+
+
+def _span(seconds: float) -> str:
+    return format_duration(max(round(seconds), 0), digits=4)

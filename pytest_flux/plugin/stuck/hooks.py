@@ -1,0 +1,128 @@
+"""The plugin that watches each phase of a test, and adds remedies to failures. The first instance registers it."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Generator, Iterator
+from contextlib import suppress
+from functools import partial
+from typing import TYPE_CHECKING
+
+import pytest
+
+from pytest_flux.client.story import without_clock_advice
+from pytest_flux.plugin import current, pytest_private, resolve_settings, run
+from pytest_flux.plugin.stuck import remedies
+from pytest_flux.plugin.stuck.explanation import explain
+from pytest_flux.plugin.stuck.ticker import ticker
+from pytest_flux.plugin.stuck.watch import Watch
+from pytest_flux.simtime.errors import ClockError, NothingDue, was_moving_clock
+from pytest_flux.system.unpatched import subprocess
+
+if TYPE_CHECKING:
+    from pytest_flux.instance.flux_instance import FluxInstance
+
+_NAME = "flux-stuck"
+_ENDED_WAITS = (TimeoutError, subprocess.TimeoutExpired, ClockError, NothingDue)
+
+
+def note_start(config: pytest.Config, instance: FluxInstance) -> None:
+    """Watch the tests that use an instance which has just started."""
+    if not config.pluginmanager.has_plugin(_NAME):
+        config.pluginmanager.register(StuckTests(config), _NAME)
+    plugin = config.pluginmanager.get_plugin(_NAME)
+    assert isinstance(plugin, StuckTests)
+    plugin.add(instance)
+
+
+class StuckTests:
+    """Owns the watch of the current phase."""
+
+    def __init__(self, config: pytest.Config) -> None:
+        self._config = config
+        self._watch: Watch | None = None
+        # For each instance, the test or the name of the fixture that has started it.
+        self._starters: dict[FluxInstance, pytest.Item | str | None] = {}
+
+    def add(self, instance: FluxInstance) -> None:
+        """Record who has started an instance, and watch the rest of the current phase."""
+        item, request = current.current_item(self._config), current.current_request(self._config)
+        self._starters[instance] = item if request is None else request.fixturename
+        if item is not None and threading.current_thread() is threading.main_thread():
+            self._begin(item)
+
+    def _instances_of(self, item: pytest.Item) -> dict[FluxInstance, str]:
+        """The running instances that a test uses, with their names. They include those of ``pytest_flux.start()``."""
+        users, pool = (item, *pytest_private.requested_fixtures(item)), run.pool_if_any(self._config)
+        found = {instance: "instance" for instance, starter in self._starters.copy().items() if starter in users}
+        if pool is not None:
+            for held in pool.everything():
+                found.pop(held.instance, None)
+            found.update({held.instance: held.name for held in pool.used_by(item)})
+        return {instance: name for instance, name in found.items() if instance.is_running}
+
+    def _begin(self, item: pytest.Item) -> None:
+        self._starters = {
+            instance: starter for instance, starter in self._starters.copy().items() if instance.is_running
+        }
+        if self._watch is None and self._starters:
+            self._watch = Watch(item, partial(self._instances_of, item), resolve_settings.stall_timeout_of(item))
+
+    def _end(self) -> Watch | None:
+        watch, self._watch = self._watch, None
+        if watch is not None:
+            watch.close()
+        return watch
+
+    @pytest.hookimpl(tryfirst=True)
+    def pytest_runtest_setup(self, item: pytest.Item) -> None:
+        """Watch a phase of a test, until its report is made."""
+        self._begin(item)
+
+    pytest_runtest_call = pytest_runtest_teardown = pytest_runtest_setup
+
+    @pytest.hookimpl(tryfirst=True)
+    def pytest_fixture_setup(self) -> None:
+        """If this fixture gets stuck, leave the programs of the earlier ones alone."""
+        if self._watch is not None:
+            self._watch.programs.spare_existing()
+
+    @pytest.hookimpl(wrapper=True, tryfirst=True)
+    def pytest_runtest_makereport(
+        self, item: pytest.Item, call: pytest.CallInfo[None]
+    ) -> Generator[None, pytest.TestReport, pytest.TestReport]:
+        """End the watch. A test that it has interrupted fails, whatever the test has done with the error."""
+        watch = None if current.is_subtest(self._config) else self._end()
+        error = None if call.excinfo is None else call.excinfo.value
+        failure = "" if watch is None else watch.failure
+        if failure:
+            call.excinfo = pytest.CallInfo.from_call(lambda: pytest.fail(failure, pytrace=False), call.when).excinfo
+        report = yield
+        if report.failed and error is not None:
+            if was_moving_clock(error):
+                report.sections = [(title, without_clock_advice(text)) for title, text in report.sections]
+            if not failure and (found := dict.fromkeys(self._find_remedies(item, error, report))):
+                report.sections.insert(0, ("flux: likely remedy", "\n".join(found)))
+        return report
+
+    def _find_remedies(self, item: pytest.Item, error: BaseException, report: pytest.TestReport) -> Iterator[str]:
+        for instance in self._instances_of(item):
+            yield from remedies.of_error(error, f"{report.longreprtext}\n{report.capstderr}")
+            if isinstance(error, _ENDED_WAITS):
+                yield from explain(instance, was_moving=was_moving_clock(error)).remedies
+
+    def pytest_keyboard_interrupt(self, excinfo: pytest.ExceptionInfo[BaseException]) -> None:
+        """Explain what the test was waiting for. Its fixtures have not been torn down yet."""
+        if (watch := self._end()) is not None and excinfo.type is KeyboardInterrupt:
+            # A second Ctrl-C must not skip the teardown.
+            with suppress(KeyboardInterrupt):
+                watch.explain_interrupt(excinfo.value)
+
+    def pytest_runtest_logfinish(self) -> None:
+        """End a watch whose phase had no report."""
+        self._end()
+
+    def pytest_unconfigure(self) -> None:
+        """Leave no thread behind."""
+        self._end()
+        ticker.stop()

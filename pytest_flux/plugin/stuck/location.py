@@ -1,0 +1,61 @@
+"""Find the lines of the user's code at which a test waits."""
+
+from __future__ import annotations
+
+import gc
+import inspect
+import sys
+from collections.abc import Iterator
+from contextlib import suppress
+from traceback import walk_stack, walk_tb
+from types import CoroutineType, FrameType, TracebackType
+
+import pytest
+
+from pytest_flux.simtime.collector import paused_collector
+from pytest_flux.simtime.current import TOOLS
+from pytest_flux.system.unpatched import open
+
+_NOT_THE_USERS = {*TOOLS, *sys.stdlib_module_names, "__main__", "__channelexec__", "anyio", "trio"}
+_FIRST, _LAST = 3, 2
+
+
+def of_thread(item: pytest.Item, thread: int) -> list[str]:
+    """Describe the present calls of a test that runs in another thread, the outermost first."""
+    # simtime/debuggers.py explains why the collector must not run.
+    with paused_collector:
+        return _describe(item, [*reversed(list(walk_stack(sys._current_frames()[thread]))), *_awaiting(item)])
+
+
+def of_traceback(item: pytest.Item, traceback: TracebackType | None) -> list[str]:
+    """Describe the calls in which a test was interrupted."""
+    return _describe(item, list(walk_tb(traceback)))
+
+
+def _awaiting(item: pytest.Item) -> Iterator[tuple[FrameType, int]]:
+    """The frames of a suspended async test, which are on no thread's stack."""
+    function = inspect.unwrap(getattr(item, "function", object))
+    if inspect.iscoroutinefunction(function):
+        for each in gc.get_objects():
+            if type(each) is CoroutineType and each.cr_code is function.__code__ and not each.cr_running:
+                awaited: object = each
+                while isinstance(awaited, CoroutineType) and (frame := awaited.cr_frame) is not None:
+                    yield frame, frame.f_lineno
+                    awaited = awaited.cr_await
+
+
+def _describe(item: pytest.Item, frames: list[tuple[FrameType, int]]) -> list[str]:
+    lines = []
+    for frame, number in frames:
+        path, package = frame.f_code.co_filename, str(frame.f_globals.get("__name__")).partition(".")[0]
+        if path == str(item.path) or not (package in _NOT_THE_USERS or package.startswith("pytest_")):
+            place = path.removeprefix(f"{item.config.invocation_params.dir}/")
+            lines.append(f"{place}:{number} in {frame.f_code.co_name}: {_source_line(path, number)}")
+    return lines if len(lines) <= _FIRST + _LAST else [*lines[:_FIRST], "...", *lines[-_LAST:]]
+
+
+def _source_line(path: str, number: int | None) -> str:
+    """Like ``linecache.getline``, which would use the test's fake files."""
+    with suppress(OSError), open(path, encoding="utf-8", errors="replace") as file:
+        return next((line.strip() for index, line in enumerate(file, 1) if index == number), "")
+    return ""

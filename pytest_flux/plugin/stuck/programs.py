@@ -1,0 +1,47 @@
+"""The programs for which a stuck test may be waiting."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+
+from pytest_flux.simtime.descriptions import name_process
+from pytest_flux.system import process_table
+from pytest_flux.system.unpatched import os, signal
+
+_MOST_NAMES = 5
+
+
+class Programs:
+    """The children that this process starts from now on. Earlier ones belong to fixtures, which stop them."""
+
+    def __init__(self) -> None:
+        self.spare_existing()
+
+    def spare_existing(self) -> None:
+        """Leave out the children that exist now."""
+        self._spared = process_table.children()
+
+    def describe(self) -> list[str]:
+        """Name the first few programs."""
+        return [name_process(pid) for pid in self._list_trees()[:_MOST_NAMES]]
+
+    @contextmanager
+    def ending(self) -> Iterator[None]:
+        """Kill the programs and their descendants after a with statement, even those that it turns into orphans."""
+        pids = self._list_trees()
+        yield
+        for pid in pids:
+            with suppress(OSError):
+                os.kill(pid, signal.SIGKILL)
+
+    def _list_trees(self) -> list[int]:
+        pids = sorted(process_table.children() - self._spared - process_table.own_servers)
+        children_of = process_table.children_finder()
+        for pid in pids:
+            pids += children_of(pid)
+        return [pid for pid in pids if not process_table.has_exited(pid) and not _serves_later_tests(pid)]
+
+
+def _serves_later_tests(pid: int) -> bool:
+    return b"multiprocessing.resource_tracker" in process_table.read_file(pid, "cmdline")

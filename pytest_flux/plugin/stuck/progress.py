@@ -1,0 +1,79 @@
+"""Measure the progress of an instance's jobs, on any engine, without disturbing the test."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from pytest_flux.client.control_connection import connect
+from pytest_flux.client.story import clock_state
+from pytest_flux.client.uri import local_uri
+from pytest_flux.protocol.errors import FluxError
+from pytest_flux.system.sockets import is_served
+from pytest_flux.system.unpatched import os
+
+if TYPE_CHECKING:
+    from pytest_flux.client import Flux
+    from pytest_flux.instance.flux_instance import FluxInstance
+
+_TIMEOUT = 2.0
+_MOST_JOBS = 100
+
+
+class Progress(NamedTuple):
+    """The result of one look at an instance."""
+
+    jobs: object
+    """A value that changes when a job is submitted or changes state, also in a nested instance."""
+    now: float | None
+    """The virtual time; None without a virtual clock."""
+
+
+def open_connection(instance: FluxInstance) -> Flux:
+    """Connect separately, because the test may use or close the instance's own connections. Raises OSError."""
+    uri = instance.uri
+    if 0 in instance.lifecycle.suspended or (uri.startswith("local://") and not _is_served(uri)):
+        raise ConnectionError("rank 0 is suspended or has exited")
+    return connect(uri, _TIMEOUT)
+
+
+def own_jobs(instance: FluxInstance) -> dict[str, Any]:
+    """A constraint (RFC 31) that excludes the other users of a real cluster."""
+    return {"userid": [os.getuid()]} if instance.lifecycle.history.is_foreign else {"and": []}
+
+
+def measure(instance: FluxInstance) -> Progress | None:
+    """Look at an instance. Return None if it does not respond, or runs no jobs."""
+    # The test may break or stop the instance at any moment.
+    with suppress(Exception), open_connection(instance) as flux:
+        with suppress(FluxError):
+            # Do not ask job-list here: simtime/stalls.py would take that for the polls of a stuck program.
+            clock = clock_state(flux)
+            return Progress(clock["job_events"], clock["now"])
+        return Progress(list(_latest_changes(flux, own_jobs(instance))), None)
+    return None
+
+
+def _latest_changes(flux: Flux, constraint: dict[str, Any]) -> Iterator[object]:
+    """The head of each of job-list's lists, which has the next jobs to start, or the latest to start or finish."""
+    # Flux responds with an error if the user has no jobs.
+    with suppress(FluxError):
+        yield flux.jobs.last()
+    for states, count in (("pending", _MOST_JOBS), ("running", _MOST_JOBS), ("inactive", 1)):
+        selected = {"and": [constraint, {"states": [states]}]}
+        for job in flux.jobs.list(["state", "annotations"], constraint=selected, max_entries=count):
+            yield job["id"], job["state"]
+            if states == "running" and (uri := job.get("annotations", {}).get("user", {}).get("uri")):
+                yield from _nested_changes(uri, constraint)
+
+
+def _nested_changes(uri: str, constraint: dict[str, Any]) -> Iterator[object]:
+    with suppress(OSError, ValueError):
+        if _is_served(local_uri(uri)):
+            with connect(local_uri(uri), _TIMEOUT) as nested:
+                yield from _latest_changes(nested, constraint)
+
+
+def _is_served(uri: str) -> bool:
+    return is_served(uri.removeprefix("local://"))

@@ -1,0 +1,161 @@
+"""The watch over one phase of a test: its setup, its call or its teardown.
+
+There are too many ways to wait for us to recognize them all, so the watch looks only at the effect: a test is *stuck*
+while none of its instances has a job that is submitted or changes state. That may also be true of a correct, slow
+test. So by default we only explain, and a failure needs ``stall_timeout``.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable
+from contextlib import ExitStack, suppress
+from textwrap import indent
+from typing import TYPE_CHECKING
+
+import pytest
+
+from pytest_flux.plugin.essentials import state_of
+from pytest_flux.plugin.stuck import location, progress
+from pytest_flux.plugin.stuck.explanation import explain
+from pytest_flux.plugin.stuck.programs import Programs
+from pytest_flux.plugin.stuck.ticker import ticker
+from pytest_flux.simtime import interruption
+from pytest_flux.simtime.debuggers import is_in_debugger
+from pytest_flux.simtime.errors import was_moving_clock
+from pytest_flux.system.unpatched import _thread, os, time
+
+if TYPE_CHECKING:
+    from pytest_flux.instance.flux_instance import FluxInstance
+
+_LOOKS, _LOOKS_AT_CLUSTER = 20, 4
+"""How often we look at the instances within a timeout. A real cluster should not be polled much."""
+
+_GOES_ON = (
+    "The test goes on. To fail it instead, set stall_timeout=SECONDS in @pytest.mark.flux, flux_stall_timeout in the "
+    "ini file, or --flux-stall-timeout."
+)
+_IS_EXPLAINED = pytest.StashKey[bool]()
+
+
+class Watch:
+    """Watches the calling thread until :meth:`close`. ``list_instances`` returns the test's, with their names."""
+
+    def __init__(
+        self, item: pytest.Item, list_instances: Callable[[], dict[FluxInstance, str]], stall_timeout: float
+    ) -> None:
+        self.failure = ""
+        """The report, once the watch has failed the test."""
+        self.programs = Programs()
+        self._item = item
+        self._list_instances = list_instances
+        self._stall_timeout = stall_timeout or math.inf
+        self._thread = _thread.get_ident()
+        self._looked_at = self._stuck_since = time.monotonic()
+        self._jobs: dict[FluxInstance, object] = {}
+        # The virtual time of each instance at the last look, and the instances in which it had moved.
+        self._times: dict[FluxInstance, float | None] = {}
+        self._moving: set[FluxInstance] = set()
+        # A look may outlast the phase, and must then leave the next one alone.
+        self._lock = _thread.allocate_lock()
+        self._is_closed = False
+        self._cleanup = ExitStack()
+        if stall_timeout:
+            self._cleanup.enter_context(interruption.allow_interruption())
+            self._cleanup.callback(interruption.withdraw)
+        ticker.add(self._tick)
+
+    def close(self) -> None:
+        """Stop watching."""
+        ticker.remove(self._tick)
+        with self._lock:
+            self._is_closed = True
+            self._cleanup.close()
+
+    def explain_interrupt(self, error: BaseException) -> None:
+        """Print the explanation after Ctrl-C."""
+        if instances := self._list_instances():
+            if was_moving_clock(error):
+                self._moving.update(instances)
+            calls = location.of_traceback(self._item, error.__traceback__)
+            self._print(self._describe("was interrupted", calls, instances))
+
+    # -- in the ticker's thread
+
+    def _tick(self) -> None:
+        instances = self._list_instances()
+        timeout = max((each.settings.timeout for each in instances), default=math.inf)
+        if _IS_EXPLAINED in self._item.stash:
+            timeout = math.inf
+        looks = _LOOKS_AT_CLUSTER if any(each.lifecycle.history.is_foreign for each in instances) else _LOOKS
+        limit, now = min(timeout, self._stall_timeout), time.monotonic()
+        if instances and now < min(self._looked_at + limit / looks, self._stuck_since + limit):
+            return
+        if not instances or is_in_debugger():
+            self._stuck_since = now
+            return
+        self._look(instances)
+        if now - self._stuck_since >= self._stall_timeout:
+            self._fail(instances)
+        elif now - self._stuck_since >= timeout:
+            self._explain(instances, timeout)
+
+    def _look(self, instances: dict[FluxInstance, str]) -> None:
+        self._moving.clear()
+        for instance in instances:
+            if (seen := progress.measure(instance)) is None:
+                continue
+            if seen.jobs != self._jobs.get(instance):
+                self._stuck_since = time.monotonic()
+            if seen.now != self._times.get(instance, seen.now):
+                self._moving.add(instance)
+            self._jobs[instance], self._times[instance] = seen
+        self._looked_at = time.monotonic()
+
+    def _explain(self, instances: dict[FluxInstance, str], timeout: float) -> None:
+        text = self._describe_stall(f"{timeout:g} s", instances)
+        fails_later = f"The test goes on, and fails after {self._stall_timeout:g} s without a change (stall_timeout)."
+        with self._lock:
+            if not self._is_closed:
+                self._print(f"{text}\n  {_GOES_ON if self._stall_timeout == math.inf else fails_later}")
+
+    def _fail(self, instances: dict[FluxInstance, str]) -> None:
+        """Interrupt the test. This is repeated: the test may catch the error, or hang again in its cleanup."""
+        text = self.failure or self._describe_stall(f"{self._stall_timeout:g} s (stall_timeout)", instances)
+        with self._lock:
+            if self._is_closed:
+                return
+            if self.failure and _IS_EXPLAINED not in self._item.stash:
+                self._print(f"{text}\n  The test has been interrupted, but has not stopped.")
+            if interruption.is_pending():
+                # No signal handler runs while the test waits in C code, but libflux returns if its broker is gone.
+                for instance in instances:
+                    if instance.lifecycle.can_be_restored:
+                        with suppress(Exception):
+                            instance.kill(rank=0)
+            self.failure = text
+            with self.programs.ending():
+                interruption.interrupt_test(self._thread, pytest.fail.Exception(text))
+        self._stuck_since = time.monotonic()
+
+    def _describe_stall(self, duration: str, instances: dict[FluxInstance, str]) -> str:
+        problem = f"seems stuck: no job has been submitted or changed state for {duration}"
+        return self._describe(problem, location.of_thread(self._item, self._thread), instances)
+
+    def _describe(self, problem: str, calls: list[str], instances: dict[FluxInstance, str]) -> str:
+        sections = [("waiting at", calls), ("running programs", self.programs.describe())]
+        remedies: list[str] = []
+        for instance, name in instances.items():
+            explanation = explain(instance, was_moving=instance in self._moving)
+            sections.append((name, explanation.facts))
+            remedies += explanation.remedies
+        sections.append(("likely remedy", [f"- {each}" for each in dict.fromkeys(remedies)]))
+        body = [f"  {title}:\n" + indent("\n".join(lines), "    ") for title, lines in sections if lines]
+        return "\n".join([f"pytest-flux: {self._item.nodeid} {problem}", *body])
+
+    def _print(self, text: str) -> None:
+        """Write past pytest's capture, because a test that hangs never gets a report."""
+        self._item.stash[_IS_EXPLAINED] = True
+        terminal = state_of(self._item.config).terminal
+        with suppress(OSError):
+            os.write(2 if terminal is None else terminal, f"\n{text}\n".encode(errors="replace"))

@@ -1,0 +1,55 @@
+"""The report of a common mistake names the remedy."""
+
+from __future__ import annotations
+
+import pytest
+
+from pytest_flux.client.timeouts import suggest_duration
+
+SOURCE = """
+import subprocess, pytest
+
+@pytest.mark.flux(clock={clock!r})
+def test(flux_instance, monkeypatch):
+    flux = flux_instance
+    {body}
+"""
+NO_PATH = "monkeypatch.setenv('PATH', '/nowhere'); "
+MISTAKES = {
+    "no environ()": (None, NO_PATH + "subprocess.run(['flux', 'jobs'])", "with flux_instance.environ():"),
+    "no environ() for a shell": (None, NO_PATH + "subprocess.check_call('flux jobs', shell=True)", ".environ():"),
+    "no clock": (None, "flux.submit_mock('2h').wait('RUN'); flux.wait_all(0.1)", "clock='manual'"),
+    "held job": ("manual", "flux.submit(['true'], urgency=0); flux.wait_all()", "flux job urgency"),
+    "drained node": ("manual", "flux.drain(0); flux.submit(['true']); flux.wait_all()", "undrain()"),
+    "time limit": ("manual", "flux.submit_mock('2h', time_limit='1h'); flux.wait_all(); assert 0", "time limit: 1h"),
+    "one item for a job": (None, "assert flux.submit(['echo hello']).wait()", "['echo', 'hello']"),
+    "one item for a program": (None, "flux.run(['flux jobs -a'])", "['flux', 'jobs', '-a']"),
+    "Slurm's time limit": (None, "flux.submit(['true'], time_limit='03:00:00')", "did you mean '3h'?"),
+    "Slurm's run time": (None, "flux.program('solver', takes='03:00:00')", "did you mean '3h'?"),
+    "Slurm's option": (None, "flux.run('flux submit -t 03:00:00 true', check=True)", "such as 3h"),
+}
+
+
+@pytest.mark.parametrize("mistake", MISTAKES)
+def test_the_report_names_the_remedy(run, mistake):
+    clock, body, remedy = MISTAKES[mistake]
+    result = run(SOURCE.format(clock=clock, body=body))
+    result.assert_outcomes(failed=1)
+    assert remedy in result.stdout.str()
+
+
+@pytest.mark.parametrize(("block", "is_advised"), [("flux.clock.follow()", False), ("flux.environ()", True)])
+def test_only_a_test_that_does_not_move_the_clock_is_told_to(run, block, is_advised):
+    pytest.importorskip("time_machine")
+    result = run(SOURCE.format(clock="manual", body=f"with {block}: flux.submit_mock('2h').wait('RUN'); assert 0"))
+    result.stdout.fnmatch_lines(["*flux: active job *"])
+    assert ("until the test moves it" in result.stdout.str()) == is_advised
+    result.stdout.no_fnmatch_line("*likely remedy*")
+
+
+@pytest.mark.parametrize(
+    ("text", "forms"),
+    [("1:30:00", "'90m'"), ("2-12:00:00", "'60h'"), ("0:00:45", "'45s'"), ("30:00", "'30h' or '30m'")],
+)
+def test_durations_of_other_schedulers(text, forms):
+    assert suggest_duration(text) == f"; did you mean {forms}?"

@@ -1,0 +1,242 @@
+"""A stuck test explains itself, and fails if it has a ``stall_timeout``."""
+
+from __future__ import annotations
+
+from textwrap import dedent
+
+import pytest
+
+from pytest_flux.system import process_table
+
+pytest.importorskip("time_machine")
+
+PRELUDE = """
+import dataclasses, os, signal, subprocess, sys, threading, time
+from contextlib import suppress
+import pytest, pytest_flux
+
+# If the watch fails, this ends the run.
+signal.alarm(40)
+
+def shorten(flux, seconds=0.5):
+    # In a marker, the timeout would also limit the start.
+    flux.settings = dataclasses.replace(flux.settings, timeout=seconds)
+
+def spin():
+    while True:
+        time.sleep(60)
+"""
+
+
+@pytest.fixture
+def run_stuck(run):
+    return lambda source, *arguments: run(PRELUDE + dedent(source), *arguments)
+
+
+@pytest.mark.slow
+def test_the_explanation_comes_once_and_the_test_goes_on(pytester, engine):
+    source = """
+        def test(flux_instance):
+            flux_instance.stop_queue()
+            flux_instance.submit(["true"]).wait("SCHED")
+            shorten(flux_instance)
+            while not os.path.getsize("stderr"): time.sleep(0.1)
+            time.sleep(1)
+            shorten(flux_instance, 60)
+        """
+    pytester.makepyfile(test_it=PRELUDE + dedent(source))
+    result = pytester.runpytest_subprocess(f"--flux-broker={engine}", timeout=60)
+    result.assert_outcomes(passed=1)
+    assert result.stderr.str().count("pytest-flux: ") == 1
+    result.stderr.fnmatch_lines(
+        [
+            "pytest-flux: test_it.py::test seems stuck: no job has been submitted or changed state for 0.5 s",
+            "*test_it.py:* in test: while not os.path.getsize*",
+            "*jobs: 1 SCHED",
+            "*true: SCHED, waiting because queue default is stopped*",
+            "*flux_instance.start_queue()*",
+            "*The test goes on*stall_timeout=*",
+        ]
+    )
+
+
+@pytest.mark.slow
+def test_stall_timeout_ends_the_programs_of_the_test_only(run_stuck, pytester):
+    source = """
+        @pytest.fixture(scope="module")
+        def server():
+            with subprocess.Popen(["cat"], stdin=subprocess.PIPE) as process:
+                yield process
+
+        @pytest.mark.flux(clock="manual", stall_timeout="1s")
+        def test_tool(flux_instance, server):
+            flux_instance.submit_mock("2h", time_limit="1h", name="solver")
+            with flux_instance.clock.follow(processes=True):
+                flux_instance.run("sh -c 'echo $$ >pid; until [ -f result ]; do sleep 1h; done'; true")
+
+        def test_next(server):
+            assert server.poll() is None
+        """
+    result = run_stuck(source, "-p", "no:randomly")
+    result.assert_outcomes(passed=1, failed=1)
+    result.stdout.fnmatch_lines(
+        ["*for 1 s (stall_timeout)", "*running programs:", "*solver: timeout*", "*time limit: 1h", "*has moved*"]
+    )
+    assert process_table.has_exited(int((pytester.path / "pid").read_text()))
+
+
+WAYS = {
+    "caught": "with suppress(BaseException): spin()",
+    "again in the cleanup": "try: spin()\n    finally: spin()",
+    "frozen time": "with pytest.importorskip('freezegun').freeze_time('2001-01-01'): spin()",
+    "after a fork": "os.waitpid(os.fork() or os._exit(0), 0); spin()",
+    "suspended broker": "flux_instance.brokers[0].stop(); spin()",
+    "no signals": "signal.signal(signal.SIGURG, signal.SIG_IGN); flux_instance.client.event_recv()",
+}
+
+
+@pytest.mark.parametrize("way", WAYS)
+@pytest.mark.slow
+def test_stall_timeout_fails_the_test(run_stuck, way):
+    result = run_stuck(f"def test(flux_instance):\n    {WAYS[way]}", "-o", "flux_stall_timeout=0.5")
+    result.assert_outcomes(failed=1)
+    result.stdout.fnmatch_lines(["*test_it.py::test seems stuck*", "*test_it.py:* in test: *"])
+
+
+@pytest.mark.slow
+def test_every_phase_and_every_kind_of_instance_is_watched(run_stuck):
+    source = """
+        wide = pytest_flux.flux_instance(scope="module")
+
+        @pytest.fixture
+        def before(wide): spin()
+
+        @pytest.fixture
+        def after(wide): yield; spin()
+
+        def test_setup(before): pass
+        def test_teardown(after): pass
+        def test_without_an_instance(): time.sleep(1.5)
+
+        def test_own():
+            with pytest_flux.start(broker="embedded"): spin()
+
+        @pytest.mark.flux(stall_timeout=None)
+        def test_exempt(wide): time.sleep(1.5)
+        """
+    result = run_stuck(source, "--flux-stall-timeout=0.5", "-p", "no:randomly")
+    result.assert_outcomes(passed=3, failed=1, errors=2)
+    result.stdout.fnmatch_lines([f"*::test_{name} seems stuck*" for name in ("setup", "teardown", "own")])
+
+
+@pytest.mark.parametrize("clock", [None, "manual"])
+@pytest.mark.slow
+def test_jobs_that_keep_changing_are_no_stall(run_stuck, clock):
+    source = f"""
+        @pytest.mark.flux(clock={clock!r}, stall_timeout=2)
+        def test(flux_instance):
+            for _ in range(16):
+                flux_instance.submit_mock(1, urgency=0)
+                time.sleep(0.2)
+        """
+    run_stuck(source).assert_outcomes(passed=1)
+
+
+@pytest.mark.slow
+def test_the_jobs_of_a_nested_instance_are_progress(flux_instance_factory, engine):
+    from pytest_flux.plugin.stuck.progress import measure
+
+    flux = flux_instance_factory(broker=engine)
+    jobid = flux.run("flux alloc --bg -n1", check=True).stdout.strip()
+    before = measure(flux)
+    assert before is not None
+    assert measure(flux) == before
+    flux.run(f"flux proxy {jobid} flux run true", check=True)
+    assert measure(flux) not in (before, None)
+
+
+@pytest.mark.parametrize("scope", ["function", "session"])
+@pytest.mark.slow
+def test_ctrl_c_prints_the_explanation(pytester, scope):
+    source = """
+        @pytest.mark.flux(clock="manual", broker="embedded")
+        def test(flux_instance):
+            flux_instance.submit_mock("9h")
+            with flux_instance.clock.follow():
+                time.sleep(7200)
+                raise KeyboardInterrupt
+        """
+    pytester.makepyfile(PRELUDE + dedent(source))
+    result = pytester.runpytest_subprocess(f"--flux-scope={scope}")
+    assert result.ret == pytest.ExitCode.INTERRUPTED
+    result.stderr.fnmatch_lines(
+        [
+            "*::test was interrupted",
+            "*in test: raise Keyboard*",
+            "*jobs: 1 RUN",
+            "*has moved 2h*due in 7h",
+            "*holds: *",
+        ]
+    )
+    result.stderr.no_fnmatch_line("*nothing has moved*")
+
+
+def test_a_fork_sees_no_thread_of_ours(run_stuck):
+    source = """
+        counts = []
+        threads = len(os.listdir("/proc/self/task"))
+
+        def test(flux_instance):
+            assert len(os.listdir("/proc/self/task")) > threads
+            os.register_at_fork(after_in_parent=lambda: counts.append(len(os.listdir("/proc/self/task"))))
+            os.waitpid(os.fork() or os._exit(0), 0)
+            assert (counts, sys.getprofile()) == ([threads], None)
+        """
+    run_stuck(source).assert_outcomes(passed=1)
+
+
+PAUSE = """
+import os, pdb, sys, time
+class Prompt(pdb.Pdb):
+    def cmdloop(self):
+        os.system("/bin/sleep 4")
+def pause(*_):
+    debugger = Prompt(readrc=False, nosigint=True)
+    debugger.reset()
+    debugger.interaction(sys._getframe(), None)
+"""
+PAUSES = {
+    "test": "pause()",
+    "tool": "with clock.follow(processes=True): flux.run([sys.executable, '-c', TOOL], check=True)",
+    "stand-in under follow()": "with clock.follow(): assert flux.submit(['solver']).wait()",
+    "stand-in under run_until()": "job = flux.submit(['solver']); clock.run_until(lambda: job.state == 'INACTIVE')",
+    "stand-in under advance()": "job = flux.submit(['solver']); clock.advance(0.001); assert job.wait()",
+}
+
+
+@pytest.mark.parametrize("place", PAUSES)
+@pytest.mark.slow
+def test_a_debugger_suspends_the_watch_and_the_clock(run_stuck, pytester, place):
+    pytester.makepyfile(pausing=PAUSE)
+    source = f"""
+        from pausing import pause
+        TOOL = "import pausing; pausing.pause()"
+
+        @pytest.mark.flux(clock="manual", stall_timeout=3)
+        def test(flux_instance):
+            flux = flux_instance
+            flux.program("solver", pause)
+            shorten(flux, 3)
+            clock = flux.clock
+            start = clock.now()
+            {PAUSES[place]}
+            assert (clock.now() - start).total_seconds() < 0.1
+            shorten(flux, 60)
+        """
+    run_stuck(source).assert_outcomes(passed=1)
+
+
+def test_an_invalid_stall_timeout(run_stuck):
+    result = run_stuck("@pytest.mark.flux(stall_timeout='00:02:00')\ndef test(flux_instance): pass")
+    result.assert_outcomes(errors=1)
+    result.stdout.fnmatch_lines(["*stall_timeout='00:02:00': expected seconds*did you mean '2m'?"])
