@@ -13,7 +13,9 @@ from tests.plugin.conftest import Run
 
 ROOT = Path(__file__).parent.parent.parent
 SNIPPET = re.compile(r"^\.\. code-block:: python\n\n((?:    .*\n|\n)+)", re.MULTILINE)
-OTHER_FILE = re.compile(r"^\.\. code-block:: (?:ini|toml|sh)\n\n    # (\w+\.\w+)\n((?:    .*\n|\n)+)", re.MULTILINE)
+OTHER_FILE = re.compile(
+    r"^\.\. code-block:: (?:ini|toml|sh)\n\n(    #!.*\n)?    # (\w+\.\w+)\n((?:    .*\n|\n)+)", re.MULTILINE
+)
 
 
 def write_snippets(page: Path, directory: Path) -> dict[str, str]:
@@ -24,7 +26,8 @@ def write_snippets(page: Path, directory: Path) -> dict[str, str]:
         name = re.match(r"# (\S+\.py)\n", text)
         assert name is not None, f"{page.name}: a snippet does not say which file it is: {text[:60]}"
         files[name[1]] = files.get(name[1], "") + text
-    for file, text in [*files.items(), *OTHER_FILE.findall(source)]:
+    others = [(file, interpreter + text) for interpreter, file, text in OTHER_FILE.findall(source)]
+    for file, text in [*files.items(), *others]:
         (directory / file).write_text(textwrap.dedent(text), encoding="utf-8")
     return files
 

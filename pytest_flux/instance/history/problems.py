@@ -25,12 +25,16 @@ if TYPE_CHECKING:
 
 _MAX_LINES = 20
 _MAX_STORIES = 5
+_NOT_FOUND = 127
 
 _CANNOT_START = re.compile(r"start failed: (.+): (?:No such file or directory|Permission denied)")
 """The note of the exception that a job shell raises for a missing program."""
 
-# A shell starts its messages with the name of the script. `flux batch` calls that file "script".
-_SHELL = r"(?:\S*(?:/script|sh)): (?:line )?\d+: "
+_TOO_MANY_TASKS = "real tasks at a time"
+"""Part of the note for a job that is too large for fake nodes. Such a job fails before its program is looked up."""
+
+# A shell starts its messages with the name of the script, and a line number.
+_SHELL = r"[^:]+: (?:line )?\d+: "
 _MISSING = [
     re.compile(rf"{_SHELL}(?:exec: )?([^:]+): (?:command not found|not found|No such file or directory)"),
     re.compile(r"\S+: (?:line \d+: )?([^:]+): command not found"),
@@ -97,9 +101,22 @@ class _Search:
         if not result.succeeded and (has_finished or is_abandoned):
             kind = "job" if job._enclosing is None else "step"
             text = f"{kind} {job} ({job.name}) {_failure(job, result)}"
-            if missing := _CANNOT_START.search(text):
-                text += f"; {self._remedy(missing[1], is_task=True)}"
-            yield Problem(job, text, is_obvious=kind == "job" and not missing)
+            advice = self._advice(job, text)
+            yield Problem(job, f"{text}; {advice}" if advice else text, is_obvious=kind == "job" and not advice)
+
+    def _advice(self, job: JobDetails, failure: str) -> str:
+        """Name the stand-in that a failed job lacks; empty if it has failed for another reason."""
+        program, *arguments = job.command
+        if missing := _CANNOT_START.search(failure):
+            return self._remedy(missing[1], is_task=True)
+        if program in self._stand_ins:
+            return ""
+        if _TOO_MANY_TASKS in failure:
+            return f"its command is {program}; {self._remedy(program, is_task=True)}"
+        wrapped = [word for word in arguments if "/" in word and word in self._stand_ins]
+        if wrapped and job._so_far().returncode == _NOT_FOUND:
+            return f"{program} cannot start the stand-in for {wrapped[0]}; {self._remedy(program, is_task=True)}"
+        return ""
 
     def _printed_errors(self, job: JobDetails) -> Iterator[str]:
         for line in _stderr_of(job).splitlines():

@@ -1,0 +1,40 @@
+from pathlib import Path
+
+import pytest
+
+HERE = Path(__file__).parent
+pytestmark = pytest.mark.flux(cluster="site.toml", role="guest", clock="manual")
+
+
+@pytest.fixture
+def site(flux_instance, tmp_path, monkeypatch):
+    """Scripts run in an empty directory, without the site's modules and file systems."""
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("HOME", str(tmp_path))
+    monkeypatch.setenv("BASH_ENV", str(HERE / "site.bash"))
+    monkeypatch.delenv("BASH_FUNC_module%%", raising=False)
+    flux_instance.program("module")
+    return flux_instance
+
+
+def test_job(site):
+    solver = site.program("./solver", takes="2h")
+    site.run(["flux", "batch", HERE / "job.sh"], check=True)
+    [job] = site.wait_all()
+    job.check()
+    [call] = solver.calls
+    assert call.argv == ["./solver", "input.dat"]
+    assert (call.job.nodes, call.job.tasks, call.job.gpus) == (2, 8, 8)
+
+
+def test_time_limit(site):
+    site.program("./solver", takes="4h")
+    site.run(["flux", "batch", HERE / "job.sh"], check=True)
+    [job] = site.wait_all()
+    assert job.status == "TIMEOUT"
+
+
+def test_too_long_for_the_debug_queue(site):
+    site.run(["flux", "batch", "--queue=pdebug", HERE / "job.sh"])
+    [rejection] = site.rejections
+    assert "exceeds policy limit of 1h" in rejection.reason

@@ -1,0 +1,95 @@
+"""The page "Testing a job script", its example, and what reports say about a script."""
+
+import shutil
+import textwrap
+
+import pytest
+
+from tests.plugin.test_examples import ROOT
+
+EXAMPLE = ROOT / "examples" / "script"
+MISTAKES = {
+    "too many GPUs": ("--gpus-per-task=1", "--gpus-per-task=2", "unsatisfiable*8 GPUs"),
+    "step too long": ("-n8", "-n8 -t4h", "duration (4h) exceeds remaining instance lifetime"),
+    "wrong queue": ("=pbatch", "=batch", "Invalid queue 'batch'"),
+    "misspelled option": ("--gpus-per-task", "--gpu-per-task", "unrecognized arguments: --gpu-per-task"),
+    "misspelled program": ("./solver", "./sovler", "program('./sovler') (there is a stand-in for './solver')"),
+}
+
+
+@pytest.fixture
+def script(pytester):
+    shutil.copytree(EXAMPLE, pytester.path, dirs_exist_ok=True)
+    return pytester.path / "job.sh"
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("script")
+def test_example(run_pytest):
+    result = run_pytest()
+    result.assert_outcomes(passed=3)
+    result.stdout.no_fnmatch_line("=* flux: *")
+
+
+def test_the_page_shows_the_example():
+    page = (ROOT / "docs" / "scripts.rst").read_text("utf-8")
+    for file in filter(lambda path: path.is_file(), EXAMPLE.iterdir()):
+        for part in file.read_text("utf-8").split("\n\n\n"):
+            assert textwrap.indent(part, "    ") in page
+
+
+@pytest.mark.parametrize(("right", "wrong", "message"), MISTAKES.values(), ids=MISTAKES)
+def test_the_example_names_a_mistake(run_pytest, script, right, wrong, message):
+    script.write_text(script.read_text().replace(right, wrong))
+    result = run_pytest("test_job.py::test_job")
+    result.assert_outcomes(failed=1)
+    result.stdout.fnmatch_lines([f"E *{message}*"])
+
+
+def test_reports_give_the_cause(run):
+    result = run(
+        """
+        def test_passes(flux_instance):
+            flux_instance.program("solver")
+            flux_instance.run("flux batch -n1 --wrap 'flux run -N4 solver; true'")
+            flux_instance.wait_all()
+
+        def test_fails(flux_instance):
+            flux_instance.run("flux submit -q absent true; flux batch -n1 --wrap 'flux run ./app; true'")
+            assert len(flux_instance.wait_all()) == 2
+        """,
+        "--flux-broker=embedded",
+    )
+    result.stdout.fnmatch_lines(
+        [
+            "*flux: rejected submissions*",
+            "`true` was rejected: *'absent'*",
+            "*flux: problems in jobs*",
+            "step * (app) failed: *flux_instance.program('./app')",
+            "*::test_passes: solver was never called*step * failed: unsatisfiable*",
+        ]
+    )
+    result.stdout.no_fnmatch_line("*misses a stand-in*")
+
+
+def test_rejections_on_an_instance_of_several_tests(run):
+    source = """
+        import pytest
+        import pytest_flux
+
+        site = pytest_flux.flux_instance(scope="module", broker="embedded")
+
+        @pytest.fixture(scope="module")
+        def job(site):
+            site.run("flux batch -n1 --wrap 'flux run --wrong true; true'")
+            return site.wait_all()[0]
+
+        @pytest.mark.parametrize("queue", ["a", "b"])
+        def test(site, job, queue):
+            site.run(f"flux submit -q {queue} true")
+            [rejection] = site.rejections
+            assert repr(queue) in rejection.reason
+            with pytest.raises(pytest_flux.JobFailed, match="^.*--wrong"):
+                job.check()
+        """
+    run(source).assert_outcomes(passed=2)
