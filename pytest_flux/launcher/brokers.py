@@ -66,7 +66,9 @@ class Brokers:
         size = spec.size or 0
         # Create the spawner first: it checks whether the limit of open files is high enough for all brokers.
         at_once = size if spec.start_mode == "all" else 1
-        self._spawner = Spawner(engine, size, group, lifeline, wrap=bool(spec.wrap), at_once=at_once)
+        # Only a newly executed program loads the library in LD_PRELOAD.
+        is_wrapped = bool(spec.wrap) or spec.caliper_profile is not None
+        self._spawner = Spawner(engine, size, group, lifeline, wrap=is_wrapped, at_once=at_once)
         self._reactor = reactor
         self._spec = spec
         self._engine = engine

@@ -136,6 +136,9 @@ def broker_environ(
     if engine.kind != "embedded" and any("start-queues" in setting for setting in spec.conf):
         scripts = os.path.join(os.path.dirname(EMBEDDED_BROKER), "cluster")
         environ["FLUX_RC_EXTRA"] = ":".join(filter(None, (environ.get("FLUX_RC_EXTRA"), scripts)))
+    if spec.recovery or any(setting.startswith("fake-resources") for setting in spec.conf):
+        # These resources are not the Slurm job's, so flux-core must not give them its time limit.
+        environ.pop("SLURM_JOB_ID", None)
     if spec.caliper_profile is not None:
         preloaded = environ.get("LD_PRELOAD")
         environ["LD_PRELOAD"] = f"{preloaded} libcaliper.so" if preloaded else "libcaliper.so"
@@ -191,7 +194,9 @@ def _config_path(spec: LaunchSpec, engine: Engine) -> str | None:
 
 def _may_configure_scripts(spec: LaunchSpec, engine: Engine) -> bool:
     """Whether the settings may give a real broker a prolog, epilog or housekeeping that ``--conf`` can undo."""
-    is_configured = bool(spec.conf or spec.broker_opts or spec.config_path or spec.sysconfig)
+    is_configured = bool(
+        spec.conf or spec.broker_opts or spec.config_path or spec.sysconfig or _recovers_system(spec)
+    )
     return is_configured and engine.kind != "embedded" and engine.release(os.environ) >= _FIRST_WITH_CONF
 
 

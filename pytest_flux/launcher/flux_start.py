@@ -88,6 +88,12 @@ OPTIONS = (
         usage="Keep the changes made under --recovery=STATEDIR; by default, embedded brokers work on a copy",
     ),
     Option(
+        "recovery-rollback",
+        exact=True,
+        group=3,
+        usage="With --recovery-in-place, return permanently to an older checkpoint if the newest is damaged",
+    ),
+    Option(
         "caliper-profile",
         argument="PROFILE",
         exact=True,
@@ -204,6 +210,8 @@ def _run(argv: Sequence[str]) -> int:
             report("real brokers run only mock jobs on fake nodes; real tasks need --broker=embedded")
         if options.has("recovery-in-place"):
             spec = _recover_in_place(spec, engine)
+        if options.has("recovery-rollback"):
+            spec = _allow_rollback(spec)
         if spec.size is None:
             return _become_broker(spec, engine)
         if spec.noexec:
@@ -319,6 +327,12 @@ def _recover_in_place(spec: LaunchSpec, engine: Engine) -> LaunchSpec:
     return (
         spec._replace(setattrs=(*spec.setattrs, "broker.recovery-in-place=1")) if engine.kind == "embedded" else spec
     )
+
+
+def _allow_rollback(spec: LaunchSpec) -> LaunchSpec:
+    if "broker.recovery-in-place=1" not in spec.setattrs:
+        raise LaunchError("--recovery-rollback requires --recovery-in-place and --broker=embedded")
+    return spec._replace(setattrs=(*spec.setattrs, "broker.recovery-rollback=1"))
 
 
 def _rundir(options: Options) -> str | None:

@@ -156,6 +156,9 @@ class SqliteBacking:
 
     ``loaded`` and ``stored`` are the numbers of blobs read and written. While ``is_full`` is set, writing fails as
     on a full disk.
+
+    If ``tentative``, new blobs and the upgrade of an old schema are discarded at ``close``, unless ``confirm`` has
+    been called. Writing a checkpoint and collecting garbage confirm them.
     """
 
     def __init__(
@@ -166,6 +169,7 @@ class SqliteBacking:
         max_checkpoints: int = MAX_CHECKPOINTS,
         blob_max: int = BLOB_MAX,
         options: Mapping[str, str] | None = None,
+        tentative: bool = False,
     ) -> None:
         self.path = path
         self.blob_max = blob_max
@@ -175,6 +179,10 @@ class SqliteBacking:
         self.synchronous = options.get("synchronous", self.synchronous)
         self.loaded = self.stored = 0
         self.is_full = False
+        self.is_tentative = tentative
+        if tentative and self.journal_mode == "OFF":
+            # SQLite cannot roll back without a journal.
+            self.journal_mode = "MEMORY"
         self._max_checkpoints = int(options.get("max-checkpoints", max_checkpoints))
         try:
             self._db = sqlite3.connect(path, timeout=_LOCK_TIMEOUT, isolation_level=None)
@@ -197,6 +205,8 @@ class SqliteBacking:
         check_schema(self._query, self.path)
         if [tuple(row) for row in self._query("PRAGMA quick_check(1)")] != [("ok",)]:
             raise FluxError(errno.EINVAL, f"{self.path} is damaged")
+        if self.is_tentative:
+            self._query("BEGIN")
         for statement in _SCHEMA:
             self._query(statement)
         if "epoch" not in [row[1] for row in self._query("PRAGMA table_info(objects)")]:
@@ -212,6 +222,20 @@ class SqliteBacking:
             return self._db.execute(statement, values).fetchall()
         except sqlite3.Error as error:
             raise _translated(error) from None
+
+    def confirm(self) -> None:
+        """Make the tentative writes permanent, and all later ones."""
+        if self.is_tentative:
+            self._check_tentative()
+            self._query("COMMIT")
+            self.is_tentative = False
+
+    def _check_tentative(self) -> None:
+        """Reject writes once SQLite has rolled the tentative ones back: a checkpoint would refer to lost blobs."""
+        if not self._db.in_transaction:
+            raise FluxError(
+                errno.EIO, f"{self.path} is unchanged, because a write failed: check the disk, and restart"
+            )
 
     def close(self) -> None:
         """Close the file."""
@@ -248,6 +272,10 @@ class SqliteBacking:
         """
         if self.is_full:
             raise FluxError(errno.ENOSPC)
+        if self.is_tentative:
+            self._check_tentative()
+            yield
+            return
         self._query("BEGIN")
         try:
             yield
@@ -277,6 +305,7 @@ class SqliteBacking:
 
     def put_checkpoint(self, value: object) -> None:
         """Add a checkpoint and drop the oldest. Afterwards, everything stored so far is safe on disk."""
+        self.confirm()
         durable = self.synchronous != "OFF"
         if durable:
             self._query("PRAGMA synchronous=FULL")
@@ -292,6 +321,7 @@ class SqliteBacking:
         If the newest checkpoint also comes from this method, replace it. The database keeps only a few checkpoints,
         and frequent calls would soon displace all others.
         """
+        self.confirm()
         text = compact_ascii(value)
         if self._renewable == self.epoch > 0:
             self._query("UPDATE checkpt_v2 SET value = ? WHERE id = ?", (text, self.epoch))
@@ -318,6 +348,7 @@ class SqliteBacking:
 
         Return how many blobs were deleted, and the last row that was checked.
         """
+        self.confirm()
         query = "SELECT rowid FROM objects WHERE epoch < ? AND rowid > ? AND rowid <= ? ORDER BY rowid LIMIT ?"
         rows = self._query(query, (epoch, first, last, limit))
         with self._transaction():

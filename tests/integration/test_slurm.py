@@ -201,3 +201,12 @@ def test_programs_do_not_believe_to_be_tasks(slurm: Slurm) -> None:
     names = {line.partition("=")[0] for line in result.stdout.splitlines()}
     assert "FLUX_URI" in names
     assert not {name for name in names if name.startswith(("SLURM_", "PMI_"))}
+
+
+@pytest.mark.slow
+def test_the_instance_has_the_time_limit_of_the_slurm_job(slurm: Slurm) -> None:
+    script = "flux run flux job timeleft; flux run -t 1h true"
+    command = ["srun", "-t5", "-n2", "--overcommit", "--mpi=pmi2", *FLUX_START, "--broker=embedded", script]
+    result = run(command, slurm.environ)
+    assert 200 < int(result.stdout) <= 300
+    assert "exceeds remaining instance lifetime" in result.stderr

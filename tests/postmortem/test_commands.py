@@ -242,8 +242,10 @@ def test_fsck(damaged: Path, tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_fsck_repair(damaged: Path, tmp_path: Path) -> None:
-    done = shell("-s1", f"-Sstatedir={damaged}", script="flux fsck --repair", cwd=tmp_path)
+@pytest.mark.parametrize("in_recovery", [False, True])
+def test_fsck_repair(damaged: Path, tmp_path: Path, in_recovery: bool) -> None:
+    options = [f"--recovery={damaged}", "--recovery-in-place"] if in_recovery else [f"-Sstatedir={damaged}"]
+    done = shell("-s1", *options, script="flux fsck --repair", cwd=tmp_path)
     lines = [line for line in done.stderr.splitlines() if line.startswith("flux-fsck")]
     assert lines == [
         "flux-fsck: big.one: missing blobref(s)",

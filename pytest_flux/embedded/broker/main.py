@@ -36,7 +36,7 @@ from pytest_flux.embedded.broker.site_setup import apply_model, publish_hosts
 from pytest_flux.protocol import schedulers
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.options import Option, OptionExit, OptionParser, Options
-from pytest_flux.protocol.stdlog import LOG_CRIT, LOG_ERR, LOG_INFO
+from pytest_flux.protocol.stdlog import LOG_CRIT, LOG_ERR, LOG_INFO, LOG_NOTICE
 from pytest_flux.protocol.taskmap import Taskmap, decode_taskmap
 from pytest_flux.reactor.clock import Clock
 from pytest_flux.reactor.reactor import Reactor
@@ -187,7 +187,11 @@ def _create(attributes: Attributes, options: Options, log: BrokerLog, clock: Clo
     raise_open_files()
     attributes.set("broker.starttime", f"{clock.time():.2f}")
     boot = bootstrap(
-        os.environ, config, attributes.get("hostname") or "", method=attributes.get("broker.boot-method")
+        os.environ,
+        config,
+        attributes.get("hostname") or "",
+        method=attributes.get("broker.boot-method"),
+        is_recovery=recovery.is_recovery(attributes),
     )
     cleanup.append(boot.close)
     log.write(LOG_INFO, f"boot: rank={boot.rank} size={boot.size}")
@@ -241,6 +245,10 @@ def _make(
     try:
         apply_model(attributes, config)
         if config and boot.rank == 0:
+            if recovery.is_recovery(attributes):
+                from pytest_flux.embedded.broker.modules.recovery_config import restrict_config
+
+                restrict_config(config, partial(log.write, LOG_NOTICE))
             _check_tables(config, boot.size, log, is_new=_is_new(attributes))
         create_directories(attributes, boot.rank, log, cleanup)
         publish_hosts(attributes, config)
@@ -251,7 +259,18 @@ def _make(
     except ValueError as error:
         raise StartError(str(error)) from None
     _define_phases(broker, options.arguments, has_own_scripts=modules.is_explicit)
+    if "SLURM_JOB_ID" in os.environ and not modules.is_explicit:
+        _follow_slurm(broker, cleanup)
     return broker
+
+
+def _follow_slurm(broker: Broker, cleanup: Cleanups) -> None:
+    from pytest_flux.embedded.broker.lifecycle.slurm import SlurmTimeLimit, inherits_time_limit
+
+    if inherits_time_limit(broker.attributes):
+        limit = SlurmTimeLimit(broker.reactor, broker.router, broker.log, os.environ["SLURM_JOB_ID"])
+        broker.state_machine.before_rc1 = limit.start
+        cleanup.append(limit.close)
 
 
 def _choose_scheduler(config: dict[str, Any]) -> str | None:

@@ -15,7 +15,7 @@ import os
 from collections.abc import Callable, Mapping
 
 from pytest_flux.embedded.broker import races
-from pytest_flux.embedded.broker.boot.recovery import discards_changes, is_recovery, place, restore
+from pytest_flux.embedded.broker.boot.recovery import discards_changes, is_in_place, is_recovery, place, restore
 from pytest_flux.embedded.broker.core import defaults
 from pytest_flux.embedded.broker.modules.table import Arguments, ModuleConfig, Modules
 from pytest_flux.protocol.blobref import DIGEST_SIZES
@@ -97,8 +97,8 @@ class Subsystems:
         # Whether content-sqlite wrote all blobs before it was removed. If not, it can still do so when loaded again.
         self._is_written = True
         self._lasts = False
-        # The state in the copy of a statedir, before the user could change it.
-        self._copied_state: object = None
+        # The root in the copy of a statedir, before the user could change it.
+        self._recovered_root: str | None = None
         self.fluxion: Fluxion | None = None
         if router.rank == 0 and QMANAGER in modules.builtin:
             from pytest_flux.embedded.broker.fluxion import modules as fluxion
@@ -390,13 +390,35 @@ class Subsystems:
         if self._lasts:
             # Create the database now, as flux-core does. Then even an unused statedir can be recovered.
             _ = self.content.backing
-        if exists or self._lasts:
+        if is_in_place(attributes):
+            self._open_in_place()
+        elif exists or self._lasts:
             self.kvs.namespaces()
         if self._lasts and self._start_log is not None:
             # Write the log of starts to disk. If this run crashes, the next run finds a start without an end there.
             self.kvs.checkpoint()
             if self._start_log.has_crashed():
                 self._log.write(LOG_INFO, "Flux was not shut down properly.  Data may have been lost.")
+
+    def _open_in_place(self) -> None:
+        from pytest_flux.embedded.broker.kvs.namespace import check_newest
+        from pytest_flux.embedded.broker.kvs.transaction import SYNC
+
+        problem = check_newest(self.content.checkpoints(), self.kvs.tree)
+        if problem is not None and "broker.recovery-rollback" not in self._attributes:
+            self.content.close()
+            raise FluxError(
+                errno.EINVAL,
+                f"{problem}; omit --recovery-in-place to inspect an older checkpoint in a copy, "
+                "or add --recovery-rollback to return to it permanently",
+            )
+        root = self.kvs.namespace("primary").ref
+        # Until the baseline includes the events of the restart, a periodic checkpoint would take them for a change.
+        self.kvs.checkpoint_every(0)
+        if problem is None:
+            self.kvs.baseline = root
+        else:
+            self.kvs.commit([], flags=SYNC)
 
     def _continue_time(self) -> None:
         """Set a virtual clock to the time at which the earlier instance ended."""
@@ -419,11 +441,14 @@ class Subsystems:
             self._remember_resources()
         # Create the inventory before a rank is marked lost. Otherwise the inventory would not know this rank.
         self._groups.before_loss = self._remember_resources
+        if self._kvs is not None and self._kvs.baseline is not None and self._settled_root() != self._kvs.baseline:
+            # An rc1 script has changed the statedir.
+            self._kvs.baseline = None
         if self._kvs is not None and "job-manager" in self.modules and self._has_jobs(self._kvs):
             self._router.rpc("job-manager.getinfo", None, lambda _: None)
-        if self._kvs is not None and discards_changes(self._attributes):
+        if self._kvs is not None and (discards_changes(self._attributes) or is_in_place(self._attributes)):
             # By then, the job manager has written the events of its restart.
-            self._reactor.call_later(0, self._note_copied_state)
+            self._reactor.call_later(0, self._note_recovered_root)
         # Only rank 0 sends heartbeats. The other ranks check for missing ones, for the first time after five minutes.
         # Most instances have ended by then, so the other ranks create the service only if it is configured.
         if self.modules.is_implicit("heartbeat") and (self._router.rank == 0 or "heartbeat" in self._config):
@@ -434,15 +459,18 @@ class Subsystems:
             else:
                 self._reactor.call_later(FIRST_BEAT, self._beat)
 
-    def _note_copied_state(self) -> None:
-        self._copied_state = self._lasting_state()
+    def _note_recovered_root(self) -> None:
+        if discards_changes(self._attributes):
+            self._recovered_root = self._settled_root()
+        elif self.kvs.baseline is not None:
+            self.kvs.baseline = self._settled_root()
+        self.kvs.configure(self._config)
 
-    def _lasting_state(self) -> object:
-        """A value that changes with the state that a restart restores; None if that is too damaged to read."""
+    def _settled_root(self) -> str | None:
+        """The root of the KVS after all pending changes; None if it is too damaged to read."""
         try:
-            queues = self.manager.queues.save() if "job-manager" in self.modules else None
             self.kvs.settle()
-            return self.kvs.namespace("primary").ref, queues
+            return self.kvs.namespace("primary").ref
         except FluxError:
             return None
 
@@ -491,9 +519,9 @@ class Subsystems:
     def settle(self, done: Callable[[], None]) -> None:
         """End the running jobs, because the instance is about to end. Then call ``done``."""
         self._groups.before_loss = None
-        if self._lasts and self._manager is not None and self._manager.is_recovery:
-            self._manager.save()
-        elif self._copied_state is not None and self._lasting_state() != self._copied_state:
+        if self._manager is not None and self._manager.is_recovery:
+            self._manager.save_changes()
+        if self._recovered_root is not None and self._settled_root() != self._recovered_root:
             text = f"recovery: changes were made in a copy of {self._attributes.get('statedir')}, and are discarded"
             self._log.write(LOG_ERR, f"{text}; to keep them, add --recovery-in-place")
         if self._manager is None or self._manager.is_recovery or self.modules.is_explicit:

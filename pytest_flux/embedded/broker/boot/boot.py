@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 
 from pytest_flux.embedded.broker.boot.bizcard import Bizcard, machine_identity, require_one_machine
 from pytest_flux.embedded.broker.boot.methods import (
@@ -216,6 +217,7 @@ def bootstrap(
     *,
     method: str | None = None,
     trace: Trace | None = None,
+    is_recovery: bool = False,
 ) -> Boot:
     """Start the conversation with the launcher by ``method``, or if that is None, by the first available method.
 
@@ -224,10 +226,10 @@ def bootstrap(
     """
     if trace is None:
         trace = _print if "FLUX_PMI_DEBUG" in environ else _ignore
-    if method is not None:
-        store = open_store(method, environ, config, hostname)
-    else:
-        store = _choose(environ, config, hostname, trace)
+    open_method = partial(open_store, environ=environ, config=config, hostname=hostname, is_recovery=is_recovery)
+    store = _choose(environ, open_method, trace) if method is None else open_method(method)
+    if is_recovery and store.method == "config" and environ.get("PMI_RANK", "0") != "0":
+        raise BootError("recovery with a [bootstrap] table starts only rank 0: use one broker (--test-size=1)")
     try:
         return Boot(store, trace)
     except BaseException:
@@ -258,12 +260,12 @@ def mapping(boot: Boot) -> str | None:
     return None
 
 
-def _choose(environ: Mapping[str, str], config: dict[str, Any], hostname: str, trace: Trace) -> Store:
+def _choose(environ: Mapping[str, str], open_method: Callable[[str], Store], trace: Trace) -> Store:
     failure = BootError("FLUX_PMI_CLIENT_METHODS names no method")
     for method in environ.get("FLUX_PMI_CLIENT_METHODS", DEFAULT_METHODS).split():
         trace(f"bootstrap: flux-pmi-client: trying '{method}'")
         try:
-            store = open_store(method, environ, config, hostname)
+            store = open_method(method)
         except BootError as error:
             known = method in DEFAULT_METHODS.split()
             trace(f"bootstrap: {method if known else 'flux-pmi-client'}: {error}")

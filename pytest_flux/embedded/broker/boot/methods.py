@@ -106,12 +106,13 @@ class _ConfigStore(_LocalStore):
 
     method = name = "config"
 
-    def __init__(self, config: dict[str, Any], hostname: str) -> None:
+    def __init__(self, config: dict[str, Any], hostname: str, *, is_recovery: bool) -> None:
         if "bootstrap" not in config:
             raise BootError("bootstrap configuration not found")
         super().__init__()
         self._config = config
         self._hostname = hostname
+        self._is_recovery = is_recovery
 
     def initialize(self) -> None:
         from pytest_flux.embedded.broker.boot.table import bootstrap_hosts
@@ -119,22 +120,25 @@ class _ConfigStore(_LocalStore):
 
         # If the table ``[bootstrap]`` is wrong, report the mistake instead of trying the next method.
         try:
-            table = bootstrap_hosts(self._config, self._hostname)
+            table = bootstrap_hosts(self._config, self._hostname, is_recovery=self._is_recovery)
         except ConfigError as error:
             raise BootError(str(error)) from None
         if table is None:
             return
         self.rank, self.size, self.hosts = table.rank, table.size, table.hosts
         for rank, host in enumerate(self.hosts):
-            uris = (host["connect"],) if "connect" in host else ()
+            # Recovery connects no brokers, so it does not matter where the others would run.
+            uris = (host["connect"],) if "connect" in host and not self._is_recovery else ()
             self.put(str(rank), Bizcard(host["host"], uris).encode())
 
 
-def open_store(method: str, environ: Mapping[str, str], config: dict[str, Any], hostname: str) -> Store:
+def open_store(
+    method: str, environ: Mapping[str, str], config: dict[str, Any], hostname: str, *, is_recovery: bool = False
+) -> Store:
     """Create the store for ``method``, but do not initialize it. BootError if the method is not available."""
     name = method.partition(":")[0]
     if name == "config":
-        return _ConfigStore(config, hostname)
+        return _ConfigStore(config, hostname, is_recovery=is_recovery)
     if name == "simple":
         return PmiClient(environ)
     if name == "single":

@@ -3,6 +3,10 @@
 In recovery mode, the instance copies the statedir into its rundir, and uses the copy. So an inspection neither
 changes the original nor needs write permission for it. With `broker.recovery-in-place`, it uses the original, as
 flux-core does.
+
+Even a session that only reads makes the job manager post the events of a restart. In place, such writes are
+*tentative*: they stay in an open SQLite transaction, which is committed with the user's first change, and otherwise
+rolled back. `broker.recovery-rollback` allows starting from an older checkpoint in place, which counts as a change.
 """
 
 from __future__ import annotations
@@ -31,6 +35,11 @@ def is_recovery(attributes: Attributes) -> bool:
 
 def _uses_copy(attributes: Attributes) -> bool:
     return is_recovery(attributes) and "broker.recovery-in-place" not in attributes
+
+
+def is_in_place(attributes: Attributes) -> bool:
+    """Whether the instance recovers the statedir itself, not a copy."""
+    return is_recovery(attributes) and not _uses_copy(attributes)
 
 
 def discards_changes(attributes: Attributes) -> bool:

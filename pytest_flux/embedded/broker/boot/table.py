@@ -42,20 +42,22 @@ class Bootstrap(NamedTuple):
         return len(self.hosts)
 
 
-def bootstrap_hosts(config: Config, hostname: str) -> Bootstrap | None:
+def bootstrap_hosts(config: Config, hostname: str, *, is_recovery: bool = False) -> Bootstrap | None:
     """The ``[bootstrap]`` table for the broker on ``hostname``; None if there is no such table.
 
     A table without hosts describes an instance with only this broker. Raises ConfigError, whose text names the table.
+
+    With ``is_recovery``, the broker is rank 0 on any host: another rank would try to contact its parent.
     """
     if "bootstrap" not in config:
         return None
     try:
-        return _parse_bootstrap(config["bootstrap"], hostname)
+        return _parse_bootstrap(config["bootstrap"], hostname, is_recovery=is_recovery)
     except (ConfigError, ProtocolError) as error:
         raise ConfigError(f"Config file error [bootstrap]: {error}") from None
 
 
-def _parse_bootstrap(table: Config, hostname: str) -> Bootstrap:
+def _parse_bootstrap(table: Config, hostname: str, *, is_recovery: bool) -> Bootstrap:
     unpack(
         table,
         {
@@ -82,6 +84,8 @@ def _parse_bootstrap(table: Config, hostname: str) -> Bootstrap:
             _complete_host(found, hosts, table, port)
     if not entries:
         hosts[hostname] = {"host": hostname}
+    if is_recovery:
+        return Bootstrap(0, tuple(hosts.values()))
     if hostname not in hosts:
         raise ConfigError(f"{hostname} not found in hosts")
     if len(hosts) > 1 and "curve_cert" not in table:

@@ -105,6 +105,7 @@ _REGISTERED = {
     "clock.start": IMMUTABLE,
     # See boot/recovery.py.
     "broker.recovery-in-place": 0,
+    "broker.recovery-rollback": 0,
     # See guests/role.py.
     "guests.mode": IMMUTABLE,
 }

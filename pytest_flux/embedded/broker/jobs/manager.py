@@ -111,6 +111,7 @@ class JobManager:
         self._make_banks = make_banks
         self.banks: BankRules | None = None
         self._restart()
+        self._restored_queues = self.queues.save()
         if self.perilog is not None:
             self.perilog.recover(table.active.values())
 
@@ -279,6 +280,11 @@ class JobManager:
         state = {"version": _CHECKPOINT_VERSION, "max_jobid": self.table.max_jobid, "queue": self.queues.save()}
         self.batch.put(_CHECKPOINT, encode_value(state))
 
+    def save_changes(self) -> None:
+        """Write the checkpoint; in recovery mode, only if the user has changed a queue."""
+        if not self.is_recovery or self.queues.save() != self._restored_queues:
+            self.save()
+
     def _load(self) -> None:
         checkpoint = self._store.lookup(_CHECKPOINT)
         if checkpoint is None:
@@ -297,7 +303,7 @@ class JobManager:
         self.start.stop()
         self.alloc.go_offline()
         self.alloc.module.close()
-        self.save()
+        self.save_changes()
         self.batch.close()
 
     def settle(self, done: Callable[[], None]) -> None:

@@ -7,7 +7,7 @@ import os
 from collections import OrderedDict
 
 from pytest_flux import pedantic
-from pytest_flux.embedded.broker.boot.recovery import is_recovery, place
+from pytest_flux.embedded.broker.boot.recovery import is_in_place, is_recovery, place
 from pytest_flux.protocol.blobref import DIGEST_SIZES, hasher
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.stdlog import LOG_CRIT
@@ -87,7 +87,8 @@ class ContentStore:
     SQLite and LZ4 are imported, and the file is created, only when a blob must be written, or when a requested blob
     is not in memory. Short-lived instances never need them. ``volatile`` says that the statedir is removed with the
     broker. ``failure`` is the reason why the last attempt to write blobs failed, for example a full disk; the blobs
-    then stay in memory. Blobs of more than ``blob_max`` bytes are not read from disk.
+    then stay in memory. Blobs of more than ``blob_max`` bytes are not read from disk. For ``tentative``, see
+    SqliteBacking.
     """
 
     def __init__(
@@ -99,6 +100,7 @@ class ContentStore:
         volatile: bool,
         complain: Callable[[str], None],
         blob_max: int = _MAX_BLOB,
+        tentative: bool = False,
     ) -> None:
         self.hash_name = hash_name
         self.digest_size = DIGEST_SIZES[hash_name]
@@ -115,6 +117,7 @@ class ContentStore:
         self._reactor = reactor
         self._complain = complain
         self._blob_max = blob_max
+        self._opens_tentatively = tentative
         self._backing: SqliteBacking | None = None
         self._timer: Timer | None = None
         self._closed = False
@@ -182,6 +185,7 @@ class ContentStore:
         """
         is_written = True
         try:
+            self.confirm()
             self.flush()
         except FluxError:
             # flush() has logged the error and kept the blobs.
@@ -210,9 +214,19 @@ class ContentStore:
             if self._closed and not self.dirty:
                 raise FluxError(errno.ENOSYS, "the content store is closed")
             self._backing = SqliteBacking(
-                self.path, volatile=self.volatile, blob_max=self._blob_max, options=self._options
+                self.path,
+                volatile=self.volatile,
+                blob_max=self._blob_max,
+                options=self._options,
+                tentative=self._opens_tentatively,
             )
+            self._opens_tentatively = False
         return self._backing
+
+    def confirm(self) -> None:
+        """Make tentative writes permanent, and all later ones. Raises FluxError."""
+        if self._backing is not None:
+            self._backing.confirm()
 
     @property
     def has_file(self) -> bool:
@@ -445,5 +459,6 @@ def open_store(reactor: Reactor, attributes: Attributes, log: BrokerLog) -> Cont
         volatile=volatile,
         # In recovery mode, the state may come from an untrusted source: limit the size of its blobs.
         blob_max=_SEEN_MAX if is_recovery(attributes) else _MAX_BLOB,
+        tentative=is_in_place(attributes),
         complain=lambda text: log.write(LOG_CRIT, text, "content"),
     )

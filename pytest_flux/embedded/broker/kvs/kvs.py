@@ -142,6 +142,8 @@ class Kvs:
 
     ``before_reading`` is called before each read, because the job manager may have held back changes until then.
 
+    ``baseline`` is a root that needs no checkpoint: in recovery in place, the state before the user's first change.
+
     Errors are FluxError: ENOENT, EISDIR, ENOTDIR, ENOTSUP and so on, as in flux-core.
     """
 
@@ -158,6 +160,7 @@ class Kvs:
         self.owner = os.getuid() if owner is None else owner
         self.credentials = Credentials(self.owner, ROLE_OWNER)
         self.counts = Statistics()
+        self.baseline: str | None = None
         self.before_reading: Callable[[], None] = lambda: None
         self._reactor = reactor
         self._publish = publish
@@ -514,6 +517,9 @@ class Kvs:
         return found
 
     def _put_checkpoint(self, ref: str, sequence: int) -> None:
+        if ref == self.baseline:
+            return
+        self.baseline = None
         self.content.put_checkpoint(encode_checkpoint(ref, sequence, self._reactor.clock.time()))
         self._checkpointed = ref, sequence
 
@@ -529,6 +535,9 @@ class Kvs:
             return
         try:
             primary = self._all()[PRIMARY]
+            if primary.ref == self.baseline:
+                return
+            self.baseline = None
             value = encode_checkpoint(primary.ref, primary.sequence, self._reactor.clock.time())
             self.content.renew_checkpoint(value)
         except FluxError:

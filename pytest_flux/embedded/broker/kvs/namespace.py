@@ -95,6 +95,15 @@ def choose_checkpoint(found: list[Any], tree: Tree, complain: Callable[[str], No
     return None
 
 
+def check_newest(found: list[Any], tree: Tree) -> str | None:
+    """The reason why the newest checkpoint cannot be read; None if it can, or if there is none."""
+    try:
+        choose_checkpoint(found[:1], tree, lambda _: None)
+    except FluxError as error:
+        return error.text
+    return None
+
+
 def _decode(value: Any) -> tuple[str, int]:  # noqa: ANN401 - JSON
     try:
         ref, sequence, version = value["rootref"], value.get("sequence", 0), value["version"]

@@ -269,6 +269,7 @@ class StateMachine:
         self.since = self._clock.monotonic()
         self.exit_code = 0
         self.greeting = ""
+        self.before_rc1: Callable[[Callable[[], None]], None] = lambda proceed: proceed()
         self.is_online = False
         self._events: deque[str] = deque()
         self._parent_state: str | None = None
@@ -376,7 +377,7 @@ class StateMachine:
         if self._attributes.get("parent-uri"):
             races.delay(races.steps.SERVICES, 0, self._run_rc1)
         else:
-            self._run_rc1()
+            self.before_rc1(self._run_rc1)
 
     def _run_rc1(self) -> None:
         if self.state == "init" and not self._runat.start("rc1", self._rc1_done):

@@ -278,17 +278,34 @@ class Inventory:
         if self._config.resources is not None:
             if self._config.fake and not self._is_recovery:
                 self.online = set(self._config.resources)
-            return self._config.resources, self._config.method
+            return self._in_bootstrap_order(self._config.resources), self._config.method
         inherited = self._inherited()
         if inherited is not None and not self._config.rediscover:
             return inherited, "job-info"
         try:
-            return ResourceSet.decode(self._kvs.lookup_json(KEY)), "kvs"
+            return self._saved(), "kvs"
         except (FluxError, ProtocolError, ValueError):
             discovered = self._discover()
         if inherited is not None:
             discovered.starttime, discovered.expiration = inherited.starttime, inherited.expiration
         return discovered, "dynamic-discovery"
+
+    def _saved(self) -> ResourceSet:
+        resources = ResourceSet.decode(self._kvs.lookup_json(KEY))
+        if not self._is_strict and not self._is_recovery and self._enclosing is None:
+            # This is a restart. The time limit was that of the job in which the earlier run took place.
+            resources.expiration = 0.0
+        return resources
+
+    def _in_bootstrap_order(self, resources: ResourceSet) -> ResourceSet:
+        """Give each node the rank that its host has in ``[bootstrap]``, as flux-core does."""
+        if self._attributes.get("broker.boot-method") != "config":
+            return resources
+        hosts = decode_hostlist(self._attributes.get("hostlist") or "")
+        if hosts == resources.hosts or sorted(hosts) != sorted(resources.hosts):
+            return resources
+        rank_of = {host: rank for rank, host in enumerate(hosts)}
+        return resources.renumbered({rank: rank_of[node.hostname] for rank, node in resources.nodes.items()})
 
     def _inherited(self) -> ResourceSet | None:
         """The resources from the enclosing instance, with ranks and cores renumbered from 0.

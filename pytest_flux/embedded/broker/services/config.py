@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 from collections.abc import Callable
 
+from pytest_flux.embedded.broker.boot.recovery import is_recovery
 from pytest_flux.embedded.broker.core.service import ALL, LATER, Answer, Later, Request, Service, method
 from pytest_flux.pedantic.ignored import check_config
 from pytest_flux.protocol.errors import FluxError
@@ -118,7 +119,11 @@ class ConfigService(Service):
         with the error if the configuration is refused.
         """
         from pytest_flux.embedded.broker.modules.config_check import TableError, check_tables
+        from pytest_flux.embedded.broker.modules.recovery_config import restrict_config
         from pytest_flux.embedded.broker.modules.table import BUILTINS
+
+        if is_recovery(self._attributes):
+            restrict_config(config, lambda text: self.log(LOG_DEBUG, text))
 
         def asked(error: FluxError | None) -> None:
             if error is None:

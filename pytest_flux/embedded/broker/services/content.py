@@ -73,6 +73,7 @@ class ContentService(Service):
     @method("store")
     def store(self, request: Request) -> bytes:
         """Blob → digest, as bytes."""
+        self._store.confirm()
         return self._store.store(request.message.payload or b"")
 
     @method("flush")
@@ -202,6 +203,7 @@ class ContentBackingService(Service):
         """Blob → digest. The blob is written immediately."""
         blob = request.message.payload or b""
         digest = self._store.hash(blob)
+        self._store.confirm()
         self._store.backing.store([(digest, blob)])
         return digest
 
