@@ -228,9 +228,11 @@ class Driver(Follower):
             self.programs.may_exist = False
         return pids
 
-    def look(self, goal: int = 0, *, is_event: bool = False, is_deadline: bool = False) -> tuple[float, list[Hold]]:
+    def look(
+        self, goal: int = 0, *, is_event: bool = False, is_deadline: bool = False, wakes: bool = False
+    ) -> tuple[float, list[Hold]]:
         """As ``Link.look``, but to our time if that is later. ``is_event``: something happens at the goal."""
-        due, holds = self.link.look(max(goal, self.now), self.list_programs, is_deadline=is_deadline)
+        due, holds = self.link.look(max(goal, self.now), self.list_programs, is_deadline=is_deadline, wakes=wakes)
         self.set_time(self.link.reached)
         if is_event:
             self._stretcher.note_event(self.now)

@@ -51,11 +51,12 @@ class Link:
         self._watch: ProcessWatch | None = None
 
     def look(
-        self, goal: int, list_programs: Callable[[], list[int]], *, is_deadline: bool
+        self, goal: int, list_programs: Callable[[], list[int]], *, is_deadline: bool, wakes: bool = False
     ) -> tuple[float, list[Hold]]:
         """Move the instance to ``goal``. Return its next timer, and the holds of its processes and the programs.
 
         ``is_deadline`` means that a thread wakes at the goal. The instance stops early if a fault happens on the way.
+        With ``wakes``, the next process that is due takes its turn first.
         """
         # This comes first: a member that blocks later may have started a program that the lists lack.
         blocked = {} if self.members is None else self.members.find_blocked()
@@ -67,6 +68,7 @@ class Link:
             {
                 **request,
                 **blocked,
+                "wake": wakes,
                 "programs": programs,
                 "members": joined,
                 "passive": self.programs.passive(self._holds),

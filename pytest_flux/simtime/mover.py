@@ -5,7 +5,8 @@ real time, yet everything that the instance does during it must have happened.
 
 The mover collects the holds of threads and processes, asks ``arbiter.py`` how far time moves, and wakes the waiters
 that are due. The instance's events come first. Then the test's threads wake one at a time, in the order in which they
-were started, so that their order does not depend on the OS. Processes in ``sleep`` follow, and members come last.
+were started, so that their order does not depend on the OS. Processes that sleep on the instance follow
+(``embedded/broker/clock/turns.py``), and members come last. Nothing must hold time before each of these steps.
 """
 
 from __future__ import annotations
@@ -194,7 +195,7 @@ class Mover:
                 return self._jump(int(goal), due, requests, progress, has_running=has_running)
             return LONGEST_PAUSE
         if how == RUN:
-            self._run_to(int(goal))
+            self._run_to(int(goal), due)
         self._slow_time.note_hold(due, min(deadline, step.horizon), step.horizon)
         if how == RUN and goal >= min(due, deadline):
             return SHORTEST_PAUSE
@@ -277,19 +278,22 @@ class Mover:
     def _wake_next(self, due: float, requests: int, progress: object, *, has_running: bool) -> float:
         driver = self.driver
         has_news = self._has_news(progress)
+        if not has_news and due <= driver.now < driver.next_deadline():
+            driver.look(is_event=True, wakes=True)
+            return 0.0
         if self._members is None or (not has_news and driver.next_deadline() <= driver.now):
             reach = driver.now + self._step.reach
             driver.allow_local_jumps(min(due, self._next_of_members(), self._step.horizon, reach), requests)
             if not has_news and not driver.wake_due(most=1):
                 return 0.0
             return SHORTEST_PAUSE if has_running else LONGEST_PAUSE
-        if has_news or due <= driver.now:
+        if has_news:
             return 0.0
         is_woken = self._members.wake_first(driver.now, min(due, driver.next_deadline(), self._step.horizon))
         self._last_look = (driver.now, *self._last_look[1:])
         return SHORTEST_PAUSE if is_woken else 0.0
 
-    def _run_to(self, goal: int) -> None:
+    def _run_to(self, goal: int, due: float) -> None:
         """Let time pass at real speed. Expired waits end in no particular order."""
         driver = self.driver
         driver.end_local_jumps()
@@ -297,7 +301,9 @@ class Mover:
             if goal > driver.now:
                 self._prepare_move(goal)
                 driver.link.own_holds += [each for each in self.arbiter.holds if each.pid == os.getpid()]
-                driver.look(goal, is_event=True)
+                due, _ = driver.look(goal, is_event=True)
+            while due <= driver.now:
+                due, _ = driver.look(is_event=True, wakes=True)
             driver.wake_due(most=None)
             if self._members is not None:
                 self._members.wake_all(driver.now)

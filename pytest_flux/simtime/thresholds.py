@@ -39,6 +39,12 @@ EARLIER_THREADS_POLL = 0.1
 NOTICEABLE_JUMP = 0.5
 """Virtual time must gain this much on real time between two such checks to be reported."""
 
+TURN_BESIDE_KILL = 2.0
+"""Processes that are due wait this long for a job that is being killed. It is less than Flux's delay of SIGKILL."""
+
+INSTANT_TASK_DELAY = 5.0
+"""A stand-in without a duration waits at most this long for its turn, as beside a test that never pauses."""
+
 # These are not durations, but multiples of the timeout that the user sets.
 SHARE_OF_THREADS = 0.25
 """The test's threads may delay a call that moves time by this much, so that it returns beside endless polls."""

@@ -59,14 +59,22 @@ def start_alarm(seconds: float, *, or_real: bool, watch: bool = False) -> socket
 
     With ``watch``, the clock waits for the descendants of this process as if they were those of a job.
     """
-    return _send(alarm_request(seconds, os.getpid(), or_real=or_real, watch=watch))
+    return _send(alarm_request(seconds, os.getpid(), os.environ, or_real=or_real, watch=watch))
 
 
-def alarm_request(seconds: float, pid: int, *, or_real: bool, watch: bool = False, works: bool = False) -> bytes:
-    """Return the message with which the process ``pid`` begins to sleep. See ``Sleepers.add`` for the flags."""
+def alarm_request(
+    seconds: float, pid: int, environ: Mapping[str, str], *, or_real: bool, watch: bool = False, works: bool = False
+) -> bytes:
+    """Return the message with which the process ``pid`` begins to sleep. See ``listener.py`` for the flags."""
     length = "null" if seconds >= _FOREVER else repr(float(seconds))
     flags = f'"or_real": {or_real}, "watch": {watch}, "works": {works}'.lower()
-    return f'{{"sleep": {length}, "pid": {pid}, {flags}}}\n'.encode()
+    job, task = _quote(following.job_path(environ).replace("ƒ", "f")), _quote(environ.get("FLUX_TASK_RANK", ""))
+    return f'{{"sleep": {length}, "pid": {pid}, {flags}, "job": {job}, "task": {task}}}\n'.encode()
+
+
+def _quote(ids: str) -> str:
+    """Write ids as a JSON string. Importing ``json`` would slow down each ``sleep``."""
+    return '"' + "".join(each for each in ids if each.isalnum() or each == "/") + '"'
 
 
 def read_clock(timeout: float = 30.0) -> int | None:

@@ -48,7 +48,7 @@ def main(address: str, argv: list[str], environ: _Environ | None = None) -> int:
         environ = _initial_environ()
     try:
         clock, alarm, seconds, status, stdout, stderr, files = _ask(address, argv, environ)
-        if seconds:
+        if seconds or clock:
             _sleep(clock, alarm, seconds)
         for path, data in files.items():
             _write(path, data)

@@ -27,9 +27,11 @@ from pytest_flux.instance.programs.outcome import Behaviour, Outcome, Plan
 from pytest_flux.instance.programs.server import Request, Server
 from pytest_flux.instance.programs.stdin import Input
 from pytest_flux.instance.programs.waits import sharing_waits
+from pytest_flux.simtime.job_pipes import is_shell
 from pytest_flux.simtime.thresholds import LONGEST_KILL
 from pytest_flux.system import clock_socket, stand_in
 from pytest_flux.system.directories import make_socket_directory
+from pytest_flux.system.process_table import parent_of
 from pytest_flux.system.unpatched import _thread, os, shutil, tempfile, time
 
 if TYPE_CHECKING:
@@ -191,8 +193,10 @@ class Program(Hinting):
         finally:
             stdin.release(is_recorded=is_recorded)
             self._lifecycle.close_connection()
-        alarm = clock_socket.alarm_request(outcome.takes, request.pid, or_real=or_real, works=True)
-        return (self._clock, alarm, *outcome[:-1], dict(outcome.writes))
+        alarm = clock_socket.alarm_request(outcome.takes, request.pid, request.env, or_real=or_real, works=True)
+        # A task that takes no time is due now, and waits for its turn. Otherwise it would race with the first poll.
+        clock = self._clock if self._clock and (outcome.takes or is_shell(parent_of(request.pid))) else ""
+        return (clock, alarm, *outcome[:-1], dict(outcome.writes))
 
     def _join_launch(self, request: Request) -> tuple[Launch, int]:
         with self._lock:

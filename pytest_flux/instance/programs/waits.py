@@ -30,7 +30,7 @@ def sharing_waits(request: Request, clock: str) -> Iterator[None]:
     with closing(socket(AF_UNIX, SOCK_STREAM)) as connection:
         connection.connect_ex(clock)
         acting_for.wait = partial(_wait_as_process, request, clock)
-        acting_for.sleep = partial(_sleep_as_process, request.pid, clock)
+        acting_for.sleep = partial(_sleep_as_process, request, clock)
         acting_for.hold = partial(_set_hold, connection, request.pid)
         try:
             acting_for.hold(True)
@@ -50,7 +50,9 @@ def _wait_as_process(
 ) -> list[tuple[int, int]]:
     if waiting.real_time.depth:
         return poll.poll(timeout)
-    details = marshal.dumps((clock, clock_socket.alarm_request(float("inf"), request.pid, or_real=False)))
+    details = marshal.dumps(
+        (clock, clock_socket.alarm_request(float("inf"), request.pid, request.env, or_real=False))
+    )
     # The process may have been killed.
     with suppress(OSError):
         send_descriptors(request.connection, stand_in.WAIT, list(descriptors))
@@ -62,8 +64,8 @@ def _wait_as_process(
             request.connection.sendall(stand_in.RESUME)
 
 
-def _sleep_as_process(pid: int, clock: str, seconds: float) -> None:
+def _sleep_as_process(request: Request, clock: str, seconds: float) -> None:
     with closing(socket(AF_UNIX, SOCK_STREAM)) as connection, suppress(OSError):
         connection.connect(clock)
-        connection.sendall(clock_socket.alarm_request(seconds, pid, or_real=False))
+        connection.sendall(clock_socket.alarm_request(seconds, request.pid, request.env, or_real=False))
         connection.recv(4096)

@@ -22,11 +22,12 @@ from pytest_flux.embedded.broker.clock.sleepers import Sleepers
 from pytest_flux.embedded.broker.clock.start import MODES
 from pytest_flux.embedded.broker.clock.table import HoldTable, Look
 from pytest_flux.embedded.broker.clock.timekeeper import Report, Timekeeper, Workload, earliest, merge
+from pytest_flux.embedded.broker.clock.turns import Turn
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.reactor.virtual_clock import MICROSECONDS, VirtualClock
 from pytest_flux.simtime import reports, thresholds
 from pytest_flux.simtime.activity import ProcessWatch
-from pytest_flux.simtime.arbiter import JUMP, Arbiter, Force, over_all, over_none
+from pytest_flux.simtime.arbiter import JUMP, RUN, Arbiter, Force, over_all, over_none
 from pytest_flux.simtime.descriptions import describe, explain
 from pytest_flux.simtime.file_ages import FileAges
 from pytest_flux.simtime.holds import CHANGED, FIRM, UNASKED, WAITING, Hold
@@ -126,7 +127,9 @@ class LeadingTimekeeper(Timekeeper):
         self._listener: ClockListener | None = None
         self._sleepers = Sleepers(reactor, self._is_stuck, self._note_waking)
         self._table = HoldTable(reactor, self._sleepers, self._look_again)
-        self._delays_sleepers = False
+        self._turn_arbiter = Arbiter()
+        # Whether the last look has found holds, and whether time has last moved in spite of them.
+        self._has_holds = self._has_passed_holds = False
         # In surveys, nested instances are children with negative numbers.
         self._nested: dict[int, NestedInstance] = {}
         self._events_of_exited = 0
@@ -151,9 +154,13 @@ class LeadingTimekeeper(Timekeeper):
         self._file_ages.close()
 
     def _serve(self, channel: Channel, request: dict[str, Any]) -> None:
-        if "sleep" in request:
-            flags = {name: bool(request.get(name)) for name in ("or_real", "watch", "works")}
-            self._sleepers.add(channel, int(request["pid"]), request["sleep"], **flags)
+        if request.get("sleep") == 0 and not self._drivers:
+            # Only a driver can tell when the test has settled, so there is no turn to wait for.
+            channel.send(True)
+        elif "sleep" in request:
+            job, task = str(request.get("job", "")), str(request.get("task", ""))
+            turn = Turn(int(request["pid"]), job, task, bool(request.get("watch")), bool(request.get("works")))
+            self._sleepers.add(channel, turn, request["sleep"], or_real=bool(request.get("or_real")))
         elif "calling" in request:
             self._table.add_caller(channel, request)
         elif "alarm" in request:
@@ -266,7 +273,8 @@ class LeadingTimekeeper(Timekeeper):
         if advance.look is not None and advance.look.driver:
             self._drivers_look = advance.look._replace(blocked=None)
         self._advances.append(advance)
-        self._delays_sleepers = False
+        if advance.look is not None and advance.look.wakes:
+            self._sleepers.due.wake_next()
         has_programs = advance.look is not None and bool(advance.look.programs or advance.look.members)
         # A client jumps just after a look has found all processes idle. The survey after the jump is enough then.
         is_jump = advance.look is not None and self._was_resting and (advance.goal or 0) > self.clock.state[0]
@@ -346,7 +354,6 @@ class LeadingTimekeeper(Timekeeper):
         if request in self._drivers:
             self._drivers.remove(request)
             self._drivers_look = Look()
-            self._delays_sleepers = False
         if self._is_busy:
             self._look_again()
         self._reactor.stir()
@@ -451,13 +458,13 @@ class LeadingTimekeeper(Timekeeper):
     # -- moving time
 
     def _at_rest(self) -> None:
-        if self._sleepers.are_due and self.clock.is_running:
-            self._sleepers.wake_due()
-        must_wake = self._sleepers.are_due and not self._delays_sleepers
+        if self._is_turn_overdue() or self.clock.is_running:
+            self._sleepers.due.wake_all()
+        must_wake = bool(self._sleepers.due) and not self._driver_gives_turns()
         is_asked = bool(self._advances or self._inspections)
         if not self._is_on or not (is_asked or self._calls or self._requests or self._is_auto or must_wake):
             return
-        if self._is_auto and not is_asked and self._workload.busy() and not self._is_worth_a_look():
+        if self._is_auto and not (is_asked or must_wake) and self._workload.busy() and not self._is_worth_a_look():
             if not self._stops:
                 self._let_run()
             self._make_calls()
@@ -474,13 +481,50 @@ class LeadingTimekeeper(Timekeeper):
             return
         elif must_wake:
             # All brokers know the time by now, so none of them records what the processes do with an earlier time.
-            self._sleepers.wake_due()
-            self._look_again()
-            self._reactor.stir()
+            self._give_turn()
         elif self._advances:
             self._fulfil(self._advances[0])
         else:
             self._move_by_itself()
+
+    def _driver_gives_turns(self) -> bool:
+        """Whether the processes that are due wait for the driver, which also sees the test's threads."""
+        if not self._drivers or not self._advances:
+            return bool(self._drivers)
+        look, goal = self._advances[0].look, self._advances[0].goal
+        return look is not None and bool(look.driver) and (goal or 0) <= self.clock.state[0]
+
+    def _is_turn_overdue(self) -> bool:
+        """A job that is being killed holds time until it exits, which may need the end of its sleep."""
+        is_blocked = self._sleepers.due and self._workload.unsettled()
+        cause = [self._workload.job_events()] if is_blocked else []
+        return self._table.has_lapsed("turn", cause, thresholds.TURN_BESIDE_KILL)
+
+    def _give_turn(self) -> None:
+        """Wake the next process that is due, once everything before it has settled."""
+        if self._has_passed_holds:
+            # The holds have had their grace period, so waiting for them again would be in vain.
+            how = RUN
+        elif self._workload.unsettled() or self._next_look is not None:
+            return
+        else:
+            now = self.clock.state[0]
+            how, _ = self._turn_arbiter.move(self._look(self._own_look()), now, now, math.inf)
+        if how == JUMP:
+            self._sleepers.due.wake_next()
+        elif how == RUN:
+            self._sleepers.due.wake_all()
+        else:
+            self._next_look = self._reactor.call_later(self._turn_arbiter.pause, self._look_again)
+            return
+        self._turn_arbiter.reset()
+        self._look_again()
+        self._reactor.stir()
+
+    def _own_look(self) -> Look:
+        # The driver applies the rule to its programs and members before it asks us to advance.
+        driver = self._drivers_look
+        return Look(passive=[*driver.passive, *driver.members], driver=driver.driver)
 
     def _holds_of_auto(self) -> list[Hold]:
         """The mode ``auto`` cannot see the test, so it guesses what the test is waiting for."""
@@ -535,7 +579,8 @@ class LeadingTimekeeper(Timekeeper):
         if moment > now:
             if self._stop_for_guards():
                 return
-            self._has_news = False
+            self._has_news, self._has_passed_holds = False, self._has_holds
+            self._turn_arbiter.reset()
             self.outliving.note_jump()
             self._table.report_real_timers(self._drivers_look, moment - now)
             is_look = bool(self._advances) and self._advances[0].look is not None
@@ -565,7 +610,6 @@ class LeadingTimekeeper(Timekeeper):
         if now < goal and (holds := self.outliving.holds()):
             self._take_advance().error(errno.EDEADLK, f"the clock cannot move because {explain(holds)}")
         elif due is not None and due <= max(goal, now):
-            self._delays_sleepers = due == goal and advance.look is not None and advance.look.is_first
             self._step(due)
         elif now < goal:
             self._step(goal)
@@ -574,7 +618,7 @@ class LeadingTimekeeper(Timekeeper):
             processes = (
                 {} if advance.look is None or advance.look.skips_processes else self._describe_processes(advance.look)
             )
-            due = now if self._sleepers.are_due else self._next()
+            due = now if self._sleepers.due else self._next()
             if advance.look is not None and due != now and self._due_guards():
                 # The client must not jump over the guard, but a look also happens while its threads still run. So
                 # stop only when it asks to move on.
@@ -585,10 +629,9 @@ class LeadingTimekeeper(Timekeeper):
     def _may_advance(self, advance: Advance) -> bool:
         if self._next_look is not None:
             return False
-        # The driver applies the rule to its programs and members before it asks us to advance.
-        driver, now, graced = self._drivers_look, self.clock.state[0], self._arbiter.graced
+        now, graced = self.clock.state[0], self._arbiter.graced
         goal = now if advance.goal is None else advance.goal
-        holds = self._look(Look(passive=[*driver.passive, *driver.members], driver=driver.driver))
+        holds = self._look(self._own_look())
         # An advance that is going to be rejected overrides nothing.
         may_jump = bool(self.outliving.holds()) or self._may_jump(holds, earliest(goal, self._next()), over_all)
         advance.graced += self._arbiter.graced - graced
@@ -605,10 +648,13 @@ class LeadingTimekeeper(Timekeeper):
         return {"holds": holds, "inferred": self._table.inferred}
 
     def _look(self, look: Look) -> list[Hold]:
-        if not (look.programs or look.members or self._is_busy):
+        holds = []
+        if look.programs or look.members or self._is_busy:
+            holds = self._table.look(self._report(), look, has_commands=bool(self._workload.helpers()))
+        else:
             self._table.clear()
-            return []
-        return self._table.look(self._report(), look, has_commands=bool(self._workload.helpers()))
+        self._has_holds = bool(holds)
+        return holds
 
     def _report(self) -> Report:
         report = merge([self._own_report(), *self._reports])

@@ -4,8 +4,9 @@ The client side is ``system/clock_socket.py``. Each message is a line of JSON, a
 
 ``{"now": true}``
     The answer is the time, in microseconds since the epoch.
-``{"sleep": SECONDS, "pid": PID, "or_real": BOOLEAN, "watch": BOOLEAN, "works": BOOLEAN}``
-    The answer is sent when the time has passed. SECONDS is null for a sleep without end. See ``sleepers.py``.
+``{"sleep": SECONDS, "pid": PID, "or_real": BOOLEAN, "watch": BOOLEAN, "works": BOOLEAN, "job": PATH, "task": RANK}``
+    The answer is sent when the time has passed. SECONDS is null for a sleep without end. ``watch`` marks a
+    ``timeout`` command, and ``works`` a stand-in. See ``sleepers.py`` and ``turns.py``.
 ``{"calling": PID, "thread": ID, "reads": BOOLEAN}``
     A stand-in is asking the test what to do, until it closes the connection. There is no answer. See ``table.py``.
 ``{"alarm": SECONDS, "pid": PID}``

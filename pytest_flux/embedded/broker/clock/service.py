@@ -114,14 +114,16 @@ class ClockService(Service):
 
     @method("look", waits=True)
     def look(self, request: Request) -> Later:
-        """``{to?, first?, programs?, members?, passive?, driver?, holds?, ...}`` → ``{now, next, holds, inferred}``.
+        """``{to?, wake?, programs?, members?, passive?, driver?, holds?, ...}`` → ``{now, next, holds, inferred}``.
 
         Move the clock, then look at the processes of the instance and the client's ``programs``.
-        The clock does not move if ``to`` is past, and stops early if a client holds it on the way. With ``first``,
-        processes whose sleep ends at ``to`` are only woken by the next request, so that the client can act first, as
-        it would on a cluster, where a process takes a moment to start. The client passes its process id as
-        ``driver``, and the ``holds`` that only it can see. ``members`` and ``passive`` processes hold nothing while
-        they are blocked. ``inferred`` are the processes that do not wait on the instance.
+        The clock does not move if ``to`` is past, and stops early if a client holds it on the way. ``first`` says
+        that ``to`` is a deadline of the client itself. ``members`` and ``passive`` processes hold nothing while they
+        are blocked. ``inferred`` are the processes that do not wait on the instance.
+
+        The client of ``clock.drive`` passes its process id as ``driver``, and the ``holds`` that only it can see. It
+        also decides when the processes that are due take their turns: while there are any, ``next`` is ``now``, and
+        a request with ``wake`` begins the next turn.
         If it has just seen the process ``blocked`` with the CPU seconds ``cpu``, that saves a second look.
         With ``quiet``, only the clock moves, and the answer does not describe the processes.
         """
@@ -135,7 +137,8 @@ class ClockService(Service):
         except TypeError:
             raise ProtocolError("expected a list of holds", request.topic) from None
         members = _process_ids(request, "members")
-        look = Look(programs, passive, members, driver, holds, is_first, blocked, request.field("quiet", bool, False))
+        is_quiet, wakes = request.field("quiet", bool, False), request.field("wake", bool, False)
+        look = Look(programs, passive, members, driver, holds, is_first, blocked, is_quiet, wakes)
         return self._add(request, goal, look=look)
 
     @method("drive", waits=True)

@@ -7,6 +7,7 @@ import os
 import signal
 from collections.abc import Callable, Collection
 
+from pytest_flux.embedded.broker.clock.turns import Turn, Turns
 from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.simtime import thresholds
 from pytest_flux.simtime.orphans import ancestors_of
@@ -47,7 +48,7 @@ class _Work:
 class Sleepers:
     """The sleeping processes and their timers. ``is_stuck`` tells whether the clock will stay stopped.
 
-    ``on_waking`` gets the id of a process that is due, and its limit if it is the command ``timeout``.
+    ``on_waking`` gets the id of a process that is about to wake, and its limit if it is the command ``timeout``.
     """
 
     def __init__(
@@ -61,7 +62,8 @@ class Sleepers:
         self._watched: dict[Channel, tuple[int, set[int]]] = {}
         self._work: dict[Channel, _Work] = {}
         self._alarms: dict[int, Timer] = {}
-        self._due: list[Callable[[], None]] = []
+        self.due = Turns()
+        """The processes whose time has passed."""
         # The number of sleeps so far.
         self.count = 0
 
@@ -91,11 +93,6 @@ class Sleepers:
         """The real times at which processes wake even if the clock is never advanced."""
         return {sleep.pid: sleep.timers["real"].when for sleep in self._sleeps.values() if "real" in sleep.timers}
 
-    @property
-    def are_due(self) -> bool:
-        """Whether :meth:`wake_due` has anything to do."""
-        return bool(self._due)
-
     def set_alarm(self, pid: int, seconds: float) -> None:
         """Replace the alarm of a process, as alarm(2) does."""
         started = start_time(pid)
@@ -107,7 +104,7 @@ class Sleepers:
 
         def expire() -> None:
             del self._alarms[pid]
-            self._due.append(ring)
+            self.due.add(ring, Turn(pid, is_limit=True))
 
         if pid in self._alarms:
             self._alarms.pop(pid).cancel()
@@ -119,30 +116,24 @@ class Sleepers:
         for channel, work in self._work.items():
             work.set_paused(is_paused=is_suspended(self._sleeps[channel].pid))
 
-    def wake_due(self) -> None:
-        """Wake the processes whose time has passed."""
-        due, self._due = self._due, []
-        for wake in due:
-            wake()
-
-    def add(
-        self, channel: Channel, pid: int, seconds: float | None, *, or_real: bool, watch: bool, works: bool
-    ) -> None:
+    def add(self, channel: Channel, turn: Turn, seconds: float | None, *, or_real: bool) -> None:
         """Answer on ``channel`` after ``seconds``; never if that is None.
 
         With ``or_real``, the sleep also ends after that much real time if the clock is stuck. So a job that runs
         ``sleep 0.1`` finishes even if the test never advances the clock, and so does the signal handler of a job that
         is being killed.
 
-        ``watch`` is for ``timeout``, whose command may work although it belongs to no job. The process stays watched
-        after the answer, until it closes the channel. ``works`` is for stand-ins: see :meth:`pause_suspended`.
+        The command of a ``timeout`` may work although it belongs to no job, so that process is watched, also after
+        the answer, until it closes the channel.
         """
+        pid = turn.pid
         timers: dict[str, Timer] = {}
         self.count += 1
 
         def forget() -> None:
             self._sleeps.pop(channel, None)
             self._work.pop(channel, None)
+            self.due.discard(take_turn)
             for timer in timers.values():
                 timer.cancel()
 
@@ -150,10 +141,15 @@ class Sleepers:
             forget()
             channel.send(True)
 
+        def take_turn() -> None:
+            self._on_waking(pid, seconds if turn.is_limit else None)
+            wake()
+
         def expire() -> None:
             self._work.pop(channel, None)
-            self._due.append(wake)
-            self._on_waking(pid, seconds if watch else None)
+            if or_real:
+                timers.pop("real").cancel()
+            self.due.add(take_turn, turn)
 
         def overdue() -> None:
             if self._is_stuck():
@@ -163,12 +159,14 @@ class Sleepers:
 
         if seconds is not None:
             timers["virtual"] = self._reactor.clock.call_later(seconds, expire)
-            if works:
+            if turn.is_stand_in:
                 self._work[channel] = _Work(self._reactor.clock, seconds, timers, expire)
             if or_real:
                 timers["real"] = self._reactor.call_later(seconds, overdue)
+            elif not seconds:
+                timers["real"] = self._reactor.call_later(thresholds.INSTANT_TASK_DELAY, wake)
         self._sleeps[channel] = _Sleep(pid, timers)
-        if watch:
+        if turn.is_limit:
             self._watched[channel] = pid, ancestors_of(pid)
 
         def close() -> None:

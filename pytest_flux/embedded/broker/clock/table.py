@@ -43,6 +43,7 @@ class Look(NamedTuple):
     is_first: bool = False
     blocked: tuple[int, float] | None = None
     skips_processes: bool = False
+    wakes: bool = False
 
 
 class HoldTable:
@@ -143,7 +144,7 @@ class HoldTable:
         return [*holds, _NESTED] if report.unsettled else holds
 
     def _of_scripts(self, report: Report) -> list[Hold]:
-        if not self.scripts or self._sleepers.are_due:
+        if not self.scripts:
             return []
         holds = self._script_watch.look(self.scripts, {*report.clients, *self._sleepers.pids}, ())
         holds = [each for each in holds if each.kind != WAITING]

@@ -97,8 +97,8 @@ class Broker:
         self.run()
         return made
 
-    def look(self, goal=None, *, programs=(), is_first=False):
-        return answer_to(self.advance(goal, look=Look(programs, is_first=is_first)))
+    def look(self, goal=None, *, programs=()):
+        return answer_to(self.advance(goal, look=Look(programs)))
 
     def timer(self, seconds):
         return self.clock.call_later(seconds, lambda: None)
@@ -289,14 +289,48 @@ def test_a_look_leads_its_client_into_a_guard(broker, is_withdrawn):
     assert (broker.run(), (answer_to(guard) or {}).get("job_events")) == (0, None if is_withdrawn else 3)
 
 
-@pytest.mark.parametrize(("goal", "is_first", "is_woken"), [(5, True, False), (5, False, True), (6, True, True)])
-def test_sleepers_wake_after_the_client(broker, goal, is_first, is_woken):
-    channel = broker.sleep(5)
-    assert broker.look(goal, is_first=is_first)["next"] == (None if is_woken else START + 5)
-    assert channel.send.called == is_woken
-    broker.look()
-    channel.send.assert_called_once_with(True)
+def test_sleepers_wake_when_the_driver_says_so(broker):
+    broker.keeper.drive(request())
+    channels = [broker.sleep(5, pid=pid) for pid in (8, 7)]
+    for wakes, calls in ((False, [0, 0]), (False, [0, 0]), (True, [0, 1]), (True, [1, 1])):
+        answer = answer_to(broker.advance(5, look=Look(driver=1, wakes=wakes)))
+        assert [channel.send.call_count for channel in channels] == calls
+        assert answer["next"] == (None if all(calls) else START + 5)
     assert broker.keeper._sleepers.pids == []
+
+
+@pytest.mark.parametrize("cause", ["later goal", "advance", "driver leaves", "kill"])
+def test_sleepers_do_not_wait_for_the_driver_in_vain(broker, cause):
+    broker.keeper.drive(driver := request())
+    channel = broker.sleep(5)
+    broker.advance(5, look=Look(driver=1))
+    assert not channel.send.called
+    {
+        "later goal": lambda: broker.advance(6, look=Look(driver=1)),
+        "advance": lambda: broker.advance(5),
+        "driver leaves": lambda: broker.keeper.let_go(driver),
+        "kill": lambda: broker.change(unsettled=True),
+    }[cause]()
+    broker.run(thresholds.TURN_BESIDE_KILL)
+    channel.send.assert_called_once_with(True)
+
+
+def test_the_order_of_turns(broker):
+    turns = [
+        [{"watch": True}],
+        [{"job": "/fz", "task": "0"}, {"job": "/fz", "task": "1"}],
+        [{"job": "/f21/f5"}],
+        [{"job": "/f21", "works": True}],
+        [{"job": "/f21"}],
+        [{}],
+    ]
+    broker.keeper.drive(request())
+    channels = [[broker.connect(sleep=5, pid=7, **each) for each in turn] for turn in reversed(turns)]
+    broker.advance(5, look=Look(driver=1))
+    while channels:
+        broker.advance(5, look=Look(driver=1, wakes=True))
+        assert all(each.send.called for each in channels.pop())
+        assert not any(each.send.called for turn in channels for each in turn)
 
 
 @pytest.mark.parametrize("obstacle", ["unsettled", "no driver"])
