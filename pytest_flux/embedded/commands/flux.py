@@ -36,7 +36,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     _behave_as_program()
     try:
         status = _dispatch(sys.argv[1:])
-        sys.stdout.flush()
+        _flush()
     except KeyboardInterrupt:
         _end_by_signal("SIGINT")
     except BrokenPipeError:
@@ -94,6 +94,12 @@ def _behave_as_program() -> None:
         os.environ["PATH"] = path_with(os.environ.get("PATH", os.defpath), os.path.dirname(sys.argv[0]))
 
 
+def _flush() -> None:
+    """Write the buffered output in the order of flux-core's commands."""
+    sys.stderr.flush()
+    sys.stdout.flush()
+
+
 def _end_by_signal(name: str) -> NoReturn:
     """End by a signal, as a C program without handlers does, so that shells see the right exit status."""
     import signal
@@ -102,7 +108,7 @@ def _end_by_signal(name: str) -> NoReturn:
     signal.signal(signum, signal.SIG_DFL)
     try:
         # Write buffered output first, for example the job ids of `flux submit --wait`.
-        sys.stdout.flush()
+        _flush()
     except OSError:
         pass
     os.kill(os.getpid(), signum)

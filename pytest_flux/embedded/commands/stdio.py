@@ -1,4 +1,9 @@
-"""Reads stdin and writes stdout as bytes."""
+"""The standard streams of commands.
+
+Tools read ``flux ... 2>&1``, so the buffering is part of a command's behaviour. Unless stdout is a terminal, it is
+written when its buffer is full or the command exits, and therefore after the error messages. Flush it only where
+flux-core does.
+"""
 
 from __future__ import annotations
 
@@ -217,25 +222,35 @@ def outlive_readers(*, is_lenient: bool = False) -> None:
     _replace_outputs(_LenientOutput if is_lenient else _LastingOutput)
 
 
+def buffer_stderr() -> None:
+    """Buffer stderr like stdout, as flux-core's `flux submit` does."""
+    if isinstance(sys.stderr, io.TextIOWrapper) and _has_descriptor(sys.stderr, _STDERR):
+        sys.stderr.reconfigure(line_buffering=sys.stderr.isatty())
+
+
+def honour_pythonunbuffered() -> None:
+    """Write stdout line by line if that variable is set. `flux watch` keeps Python's own stream in flux-core."""
+    if isinstance(sys.stdout, io.TextIOWrapper) and os.environ.get("PYTHONUNBUFFERED", "0") not in ("", "0"):
+        sys.stdout.reconfigure(line_buffering=True)
+
+
 def _replace_outputs(kind: type[io.FileIO]) -> None:
     for number, name in ((1, "stdout"), (2, "stderr")):
         stream = getattr(sys, name)
-        if not isinstance(stream, io.TextIOWrapper):
-            continue
-        try:
-            is_ours = stream.fileno() == number
-        except OSError:
-            is_ours = False
-        if is_ours:
-            stream.flush()
-            raw = kind(number, "w", closefd=False)
-            # With PYTHONUNBUFFERED, write bytes immediately, but text line by line. Otherwise, print() would write
-            # the newline separately, and the lines of commands that share a pipe would run together.
-            is_unbuffered = isinstance(stream.buffer, io.RawIOBase)
+        if isinstance(stream, io.TextIOWrapper) and _has_descriptor(stream, number):
+            # PYTHONUNBUFFERED has no effect: flux-core's commands are written in C, or reopen their streams.
             replaced = io.TextIOWrapper(
-                raw if is_unbuffered else io.BufferedWriter(raw),
+                io.BufferedWriter(kind(number, "w", closefd=False)),
                 encoding=stream.encoding,
                 errors=stream.errors,
-                line_buffering=is_unbuffered or stream.line_buffering,
+                line_buffering=number == _STDERR or stream.isatty(),
             )
+            stream.flush()
             setattr(sys, name, replaced)
+
+
+def _has_descriptor(stream: TextIO, number: int) -> bool:
+    try:
+        return stream.fileno() == number
+    except OSError:
+        return False

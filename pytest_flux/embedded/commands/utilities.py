@@ -48,7 +48,7 @@ def version(options: Options, context: Context) -> int:
     from pytest_flux._version import __version__
 
     print(f"commands:    \t\t{site_environ.version()}")
-    print(f"libflux-core:\t\t{site_environ.version()}", flush=True)
+    print(f"libflux-core:\t\t{site_environ.version()}")
     uri = os.environ.get("FLUX_URI")
     if uri:
         with context.open() as flux, naming("flux_attr_get"):

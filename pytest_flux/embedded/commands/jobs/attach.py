@@ -353,7 +353,7 @@ class AttachSession:
     def _exception(self, timestamp: float, context: dict[str, Any]) -> None:
         self._status.clear()
         text = f"type={context['type']} severity={context['severity']} {context['note']}"
-        sys.stderr.write(f"{self._output.since(timestamp)}: job.exception {self._options.name} {text}\n")
+        _write_error(f"{self._output.since(timestamp)}: job.exception {self._options.name} {text}\n")
         self._fatal = context["severity"] == 0
         if self._fatal:
             self._end_stdin()
@@ -371,8 +371,8 @@ class AttachSession:
         elif name == "log":
             if not self._options.quiet:
                 origin = f"{context['component']}[{context['rank']}]: {context['stream']}: "
-                sys.stderr.write(f"{self._output.since(event['timestamp'])}: {origin}")
-            sys.stderr.write(context["data"])
+                _write_error(f"{self._output.since(event['timestamp'])}: {origin}")
+            _write_error(context["data"])
         if self._options.show_exec and name != "log":
             self._show(event, "exec")
 
@@ -406,7 +406,7 @@ class AttachSession:
 
     def _show(self, event: Event, prefix: str) -> None:
         context = f" {compact(event['context'])}" if "context" in event else ""
-        sys.stderr.write(f"{self._output.since(event['timestamp'])}: {prefix}.{event['name']}{context}\n")
+        _write_error(f"{self._output.since(event['timestamp'])}: {prefix}.{event['name']}{context}\n")
 
     # -- stdin
 
@@ -516,7 +516,13 @@ class AttachSession:
 
 
 def _log(text: str) -> None:
-    sys.stderr.write(f"flux-job: {text}\n")
+    _write_error(f"flux-job: {text}\n")
+
+
+def _write_error(text: str) -> None:
+    # flux-core flushes each piece of a job's output. We get the same order with fewer writes.
+    sys.stdout.flush()
+    sys.stderr.write(text)
 
 
 ATTACH_OPTIONS = (

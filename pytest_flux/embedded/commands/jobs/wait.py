@@ -131,7 +131,7 @@ def _wait_one(flux: Flux, jobid: int, context: Context) -> int:
         context.log(reason(error))
         return 2 if error.errnum == errno.ECHILD else 1
     if jobid == ANY_JOB:
-        print(f58(answer["id"]), flush=True)
+        print(f58(answer["id"]))
     if not answer["success"]:
         raise CommandError(answer["errstr"])
     return 0

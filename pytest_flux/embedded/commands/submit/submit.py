@@ -7,7 +7,7 @@ import sys
 
 from pytest_flux.embedded.commands.arguments import ArgumentCommand, connect
 from pytest_flux.embedded.commands.command import CommandError
-from pytest_flux.embedded.commands.stdio import outlive_readers
+from pytest_flux.embedded.commands.stdio import buffer_stderr, outlive_readers
 from pytest_flux.embedded.commands.submit.request import (
     BULK,
     COMMON,
@@ -100,6 +100,9 @@ class SubmitSession:
             self._progress = False
         self._total = total
         self._request = request
+        if not request.has("dry-run"):
+            outlive_readers(is_lenient=True)
+            buffer_stderr()
 
     def submit(self, request: Request) -> None:
         """Submit a job and its copies. Raises CommandError, ValueError, OSError."""
@@ -131,7 +134,6 @@ class SubmitSession:
 
     def _connect(self) -> Flux:
         if self._flux is None:
-            outlive_readers(is_lenient=True)
             self._flux = connect()
             progress = Progress(
                 self._total,

@@ -12,7 +12,7 @@ from pytest_flux.embedded.commands.argument_values import integer, job_ids
 from pytest_flux.embedded.commands.arguments import ArgumentCommand, connect, warn
 from pytest_flux.embedded.commands.command import CommandError
 from pytest_flux.embedded.commands.jobs.common import format_shell_log
-from pytest_flux.embedded.commands.stdio import write_to
+from pytest_flux.embedded.commands.stdio import honour_pythonunbuffered
 from pytest_flux.protocol.fluid import f58
 from pytest_flux.protocol.ioencode import decode_io
 from pytest_flux.protocol.options import Option
@@ -158,9 +158,12 @@ class Destination:
     def data(self, stream: str, data: bytes) -> None:
         """Write bytes to the stream with this name, or to the file for it."""
         target = self._error if stream == "stderr" else self._output
-        target.flush()
-        write_to(target, data)
-        target.buffer.flush()
+        target.write(data.decode(target.encoding, "surrogateescape"))
+
+    def flush(self) -> None:
+        """Write the buffered output, and then the buffered messages."""
+        self._output.flush()
+        self._error.flush()
 
 
 class WatchSession:
@@ -229,8 +232,14 @@ class _WatchedJob:
         follower.on_output = self._output if self._session._watch else None
         needs_exec = self._session._watch or self._wait_event.startswith("exec.")
         follower.on_exec = self._exec_event if needs_exec else None
-        follower.on_done = lambda: self._session.ended(self._jobid)
+        follower.on_done = self._done
         follower.start()
+
+    def _done(self) -> None:
+        if self._session._watch and self._started:
+            # flux-core flushes only at the end of a job's output, so a pipe sees nothing of a running job.
+            self._destination.flush()
+        self._session.ended(self._jobid)
 
     def _event(self, event: Event) -> None:
         session, name = self._session, event["name"]
@@ -348,6 +357,7 @@ def watch(options: Options, context: Context) -> int:
             log_events=options.count("verbose") > 1,
             started=started,
         )
+        honour_pythonunbuffered()
         for record in records:
             session.add(record.id, Destination(), "clean")
         return session.run()

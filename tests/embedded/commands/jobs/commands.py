@@ -79,6 +79,11 @@ class Commands:
         code, out, err = self.raw(*words, stdin=stdin.encode())
         return Result(code, out.decode("utf-8", "replace"), err.decode("utf-8", "replace"))
 
+    def merged(self, *words: str) -> str:
+        """What ``flux ... 2>&1`` writes to a pipe, masked."""
+        shell = Commands(("sh", "-c", 'exec "$@" 2>&1', "sh", *self.program), self.uri, self.directory, self.path)
+        return mask(shell(*words).out)
+
     def id(self, *words: str) -> str:
         """The job id that a command prints."""
         result = self(*words)

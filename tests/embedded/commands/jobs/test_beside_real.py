@@ -26,6 +26,9 @@ jobs -o foo
 jobs -o {foo}
 jobs -n f1
 jobs JOB
+jobs JOB f1
+jobs -a -f failed
+jobs -ac1
 jobs --json JOB
 jobs --stats-only
 jobs -f failed -n
@@ -108,6 +111,7 @@ cancel --all 1
 watch
 watch 1
 watch JOB
+watch JOB f1
 watch -f failed
 watch -A -c 1
 watch --since=foo
@@ -137,6 +141,7 @@ job eventlog -T offset -Lalways JOB
 job wait-event JOB finish
 job wait-event -v -q JOB finish
 job wait-event JOB nope
+job wait-event -v JOB nope
 job wait-event -m status=768 JOB finish
 job wait-event -m status=1 JOB finish
 job wait-event -c 0 JOB finish
@@ -151,6 +156,7 @@ job attach --tail=1 JOB
 job status JOB
 job status -vv JOB
 job status --json JOB
+job status --json -v JOB
 job status f1
 job status -e 44 JOB
 job kill JOB
@@ -234,6 +240,8 @@ def test_same(case: str, uri: str, job: str, system_flux: str, flux: Commands, t
     if case in UNDO:
         assert real("queue", UNDO[case]).code == 0
     assert (code, output, errors) == expected
+    if output and errors:
+        assert flux.merged(*words) == real.merged(*words)
 
 
 DRY = [
