@@ -57,6 +57,8 @@ _FIRST_DELAY = 0.016
 _LONGEST_DELAY = 2.0
 _LOCAL, _SSH = "local://", "ssh://"
 _MAX_PATH = 107
+NODE_MARK = ".node"
+"""The suffix of an empty file beside the socket of a broker that wants to know on which fake node its clients run."""
 
 # Let a shell start ssh in the background and then exit, so that process 1 reaps ssh, and ssh ignores ^C. Descriptor 3
 # preserves stdin: the shell would replace it by /dev/null for background programs.
@@ -78,15 +80,17 @@ def local_path(uri: str) -> str:
     return path
 
 
-def connect(uri: str) -> socket:
+def connect(uri: str, *, is_relay: bool = False) -> socket:
     """Connect to the broker, and return the socket.
 
-    The caller must read the broker's greeting, which says whether the broker accepts us.
+    The caller must read the broker's greeting, which says whether the broker accepts us. ``is_relay`` means that
+    ssh has started this process on the broker's host.
 
     As flux-core does, this retries for about half a second, with growing delays: a broker that is just starting
     creates its socket a moment before it listens. Raises OSError, whose text has the URI, and ValueError for a
     malformed URI or retry count.
     """
+    needs_same_node = uri.startswith(_LOCAL) and not is_relay
     if uri.startswith(_SSH):
         if not _is_here(uri):
             return _connect_by_ssh(uri)
@@ -104,20 +108,26 @@ def connect(uri: str) -> socket:
                 raise OSError(error.errno or errno.EIO, error.strerror, uri) from None
         else:
             if "PYTEST_FLUX_CLOCK" in os.environ:
-                _introduce(sock)
+                # A broker with a virtual clock needs our process id to see that we are waiting for it. It cannot
+                # always ask the socket: not on every OS, and not behind `flux proxy`.
+                _introduce(sock, "connector-local.pid", {"pid": os.getpid()})
+            if needs_same_node and os.access(path + NODE_MARK, os.F_OK):
+                _introduce_node(sock)
             return sock
         retries -= 1
         waiting.sleep(delay)
         delay = min(delay * 2, _LONGEST_DELAY)
 
 
-def _introduce(sock: socket) -> None:
-    """Send our process id, which a broker with a virtual clock needs to see that we are waiting for it.
+def _introduce_node(sock: socket) -> None:
+    from pytest_flux.system import fake_node
 
-    The broker cannot always ask the socket: not on every OS, and not behind `flux proxy`.
-    """
-    payload = encode_json({"pid": os.getpid()})
-    message = Message(REQUEST, "connector-local.pid", payload, flags=FLAG_NORESPONSE, aux1=NODEID_ANY, routes=[])
+    _introduce(sock, "connector-local.node", {"host": os.environ.get(fake_node.HOST, ""), "pid": os.getpid()})
+
+
+def _introduce(sock: socket, topic: str, payload: dict[str, Any]) -> None:
+    """Tell an embedded broker a fact about this process."""
+    message = Message(REQUEST, topic, encode_json(payload), flags=FLAG_NORESPONSE, aux1=NODEID_ANY, routes=[])
     try:
         sock.sendall(encode_frame(message))
     except OSError:

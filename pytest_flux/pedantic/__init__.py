@@ -7,6 +7,7 @@ it does in flux-core. The races that pedantic mode exposes are in ``embedded/bro
 * ``leniencies``: the catalogue of messages. ``ignored``: the settings and jobspecs that are checked.
 * ``reporter``: how a report reaches a broker, and so the stderr in which the pytest plugin finds it.
 * ``stdio``: sockets instead of pipes. ``stream_paths``: the commands that depend on pipes.
+* ``site_version``: the command lines of a site with an older release.
 
 As with the ``warnings`` module, the state is per process, because the call sites are spread over all subsystems and
 each process is one broker or one command. Every broker imports this file, so it imports the others on demand.
@@ -34,6 +35,9 @@ ABOUT_SITE = "cluster: "
 report: Callable[[str], None] | None = None
 """Reports a message, if this process is a broker. Other processes ask the broker at FLUX_URI."""
 
+relied_on: set[str] = set()
+"""The messages of the leniencies that this process has allowed. ``--flux-verify`` gets them with each submission."""
+
 
 def is_enabled() -> bool:
     """Return whether this process is pedantic."""
@@ -48,6 +52,20 @@ def check(name: str, **values: object) -> None:
     text = template.format(**values)
     if not allows(text):
         raise FluxError(errnum, f"{text} (pedantic mode)")
+    relied_on.add(text)
+
+
+def mention(name: str, **values: object) -> None:
+    """Report a leniency that a correct test may rely on. Even pedantic mode continues."""
+    from pytest_flux.pedantic.leniencies import LENIENCIES
+    from pytest_flux.pedantic.reporter import ask
+
+    text = LENIENCIES[name][1].format(**values)
+    relied_on.add(text)
+    if report is not None:
+        report(text)
+    else:
+        ask(login_node.instance_uri(os.environ), text, is_forwarded=True)
 
 
 def tolerate(name: str, **values: object) -> bool:

@@ -15,12 +15,20 @@ LENIENCIES = {
         "{key} was overwritten, which embedded brokers ignore; flux-core's job shell would read the new value",
     ),
     "a start without a shell": (ENOENT, "SHELL={shell} does not exist; flux-core needs it to run rc1"),
+    "arguments that resemble options": (
+        EINVAL,
+        (
+            "the site's flux-core {version} may reject the argument {word} as an ambiguous option of its own; "
+            "put -- before the command"
+        ),
+    ),
     "bank queries need no format": (EINVAL, 'a request to flux-accounting lacks "format": "", and fails there'),
     "crontabs are read from files": (EINVAL, "`flux cron tab` was given {what}; flux-core {instead}"),
     "event logs come in few pieces": (
         ENOTSUP,
         "{key} was overwritten, which its watchers may not notice; in flux-core they fail",
     ),
+    "features of later releases": (EINVAL, "{feature} needs flux-core {added}, but the site has {version}"),
     "files are read as people save them": (
         EINVAL,
         "{path} starts with a byte order mark, which flux-core reads as text; save it as plain UTF-8",
@@ -49,6 +57,13 @@ LENIENCIES = {
         "the module job-exec was removed while jobs were running; they do not survive that in flux-core",
     ),
     "jobs may have bytes that are not UTF-8": (EINVAL, "a jobspec contains invalid UTF-8, which flux-core rejects"),
+    "local URIs work across nodes": (
+        ENOENT,
+        (
+            "a program on {origin} used the local:// URI of a job's instance on {host}, which works only on that "
+            "node; use the URI that `flux uri JOBID` prints"
+        ),
+    ),
     "logs are followed to their end": (
         EINVAL,
         "`flux job eventlog --follow -p {path}` reached the end of the log, where flux-core fails",

@@ -246,6 +246,21 @@ DIFFERENCES = {
         LENIENT, "`flux job eventlog --follow -p exec` succeeds.", "It fails when the log ends.", until="0.88"
     ),
     "ISO dates": Difference(LENIENT, "`--begin-time=2030-01-31T12:00` works.", "The year is read as a time of day."),
+    "features of later releases": Difference(
+        LENIENT,
+        "Submission options and `flux jobs` fields work even if the site's `flux-version` is too old for them.",
+    ),
+    "arguments that resemble options": Difference(
+        LENIENT,
+        "`flux run app --task 1` works with any `flux-version`, also in pedantic mode.",
+        "Unless its Python is recent, it rejects `--task` as an ambiguous abbreviation.",
+        until="0.86",
+    ),
+    "local URIs work across nodes": Difference(
+        LENIENT,
+        "The `local://` URI of a batch job works on all fake nodes and the login node, also in pedantic mode.",
+        "It works only on its own node.",
+    ),
     "job cancel": Difference(
         LENIENT, "`flux job cancel` works.", "It has been removed; use `flux cancel`.", since="0.79"
     ),

@@ -270,7 +270,13 @@ def test_every_lenient_difference_is_detected_and_tested():
     lenient = {name for name, difference in DIFFERENCES.items() if difference.kind == LENIENT}
     assert lenient == LENIENCIES.keys()
     tested_above = {"recovery shows all jobs", "there may be room again"}
-    tested_with_a_site = {"the site's scripts are dropped", "bank queries need no format"}
+    tested_with_a_site = {
+        "the site's scripts are dropped",
+        "bank queries need no format",
+        "features of later releases",
+        "arguments that resemble options",
+        "local URIs work across nodes",
+    }
     assert lenient == {case.difference for case in CASES.values()} | tested_above | tested_with_a_site
 
 

@@ -15,6 +15,7 @@ from typing import Any
 
 from pytest_flux.client.handle import present_time
 from pytest_flux.client.jobspec import MOCK_COMMAND, parse_mock, set_mock
+from pytest_flux.pedantic.site_version import accepts_abbreviations, lacks
 from pytest_flux.system.rejection_log import record_command
 from pytest_flux.system.unpatched import os
 
@@ -44,6 +45,8 @@ def main(name: str) -> None:
         command = getattr(import_module(f"flux.cli.{name}"), _CLASSES[name])(f"flux {name}")
         if name not in ("alloc", "batch"):
             _add_mock_option(command)
+        if accepts_abbreviations():
+            _allow_abbreviations(command.parser)
         _run_and_record(name, command)
 
     util.CLIMain(logging.getLogger(f"flux-{name}"))(run)
@@ -64,6 +67,22 @@ def _run_and_record(name: str, command: Any) -> None:
         if not isinstance(failure, OSError) or failure.filename:
             record_command(name, sys.argv[1:], str(failure))
         raise
+
+
+def _allow_abbreviations(parser: Any) -> None:
+    """Make each unique prefix an alias. ``allow_abbrev`` is not enough: Flux finds the command by exact names."""
+    parse = parser.parse_args
+
+    def parse_abbreviated(*arguments: Any, **keywords: Any) -> Any:
+        # The options of plugins are added just before parsing.
+        actions = {name: action for action in parser._actions for name in action.option_strings if not lacks(name)}
+        for name, action in actions.items():
+            for prefix in (name[:end] for end in range(len("--x"), len(name))):
+                if sum(other.startswith(prefix) for other in actions) == 1:
+                    parser._option_string_actions[prefix] = action
+        return parse(*arguments, **keywords)
+
+    parser.parse_args = parse_abbreviated
 
 
 def _add_mock_option(command: Any) -> None:

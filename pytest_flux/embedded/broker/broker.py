@@ -46,6 +46,7 @@ from pytest_flux.protocol.idset import encode_idset
 from pytest_flux.protocol.message import USERID_UNKNOWN, Message, random_uuid
 from pytest_flux.protocol.stdlog import LOG_CRIT, LOG_DEBUG, LOG_ERR, LOG_INFO
 from pytest_flux.reactor.reactor import Reactor
+from pytest_flux.system import fake_node
 from pytest_flux.system.clock_socket import with_clock
 from pytest_flux.system.sockets import gethostname, socket
 
@@ -54,6 +55,7 @@ if TYPE_CHECKING:
     from typing import Any
 
     from pytest_flux.embedded.broker.clock.timekeeper import Timekeeper
+    from pytest_flux.embedded.broker.core.node_socket import NodeSocket
     from pytest_flux.embedded.broker.guests.role import Role
 
 
@@ -253,6 +255,13 @@ class Broker:
 
         return Role(self.attributes, self.config, self.router, self._rank_of_task)
 
+    def _make_node_socket(self, path: str) -> NodeSocket | None:
+        if "jobid" not in self.attributes or fake_node.HOST not in os.environ:
+            return None
+        from pytest_flux.embedded.broker.core.node_socket import NodeSocket
+
+        return NodeSocket(path, os.environ[fake_node.HOST])
+
     # -- start
 
     def start(self) -> None:
@@ -292,6 +301,7 @@ class Broker:
             self._connector,
             lambda: self.state_machine.is_online,
             self._role,
+            self._make_node_socket(uri.removeprefix("local://")),
         )
         self._connector.configure(self.config)
         endpoints = []

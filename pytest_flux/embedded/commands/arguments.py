@@ -1,7 +1,7 @@
 """Command lines of commands that are Python programs in Flux: argparse's rules and messages, without argparse.
 
-Options cannot be abbreviated, mistakes end with exit code 2, ``--help`` prints to stdout, and errors are logged as
-``flux-NAME: ERROR: TEXT``.
+Mistakes end with exit code 2, ``--help`` prints to stdout, and errors are logged as ``flux-NAME: ERROR: TEXT``.
+Options can be abbreviated only at a site that declares an older release (``pedantic/site_version.py``).
 
 Why not argparse itself: importing it and creating one parser takes 1.4 times as long as starting Python, and tools
 run `flux submit` and `flux jobs` in loops. Its messages also change between Python versions. The option tables are
@@ -13,7 +13,8 @@ from __future__ import annotations
 import errno
 import sys
 
-from pytest_flux.embedded.commands.command import Command, CommandError, Context
+from pytest_flux.embedded.commands.command import Command, CommandError, Context, reason
+from pytest_flux.pedantic import site_version
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.options import Option, OptionExit, OptionParser, Options
 
@@ -47,6 +48,7 @@ class ArgumentParser(OptionParser):
         super().__init__(program, table, usage, width=32, permute=permute)
         self._rewrites = rewrites or {}
         self._by_name = {option.name: option for option in self.table if option.name}
+        self._abbreviates = site_version.accepts_abbreviations()
 
     def parse(self, argv: Sequence[str]) -> Options:
         """Read a command line. Raises OptionExit."""
@@ -56,8 +58,9 @@ class ArgumentParser(OptionParser):
         """Yield the words of a command line. Join an optional argument with the option before it."""
         words = iter(range(len(argv)))
         for index in words:
-            word = argv[index]
+            word = self._spell_out(argv[index])
             if word == "--" or (not self.permute and self._is_argument(word)):
+                self._check_arguments(argv[index:])
                 yield from argv[index:]
                 return
             option = self._option_of(word)
@@ -75,6 +78,32 @@ class ArgumentParser(OptionParser):
                 if len(word) > 2 and word[1] != "-":
                     yield word[:-1]
                 yield f"--{option.name}={argv[next(words)]}"
+
+    def _spell_out(self, word: str) -> str:
+        """Replace an abbreviated option by its full name. Raises OptionExit if it is ambiguous."""
+        meant = self._meanings(word) if self._abbreviates else []
+        if len(meant) > 1:
+            raise self.usage_error(f"ambiguous option: {word} could match {', '.join(meant)}")
+        _, equals, attached = word.partition("=")
+        return meant[0] + equals + attached if meant else word
+
+    def _meanings(self, word: str) -> list[str]:
+        """Return the long options that a word names or abbreviates in the site's release."""
+        given = word.partition("=")[0]
+        if not given.startswith("--") or given == "--":
+            return []
+        names = [f"--{name}" for name, option in self._by_name.items() if not option.exact]
+        if self.program in site_version.PROGRAMS:
+            names = [name for name in names if not site_version.lacks(name)]
+        return [given] if given in names else [name for name in names if name.startswith(given)]
+
+    def _check_arguments(self, words: Sequence[str]) -> None:
+        """Report ambiguous words in a job's command: argparse looks for abbreviations in all words before ``--``."""
+        for word in words if self._abbreviates else ():
+            if word == "--":
+                break
+            if len(self._meanings(word)) > 1:
+                site_version.report_ambiguous_argument(word)
 
     def _option_of(self, word: str) -> Option | None:
         """Return the option that a word consists of; None if the word also contains the option's argument."""
@@ -109,6 +138,12 @@ class ArgumentParser(OptionParser):
         if option.name == "help":
             sys.stdout.write(self.help())
             raise OptionExit(0, "")
+        if self.program in site_version.PROGRAMS:
+            scheme = (value or "").partition(":")[0]
+            try:
+                site_version.check_features((f"--{option.name}", f"--{option.name}={scheme}"))
+            except FluxError as error:
+                raise self.usage_error(reason(error)) from None
         if option.name in self._rewrites:
             name, change = self._rewrites[option.name]
             option, value = self._by_name[name], None if value is None else change(value)
@@ -141,13 +176,9 @@ class ArgumentParser(OptionParser):
     def _unrecognized(self, what: str) -> OptionExit:
         refusal = self.unrecognized(what)
         given = what.partition("=")[0]
-        meant = [
-            f"--{name}"
-            for name, option in self._by_name.items()
-            if not option.hidden and f"--{name}".startswith(given)
-        ]
-        if len(given) > len("--") and meant:
-            refusal.text += f"{given} is {' or '.join(meant)}: flux-core 0.87 and newer reject abbreviations\n"
+        if meant := [name for name in self._meanings(what) if not self._by_name[name[2:]].hidden]:
+            release = site_version.FIRST_WITHOUT_ABBREVIATIONS
+            refusal.text += f"{given} is {' or '.join(meant)}: flux-core {release} and newer reject abbreviations\n"
         return refusal
 
     def unrecognized(self, what: str) -> OptionExit:

@@ -40,6 +40,7 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any, Protocol
 
+    from pytest_flux.embedded.broker.core.node_socket import NodeSocket
     from pytest_flux.embedded.broker.core.ports import Admission, Congestion
     from pytest_flux.embedded.broker.core.router import Router
     from pytest_flux.reactor.clock import Clock, Timer
@@ -72,10 +73,20 @@ class Client:
     """A connected client, and everything that must be undone when it disconnects.
 
     ``receive`` is called with requests to the client's services. If ``is_spared`` is set, the faults that tests cause
-    on purpose do not affect the client.
+    on purpose do not affect the client. ``origin`` is its fake node and process id, until they have been checked.
     """
 
-    __slots__ = ("connection", "contacted", "is_spared", "ledger", "named", "receive", "services", "subscriptions")
+    __slots__ = (
+        "connection",
+        "contacted",
+        "is_spared",
+        "ledger",
+        "named",
+        "origin",
+        "receive",
+        "services",
+        "subscriptions",
+    )
 
     def __init__(self, connection: Connection, ledger: Ledger) -> None:
         self.connection = connection
@@ -86,6 +97,7 @@ class Client:
         self.contacted: set[tuple[str, int, int]] = set()
         self.named = 0
         self.is_spared = False
+        self.origin: tuple[str, int] | None = None
 
     def remember(self, name: str) -> None:
         """Count the bytes of a subscription's or service's name. FluxError if the client's names are too long."""
@@ -136,8 +148,10 @@ class LocalConnector:
         connector: Admission,
         is_online: Callable[[], bool],
         role: Role | None = None,
+        node_socket: NodeSocket | None = None,
     ) -> None:
         self._role = role
+        self._node_socket = node_socket
         self._reactor = reactor
         self._router = router
         self._config = config
@@ -150,6 +164,7 @@ class LocalConnector:
         self._intercepted: dict[str, Callable[[Client, Request], dict[str, int] | None]] = {
             "connector-local.disconnect-all": self._disconnect_all,
             reporter.TOPIC: self._report_leniency,
+            "connector-local.node": self._set_origin,
             "connector-local.pid": self._set_pid,
             "connector-local.slow": self._slow,
             "connector-local.spare": self._spare,
@@ -177,6 +192,8 @@ class LocalConnector:
         self._server.close()
         if self._owner_server is not None:
             self._owner_server.close()
+        if self._node_socket is not None:
+            self._node_socket.close()
 
     def waiting_pids(self) -> list[int]:
         """The process ids of the clients that have unanswered requests."""
@@ -265,6 +282,10 @@ class LocalConnector:
             except ProtocolError:
                 request.error(errno.EPROTO)
             return
+        # Only now do we know that the connection is not the plugin's own.
+        if client.origin is not None and self._node_socket is not None and not client.is_spared:
+            self._node_socket.check_client(*client.origin)
+            client.origin = None
         if not self._is_online() and topic not in _BEFORE_INIT:
             self._router.refuse(message, errno.EAGAIN, "Upstream Flux broker is offline. Try again later.")
             return
@@ -337,6 +358,10 @@ class LocalConnector:
         """``connector-local.pid {pid}``: our clients send their process id if the clock is virtual."""
         _check_owner(request)
         client.connection.pid = request.field("pid", int)
+
+    def _set_origin(self, client: Client, request: Request) -> None:
+        """``connector-local.node {host, pid}``: see ``node_socket.py``."""
+        client.origin = request.field("host", str), request.field("pid", int)
 
     # -- faults that tests cause on purpose (pytest_flux/fault_injection/kinds/); flux-core has no such requests
 

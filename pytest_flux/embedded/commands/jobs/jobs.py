@@ -12,6 +12,7 @@ from pytest_flux.embedded.commands.arguments import ArgumentCommand, connect, wa
 from pytest_flux.embedded.commands.command import CommandError, reason
 from pytest_flux.embedded.commands.format import Format, find_format
 from pytest_flux.embedded.commands.jobs.query import FILTERS, Query, count_pending, count_running, fetch, query_of
+from pytest_flux.pedantic.site_version import check_features
 from pytest_flux.protocol.accelerators import parse_format
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.fluid import f58, parse_fluid
@@ -172,7 +173,9 @@ OPTIONS = (
     Option("suppress-header", hidden=True),
     Option("format", "o", "FORMAT", usage="Output format or format name; 'help' lists the names"),
     Option("sort", argument="KEY,...", usage="Sort by these fields"),
-    Option("width", "w", "N", optional=True, usage="Truncate lines to this width, or to the terminal's"),
+    Option(
+        "width", "w", "N", optional=True, attached=True, usage="Truncate lines to this width, or to the terminal's"
+    ),
     Option("json", usage="Print JSON"),
     Option("from-stdin", hidden=True, usage="Read jobs from stdin, one job-list JSON object per line"),
     Option("color", argument="WHEN", optional=True, usage="Use color: never, always or auto (default)"),
@@ -247,6 +250,7 @@ class _Listing:
             raise ValueError(f"Error in user format: {error}") from None
         if options.get("sort"):
             self._format.set_sort_keys(options.get("sort") or "")
+        check_features(f"{{{field}}}" for field in self._format.fields)
         fields = [*self._format.fields, *(("result", "annotations") if self._color else ())]
         fields += ["annotations", "status", "userid"] if self._levels else []
         self._query.set_fields(fields, everything=self._json)

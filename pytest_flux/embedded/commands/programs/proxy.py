@@ -173,7 +173,7 @@ def relay_broker(options: Options, context: Context) -> int:
     """Connect stdin and stdout to the broker's socket."""
     path = options.arguments[0]
     try:
-        broker = connect(path if "://" in path else f"local://{path}")
+        broker = connect(path if "://" in path else f"local://{path}", is_relay=True)
     except (OSError, ValueError) as error:
         raise CommandError(f"{path}: {getattr(error, 'strerror', None) or error}") from None
     relay([(0, broker.fileno()), (broker.fileno(), 1)])

@@ -76,6 +76,7 @@ TASKS = (
         "mock",
         argument="FSD[,status=N][,exception=init|run]",
         usage="(pytest-flux) Simulate the job: it only takes time, then reports an exit code or exception",
+        exact=True,
     ),
     Option("verbose", "v", usage="Increase verbosity on stderr; may be repeated"),
 )

@@ -1,0 +1,62 @@
+"""The command lines of the flux-core release that a site declares (``pytest-flux.flux-version``).
+
+``tests/pedantic/test_site_version.py`` compares this module with flux-core's tags, from 0.69 on.
+"""
+
+from __future__ import annotations
+
+from pytest_flux import pedantic
+from pytest_flux.protocol.release import parse_release
+from pytest_flux.system import site_environ
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+PROGRAMS = ("flux alloc", "flux batch", "flux bulksubmit", "flux run", "flux submit", "flux-jobs")
+
+ADDED = {
+    "--dependency=afterexcept": "0.71",
+    "--add-brokers": "0.75",
+    "--dependency=singleton": "0.75",
+    "--width": "0.79",
+    "--list-plugins": "0.84",
+    "--dependency=afterstart": "0.85",
+    "--resources-json": "0.85",
+    "--resources-shape": "0.85",
+    "--broker-opt": "0.87",
+    "--dry": "0.87",
+    "--require": "0.87",
+    "{t_priority}": "0.87",
+    "{t_sched}": "0.87",
+}
+"""The first release with each option, dependency scheme and format field of the PROGRAMS. None has been removed."""
+
+FIRST_WITHOUT_ABBREVIATIONS = "0.87"
+
+
+def _predates(release: str) -> bool:
+    return parse_release(site_environ.version()) < parse_release(release)
+
+
+def accepts_abbreviations() -> bool:
+    """Whether the site's Python commands accept a unique prefix of a long option."""
+    return _predates(FIRST_WITHOUT_ABBREVIATIONS)
+
+
+def lacks(feature: str) -> bool:
+    """Whether the site's release is too old for a feature, written as in ADDED."""
+    return feature in ADDED and _predates(ADDED[feature])
+
+
+def check_features(features: Iterable[str]) -> None:
+    """Report the features that the site's release lacks. Raises FluxError in pedantic mode."""
+    for feature in filter(lacks, features):
+        values = {"feature": feature, "added": ADDED[feature], "version": site_environ.version()}
+        pedantic.check("features of later releases", **values)
+
+
+def report_ambiguous_argument(word: str) -> None:
+    """Report an argument of a job's command that is also an ambiguous abbreviation of the submission options."""
+    # Pedantic mode does not fail, because argparse ignores such a word if the site has a recent Python.
+    pedantic.mention("arguments that resemble options", word=word, version=site_environ.version())
