@@ -319,10 +319,7 @@ class Inventory:
         if enclosing is None or given is None or len(given) != self._size:
             return None
         enclosing.on_expiration = self.set_expiration
-        nodes = {
-            rank: node._replace(cores=(1 << node.cores.bit_count()) - 1)
-            for rank, node in enumerate(given.nodes.values())
-        }
+        nodes = dict(enumerate(map(_as_bound, given.nodes.values())))
         properties = given.renumbered().properties
         return ResourceSet(
             nodes, properties, starttime=given.starttime, expiration=given.expiration, scheduling=given.scheduling
@@ -332,8 +329,19 @@ class Inventory:
         """Use the resources of this host for every broker. As in flux-core, each broker offers all of them."""
         if (node := described_node()) is not None:
             return ResourceSet(dict.fromkeys(range(self._size), node))
+        if (modelled := self._modelled()) is not None:
+            return modelled
         cores, gpus = (1 << core_count()) - 1, (1 << gpu_count()) - 1
         return ResourceSet({rank: Node(self._attributes.host_of(rank), cores, gpus) for rank in range(self._size)})
+
+    def _modelled(self) -> ResourceSet | None:
+        """What the brokers of a job find on fake nodes: the cores and gpus that they are bound to; otherwise None."""
+        if not self._attributes.has_fake_nodes or self._enclosing is None:
+            return None
+        given = self._enclosing.resources()
+        nodes = {} if given is None else {node.hostname: _as_bound(node) for node in given.nodes.values()}
+        hosts = [self._attributes.host_of(rank) for rank in range(self._size)]
+        return ResourceSet(dict(enumerate(nodes[host] for host in hosts))) if nodes.keys() >= set(hosts) else None
 
     def _verify(self) -> None:
         """Drain the ranks whose actual resources differ from the configuration, or from an earlier run."""
@@ -345,7 +353,7 @@ class Inventory:
         modes = modes or DEFAULT
         host, found = gethostname(), self._discover().nodes
         fake = {node.hostname for node in found.values()} & {node.hostname for node in self.resources.nodes.values()}
-        is_fake = modes.hostname == "strict" and bool(fake - {host})
+        is_fake = modes.hostname == "strict" and bool(fake - {host}) and self._modelled() is None
         if is_fake and not pedantic.tolerate("hosts of --test-hosts are believed"):
             found = {rank: node._replace(hostname=host) for rank, node in found.items()}
         for rank, actual in found.items():
@@ -562,3 +570,8 @@ class Inventory:
         self.journal.post("resource-update", {"expiration": expiration})
         self._changed()
         self.expires(expiration)
+
+
+def _as_bound(node: Node) -> Node:
+    """A job's part of a node, as a process sees it that is bound to those cores."""
+    return node._replace(cores=(1 << node.cores.bit_count()) - 1)
