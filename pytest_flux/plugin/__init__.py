@@ -11,6 +11,7 @@ PYTEST_DONT_REWRITE
 from __future__ import annotations
 
 import sys
+import threading
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -141,6 +142,13 @@ def pytest_report_header(config: pytest.Config) -> str | None:
     from pytest_flux.plugin import header
 
     return header.describe_engine(config)
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_collection() -> None:
+    """Mark the threads that plugins have started, so that ``clock.follow()`` does not report them."""
+    for thread in threading.enumerate():
+        thread._flux_precedes_tests = True  # type: ignore[attr-defined]
 
 
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
