@@ -167,7 +167,7 @@ def test_a_file_that_cannot_be_written(flux, tmp_path):
 @pytest.mark.parametrize(
     ("name", "how", "message"),
     [
-        ("/opt/solver", {}, "use program('solver')"),
+        ("/opt/solver/", {}, "not a valid file name"),
         ("flux", {}, "needs its own flux"),
         ("x", {"returncode": 1}, "did you mean 'status'?"),
         ("x", {"status": [0, 256]}, "status=256: expected an exit code"),
