@@ -19,9 +19,10 @@ from pytest_flux.simtime import thresholds
 from pytest_flux.simtime.arbiter import JUMP, LONGEST_PAUSE, RUN, SHORTEST_PAUSE, Arbiter, over_none
 from pytest_flux.simtime.collector import paused_collector
 from pytest_flux.simtime.current import current
+from pytest_flux.simtime.debuggers import is_in_debugger
 from pytest_flux.simtime.holds import CHANGED, WAITING, WORKING, Hold
 from pytest_flux.simtime.slow_time import SlowTime
-from pytest_flux.simtime.threads import ThreadWatch, hold_of, is_in_debugger
+from pytest_flux.simtime.threads import ThreadWatch, hold_of
 from pytest_flux.simtime.wait import MICROSECONDS, FollowedThread, Step, Wait
 from pytest_flux.system.process_table import is_runnable
 from pytest_flux.system.unpatched import os, time
@@ -139,8 +140,9 @@ class Mover:
         progress, running = driver.progress(), [thread for thread in driver.threads[:] if thread.open_wait is None]
         has_jumped, step = driver.now != self._last_look[0], self._step
         threads = self._look_at_threads(running, progress)
-        if running and is_in_debugger(running):
-            arbiter.skip()
+        if self._is_paused(running):
+            self._slow_time.note_pause()
+            step.gives_up_at = math.inf
             return LONGEST_PAUSE
         if step.gives_up_at != math.inf and time.monotonic() > step.gives_up_at:
             driver.wake(step)
@@ -166,6 +168,11 @@ class Mover:
             if running and not threads and not holds:
                 threads = self._look_at_threads(running, progress)
             return self._apply_rule(step, holds + threads, due, requests, progress)
+
+    def _is_paused(self, running: list[FollowedThread]) -> bool:
+        """Whether a debugger stops time. A wait that is typed at the prompt of a followed thread still moves it."""
+        waiting = [thread.ident for thread in self.driver.threads[:] if thread not in running]
+        return is_in_debugger(waiting)
 
     def _apply_rule(self, step: Step, holds: list[Hold], due: float, requests: int, progress: object) -> float:
         driver, members = self.driver, self._members

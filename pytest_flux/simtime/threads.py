@@ -26,16 +26,7 @@ from pytest_flux.system import process_table
 from pytest_flux.system.unpatched import os, time
 
 if TYPE_CHECKING:
-    from types import FrameType
-
     from pytest_flux.simtime.wait import FollowedThread
-
-_PROMPTS = {
-    "interaction": ("pdb", "pudb", "IPython"),
-    "do_wait_suspend": ("pydevd",),
-    "pytest_runtest_logreport": ("pytest_flux.plugin.verify",),
-}
-"""The functions in which debuggers wait for their user, or --flux-verify for Flux, and their modules' prefixes."""
 
 
 class ThreadWatch:
@@ -98,26 +89,6 @@ def hold_of(thread: FollowedThread, kind: str, cpu: float) -> Hold:
         frame = sys._current_frames().get(thread.ident)
         place = f" at {frame.f_code.co_filename}:{frame.f_lineno}" if frame else ""
     return hold._replace(reason=f"is waiting for {state_of(pid, thread.native_id)}{place}", remedy=USE_THE_CLOCK)
-
-
-def is_in_debugger(threads: Collection[FollowedThread]) -> bool:
-    """Whether one of the threads is stopped in a debugger."""
-    # Before Python 3.12, creating a frame object can start a garbage collection. If a finalizer then lets the other
-    # thread return from that frame, the object points to freed memory and the interpreter crashes.
-    with paused_collector:
-        return _has_prompt(threads)
-
-
-def _has_prompt(threads: Collection[FollowedThread]) -> bool:
-    frames = sys._current_frames()
-    for thread in threads:
-        frame: FrameType | None = frames.get(thread.ident)
-        while frame is not None:
-            modules = _PROMPTS.get(frame.f_code.co_name)
-            if modules and str(frame.f_globals.get("__name__")).startswith(modules):
-                return True
-            frame = frame.f_back
-    return False
 
 
 def has_unfollowed_thread(followed: Collection[FollowedThread | threading.Thread]) -> bool:

@@ -7,7 +7,7 @@ import sys
 
 SCRIPT = """
 import gc, random, threading, time
-from pytest_flux.simtime.threads import is_in_debugger
+from pytest_flux.simtime.debuggers import is_in_debugger
 
 def small(depth):
     return random.choice([small, large])(depth - 1) if depth else time.sleep(1e-5)
@@ -26,7 +26,7 @@ gc.callbacks.append(lambda *_: threading.current_thread() is thread or time.slee
 gc.set_threshold(5)
 for _ in range(200):
     time.sleep(1e-4)
-    is_in_debugger([thread])
+    is_in_debugger()
 print("ok")
 """
 

@@ -19,6 +19,7 @@ import pytest
 import pytest_flux
 from pytest_flux.simtime import (
     date_patches,
+    debuggers,
     file_patches,
     io_patches,
     joining,
@@ -296,7 +297,7 @@ def test_a_notified_thread_wakes_now_or_after_the_executor(followed, is_executor
 def test_what_threads_are_doing(driver, monkeypatch):
     def interaction(name):
         code = "def interaction(): return check()\nresult = interaction()"
-        exec(code, namespace := {"__name__": name, "check": lambda: threads.is_in_debugger([driver.leader])})
+        exec(code, namespace := {"__name__": name, "check": lambda: debuggers._has_prompt(sys._getframe())})
         return namespace["result"]
 
     assert (interaction("pdb"), interaction("tool")) == (True, False)
