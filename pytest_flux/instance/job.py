@@ -283,6 +283,8 @@ class Job(JobDetails):
         patience = self._timeout if timeout is None else to_seconds(timeout)
         deadline = time.monotonic() + patience
         watch = self._stall_watch() if self._stall_watch else None
+        if watch is not None:
+            watch.note_call(None if timeout is None else patience, self.id)
         try:
             with (
                 self._source.answering_within(patience),

@@ -54,6 +54,7 @@ def run_unless_stalled(
     with subprocess.Popen(argv, **options) as process:
         try:
             watch = StallWatch(uri, patience, lambda: [process.pid])
+            watch.note_call(timeout)
             with watch.in_background(give_up if timeout is None else None):
                 stdout, stderr = process.communicate(data, timeout)
         except BaseException:

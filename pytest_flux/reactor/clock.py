@@ -108,6 +108,9 @@ class Clock:
         """Call back after ``delay`` seconds of instance time, unless the timer is cancelled."""
         return self._timers.add(Timer(self.monotonic() + delay, callback))
 
+    def expire_if_unattended(self, timer: Timer, delay: float) -> None:
+        """Run a timer early if nobody has tried to move the clock for ``delay`` real seconds."""
+
     def call_every(self, period: float, callback: Callable[[], object]) -> Timer:
         """Call back every ``period`` seconds (more than 0), until the timer is cancelled.
 

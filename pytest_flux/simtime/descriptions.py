@@ -12,7 +12,7 @@ from pytest_flux.system import process_table
 from pytest_flux.system.unpatched import os
 
 _MOST_HOLDS = 5
-_COMMANDS = {"flux", "flux-start", "flux-broker", "flux-shell"}
+_COMMANDS = {"flux", "flux-start", "flux-broker", "flux-shell", "job-worker"}
 
 USE_THE_CLOCK = "give it a wait that follows the clock (see docs/clock-limits.rst)"
 _JOIN = (

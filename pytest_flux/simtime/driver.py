@@ -15,7 +15,7 @@ from pytest_flux.simtime.earlier_threads import EarlierThreads
 from pytest_flux.simtime.follower import Follower
 from pytest_flux.simtime.holds import CHANGED, Hold
 from pytest_flux.simtime.late_waits import finish_in_real_time
-from pytest_flux.simtime.monotonic import MonotonicClocks, continued
+from pytest_flux.simtime.monotonic import continued
 from pytest_flux.simtime.thread_states import PASSIVE, state_of
 from pytest_flux.simtime.wait import MICROSECONDS, FollowedThread, Wait
 from pytest_flux.system import waiting
@@ -46,10 +46,6 @@ class Driver(Follower):
         self.all_waiting.acquire()
         self._answers_late = False
         self.earlier_threads = EarlierThreads(self)
-
-    def restart_monotonic(self, lead: float) -> None:
-        """Start the monotonic clocks ``lead`` seconds ahead of real time. Time must not have moved yet."""
-        self.monotonic = MonotonicClocks(continued.monotonic_ns() + round(lead * 1e9), self.now)
 
     @property
     def members(self) -> Members | None:

@@ -24,6 +24,7 @@ from pytest_flux.simtime import reports, thresholds
 from pytest_flux.simtime.collector import paused_collector
 from pytest_flux.simtime.current import BINDINGS, adopted, current
 from pytest_flux.simtime.holds import WAITING, Hold
+from pytest_flux.simtime.monotonic import MonotonicClocks, continued
 from pytest_flux.simtime.stretch import EXECUTOR
 from pytest_flux.simtime.thread_states import PASSIVE, read_thread
 from pytest_flux.simtime.threads import belongs_to_tool
@@ -31,7 +32,7 @@ from pytest_flux.simtime.wait import MICROSECONDS, FollowedThread
 from pytest_flux.system.unpatched import os, time
 
 if TYPE_CHECKING:
-    from pytest_flux.simtime.driver import Driver
+    from pytest_flux.simtime.follower import Follower
     from pytest_flux.simtime.replacements import Place, Places
 
 _POOLS = "concurrent.futures.thread"
@@ -47,7 +48,7 @@ _UNFOLLOWED = Hold(
 class EarlierThreads:
     """Adopts these threads for ``driver``, and reports jumps over the rest."""
 
-    def __init__(self, driver: Driver) -> None:
+    def __init__(self, driver: Follower) -> None:
         self._driver = driver
         self._others = {each for each in threading.enumerate() if _is_of_user(each)}
         self._adopted: dict[threading.Thread, FollowedThread] = {}
@@ -62,8 +63,9 @@ class EarlierThreads:
         executors = [each for each in threading.enumerate() if each in self._others and _is_executor(each)]
         if not executors:
             return
-        # Otherwise the virtual time of the first submission would depend on the real time of the last poll.
-        self._driver.restart_monotonic(lead=thresholds.EXECUTOR_CYCLE)
+        # Make their timers overdue. Otherwise the time of the first submission would depend on the last real poll.
+        start = continued.monotonic_ns() + round(thresholds.EXECUTOR_CYCLE * 1e9)
+        self._driver.monotonic = MonotonicClocks(start, self._driver.now)
         self._adopt(executors)
         end = time.monotonic() + thresholds.EXECUTOR_ADOPTION
         for thread, followed in list(self._adopted.items()):

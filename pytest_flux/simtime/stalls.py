@@ -10,7 +10,7 @@ from __future__ import annotations
 import threading
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from pytest_flux.client.control_connection import connect
 from pytest_flux.simtime import reports, thresholds
@@ -20,6 +20,9 @@ from pytest_flux.simtime.errors import MOVE_THE_CLOCK, ClockError
 from pytest_flux.simtime.holds import UNASKED, Hold
 from pytest_flux.system import waiting
 from pytest_flux.system.unpatched import _thread, time
+
+if TYPE_CHECKING:
+    from pytest_flux.client import Flux
 
 _FEW_POLLS = 2
 
@@ -45,6 +48,13 @@ class StallWatch:
         # When work was last done, and when the program was last not blocked.
         self._worked_at = self._active_at = 0.0
         self._polls = 0
+        self._begun_at = time.monotonic()
+        self._is_brief = False
+        self._job: int | None = None
+
+    def note_call(self, timeout: float | None, job: int | None = None) -> None:
+        """Record the timeout that the user has given to the call, and the job that it waits for."""
+        self._is_brief, self._job = timeout is not None and timeout < thresholds.BRIEF_WAIT, job
 
     def check(self) -> None:
         """Query the clock. Raise ClockError if the call has been stalled for longer than the timeout."""
@@ -54,12 +64,25 @@ class StallWatch:
             state = flux.rpc("clock.holds", {"programs": programs}, nodeid=0).get(thresholds.IDLE)
             holds = [Hold(*each) for each in state["holds"]]
             is_blocked = state["next"] is not None and (state["has_client"] or self._programs is None)
-            if is_blocked and holds and holds[-1].kind == UNASKED and not _has_other_thread():
+            is_unasked = is_blocked and holds and holds[-1].kind == UNASKED and not _has_other_thread()
+            if is_unasked and not (self._is_brief and self._ends_other_job(flux, state)):
                 due = state["next"] * 1e6
                 if self._arbiter.move(holds[:-1], round(state["now"] * 1e6), due, due)[0] == JUMP:
                     reports.report_jump(holds[-1])
                     flux.rpc("clock.look", {"to": state["next"]}, nodeid=0).get(thresholds.IDLE)
             self._judge(state, holds, is_blocked=is_blocked)
+
+    def _ends_other_job(self, flux: Flux, state: dict[str, Any]) -> bool:
+        """Whether the next deadline is only the time limit of jobs that the call does not wait for.
+
+        A test waits briefly to show that its job is blocked, so the job that blocks it must keep running.
+        """
+        # A program presumably waits for the jobs that it has submitted. Meanwhile, the clock runs at real speed.
+        begin = state["now"] - (time.monotonic() - self._begun_at)
+        jobs = flux.jobs.list(["t_submit", "expiration"], constraint={"states": ["active"]}, timeout=thresholds.IDLE)
+        ending = {job["id"] for job in jobs if abs(job.get("expiration", 0.0) - state["next"]) < 1}
+        awaited = {job["id"] for job in jobs if job["t_submit"] > begin} if self._job is None else {self._job}
+        return bool(ending and awaited) and ending.isdisjoint(awaited)
 
     def _judge(self, state: dict[str, Any], holds: list[Hold], *, is_blocked: bool) -> None:
         real, before, self._seen = time.monotonic(), self._seen, state

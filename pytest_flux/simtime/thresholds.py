@@ -45,6 +45,12 @@ TURN_BESIDE_KILL = 2.0
 INSTANT_TASK_DELAY = 5.0
 """A stand-in without a duration waits at most this long for its turn, as beside a test that never pauses."""
 
+BRIEF_WAIT = 10.0
+"""A call with a shorter timeout does not move an automatic clock to the time limit of another job."""
+
+SHORT_SCRIPT = 1.0
+"""A modelled prolog, epilog or housekeeping of up to this length ends in real time if nobody moves the clock."""
+
 # These are not durations, but multiples of the timeout that the user sets.
 SHARE_OF_THREADS = 0.25
 """The test's threads may delay a call that moves time by this much, so that it returns beside endless polls."""

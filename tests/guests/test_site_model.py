@@ -82,6 +82,16 @@ def test_cancel_ends_the_prolog_and_the_owner_ends_housekeeping(start):
     assert free(site) == 3
 
 
+@pytest.mark.slow
+def test_only_short_scripts_end_while_the_clock_is_stopped(start):
+    slow, site = start(SLOW, clock="manual", conf={"pytest-flux": {"prolog": 1.1}}), start(SCRIPTS, clock="manual")
+    begin, waiting = site.clock.now(), slow.submit("true")
+    assert site.submit("echo hi").output(text=True).stdout == "hi\n"
+    assert site.jobs[0].wait().status == "COMPLETED"
+    assert site.clock.now() == begin
+    assert "prolog-finish" not in slow.run(f"flux job eventlog {waiting}", check=True).stdout
+
+
 def test_prolog_times_out(start):
     site = start(SLOW, clock="manual", conf={"pytest-flux": {"prolog": "1h"}})
     job = site.submit_mock("10s", nodes=2)

@@ -136,6 +136,8 @@ class LeadingTimekeeper(Timekeeper):
         self._numbers = itertools.count(-1, -1)
         self._was_resting = False
         self._next_look: Timer | None = None
+        self._asked_at = -math.inf
+        clock.on_impatient_timer = self._expire_if_unattended
 
     # -- sleeping processes and nested instances
 
@@ -208,6 +210,19 @@ class LeadingTimekeeper(Timekeeper):
     @property
     def _is_driven(self) -> bool:
         return bool(self._drivers or self._advances) or self._is_auto
+
+    def _expire_if_unattended(self, timer: Timer, delay: float) -> None:
+        def check() -> None:
+            if (callback := timer.callback) is None:
+                return
+            # run_until() is no driver, but sends one request after another.
+            if self._is_driven or self._reactor.monotonic() - self._asked_at < delay:
+                self._reactor.call_later(thresholds.WAIT_GRACE, check)
+            else:
+                timer.cancel()
+                callback()
+
+        self._reactor.call_later(delay, check)
 
     # -- the mode
 
@@ -285,6 +300,7 @@ class LeadingTimekeeper(Timekeeper):
 
     def _take_advance(self) -> Request:
         advance = self._advances.popleft()
+        self._asked_at = self._reactor.monotonic()
         advance.answered(advance.request)
         self._reactor.stir()
         return advance.request

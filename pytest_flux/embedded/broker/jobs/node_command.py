@@ -15,6 +15,7 @@ from pytest_flux.protocol.ioencode import decode_io
 from pytest_flux.protocol.resource_set import ResourceSet
 from pytest_flux.protocol.rexec import FLAGS_OUTPUT
 from pytest_flux.protocol.site_model import IDLE
+from pytest_flux.simtime.thresholds import SHORT_SCRIPT
 from pytest_flux.system.fake_node import node_environ
 
 TYPE_CHECKING = False
@@ -226,7 +227,11 @@ class IdleCommand(NodeCommand):
         """Start the timer."""
         self._waiting.clear()
         self._start_times = dict.fromkeys(self.hosts, self._clock.time())
-        self._timer = self._clock.call_later(parse_duration(self._command[1]), self.skip)
+        seconds = parse_duration(self._command[1])
+        self._timer = self._clock.call_later(seconds, self.skip)
+        if 0 < seconds <= SHORT_SCRIPT:
+            # Pedantic mode adds such scripts to tests that have no reason to move their manual clock.
+            self._clock.expire_if_unattended(self._timer, seconds)
         super().start()
         self._drop_unreachable()
 
