@@ -94,7 +94,10 @@ MAX_CONFIG_FILE = 64 << 20
 """Bytes of a file with a configuration or with resources."""
 
 MAX_SITE_BYTES = 16 << 20
-"""Bytes of all files of a site. An R that lists each of 16,384 nodes, more than any site has, takes 2 MiB."""
+"""Bytes of all files of a site, without Fluxion's graph. An R that lists each of 16,384 nodes takes 2 MiB."""
+
+MAX_SITE_GRAPH = 256 << 20
+"""Bytes of a site's file that contains Fluxion's graph. The R of 11,000 nodes with 96 cores takes 170 MiB."""
 
 MAX_SITE_TOML = 2 << 20
 """Characters of a site's TOML, which is slow to parse: 128 for each of 16,384 nodes. Sites use ranges instead."""
@@ -116,6 +119,12 @@ MAX_BANKS = 1 << 10
 
 MAX_SITE_BANKS = 1 << 14
 """Banks, and projects, of all users of a site."""
+
+MAX_TRACE_LINE = 4 << 20
+"""Characters in one line of a trace. Only sacct's submit line comes near that."""
+
+MAX_TRACE_JOB_LIST = 1 << 30
+"""Characters in the single line that ``flux jobs --json`` prints, as a trace. That is over a million jobs."""
 
 MAX_TEMPLATE = 1 << 20
 """Characters of a template (``{{id}}``) once its tags are filled in."""

@@ -1,13 +1,14 @@
 """The files of a site are outside input: a short one must not take much time or memory."""
 
 import json
+import os
 
 import pytest
 
 from pytest_flux.embedded.broker.resource.config import decode_config
 from pytest_flux.launcher.cluster import cluster_config, files, mistakes
 from pytest_flux.launcher.spec import LaunchError
-from pytest_flux.protocol import resource_set
+from pytest_flux.protocol import limits, resource_set
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.limits import MAX_CONFIG_DEPTH, MAX_SITE_DOCUMENTS
 
@@ -100,3 +101,40 @@ def test_misspellings_are_not_searched_among_thousands_of_properties(read, monke
     monkeypatch.delattr(mistakes, "get_close_matches")
     required = json.dumps([f"{name}x" for name in PROPERTIES])
     assert "queues" in read(f"{FEW}properties = {json.dumps(PROPERTIES)}\n[queues.q]\nrequires = {required}")
+
+
+def with_graph(indent=None):
+    """The text of an R whose graph takes over 1 MiB."""
+    vertex = {"id": "1", "metadata": {"type": "core", "paths": {"containment": '/cluster0/n1/"}core0'}}}
+    execution = {"R_lite": [{"rank": "0-3", "children": {"core": "0-95"}}], "nodelist": ["n[1-4]"]}
+    scheduling = {"graph": {"nodes": [vertex] * 15_000, "edges": []}}
+    return json.dumps({"version": 1, "scheduling": scheduling, "execution": execution}, indent=indent)
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-16"])
+def test_the_graph_of_fluxion_does_not_count(tmp_path, monkeypatch, encoding):
+    monkeypatch.setattr(limits, "MAX_SITE_BYTES", 1000)
+    monkeypatch.setattr(limits, "MAX_SITE_VALUES", 100)
+    queues = {"scheduling": {"policy": {"limits": {"duration": "1h"}}}}
+    for hosts in ("n[1-4]", "other[1-4]"):
+        (tmp_path / "site").write_text(
+            json.dumps({"queues": queues}) + with_graph().replace("n[1-4]", hosts), encoding
+        )
+        config = cluster_config([str(tmp_path / "site")])
+        assert config["queues"] == queues
+        assert config["resource"]["config"][-1] == {"hosts": hosts, "cores": "0-95"}
+
+
+def test_errors_in_and_after_a_graph_name_their_line(read):
+    text = with_graph(indent=1)
+    for broken in (text + "\n{oops}", text[:-1000] + "?"):
+        with pytest.raises(LaunchError, match=f"^site0:{len(broken.splitlines())}: "):
+            read(broken)
+
+
+def test_the_graph_is_bounded(read, tmp_path):
+    with pytest.raises(LaunchError, match="commas and brackets"):
+        read('{"scheduling": {"graph": [' + "[]," * 600_000 + "[]]}}")
+    os.truncate(tmp_path / "site0", limits.MAX_SITE_GRAPH + 1)
+    with pytest.raises(LaunchError, match=f"{limits.MAX_SITE_GRAPH} with Fluxion's graph"):
+        cluster_config(["site0"])

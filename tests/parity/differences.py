@@ -288,6 +288,16 @@ DIFFERENCES = {
         "Discovered nodes have the names of `--test-hosts`, for `--requires=host:NAME` and a fault's `host=`.",
         "They have the machine's name, and the job is unsatisfiable or the fault rejected.",
     ),
+    "recovery runs anywhere": Difference(
+        UNDETECTED,
+        "Recovery starts as rank 0 on any host, purges no jobs, and ignores the site's plugins and missing files.",
+        "It needs the first host of `[bootstrap]`, and applies the whole configuration.",
+    ),
+    "tests have no time limit of Slurm": Difference(
+        UNDETECTED,
+        "Test instances do not inherit the time limit of a Slurm job, and a restart forgets an earlier limit.",
+        "Jobs that would outlast that limit are rejected.",
+    ),
     "recovery shows all jobs": Difference(
         LENIENT, "In recovery, `flux jobs` lists all users' jobs.", "This requires `-A`."
     ),

@@ -10,15 +10,15 @@ from itertools import takewhile
 from pytest_flux.embedded.broker.core.config import ConfigError, parse_toml
 from pytest_flux.launcher.cluster.account_rows import tables_of_rows
 from pytest_flux.launcher.cluster.directory import list_directory
+from pytest_flux.launcher.cluster.graph import read_without_graph
 from pytest_flux.launcher.cluster.size import SiteSize
 from pytest_flux.launcher.spec import LaunchError
 from pytest_flux.protocol.config_tables import overlaid
 from pytest_flux.protocol.errors import ProtocolError
-from pytest_flux.protocol.limits import MAX_SITE_BYTES
 from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.protocol.site_model import TABLE
-from pytest_flux.protocol.text import decode_text, find_look_alike
-from pytest_flux.system.unpatched import open, os, time
+from pytest_flux.protocol.text import find_look_alike
+from pytest_flux.system.unpatched import os, time
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -125,10 +125,8 @@ def read_documents(path: str, size: SiteSize | None = None) -> list[Document]:
     """Parse a file as TOML or as a series of JSON values, whatever its name. Raises LaunchError."""
     size, documents = size or SiteSize(), []
     try:
-        with open(path, "rb") as file:
-            data = file.read(MAX_SITE_BYTES + 1)
-        size.add_bytes(path, len(data))
-        text = decode_text(data, path)
+        text = read_without_graph(path)
+        size.add_bytes(path, len(text))
     except OSError as error:
         raise LaunchError(f"{path}: {error.strerror}") from None
     except ProtocolError as error:

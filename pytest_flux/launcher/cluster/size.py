@@ -1,4 +1,4 @@
-"""Bound the files of a site before each step that takes time or memory: decoding, parsing and checking."""
+"""Bound the files of a site before each step that takes time or memory: parsing and checking."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ class SiteSize:
             raise LaunchError(f"{where}: a site may have at most {limit} {what}")
 
     def add_bytes(self, path: str, count: int) -> None:
-        """Count a file before it is decoded."""
+        """Count the length of a file, without Fluxion's graph."""
         self._add(path, f"bytes: {_ADVICE}", count, limits.MAX_SITE_BYTES)
 
     def add_text(self, path: str, text: str, *, is_json: bool) -> None:
