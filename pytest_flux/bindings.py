@@ -21,7 +21,7 @@ import warnings
 from importlib import import_module
 
 from pytest_flux.protocol.release import FOLLOWED, parse_release
-from pytest_flux.system import bindings_choice, login_node, python_path
+from pytest_flux.system import bindings_choice, child_environment, login_node, python_path
 from pytest_flux.system.unpatched import os
 
 TYPE_CHECKING = False
@@ -87,7 +87,8 @@ def _directories_for(environ: Mapping[str, str]) -> list[str]:
     # Prefer the wheel's Python files for the replacement, because the installed ones may be too old for it.
     if installed and "flux" not in sys.modules and not (_installed_version() and bindings_choice.wants_replacement()):
         return [directory(), *installed]
-    return [place for place in python_path.directories(environ) if place in environ.get("PYTHONPATH", "").split(":")]
+    of_children = child_environment.entries(environ, "PYTHONPATH")
+    return [place for place in python_path.directories(environ) if place in of_children]
 
 
 def _remove_from_path(places: Sequence[str]) -> None:

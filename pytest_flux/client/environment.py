@@ -7,9 +7,9 @@ import itertools
 
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.rexec import FLAG_STDOUT
-from pytest_flux.system import login_node, python_path
+from pytest_flux.system import child_environment, login_node, python_path
 from pytest_flux.system.clock_socket import with_clock
-from pytest_flux.system.login_shell import keep_our_flux
+from pytest_flux.system.login_shell import keep_directories, keep_our_flux, kept_directories
 from pytest_flux.system.unpatched import os, shutil
 
 TYPE_CHECKING = False
@@ -47,7 +47,7 @@ def enter(
     ``inside`` is the result of :func:`ask_environment`. Most of its variables are those of the user who started the
     instance, and are ignored. ``others`` has the names of further variables to take from ``inside``.
     """
-    result = dict(environ)
+    result = {"PATH": os.defpath, **environ}
     login_node.log_out(result)
     if environ.get("FLUX_URI") != uri and environ.get("FLUX_KVS_NAMESPACE", "").startswith("job-"):
         # We are in a job of another instance. The instance at `uri` does not have the KVS namespace of that job.
@@ -59,18 +59,39 @@ def enter(
     for name, separator in _LISTS.items():
         if name in inside:
             result[name] = _join(inside[name], environ.get(name), separator)
-    result["PATH"] = _with_command(environ.get("PATH", os.defpath), inside.get("PATH", ""))
-    is_embedded = python_path.STAND_IN in inside.get("PYTHONPATH", "").split(os.pathsep)
-    modules = python_path.with_stand_in(environ) if is_embedded else python_path.without_stand_in(environ)
-    result.pop("PYTHONPATH", None)
-    if modules is not None:
-        result["PYTHONPATH"] = modules
+    _add_command(result, inside)
+    if _is_embedded(inside):
+        python_path.add_bindings(result)
+    else:
+        python_path.remove_bindings(result)
     result = with_clock(result, inside)
     if inside.get(login_node.SYSTEM_URI) == uri:
         return login_node.log_in(result, inside)
-    if is_embedded:
+    if _is_embedded(inside):
         keep_our_flux(result)
     return {**result, "FLUX_URI": uri}
+
+
+def complete_for_real_brokers(environ: dict[str, str], inside: Mapping[str, str]) -> None:
+    """Add what embedded brokers give to every program and job: `flux`, also in login shells, and ``import flux``."""
+    # Only a guest on a cluster lacks the variable. Our bindings cannot sign jobs, and the nodes may lack our files.
+    if _is_embedded(inside) or "FLUX_MODULE_PATH" not in inside:
+        return
+    if _find_command(environ) is None:
+        _add_command(environ, inside)
+    if (command := _find_command(inside)) is not None:
+        directory = os.path.dirname(os.path.realpath(command))
+        keep_directories(environ, list(dict.fromkeys([*kept_directories(environ), directory])))
+    # The files of --install-bindings must not hide the bindings of the installed Flux.
+    bindings = python_path.directories(environ)
+    if len(bindings) > 1 and python_path.own_package() is not None:
+        bindings = [python_path.STAND_IN]
+    child_environment.contribute(environ, "bindings", *bindings)
+
+
+def _is_embedded(inside: Mapping[str, str]) -> bool:
+    # A real Flux inside an embedded instance puts its own directory first.
+    return inside.get("FLUX_MODULE_PATH", "").partition(":")[0].endswith("/embedded/libexec")
 
 
 def _join(inside: str, ours: str | None, separator: str) -> str:
@@ -81,9 +102,12 @@ def _join(inside: str, ours: str | None, separator: str) -> str:
     return separator.join([*itertools.takewhile(lambda place: place not in places, inside.split(separator)), *places])
 
 
-def _with_command(path: str, inside: str) -> str:
-    """Prepend the directory of the instance's `flux` to PATH, unless PATH already finds the same `flux`."""
-    command, found = shutil.which("flux", path=inside), shutil.which("flux", path=path)
-    if command is None or (found is not None and os.path.samefile(found, command)):
-        return path
-    return os.pathsep.join([os.path.dirname(command), path])
+def _add_command(environ: dict[str, str], inside: Mapping[str, str]) -> None:
+    """Add the directory of the instance's `flux` to PATH, unless PATH already finds the same `flux`."""
+    command, found = _find_command(inside), _find_command(environ)
+    if command is not None and (found is None or not os.path.samefile(found, command)):
+        child_environment.contribute(environ, "flux", os.path.dirname(command))
+
+
+def _find_command(environ: Mapping[str, str]) -> str | None:
+    return shutil.which("flux", path=environ.get("PATH", os.defpath))

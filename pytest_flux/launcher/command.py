@@ -121,7 +121,10 @@ def broker_environ(
 
             environ[pedantic.VARIABLE] = "1"
     elif "PYTHONPATH" in environ:
-        _drop_stand_in(environ)
+        from pytest_flux.system import python_path
+
+        # The brokers of an installed Flux have their own bindings.
+        python_path.remove_bindings(environ)
     if spec.recovery and engine.kind != "embedded":
         # flux-core only keeps the nodes offline. That stops neither a job that already has its resources, nor any
         # job on fake nodes.
@@ -151,16 +154,6 @@ def broker_environ(
         if spec.hosts is not None:
             environ["FLUX_FAKE_HOSTNAME"] = hostnames(spec.hosts)[rank]
     return environ
-
-
-def _drop_stand_in(environ: dict[str, str]) -> None:
-    """Remove our replacement bindings from PYTHONPATH: an installed Flux has its own."""
-    from pytest_flux.system import python_path
-
-    kept = python_path.without_stand_in(environ)
-    del environ["PYTHONPATH"]
-    if kept is not None:
-        environ["PYTHONPATH"] = kept
 
 
 def announcement(spec: LaunchSpec, argv: list[str], rank: int | None) -> str:

@@ -10,9 +10,9 @@ from __future__ import annotations
 
 import sys
 
-from pytest_flux.system import following, site_environ
+from pytest_flux.system import child_environment, following, site_environ
 from pytest_flux.system.sockets import AF_UNIX, SOCK_STREAM, socket
-from pytest_flux.system.unpatched import open, os, time
+from pytest_flux.system.unpatched import os, time
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -20,8 +20,7 @@ if TYPE_CHECKING:
 
 VARIABLE = "PYTEST_FLUX_CLOCK"
 
-SLEEP_DIRECTORY = os.path.join(os.path.dirname(os.path.dirname(os.path.abspath(__file__))), "embedded/libexec/clock")
-"""The directory with our ``sleep``, ``timeout`` and ``date`` commands."""
+SLEEP_DIRECTORY = child_environment.CLOCK_COMMANDS
 
 ORPHAN_RECHECK = 0.2
 """Seconds between two calls of :func:`is_abandoned`."""
@@ -113,24 +112,7 @@ def with_clock(environ: Mapping[str, str], broker: Mapping[str, str]) -> dict[st
     if VARIABLE in broker:
         result[VARIABLE] = broker[VARIABLE]
         result.setdefault("PYTEST_FLUX_PYTHON", sys.executable)
-        result["PATH"] = _with_sleep(environ.get("PATH", os.defpath))
+        child_environment.contribute(result, "clock", SLEEP_DIRECTORY, moves=False)
     following.update(result, broker.get(VARIABLE))
     site_environ.inherit(result, broker)
     return result
-
-
-def _with_sleep(path: str) -> str:
-    """Put our commands before the system's ``sleep``. A script of that name is the user's fake, and stays first."""
-    directories = path.split(os.pathsep)
-    if SLEEP_DIRECTORY in directories:
-        return path
-    for index, directory in enumerate(directories):
-        try:
-            with open(os.path.join(directory, "sleep"), "rb") as file:
-                line = file.readline(256)
-        except (OSError, ValueError):
-            continue
-        # Where coreutils or BusyBox is a single binary, each command may be a script with that interpreter.
-        if not line.startswith(b"#!") or b"--coreutils-prog" in line or line.rstrip().endswith(b"/busybox"):
-            return os.pathsep.join([*directories[:index], SLEEP_DIRECTORY, *directories[index:]])
-    return path

@@ -8,6 +8,7 @@ exists, so it does not matter when or how the job was submitted.
 from __future__ import annotations
 
 from pytest_flux.system import site_environ
+from pytest_flux.system.child_environment import STARTUP, contribute, withdraw
 from pytest_flux.system.sockets import AF_UNIX, SOCK_STREAM, socket
 from pytest_flux.system.unpatched import open, os
 
@@ -76,16 +77,13 @@ def has_outlived(environ: Mapping[str, str], directory: str) -> bool:
 def invite(environ: MutableMapping[str, str], directory: str) -> None:
     """Change an environment so that Python programs join at ``directory``."""
     environ[VARIABLE] = directory
-    environ["PYTHONPATH"] = os.pathsep.join([site_environ.STARTUP, *_other_places(environ)])
+    contribute(environ, "startup", STARTUP)
 
 
 def uninvite(environ: MutableMapping[str, str]) -> None:
     """Undo :func:`invite`."""
     if environ.pop(VARIABLE, None) is not None and site_environ.HOSTS_FILE not in environ:
-        if places := _other_places(environ):
-            environ["PYTHONPATH"] = os.pathsep.join(places)
-        else:
-            environ.pop("PYTHONPATH", None)
+        withdraw(environ, "startup", STARTUP)
 
 
 def update(environ: MutableMapping[str, str], clock_socket: str | None) -> None:
@@ -111,12 +109,7 @@ def lacks(environ: Mapping[str, str], directory: str) -> bool:
     clock = directory.removesuffix(_SUFFIX)
     if environ.get("PYTEST_FLUX_CLOCK", clock) != clock or not all(isinstance(name, str) for name in environ):
         return False
-    return environ.get(VARIABLE) != directory or not str(environ.get("PYTHONPATH")).startswith(site_environ.STARTUP)
-
-
-def _other_places(environ: Mapping[str, str]) -> list[str]:
-    value = os.fsdecode(environ.get("PYTHONPATH") or "")
-    return [place for place in value.split(os.pathsep) if place != site_environ.STARTUP] if value else []
+    return environ.get(VARIABLE) != directory or not str(environ.get("PYTHONPATH")).startswith(STARTUP)
 
 
 def move_instance(directory: str, moment: int) -> None:

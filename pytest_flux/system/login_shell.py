@@ -10,7 +10,7 @@ file, which calls ``unalias``. So we export a function of that name, which makes
 
 from __future__ import annotations
 
-from pytest_flux.system import clock_socket, fake_node
+from pytest_flux.system.child_environment import CLOCK_COMMANDS, NODE_COMMANDS
 from pytest_flux.system.unpatched import open, os
 
 TYPE_CHECKING = False
@@ -62,7 +62,7 @@ def keep_our_flux(environ: MutableMapping[str, str]) -> None:
 
 def keep_our_commands(environ: MutableMapping[str, str], flux_directory: str) -> None:
     """Keep an instance's `flux`, the commands of fake nodes and of the clock, and stand-ins, in the order of PATH."""
-    ours = {*kept_directories(environ), flux_directory, fake_node.COMMANDS, clock_socket.SLEEP_DIRECTORY}
+    ours = {*kept_directories(environ), flux_directory, NODE_COMMANDS, CLOCK_COMMANDS}
     places = dict.fromkeys([*environ.get("PATH", "").split(os.pathsep), *kept_directories(environ)])
     keep_directories(environ, [place for place in places if place in ours])
 

@@ -1,4 +1,4 @@
-"""Put the replacement for Flux's C module on PYTHONPATH, for embedded instances only.
+"""Put the replacement for Flux's C module on PYTHONPATH.
 
 Programs of an instance run ``import flux``. The Python files of `flux` come from the package ``flux-python`` on PyPI,
 wherever it is installed. This package adds one directory with the module ``_flux`` (see :mod:`pytest_flux.bindings`).
@@ -7,10 +7,8 @@ We add this directory to PYTHONPATH, as ``flux env`` of an installed Flux does: 
 conflict with the `_flux` in the wheel of ``flux-python``.
 
 The directory must come first on the path: otherwise Python would find the `_flux` of the wheel. Our `_flux` does not
-hide an installed Flux: the `flux` command of an installed Flux puts its own directory first, and if the C module next
-to the Python files can be loaded, our `_flux` loads it instead. These directories must contain
-nothing but `_flux`, and `flux` for platforms without a wheel, because they come before everything that users have
-installed.
+hide an installed Flux (see ``bindings_choice.py``). These directories must contain nothing but `_flux`, and `flux`
+for platforms without a wheel, because they come before everything that users have installed.
 
 Launcher, brokers and commands import this module, so it must be cheap to import.
 """
@@ -20,12 +18,13 @@ from __future__ import annotations
 import sys
 
 from pytest_flux.protocol.release import FOLLOWED
+from pytest_flux.system import child_environment
 from pytest_flux.system.direct_import import DirectFinder  # noqa: F401 - earlier `flux` scripts import it from here
 from pytest_flux.system.unpatched import os
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Mapping, MutableMapping
 
 FLUX_PYTHON = FOLLOWED
 """The version of `flux-python` that ``flux-start --install-bindings`` installs."""
@@ -49,14 +48,21 @@ def directories(environ: Mapping[str, str]) -> list[str]:
     return [STAND_IN, files] if os.path.isdir(files) else [STAND_IN]
 
 
-def with_stand_in(environ: Mapping[str, str]) -> str:
-    """The value of PYTHONPATH with our directories on it."""
-    return os.pathsep.join([*directories(environ), *_others(environ)])
+def add_bindings(environ: MutableMapping[str, str]) -> None:
+    """Let the programs of an embedded instance import `flux`."""
+    child_environment.contribute(environ, "bindings", *directories(environ))
 
 
-def without_stand_in(environ: Mapping[str, str]) -> str | None:
-    """The value of PYTHONPATH without our directories; None if nothing else was on it."""
-    return os.pathsep.join(_others(environ)) or None
+def remove_bindings(environ: MutableMapping[str, str]) -> None:
+    """Undo :func:`add_bindings`."""
+    child_environment.withdraw(environ, "bindings", STAND_IN, installed_files(environ))
+
+
+def own_package() -> str | None:
+    """The directory of the package `flux` that this Python has without ``--install-bindings``, or None."""
+    files = installed_files(os.environ)
+    packages = (f"{place}/flux" for place in sys.path if place not in ("", files))
+    return next((package for package in packages if os.path.isfile(f"{package}/core/handle.py")), None)
 
 
 def prefer_installed() -> None:
@@ -75,7 +81,5 @@ def prefer_installed() -> None:
 
 
 def _others(environ: Mapping[str, str]) -> list[str]:
-    if not (value := environ.get("PYTHONPATH")):
-        return []
     ours = (STAND_IN, installed_files(environ))
-    return [place for place in value.split(os.pathsep) if place not in ours]
+    return [place for place in child_environment.entries(environ, "PYTHONPATH") if place not in ours]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from pytest_flux.protocol.release import FOLLOWED
+from pytest_flux.system import child_environment
 from pytest_flux.system.unpatched import open, os
 
 TYPE_CHECKING = False
@@ -20,9 +21,6 @@ RUNDIR_PREFIX = "flux-fake-"
 
 UNLISTED_LOGIN = "login1"
 """The host name of the login node if the site's files describe only compute nodes."""
-
-STARTUP = os.path.join(os.path.dirname(os.path.dirname(os.path.abspath(__file__))), "simtime", "startup")
-"""The directory with our ``sitecustomize``."""
 
 
 def version() -> str:
@@ -48,6 +46,5 @@ def inherit(environ: MutableMapping[str, str], broker: Mapping[str, str]) -> Non
         environ.pop(name, None)
         if name in broker:
             environ[name] = broker[name]
-    path = environ.get("PYTHONPATH", "")
-    if HOSTS_FILE in environ and STARTUP not in path.split(os.pathsep):
-        environ["PYTHONPATH"] = os.pathsep.join(filter(None, (STARTUP, path)))
+    if HOSTS_FILE in environ:
+        child_environment.contribute(environ, "startup", child_environment.STARTUP, moves=False)

@@ -11,6 +11,7 @@ from pytest_flux.embedded.commands.help import FluxParser, similar_commands
 from pytest_flux.embedded.commands.stdio import ClosedInput, await_readers
 from pytest_flux.protocol.fluid import wants_ascii, write_ascii
 from pytest_flux.protocol.options import OptionExit
+from pytest_flux.system.child_environment import prefer_called_flux
 from pytest_flux.system.program_exit import end_program
 
 TYPE_CHECKING = False
@@ -91,7 +92,7 @@ def _behave_as_program() -> None:
             setattr(sys, name, io.TextIOWrapper(io.FileIO(os.devnull, "w")))
     await_readers()
     if os.path.basename(sys.argv[0]) == "flux":
-        os.environ["PATH"] = path_with(os.environ.get("PATH", os.defpath), os.path.dirname(sys.argv[0]))
+        prefer_called_flux(os.environ, os.path.dirname(sys.argv[0]))
 
 
 def _flush() -> None:
@@ -113,18 +114,6 @@ def _end_by_signal(name: str) -> NoReturn:
         pass
     os.kill(os.getpid(), signum)
     os._exit(128 + signum)
-
-
-def path_with(path: str, directory: str) -> str:
-    """Return ``path``, changed so that `flux` is found in ``directory`` first."""
-    places = path.split(os.pathsep)
-    directory = os.path.realpath(directory)
-    for index, place in enumerate(places):
-        if os.path.realpath(place) == directory:
-            return path
-        if os.access(os.path.join(place, "flux"), os.X_OK):
-            return os.pathsep.join((*places[:index], directory, *places[index:]))
-    return os.pathsep.join((*places, directory))
 
 
 def _enter_instance(options: Options) -> int:

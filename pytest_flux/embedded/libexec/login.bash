@@ -10,7 +10,12 @@ _flux_restore_path() {
     fi
     IFS=: read -r -a places <<< "$PYTEST_FLUX_PATH"
     for place in "${places[@]}"; do
-        if [[ -x $place/flux && $start == '#!' ]]; then PATH+=:$place; else front+=$place:; fi
+        # The other programs beside an installed `flux` must not hide those that the profile has chosen.
+        if [[ -x $place/flux && ($start == '#!' || -d $place/../libexec/flux) ]]; then
+            PATH+=:$place
+        else
+            front+=$place:
+        fi
     done
     export PATH=$front$PATH
 }

@@ -11,12 +11,13 @@ import re
 from collections.abc import Iterator, Mapping, Sequence
 
 from pytest_flux.launcher.scheduler import SCHEDULER_VARIABLES
+from pytest_flux.system.login_shell import keep_directories
 from pytest_flux.system.unpatched import os
 
 _AUTOMATIC = re.compile(
     r"_|SHLVL|PWD|OLDPWD|LC_CTYPE|COLUMNS|LINES|HOSTNAME|MANPATH|LUA_C?PATH|(PYTEST|COV_CORE|PMIX?)_.*"
     r"|FLUX_(URI|START_URI|ENCLOSING_ID|TERMINUS_SESSION|KVS_NAMESPACE|RC_EXTRA|FAKE_HOSTNAME|PROXY_REMOTE"
-    r"|LOCAL_CONNECTOR_RETRY_COUNT"
+    r"|LOCAL_CONNECTOR_RETRY_COUNT|PYTHONPATH_ORIG"
     r"|(CONNECTOR|EXEC|MODULE|PMI_LIBRARY)_PATH|(TASK|HANDLE)_.*|JOB_(ID|ID_PATH|SIZE|NNODES|RANKS|TMPDIR))"
 )
 _SET_BY_JOB_SHELL = re.compile(r"TMPDIR|CUDA_DEVICE_ORDER|(CUDA|ROCR)_VISIBLE_DEVICES|(SLURM|I_MPI_PMI)_.*")
@@ -37,6 +38,10 @@ def changes(
         is_automatic = _AUTOMATIC.fullmatch(name) or (is_inner and _SET_BY_JOB_SHELL.fullmatch(name))
         return name.isidentifier() and not is_automatic and name not in SCHEDULER_VARIABLES
 
+    inherited, environ = dict(inherited), dict(environ)
+    for each in (inherited, environ):
+        # Compare the user's BASH_ENV, not ours.
+        keep_directories(each, [])
     ours = tuple(f"{directory}/" for directory in (_PACKAGE, *rundirs))
     old, new = (
         {name: kept for name, value in each.items() if is_chosen(name) and (kept := _without(name, value, ours))}

@@ -8,6 +8,7 @@ from collections.abc import Iterable, MutableMapping
 
 from pytest_flux.launcher.engine import EMBEDDED_BROKER
 from pytest_flux.system import stand_in
+from pytest_flux.system.child_environment import SHELL_RC_PATH, contribute, withdraw
 from pytest_flux.system.login_shell import keep_directories, kept_directories
 from pytest_flux.system.unpatched import open, os
 
@@ -15,7 +16,6 @@ from pytest_flux.system.unpatched import open, os
 _MAX_FIRST_LINE = 127
 
 _SHELL_RC = os.path.join(os.path.dirname(EMBEDDED_BROKER), "stand-in.lua")
-_SHELL_RC_PATH = "FLUX_SHELL_RC_PATH"
 
 _MAIN = """\
 import posix, sys
@@ -70,17 +70,16 @@ def write_executable(path: str, address: str, special_ranks: Iterable[int]) -> N
 def add_to_path(environ: MutableMapping[str, str], directory: str) -> None:
     """Put ``directory`` at the front of PATH, also for login shells and job shells."""
     remove_from_path(environ, directory)
-    environ["PATH"] = os.pathsep.join([directory, environ.get("PATH", os.defpath)])
-    environ[_SHELL_RC_PATH] = os.pathsep.join(filter(None, [directory, environ.get(_SHELL_RC_PATH)]))
+    contribute(environ, "stand-in", directory)
+    environ[SHELL_RC_PATH] = os.pathsep.join(filter(None, [directory, environ.get(SHELL_RC_PATH)]))
     keep_directories(environ, [directory, *kept_directories(environ)])
 
 
 def remove_from_path(environ: MutableMapping[str, str], directory: str) -> None:
     """Undo :func:`add_to_path`."""
-    if "PATH" in environ:
-        environ["PATH"] = os.pathsep.join(place for place in environ["PATH"].split(os.pathsep) if place != directory)
+    withdraw(environ, "stand-in", directory)
     if others := [
-        place for place in environ.pop(_SHELL_RC_PATH, "").split(os.pathsep) if place not in ("", directory)
+        place for place in environ.pop(SHELL_RC_PATH, "").split(os.pathsep) if place not in ("", directory)
     ]:
-        environ[_SHELL_RC_PATH] = os.pathsep.join(others)
+        environ[SHELL_RC_PATH] = os.pathsep.join(others)
     keep_directories(environ, [place for place in kept_directories(environ) if place != directory])

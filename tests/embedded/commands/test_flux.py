@@ -17,12 +17,13 @@ import pytest_flux.embedded.commands
 from pytest_flux.client import Flux
 from pytest_flux.embedded.commands import LACKING, TABLE
 from pytest_flux.embedded.commands.command import Command
-from pytest_flux.embedded.commands.flux import main, path_with
+from pytest_flux.embedded.commands.flux import main
 from pytest_flux.embedded.commands.help import edit_distance
 from pytest_flux.embedded.commands.jobs.job import TABLE as JOB_TABLE
 from pytest_flux.protocol.message import Message
 from pytest_flux.protocol.release import FOLLOWED
 from pytest_flux.reactor.usock import Connection
+from pytest_flux.system.child_environment import prefer_called_flux
 from tests.client.scripted_broker import ScriptedBroker, open_broker
 
 WAIT = 20.0
@@ -298,6 +299,12 @@ def test_broker_that_goes_away(bed: ScriptedBroker, capsys: pytest.CaptureFixtur
     bed.on("log.dmesg", lambda bed, connection, _: connection.close())
     assert main(["dmesg"]) == 1
     assert capsys.readouterr().err == f"flux-dmesg: {bed.uri}: the broker closed the connection\n"
+
+
+def path_with(path, directory):
+    environ = {"PATH": path}
+    prefer_called_flux(environ, directory)
+    return environ["PATH"]
 
 
 def test_the_flux_that_runs_is_the_flux_that_is_found(tmp_path: Path) -> None:

@@ -6,7 +6,7 @@ import os
 
 from pytest_flux.protocol import schedulers
 from pytest_flux.protocol.release import FOLLOWED
-from pytest_flux.system import python_path
+from pytest_flux.system import child_environment, python_path
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -49,18 +49,19 @@ BUILTIN = {
 
 
 def environ(rundir: str, base: Mapping[str, str]) -> dict[str, str]:
-    """Variables that programs of an embedded instance get in addition to the broker's environment, ``base``.
+    """Return ``base`` with the variables that all programs of an embedded instance get.
 
     flux-core's `flux` command sets the same variables, except PYTHONPATH, which ``flux env`` adds. The `flux` on PATH
     is the one in the rundir.
     """
-    own, path = os.path.join(rundir, "bin"), base.get("PATH", os.defpath)
     scheduler = os.environ.get(schedulers.VARIABLE)
-    return {
-        **({schedulers.VARIABLE: base.get(schedulers.VARIABLE, scheduler)} if scheduler else {}),
+    result = {
+        **({schedulers.VARIABLE: scheduler} if scheduler else {}),
+        **base,
         "FLUX_CONNECTOR_PATH": LIBEXEC,
         "FLUX_EXEC_PATH": LIBEXEC,
         "FLUX_MODULE_PATH": LIBEXEC,
-        "PATH": ":".join([own, *(part for part in path.split(":") if part and part != own)]),
-        "PYTHONPATH": python_path.with_stand_in(base),
     }
+    child_environment.contribute(result, "flux", os.path.join(rundir, "bin"))
+    python_path.add_bindings(result)
+    return result

@@ -7,6 +7,7 @@ from functools import lru_cache
 
 from pytest_flux.embedded.broker.core import defaults
 from pytest_flux.protocol import job_spool
+from pytest_flux.system import child_environment
 from pytest_flux.system.login_shell import keep_directories, keep_our_commands, kept_directories
 from pytest_flux.system.stand_in import LINK_SUFFIX
 
@@ -18,12 +19,13 @@ def with_our_flux(environ: dict[str, str], rundir: str) -> dict[str, str]:
     found = first_on_path("flux", environ["PATH"])
     if found is not None and found != f"{rundir}/bin/flux" and _is_temporary(found, rundir):
         # The job comes from another instance, as with `flux --parent`, and may outlive that instance's `flux`.
-        places = [place for place in environ["PATH"].split(os.pathsep) if place != os.path.dirname(found)]
-        return environ | defaults.environ(rundir, {**environ, "PATH": os.pathsep.join(places)})
+        environ = defaults.environ(rundir, environ)
+        child_environment.withdraw(environ, "flux", os.path.dirname(found))
+        return environ
     # Jobs that pytest submits have no `flux`, or only the one that was installed before the instance started.
     is_from_inside = environ.get("FLUX_URI", "").startswith(f"local://{rundir}/")
     if found is None or (not is_from_inside and found == first_on_path("flux", os.environ.get("PATH", os.defpath))):
-        return environ | defaults.environ(rundir, environ)
+        return defaults.environ(rundir, environ)
     return environ
 
 
@@ -74,7 +76,7 @@ def prefer_stand_ins(environ: dict[str, str], command: str, cwd: str) -> None:
             path = environ.get("PATH", os.defpath)
             found = _find(name, path, cwd)
             if name == command if found is None else not os.path.islink(found + LINK_SUFFIX):
-                environ["PATH"] = os.pathsep.join([directory, path])
+                child_environment.contribute(environ, "stand-in", directory)
 
 
 def _stand_in_of(directory: str) -> str | None:

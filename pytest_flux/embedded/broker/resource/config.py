@@ -27,7 +27,7 @@ from pytest_flux.protocol.limits import (
 from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.protocol.resource_set import Node, ResourceSet, is_property, resources_from_config
 from pytest_flux.protocol.verification import Verification
-from pytest_flux.system.python_path import with_stand_in
+from pytest_flux.system.python_path import add_bindings
 from pytest_flux.system.sockets import gethostname
 
 TYPE_CHECKING = False
@@ -258,7 +258,8 @@ def _amended(resources: ResourceSet, amender: object, xml_path: str | None) -> R
     if not isinstance(amender, str):
         raise ProtocolError("[fake-resources] amend-r must be MODULE:FUNCTION, or the path of a file with amend()")
     command = [sys.executable, os.path.join(LIBEXEC, "amend-r"), amender, *([xml_path] if xml_path else [])]
-    environ = {**os.environ, "PYTHONPATH": with_stand_in(os.environ)}
+    environ = dict(os.environ)
+    add_bindings(environ)
     ended = subprocess.run(
         command, env=environ, input=json.dumps(resources.encode()), capture_output=True, text=True, check=False
     )

@@ -300,13 +300,14 @@ _BUILTIN_LACKING = frozenset(
 def builtin(options: Options, context: Context) -> int:
     """Print a built-in value."""
     from pytest_flux.embedded.broker.core.defaults import BUILTIN
+    from pytest_flux.embedded.commands.bindings_links import bindings_directory
 
     name = options.arguments[0]
     if name in _BUILTIN_LACKING:
         raise CommandError(f"{name} is a part of flux-core that embedded instances do not have")
     if name not in BUILTIN:
         raise CommandError(f"{name} is invalid")
-    print(BUILTIN[name])
+    print(bindings_directory() if name == "python_path" else BUILTIN[name])
     return 0
 
 

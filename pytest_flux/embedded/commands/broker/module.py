@@ -230,7 +230,7 @@ _CHOICE = (
 def _modprobe(**settings: bool) -> Any:  # noqa: ANN401 - Flux has no types
     """Return a ``flux.modprobe.Modprobe`` with the configured modules."""
     sys.path[:0] = [place for place in python_path.directories(os.environ) if place not in sys.path]
-    os.environ["PYTHONPATH"] = python_path.with_stand_in(os.environ)
+    python_path.add_bindings(os.environ)
     try:
         from flux.modprobe import Modprobe
     except ImportError as error:

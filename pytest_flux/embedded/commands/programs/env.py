@@ -7,7 +7,7 @@ import sys
 
 from pytest_flux.embedded.commands.broker.attr import find_attribute
 from pytest_flux.embedded.commands.command import Command, CommandError, Context
-from pytest_flux.system import python_path
+from pytest_flux.system import child_environment, python_path
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -18,7 +18,9 @@ _PATHS = ("PATH", "PYTHONPATH")
 
 def env(options: Options, context: Context) -> int:
     """Print the variables that `flux` sets or reads, or run a command with them."""
-    _add_python_path()
+    from pytest_flux.embedded.commands.bindings_links import bindings_directory
+
+    _add_python_path(bindings_directory())
     if not options.arguments:
         names = sorted(name for name in os.environ if name in _PATHS or name.startswith("FLUX_"))
         sys.stdout.writelines(f'export {name}="{os.environ[name]}"\n' for name in names)
@@ -35,7 +37,9 @@ def python(options: Options, context: Context) -> int:
         sys.stdout.write(context.command.parser().help())
         return 0
     if words[:1] == ["--get-path"]:
-        print(python_path.STAND_IN)
+        from pytest_flux.embedded.commands.bindings_links import bindings_directory
+
+        print(bindings_directory())
         return 0
     if words[:1] == ["--list-versions"]:
         sys.stdout.writelines(f"{name}\n" for name in _python_versions())
@@ -50,11 +54,11 @@ def become_python(words: list[str]) -> str:
     return f"execvp ({program}): {become(program, [program, *words])}"
 
 
-def _add_python_path() -> None:
+def _add_python_path(*directories: str) -> None:
     """Set PYTHONPATH as flux-core does: FLUX_PYTHONPATH_PREPEND, the directory of `flux`, the previous value."""
-    places = [os.environ.get("FLUX_PYTHONPATH_PREPEND"), python_path.with_stand_in(os.environ)]
-    parts = dict.fromkeys(part for place in places if place for part in place.split(os.pathsep))
-    os.environ["PYTHONPATH"] = os.pathsep.join(parts)
+    python_path.add_bindings(os.environ)
+    prepended = child_environment.entries(os.environ, "FLUX_PYTHONPATH_PREPEND")
+    child_environment.contribute(os.environ, "bindings", *prepended, *directories)
 
 
 def _python_versions() -> list[str]:

@@ -6,6 +6,7 @@ import os
 import subprocess
 import sys
 from collections.abc import Iterator
+from importlib.util import find_spec
 
 import pytest
 
@@ -44,21 +45,39 @@ def test_programs_and_jobs_have_it(instance: FluxInstance) -> None:
 def test_commands_set_it(instance: FluxInstance) -> None:
     """As flux-core's do, wherever they run."""
     bare = {"env": {**instance.env, "PYTHONPATH": "/users"}}
+    links = output(instance, "flux", "config", "builtin", "python_path").rstrip()
     shown = instance.run(["flux", "env"], **bare).stdout
     value = next(line for line in shown.splitlines() if line.startswith("export PYTHONPATH="))
-    assert value.startswith(f'export PYTHONPATH="{OURS}:')
-    assert instance.run(["flux", "env", "printenv", "PYTHONPATH"], **bare).stdout.startswith(f"{OURS}:")
+    assert value.startswith(f'export PYTHONPATH="{links}:')
+    assert instance.run(["flux", "env", "printenv", "PYTHONPATH"], **bare).stdout.startswith(f"{links}:")
     script = "import os; print(os.environ['PYTHONPATH'])"
     assert instance.run(["flux", "python", "-c", script], **bare).stdout.startswith(f"{OURS}:")
-    assert output(instance, "flux", "python", "--get-path") == f"{OURS}\n"
+    assert output(instance, "flux", "python", "--get-path") == f"{links}\n"
 
 
-def test_the_value_keeps_what_users_have() -> None:
-    environ = {"PYTHONPATH": f"/a::{OURS}:/b", "XDG_DATA_HOME": "/nowhere"}
-    assert python_path.with_stand_in(environ) == f"{OURS}:/a::/b"
-    assert python_path.without_stand_in(environ) == "/a::/b"
-    assert python_path.with_stand_in({"PYTHONPATH": "", "XDG_DATA_HOME": "/nowhere"}) == OURS
-    assert python_path.without_stand_in({"PYTHONPATH": OURS, "XDG_DATA_HOME": "/nowhere"}) is None
+@pytest.mark.usefixtures("flux_python")
+def test_another_python_needs_only_that_directory(tmp_path):
+    """It has the dependencies of the bindings, but neither them nor pytest-flux."""
+    for name in ("yaml", "ply", "cffi"):
+        (tmp_path / name).symlink_to(os.path.dirname(find_spec(name).origin))
+    with pytest_flux.start(broker="embedded", rundir=tmp_path / "run") as instance:
+        links = output(instance, "flux", "python", "--get-path").rstrip()
+        environ = {**instance.env, "PYTHONPATH": links}
+        done = instance.run([sys.executable, "-S", "-c", WHICH], env=environ, cwd=tmp_path, check=True)
+        assert done.stdout.split()[1] == "1"
+        assert sorted(os.listdir(links)) == ["_flux", "flux"]
+    assert not os.path.exists(links)
+
+
+@pytest.mark.parametrize(
+    ("value", "added", "removed"), [(f"/a::{OURS}:/b", f"{OURS}:/a::/b", "/a::/b"), ("", OURS, None)]
+)
+def test_the_value_keeps_what_users_have(value, added, removed):
+    environ = {"PYTHONPATH": value, "XDG_DATA_HOME": "/nowhere"}
+    python_path.add_bindings(environ)
+    assert environ["PYTHONPATH"] == added
+    python_path.remove_bindings(environ)
+    assert environ.get("PYTHONPATH") == removed
 
 
 @pytest.mark.parametrize(("value", "expected"), [(OURS, None), (f"{OURS}:/users", "/users"), ("/users", "/users")])

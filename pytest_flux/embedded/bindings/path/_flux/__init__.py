@@ -24,7 +24,10 @@ def _hand_over() -> bool:
         return False
     if spec is None or not spec.origin:
         return False
-    beside = os.path.join(os.path.dirname(os.path.realpath(os.path.dirname(spec.origin))), __name__)
+    # `flux env` names a directory with links to `flux` and to this package.
+    roots = (os.path.dirname(os.path.dirname(file)) for file in (spec.origin, os.path.realpath(spec.origin)))
+    places = (os.path.join(root, __name__) for root in roots)
+    beside = next((place for place in places if os.path.realpath(place) != os.path.realpath(__path__[0])), "")
     if not os.path.isdir(beside):
         return False
     own, is_chosen = list(__path__), False

@@ -1,0 +1,31 @@
+"""The directory from which any Python can import `flux`, for ``flux env`` and ``flux config builtin python_path``.
+
+The wheel's files lie in site-packages, whose other packages must stay hidden from a tool with an environment of its
+own. So, like flux-core, we name a directory with two links, `flux` and `_flux`. It is created on demand beside the
+instance's `flux` command, and is removed with it.
+"""
+
+from __future__ import annotations
+
+import os
+from contextlib import suppress
+
+from pytest_flux.embedded.flux_script import is_flux_script
+from pytest_flux.system import login_node, python_path
+
+
+def bindings_directory() -> str:
+    """Return the directory. Without an embedded instance or the package `flux`, it has only our ``_flux``."""
+    installed = f"{python_path.installed_files(os.environ)}/flux"
+    package = installed if os.path.isdir(installed) else python_path.own_package()
+    scheme, _, socket = login_node.instance_uri(os.environ).partition("://")
+    commands = f"{os.path.dirname(socket)}/bin"
+    with suppress(OSError):
+        if package is not None and scheme == "local" and is_flux_script(f"{commands}/flux"):
+            directory = f"{commands}/.flux-bindings"
+            os.makedirs(directory, exist_ok=True)
+            for name, target in (("flux", package), ("_flux", f"{python_path.STAND_IN}/_flux")):
+                with suppress(FileExistsError):
+                    os.symlink(os.path.realpath(target), f"{directory}/{name}")
+            return directory
+    return python_path.STAND_IN

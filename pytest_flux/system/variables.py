@@ -1,0 +1,58 @@
+"""The register of our environment variables, from which ``docs/environment.rst`` is generated.
+
+Features spell out the names that they use, because shell scripts and modules that import nothing need them too.
+``tests/system/test_child_environment.py`` fails for a name that is missing here, or that is no longer used.
+"""
+
+FOR_USERS = {
+    "PYTEST_FLUX_BESIDE_SYSTEM_INSTANCE": (
+        "Set it to ``1`` to start a `guest's instance <guests.rst>`_ on a machine that has a real system instance."
+    ),
+    "PYTEST_FLUX_BINDINGS": (
+        "Set it to ``installed`` or ``replacement`` to choose the `Python bindings <python.rst>`_ where Flux's C "
+        "module can be loaded."
+    ),
+}
+"""The variables that users set."""
+
+INTERNAL = {
+    "Instances": {
+        "PYTEST_FLUX_PYTHON": "The Python that runs embedded brokers and our commands.",
+        "PYTEST_FLUX_PEDANTIC": "Turns on pedantic mode in brokers, commands and nested instances.",
+        "PYTEST_FLUX_SCHEDULER": "The scheduler, for rc scripts and nested instances.",
+        "PYTEST_FLUX_CORES": "The number of cores of each rank, for the rc script of the personality ``job``.",
+        "PYTEST_FLUX_RENDEZVOUS": "Tells the workers of ``--flux-workers`` how to reach the controller.",
+        "PYTEST_FLUX_WATCH": "A file in which brokers record slow callbacks, for the package's own tests.",
+    },
+    "Jobs and programs of a test": {
+        "PYTEST_FLUX_SUBMITTER": "Marks the jobs of this test in an instance that others use too.",
+        "PYTEST_FLUX_STARTED_BY": "The test or fixture that started a process, so that its teardown can end it.",
+        "PYTEST_FLUX_RUN_*": "Marks the descendants of one call of ``run()``, so that its timeout can kill them.",
+        "PYTEST_FLUX_SPOOL": "The directory in which nested instances record their jobs.",
+        "PYTEST_FLUX_ARCHIVER": "The Python that records the jobs of a nested flux-core instance.",
+    },
+    "Virtual time": {
+        "PYTEST_FLUX_CLOCK": "The socket of the virtual clock.",
+        "PYTEST_FLUX_FOLLOW": "The directory at which Python processes join the clock.",
+        "PYTEST_FLUX_JOB_PATH": "In a batch script, the ids of its job and of the enclosing jobs.",
+        "PYTEST_FLUX_ENVIRON": "The exact environment with which our ``timeout`` was called, for its command.",
+    },
+    "Sites and fake nodes": {
+        "PYTEST_FLUX_SITE_VERSION": "The version of flux-core that the site declares.",
+        "PYTEST_FLUX_HOSTS_FILE": "A file with the names of all fake nodes, which Python then resolves.",
+        "PYTEST_FLUX_FAKE_HOST": "The host name of this fake node.",
+        "PYTEST_FLUX_FAKE_RANK": "The rank of this fake node.",
+        "PYTEST_FLUX_FAKE_HOSTS": "The nodes of a nested instance that runs as a single broker.",
+    },
+    "Guests": {
+        "PYTEST_FLUX_SYSTEM_URI": "The instance to which commands and bindings connect without ``FLUX_URI``.",
+        "PYTEST_FLUX_LOGIN_NODE": "The host name of the login node.",
+        "PYTEST_FLUX_REAL_LOGIN_NODE": "Marks an attached instance as this machine's system instance.",
+    },
+    "Bash": {
+        "PYTEST_FLUX_PATH": "The directories that a login shell puts back on ``PATH``.",
+        "PYTEST_FLUX_BASH_ENV": "Your own value of ``BASH_ENV``.",
+        "PYTEST_FLUX_LOGIN": "Our value of ``BASH_ENV``, which is restored after Lmod's profile has replaced it.",
+    },
+}
+"""The variables that we set, by topic."""
