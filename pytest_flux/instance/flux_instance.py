@@ -137,6 +137,13 @@ class FluxInstance(Hinting):
                 raise AttributeError(f"{name}={value!r}: settings cannot be changed on an instance; use {how}")
             object.__setattr__(self.lifecycle if name in MOVED_TO_LIFECYCLE else self, name, value)
 
+    def __call__(self, size: int | None = None, /, **given: Unpack[SettingsKeywords]) -> FluxInstance:
+        """In a test, start another instance, exactly as ``flux_instance_factory`` does: ``flux_instance(size=2)``."""
+        if self.lifecycle.factory is None:
+            raise TypeError("only the instance of a fixture can start others; use pytest_flux.start(size=2)")
+        other: FluxInstance = self.lifecycle.factory(size, **given)
+        return other
+
     def __enter__(self) -> FluxInstance:
         self.start()
         return self

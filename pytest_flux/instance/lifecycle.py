@@ -9,10 +9,11 @@ from __future__ import annotations
 import sys
 import threading
 from collections.abc import Callable, Mapping, Sequence
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from pytest_flux.client.control_connection import connect, find_owner_uri
 from pytest_flux.client.timeouts import to_seconds
+from pytest_flux.instance import started_by
 from pytest_flux.instance.brokers import BrokerHandle, Brokers
 from pytest_flux.instance.errors import InstanceError
 from pytest_flux.instance.job_history import History as JobHistory
@@ -97,6 +98,10 @@ class Lifecycle:
         self.programs: list[Program] = []
         # The plugin sets this. It arranges for a call at the end of the current test or fixture.
         self.add_finalizer: Callable[[Callable[[], None]], None] | None = None
+        # The plugin also sets these: the source of the mark for new programs, and ``flux_instance_factory``.
+        self.started_by: Callable[[], str] | None = None
+        self.factory: Callable[..., Any] | None = None
+        self.before_stop: Callable[[], None] = lambda: None
 
     # -- start and stop
 
@@ -108,6 +113,7 @@ class Lifecycle:
         inherited = os.environ if self._environ is None else self._environ
         environ = {name: value for name, value in inherited.items() if name not in ("FLUX_URI", SYSTEM_URI)}
         log_out(environ)
+        environ.pop(started_by.VARIABLE, None)
         try:
             keep = self.keep or self._durable
             self._preparation = prepare(self.settings, environ, keep=keep, trace=self._trace)
@@ -219,19 +225,23 @@ class Lifecycle:
             self._stopped_at = self.output.position()
             self._session.terminate()
 
-    def finish_stop(self) -> None:
-        """Wait for the shutdown that :meth:`begin_stop` has begun. Raises the same errors as :meth:`stop`."""
-        if self._session is None:
-            return
-        session = self._session
+    def await_stop(self) -> int:
+        """Wait for the shutdown that :meth:`begin_stop` has begun, and return the session's exit code."""
+        assert self._session is not None
         try:
-            code = session.wait(self.settings.timeout)
+            return self._session.wait(self.settings.timeout)
         except TimeoutError:
-            code = session.kill()
+            return self._session.kill()
         except BaseException:
             # The wait was interrupted. Kill the instance, so that it does not stay behind.
             self.kill()
             raise
+
+    def finish_stop(self) -> None:
+        """Wait for the shutdown, and remove our files. Raises the same errors as :meth:`stop`."""
+        if self._session is None:
+            return
+        session, code = self._session, self.await_stop()
         self._session = None
         failed = {rank: code for rank, code in self._unexpected(session.exit_codes).items() if code}
         if failed or (code not in (0, _STOPPED_BY_US) and not self._excused()):
@@ -329,6 +339,11 @@ class Lifecycle:
                 return
 
     # -- properties
+
+    @property
+    def pid(self) -> int | None:
+        """The ancestor of all processes of the instance; None unless this process has started it and must stop it."""
+        return None if self._session is None else self._session.pid
 
     @property
     def directory(self) -> str | None:
@@ -449,6 +464,7 @@ class Lifecycle:
                 client.close()
 
     def _close_connections(self) -> None:
+        self.before_stop()
         self._variables = self._kind = self._owner_uri = None
         self.forget_faults()
         self.history.close()
@@ -467,6 +483,9 @@ class Lifecycle:
 
             inside = self.variables()
             result.update({name: inside[name] for name in SCHEDULER_VARIABLES if name in inside})
+        result.pop(started_by.VARIABLE, None)
+        if self.started_by is not None:
+            result[started_by.VARIABLE] = self.started_by()
         self.history.add_to(result)
         for program in self.programs:
             program.add_to(result)

@@ -116,7 +116,12 @@ class ForkServer:
                 stdin=subprocess.DEVNULL,
                 pass_fds=(theirs.fileno(),),
                 # Leave out PYTHONPATH: the program adds its directories to sys.path, after the standard places.
-                env={name: value for name, value in os.environ.items() if name != "PYTHONPATH"},
+                # And the server must not end with the test that happens to start it.
+                env={
+                    name: value
+                    for name, value in os.environ.items()
+                    if name not in ("PYTHONPATH", "PYTEST_FLUX_STARTED_BY")
+                },
                 # Do not inherit our working directory: if it was removed, Python 3.13 cannot import anything.
                 # Sessions change to the user's directory.
                 cwd="/",

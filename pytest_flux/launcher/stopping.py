@@ -49,6 +49,8 @@ _FOLLOW_GRACE = 1.0
 _INTERVAL = 0.01
 _BEFORE_START = ("none", "load-builtins")
 _SIGNALED = ("join", "config-sync", "init", "quorum", "run")
+# The interval, in seconds, between events that make real brokers notice a dead child during shutdown.
+_PROBE_INTERVAL = 0.1
 
 
 class Stopping:
@@ -71,6 +73,7 @@ class Stopping:
         self._query: BrokerQuery | None = None
         self._is_starting = False
         self._state = ""
+        self._has_lost_rank = False
         self.signum = 0
         """The signal that is stopping the instance; 0 if there was none."""
 
@@ -104,15 +107,19 @@ class Stopping:
             self._shell_timer = self._reactor.call_later(_SHELL_GRACE, kill_job_shells)
         if self._is_starting:
             self._ask("state-machine.get", self._repeat)
+        self._probe()
 
     def broker_ended(self, rank: int, code: int) -> None:
         """Handle the end of a broker. ``code`` is its exit code, or a negative signal number."""
         if rank == 0:
             self._is_starting = False
             self._cancel_query()
+        elif code:
+            self._has_lost_rank = True
         if not self.signum:
             return
         self._wait()
+        self._probe()
         if rank == 0:
             # After an orderly end of rank 0, the other ranks end by themselves, so give them time. If rank 0 was
             # killed, signal the other ranks immediately.
@@ -138,6 +145,15 @@ class Stopping:
         else:
             self._brokers.signal(self.signum)
 
+    def _probe(self, _: object = None) -> None:
+        """Publish events until a real rank 0 has exited, if another rank has died.
+
+        A real broker notices a dead child only when it sends to it. Without heartbeats, it would wait for the child
+        to shut down until we kill it.
+        """
+        if self._path is not None and self._has_lost_rank and not self._is_starting and self._brokers.pid(0) >= 0:
+            self._ask("event.publish", self._probe, {"topic": "flux-start.probe", "flags": 0}, _PROBE_INTERVAL)
+
     def _kill_jobs(self) -> None:
         kill_jobs(self._rundir)
         self._job_timer = self._reactor.call_later(_JOB_INTERVAL, self._kill_jobs)
@@ -152,12 +168,18 @@ class Stopping:
         report(f"No broker exited in time after {name}: killed rank {ranks}")
         self._brokers.kill()
 
-    def _ask(self, topic: str, answered: Callable[[list[dict[str, Any]]], None]) -> None:
+    def _ask(
+        self,
+        topic: str,
+        answered: Callable[[list[dict[str, Any]]], None],
+        payload: dict[str, Any] | None = None,
+        interval: float = _INTERVAL,
+    ) -> None:
         from pytest_flux.launcher.query import BrokerQuery
 
         assert self._path is not None
         self._cancel_query()
-        self._query = BrokerQuery(self._reactor, self._path, ((topic, {}),), answered, interval=_INTERVAL)
+        self._query = BrokerQuery(self._reactor, self._path, ((topic, payload or {}),), answered, interval=interval)
 
     def _take_start(self, _: list[dict[str, Any]]) -> None:
         self._is_starting = False
@@ -170,6 +192,9 @@ class Stopping:
             self._forward()
         if state in _BEFORE_START or (state in _SIGNALED and state != "run"):
             self._ask("state-machine.get", self._repeat)
+        else:
+            self._is_starting = False
+            self._probe()
 
 
 class ExitReaper:

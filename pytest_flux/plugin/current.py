@@ -10,6 +10,9 @@ import pytest
 from pytest_flux.plugin.essentials import state_of
 from pytest_flux.system import notices
 
+_OF_EACH_TEST = ("PYTEST_CURRENT_TEST", "PYTEST_FLUX_STARTED_BY")
+"""Variables that change for each test, and mean nothing to brokers."""
+
 
 def take_notices(config: pytest.Config) -> list[tuple[str, str]]:
     """The section and text of each notice since the last call."""
@@ -86,8 +89,7 @@ def surroundings() -> tuple[dict[str, str], str]:
     """What an instance inherits from the process that starts it: the environment and the working directory."""
     from pytest_flux.system.unpatched import os
 
-    # Leave out PYTEST_CURRENT_TEST, which pytest changes for each test.
-    environ = {name: value for name, value in os.environ.items() if name != "PYTEST_CURRENT_TEST"}
+    environ = {name: value for name, value in os.environ.items() if name not in _OF_EACH_TEST}
     try:
         return environ, os.getcwd()
     except FileNotFoundError:

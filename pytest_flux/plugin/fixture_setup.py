@@ -1,5 +1,7 @@
 """Provide the instance for a fixture: start one, attach to one, or skip the test with a reason.
 
+Every kind of fixture works out what it wants, and then gets and releases its instance through `_holding`.
+
 ``flux_instance_factory`` starts instances on request, in a test or in a fixture of any scope. The problem: an
 instance must end with the test or fixture that requested it. But pytest gives the factory one scope, and does not
 tell it who calls it. So we record which fixtures are being set up (`current_request`). A call belongs to the
@@ -10,7 +12,7 @@ from __future__ import annotations
 
 import contextlib
 import errno
-from collections.abc import Generator
+from collections.abc import Callable, Generator, Iterator
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
@@ -27,8 +29,9 @@ from pytest_flux.launcher.role import BESIDE_SYSTEM
 from pytest_flux.launcher.spec import LaunchError
 from pytest_flux.plugin import failure_report, options, resolve_settings
 from pytest_flux.plugin.bad_days import attempt
-from pytest_flux.plugin.current import add_finalizer, current_item, current_request
+from pytest_flux.plugin.current import current_item, current_request, is_teardown
 from pytest_flux.plugin.engines import USE_EMBEDDED, skip
+from pytest_flux.plugin.resolve_settings import Wanted
 from pytest_flux.plugin.sharing.leased import KeptLifecycle
 from pytest_flux.plugin.sharing.pool import Place, with_engine
 from pytest_flux.plugin.sharing.registry import Store, kept_directory
@@ -54,11 +57,51 @@ def provide(
     pool: Pool, request: pytest.FixtureRequest, given: resolve_settings.Given, *, shared: bool
 ) -> Generator[FluxInstance, None, None]:
     """The body of every fixture whose value is an instance."""
-    item = current_item(request.config)
-    given = {name: value(request) if callable(value) else value for name, value in given.items()}
-    held = _hold(pool, request, given, item, shared=shared)
+    item, name = current_item(request.config), request.fixturename or resolve_settings.FIXTURE
+    given = {key: value(request) if callable(value) else value for key, value in given.items()}
+    with _placing(pool, request, lambda test: resolve_settings.of_item(test, name, given)):
+        wanted = resolve_settings.of_request(request, given, item)
+        steps = _holding(pool, name, request, _node_of(request), wanted, shared=shared)
+        instance = next(steps)
+    yield instance
+    _finish(steps)
+
+
+def _finish(steps: Iterator[FluxInstance]) -> None:
+    next(steps, None)
+
+
+def _holding(
+    pool: Pool,
+    name: str,
+    request: pytest.FixtureRequest | None,
+    node: resolve_settings.Node,
+    wanted: Wanted,
+    *,
+    shared: bool = False,
+) -> Iterator[FluxInstance]:
+    """Yield an instance for the fixture of ``request``, or for the test itself if that is None. Then release it.
+
+    This is not a context manager, because the frames of contextlib would appear in the report of a failed start.
+    """
+    config, item = pool.config, current_item(pool.config)
+    settings = pool.settle(wanted.settings, node.nodeid)
+    run = None if is_teardown(config) else attempt.current(config)
+    if run is not None:
+        settings = run.prepare(settings)
+    # The factory promises a new instance. And never share an instance whose clock can be moved.
+    may_reuse, may_share = name != NAME, shared and not wanted.is_fresh and settings.clock is None
+    make = _maker(config, settings, shared=may_share) if may_reuse else None
+    if make is None:
+        require_engine(config, settings)
+    scope = "function" if request is None or wanted.is_fresh else request.scope
+    if scope != "function" and may_reuse:
+        held = pool.take(name, settings, scope, node, item, make)
+    else:
+        nodeid = node.nodeid or (item.nodeid if item is not None and scope == "function" else name)
+        held = pool.acquire(name, settings, scope, nodeid, item, make)
     held.request = request
-    run = attempt.current(request.config)
+    held.instance.lifecycle.factory = FluxInstanceFactory(pool, config)
     try:
         with contextlib.nullcontext() if run is None else run.live(held.instance):
             yield held.instance
@@ -74,25 +117,22 @@ def _release(pool: Pool, held: Held) -> None:
         failure_report.add_leaks(last, pool.release(held, last), strict=pool.strict)
 
 
-def _hold(
-    pool: Pool,
-    request: pytest.FixtureRequest,
-    given: resolve_settings.Given,
-    item: pytest.Item | None,
-    *,
-    shared: bool,
-) -> Held:
-    if request.scope == "function" or item is None:
-        return _open(pool, request, given, item, shared=shared)
+@contextlib.contextmanager
+def _placing(
+    pool: Pool, request: pytest.FixtureRequest | None, wanted_by: Callable[[pytest.Item], Wanted | None]
+) -> Iterator[None]:
+    """Surround the set-up of a fixture, so that the pool can repeat it for a test that wants something else."""
+    item = current_item(pool.config)
+    if request is None or request.scope == "function" or item is None:
+        yield
+        return
     # Register the fixture before its set-up. If the set-up fails, pytest caches the error, and the pool can discard
     # only what pytest has cached for registered fixtures.
-    place = Place(
-        request, given, resolve_settings.of_item(item, request.fixturename or resolve_settings.FIXTURE, given)
-    )
+    place = Place(request, wanted_by, item)
     pool.places.append(place)
     request.addfinalizer(lambda: pool.places.remove(place))
     try:
-        return _open(pool, request, given, item, shared=shared)
+        yield
     except InstanceError:
         # Let pytest cache this error: another start would probably fail in the same way, and take as long.
         raise
@@ -100,30 +140,6 @@ def _hold(
         # Do not let pytest cache other errors, such as a timeout of this test: the next test must try again.
         place.wanted = None
         raise
-
-
-def _open(
-    pool: Pool,
-    request: pytest.FixtureRequest,
-    given: resolve_settings.Given,
-    item: pytest.Item | None,
-    *,
-    shared: bool,
-) -> Held:
-    node, config, name = _node_of(request), request.config, request.fixturename or resolve_settings.FIXTURE
-    wanted = resolve_settings.of_request(request, given, item)
-    settings = pool.settle(wanted.settings, node.nodeid)
-    run = attempt.current(config)
-    if run is not None:
-        settings = run.prepare(settings)
-    # Never share an instance whose clock can be moved.
-    make = _maker(config, settings, shared=shared and not wanted.is_fresh and settings.clock is None)
-    if make is None:
-        require_engine(config, settings)
-    if request.scope != "function" and not wanted.is_fresh:
-        return pool.take(name, settings, request.scope, node, item, make)
-    nodeid = node.nodeid or (item.nodeid if item is not None else name)
-    return pool.acquire(name, settings, "function", nodeid, item, make)
 
 
 def _node_of(request: pytest.FixtureRequest) -> resolve_settings.Node:
@@ -282,15 +298,15 @@ class FluxInstanceFactory:
         node: Any = item if request is None or request.scope == "function" else request.node
         if uri := attached_uri(self._config):
             skip(f"{NAME} cannot start instances, because this run uses the one at {uri}", _DETACH)
-        settings = self._pool.settle(
-            resolve_settings.of_node(node, self._config, resolve_settings.with_size(size, given)), node.nodeid
-        )
-        require_engine(self._config, settings)
-        scope = "function" if request is None else request.scope
-        held = self._pool.acquire(NAME, settings, scope, node.nodeid or NAME, item, None)
-        held.request = request
-        if scope != "function":
-            self._pool.prepare(held, item)
+        settings = resolve_settings.of_node(node, self._config, resolve_settings.with_size(size, given))
+
+        def wanted_by(_: pytest.Item | None) -> Wanted:
+            # A test's markers do not apply to a caller of wider scope, but each bad day needs a new instance.
+            return Wanted(settings, is_fresh=attempt.current(self._config) is not None)
+
+        steps = _holding(self._pool, NAME, request, node, wanted_by(item))
+        with _placing(self._pool, request, wanted_by):
+            instance = next(steps)
         # Finalizers run in reverse order, so the teardown of earlier fixtures can check what the instance has left.
-        add_finalizer(self._config, partial(_release, self._pool, held))
-        return held.instance
+        self._pool.add_finalizer(partial(_finish, steps))
+        return instance

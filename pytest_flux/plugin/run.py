@@ -197,7 +197,7 @@ def clear(request: pytest.FixtureRequest) -> None:
     """Restore instances before a fixture of wide scope is set up again, for example with another parameter."""
     pool = pool_if_any(request.config)
     if pool is not None:
-        pool.clear()
+        pool.clear(request)
 
 
 def adopt(request: pytest.FixtureRequest) -> None:
@@ -280,13 +280,15 @@ def _wide_ahead(pool: Pool, item: pytest.Item, kind: type[pytest.Collector]) -> 
 def _settings_ahead(pool: Pool, item: pytest.Item) -> list[Settings]:
     """The settings of the instance that a test will need; none if they are not known yet."""
     from pytest_flux.plugin import resolve_settings
+    from pytest_flux.plugin.sharing.idleness import names_paths
 
     if resolve_settings.FIXTURE not in getattr(item, "fixturenames", ()):
         return []
     wanted = resolve_settings.of_item(item)
-    if wanted is None or wanted.settings.rundir is not None or wanted.settings.recovery:
+    if wanted is None:
         return []
-    return [pool.settle(wanted.settings, item.nodeid)]
+    settings = pool.settle(wanted.settings, item.nodeid)
+    return [] if names_paths(settings) else [settings]
 
 
 def complete_report(item: pytest.Item, report: pytest.TestReport) -> None:

@@ -31,10 +31,10 @@ def has_proc() -> bool:
     return _HAS_PROC
 
 
-def descendants() -> list[int]:
-    """Process ids of all our descendants, parents before their children."""
+def descendants(root: int | None = None) -> list[int]:
+    """Process ids of all descendants of ``root`` (default: this process), parents before their children."""
     children_of = children_finder()
-    found = children_of(os.getpid())
+    found = children_of(root or os.getpid())
     for pid in found:
         found += children_of(pid)
     return found
@@ -152,6 +152,18 @@ def name_of(pid: int) -> str:
         return psutil.Process(pid).name()
     except psutil.Error:
         return ""
+
+
+def command_of(pid: int) -> bytes:
+    """The arguments of a process, each with a NUL at its end; empty if it has ended."""
+    if _HAS_PROC:
+        return read_file(pid, "cmdline")
+    import psutil
+
+    try:
+        return b"".join(os.fsencode(f"{word}\0") for word in psutil.Process(pid).cmdline())
+    except (psutil.Error, OSError):
+        return b""
 
 
 def start_time(pid: int) -> float | None:

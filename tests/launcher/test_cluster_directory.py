@@ -117,3 +117,9 @@ def test_large_files_are_rejected_before_they_are_parsed(site, start, piece, cou
     (site / "large").write_text(start + piece * count)
     with pytest.raises(LaunchError, match=f"^large: .*{message}"):
         notes("large")
+
+
+@pytest.mark.since("0.86", "fake nodes")
+def test_no_note_about_a_version_that_the_site_does_not_declare(site, engine):
+    with pytest_flux.start(cluster=site, broker=engine) as flux:
+        assert "their own version" not in flux.log

@@ -133,3 +133,63 @@ def test_an_instance_started_inside_environ_outlives_the_other(run: Run) -> None
             assert inner.run("flux run echo alive").stdout == "alive\\n"
     """
     run(source).assert_outcomes(passed=1)
+
+
+@pytest.mark.slow
+def test_bad_days_reach_the_instance_that_has_the_jobs(run):
+    source = """
+        import pytest
+
+        @pytest.fixture(scope="module")
+        def site(flux_instance_factory):
+            return flux_instance_factory(clock="manual")
+
+        def never_retry(flux):
+            flux.submit_mock("1h")
+            assert flux.wait_all()[0].status == "COMPLETED"
+
+        @pytest.mark.flux_faults(kinds=[])
+        def test_exempt(site): never_retry(site)
+
+        def test_module(site): never_retry(site)
+        def test_factory(flux_instance_factory): never_retry(flux_instance_factory(clock="manual"))
+        def test_call(flux_instance): never_retry(flux_instance(size=2, clock="manual"))
+
+        def test_stopped_early(flux_instance_factory):
+            flux_instance_factory().stop()
+            assert flux_instance_factory(2).size == 2
+    """
+    result = run(source, "--flux-bad-days=5", "--flux-faults=kill")
+    result.assert_outcomes(passed=2, failed=3)
+    result.stdout.fnmatch_lines(["bad_day(*kill(*"] * 3)
+
+
+def test_calling_the_fixture_starts_another_instance(run):
+    source = """
+        import pytest, pytest_flux
+
+        def test_call(flux_instance):
+            global other
+            other = flux_instance(size=2, recovery=False)
+            assert (flux_instance.size, other.client.size) == (1, 2)
+
+        def test_stopped():
+            assert not other.lifecycle._clients
+            with pytest.raises(TypeError, match="pytest_flux.start"):
+                pytest_flux.FluxInstance()(size=2)
+    """
+    run(source).assert_outcomes(passed=2)
+
+
+@pytest.mark.parametrize(
+    ("source", "form"),
+    [
+        ("@pytest_flux.flux_instance(\n  size=2,\n)\ndef test_it(flux): pass", "@pytest.mark.flux("),
+        ("@pytest_flux.flux_instance\ndef test_it(flux): pass", "@pytest.mark.flux("),
+        ("def test_it():\n  with pytest_flux.flux_instance(size=2) as flux: pass", "with pytest_flux.start("),
+    ],
+)
+def test_wrong_forms_of_a_custom_fixture_get_the_right_one(run, source, form):
+    result = run(f"import pytest_flux\n{source}")
+    assert result.ret != 0
+    result.stdout.fnmatch_lines([f"*flux_instance() is not a *{form}*"])

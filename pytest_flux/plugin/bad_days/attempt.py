@@ -1,8 +1,9 @@
 """One run of a test on a day with faults. ``search.py`` makes many such runs of each test.
 
-The faults happen in the first instance that a fixture provides to the test. While the fixture holds this instance,
-the whole process uses the instance's virtual clock instead of real time. The clock must apply to more than the test
-function, because other fixtures may start threads of the code under test, which need the same time as the test.
+The faults happen in one instance: the first to which the test submits jobs, or else its first. While a fixture holds
+this instance, the whole process uses the instance's virtual clock instead of real time. The clock must apply to more
+than the test function, because other fixtures may start threads of the code under test, which need the same time as
+the test.
 """
 
 from __future__ import annotations
@@ -71,12 +72,18 @@ def marked(item: pytest.Item) -> Marked | None:
 class Attempt:
     """One run of a test, with the faults of ``day``. If ``is_hidden`` is set, the user sees no reports of the run.
 
+    The faults happen in the instance with the index ``target``, among the embedded ones in the order of their start.
+    ``has_more`` tells whether the test has started another one after it.
+
     After the run, ``length`` is the time for which the test had its instance, in seconds by the instance's clock.
     ``jobs`` is the number of jobs in the instance. ``is_hit`` tells whether a fault has happened.
     """
 
-    def __init__(self, day: BadDay, *, is_hidden: bool = False) -> None:
+    def __init__(self, day: BadDay, target: int = 0, *, is_hidden: bool = False) -> None:
         self.day = day
+        self.target = target
+        self.has_more = False
+        self._started = 0
         self.is_hidden = is_hidden
         self.length = 0
         self.jobs = 0
@@ -99,8 +106,12 @@ class Attempt:
         return {"size": self._wanted.size, **given}
 
     def prepare(self, settings: Settings) -> Settings:
-        """Change the settings of the first instance, so that faults can happen in it."""
-        if self._changed is not None or settings.broker not in EMBEDDED:
+        """Change the settings of the target, so that faults can happen in it."""
+        if settings.broker not in EMBEDDED:
+            return settings
+        index, self._started = self._started, self._started + 1
+        self.has_more = index > self.target
+        if index != self.target:
             return settings
         from pytest_flux.fault_injection.days import settings_for_faults
 
@@ -110,14 +121,23 @@ class Attempt:
 
     @contextmanager
     def live(self, flux: FluxInstance) -> Iterator[None]:
-        """Cause the faults of the day while a fixture holds the test's first instance. Ignore other instances."""
-        if flux.settings != self._changed:
+        """Cause the faults of the day while a fixture holds the target. Ignore other instances."""
+        if flux.settings != self._changed or self.has_more:
             yield
             return
-        with ExitStack() as stack:
+        try:
+            with ExitStack() as stack:
+                stack.enter_context(self._happening(flux))
+                # A test that stops the instance itself must not go on with a clock that no longer exists.
+                flux.lifecycle.before_stop = stack.close
+                yield
+        finally:
             # A plugin that reruns the test gets the same day again.
-            stack.callback(setattr, self, "_changed", None)
-            stack.enter_context(self.day.happen(flux))
+            self._started = 0
+
+    @contextmanager
+    def _happening(self, flux: FluxInstance) -> Iterator[None]:
+        with self.day.happen(flux):
             start = time.time()
             yield
             self.length = math.ceil(time.time() - start)

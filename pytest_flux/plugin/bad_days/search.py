@@ -140,13 +140,12 @@ class BadDays:
             finally:
                 attempt.begin(item.config, None)
 
-        first = Attempt(bad_day())
-        recording = run(first)
+        first, recording = _find_target(run)
         if not first.has_instance or not recording.has_passed:
             return recording
-        search = _Search(run, self._count)
+        search = _Search(run, self._count, first.target)
         day = search.find(first, kinds, item.nodeid)
-        recording = run(Attempt(day or bad_day()))
+        recording = run(Attempt(day or bad_day(), first.target))
         if day is None and not recording.has_failed:
             recording.reports[-1].flux_survived = search.hits  # type: ignore[attr-defined]
         elif day is not None and not recording.has_failed:
@@ -194,13 +193,32 @@ class BadDays:
 _WITHOUT_FAULTS = "The test fails without a fault. Note that --flux-bad-days runs it on its instance's virtual clock."
 
 
+def _find_target(run: Callable[[Attempt], Recording]) -> tuple[Attempt, Recording]:
+    """Run a test without faults, for one instance after another, until the instance has jobs.
+
+    A test would survive any fault in an instance that it does not use, such as the fixture in
+    ``flux_instance(size=2)``.
+    """
+    from pytest_flux.faults import bad_day
+
+    first = last = Attempt(bad_day())
+    recording = run(first)
+    while not last.jobs and last.has_more:
+        last = Attempt(bad_day(), last.target + 1)
+        later = run(last)
+        if last.jobs:
+            return last, later
+    return first, recording
+
+
 class _Search:
     """Looks for the smallest day on which a test fails. ``run`` runs the test once.
 
     ``runs`` has the run of each day. ``hits`` is the number of days on which a fault has happened.
     """
 
-    def __init__(self, run: Callable[[Attempt], Recording], count: int) -> None:
+    def __init__(self, run: Callable[[Attempt], Recording], count: int, target: int) -> None:
+        self._target = target
         self.runs: dict[BadDay, Recording] = {}
         self.hits = 0
         self._run = run
@@ -241,7 +259,7 @@ class _Search:
         if day not in self.runs:
             if len(self.runs) >= self._count + _MOST_STEPS:
                 return False
-            run = Attempt(day, is_hidden=True)
+            run = Attempt(day, self._target, is_hidden=True)
             try:
                 recording = self._run(run)
             except pytest.exit.Exception as error:

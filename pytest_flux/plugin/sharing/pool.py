@@ -1,4 +1,4 @@
-"""The instances of one pytest process, and the fixtures that hold them. Instances stop in the background.
+"""The instances of one pytest process, and the fixtures that hold them.
 
 The problem: users want one instance for many tests (``--flux-scope=session``), but single tests have markers with
 other settings, and a fixture of wide scope has only one value. If such markers were errors, a single one would force
@@ -13,6 +13,8 @@ takes a warm instance with the right settings, if there is one.
 
 What must stay true:
 
+* When a teardown returns, nothing that the test or fixture started is running, and every path that it named is free.
+  Only idle instances in our own directories stop in the background (``idleness.py``).
 * An instance is in one list: `held` by a fixture, warm in `_idle`, or stopping. Only one fixture holds it.
 * A warm instance belongs to the node (module, session, ...) that it was started for, and is stopped with that node.
 * After a test, its instance is compared with its baseline, before another test gets the instance.
@@ -41,9 +43,20 @@ from pytest_flux.instance.settings import Settings
 from pytest_flux.launcher.engine import find_engine
 from pytest_flux.launcher.spec import LaunchError
 from pytest_flux.plugin import dumping, options, pytest_private, resolve_settings
-from pytest_flux.plugin.current import add_finalizer, current_item, is_subtest, is_teardown, surroundings, tear_down
+from pytest_flux.plugin.current import (
+    add_finalizer,
+    current_item,
+    current_request,
+    is_subtest,
+    is_teardown,
+    surroundings,
+    tear_down,
+)
+from pytest_flux.plugin.resolve_settings import Wanted
 from pytest_flux.plugin.sharing.baseline import Baseline, Verdict
+from pytest_flux.plugin.sharing.idleness import is_idle, names_paths
 from pytest_flux.plugin.sharing.leased import KeptLifecycle, SharedLifecycle
+from pytest_flux.plugin.sharing.marks import Marks
 from pytest_flux.plugin.tracebacks import is_plain
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.simtime.clock import ClockError
@@ -104,15 +117,16 @@ class Held:
 class Place:
     """A fixture of wide scope that is set up, or whose set-up has failed.
 
-    ``wanted`` are the settings for which it was set up; None if no further test may use the result.
+    ``wanted_by`` tells what a test needs from the fixture. ``wanted`` is the answer for the test ``item``;
+    None if no further test may use the result.
     """
 
     def __init__(
-        self, request: pytest.FixtureRequest, given: resolve_settings.Given, wanted: resolve_settings.Wanted | None
+        self, request: pytest.FixtureRequest, wanted_by: Callable[[pytest.Item], Wanted | None], item: pytest.Item
     ) -> None:
         self.name = request.fixturename or resolve_settings.FIXTURE
-        self.given = given
-        self.wanted = wanted
+        self.wanted = wanted_by(item)
+        self._wanted_by = wanted_by
         self._request = request
 
     def suits(self, item: pytest.Item) -> bool:
@@ -120,7 +134,7 @@ class Place:
         names = getattr(item, "fixturenames", ())
         if self.name not in names and not _can_ask(item):
             return True
-        wanted = resolve_settings.of_item(item, self.name, self.given)
+        wanted = self._wanted_by(item)
         return wanted is not None and not wanted.is_fresh and wanted == self.wanted
 
     def finish(self) -> None:
@@ -178,6 +192,8 @@ class Pool:
         self._trace: bool = options.value_of(config, "pmi_trace")
         self._stopping: list[tuple[FluxInstance, str, pytest.Item | None]] = []
         self._late: list[Late] = []
+        self._marks = Marks(config)
+        self._after_teardown = contextlib.ExitStack()
         # The leaks of the current test that were found while its fixtures were torn down.
         self._leaks: list[str] = []
         # Instances that were started before their test, and the environment and working directory that all of them
@@ -223,7 +239,16 @@ class Pool:
         if isinstance(instance.lifecycle, SharedLifecycle) and not instance.lifecycle.lease.is_new:
             held.mark = instance.lifecycle.output.position()
         self.held.append(held)
+        if scope != "function":
+            self._remember(held)
         return held
+
+    def add_finalizer(self, finalizer: Callable[[], None]) -> None:
+        """Call ``finalizer`` at the teardown of the current fixture or test, even if that has already begun."""
+        if is_teardown(self.config) and current_request(self.config) is None:
+            self._after_teardown.callback(finalizer)
+        else:
+            add_finalizer(self.config, finalizer)
 
     def _restore_kept(self, instance: FluxInstance, kept: KeptLifecycle, nodeid: str) -> Baseline:
         """Restore an instance that was used before. If that fails, start another. Raises InstanceError."""
@@ -260,11 +285,10 @@ class Pool:
         if held is None:
             self._make_room()
             held = self.acquire(name, settings, scope, node.nodeid or name, item, make)
-            # Do not stop shared instances at the end of the collection node, because other processes use them.
-            held.node = node if held.instance.lifecycle.can_be_restored else None
+            # A shared instance belongs to other processes too, and a named path must be free after the teardown.
+            held.node = node if held.instance.lifecycle.can_be_restored and not names_paths(settings) else None
             held.shape = shape
             self._has_grown = make is None
-            self._remember(held)
             if node not in self._nodes:
                 self._nodes.add(node)
                 node.addfinalizer(lambda: self._cool(node))
@@ -306,12 +330,16 @@ class Pool:
     def _greet(self, instance: FluxInstance, nodeid: str) -> None:
         """Call the hook for a new instance."""
         hook = self.config.hook
+        # What the hook starts belongs to the instance, which may outlive the current test or fixture.
+        instance.lifecycle.started_by = None
         try:
             hook.pytest_flux_instance_started(config=self.config, instance=instance, nodeid=nodeid)
         except BaseException:
             # Kill the instance: after this error, no fixture will hold it.
             instance.kill()
             raise
+        if instance.lifecycle.pid is not None:
+            instance.lifecycle.started_by = self._marks.current
 
     def _take_ready(self, settings: Settings) -> FluxInstance:
         for instance in self._ready if surroundings() == self._surroundings else ():
@@ -362,8 +390,10 @@ class Pool:
 
     def before(self, item: pytest.Item) -> None:
         """Prepare instances of wide scope for a test: tear down unsuitable ones, and replace broken ones."""
+        self._marks.switch_to(None)
         for place in list(self.places):
-            if not place.suits(item):
+            # A fixture has a place for each of its instances, and all of them go with it.
+            if place in self.places and not place.suits(item):
                 place.finish()
         for held in self._wide_for(item):
             if (held.broken or held.instance.lifecycle.has_ended) and held in self.held:
@@ -428,6 +458,7 @@ class Pool:
 
     def adopt(self, request: pytest.FixtureRequest) -> None:
         """After the set-up of a fixture of wide scope, make the present state the baseline."""
+        self._marks.switch_to(current_request(self.config))
         for held in self.held:
             # Skip the fixture that provides the instance: the baseline already includes its work.
             if held.scope == "function" or (held.request is request and held.name == request.fixturename):
@@ -447,16 +478,25 @@ class Pool:
             held.end_use()
         go_back()
 
-    def clear(self) -> None:
+    def clear(self, request: pytest.FixtureRequest) -> None:
         """Restore instances after one fixture of wide scope has ended, before another one is set up in its place."""
         for held in [held for held in self.held if held.scope != "function"]:
             self._check_after_fixtures(held)
+        self._marks.end_expired()
+        self._marks.switch_to(request)
 
     def after(self, item: pytest.Item) -> list[str]:
         """After a test, check the instances of wide scope. Tear down fixtures whose instance was for this test only.
 
         Return what the test has left behind.
         """
+        try:
+            return self._check_and_release(item)
+        finally:
+            self._marks.expire(None)
+            self._marks.end_expired()
+
+    def _check_and_release(self, item: pytest.Item) -> list[str]:
         leaks, self._leaks = self._leaks, []
         for held in [held for held in self.everything() if held.scope != "function" and not held.broken]:
             if held.instance.lifecycle.failed_brokers():
@@ -467,11 +507,10 @@ class Pool:
                 held.end_use()
             else:
                 self._check_after_fixtures(held)
-        for place in [place for place in self.places if place.wanted is not None and place.wanted.is_fresh]:
-            place.finish()
-        for held in [held for held in self.held if held.scope == "function"]:
-            # Only instances that were started during the teardown of a fixture are left here.
-            self.release(held, item)
+        for place in list(self.places):
+            if place in self.places and place.wanted is not None and place.wanted.is_fresh:
+                place.finish()
+        self._after_teardown.close()
         return leaks
 
     def _check_after_fixtures(self, held: Held) -> None:
@@ -493,7 +532,7 @@ class Pool:
     # -- stopping
 
     def release(self, held: Held, item: pytest.Item | None) -> list[str]:
-        """Keep an instance warm, or begin to stop it. Return what the last test has left behind in it.
+        """Keep an instance warm, or stop it. Return what the last test has left behind in it.
 
         Raises InstanceError if brokers have died.
         """
@@ -525,8 +564,14 @@ class Pool:
         elif died:
             self._finish(instance, held.nodeid)
         else:
-            instance.lifecycle.begin_stop()
+            # Record the instance first, so that it is killed at the end of the run if we are interrupted here.
             self._stopping.append((instance, held.nodeid, held.last or item))
+            try:
+                must_wait = not is_idle(instance.lifecycle)
+            finally:
+                instance.lifecycle.begin_stop()
+            if must_wait:
+                instance.lifecycle.await_stop()
 
     def _is_kept(self, held: Held) -> bool:
         """Whether the directory of an instance is kept."""
@@ -583,6 +628,7 @@ class Pool:
         for instance, _, _ in self._stopping:
             instance.kill()
         self._stopping.clear()
+        self._marks.close()
 
 
 def with_engine(settings: Settings, config: pytest.Config) -> Settings:

@@ -404,8 +404,11 @@ class LazyService:
         """Create the service, and pass the request on. The service itself receives all further requests.
 
         If the service cannot be created, for example on a full disk, the request gets the error, and the next request
-        tries again.
+        tries again. The request ``NAME.dormant``, which only a placeholder answers, does not create the service.
         """
+        if message.topic == f"{self.name}.dormant":
+            self._router.respond(message.response(encode_json({"dormant": True})))
+            return
         try:
             service = self.load()
         except OSError as error:

@@ -10,6 +10,7 @@ import contextlib
 import os
 
 from pytest_flux.client.connection import Connection
+from pytest_flux.client.control_connection import find_owner_uri
 from pytest_flux.embedded.broker.core.attributes import Attributes
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.limits import JOB_ENDED_BY_LIMIT
@@ -27,8 +28,8 @@ def report_limit(attributes: Attributes, job: str, reason: str) -> None:
         if not uri:
             os.write(2, f"{text}\n".encode())
         while uri:
-            # Blocking is safe: an enclosing instance never waits for a nested one.
-            with Connection(uri, timeout=_TIMEOUT) as outer:
+            # Blocking is safe: an enclosing instance never waits for a nested one. Guests may not write to its log.
+            with Connection(find_owner_uri(uri), timeout=_TIMEOUT) as outer:
                 try:
                     uri = outer.rpc("attr.get", {"name": "parent-uri"}).get()["value"]
                 except FluxError:
