@@ -19,6 +19,7 @@ MISTAKES = {
     "no environ()": (None, NO_PATH + "subprocess.run(['flux', 'jobs'])", "with flux_instance.environ():"),
     "no environ() for a shell": (None, NO_PATH + "subprocess.check_call('flux jobs', shell=True)", ".environ():"),
     "no clock": (None, "flux.submit_mock('2h').wait('RUN'); flux.wait_all(0.1)", "clock='manual'"),
+    "too few nodes": (None, "assert flux.submit(['true'], nodes=4).wait()", "size= or cluster="),
     "held job": ("manual", "flux.submit(['true'], urgency=0); flux.wait_all()", "flux job urgency"),
     "drained node": ("manual", "flux.drain(0); flux.submit(['true']); flux.wait_all()", "undrain()"),
     "time limit": ("manual", "flux.submit_mock('2h', time_limit='1h'); flux.wait_all(); assert 0", "time limit: 1h"),

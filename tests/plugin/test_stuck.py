@@ -74,13 +74,24 @@ def test_stall_timeout_ends_the_programs_of_the_test_only(run_stuck, pytester):
             with flux_instance.clock.follow(processes=True):
                 flux_instance.run("sh -c 'echo $$ >pid; until [ -f result ]; do sleep 1h; done'; true")
 
+        @pytest.mark.flux(stall_timeout=0.5)
+        def test_waits_for_the_server(flux_instance, server):
+            server.wait()
+
         def test_next(server):
-            assert server.poll() is None
+            assert server.wait(20) == -signal.SIGKILL
         """
     result = run_stuck(source, "-p", "no:randomly")
-    result.assert_outcomes(passed=1, failed=1)
+    result.assert_outcomes(passed=1, failed=2)
+    result.stdout.no_fnmatch_line("*does not respond*")
     result.stdout.fnmatch_lines(
-        ["*for 1 s (stall_timeout)", "*running programs:", "*solver: timeout*", "*time limit: 1h", "*has moved*"]
+        [
+            "*for 1 s (stall_timeout)",
+            "*running programs:",
+            "*solver: timeout*",
+            "*time limit: 1h",
+            "*has moved*[hd] since*",
+        ]
     )
     assert process_table.has_exited(int((pytester.path / "pid").read_text()))
 
@@ -143,9 +154,10 @@ def test_jobs_that_keep_changing_are_no_stall(run_stuck, clock):
 
 
 @pytest.mark.slow
-def test_the_jobs_of_a_nested_instance_are_progress(flux_instance_factory, engine):
+def test_the_jobs_of_a_nested_instance_are_progress(flux_instance_factory, engine, monkeypatch):
     from pytest_flux.plugin.stuck.progress import measure
 
+    monkeypatch.setenv("FLUX_URI_RESOLVE_LOCAL", "t")
     flux = flux_instance_factory(broker=engine)
     jobid = flux.run("flux alloc --bg -n1", check=True).stdout.strip()
     before = measure(flux)
@@ -181,6 +193,18 @@ def test_ctrl_c_prints_the_explanation(pytester, scope):
     result.stderr.no_fnmatch_line("*nothing has moved*")
 
 
+@pytest.mark.slow
+def test_the_report_includes_the_jumps_that_the_instance_has_not_seen(run_stuck):
+    source = """
+        @pytest.mark.flux(clock="manual", stall_timeout=0.5)
+        def test(flux_instance):
+            flux_instance.submit(["false"]).wait()
+            with flux_instance.clock.follow(): spin()
+        """
+    run_stuck(source).stdout.fnmatch_lines(["*1 FAILED", "*has moved *d since*", "*a job that did not succeed*"])
+
+
+@pytest.mark.skipif(not process_table.has_proc(), reason="needs /proc")
 def test_a_fork_sees_no_thread_of_ours(run_stuck):
     source = """
         counts = []

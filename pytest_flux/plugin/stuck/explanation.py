@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+import sys
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import suppress
@@ -17,6 +18,7 @@ from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.fluid import f58
 from pytest_flux.protocol.job_state import INACTIVE, result_name, state_name
 from pytest_flux.protocol.simulated_users import SIMULATED_USERIDS
+from pytest_flux.simtime import descriptions
 
 if TYPE_CHECKING:
     from pytest_flux.client import Flux
@@ -41,7 +43,7 @@ def explain(instance: FluxInstance, *, was_moving: bool) -> Explanation:
     try:
         with open_connection(instance) as flux:
             with suppress(FluxError):
-                clock = clock_state(flux)
+                clock = _with_own_view(clock_state(flux), flux.uri)
             jobs = _list_jobs(instance, flux)
             stories = [_story(flux, job, clock) for job in _examples(jobs)]
     except Exception as error:  # noqa: BLE001 - the test may have broken the instance in any way
@@ -51,9 +53,17 @@ def explain(instance: FluxInstance, *, was_moving: bool) -> Explanation:
     counts = Counter(map(_status, jobs))
     summary = ", ".join(f"{count} {status}" for status, count in counts.items()) or "none"
     facts = [f"jobs: {summary}" + ", and more" * (len(jobs) == _MOST_JOBS), *(indent(each, "  ") for each in stories)]
-    is_stopped = bool(clock) and clock["is_stopped"] and clock["next"] is not None and not was_moving
-    found = remedies.of_wait(counts, "\n".join(stories), has_clock=bool(clock), is_stopped=is_stopped)
+    found = remedies.of_wait(counts, "\n".join(stories), clock, is_moved=was_moving or "is_followed" in clock)
     return Explanation([*facts, *_describe_clock(clock, jobs)], list(found))
+
+
+def _with_own_view(clock: dict[str, Any], uri: str) -> dict[str, Any]:
+    """Under ``follow()``, this process may be ahead of the instance, and knows the holds of its own threads."""
+    patches = sys.modules.get("pytest_flux.simtime.patches")
+    if patches is None or (driver := patches.driver_of(uri)) is None:
+        return clock
+    holds = [hold for mover in patches.movers[:] if mover.arbiter.is_running for hold in mover.arbiter.holds]
+    return {**clock, "is_followed": True, "now": driver.now / 1e6, "text": descriptions.explain(holds)}
 
 
 def _list_jobs(instance: FluxInstance, flux: Flux) -> list[dict[str, Any]]:

@@ -41,13 +41,14 @@ class StuckTests:
     def __init__(self, config: pytest.Config) -> None:
         self._config = config
         self._watch: Watch | None = None
-        # For each instance, the test or the name of the fixture that has started it.
+        # For each instance, the test or the name of the fixture that has started it; None if it is the pool's.
         self._starters: dict[FluxInstance, pytest.Item | str | None] = {}
 
     def add(self, instance: FluxInstance) -> None:
         """Record who has started an instance, and watch the rest of the current phase."""
         item, request = current.current_item(self._config), current.current_request(self._config)
-        self._starters[instance] = item if request is None else request.fixturename
+        starter = item if request is None else request.fixturename
+        self._starters[instance] = starter if instance.lifecycle.add_finalizer is None else None
         if item is not None and threading.current_thread() is threading.main_thread():
             self._begin(item)
 
@@ -56,8 +57,6 @@ class StuckTests:
         users, pool = (item, *pytest_private.requested_fixtures(item)), run.pool_if_any(self._config)
         found = {instance: "instance" for instance, starter in self._starters.copy().items() if starter in users}
         if pool is not None:
-            for held in pool.everything():
-                found.pop(held.instance, None)
             found.update({held.instance: held.name for held in pool.used_by(item)})
         return {instance: name for instance, name in found.items() if instance.is_running}
 
@@ -107,7 +106,7 @@ class StuckTests:
 
     def _find_remedies(self, item: pytest.Item, error: BaseException, report: pytest.TestReport) -> Iterator[str]:
         for instance in self._instances_of(item):
-            yield from remedies.of_error(error, f"{report.longreprtext}\n{report.capstderr}")
+            yield from remedies.of_error(error, [report.longreprtext, *(text for _, text in report.sections)])
             if isinstance(error, _ENDED_WAITS):
                 yield from explain(instance, was_moving=was_moving_clock(error)).remedies
 

@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
+from traceback import walk_stack
 
+from pytest_flux.simtime.collector import paused_collector
 from pytest_flux.simtime.descriptions import name_process
 from pytest_flux.system import process_table
 from pytest_flux.system.unpatched import os, signal
@@ -13,9 +16,13 @@ _MOST_NAMES = 5
 
 
 class Programs:
-    """The children that this process starts from now on. Earlier ones belong to fixtures, which stop them."""
+    """The children that this process starts from now on, and those that ``thread`` waits for with ``subprocess``.
 
-    def __init__(self) -> None:
+    Other children belong to fixtures, which stop them.
+    """
+
+    def __init__(self, thread: int) -> None:
+        self._thread = thread
         self.spare_existing()
 
     def spare_existing(self) -> None:
@@ -35,8 +42,16 @@ class Programs:
             with suppress(OSError):
                 os.kill(pid, signal.SIGKILL)
 
+    def _find_awaited(self) -> set[int]:
+        stack = walk_stack(sys._current_frames()[self._thread])
+        calls = [frame for frame, _ in stack if frame.f_globals.get("__name__") == "subprocess"]
+        return {getattr(frame.f_locals.get("self"), "pid", 0) for frame in calls}
+
     def _list_trees(self) -> list[int]:
-        pids = sorted(process_table.children() - self._spared - process_table.own_servers)
+        # simtime/debuggers.py explains why the collector must not run.
+        with paused_collector:
+            spared = self._spared - self._find_awaited()
+        pids = sorted(process_table.children() - spared - process_table.own_servers)
         children_of = process_table.children_finder()
         for pid in pids:
             pids += children_of(pid)

@@ -5,9 +5,11 @@ from __future__ import annotations
 import re
 from collections.abc import Collection, Iterator
 from traceback import walk_tb
+from typing import Any
 
 from pytest_flux.client.story import suggest_words
-from pytest_flux.simtime.errors import MOVE_THE_CLOCK
+from pytest_flux.simtime.errors import MOVE_THE_CLOCK, was_moving_clock
+from pytest_flux.system.unpatched import subprocess
 
 NO_RESPONSE = "resume a suspended broker with flux_instance.brokers[0].cont(), or see flux_instance.log() for its end"
 NO_JOB_SERVICES = "to run jobs, use personality='full' or 'job'"
@@ -42,21 +44,28 @@ _OF_ERRORS = {
         "import flux inside `with flux_instance.environ():`, or pass --flux-bindings; without an installed Flux, "
         "both need pip install 'pytest-flux[bindings]'"
     ),
+    r"unsatisfiable request": "request less, or get more nodes, cores or GPUs with size= or cluster= in the marker",
     r"invalid Flux standard duration": "write a duration as one number with a unit, such as 3h or 90m, not 03:00:00",
 }
 
 
-def of_wait(statuses: Collection[str], stories: str, *, has_clock: bool, is_stopped: bool) -> Iterator[str]:
-    """The remedies for a wait, given the states or results of the test's jobs, and the descriptions of some."""
-    if is_stopped:
-        yield f"nothing has moved the manual clock; {MOVE_THE_CLOCK}"
-    elif not has_clock and ("RUN" in statuses or "dependency begin-time" in stories):
+def of_wait(statuses: Collection[str], stories: str, clock: dict[str, Any], *, is_moved: bool) -> Iterator[str]:
+    """The remedies for a wait, given the states or results of the test's jobs, and the descriptions of some.
+
+    ``clock`` is the response to ``clock.holds``, if there is a virtual clock. ``is_moved``: the test drives it.
+    """
+    is_due = clock.get("next") is not None
+    if not clock and ("RUN" in statuses or "dependency begin-time" in stories):
         yield _USE_A_CLOCK
+    elif is_due and clock["is_stopped"] and not is_moved:
+        yield f"nothing has moved the manual clock; {MOVE_THE_CLOCK}"
+    elif clock.get("text"):
+        yield f"time cannot jump because {clock['text']}"
     yield from _matching(_OF_STORIES, stories)
     if _UNSUCCESSFUL.intersection(statuses):
         yield "the code may be waiting for the result of a job that did not succeed; make it check the job's status"
-    if "RUN" in statuses and not is_stopped:
-        yield "if a running job never ends by itself, or waits for input, cancel it or give it a time limit or input="
+    if "RUN" in statuses and not is_due:
+        yield "a job that reads its input needs input=; one that is a server, or leaves one behind, must be canceled"
     if not statuses:
         yield f"no job has reached this instance; check the submission's errors, and {_USE_ENVIRON}"
     if set(statuses) == {"COMPLETED"}:
@@ -64,11 +73,16 @@ def of_wait(statuses: Collection[str], stories: str, *, has_clock: bool, is_stop
             "all jobs have completed, so check the condition of the wait: a finished job has the state INACTIVE, "
             "only `flux jobs -a` lists it, and a stand-in only creates the files of writes=, in the job's directory"
         )
+        if not is_moved:
+            yield "time.sleep() takes real time, except inside `with flux_instance.clock.follow():`"
 
 
-def of_error(error: BaseException, text: str) -> Iterator[str]:
-    """The remedies for a failed test, given its error, and the text of its traceback and its stderr."""
-    yield from _matching(_OF_ERRORS, text)
+def of_error(error: BaseException, report: list[str]) -> Iterator[str]:
+    """The remedies for a failed test, given its error and the parts of its report."""
+    output = [str(error.stdout), str(error.stderr)] if isinstance(error, subprocess.CalledProcessError) else []
+    yield from _matching(_OF_ERRORS, "\n".join([*report, *output]))
+    if type(error) in (TimeoutError, subprocess.TimeoutExpired) and was_moving_clock(error):
+        yield "inside follow(), the timeouts of the tested code are virtual, so they must cover the jobs' run time"
     is_of_program = any(frame.f_code.co_name == "_execute_child" for frame, _ in walk_tb(error.__traceback__))
     if isinstance(error, FileNotFoundError) and is_of_program and (advice := suggest_words(str(error.filename))):
         yield advice

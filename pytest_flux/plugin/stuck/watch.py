@@ -46,7 +46,7 @@ class Watch:
     ) -> None:
         self.failure = ""
         """The report, once the watch has failed the test."""
-        self.programs = Programs()
+        self.programs = Programs(_thread.get_ident())
         self._item = item
         self._list_instances = list_instances
         self._stall_timeout = stall_timeout or math.inf
