@@ -96,6 +96,7 @@ def mark(size: int | list[int] | None = None, /, **given: Unpack[MarkerKeywords]
     """A typed equivalent of ``pytest.mark.flux``, as in ``@pytest_flux.mark(size=4)``.
 
     The keywords are the instance settings. Passing a list parametrizes the test. With ``fresh=True``, the test gets a
-    private instance regardless of ``--flux-scope``.
+    private instance regardless of ``--flux-scope``. ``stall_timeout`` fails the test if no job is submitted or
+    changes state for that much real time; None turns this off.
     """
     return pytest.mark.flux(**given) if size is None else pytest.mark.flux(size, **given)

@@ -164,7 +164,9 @@ def of_item(item: pytest.Item, fixture: str = FIXTURE, given: Given | None = Non
 
 def _merge(config: pytest.Config, node: Node, parameter: Given, given: Given, where: str) -> Wanted:
     keywords = marked(node)
-    keywords.pop(STALL_TIMEOUT, None)
+    if keywords.pop(STALL_TIMEOUT, None) is not None:
+        # Reject an invalid value before an instance starts.
+        stall_timeout_of(node)
     for name in axes_of(keywords):
         variant = _parameters(node).get(FIXTURE)
         if isinstance(variant, Mapping) and name in variant:

@@ -18,6 +18,9 @@ if TYPE_CHECKING:
 # Hardly any program uses this signal, and it is ignored by default, so one that arrives late does no harm.
 _SIGNAL = signal.SIGURG
 
+_users: set[object] = set()
+"""The blocks that need our handler. They may overlap: a fixture's ``follow()`` outlasts the watch of its setup."""
+
 _pending: list[BaseException] = []
 """The error of :func:`interrupt_test`, until it has been raised."""
 
@@ -25,15 +28,17 @@ _pending: list[BaseException] = []
 @contextmanager
 def allow_interruption() -> Iterator[None]:
     """Make interruptions work during a with statement, unless the test has a use for the signal."""
-    is_possible = (
-        threading.current_thread() is threading.main_thread() and signal.getsignal(_SIGNAL) == signal.SIG_DFL
-    )
-    if is_possible:
-        signal.signal(_SIGNAL, _raise_error)
+    is_free = signal.getsignal(_SIGNAL) in (signal.SIG_DFL, _raise_error)
+    if not is_free or threading.current_thread() is not threading.main_thread():
+        yield
+        return
+    _users.add(user := object())
+    signal.signal(_SIGNAL, _raise_error)
     try:
         yield
     finally:
-        if is_possible and signal.getsignal(_SIGNAL) is _raise_error:
+        _users.remove(user)
+        if not _users and signal.getsignal(_SIGNAL) is _raise_error:
             signal.signal(_SIGNAL, signal.SIG_DFL)
 
 

@@ -65,7 +65,9 @@ class StuckTests:
             instance: starter for instance, starter in self._starters.copy().items() if instance.is_running
         }
         if self._watch is None and self._starters:
-            self._watch = Watch(item, partial(self._instances_of, item), resolve_settings.stall_timeout_of(item))
+            # The fixtures report an invalid marker. An error in this hook would skip the teardown.
+            with suppress(pytest.UsageError):
+                self._watch = Watch(item, partial(self._instances_of, item), resolve_settings.stall_timeout_of(item))
 
     def _end(self) -> Watch | None:
         watch, self._watch = self._watch, None

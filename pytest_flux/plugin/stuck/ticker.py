@@ -80,7 +80,9 @@ class Ticker:
                         self._running = None
                         return
                 for function in self._functions[:]:
-                    function()
+                    # The test changes its instances and patches meanwhile, so try again at the next tick.
+                    with suppress(Exception):
+                        function()
 
     def _start_after_fork(self) -> None:
         """Some versions of Python count the threads after this handler, so wait until ``fork()`` has returned."""
