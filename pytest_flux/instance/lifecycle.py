@@ -486,6 +486,10 @@ class Lifecycle:
         result.pop(started_by.VARIABLE, None)
         if self.started_by is not None:
             result[started_by.VARIABLE] = self.started_by()
+        if self.engine() != "embedded":
+            from pytest_flux.client.environment import complete_for_real_brokers
+
+            complete_for_real_brokers(result, self.variables())
         self.history.add_to(result)
         for program in self.programs:
             program.add_to(result)

@@ -236,7 +236,7 @@ class Broker:
     def _program_environ(self) -> dict[str, str]:
         """The environment of the programs that this broker starts."""
         own = defaults.environ(self.attributes.get("rundir") or "", os.environ)
-        environ = with_clock({**os.environ, **own}, os.environ)
+        environ = with_clock(own, os.environ)
         environ = program_environ(environ, owner_uri(self.attributes), self.attributes.get("jobid"))
         return environ if self._role is None else environ | self._role.site_environ()
 

@@ -357,7 +357,7 @@ class Subsystems:
         from pytest_flux.embedded.broker.services.shell_rexec import ShellRexecService
 
         def environ() -> dict[str, str]:
-            return {**os.environ, **defaults.environ(self._attributes.get("rundir") or "", os.environ)}
+            return defaults.environ(self._attributes.get("rundir") or "", os.environ)
 
         return ShellRexecService(self._router, self._log, self._reactor, self._attributes, environ, userid)
 

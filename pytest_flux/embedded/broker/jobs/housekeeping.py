@@ -107,7 +107,7 @@ class Housekeeping:
             self._clock,
             self._router,
             self._command,
-            {**os.environ, **self._environ(), **variables},
+            {**self._environ(), **variables},
             hosts,
             partial(self._output, cleaning),
             partial(self._finish, cleaning),

@@ -132,7 +132,7 @@ class Perilog:
             self._clock,
             self._router,
             script.command,
-            {**os.environ, **self._environ(), **variables},
+            {**self._environ(), **variables},
             hosts if script.per_rank else {0: hosts.get(0) or gethostname()},
             lambda rank, stream, line: self._output(run, rank, stream, line),
             lambda rank, status, error: self._finished(run, rank, status, error),
