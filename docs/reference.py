@@ -1,4 +1,4 @@
-"""Generate reference.rst, supported.rst and embedded.rst. Run ``python docs/reference.py`` when a test asks for it.
+"""Generate the pages that :func:`render` lists. Run ``python docs/reference.py`` when a test asks for it.
 
 The pages are committed so that they can be read in a clone.
 """
@@ -23,6 +23,7 @@ from pytest_flux.embedded.commands.jobs import account
 from pytest_flux.embedded.commands.manual import ONLY_ERRORS, flux_topic
 from pytest_flux.pedantic import ignored
 from pytest_flux.plugin import essentials, hooks, interface
+from pytest_flux.system import variables
 
 DOCS = Path(__file__).parent
 DIFFERENCES = DOCS.parent / "tests/parity/differences.py"
@@ -33,6 +34,51 @@ Fixtures, settings, options and hooks
 This page lists the plugin's fixtures, settings, options and hooks. For classes and functions, see the `API reference
 <api.rst>`_.
 """
+ENVIRONMENT = """\
+The environment of programs and jobs
+====================================
+
+``run()``, ``env``, ``environ()`` and ``submit()`` start from the current ``os.environ``, and add the directories and
+variables on this page. The order is the same for programs, jobs and nested instances.
+
+PATH
+----
+
+1. `Stand-ins <submitting.rst>`_, the newest first.
+2. The ``hostname`` command, on a fake node.
+3. The instance's ``flux``, unless ``PATH`` already finds it. ``submit()`` leaves a ``flux`` of your own in front.
+4. Your entries. With a `virtual clock <clock.rst>`_, its ``sleep``, ``timeout`` and other commands come just before
+   the directory of the system's ``sleep``.
+
+Entries that a program or script prepends later stay in front, except that a job's tasks always find the stand-ins.
+
+If the profile of ``bash -l`` replaces ``PATH``, our directories are put back in the same order, and the directory of
+an installed ``flux`` is appended. This uses ``BASH_ENV``; your own file is still read. See also the `limits
+<limits.rst>`_.
+
+PYTHONPATH
+----------
+
+1. Our ``sitecustomize``, which then runs yours: inside ``follow(processes=True)``, and for a site in pedantic mode.
+2. The `Python bindings <python.rst>`_, on both kinds of broker.
+3. Your entries.
+
+In an embedded instance, ``flux env`` also prepends a directory from which the Python of another virtual environment
+can import ``flux``. ``flux config builtin python_path`` and ``flux python --get-path`` print that directory.
+
+If you attach to a real system instance as a guest, neither the bindings nor ``flux`` for login shells are added.
+
+Variables that you can set
+--------------------------
+
+{for_users}
+Variables that pytest-flux sets
+-------------------------------
+
+If your code builds the environment of a child itself, pass on ``PATH``, ``PYTHONPATH``, ``BASH_ENV``, and the
+variables that start with ``FLUX_`` or ``PYTEST_FLUX_``. Do not rely on the values below, which may change.
+
+{internal}"""
 SUPPORTED = """\
 Supported commands and services
 ===============================
@@ -108,7 +154,21 @@ A test that runs into one of these differences fails on the embedded broker, alt
 
 def render() -> dict[str, str]:
     """The pages, by file."""
-    return {"reference.rst": _reference(), "supported.rst": _supported(), "embedded.rst": _embedded()}
+    return {
+        "reference.rst": _reference(),
+        "supported.rst": _supported(),
+        "embedded.rst": _embedded(),
+        "environment.rst": _environment(),
+    }
+
+
+def _environment() -> str:
+    def define(table: dict[str, str]) -> str:
+        indents = {"initial_indent": "    ", "subsequent_indent": "    "}
+        return "".join(f"``{name}``\n{textwrap.fill(text, 118, **indents)}\n" for name, text in table.items())
+
+    internal = "\n".join(f"{_heading(topic, '~')}\n{define(table)}" for topic, table in variables.INTERNAL.items())
+    return ENVIRONMENT.format(for_users=define(variables.FOR_USERS), internal=internal)
 
 
 def _embedded() -> str:

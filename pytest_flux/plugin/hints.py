@@ -29,8 +29,7 @@ _COMMAND = re.compile(
 _PYTHON = re.compile(r"python[\d.]*")
 _BLOCKED_LIBFLUX = (
     "A guest cannot use the bindings of an installed Flux, which would connect to the real cluster.",
-    "Install 'pytest-flux[bindings]', keep the installed ones off Python's path, and pass",
-    "--flux-broker=embedded so that no earlier test imports them.",
+    "A program has found them before ours: keep the first entries of the PYTHONPATH that the instance has set.",
 )
 
 
