@@ -132,7 +132,7 @@ class AsyncJob(Hinting):
         while watch is not None:
             watch.note_call(_timeout_of_call.get(), self.id)
             with suppress(TimeoutError):
-                return await running_loop().within(thresholds.GRACE, wait(client))
+                return await running_loop().within(thresholds.FIRST_STALL_CHECK, wait(client))
             try:
                 await running_loop().in_thread(watch.check)
             except ClockError as error:

@@ -147,7 +147,7 @@ class ProcessWatch:
         """Check whether a process of the last look is still starting. That is much cheaper than reading the tree."""
         while self._starting:
             states, cpu = _read_from_proc(self._starting[-1]) or (set(), 0.0)
-            if RUNNING in states and cpu - self.cpu[self._starting[-1]] < thresholds.SETTLE:
+            if RUNNING in states and cpu - self.cpu[self._starting[-1]] < thresholds.STARTING_CPU:
                 return True
             self._starting.pop()
         return False

@@ -23,8 +23,6 @@ from pytest_flux.system.unpatched import time
 
 JUMP, STAND, RUN = "jump", "stand", "run"
 
-SHORTEST_PAUSE, LONGEST_PAUSE = 0.001, 0.02
-"""Real seconds between two looks."""
 
 Force = Callable[[Hold], bool]
 """Tells whether a caller jumps over a hold after its grace period."""
@@ -100,7 +98,7 @@ class Arbiter:
             self.waited += elapsed
         elif is_waiting and self._was_waiting:
             # A look can take long because brokers are at work, for example starting tasks. That is not waiting.
-            self.waited += min(elapsed, 2 * LONGEST_PAUSE)
+            self.waited += min(elapsed, thresholds.LONGEST_LOOK)
         self._was_waiting = is_waiting
         self._credit = self._credit + elapsed if self.is_running else self.waited
         is_over = self.waited > thresholds.WAIT_GRACE or any(spent) or self.duration > thresholds.LONGEST_GRACE
@@ -120,29 +118,29 @@ class Arbiter:
     @property
     def pause(self) -> float:
         """Real seconds until the next look. Most processes block soon after their start, so the first are short."""
-        return min(SHORTEST_PAUSE + self.duration / 50, LONGEST_PAUSE)
+        return min(thresholds.SHORTEST_PAUSE + self.duration * thresholds.PAUSE_GROWTH, thresholds.LONGEST_PAUSE)
 
     def _has_used_cpu(self, hold: Hold) -> bool:
         first = self._first_cpu[hold[:3]] = min(self._first_cpu.get(hold[:3], math.inf), hold.cpu)
-        return hold.cpu - first > thresholds.GRACE or hold[:3] in self._overridden
+        return hold.cpu - first > thresholds.WORK_GRACE or hold[:3] in self._overridden
 
     def _has_had_grace(self, hold: Hold, *, is_jump: bool) -> bool:
         if hold.kind == FIRM:
-            return not is_jump and self.duration > thresholds.GRACE
+            return not is_jump and self.duration > thresholds.FORCED_GRACE
         if self.duration > thresholds.LONGEST_GRACE or (hold.kind != CHANGED and hold[:3] in self._overridden):
             return True
         # The commands of a loop come and go, so after the first one they get only a moment.
         earlier = {each.kind for each in self._overridden.values() if each.root == hold.root}
         if hold.kind == WORKING:
-            return self._has_used_cpu(hold) or (WORKING in earlier and self.duration > thresholds.GRACE)
+            return self._has_used_cpu(hold) or (WORKING in earlier and self.duration > thresholds.FORCED_GRACE)
         if hold.kind == CHANGED:
             has_cause = any(each.root == hold.root and each.kind != CHANGED for each in self.holds)
-            return has_cause and self.waited > thresholds.WAIT_GRACE
-        is_in_vain = (real_sleep.seconds_left(hold.pid) or 0.0) > thresholds.LONGEST_GRACE
-        return is_in_vain or self.waited > (thresholds.WAIT_GRACE if earlier else thresholds.GRACE)
+            return has_cause and self.waited > thresholds.REPEATED_GRACE
+        is_in_vain = (real_sleep.seconds_left(hold.pid) or 0.0) > thresholds.LONG_REAL_SLEEP
+        return is_in_vain or self.waited > (thresholds.REPEATED_GRACE if earlier else thresholds.FORCED_GRACE)
 
     def _override(self, holds: Sequence[Hold], *, is_jump: bool) -> None:
-        self.graced += self.duration if self.duration > thresholds.GRACE and holds else 0.0
+        self.graced += self.duration if self.duration > thresholds.FORCED_GRACE and holds else 0.0
         self._overridden = {hold[:3]: hold for hold in holds}
         self._reported &= {hold.root for hold in holds}
         for hold in sorted(holds, key=lambda each: each.kind == CHANGED) if is_jump else ():
@@ -157,7 +155,7 @@ class Arbiter:
         state = read_thread(hold.pid, hold.pid)
         if hold.pid not in self._sleepers or self._sleepers[hold.pid][0] != state:
             left = real_sleep.seconds_left(hold.pid) or 0.0
-            if left <= thresholds.LONGEST_GRACE:
+            if left <= thresholds.LONG_REAL_SLEEP:
                 return False
             # The kernel may only show the length of the sleep, so assume that it began with the process.
             age = max(time.time() - (process_table.start_time(hold.pid) or 0.0), 0.0)

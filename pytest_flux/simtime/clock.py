@@ -188,7 +188,7 @@ class InstanceClock:
     def _describe_wait(self, flux: Flux) -> tuple[float, str]:
         """The seconds that the present request has spent on grace periods, and why time has not moved."""
         try:
-            state = flux.rpc("clock.holds", nodeid=0).get(thresholds.GRACE)
+            state = flux.rpc("clock.holds", nodeid=0).get(thresholds.EXPLANATION_TIMEOUT)
         except TimeoutError:
             return 0.0, "rank 0 does not respond"
         text = state["text"] or "too many events were due"
@@ -218,7 +218,7 @@ def follow_waits(uri: str, timeout: float, *, stretch: bool, processes: bool) ->
         if processes and driver.members is None:
             with waiting.real_time, connect(uri) as flux:
                 directory = _find_directory(flux, timeout)
-            stack.enter_context(invite_processes(driver, directory, min(timeout, thresholds.NOTICE)))
+            stack.enter_context(invite_processes(driver, directory, min(timeout, thresholds.DISMISSAL_TIMEOUT)))
         yield
 
 

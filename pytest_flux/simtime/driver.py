@@ -9,7 +9,6 @@ from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING
 
 from pytest_flux.simtime import board as shared
-from pytest_flux.simtime.arbiter import LONGEST_PAUSE, SHORTEST_PAUSE
 from pytest_flux.simtime.collector import paused_collector
 from pytest_flux.simtime.earlier_threads import EarlierThreads
 from pytest_flux.simtime.follower import Follower
@@ -17,6 +16,7 @@ from pytest_flux.simtime.holds import CHANGED, Hold
 from pytest_flux.simtime.late_waits import finish_in_real_time
 from pytest_flux.simtime.monotonic import continued
 from pytest_flux.simtime.thread_states import PASSIVE, state_of
+from pytest_flux.simtime.thresholds import LONGEST_PAUSE, SHORTEST_PAUSE
 from pytest_flux.simtime.wait import MICROSECONDS, FollowedThread, Wait
 from pytest_flux.system import waiting
 from pytest_flux.system.sockets import peer_path

@@ -9,17 +9,12 @@ from __future__ import annotations
 
 import contextlib
 
+from pytest_flux.simtime import thresholds
 from pytest_flux.simtime.file_times import FileTimes, read_file_clock
 from pytest_flux.system import following
 from pytest_flux.system.unpatched import os, time
 
 _SECOND = 1_000_000
-
-_MOST_CREDIT = 0.02
-"""Real seconds that a series of jumps may wait in all."""
-
-_SHARE = 0.01
-"""The share of real time with which the budget is refilled."""
 
 
 class FileAges:
@@ -30,15 +25,17 @@ class FileAges:
         """Whether the instance has had a block."""
         self._directory = directory
         self._times = FileTimes(directory)
-        self._credit, self._refilled = _MOST_CREDIT, time.monotonic()
+        self._credit, self._refilled = thresholds.FILE_CLOCK_BUDGET, time.monotonic()
         self._logged = 0
 
     def note_jump(self, now: int, goal: int, *, is_look: bool) -> None:
         """Called before time moves from ``now`` to ``goal``. Inside a block, the test logs its own looks."""
         begin = time.monotonic()
-        self._credit = min(self._credit + (begin - self._refilled) * _SHARE, _MOST_CREDIT)
+        self._credit = min(
+            self._credit + (begin - self._refilled) * thresholds.FILE_CLOCK_SHARE, thresholds.FILE_CLOCK_BUDGET
+        )
         self._refilled = begin
-        is_exact = goal - now >= _SECOND and (self.is_needed or self._credit > _MOST_CREDIT / 4)
+        is_exact = goal - now >= _SECOND and (self.is_needed or self._credit > thresholds.FILE_CLOCK_BUDGET / 4)
         real = time.time_ns() if is_exact else read_file_clock() - 1
         if real > self._logged and not (is_look and os.path.isdir(self._directory)):
             self._logged = real

@@ -21,11 +21,6 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection
 
-_PROMPT, _LONG = round(1000 * thresholds.WAIT_GRACE), 2
-"""Real milliseconds that a thread waits for a response before it counts as waiting.
-
-The first is for requests that are answered immediately. Most responses arrive in time, which saves a survey.
-"""
 
 _READING = frozenset(
     {
@@ -248,7 +243,7 @@ class Follower(Timeline):
                 # A thread that polls without a pause has no other wait.
                 thread.check()
             thread.asked += 1
-            thread.patience = _PROMPT if is_reading else _LONG
+            thread.patience = round(1000 * (thresholds.PROMPT_RESPONSE if is_reading else thresholds.OTHER_RESPONSE))
         if is_reading:
             self.readings += 1
         else:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from types import BuiltinFunctionType
 
+from pytest_flux.simtime import thresholds
 from pytest_flux.simtime.current import Builtin, active_follower, before_effect, before_request, caller, current
 from pytest_flux.system import following, process_table, unpatched, waiting
 from pytest_flux.system.unpatched import os, select
@@ -17,8 +18,6 @@ if TYPE_CHECKING:
 
 _REACTOR = "pytest_flux.embedded.bindings.reactor"
 _READ, _WRITE = 1, 2  # selectors.EVENT_READ and EVENT_WRITE
-_LONGEST_GUARD = 60
-"""Seconds. A longer limit is meant for the work of a tool, and so for virtual time."""
 
 _ENV = 6
 """The position of ``env`` among the arguments of ``Popen._execute_child``."""
@@ -175,7 +174,7 @@ def _is_guard(argv: object) -> bool:
     """Whether a command is ``["timeout", "20", sys.executable, ...]``, with which a test guards against a hang."""
     if not isinstance(argv, (list, tuple)) or len(argv) < 3 or argv[0] != "timeout":
         return False
-    is_short = str(argv[1]).isdecimal() and 0 < int(argv[1]) <= _LONGEST_GUARD
+    is_short = str(argv[1]).isdecimal() and 0 < int(argv[1]) <= thresholds.LONGEST_GUARD
     return is_short and os.path.basename(str(argv[2])).startswith("python")
 
 

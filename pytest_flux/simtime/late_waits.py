@@ -12,7 +12,7 @@ from _thread import start_new_thread
 from contextlib import suppress
 from functools import partial
 
-from pytest_flux.simtime.thresholds import WAIT_GRACE
+from pytest_flux.simtime.thresholds import LATE_WAIT_POLL
 from pytest_flux.simtime.wait import MICROSECONDS, FollowedThread, Wait
 from pytest_flux.system.unpatched import time
 
@@ -46,7 +46,7 @@ def _join_after_waking(thread: threading.Thread, wait: Wait, timeout: float | No
 
 def _end_when_due(waits: dict[Wait, float]) -> None:
     while waits:
-        time.sleep(max(min(min(waits.values()) - time.monotonic(), WAIT_GRACE), 0))
+        time.sleep(max(min(min(waits.values()) - time.monotonic(), LATE_WAIT_POLL), 0))
         for wait in [wait for wait, end in waits.items() if wait.is_over or end <= time.monotonic()]:
             wait.end()
             del waits[wait]

@@ -14,11 +14,11 @@ import math
 from _thread import start_new_thread
 
 from pytest_flux.simtime import board as shared
+from pytest_flux.simtime import thresholds
 from pytest_flux.simtime.collector import paused_collector
 from pytest_flux.simtime.follower import Follower
 from pytest_flux.simtime.monotonic import continued
 from pytest_flux.simtime.thread_states import UNTIMED, state_of
-from pytest_flux.simtime.thresholds import LONGEST_KILL
 from pytest_flux.simtime.wait import MICROSECONDS, FollowedThread, PrivateSocket, Wait
 from pytest_flux.system import following
 from pytest_flux.system.sockets import AF_UNIX, SOCK_STREAM, socket
@@ -32,7 +32,6 @@ if TYPE_CHECKING:
 WAKE_FIRST, WAKE_ALL, CHECK = b"1", b"a", b"c"
 
 _CLOSED = (errno.EBADF, errno.ENOTSOCK)
-_POLL_INTERVAL = 0.02
 _LONGEST_SLEEP = 86400
 
 
@@ -155,9 +154,9 @@ class Member(Follower):
         fields, begin, real = self.board.fields, self.now, time.monotonic_ns()
         seen = fields[shared.NOW]
         while True:
-            time.sleep(_POLL_INTERVAL)
+            time.sleep(thresholds.MEMBER_POLL)
             moment = begin + (time.monotonic_ns() - real) // 1000
-            if self.is_over or fields[shared.NOW] != seen or moment - begin > LONGEST_KILL * MICROSECONDS:
+            if self.is_over or fields[shared.NOW] != seen or moment - begin > thresholds.LONGEST_KILL * MICROSECONDS:
                 break
             if (deadline := self.next_deadline()) <= moment:
                 fields[shared.AHEAD] = max(self.now, int(deadline))
@@ -236,4 +235,6 @@ class Member(Follower):
                 if wait.deadline <= moment or (wait.is_done is not None and wait.is_done()):
                     wait.end()
             left = min(wait.deadline - moment for wait in waits) / MICROSECONDS
-            time.sleep(max(min(left, _POLL_INTERVAL if any(wait.is_done for wait in waits) else _LONGEST_SLEEP), 0))
+            time.sleep(
+                max(min(left, thresholds.MEMBER_POLL if any(wait.is_done for wait in waits) else _LONGEST_SLEEP), 0)
+            )

@@ -6,7 +6,7 @@ import math
 from collections.abc import Collection
 from contextlib import suppress
 
-from pytest_flux.simtime import activity
+from pytest_flux.simtime import activity, thresholds
 from pytest_flux.simtime import board as shared
 from pytest_flux.simtime.errors import ClockError
 from pytest_flux.simtime.holds import CHANGED, Hold
@@ -187,7 +187,7 @@ class Members:
             except BlockingIOError:
                 return
             try:
-                connection.settimeout(10)
+                connection.settimeout(thresholds.GREETING_TIMEOUT)
                 pid = int(connection.recv(32))
             except (OSError, ValueError):
                 connection.close()

@@ -15,14 +15,14 @@ import math
 import threading
 from typing import TYPE_CHECKING
 
-from pytest_flux.simtime import thresholds
-from pytest_flux.simtime.arbiter import JUMP, LONGEST_PAUSE, RUN, SHORTEST_PAUSE, Arbiter, over_none
+from pytest_flux.simtime.arbiter import JUMP, RUN, Arbiter, over_none
 from pytest_flux.simtime.collector import paused_collector
 from pytest_flux.simtime.current import current
 from pytest_flux.simtime.debuggers import is_in_debugger
 from pytest_flux.simtime.holds import CHANGED, WAITING, WORKING, Hold
 from pytest_flux.simtime.slow_time import SlowTime
 from pytest_flux.simtime.threads import ThreadWatch, hold_of
+from pytest_flux.simtime.thresholds import EARLY_HOLD, LEASE_PAUSE, LONGEST_PAUSE, SHORTEST_PAUSE
 from pytest_flux.simtime.wait import MICROSECONDS, FollowedThread, Step, Wait
 from pytest_flux.system.process_table import is_runnable
 from pytest_flux.system.unpatched import os, time
@@ -153,7 +153,7 @@ class Mover:
             return arbiter.pause if driver.link.is_busy else LONGEST_PAUSE
         if self._members is not None and self._members.may_jump_locally and has_jumped:
             # A member may be moving time by itself.
-            return 4 * SHORTEST_PAUSE
+            return LEASE_PAUSE
         if self._is_early and self._has_active_program(progress):
             arbiter.note([Hold(CHANGED)])
             return arbiter.pause
@@ -211,7 +211,7 @@ class Mover:
     @property
     def _is_early(self) -> bool:
         """Whether the holds have only just begun, so that no grace period is near its end."""
-        return self.arbiter.duration < 2 * thresholds.WAIT_GRACE and not self.arbiter.is_running
+        return self.arbiter.duration < EARLY_HOLD and not self.arbiter.is_running
 
     def _has_active_program(self, progress: object) -> bool:
         """Whether a program of the test is running, or a thread is about to handle its output or its exit."""

@@ -9,16 +9,13 @@ from __future__ import annotations
 import warnings
 from collections.abc import Collection
 
-from pytest_flux.simtime import real_sleep
+from pytest_flux.simtime import real_sleep, thresholds
 from pytest_flux.simtime.descriptions import find_real_timer, is_own_program
 from pytest_flux.simtime.holds import WAITING, WORKING, Hold
 from pytest_flux.simtime.orphans import ancestors_of, environment_marks
 from pytest_flux.simtime.thread_states import RUNNING, TIMED, UNKNOWN, state_of
 from pytest_flux.system import process_table
 from pytest_flux.system.unpatched import os
-
-_ATTEMPTS = 5
-"""The environment of a process cannot be read while it executes a program, so we try again at later looks."""
 
 
 class Outsiders:
@@ -31,7 +28,7 @@ class Outsiders:
         # Those of them that have the environment of the instance, too.
         self._of_instance: set[int] = set()
         self._latest: list[bytes] = []
-        self._attempts = dict.fromkeys(process_table.process_ids(), _ATTEMPTS)
+        self._attempts = dict.fromkeys(process_table.process_ids(), thresholds.ENVIRONMENT_LOOKS)
         # The daemons of earlier blocks, which the broker does not see.
         self._of_earlier_blocks = set(process_table.with_environment([self._mark])) - ancestors_of(os.getpid())
         self._resting: list[int] = []
@@ -80,14 +77,14 @@ class Outsiders:
             for known in (self._invited, self._of_instance, self._of_earlier_blocks):
                 known.intersection_update(self._attempts)
         self._latest = latest
-        for pid in [pid for pid, attempts in self._attempts.items() if attempts < _ATTEMPTS]:
+        for pid in [pid for pid, attempts in self._attempts.items() if attempts < thresholds.ENVIRONMENT_LOOKS]:
             environment = process_table.environment_of(pid)
             self._attempts[pid] += 1
             if self._mark in environment:
                 self._invited.add(pid)
                 if self._clock in environment:
                     self._of_instance.add(pid)
-                self._attempts[pid] = _ATTEMPTS
+                self._attempts[pid] = thresholds.ENVIRONMENT_LOOKS
 
     def _is_detached(self, pid: int) -> bool:
         parent = process_table.parent_of(pid)

@@ -18,8 +18,6 @@ if TYPE_CHECKING:
     from pytest_flux.simtime.arbiter import Arbiter
     from pytest_flux.simtime.driver import Driver
 
-_FEWEST_JUMPS = 50
-"""Fewer short jumps do not count as polling: the program has been working between them."""
 
 _SPINNING = "a thread of the test polls the instance without a pause; call time.sleep() between the polls"
 
@@ -53,7 +51,7 @@ class SlowTime:
             return
         elapsed, passed = real - self._crawling_since[0], driver.now - self._crawling_since[1]
         is_hopeless = elapsed > self._timeout and thresholds.MOST_TIMEOUTS * passed < due - driver.now < math.inf
-        if self._short_jumps >= _FEWEST_JUMPS and (is_hopeless or elapsed > thresholds.NOTICE):
+        if self._short_jumps >= thresholds.CRAWLING_JUMPS and (is_hopeless or elapsed > thresholds.NOTICE):
             remedy = "use a longer polling interval" if driver.is_stretching else "pass stretch=True to follow()"
             text = f"the clock has moved only {passed / MICROSECONDS:.0f} s in {elapsed:.0f} real seconds because"
             text += f" {name_process(driver.members.last_woken)} polls many times a second; {remedy}"
@@ -89,12 +87,12 @@ class SlowTime:
                 return False
         # A process that has slept all this time, and will wake soon, may well be about to finish.
         left = real_sleep.seconds_left(idle[0].pid) or 0.0
-        return not thresholds.SETTLE < left < self._timeout or waited > 2 * self._timeout
+        return not thresholds.POLLING_SLEEP < left < self._timeout or waited > 2 * self._timeout
 
     def _is_spinning(self) -> bool:
         """Whether only busy threads hold time, and have kept querying the instance for the whole timeout."""
         now = time.monotonic()
-        if now - self._read_at > thresholds.SETTLE:
+        if now - self._read_at > thresholds.SPINNING_GAP:
             self._reading_since = now
         if self._readings != self._driver.readings:
             self._readings, self._read_at = self._driver.readings, now
@@ -117,8 +115,8 @@ class SlowTime:
             self._stuck_since = None
         elif self._stuck_since is None:
             self._stuck_since = now
-        elif now - self._stuck_since > thresholds.SETTLE:
+        elif now - self._stuck_since > thresholds.DEADLOCK:
             has_others = has_unfollowed_thread(driver.threads[:]) or bool(driver.members and driver.members.pids())
-            if not has_others or now - self._stuck_since > thresholds.NOTICE:
+            if not has_others or now - self._stuck_since > thresholds.DEADLOCK_BESIDE_OTHERS:
                 self._stuck_since = None
                 driver.fail(NothingDue("the test is waiting, but nothing more is due in the instance"))

@@ -24,8 +24,6 @@ from pytest_flux.system.unpatched import _thread, time
 if TYPE_CHECKING:
     from pytest_flux.client import Flux
 
-_FEW_POLLS = 2
-
 
 def _has_other_thread() -> bool:
     """Whether a thread of the test, such as a timer, may be about to end the wait."""
@@ -60,8 +58,8 @@ class StallWatch:
         """Query the clock. Raise ClockError if the call has been stalled for longer than the timeout."""
         programs = list(self._programs()) if self._programs else []
         # The program or a fault may have stopped the instance.
-        with waiting.real_time, suppress(OSError), connect(self._uri, thresholds.IDLE) as flux:
-            state = flux.rpc("clock.holds", {"programs": programs}, nodeid=0).get(thresholds.IDLE)
+        with waiting.real_time, suppress(OSError), connect(self._uri, thresholds.STALL_CHECK_TIMEOUT) as flux:
+            state = flux.rpc("clock.holds", {"programs": programs}, nodeid=0).get(thresholds.STALL_CHECK_TIMEOUT)
             holds = [Hold(*each) for each in state["holds"]]
             is_blocked = state["next"] is not None and (state["has_client"] or self._programs is None)
             is_unasked = is_blocked and holds and holds[-1].kind == UNASKED and not _has_other_thread()
@@ -69,7 +67,7 @@ class StallWatch:
                 due = state["next"] * 1e6
                 if self._arbiter.move(holds[:-1], round(state["now"] * 1e6), due, due)[0] == JUMP:
                     reports.report_jump(holds[-1])
-                    flux.rpc("clock.look", {"to": state["next"]}, nodeid=0).get(thresholds.IDLE)
+                    flux.rpc("clock.look", {"to": state["next"]}, nodeid=0).get(thresholds.STALL_CHECK_TIMEOUT)
             self._judge(state, holds, is_blocked=is_blocked)
 
     def _ends_other_job(self, flux: Flux, state: dict[str, Any]) -> bool:
@@ -79,7 +77,9 @@ class StallWatch:
         """
         # A program presumably waits for the jobs that it has submitted. Meanwhile, the clock runs at real speed.
         begin = state["now"] - (time.monotonic() - self._begun_at)
-        jobs = flux.jobs.list(["t_submit", "expiration"], constraint={"states": ["active"]}, timeout=thresholds.IDLE)
+        jobs = flux.jobs.list(
+            ["t_submit", "expiration"], constraint={"states": ["active"]}, timeout=thresholds.STALL_CHECK_TIMEOUT
+        )
         ending = {job["id"] for job in jobs if abs(job.get("expiration", 0.0) - state["next"]) < 1}
         awaited = {job["id"] for job in jobs if job["t_submit"] > begin} if self._job is None else {self._job}
         return bool(ending and awaited) and ending.isdisjoint(awaited)
@@ -88,10 +88,10 @@ class StallWatch:
         real, before, self._seen = time.monotonic(), self._seen, state
         is_stopped = state["is_stopped"] and state["next"] is not None and state["now"] == before.get("now")
         # For each hold, and each `sleep` that will soon end in real time: whether it belongs to a job.
-        soon = real + self._timeout + thresholds.LONGEST_GRACE
+        soon = real + self._timeout + thresholds.LONG_REAL_SLEEP
         active = [each.in_job for each in holds] + [in_job for end, in_job in state["sleeps"] if end < soon]
         cpu, self._cpu = self._cpu, {each.pid: each.cpu for each in holds}
-        computes = any(each.cpu - cpu.get(each.pid, each.cpu) > thresholds.WAIT_GRACE for each in holds)
+        computes = any(each.cpu - cpu.get(each.pid, each.cpu) > thresholds.STALL_CPU for each in holds)
         has_worked = any(active) or computes or state["job_events"] != before.get("job_events")
         if not is_stopped or has_worked or is_in_debugger([self._caller]):
             self._worked_at = self._active_at = real
@@ -101,7 +101,8 @@ class StallWatch:
         # The program waits for its jobs if it is blocked on the instance, or if it keeps asking about them.
         has_polled = state["queries"] != before.get("queries") and not _has_other_thread()
         self._polls += has_polled
-        if real - (self._worked_at if has_polled and self._polls > _FEW_POLLS else self._active_at) > self._timeout:
+        is_polling = has_polled and self._polls > thresholds.STALL_POLLS
+        if real - (self._worked_at if is_polling else self._active_at) > self._timeout:
             raise ClockError(f"nothing has moved the manual clock for {self._timeout:g} s; {MOVE_THE_CLOCK}")
 
     @contextmanager
@@ -110,10 +111,10 @@ class StallWatch:
         blocked, running = _thread.allocate_lock(), _thread.allocate_lock()
 
         def watch() -> None:
-            pause = thresholds.GRACE
+            pause = thresholds.FIRST_STALL_CHECK
             try:
                 while not blocked.acquire(timeout=pause):
-                    pause = thresholds.SETTLE
+                    pause = thresholds.STALL_POLL
                     self.check()
             except ClockError as error:
                 if on_stall is not None:

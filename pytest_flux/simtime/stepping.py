@@ -26,8 +26,6 @@ if TYPE_CHECKING:
 
 NOTHING_DUE, TOO_LATE = "nothing more is due", "the limit has passed"
 
-_EXACT_STEPS, _REACH = 200, 60 * MICROSECONDS
-"""After this many steps, a thread that only polls may run this far ahead before the caller looks again."""
 
 _SKIPPED = (
     "over the waits of the test's threads and programs, which had delayed advance(), run_until() or wait_all() "
@@ -87,10 +85,11 @@ class Stepper:
         self._steps += 1
         started = time.monotonic()
         if driver.members is None:
-            step.stops_short, step.reach = force is not over_all, _REACH if self._steps > _EXACT_STEPS else 0
+            step.stops_short = force is not over_all
+            step.reach = thresholds.STEP_REACH * MICROSECONDS if self._steps > thresholds.EXACT_STEPS else 0
             step.gives_up_at = started + self._budget
         elif force is over_all:
-            step.gives_up_at = started + max(self._timeout, thresholds.LONGEST_GRACE + thresholds.GRACE)
+            step.gives_up_at = started + max(self._timeout, thresholds.LONGEST_GRACE + thresholds.FORCED_GRACE)
         try:
             mover.step(step)
         except NothingDue:

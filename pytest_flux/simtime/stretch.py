@@ -14,20 +14,16 @@ from __future__ import annotations
 
 import math
 
+from pytest_flux.simtime import thresholds
 from pytest_flux.simtime.wait import MICROSECONDS, FollowedThread, Wait
 
 EXECUTOR = "flux.job.executor"
 """The module of FluxExecutor's threads."""
 
-_SHORT = MICROSECONDS
 
-_EXACT_POLLS = 100
-"""The number of short waits after an event that keep their length."""
-
-_EXACT_INPUT_POLLS = 4
-"""The same for polls for input. Each further one is four times as long as the last."""
-
-_LONGEST = 60 * MICROSECONDS
+_SHORT = thresholds.SHORT_WAIT * MICROSECONDS
+_LONGEST = thresholds.LONGEST_STRETCH * MICROSECONDS
+_LONGEST_IDLE = thresholds.LONGEST_IDLE_POLL * MICROSECONDS
 
 
 class Stretcher:
@@ -54,14 +50,19 @@ class Stretcher:
         if is_idle_poll:
             wait.has_work = thread.has_work
         if is_idle_poll and was_idle_poll:
-            wait.stretched, wait.events = max(wait.deadline, now + min(quiet, 60 * _LONGEST)), self._events
+            wait.stretched, wait.events = max(wait.deadline, now + min(quiet, _LONGEST_IDLE)), self._events
         elif is_idle_poll or not self.stretches_all:
             self.note_event(now)
-        elif length < _SHORT and self.is_shared and wait.descriptors and thread.silent_polls > _EXACT_INPUT_POLLS:
-            longer = length * 4 ** min(thread.silent_polls - _EXACT_INPUT_POLLS, 16)
+        elif (
+            length < _SHORT
+            and self.is_shared
+            and wait.descriptors
+            and thread.silent_polls > thresholds.EXACT_INPUT_POLLS
+        ):
+            longer = length * 4 ** min(thread.silent_polls - thresholds.EXACT_INPUT_POLLS, 16)
             wait.stretched, wait.events = now + min(longer, _LONGEST), self._events
         elif length < _SHORT:
-            if quiet > _EXACT_POLLS * length:
+            if quiet > thresholds.EXACT_POLLS * length:
                 wait.stretched, wait.events = max(wait.deadline, now + min(quiet // 10, _LONGEST)), self._events
         elif length != math.inf or not thread.asked:
             # Before this wait, the thread may have done something for which another thread polls. But if it waits as

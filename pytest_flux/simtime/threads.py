@@ -55,7 +55,7 @@ class ThreadWatch:
             kind = ""
         else:
             # Linux does not show why a thread is blocked while it is falling asleep or waking up.
-            kind = self._kind_of(thread_id, state, cpu, dict.fromkeys((NETWORK, UNKNOWN), thresholds.WAIT_GRACE))
+            kind = self._kind_of(thread_id, state, cpu, dict.fromkeys((NETWORK, UNKNOWN), thresholds.PEER_ANSWER))
         return [Hold(kind, pid, thread_id, cpu, pid)] if kind else []
 
     def look_at_test(
@@ -64,7 +64,7 @@ class ThreadWatch:
         """The kind of hold of a thread of the test, if any. It is only idle if we watch what could wake it."""
         if thread.is_in_our_code:
             return WORKING
-        idle = dict.fromkeys(UNTIMED if has_members else (), thresholds.WAIT_GRACE) | {UNKNOWN: thresholds.QUIET}
+        idle = dict.fromkeys(UNTIMED if has_members else (), thresholds.PEER_ANSWER) | {UNKNOWN: thresholds.QUIET}
         if has_programs or has_threads:
             idle[PASSIVE] = 0.0
         # Without /proc, use the CPU time of all threads but the caller. The two clocks cannot be read at the same

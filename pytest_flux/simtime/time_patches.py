@@ -7,6 +7,7 @@ import sys
 import time
 from types import BuiltinFunctionType
 
+from pytest_flux.simtime import thresholds
 from pytest_flux.simtime.current import Builtin, caller, current, is_real
 from pytest_flux.simtime.monotonic import continued
 from pytest_flux.simtime.stretch import EXECUTOR
@@ -30,8 +31,6 @@ if os.uname().sysname == "Linux":
 _FORGETFUL = ("threading", "queue", "subprocess", "concurrent", "multiprocessing")
 """Modules that keep a deadline only during one call."""
 
-_SPINNING = 200
-"""A thread that reads the clock this often without waiting is probably waiting for the clock to change."""
 
 _LONGEST_SLEEP = 9e9
 """The original sleep() raises OverflowError a little above this."""
@@ -69,7 +68,7 @@ def _replace_clock(name: str, original: Callable[[], float]) -> Builtin:
         if module.partition(".")[0] not in _FORGETFUL:
             follower.monotonic.remembered.add(clock)
         thread.clock_reads += 1
-        if thread.clock_reads % _SPINNING == 0:
+        if thread.clock_reads % thresholds.SPINNING_READS == 0:
             follower.monotonic.tick()
         clocks, now = follower.monotonic, follower.now
         offset = clocks.offsets[clock]

@@ -33,7 +33,7 @@ def _let_libzmq_finish() -> None:
     followed = current()
     if followed is None or not followed[0].is_test:
         return
-    pid, end = os.getpid(), time.monotonic() + thresholds.SETTLE
+    pid, end = os.getpid(), time.monotonic() + thresholds.ZMQ_DELIVERY
     # A thread of libzmq has no name until it first runs, so take all threads that Python has not started.
     known = {thread.native_id for thread in threading.enumerate()}
     with real_time:
@@ -87,7 +87,7 @@ def _zmq_places(zmq: Any) -> Iterator[Place]:  # noqa: ANN401
         is_known = not str(addr).startswith("inproc:") and not str(addr).endswith(("*", ":0"))
         if is_known and current() is not None:
             with real_time:
-                time.sleep(thresholds.SETTLE)
+                time.sleep(thresholds.ZMQ_RECONNECTION)
             _let_libzmq_finish()
         return result
 

@@ -27,7 +27,7 @@ def test_time_does_not_move_on_after_a_timeout(instance: FluxInstance, tmp_path:
     ready.read_text(encoding="utf-8")
     begin = instance.clock.now()
     instance.clock.advance("59m")
-    monkeypatch.setattr("pytest_flux.simtime.thresholds.GRACE", 60)
+    monkeypatch.setattr("pytest_flux.simtime.thresholds.EXPLANATION_TIMEOUT", 60)
     impatient = InstanceClock(lambda: instance.client, 1.0)
     with pytest.raises(TimeoutError, match="a job is being started or killed"):
         impatient.advance("10h")

@@ -122,7 +122,7 @@ def test_the_timeout_of_a_program_in_real_time_expires(flux):
 
 
 def test_a_task_that_never_stops_computing_times_out(flux, monkeypatch):
-    monkeypatch.setattr(thresholds, "GRACE", 0.1)
+    monkeypatch.setattr(thresholds, "WORK_GRACE", 0.1)
     assert flux.submit("while :; do :; done", time_limit=0.1).wait().status == "TIMEOUT"
 
 

@@ -87,7 +87,7 @@ def test_a_sleep_that_was_bound_earlier_ends(clock):
 
 
 def test_a_loop_that_spins_until_a_deadline_ends(clock, monkeypatch):
-    monkeypatch.setattr(thresholds, "GRACE", 0.05)
+    monkeypatch.setattr(thresholds, "WORK_GRACE", 0.05)
     deadline = time.time() + 0.05
     while time.time() < deadline:
         pass

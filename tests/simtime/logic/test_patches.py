@@ -304,6 +304,6 @@ def test_a_zmq_message_is_delivered_before_time_may_move(followed, monkeypatch):
     looks = mock.Mock(side_effect=[True, False, True, False, False])
     with zmq.Context() as context, context.socket(zmq.PUB) as socket:
         monkeypatch.setattr("pytest_flux.simtime.zmq_patches.is_runnable", looks)
-        monkeypatch.setattr("pytest_flux.simtime.thresholds.SETTLE", 60)
+        monkeypatch.setattr("pytest_flux.simtime.thresholds.ZMQ_DELIVERY", 60)
         socket.send(b"news")
     assert looks.call_count == 5

@@ -217,7 +217,7 @@ class LeadingTimekeeper(Timekeeper):
                 return
             # run_until() is no driver, but sends one request after another.
             if self._is_driven or self._reactor.monotonic() - self._asked_at < delay:
-                self._reactor.call_later(thresholds.WAIT_GRACE, check)
+                self._reactor.call_later(thresholds.OVERDUE_POLL, check)
             else:
                 timer.cancel()
                 callback()
@@ -383,7 +383,7 @@ class LeadingTimekeeper(Timekeeper):
     def inspect(self, request: Request, programs: Sequence[int]) -> None:
         """Answer ``clock.holds`` after a survey, or without one if a broker stays busy."""
         self._inspections[request] = programs
-        self._reactor.call_later(thresholds.SETTLE, lambda: self._answer_inspection(request))
+        self._reactor.call_later(thresholds.INSPECTION_SURVEY, lambda: self._answer_inspection(request))
         self.note_change()
 
     def _answer_inspection(self, request: Request) -> None:
@@ -553,11 +553,13 @@ class LeadingTimekeeper(Timekeeper):
         is_idle = self.planned and not self._workload.has_jobs() and all(each.due is None for each in self._reports)
         since = [self.clock.time()] if is_idle and self.clock.count_timers() <= len(self.planned) else []
         # A test may also do nothing but wait for the fault, which is then listed as missed.
-        return [_PLANNED] if not self._table.has_lapsed("fault", since) and since else []
+        return (
+            [_PLANNED] if not self._table.has_lapsed("fault", since, thresholds.PLANNED_FAULT_LAPSE) and since else []
+        )
 
     def _is_worth_a_look(self) -> bool:
         """Whether the mode ``auto`` could jump now, unless a process holds it."""
-        if self._table.has_lapsed("outlived", outlived := self.outliving.holds()):
+        if self._table.has_lapsed("outlived", outlived := self.outliving.holds(), thresholds.OUTLIVING_LAPSE):
             self.outliving.end_jobs()
         return self._next_look is None and not (self._calls or outlived or _UNASKED in self._holds_of_auto())
 

@@ -61,4 +61,4 @@ class RequestQueue:
 
     def _wait_for_rest(self) -> None:
         # A suspended rank never becomes idle, so the queued requests are processed anyway after a while.
-        self._timeout = self._reactor.call_later(thresholds.GRACE, self.pass_all)
+        self._timeout = self._reactor.call_later(thresholds.QUEUED_REQUEST_LAPSE, self.pass_all)

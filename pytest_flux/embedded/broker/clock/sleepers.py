@@ -155,7 +155,7 @@ class Sleepers:
             if self._is_stuck():
                 wake()
             else:
-                timers["real"] = self._reactor.call_later(thresholds.WAIT_GRACE, overdue)
+                timers["real"] = self._reactor.call_later(thresholds.OVERDUE_POLL, overdue)
 
         if seconds is not None:
             timers["virtual"] = self._reactor.clock.call_later(seconds, expire)

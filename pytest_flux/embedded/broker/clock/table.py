@@ -88,7 +88,7 @@ class HoldTable:
         if sleeper not in self.watch.cpu and _is_script(parent := parent_of(sleeper)):
             self.scripts.add(parent)
 
-    def has_lapsed(self, name: str, cause: object, seconds: float = thresholds.IDLE) -> bool:
+    def has_lapsed(self, name: str, cause: object, seconds: float) -> bool:
         """Whether the hold ``name`` has had the same ``cause`` for ``seconds``. A false cause removes it."""
         if name in self._lapses and self._lapses[name][0] != cause:
             self._lapses.pop(name)[1].cancel()
@@ -106,7 +106,8 @@ class HoldTable:
         self._sleepers.pause_suspended(self.watch.is_suspended)
         # Housekeeping that has exited keeps its node until its broker notices, which a child can delay indefinitely.
         dead = [pid for pid in report.roots if has_exited(pid)] if has_commands else []
-        return [*holds, _OPEN_OUTPUT] if not self.has_lapsed("exit", dead, thresholds.GRACE) and dead else holds
+        has_lapsed = self.has_lapsed("exit", dead, thresholds.OPEN_OUTPUT_LAPSE)
+        return [*holds, _OPEN_OUTPUT] if dead and not has_lapsed else holds
 
     def clear(self) -> None:
         """Record that there are no processes to look at."""
@@ -149,9 +150,9 @@ class HoldTable:
         holds = self._script_watch.look(self.scripts, {*report.clients, *self._sleepers.pids}, ())
         holds = [each for each in holds if each.kind != WAITING]
         # The script may be a daemon that never waits on the clock again.
-        if self.has_lapsed("scripts", bool(holds)):
+        if self.has_lapsed("scripts", bool(holds), thresholds.SCRIPT_LAPSE):
             reports.report_jump(describe(holds[0]))
-            self.has_lapsed("scripts", holds := [])
+            self.has_lapsed("scripts", holds := [], thresholds.SCRIPT_LAPSE)
         if not holds:
             self.scripts.clear()
         return holds

@@ -403,7 +403,7 @@ def test_auto_jumps_to_a_passive_timer_only_for_a_reason(broker, reason):
     broker.timer(60)
     broker.keeper.planned["fault"] = reason == "submission"
     broker.keeper.set_mode("auto")
-    assert broker.run(thresholds.IDLE - 1) == 0
+    assert broker.run(thresholds.PLANNED_FAULT_LAPSE - 1) == 0
     broker.keeper.put_off(submission())
     if reason == "timer":
         broker.timer(60)
@@ -538,7 +538,7 @@ def test_auto_ends_the_job_of_a_process_off_the_clock_after_a_while(broker, bloc
     broker.connect(off_clock=2)
     broker.keeper.set_mode("auto")
     broker.sleep(60)
-    assert (broker.run(thresholds.IDLE - 1), broker.sent("raise")) == (0, [])
+    assert (broker.run(thresholds.OUTLIVING_LAPSE - 1), broker.sent("raise")) == (0, [])
     if mode == "canceled":
         broker.change(live_jobs=[])
         assert broker.real.due() is None
