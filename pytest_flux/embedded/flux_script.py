@@ -8,6 +8,7 @@ from pytest_flux.protocol.errors import FluxError
 from pytest_flux.system.login_node import SYSTEM_URI
 from pytest_flux.system.optional_features import forbids_programs
 from pytest_flux.system.unpatched import open, os
+from pytest_flux.system.user_coverage import IMPORT_SITE
 
 # The longest first line of a script before Linux 5.1. The kernel cuts longer lines without an error.
 _MAX_FIRST_LINE = 127
@@ -22,7 +23,7 @@ import sys
 gc.set_threshold(50_000)
 if not getattr(sys.flags, "safe_path", False):
     del sys.path[0]
-parent = {parent}
+{import_site}parent = {parent}
 try:
     import pytest_flux
     found = list(pytest_flux.__path__) == [parent + "/pytest_flux"]
@@ -119,13 +120,13 @@ def flux_script(python: str, preamble: str = "") -> bytes:
     if not os.path.isabs(python):
         raise FluxError(errno.EINVAL, f"rundir cannot write bin/flux: no path to Python in {python!r}")
     package = os.path.dirname(os.path.dirname(os.path.abspath(__file__)))
-    program = _PROGRAM.format(parent=ascii(os.path.dirname(package)), preamble=preamble)
-    first_line = f"#!{python}\n"
+    program = _PROGRAM.format(parent=ascii(os.path.dirname(package)), preamble=preamble, import_site=IMPORT_SITE)
+    first_line = f"#!{python} -S\n"
     if len(os.fsencode(first_line)) <= _MAX_FIRST_LINE and not any(letter.isspace() for letter in python):
         return os.fsencode(first_line + program)
     # The first line of a script cannot contain a long path, or one with blanks. So let a shell execute Python.
     argument = program.replace("import sys\n", "import sys\ndel sys.argv[0]\n", 1)
-    return os.fsencode(f'#!/bin/sh\nexec {_quote(python)} -c {_quote(argument)} "$0" "$@"\n')
+    return os.fsencode(f'#!/bin/sh\nexec {_quote(python)} -S -c {_quote(argument)} "$0" "$@"\n')
 
 
 def _quote(word: str) -> str:

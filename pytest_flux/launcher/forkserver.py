@@ -46,6 +46,7 @@ from pytest_flux.system.current_process import surroundings, take_surroundings
 from pytest_flux.system.optional_features import name_process, wake_with_parent
 from pytest_flux.system.sockets import receive_descriptors, send_descriptors, socket, socketpair
 from pytest_flux.system.unpatched import os, select, signal
+from pytest_flux.system.user_coverage import unwanted_variables
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -120,7 +121,7 @@ class ForkServer:
                 env={
                     name: value
                     for name, value in os.environ.items()
-                    if name not in ("PYTHONPATH", "PYTEST_FLUX_STARTED_BY")
+                    if name not in ("PYTHONPATH", "PYTEST_FLUX_STARTED_BY", *unwanted_variables())
                 },
                 # Do not inherit our working directory: if it was removed, Python 3.13 cannot import anything.
                 # Sessions change to the user's directory.

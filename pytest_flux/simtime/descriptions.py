@@ -73,7 +73,8 @@ def find_real_timer(pid: int, test: int) -> Hold | None:
 
 def is_own_program(pid: int) -> bool:
     """Whether a process is a command, a broker or a stand-in of ours. Their real timers only guard against hangs."""
-    option, _, rest = process_table.read_file(pid, "cmdline").partition(b"\0")[2].partition(b"\0")
+    arguments = process_table.read_file(pid, "cmdline").partition(b"\0")[2]
+    option, _, rest = arguments.removeprefix(b"-S\0").partition(b"\0")
     if not _COMMANDS.isdisjoint((process_table.name_of(pid), os.path.basename(os.fsdecode(option)))):
         return True
     if option == b"-IS":

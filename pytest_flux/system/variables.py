@@ -22,6 +22,7 @@ INTERNAL = {
         "PYTEST_FLUX_SCHEDULER": "The scheduler, for rc scripts and nested instances.",
         "PYTEST_FLUX_CORES": "The number of cores of each rank, for the rc script of the personality ``job``.",
         "PYTEST_FLUX_RENDEZVOUS": "Tells the workers of ``--flux-workers`` how to reach the controller.",
+        "PYTEST_FLUX_COVER_SELF": "Lets coverage measure our commands and brokers, for the package's own tests.",
         "PYTEST_FLUX_WATCH": "A file in which brokers record slow callbacks, for the package's own tests.",
     },
     "Jobs and programs of a test": {
