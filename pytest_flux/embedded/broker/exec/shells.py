@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import errno
 from collections.abc import Callable
-from functools import partial
+from functools import lru_cache, partial
 
 from pytest_flux.embedded.broker.core.service import Request
 from pytest_flux.embedded.broker.exec.job_tmpdir import Directories
@@ -75,6 +75,7 @@ _QUANTUM = 1 << 15
 """Rank 0 reports stored output to a shell at another broker each time that it has stored this many characters."""
 
 
+@lru_cache
 def service_name(userid: int, job_id: int) -> str:
     """The name of the service of a job's leading shell, which the event ``shell.init`` contains."""
     return f"{userid}-shell-{f58plain(job_id)}"

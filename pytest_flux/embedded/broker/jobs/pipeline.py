@@ -270,6 +270,8 @@ def check_limits(config: dict[str, Any], jobtap: Jobtap, jobspec: dict[str, Any]
 
 
 def _check_size(config: dict[str, Any], queue: str | None, counts: Counts, where: str) -> None:
+    if not _limit(config, queue, "job-size") and not _limit(config, None, "job-size"):
+        return
     asked = {
         "nnodes": counts.nnodes,
         "ncores": counts.nslots * counts.cores_per_slot,
