@@ -5,7 +5,8 @@ from __future__ import annotations
 import errno
 from functools import partial
 
-from pytest_flux.embedded.broker.clock.leader import Advance, LeadingTimekeeper
+from pytest_flux.embedded.broker.clock.advance import Advance
+from pytest_flux.embedded.broker.clock.leader import LeadingTimekeeper
 from pytest_flux.embedded.broker.clock.nested import NestedTimekeeper
 from pytest_flux.embedded.broker.clock.start import LAST_DATE, SHARED
 from pytest_flux.embedded.broker.clock.table import Look
@@ -50,7 +51,7 @@ def make_timekeeper(
         router.on_request = keeper.put_off
         services.append(ClockService(router, log, keeper))
         try:
-            keeper.listen(f"{attributes.get('rundir')}/clock")
+            keeper.socket.listen(reactor, f"{attributes.get('rundir')}/clock")
         except OSError as error:
             log.write(LOG_ERR, f"sleep and nested instances will use real time: {error}", "clock")
     return keeper, [ClockFollowService(router, log, keeper), *services]
@@ -83,7 +84,7 @@ class ClockService(Service):
     @method("holds", roles=ALL)
     def holds(self, request: Request) -> Later:
         """``{programs?}`` → ``{holds, text, next, is_stopped, ...}``: the table of holds. This never moves time."""
-        self._keeper.inspect(request, _process_ids(request, "programs") if request.message.payload else [])
+        self._keeper.inspections.add(request, _process_ids(request, "programs") if request.message.payload else [])
         return LATER
 
     @method("advance", waits=True)
@@ -202,19 +203,19 @@ class ClockService(Service):
 
             def due() -> None:
                 self._timers.pop(request, None)
-                self._keeper.planned.pop(request, None)
+                self._keeper.auto.planned.pop(request, None)
                 self._keeper.call_at_rest(lambda: self._stop_time(request))
 
             self._timers[request] = clock.call_later(max(time - clock.time(), 0.0), due)
             if request.field("passive", bool, False):
-                self._keeper.planned[request] = request.field("until_submission", bool, False)
+                self._keeper.auto.planned[request] = request.field("until_submission", bool, False)
         if after is not None:
-            self._keeper.guard(request, self._moment(max(after, 0.0)), request.field("job_events", int, 0))
+            self._keeper.stops.guard(request, self._moment(max(after, 0.0)), request.field("job_events", int, 0))
         return self.hold(request)
 
     def _stop_time(self, request: Request) -> None:
         if request in self.held:
-            self._keeper.stop_time(request)
+            self._keeper.stops.stop_time(request)
 
     @method("mode")
     def mode(self, request: Request) -> Answer:
@@ -252,7 +253,7 @@ class ClockService(Service):
         timer = self._timers.pop(request, None)
         if timer is not None:
             timer.cancel()
-            self._keeper.planned.pop(request, None)
+            self._keeper.auto.planned.pop(request, None)
         if request.topic in ("clock.hold", "clock.drive"):
             self._keeper.let_go(request)
         elif request.topic == "clock.borrow":

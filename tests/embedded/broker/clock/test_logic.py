@@ -12,7 +12,7 @@ from unittest import mock
 
 import pytest
 
-from pytest_flux.embedded.broker.clock import leader, nested, outliving, sleepers, start, table
+from pytest_flux.embedded.broker.clock import nested, outliving, sleepers, socket_service, start, table
 from pytest_flux.embedded.broker.clock.leader import Advance, LeadingTimekeeper, Look
 from pytest_flux.embedded.broker.clock.listener import ClockListener
 from pytest_flux.embedded.broker.clock.service import (
@@ -105,7 +105,7 @@ class Broker:
 
     def connect(self, **message):
         channel = mock.Mock()
-        self.keeper._serve(channel, message)
+        self.keeper.socket._serve(channel, message)
         self.change()
         return channel
 
@@ -187,7 +187,7 @@ def test_requests_wait_only_briefly_for_a_rank_that_does_not_answer(broker):
     for _ in range(3):
         broker.keeper.put_off(submission())
     broker.run(1.5)
-    assert [each.owner for each in broker.keeper._holds_of_brokers()] == ["rank 1 or one of its descendants"]
+    assert [each.owner for each in broker.keeper.holds_of_brokers()] == ["rank 1 or one of its descendants"]
     broker.report()
     broker.overlay.tracers[0]("tx", 1, submission())
     broker.run(1)
@@ -255,7 +255,7 @@ def test_a_client_stops_time(broker):
     stop, look = request(), request()
     broker.keeper.add(Advance(look, look.release, 9 * S, look=Look(())))
     for _ in range(2):
-        broker.keeper.stop_time(stop)
+        broker.keeper.stops.stop_time(stop)
     advance = broker.advance(5)
     assert (broker.run(), stop.respond.call_count, answer_to(look)) == (0, 1, None)
     broker.keeper.let_go(stop)
@@ -265,10 +265,10 @@ def test_a_client_stops_time(broker):
 def test_a_guard_stops_time_after_the_next_event(broker):
     broker.advance(1)
     broker.timer(4)
-    broker.keeper.guard(guard := request(), S, 0)
+    broker.keeper.stops.guard(guard := request(), S, 0)
     broker.advance(9)
     assert (answer_to(guard)["now"], broker.run()) == (START + 5, 5)
-    broker.keeper.guard(second := request(), 5 * S, 0)
+    broker.keeper.stops.guard(second := request(), 5 * S, 0)
     broker.keeper.let_go(guard)
     assert (broker.run(), answer_to(second)) == (9, None)
     broker.keeper.put_off(submission("resource.drain"))
@@ -279,7 +279,7 @@ def test_a_guard_stops_time_after_the_next_event(broker):
 @pytest.mark.parametrize("is_withdrawn", [False, True])
 def test_a_look_leads_its_client_into_a_guard(broker, is_withdrawn):
     broker.work.job_events = 2
-    broker.keeper.guard(guard := request(), 0, 2)
+    broker.keeper.stops.guard(guard := request(), 0, 2)
     assert broker.look()["next"] is None
     broker.sleep(None)
     assert (broker.look()["next"], answer_to(guard)) == (START + 1e-6, None)
@@ -316,6 +316,8 @@ def test_sleepers_do_not_wait_for_the_driver_in_vain(broker, cause):
 
 
 def test_the_order_of_turns(broker):
+    # With an initial program, an expired `timeout` is not reported.
+    broker.work.initial_program = 1
     turns = [
         [{"watch": True}],
         [{"job": "/fz", "task": "0"}, {"job": "/fz", "task": "1"}],
@@ -392,7 +394,7 @@ def test_the_children_learn_when_the_clock_runs_and_stops(broker):
     broker.work.busy = True
     broker.keeper.set_mode("auto")
     broker.run()
-    broker.keeper.stop_time(request())
+    broker.keeper.stops.stop_time(request())
     broker.change()
     broker.keeper.state_changed("cleanup")
     assert [call[0][1]["base"] for call in broker.sent("set")] == [None, 0, None, 0]
@@ -401,16 +403,16 @@ def test_the_children_learn_when_the_clock_runs_and_stops(broker):
 @pytest.mark.parametrize("reason", ["patience", "job", "timer", "submission", "canceled"])
 def test_auto_jumps_to_a_passive_timer_only_for_a_reason(broker, reason):
     broker.timer(60)
-    broker.keeper.planned["fault"] = reason == "submission"
+    broker.keeper.auto.planned["fault"] = reason == "submission"
     broker.keeper.set_mode("auto")
     assert broker.run(thresholds.PLANNED_FAULT_LAPSE - 1) == 0
     broker.keeper.put_off(submission())
     if reason == "timer":
         broker.timer(60)
     if reason == "canceled":
-        broker.keeper.planned.pop("fault")
+        broker.keeper.auto.planned.pop("fault")
     assert (broker.run(1) if reason == "patience" else broker.change(has_jobs=reason == "job")) == 60
-    assert (broker.real.due(), bool(broker.keeper.planned)) == (
+    assert (broker.real.due(), bool(broker.keeper.auto.planned)) == (
         None,
         reason not in ("submission", "canceled"),
     )
@@ -420,13 +422,13 @@ def test_a_nested_instance_takes_part_in_surveys(broker):
     channel = broker.connect(join=True)
     made = broker.advance(9)
     assert [call[0][0]["survey"] for call in channel.send.call_args_list] == [False, True]
-    assert [each.owner for each in broker.keeper._holds_of_brokers()] == ["a nested instance"]
+    assert [each.owner for each in broker.keeper.holds_of_brokers()] == ["a nested instance"]
     channel.on_message({"changed": True})
     for now in (0, 4):
         channel.on_message({"report": {"due": 4 * S, "job_events": 3}})
         assert broker.change() == now
     channel.on_close()
-    assert (broker.change(), made.respond.called, broker.keeper._count_events()) == (9, True, 3)
+    assert (broker.change(), made.respond.called, broker.keeper.count_job_events()) == (9, True, 3)
 
 
 @pytest.mark.parametrize("has_ended", [False, True])
@@ -507,16 +509,16 @@ def test_a_nested_instance_without_an_outer_clock_runs_in_real_time(broker):
 @pytest.fixture
 def block(broker, tmp_path, monkeypatch):
     """A block has ended, which the jobs 1 (f2) and 2 (f3) outlive. A process's id is the digit in its job's id."""
-    monkeypatch.setattr(leader, "ClockListener", mock.Mock())
+    monkeypatch.setattr(socket_service, "ClockListener", mock.Mock())
     monkeypatch.setattr(outliving, "report_limit", mock.Mock())
     monkeypatch.setattr(outliving, "environment_of", lambda pid: b"FLUX_JOB_ID_PATH=/f%d/f9\0" % pid)
-    broker.keeper.listen(f"{tmp_path}/clock")
+    broker.keeper.socket.listen(broker, f"{tmp_path}/clock")
     assert not broker.keeper.outliving.note_end_of_block()
     broker.change(live_jobs=[1, 2], busy=True)
     assert broker.keeper.outliving.note_end_of_block()
     yield following.directory_of(f"{tmp_path}/clock")
     broker.keeper.close()
-    assert (os.listdir(tmp_path), leader.ClockListener().close.called) == ([], True)
+    assert (os.listdir(tmp_path), socket_service.ClockListener().close.called) == ([], True)
     assert clock_socket.VARIABLE not in os.environ
 
 
@@ -594,9 +596,9 @@ def test_holds(broker, service):
     for hold in holds:
         service.hold_time(hold)
     service.abandoned(holds[2])
-    assert list(broker.keeper.planned) == holds[:1]
+    assert list(broker.keeper.auto.planned) == holds[:1]
     service.advance(advance := request(seconds=9))
-    assert (broker.run(), bool(broker.keeper.planned)) == (5, False)
+    assert (broker.run(), bool(broker.keeper.auto.planned)) == (5, False)
     assert [hold.respond.called for hold in holds] == [True, True, False]
     service.hold_time(guard := request("clock.hold", after=START + 1, job_events=-1))
     for hold in holds[:2]:

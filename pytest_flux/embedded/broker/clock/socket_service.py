@@ -1,0 +1,78 @@
+"""Serve the requests on the clock socket, which ``listener.py`` describes."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable
+
+from pytest_flux.embedded.broker.clock.listener import Channel, ClockListener
+from pytest_flux.embedded.broker.clock.outliving import OutlivingJobs
+from pytest_flux.embedded.broker.clock.root import RootTimekeeper
+from pytest_flux.embedded.broker.clock.sleepers import Sleepers
+from pytest_flux.embedded.broker.clock.table import HoldTable
+from pytest_flux.embedded.broker.clock.turns import Turn
+from pytest_flux.reactor.virtual_clock import MICROSECONDS
+from pytest_flux.system import clock_socket
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from typing import Any
+
+    from pytest_flux.embedded.broker.core.router import Router
+    from pytest_flux.reactor.reactor import Reactor
+
+
+class SocketService:
+    """Passes each request to the component that is in charge. ``has_driver`` tells whether a client moves time."""
+
+    def __init__(
+        self,
+        keeper: RootTimekeeper,
+        router: Router,
+        sleepers: Sleepers,
+        table: HoldTable,
+        outliving: OutlivingJobs,
+        has_driver: Callable[[], bool],
+    ) -> None:
+        self._keeper = keeper
+        self._router = router
+        self._sleepers = sleepers
+        self._table = table
+        self._outliving = outliving
+        self._has_driver = has_driver
+        self._listener: ClockListener | None = None
+
+    def listen(self, reactor: Reactor, path: str) -> None:
+        """Open the clock socket, and publish its path to the programs that brokers start. Raises OSError."""
+        self._listener = ClockListener(reactor, path, self._serve)
+        os.environ[clock_socket.VARIABLE] = path
+
+    def close(self) -> None:
+        """Close the clock socket."""
+        if self._listener is not None:
+            self._listener.close()
+            self._listener = None
+            os.environ.pop(clock_socket.VARIABLE, None)
+
+    def _serve(self, channel: Channel, request: dict[str, Any]) -> None:
+        if request.get("sleep") == 0 and not self._has_driver():
+            # Only a driver can tell when the test has settled, so there is no turn to wait for.
+            channel.send(True)
+        elif "sleep" in request:
+            job, task = str(request.get("job", "")), str(request.get("task", ""))
+            turn = Turn(int(request["pid"]), job, task, bool(request.get("watch")), bool(request.get("works")))
+            self._sleepers.add(channel, turn, request["sleep"], or_real=bool(request.get("or_real")))
+        elif "calling" in request:
+            self._table.add_caller(channel, request)
+        elif "alarm" in request:
+            self._sleepers.set_alarm(int(request["pid"]), float(request["alarm"]))
+            channel.send(True)
+        elif "reach" in request:
+            self._router.rpc("clock.look", {"to": request["reach"] / MICROSECONDS}, lambda _: channel.send(True))
+        elif "off_clock" in request:
+            self._outliving.note_off_clock(int(request["off_clock"]))
+            channel.send(True)
+        elif "join" in request:
+            self._keeper.add_nested(channel)
+        else:
+            channel.send(round(self._keeper.clock.time() * MICROSECONDS))
