@@ -84,6 +84,14 @@ OUTLIVING_LAPSE = 5.0
 QUEUED_REQUEST_LAPSE = 2.0
 """A request to the job manager waits at most this long for the effects of the previous one."""
 
+# -- deadlines at the same instant (embedded/broker/clock/turns.py)
+
+MOST_TURNS = 32
+"""If a larger number of jobs, or of other processes, is due at one instant, they wake together."""
+
+MOST_INSTANT_TASKS = 32
+"""A stand-in without a duration does not wait for its turn if this number of processes is waiting already."""
+
 TURN_BESIDE_KILL = 2.0
 """Processes that are due wait this long for a job that is being killed. It is less than Flux's delay of SIGKILL."""
 

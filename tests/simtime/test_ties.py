@@ -51,18 +51,17 @@ def test_jobs_wake_in_the_order_of_submission(flux, tmp_path, mode):
     with flux.clock.follow() if mode == "follow" else nullcontext():
         flux.submit(f"{WORK}; sleep 1h; {WORK}; echo first >>log", cwd=tmp_path)
         flux.submit("sleep 1h; echo second >>log", cwd=tmp_path)
-        {"advance": lambda: flux.clock.advance("1h"), "wait_all": flux.wait_all, "follow": lambda: time.sleep(3601)}[
-            mode
-        ]()
+        move = {"advance": flux.clock.advance, "wait_all": flux.wait_all, "follow": time.sleep}[mode]
+        move(3601)
     assert (tmp_path / "log").read_text().split() == ["first", "second"]
 
 
-@pytest.mark.parametrize(("option", "codes"), [("", "124 0"), ("-Sexec.test.run_duration=50s", "0 2")])
-def test_a_timeout_loses_no_result(flux, option, codes):
+@pytest.mark.parametrize(("job", "codes"), [("solver", "124 0"), ("--mock=50s true", "0 2")])
+def test_a_timeout_loses_no_result(flux, job, codes):
     flux.program("solver", takes="50s")
     wait = "timeout 50s flux job wait >/dev/null; echo $?"
     with flux.clock.follow():
-        output = flux.run(f"flux submit --quiet --flags=waitable {option} solver; {wait}; {wait}").stdout
+        output = flux.run(f"flux submit --quiet --flags=waitable {job}; {wait}; {wait}").stdout
     assert output.split() == codes.split()
 
 

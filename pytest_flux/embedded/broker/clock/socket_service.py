@@ -12,6 +12,7 @@ from pytest_flux.embedded.broker.clock.sleepers import Sleepers
 from pytest_flux.embedded.broker.clock.table import HoldTable
 from pytest_flux.embedded.broker.clock.turns import Turn
 from pytest_flux.reactor.virtual_clock import MICROSECONDS
+from pytest_flux.simtime import thresholds
 from pytest_flux.system import clock_socket
 
 TYPE_CHECKING = False
@@ -54,9 +55,12 @@ class SocketService:
             self._listener = None
             os.environ.pop(clock_socket.VARIABLE, None)
 
+    def _delays_instant_tasks(self) -> bool:
+        # Only a driver can tell when the test has settled. A long series of submissions must not pile up processes.
+        return self._has_driver() and len(self._sleepers.due) < thresholds.MOST_INSTANT_TASKS
+
     def _serve(self, channel: Channel, request: dict[str, Any]) -> None:
-        if request.get("sleep") == 0 and not self._has_driver():
-            # Only a driver can tell when the test has settled, so there is no turn to wait for.
+        if request.get("sleep") == 0 and not self._delays_instant_tasks():
             channel.send(True)
         elif "sleep" in request:
             job, task = str(request.get("job", "")), str(request.get("task", ""))

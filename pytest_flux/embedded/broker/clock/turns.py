@@ -8,14 +8,18 @@ The order in which they began to sleep depends on the speed of the machine, so i
 
 Within each of these, stand-ins come before ``sleep``, and otherwise the older process is first. The tasks of a job
 share a turn, because they may depend on each other.
+
+Each turn costs a look at all processes, so a thousand equal jobs would take minutes. If one of the three groups is
+that crowded, it takes a single turn.
 """
 
 from __future__ import annotations
 
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 
 from pytest_flux.protocol.record import NamedTuple
+from pytest_flux.simtime import thresholds
 
 
 class Turn(NamedTuple):
@@ -29,10 +33,14 @@ class Turn(NamedTuple):
     is_stand_in: bool = False
 
 
-def _rank_of(turn: Turn) -> tuple[bool, list[tuple[float, str]], bool]:
+def _group_of(turn: Turn) -> int:
+    return 1 if turn.is_limit else 2 if turn.job else 3
+
+
+def _rank_of(turn: Turn) -> tuple[int, list[tuple[float, str]], bool]:
     # Job ids grow, and the digits of F58 are in the order of ASCII.
     jobs = [(len(job), job) for job in turn.job.split("/") if job]
-    return not turn.is_limit, [*jobs, (math.inf, "")], not turn.is_stand_in
+    return _group_of(turn), [*jobs, (math.inf, "")], not turn.is_stand_in
 
 
 class Turns:
@@ -41,8 +49,8 @@ class Turns:
     def __init__(self) -> None:
         self._due: dict[Callable[[], None], Turn] = {}
 
-    def __bool__(self) -> bool:
-        return bool(self._due)
+    def __len__(self) -> int:
+        return len(self._due)
 
     def add(self, wake: Callable[[], None], turn: Turn) -> None:
         """Let a process wait for its turn."""
@@ -54,19 +62,25 @@ class Turns:
 
     def wake_next(self) -> None:
         """Wake the first process, and the corresponding one in each other task of its job."""
-        waiting = self._in_order()
+        if not (waiting := self._in_order()):
+            return
+        first = waiting[0][1]
+        group = {wake: turn for wake, turn in waiting if _group_of(turn) == _group_of(first)}
+        if sum(turn.task in ("", "0") for turn in group.values()) > thresholds.MOST_TURNS:
+            self._wake(group)
+            return
         by_task: dict[str, Callable[[], None]] = {}
-        for wake, turn in waiting:
-            if _rank_of(turn) != _rank_of(waiting[0][1]):
-                break
-            by_task.setdefault(turn.task, wake)
-        for wake in by_task.values():
-            self.discard(wake)
-            wake()
+        for wake, turn in group.items():
+            if _rank_of(turn) == _rank_of(first):
+                by_task.setdefault(turn.task, wake)
+        self._wake(by_task.values())
 
     def wake_all(self) -> None:
         """Wake all processes, without waiting in between."""
-        for wake, _ in self._in_order():
+        self._wake(wake for wake, _ in self._in_order())
+
+    def _wake(self, processes: Iterable[Callable[[], None]]) -> None:
+        for wake in processes:
             self.discard(wake)
             wake()
 

@@ -315,6 +315,24 @@ def test_sleepers_do_not_wait_for_the_driver_in_vain(broker, cause):
     channel.send.assert_called_once_with(True)
 
 
+@pytest.mark.parametrize(("count", "woken"), [(thresholds.MOST_TURNS, 1), (thresholds.MOST_TURNS + 1,) * 2])
+def test_a_crowd_of_jobs_takes_one_turn(broker, count, woken):
+    broker.keeper.drive(request())
+    script, jobs = broker.sleep(5), [broker.connect(sleep=5, pid=7, job=f"/f{each}") for each in range(count)]
+    for wakes in (False, True):
+        broker.advance(5, look=Look(driver=1, wakes=wakes))
+    assert (sum(each.send.called for each in jobs), script.send.called) == (woken, False)
+
+
+def test_instant_tasks_wait_for_a_driver_within_limits(broker):
+    assert broker.sleep(0).send.called
+    broker.keeper.drive(request())
+    *first, last = [broker.sleep(0) for _ in range(thresholds.MOST_INSTANT_TASKS + 1)]
+    assert (any(each.send.called for each in first), last.send.called) == (False, True)
+    broker.run(thresholds.INSTANT_TASK_DELAY)
+    assert all(each.send.called for each in first)
+
+
 def test_the_order_of_turns(broker):
     # With an initial program, an expired `timeout` is not reported.
     broker.work.initial_program = 1
