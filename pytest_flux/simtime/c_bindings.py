@@ -41,7 +41,8 @@ def refusing(methods: Methods, purpose: str, applies: Callable[[], bool]) -> Ite
     def guard(method: Callable[..., object]) -> Callable[..., object]:
         @functools.wraps(method)
         def guarded(*arguments: object, **keywords: object) -> object:
-            if not applies() or (version := bindings_choice.loaded_c_version()) is None:
+            has_no_broker = "loop://" in (*arguments, *keywords.values())
+            if has_no_broker or not applies() or (version := bindings_choice.loaded_c_version()) is None:
                 return method(*arguments, **keywords)
             problem = f"this process has imported the C bindings of flux-core {version}, which cannot {purpose}"
             error = WrongBindingsError(f"{problem}; {bindings_choice.remedy(version)}")

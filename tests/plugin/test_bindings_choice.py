@@ -61,6 +61,11 @@ def test_executor(flux_instance, flux_executor):
 def test_swallows_the_error(flux_instance):
     with flux_instance.environ(), pytest.raises(Exception):
         flux.Flux()
+
+@pytest.mark.flux(role="guest")
+def test_needs_no_broker(flux_instance):
+    with flux_instance.environ():
+        assert flux.Flux("loop://").attr_get("size") == "1"
 """
 WHICH = "import flux, _flux._core as core; flux.Flux(); print('c' if core.__file__.endswith('.so') else 'ours')"
 
@@ -143,7 +148,7 @@ def test_an_attached_run_keeps_the_c_module(run, pytester):
 @pytest.mark.since(bindings.OLDEST, "the remedy for older bindings is another")
 def test_a_test_that_the_c_module_cannot_serve_names_the_option(run):
     result = run(IMPORT + CLOCK + GUEST + CARELESS + UNRELATED + plain("c"), "--tb=short", "-rN")
-    result.assert_outcomes(failed=4, passed=2)
+    result.assert_outcomes(failed=4, passed=3)
     purposes = ["follow a virtual clock", "connect as a guest"] * 2
     result.stdout.fnmatch_lines([f"E *cannot {purpose}; run pytest with --flux-bindings" for purpose in purposes])
 
