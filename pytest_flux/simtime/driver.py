@@ -15,9 +15,8 @@ from pytest_flux.simtime.follower import Follower
 from pytest_flux.simtime.holds import CHANGED, Hold
 from pytest_flux.simtime.late_waits import finish_in_real_time
 from pytest_flux.simtime.monotonic import continued
-from pytest_flux.simtime.thread_states import PASSIVE, state_of
 from pytest_flux.simtime.thresholds import LONGEST_PAUSE, SHORTEST_PAUSE
-from pytest_flux.simtime.wait import MICROSECONDS, FollowedThread, Wait
+from pytest_flux.simtime.wait import MICROSECONDS, Wait
 from pytest_flux.system import waiting
 from pytest_flux.system.sockets import peer_path
 from pytest_flux.system.unpatched import os, time
@@ -120,10 +119,6 @@ class Driver(Follower):
         self.due = -math.inf
         if self.members is not None:
             self.members.end_local_jumps()
-
-    def _is_passive(self, thread: FollowedThread) -> bool:
-        # The threads of an earlier ThreadPoolExecutor wait for a queue that is written in C.
-        return thread.is_adopted and thread.wait is None and state_of(os.getpid(), thread.native_id) == PASSIVE
 
     def _catch_up(self) -> None:
         if self.now > self.link.reached:

@@ -135,9 +135,6 @@ def follow(flux: Flux, now: int, timeout: float) -> Iterator[None]:
         # A former member still has its patches.
         if not joining.has_joined():
             stack.enter_context(_replace_waits())
-        handovers = Replacements(driver.earlier_threads.places)
-        stack.callback(handovers.undo)
-        handovers.apply()
         stack.callback(followers.clear)
         stack.callback(setattr, here, "followed", None)
         stack.callback(driver.close)

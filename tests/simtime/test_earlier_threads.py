@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import gc
-import queue
+import os
 import threading
 import time
 from concurrent import futures
@@ -12,9 +12,14 @@ from contextlib import contextmanager
 import pytest
 
 from pytest_flux import ClockError, flux_instance
+from pytest_flux.simtime.thread_states import PASSIVE, state_of
 from pytest_flux.system import notices
+from tests.parity.instances import eventually
+from tests.simtime.test_members import sees_timeouts
 
 pytest.importorskip("time_machine")
+
+needs_proc = pytest.mark.skipif(not sees_timeouts(), reason="needs /proc/PID/syscall")
 
 instance = flux_instance(broker="embedded", clock="manual", conf={"exec": {"mock": "5m"}}, scope="module")
 
@@ -79,38 +84,24 @@ def test_an_idle_flux_executor_has_no_deadlines(instance):
         assert time.time() == begin
 
 
-def test_the_threads_of_a_pool_follow_when_they_get_work(instance, told):
-    with futures.ThreadPoolExecutor(1) as pool:
-        pool.submit(int).result()
+@pytest.mark.parametrize("has_work", [pytest.param(False, marks=needs_proc), True])
+def test_a_jump_over_a_pool_is_reported_if_it_has_work(instance, told, has_work):
+    with futures.ThreadPoolExecutor(1, "earlier") as pool:
+        worker = pool.submit(threading.get_native_id).result()
+        eventually(lambda: has_work or state_of(os.getpid(), worker) == PASSIVE, "the worker is not idle")
         with instance.clock.follow():
-            begin = time.time()
-            for _ in range(3):
-                pool.submit(time.sleep, 10).result(timeout=11)
-            assert time.time() - begin == pytest.approx(30, abs=1)
-    assert told == []
+            done = threading.Event()
+            future = pool.submit(done.wait) if has_work else None
+            time.sleep(3600)
+            done.set()
+            assert future is None or future.result()
+    assert ["thread 'earlier_0'" in text for text in told] == [True] * has_work
 
 
-def test_an_idle_worker_follows_when_it_gets_work(instance, told):
-    tasks = queue.Queue()
-
-    def work():
-        seconds = tasks.get()
-        time.sleep(seconds)
-
-    with running(work, lambda: tasks.put(0)) as worker, instance.clock.follow():
-        time.sleep(3600)
-        tasks.put(10)
-        worker.join(9)
-        assert worker.is_alive()
-        worker.join(2)
-        assert not worker.is_alive()
-    assert told == []
-
-
-@pytest.mark.parametrize(("timeout", "jump", "count"), [(600, 3600, 1), (600, 0, 0), (None, 3600, 0)])
-def test_a_jump_over_a_real_timeout_is_reported(instance, told, timeout, jump, count):
+@pytest.mark.parametrize(("jump", "count"), [(3600, 1), (0, 0)])
+def test_a_jump_over_a_real_timeout_is_reported(instance, told, jump, count):
     stop = threading.Event()
-    with running(lambda: stop.wait(timeout), stop.set) as thread, instance.clock.follow():
+    with running(lambda: stop.wait(600), stop.set) as thread, instance.clock.follow():
         time.sleep(jump)
         time.sleep(jump)
         assert thread.is_alive()
