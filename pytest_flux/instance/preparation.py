@@ -23,6 +23,9 @@ CORES_PER_RANK = 2
 prefers_embedded = False
 """Set by ``--flux-verify``, because only embedded brokers record their submissions."""
 
+site_has_guests = False
+"""Set by ``--flux-verify=URI``, for which brokers must tell the tested code from ``flux_instance.owner``."""
+
 _SCRIPTS = os.path.join(os.path.dirname(os.path.dirname(os.path.abspath(__file__))), "embedded", "libexec")
 # The first release of flux-core whose rc scripts use `flux modprobe`. (Embedded instances need no rc scripts: their
 # services are built in, and cost nothing until they are used.)
@@ -79,6 +82,8 @@ def prepare(settings: Settings, environ: Mapping[str, str], *, keep: bool, trace
     environ.pop("FLUX_START_URI", None)
     # Inside follow(processes=True), this instance would share the clock of the other one.
     following.uninvite(environ)
+    if site_has_guests:
+        spec = spec._replace(admits_guests=True)
     if trace:
         spec = spec._replace(verbose=2)
     if settings.personality == "system" or (settings.rundir is None and (keep or settings.personality == "job")):

@@ -36,7 +36,7 @@ report: Callable[[str], None] | None = None
 """Reports a message, if this process is a broker. Other processes ask the broker at FLUX_URI."""
 
 relied_on: set[str] = set()
-"""The messages of the leniencies that this process has allowed. ``--flux-verify`` gets them with each submission."""
+"""The names of the leniencies that this process has allowed. ``--flux-verify`` gets them with each submission."""
 
 
 def is_enabled() -> bool:
@@ -52,7 +52,7 @@ def check(name: str, **values: object) -> None:
     text = template.format(**values)
     if not allows(text):
         raise FluxError(errnum, f"{text} (pedantic mode)")
-    relied_on.add(text)
+    relied_on.add(name)
 
 
 def mention(name: str, **values: object) -> None:
@@ -61,7 +61,7 @@ def mention(name: str, **values: object) -> None:
     from pytest_flux.pedantic.reporter import ask
 
     text = LENIENCIES[name][1].format(**values)
-    relied_on.add(text)
+    relied_on.add(name)
     if report is not None:
         report(text)
     else:

@@ -175,6 +175,7 @@ def check_job(system: Mapping[str, Any], encoded: bytes, environment: object) ->
         from pytest_flux.pedantic.stream_paths import opened_by_job
 
         _report_streams(opened_by_job(encoded))
+        _report_files(options)
     if not encoded.isascii():
         _check_utf8(encoded.decode("utf-8", "surrogatepass"))
     if isinstance(environment, dict):
@@ -219,6 +220,15 @@ def check_command(command: Sequence[str]) -> None:
 def _report_streams(paths: Iterable[str]) -> None:
     for path in dict.fromkeys(paths):
         pedantic.tolerate("standard streams are pipes", path=path)
+
+
+def _report_files(options: object) -> None:
+    """Report input and output files that are standard streams, even if the job never starts."""
+    from pytest_flux.pedantic.stdio import shell_may_open
+
+    for stream in (("input", "stdin"), ("output", "stdout"), ("output", "stderr")):
+        if isinstance(path := value_at(options, *stream, "path"), str):
+            shell_may_open(path)
 
 
 def _check_shell_options(options: object) -> None:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import json
 from collections import Counter
-from collections.abc import Generator
+from collections.abc import Generator, Iterable
 from itertools import pairwise
 from typing import Any
 
@@ -21,18 +21,22 @@ from pytest_flux.launcher import forkserver
 from pytest_flux.launcher.engine import find_engine
 from pytest_flux.launcher.spec import LaunchError
 from pytest_flux.plugin import options, resolve_settings
+from pytest_flux.plugin.timeout_pause import TimeoutPause
 from pytest_flux.protocol.job_request import counted
 from pytest_flux.system import waiting
-from pytest_flux.system.unpatched import os
+from pytest_flux.system.unpatched import os, time
 from pytest_flux.verify.judge import Judge
+from pytest_flux.verify.plugins import find_submission_plugins
 from pytest_flux.verify.site import Site, ask_site, find_drift
-from pytest_flux.verify.submissions import Recorder
+from pytest_flux.verify.submissions import Recorder, Recording
+from pytest_flux.verify.verdict import Verdict
 from pytest_flux.verify.verifier import Verifier
 
 _OPTION = "--flux-verify"
 _INSTALLED = "system"
 """The value of the option without a URI."""
 _MOST_SHOWN = 10
+_PROGRESS_INTERVAL = 5.0
 _LEAST_TIMEOUT = 60.0
 """A suite may have a short ``--flux-timeout`` that only embedded brokers can meet."""
 
@@ -58,7 +62,8 @@ def register(config: pytest.Config) -> None:
     config.pluginmanager.register(Collection(wants_models=uri is not None), "flux-verify-collection")
     if not hasattr(config, "workerinput"):
         verifier = _make_verifier(uri, max(settings.timeout, _LEAST_TIMEOUT))
-        config.pluginmanager.register(Verification(verifier), "flux-verify")
+        config.pluginmanager.register(pause := TimeoutPause(), "flux-verify-timeout")
+        config.pluginmanager.register(Verification(config, verifier, pause), "flux-verify")
 
 
 def _make_verifier(uri: str | None, timeout: float) -> Verifier:
@@ -74,7 +79,8 @@ def _make_verifier(uri: str | None, timeout: float) -> Verifier:
         except (OSError, ValueError) as error:
             raise pytest.UsageError(f"{_OPTION}={uri}: cannot read the site: {error}") from None
         name += f" configured as {uri}"
-    return Verifier(Judge("embedded", environ, timeout), Judge(broker, environ, timeout), name, actual)
+    plugins = find_submission_plugins(broker, environ)
+    return Verifier(Judge("embedded", environ, timeout), Judge(broker, environ, timeout), name, actual, plugins)
 
 
 def find_real_flux(environ: dict[str, str]) -> tuple[str, str]:
@@ -95,7 +101,7 @@ class Collection:
         self._models: dict[str, str] = {}
         self._has_unrecorded = False
         lifecycle.observers.append(self._watch)
-        preparation.prefers_embedded = True
+        preparation.prefers_embedded, preparation.site_has_guests = True, wants_models
 
     def _watch(self, instance: lifecycle.Lifecycle) -> None:
         if instance.engine() != "embedded":
@@ -119,15 +125,15 @@ class Collection:
     def pytest_unconfigure(self) -> None:
         """Stop recording."""
         lifecycle.observers.remove(self._watch)
-        preparation.prefers_embedded = False
+        preparation.prefers_embedded = preparation.site_has_guests = False
         self._recorder.close()
 
 
 class Verification:
     """Judges the submissions in the reports, and prints the summary."""
 
-    def __init__(self, verifier: Verifier) -> None:
-        self._verifier = verifier
+    def __init__(self, config: pytest.Config, verifier: Verifier, timeout: TimeoutPause) -> None:
+        self._config, self._verifier, self._timeout = config, verifier, timeout
         self._agreeing: Counter[str] = Counter()
         self._disagreeing = 0
         self._has_compared = self._is_unmet = False
@@ -140,11 +146,11 @@ class Verification:
     def pytest_runtest_logreport(self, report: pytest.TestReport) -> Generator[None, None, None]:
         """Turn a disagreement into a failure before any other plugin sees the report."""
         # Remove the submissions, whose environments must not reach a file of reports.
-        lines, models, has_unrecorded = vars(report).pop("flux_recording", ((), {}, False))
+        recording, models, has_unrecorded = vars(report).pop("flux_recording", ({}, {}, False))
         self._models |= dict.fromkeys(models.items())
         if has_unrecorded:
             self._unrecorded.add(report.nodeid)
-        failure = self._verify(report, lines) if lines else ""
+        failure = self._verify(report, recording) if recording else ""
         if failure and report.failed:
             report.sections.append(("flux: verification", failure))
         elif failure:
@@ -152,18 +158,17 @@ class Verification:
             vars(report).pop("wasxfail", None)
         return (yield)
 
-    def _verify(self, report: pytest.TestReport, lines: list[str]) -> str:
+    def _verify(self, report: pytest.TestReport, recording: Recording) -> str:
         """Count the verdicts, and return the text of the failure, if any."""
-        name = self._verifier.name
+        name, total = self._verifier.name, sum(map(len, recording.values()))
         forkserver.keep()
         try:
             # A fixture of the test may still be following a virtual clock.
-            with waiting.real_time:
-                verdicts = list(self._verifier.verify(lines))
-        except (InstanceError, OSError, pytest.fail.Exception) as error:
-            # The last of these is the alarm of pytest-timeout.
+            with self._timeout.paused(), waiting.real_time:
+                verdicts = self._collect(report.nodeid, self._verifier.verify(recording), total)
+        except (InstanceError, OSError) as error:
             self._verifier.close()
-            self._unchecked.setdefault("the verification failed", []).extend([report.nodeid] * len(lines))
+            self._unchecked.setdefault("the verification failed", []).extend([report.nodeid] * total)
             return f"flux: cannot verify the requests with {name}: {error}"
         self._has_compared |= any(verdict.is_compared for _, verdict in verdicts)
         found: dict[str, list[str]] = {}
@@ -179,6 +184,18 @@ class Verification:
         texts = [job + f" and {len(more)} more" * bool(more) + f":\n{text}" for text, (job, *more) in found.items()]
         title = f"flux: {name} disagrees about {counted(count, 'request')}"
         return "\n\n".join([title, *texts[:_MOST_SHOWN]]) if found else ""
+
+    def _collect(self, test: str, verdicts: Iterable[tuple[str, Verdict]], total: int) -> list[tuple[str, Verdict]]:
+        """Wait for the verdicts, and show the progress if that takes long."""
+        terminal = self._config.pluginmanager.get_plugin("terminalreporter")
+        collected, shown = [], time.monotonic()
+        for verdict in verdicts:
+            collected.append(verdict)
+            if terminal is not None and len(collected) < total and time.monotonic() - shown >= _PROGRESS_INTERVAL:
+                terminal.write_line(f"flux: verifying {test}: {len(collected)} of {total} requests")
+                terminal.flush()
+                shown = time.monotonic()
+        return collected
 
     def pytest_sessionfinish(self, session: pytest.Session) -> None:
         """With ``--flux-require``, fail a run that has verified nothing, even if it has no Flux tests."""

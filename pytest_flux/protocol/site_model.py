@@ -1,7 +1,8 @@
 """The table ``[pytest-flux]``: facts about a site that Flux's own configuration does not record.
 
-Users write the ``SETTINGS``. ``cluster=`` adds ``dropped``, the tables of the scripts that cannot run here, and for a
-guest ``changes``, from which the site's configuration is restored. Real brokers ignore the table.
+Users write the ``SETTINGS``. ``cluster=`` adds ``dropped``, the tables of the scripts that cannot run here,
+``dropped-plugins``, the names of such plugins, and for a guest ``changes``, from which the site's configuration is
+restored. Real brokers ignore the table.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ if TYPE_CHECKING:
 TABLE = "pytest-flux"
 SCRIPTS = ("prolog", "epilog", "housekeeping")
 SETTINGS = ("flux-version", "host-names", *SCRIPTS)
-DERIVED = ("dropped", "changes")
+DERIVED = ("dropped", "dropped-plugins", "changes")
 
 IDLE = "pytest-flux-idle"
 """The command of a script that runs nothing. Its argument is the duration."""

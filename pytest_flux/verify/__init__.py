@@ -4,6 +4,7 @@ What a job got during a test depends on the other jobs, the clock and the faults
 repeat. So each request is put to two idle instances of the same site, one embedded and one real, and their answers
 are compared. Both get the same requests in the same order, so they must even choose the same cores.
 
-``submissions`` reads the requests, ``site`` describes where they were made, ``judge`` is an idle instance, and
-``verifier`` compares.
+``submissions`` reads the requests, ``site`` describes where they were made, ``judge`` is an idle instance,
+``verifier`` collects the answers, and ``verdict`` compares them. ``time_limits`` and ``plugins`` cover what an idle
+instance lacks.
 """

@@ -10,7 +10,7 @@ sites: it reloads its configuration, its resources and its scheduler.
 from __future__ import annotations
 
 import json
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, NamedTuple
 
@@ -129,10 +129,20 @@ class Judge:
                 raise UnsupportedSite(f"{name}: {error.strerror}") from None
         flux.rpc("job-manager.queue-start", {"start": True, "all": True, "nocheckpoint": True}).get()
 
-    def answer(self, submissions: Sequence[Submission], *, as_guest: bool = False) -> list[Answer]:
-        """Return what the idle site does with each submission. ``as_guest`` overrides their roles. Raises OSError."""
-        requests = [self._begin(each, is_guest=as_guest or each.is_guest) for each in submissions]
-        return [self._answer(each, request) for each, request in zip(submissions, requests, strict=True)]
+    def answer(self, submissions: Sequence[Submission], *, as_guest: bool = False) -> Iterator[Answer]:
+        """Yield what the idle site does with each submission. Raises OSError.
+
+        With ``as_guest``, the tested code has a guest's rights, even if it had the owner's in the test.
+        """
+        guests = ("guest", "owner") if as_guest else ("guest",)
+        requests = [self._begin(each, is_guest=each.role in guests) for each in submissions]
+        previous: list[Answer] = []
+        for each, request in zip(submissions, requests, strict=True):
+            # Stay one job ahead, so that this instance works while the caller waits for the other one.
+            released = self._release(each, request)
+            yield from previous
+            previous = [released if isinstance(released, Answer) else self._answer(each, released)]
+        yield from previous
 
     def _begin(self, submission: Submission, *, is_guest: bool) -> Rpc:
         urgency, flags = submission.urgency, submission.flags
@@ -150,9 +160,10 @@ class Judge:
         urgency = URGENCY_MIN if URGENCY_MIN <= submission.urgency <= URGENCY_MAX else submission.urgency
         return self._flux.jobs.begin_submit(jobspec, urgency=urgency, flags=submission.flags)
 
-    def _answer(self, submission: Submission, request: Rpc) -> Answer:
+    def _release(self, submission: Submission, request: Rpc) -> int | Answer:
+        """Pass a held job to the scheduler and return its id, or return the rejection."""
         try:
-            jobid = request.get()["id"]
+            jobid: int = request.get()["id"]
         except FluxError as error:
             return Answer(REJECTED, {}, reason=str(error.strerror))
         if "dependencies" in submission.system:
@@ -163,6 +174,9 @@ class Judge:
                 self._remove(jobid)
                 return Answer(REJECTED, {}, reason=str(error.strerror))
         self._flux.post("job-manager.urgency", {"id": jobid, "urgency": URGENCY_DEFAULT})
+        return jobid
+
+    def _answer(self, submission: Submission, jobid: int) -> Answer:
         entry = self._wait(jobid, "alloc", "exception")
         system = system_attributes(self._remove(jobid))
         defaults = {name: value for name, value in system.items() if submission.system.get(name) != value}

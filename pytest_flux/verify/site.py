@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import errno
 import json
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from pytest_flux.launcher.cluster.site_only import without_site_only
+from pytest_flux.launcher.cluster.site_only import dropped_plugins, without_site_only
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.hostlist import encode_hostlist
 from pytest_flux.protocol.idset import decode_idset
@@ -23,8 +23,8 @@ class Site(NamedTuple):
     """A top-level or nested instance.
 
     ``config`` contains the ADMISSION_TABLES. ``resources`` is the scheduler's R, or None if the scheduler is not one
-    of Flux's own. ``match_policy`` is Fluxion's, or None for sched-simple. ``has_plugins`` means that the instance
-    has validators or frobnicators that are missing from ``config``. ``entries`` is ``[[resource.config]]``.
+    of Flux's own. ``match_policy`` is Fluxion's, or None for sched-simple. ``plugins`` are the site's validators,
+    frobnicators and job manager plugins that cannot run here. ``entries`` is ``[[resource.config]]``.
     """
 
     config: dict[str, Any]
@@ -32,7 +32,7 @@ class Site(NamedTuple):
     hostlist: str
     match_policy: str | None
     has_banks: bool
-    has_plugins: bool = False
+    plugins: Sequence[str] = ()
     is_pedantic: bool = False
     entries: list[dict[str, Any]] | None = None
 
@@ -53,14 +53,14 @@ def ask_site(flux: Flux) -> Site:
         if error.errnum != errno.ENOSYS:
             raise
         policy = None
-    tables = without_site_only({name: config[name] for name in ADMISSION_TABLES if name in config})
+    usable = without_site_only(config)
     return Site(
-        tables,
+        {name: usable[name] for name in ADMISSION_TABLES if name in usable},
         ResourceSet(resources.nodes, resources.properties).encode(),
         flux.getattr("hostlist"),
         policy,
         has_banks="accounting" in config or "mf_priority" in json.dumps(config.get("job-manager")),
-        has_plugins=tables.get("ingest", {}) != config.get("ingest", {}),
+        plugins=dropped_plugins(config, usable),
     )
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import sys
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, BinaryIO
 
@@ -16,26 +17,37 @@ from pytest_flux.verify.site import Site
 if TYPE_CHECKING:
     from pytest_flux.instance.lifecycle import Lifecycle
 
+Recording = dict[str, list[str]]
+"""For each site, its submissions. Both are JSON."""
+
+_LABELS = ("cwd", "files", "job", "shell")
+"""The system attributes with names, paths and scripts, which Flux does not read before the job starts."""
+
 
 class Submission:
-    """One line of the log. Raises ValueError, LookupError or TypeError if the request contains no jobspec.
+    """One job of the log. Raises ValueError, LookupError or TypeError if the request contains no jobspec.
 
     ``data`` is the jobspec as it was sent. ``error`` is the reason if the test's instance rejected it.
     ``parents`` are the enclosing jobs, outermost first. ``address`` identifies the job among those of all instances.
+    ``role`` is "guest", "owner", or "setup" for ``flux_instance.owner``. ``leniencies`` are the known differences
+    that the request relies on. The instance had run for ``age`` seconds, and had ``time_left``.
     """
 
-    def __init__(self, line: str) -> None:
+    def __init__(self, line: str, site: Site) -> None:
         entry = json.loads(line)
         request = json.loads(entry["request"])
         self.data, _ = unwrap_none(str(request["J"]))
         self.jobspec = decode_jobspec(self.data)
         self.system = system_attributes(self.jobspec)
         self.urgency, self.flags = int(request["urgency"]), int(request["flags"])
-        self.is_guest: bool = entry["is_guest"]
+        self.role: str = entry["role"]
+        self.leniencies = sorted({*map(str, request.get("leniencies", ())), *entry["leniencies"]})
+        self.age: float = entry["age"]
+        self.time_left: float = entry["time_left"]
         self.error: str = entry["error"]
         self.parents = [parse_fluid(name) for name in entry["parents"].split("/") if name]
         self.address = (entry["log"], *self.parents, entry["jobid"])
-        self.site = Site(**entry["site"])
+        self.site = site
         job = "a rejected job" if self.error else f"job {f58(entry['jobid'])}"
         self.title = f"{job} inside job {f58(self.parents[-1])}" if self.parents else job
 
@@ -46,13 +58,21 @@ class Submission:
         system = {name: value for name, value in self.system.items() if name not in names}
         return {**self.jobspec, "attributes": {**self.jobspec["attributes"], "system": system | changes}}
 
-    def key(self) -> str:
-        """A text that is equal for identical requests. Directories and ordinary variables differ in every test."""
-        environment: Any = self.system.get("environment")
-        if isinstance(environment, dict):
-            environment = [item for item in environment.items() if not _is_ordinary(item[1])]
-        jobspec = self.without(environment=environment, cwd=_is_ordinary(self.system.get("cwd")))
-        return json.dumps([jobspec, self.urgency, self.flags, self.is_guest, self.error, bool(self.parents)])
+    def key(self, *, is_exact: bool) -> str:
+        """A text that is equal for requests that get the same answer.
+
+        Directories and variables differ in every test, and arguments and names in every job of a sweep. Flux only
+        checks their types. ``is_exact`` is for sites whose own plugins may read them.
+        """
+        jobspec = self.jobspec
+        if not is_exact:
+            changes = {name: _blanked(self.system[name]) for name in _LABELS if name in self.system}
+            if isinstance(environment := self.system.get("environment"), dict):
+                changes["environment"] = {
+                    name: value for name, value in environment.items() if not _is_ordinary(value)
+                }
+            jobspec = {**self.without(**changes), "tasks": _without_arguments(jobspec.get("tasks"))}
+        return json.dumps([jobspec, self.urgency, self.flags, self.role, bool(self.parents)])
 
     def constrains(self, operator: str) -> bool:
         """Whether the constraints (RFC 31) use this operator at any depth."""
@@ -60,7 +80,24 @@ class Submission:
 
 
 def _is_ordinary(value: object) -> bool:
-    return isinstance(value, str) and value.isascii()
+    return isinstance(value, str) and value.isascii() and "\0" not in value
+
+
+def _blanked(value: object) -> object:
+    """A copy in which all ordinary strings are equal, except for empty ones."""
+    if isinstance(value, dict):
+        return {key: _blanked(member) for key, member in value.items()}
+    if isinstance(value, list):
+        return list(map(_blanked, value))
+    return "text" if value and _is_ordinary(value) else value
+
+
+def _without_arguments(tasks: Any) -> object:  # noqa: ANN401 - a rejected jobspec may contain any JSON
+    match tasks:
+        # The validator require-instance looks for `flux start` and `flux broker`.
+        case [{"command": [str(program), *arguments]} as task] if os.path.basename(program) != "flux":
+            return [{**task, "command": [program, *map(_blanked, arguments)]}]
+    return tasks
 
 
 class Recorder:
@@ -68,7 +105,8 @@ class Recorder:
 
     def __init__(self) -> None:
         self._logs: dict[str, tuple[Lifecycle, BinaryIO]] = {}
-        self._lines: list[str] = []
+        self._sites: dict[str, str] = {}
+        self._recording: Recording = {}
 
     def watch(self, lifecycle: Lifecycle) -> None:
         """Record the submissions to an embedded instance from now on, until it stops."""
@@ -77,21 +115,31 @@ class Recorder:
             with self._logs.pop(path)[1] as file:
                 self._read(file)
         # The file stays open, so that we can still read it after the instance has removed its directory.
-        self._logs[path] = lifecycle, open(path, "a+b")
+        file = open(path, "a+b")
+        self._logs[path] = lifecycle, file
+        # Later jobs may refer to a site that was recorded for another worker.
+        file.seek(0)
+        self._read(file, skips_jobs=True)
 
-    def take(self) -> list[str]:
-        """Return the lines that were recorded since the last call."""
+    def take(self) -> Recording:
+        """Return the submissions that were recorded since the last call."""
         for path, (lifecycle, file) in list(self._logs.items()):
             self._read(file)
             if not lifecycle.is_running:
                 self._drop(path)
-        lines, self._lines = self._lines, []
-        return lines
+        recording, self._recording = self._recording, {}
+        return recording
 
-    def _read(self, file: BinaryIO) -> None:
+    def _read(self, file: BinaryIO, *, skips_jobs: bool = False) -> None:
         *lines, incomplete = file.read().decode().split("\n")
         file.seek(file.tell() - len(incomplete))
-        self._lines += lines
+        for line in lines:
+            kind, key, text = line.split(" ", 2)
+            if kind == "site":
+                # Most tests of a run have the same site, which may be large.
+                self._sites[key] = sys.intern(text)
+            elif not skips_jobs:
+                self._recording.setdefault(self._sites[key], []).append(text)
 
     def _drop(self, path: str) -> None:
         lifecycle, file = self._logs.pop(path)

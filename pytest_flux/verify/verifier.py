@@ -1,30 +1,29 @@
-"""Compare the answers of an embedded and a real Flux to the recorded submissions."""
+"""Put the recorded submissions to an embedded and a real Flux."""
 
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterator
 from typing import NamedTuple
 
 from pytest_flux.protocol.resource_set import ResourceSet
-from pytest_flux.verify.judge import ALLOCATED, REJECTED, Answer, Judge, UnsupportedSite
+from pytest_flux.verify.judge import Answer, Judge, UnsupportedSite
+from pytest_flux.verify.plugins import SubmissionPlugins, runs_own_plugins
 from pytest_flux.verify.site import Site
-from pytest_flux.verify.submissions import Submission
+from pytest_flux.verify.submissions import Recording, Submission
+from pytest_flux.verify.time_limits import TimeLimits, limits_of, time_left, within
+from pytest_flux.verify.verdict import Comparison, Verdict
 
-_LONGEST_REQUEST = 2000
+_Address = tuple[object, ...]
+_Answers = tuple[Answer, Answer] | str
+"""The answers of the embedded and the real judge, or the reason why there are none."""
 
 
-class Verdict(NamedTuple):
-    """The result for one request. It agrees if there is neither a ``disagreement`` nor a reason in ``unchecked``.
+class _Allocation(NamedTuple):
+    """What a job would get at the site."""
 
-    ``is_compared`` means that two answers were compared, even if they cover only a part of the request.
-    ``allocation`` is what the job would get at the actual site.
-    """
-
-    disagreement: str = ""
-    unchecked: str = ""
-    is_compared: bool = False
-    allocation: ResourceSet | None = None
+    resources: ResourceSet | None = None
+    limits: TimeLimits = TimeLimits()
 
 
 class Verifier:
@@ -33,12 +32,15 @@ class Verifier:
     With ``actual``, that judge models this site instead of the one that the test has configured.
     """
 
-    def __init__(self, embedded: Judge, real: Judge, name: str, actual: Site | None) -> None:
+    def __init__(
+        self, embedded: Judge, real: Judge, name: str, actual: Site | None, plugins: SubmissionPlugins
+    ) -> None:
         self.name, self.actual = name, actual
-        self._embedded, self._real = embedded, real
+        self._embedded, self._real, self._plugins = embedded, real, plugins
+        self._comparison = Comparison(name, actual is not None, plugins.missing)
         self._loaded: tuple[Site, Site, bool] | None = None
-        self._verdicts: dict[str, dict[str, Verdict]] = {}
-        self._allocations: dict[tuple[object, ...], ResourceSet | None] = {}
+        self._answers: dict[str, dict[str, _Answers]] = {}
+        self._allocations: dict[_Address, _Allocation] = {}
 
     def close(self) -> None:
         """Kill both instances. The next request starts them again."""
@@ -46,37 +48,45 @@ class Verifier:
         self._real.close()
         self._embedded.close()
 
-    def verify(self, lines: Iterable[str]) -> Iterator[tuple[str, Verdict]]:
-        """Yield the job and the verdict for each line of a submission log. Raises InstanceError or OSError."""
-        by_depth: dict[int, list[Submission]] = {}
-        for line in lines:
-            try:
-                each = Submission(line)
-            except (ValueError, LookupError, TypeError):
-                yield "", Verdict(unchecked="the request contains no readable jobspec")
-            else:
-                by_depth.setdefault(len(each.parents), []).append(each)
+    def verify(self, recording: Recording) -> Iterator[tuple[str, Verdict]]:
+        """Yield the job and the verdict for each submission. Raises InstanceError or OSError."""
+        groups: dict[tuple[str, _Address], list[Submission]] = {}
+        for text, lines in recording.items():
+            model = Site(**json.loads(text))
+            for line in lines:
+                try:
+                    each = Submission(line, model)
+                except (ValueError, LookupError, TypeError):
+                    yield "", Verdict(unchecked="the request contains no readable jobspec")
+                else:
+                    groups.setdefault((text, each.address[:-1]), []).append(each)
         # Enclosing jobs come first, because their allocations are the sites of the others.
-        for depth in sorted(by_depth):
-            by_site: dict[str, list[Submission]] = {}
-            for each in by_depth[depth]:
-                by_site.setdefault(json.dumps([each.site, self._real_site(each)]), []).append(each)
-            for site, submissions in by_site.items():
-                yield from self._look_up(submissions, self._verdicts.setdefault(site, {}))
+        for group in sorted(groups.values(), key=lambda group: len(group[0].parents)):
+            yield from self._verify_group(group)
 
-    def _look_up(self, submissions: list[Submission], known: dict[str, Verdict]) -> Iterator[tuple[str, Verdict]]:
-        keys = {each: each.key() for each in submissions}
-        if new := {key: each for each, key in keys.items() if key not in known}:
-            known.update(zip(new, self._judge(list(new.values())), strict=True))
-        for each, key in keys.items():
-            self._allocations[each.address] = known[key].allocation
-            yield each.title, known[key]
+    def _verify_group(self, submissions: list[Submission]) -> Iterator[tuple[str, Verdict]]:
+        """Verify submissions that were made to one instance, with one configuration."""
+        enclosing = self._allocations.get(submissions[0].address[:-1], _Allocation())
+        site = self._real_site(submissions[0], enclosing.resources)
+        if site is None:
+            verdict = Verdict(unchecked="the enclosing job has no allocation at the site")
+            yield from ((each.title, verdict) for each in submissions)
+            return
+        for each, answers in self._look_up(submissions, site):
+            if isinstance(answers, str):
+                yield each.title, Verdict(unchecked=answers)
+                continue
+            left = time_left(each, enclosing.limits)
+            ours, theirs = within(left, each, *answers) if each.parents else answers
+            verdict = self._comparison.verdict(each, site, ours, theirs)
+            resources = theirs.allocation if verdict.is_compared else None
+            self._allocations[each.address] = _Allocation(resources, limits_of(each, ours, theirs, left))
+            yield each.title, verdict
 
-    def _real_site(self, submission: Submission) -> Site | None:
+    def _real_site(self, submission: Submission, allocation: ResourceSet | None) -> Site | None:
         """The site that the real Flux models for a submission; None if the enclosing job got no resources there."""
         if self.actual is None or not submission.parents:
             return self.actual or submission.site
-        allocation = self._allocations.get(submission.address[:-1])
         if allocation is None:
             return None
         # A nested instance inherits the scheduler, but not its configuration.
@@ -85,20 +95,31 @@ class Verifier:
             resources=allocation.encode(), hostlist=allocation.nodelist, match_policy=policy
         )
 
-    def _judge(self, submissions: Sequence[Submission]) -> list[Verdict]:
-        """Judge the submissions to one site."""
-        model, site = submissions[0].site, self._real_site(submissions[0])
-        if site is None:
-            return [Verdict(unchecked="the enclosing job has no allocation at the site")] * len(submissions)
+    def _look_up(self, submissions: list[Submission], site: Site) -> Iterator[tuple[Submission, _Answers]]:
+        """Yield each submission as soon as its answers are known."""
+        model = submissions[0].site
+        known = self._answers.setdefault(json.dumps([model, site]), {})
+        # flux-core's validator also calls the submission plugins.
+        is_exact = bool(self._plugins.installed) or runs_own_plugins(model) or runs_own_plugins(site)
+        keys = {each: each.key(is_exact=is_exact) for each in submissions}
+        new = self._judge(list({key: each for each, key in keys.items() if key not in known}.values()), site)
+        for each, key in keys.items():
+            if key not in known:
+                known[key] = next(new)
+            yield each, known[key]
+
+    def _judge(self, submissions: list[Submission], site: Site) -> Iterator[_Answers]:
+        model = submissions[0].site
         if model.resources is None:
-            return [Verdict(unchecked="the test has removed or replaced the scheduler")] * len(submissions)
+            yield from ["the test has removed or replaced the scheduler"] * len(submissions)
+            return
         try:
             self._load(model, site, needs_hosts=any(each.constrains("hostlist") for each in submissions))
         except UnsupportedSite as error:
-            return [Verdict(unchecked=f"{self.name} cannot model the site: {error}")] * len(submissions)
-        real = self._real.answer(submissions, as_guest=site is self.actual)
-        answers = zip(submissions, self._embedded.answer(submissions), real, strict=True)
-        return [self._compare(each, site, ours, theirs) for each, ours, theirs in answers]
+            yield from [f"{self.name} cannot model the site: {error}"] * len(submissions)
+        else:
+            real = self._real.answer(submissions, as_guest=site is self.actual)
+            yield from zip(self._embedded.answer(submissions), real, strict=True)
 
     def _load(self, model: Site, site: Site, *, needs_hosts: bool) -> None:
         # Always reload both judges, because Fluxion's choice of nodes depends on the earlier jobs.
@@ -107,49 +128,3 @@ class Verifier:
             self._real.load(site, needs_hosts=needs_hosts)
             self._embedded.load(model, needs_hosts=needs_hosts)
             self._loaded = model, site, needs_hosts
-
-    def _compare(self, submission: Submission, site: Site, ours: Answer, theirs: Answer) -> Verdict:
-        if reason := _why_incomparable(submission, site, ours, theirs):
-            return Verdict(unchecked=reason)
-        if self.actual is not None:
-            # Other defaults and other nodes are drift. They matter to a job only if they keep it from running.
-            agree = (ours.outcome == ALLOCATED) == (theirs.outcome == ALLOCATED)
-        else:
-            agree = (ours.outcome, ours.defaults, ours.resources) == (
-                theirs.outcome,
-                theirs.defaults,
-                theirs.resources,
-            )
-        if agree:
-            part = _unchecked_part(submission, site)
-            unchecked = f"{part}; the rest of the request agrees" if part and theirs.outcome != REJECTED else ""
-            return Verdict(
-                unchecked=unchecked, is_compared=True, allocation=theirs.allocation if self.actual else None
-            )
-        request = json.dumps(submission.without("environment", "files", "shell"))
-        request = request if len(request) <= _LONGEST_REQUEST else f"{request[:_LONGEST_REQUEST]} ..."
-        return Verdict(f"  request: {request}\n  embedded broker: {ours}\n  {self.name}: {theirs}", is_compared=True)
-
-
-def _why_incomparable(submission: Submission, site: Site, ours: Answer, theirs: Answer) -> str:
-    """Why the answers of the idle instances say nothing about the answer that the test got; '' if they do."""
-    if submission.error and ours.outcome != REJECTED:
-        return f"rejected because of a bank or the state of the instance: {submission.error}"
-    if not submission.error and ours.outcome == REJECTED:
-        return f"accepted only because the test has changed modules or plugins: {ours.reason}"
-    if ours.reason.endswith("(pedantic mode)") and theirs.outcome != ours.outcome:
-        return f"rejected as not portable: {ours.reason}"
-    if submission.parents and submission.constrains("hostlist") and site.hostlist != submission.site.hostlist:
-        return "a constraint on hosts, inside a job that gets other hosts at the site"
-    if submission.constrains("ranks"):
-        resources = ResourceSet.decode(site.resources)
-        if max(resources, default=0) >= len(resources):
-            return "a constraint on ranks, at a site that excludes nodes"
-    return ""
-
-
-def _unchecked_part(submission: Submission, site: Site) -> str:
-    """What else could make the site reject a job that a private instance has accepted; '' if nothing."""
-    if site.has_banks or submission.site.has_banks or "bank" in submission.system:
-        return "the bank, which needs flux-accounting and its database"
-    return "the site's own validators or frobnicators" if site.has_plugins else ""

@@ -249,6 +249,7 @@ DIFFERENCES = {
     "features of later releases": Difference(
         LENIENT,
         "Submission options and `flux jobs` fields work even if the site's `flux-version` is too old for them.",
+        "That release rejects them.",
     ),
     "arguments that resemble options": Difference(
         LENIENT,

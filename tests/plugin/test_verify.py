@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 import pytest_flux
+from pytest_flux.verify.plugins import find_submission_plugins
 
 pytestmark = pytest.mark.since("0.88", "the embedded broker makes the decisions of that release")
 
@@ -127,6 +128,8 @@ def test_fixtures_and_standalone_instances_count_but_other_users_do_not(verify):
         ("flux module remove sched-simple; flux submit true", "", "replaced the scheduler"),
         ("flux submit --requires=rank:1 true", "", "a constraint on ranks"),
         ("echo '{' | flux job submit", "", "no readable jobspec"),
+        ("flux submit --urgency=0 --output=/dev/stdout true", "", "files of a job can be standard streams"),
+        ("flux run --resources-shape=slot/core true", "conf={'pytest-flux': {'flux-version': '0.80.0'}}", "later"),
     ],
 )
 def test_unchecked_requests_do_not_count_as_agreeing(verify, command, settings, reason):
@@ -244,6 +247,127 @@ def test_nested_jobs_must_fit_into_their_allocation_at_the_site(verify, pytester
         result = verify(source, f"--flux-verify={site.uri}")
     result.assert_outcomes(passed=1, failed=2)
     result.stdout.fnmatch_lines(["job * inside job *", "5 requests *; 2 disagree; 1 not checked", "*no allocation*"])
+
+
+@pytest.mark.slow
+def test_steps_must_fit_into_the_time_that_is_left_at_the_site(verify, pytester):
+    changed = pytester.makefile(".toml", changed=SITE.replace("30m", "20m"))
+    source = module(
+        "flux alloc -N1 sh -c 'flux run -t15m sleep 600; flux run -t15m sleep 600'",
+        "flux alloc -N1 flux alloc -N1 flux run -t25m true",
+        "flux alloc -N1 -t30m sh -c 'flux run -t25m true; flux run -t1h true'",
+        settings="clock='auto'",
+    )
+    with pytest_flux.start(broker="embedded", role="guest", cluster=changed) as site:
+        result = verify(source, f"--flux-verify={site.uri}")
+    result.assert_outcomes(passed=1, failed=2)
+    result.stdout.fnmatch_lines(
+        [
+            "  flux-core *: rejected: job duration (15m) exceeds remaining instance lifetime (10m)",
+            "  flux-core *: rejected: job duration (25m) exceeds remaining instance lifetime (20m)",
+            "7 requests *; 2 disagree; 0 not checked",
+        ]
+    )
+
+
+def test_a_leniency_concerns_only_its_own_request(verify):
+    options = ("--begin-time=2041-01-31T12:00", "--begin-time='2041-01-31 12:00'", "--error=/dev/fd/2", "--error=x")
+    result = verify(module("; ".join(f"flux submit --urgency=0 {option} true" for option in options)))
+    result.stdout.fnmatch_lines(["2 requests of 1 test agree *; 2 not checked", '  1 not checked: *"ISO dates"*'])
+
+
+@pytest.mark.parametrize("is_in_site_file", [True, False])
+def test_the_summary_names_the_plugins_that_were_not_consulted(verify, pytester, is_in_site_file):
+    plugins = (
+        'ingest.validator.plugins = ["jobspec", "/no/rules.py"]\njob-manager.plugins = [{load = "/no/quota.so"}]'
+    )
+    path = pytester.makefile(".toml", **{"site" if is_in_site_file else "changed": SITE + plugins})
+    with pytest_flux.start(broker="embedded", role="guest", cluster=path) as site:
+        result = verify(module("flux submit true"), *([] if is_in_site_file else [site.uri]))
+    result.stdout.fnmatch_lines(["0 requests *; 1 not checked", "*were not consulted: quota.so, rules.py;*"])
+
+
+def test_the_submission_plugins_of_an_installation_are_found(tmp_path, flux_python):
+    scripts = {"bin/flux": f"echo {tmp_path}/$3", "libexec/flux/cmd/flux-broker": ""}
+    for name in (*scripts, "confdir/cli/plugins/a.py", "libexecdir/cli/plugins/b.py", "mine/c.py"):
+        (tmp_path / name).parent.mkdir(parents=True)
+        (tmp_path / name).write_text(f"#!/bin/sh\n{scripts.get(name)}")
+        (tmp_path / name).chmod(0o755)
+    broker = f"{tmp_path}/libexec/flux/cmd/flux-broker"
+    assert find_submission_plugins(broker, {"FLUX_CLI_PLUGINPATH": f"{tmp_path}/mine"}).missing == ["a.py", "b.py"]
+    assert find_submission_plugins(broker, {"FLUX_CLI_PLUGINPATH_OVERRIDE": ""}).missing == []
+
+
+def test_only_the_setup_keeps_the_rights_of_the_owner(verify, project):
+    source = """
+        import pytest
+
+        @pytest.mark.flux(role=["guest", "owner"])
+        def test_setup(flux_instance):
+            flux_instance.owner.run("flux submit --urgency=expedite true", check=True)
+            flux_instance.owner.submit(["true"], urgency=20)
+
+        def test_user(flux_instance):
+            flux_instance.submit(["true"], urgency=20)
+    """
+    with pytest_flux.start(broker="embedded", role="guest", cluster=project / "site.toml") as site:
+        result = verify(source, site.uri)
+    result.assert_outcomes(passed=2, failed=1)
+    result.stdout.fnmatch_lines(["4 requests of 2 tests agree *; 1 disagrees; 0 not checked"])
+
+
+def test_a_sweep_is_judged_once_and_shows_its_progress(verify, project):
+    source = module("flux submit --cc=1-20 --urgency=0 --job-name=n{cc} --output=o{cc} echo {cc}")
+    result = verify(source + "from pytest_flux.plugin import verify; verify._PROGRESS_INTERVAL = 0")
+    result.stdout.fnmatch_lines(["flux: verifying *::test_it*: 19 of 20 requests", "20 requests of 1 test agree *"])
+    assert (project / "calls").read_text().count("_answer") == 2
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("flux_python")
+def test_a_validator_of_the_site_sees_every_job_of_a_sweep(verify, pytester):
+    rules = pytester.makepyfile(
+        rules="""
+        from flux.job.validator import ValidatorPlugin
+
+        class Validator(ValidatorPlugin):
+            def validate(self, job):
+                if job.jobspec["tasks"][0]["command"][1] == "2":
+                    raise ValueError("not this one")
+        """
+    )
+    changed = pytester.makefile(".toml", changed=f'{SITE}ingest.validator.plugins = ["{rules}"]')
+    with pytest_flux.start(broker="embedded", role="guest", cluster=changed) as site:
+        result = verify(module("flux submit --cc=1-3 echo {cc}"), site.uri)
+    result.stdout.fnmatch_lines(["*rejected: not this one", "2 requests *; 1 disagrees; 0 not checked"])
+
+
+def test_the_timer_of_pytest_timeout_stands_still(verify):
+    source = """
+        import signal
+        import pytest
+        from pytest_flux.verify.judge import Judge
+
+        timers = []
+
+        def answer(*arguments, original=Judge.answer, **keywords):
+            timers.append(signal.getitimer(signal.ITIMER_REAL)[0])
+            return original(*arguments, **keywords)
+
+        Judge.answer = answer
+
+        @pytest.fixture
+        def check():
+            yield
+            before, *during = timers
+            assert during == [0, 0]
+            assert 0 < signal.getitimer(signal.ITIMER_REAL)[0] < before + 0.1
+
+        def test_it(flux_instance, check):
+            flux_instance.submit_mock("1h")
+            timers.append(signal.getitimer(signal.ITIMER_REAL)[0])
+    """
+    verify(source, "-p", "pytest_timeout", "--timeout=100").assert_outcomes(passed=1)
 
 
 def test_the_teardown_of_a_wide_fixture_is_checked(verify, tmp_path_factory):

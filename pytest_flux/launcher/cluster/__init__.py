@@ -16,7 +16,7 @@ from pytest_flux.launcher.cluster.banks import has_only_users, missing_banks, wi
 from pytest_flux.launcher.cluster.files import Site, read_site
 from pytest_flux.launcher.cluster.mistakes import check, check_queues
 from pytest_flux.launcher.cluster.nodes import with_fake_nodes
-from pytest_flux.launcher.cluster.site_only import dropped_scripts, without_site_only
+from pytest_flux.launcher.cluster.site_only import dropped_plugins, dropped_scripts, without_site_only
 from pytest_flux.launcher.spec import LaunchError
 from pytest_flux.protocol.schedulers import FLUXION_MODULES
 from pytest_flux.protocol.site_model import TABLE, find_changes
@@ -54,6 +54,8 @@ def _with_derived(site: Site, config: dict[str, Any], role: str) -> dict[str, An
     model = dict(config.get(TABLE, {}))
     if dropped := dropped_scripts(site.config, config):
         model["dropped"] = dropped
+    if plugins := dropped_plugins(site.config, config):
+        model["dropped-plugins"] = plugins
     if role == "guest":
         model["changes"] = find_changes(site.config, config)
     return {**config, TABLE: model} if model else config

@@ -6,6 +6,7 @@ import copy
 
 from pytest_flux.protocol.config_tables import has_own_plugins
 from pytest_flux.protocol.jobtap import is_library
+from pytest_flux.protocol.json_value import value_at
 from pytest_flux.protocol.site_model import SCRIPTS
 from pytest_flux.system.unpatched import os
 
@@ -45,6 +46,19 @@ def dropped_scripts(site: dict[str, Any], config: dict[str, Any]) -> dict[str, A
     written, kept = _table_or_empty(site, "job-manager"), _table_or_empty(config, "job-manager")
     names = [name for name in SCRIPTS if name in written and name not in kept]
     return {name: {key: value for key, value in written[name].items() if key in _TIMING} for name in names}
+
+
+def dropped_plugins(site: dict[str, Any], config: dict[str, Any]) -> list[str]:
+    """The names of the validators, frobnicators and job manager plugins that the site has and ``config`` lacks."""
+    return sorted(_plugin_names(site) - _plugin_names(config))
+
+
+def _plugin_names(config: dict[str, Any]) -> set[str]:
+    paths = []
+    for table in (("ingest", "validator"), ("ingest", "frobnicator"), ("job-manager",)):
+        if isinstance(entries := value_at(config, *table, "plugins"), list):
+            paths += [entry.get("load") if isinstance(entry, dict) else entry for entry in entries]
+    return {os.path.basename(path) for path in paths if isinstance(path, str)}
 
 
 def _table_or_empty(parent: dict[str, Any], name: str) -> dict[str, Any]:

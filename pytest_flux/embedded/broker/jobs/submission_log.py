@@ -1,12 +1,17 @@
-"""Record each submission, even a rejected one, for ``pytest --flux-verify``. verify/submissions.py is the reader."""
+"""Record each submission, even a rejected one, for ``pytest --flux-verify``. verify/submissions.py is the reader.
+
+A line is ``site KEY JSON`` or ``job KEY JSON``. A job was submitted to the site with the same key.
+"""
 
 from __future__ import annotations
 
 import json
+import math
 import os
 
 from pytest_flux import pedantic
 from pytest_flux.protocol import job_spool
+from pytest_flux.protocol.message import ROLE_WATCHED
 from pytest_flux.protocol.simulated_users import SIMULATED_USERIDS
 
 TYPE_CHECKING = False
@@ -31,27 +36,51 @@ class SubmissionLog:
         )
         self._path = f"{os.path.dirname(directory)}/{job_spool.SUBMISSIONS}"
         self._encoded: tuple[ResourceSet | None, dict[str, Any] | None] = None, None
+        self._site: dict[str, Any] = {}
+        self._key = ""
+        self._size = 0
 
     def record(self, request: Request, *, jobid: int | None = None, error: str = "") -> None:
         """Record a request to ``job-ingest.submit``, with the id of its job or the reason for its rejection."""
         if request.message.userid in SIMULATED_USERIDS or not os.access(self._path, os.W_OK):
             return
+        now, end = self._manager.clock.time(), self._manager.update.instance_end
         entry = {
             "request": request.message.text(),
-            "is_guest": not request.is_owner,
+            "role": self._role_of(request),
+            "leniencies": [] if error else sorted(pedantic.relied_on),
+            "age": max(0.0, now - float(self._attributes.get("broker.starttime") or now)),
+            "time_left": end - now if end else math.inf,
             "jobid": jobid,
             "error": error,
             "log": self._path,
             "parents": self._attributes.get("jobid-path") or "/",
-            "site": self._describe_site(),
         }
         try:
             # A single write keeps the lines of several instances apart.
             with open(self._path, "ab", buffering=0) as file:
-                file.write(json.dumps(entry).encode() + b"\n")
+                first = self._site_line(is_new_file=file.tell() < self._size)
+                file.write(f"{first}job {self._key} {json.dumps(entry)}\n".encode())
+                self._size = file.tell()
         except FileNotFoundError:
             # The test has just ended.
             pass
+
+    def _role_of(self, request: Request) -> str:
+        if not request.is_owner:
+            return "guest"
+        # Where the owner has a socket of its own, the requests of the tested code are a guest's, or are watched.
+        return (
+            "setup" if "guests.mode" in self._attributes and not request.message.rolemask & ROLE_WATCHED else "owner"
+        )
+
+    def _site_line(self, *, is_new_file: bool) -> str:
+        """The line that describes the site; '' if the file already has it."""
+        site = self._describe_site()
+        if site == self._site and not is_new_file:
+            return ""
+        self._site, self._key = site, os.urandom(8).hex()
+        return f"site {self._key} {json.dumps(site)}\n"
 
     def _describe_site(self) -> dict[str, Any]:
         """The fields of verify/site.py:Site. Tests may change them between two submissions."""
@@ -68,4 +97,5 @@ class SubmissionLog:
             "match_policy": getattr(scheduler, "match_policy_name", None),
             "is_pedantic": pedantic.is_enabled(),
             "has_banks": self._manager.banks is not None,
+            "plugins": config.get("pytest-flux", {}).get("dropped-plugins", []),
         }

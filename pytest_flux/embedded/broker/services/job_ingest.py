@@ -7,6 +7,7 @@ import os
 import sys
 from functools import partial
 
+from pytest_flux import pedantic
 from pytest_flux.embedded.broker import races
 from pytest_flux.embedded.broker.core.service import ALL, LATER, Answer, Later, Request, Service, method
 from pytest_flux.embedded.broker.jobs.ingest_worker import IngestWorker
@@ -210,6 +211,8 @@ class JobIngestService(Service):
         environment = system_attributes(jobspec).pop("environment", None)
         # Do not sort the members, because flux-core does not either.
         encoded = encode_value(jobspec)
+        # The submission log records the leniencies from here on as those of this job.
+        pedantic.relied_on.clear()
         check_job(system_attributes(jobspec), encoded, environment)
         if "constraints" in system_attributes(jobspec) and self._has_test_hosts():
             check_hosts(system_attributes(jobspec)["constraints"], self._known_hosts())

@@ -5,6 +5,8 @@ from __future__ import annotations
 import os
 import sys
 
+from pytest_flux import pedantic
+from pytest_flux.client.jobs import signed_request, submit_again
 from pytest_flux.embedded.commands.arguments import ArgumentCommand, connect
 from pytest_flux.embedded.commands.command import CommandError
 from pytest_flux.embedded.commands.stdio import buffer_stderr, outlive_readers
@@ -65,7 +67,18 @@ def submit_one(flux: Flux, request: Request, jobspec: dict[str, Any], context: C
     """Submit one job, and return its id."""
     urgency, flags = urgency_of(request), submission_flags(request)
     context.has_submitted = True
-    return flux.jobs.submit(jobspec, urgency=urgency, flags=flags)
+    try:
+        return int(_begin_submit(flux, jobspec, urgency, flags).get()["id"])
+    except FluxError as error:
+        return submit_again(error, flux.uri, jobspec, urgency, flags)
+
+
+def _begin_submit(flux: Flux, jobspec: dict[str, Any], urgency: int, flags: int) -> Rpc:
+    payload = signed_request(jobspec, urgency, flags)
+    if pedantic.relied_on:
+        # flux-core's command would have made another jobspec, or none. Only ``--flux-verify`` reads this member.
+        payload["leniencies"] = sorted(pedantic.relied_on)
+    return flux.rpc("job-ingest.submit", payload)
 
 
 def copies_of(request: Request) -> list[int | None]:
@@ -123,7 +136,7 @@ class SubmitSession:
     def _send(self, request: Request, jobspec: dict[str, Any], label: str) -> None:
         flags, urgency = submission_flags(request), urgency_of(request)
         flux = self._connect()
-        rpc = flux.jobs.begin_submit(jobspec, urgency=urgency, flags=flags)
+        rpc = _begin_submit(flux, jobspec, urgency, flags)
         destination = self._destination(request)
         rpc.then(lambda rpc: self._submitted(rpc, request, destination, label))
         self._outstanding += 1
