@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from contextlib import aclosing, suppress
-from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any, Literal, TypeVar, overload
 
 from pytest_flux.client.aio import AsyncFlux, running_loop
@@ -39,9 +38,6 @@ if TYPE_CHECKING:
     from pytest_flux.instance.submission import Command, SubmitKeywords
 
 _T = TypeVar("_T")
-
-_timeout_of_call: ContextVar[float | None] = ContextVar("timeout_of_call", default=None)
-"""The seconds that the user has allowed for the current wait, which calls further waits without a timeout."""
 
 
 class AsyncJob(Hinting):
@@ -130,7 +126,6 @@ class AsyncJob(Hinting):
         """Await ``wait``, which may be repeated. Raise ClockError if it waits for a stopped clock."""
         client, watch = await self._instance.client(), self._instance.instance._stall_watch()
         while watch is not None:
-            watch.note_call(_timeout_of_call.get(), self.id)
             with suppress(TimeoutError):
                 return await running_loop().within(thresholds.FIRST_STALL_CHECK, wait(client))
             try:
@@ -148,12 +143,8 @@ class AsyncJob(Hinting):
                 with suppress(StalledJobTimeout):
                     return await wait()
 
-        token = _timeout_of_call.set(seconds)
-        try:
-            with suppress(TimeoutError):
-                return await running_loop().within(seconds, despite_stalls())
-        finally:
-            _timeout_of_call.reset(token)
+        with suppress(TimeoutError):
+            return await running_loop().within(seconds, despite_stalls())
         try:
             return await self._instance.call(lambda flux: look(flux.job(self.id)))
         except JobTimeout as error:

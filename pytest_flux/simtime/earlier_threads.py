@@ -11,13 +11,12 @@ from __future__ import annotations
 
 import threading
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
-from pytest_flux.simtime import reports, thresholds
-from pytest_flux.simtime.current import BINDINGS, adopted
+from pytest_flux.simtime import executor_threads, reports, thresholds
+from pytest_flux.simtime.current import adopted
 from pytest_flux.simtime.holds import WAITING, Hold
 from pytest_flux.simtime.monotonic import MonotonicClocks, continued
-from pytest_flux.simtime.stretch import EXECUTOR
 from pytest_flux.simtime.thread_states import PASSIVE, read_thread
 from pytest_flux.simtime.threads import belongs_to_tool
 from pytest_flux.simtime.wait import MICROSECONDS, FollowedThread
@@ -51,7 +50,9 @@ class EarlierThreads:
     def adopt_executors(self) -> None:
         """Adopt the threads of all FluxExecutors, and wait until their current polls in real time have ended."""
         executors = [
-            each for each in threading.enumerate() if _is_executor(each) and each.ident != threading.get_ident()
+            each
+            for each in threading.enumerate()
+            if executor_threads.can_follow(each) and each.ident != threading.get_ident()
         ]
         if not executors:
             return
@@ -71,7 +72,7 @@ class EarlierThreads:
         followed = self._driver.add()
         followed.is_adopted = followed.is_executor = True
         followed.ident, followed.native_id = thread.ident or 0, thread.native_id or 0
-        followed.has_work = partial(_has_work, thread)
+        followed.has_work = partial(executor_threads.has_work, thread)
         thread._flux_thread = self._adopted[thread] = followed  # type: ignore[attr-defined]
         adopted[followed.native_id] = self._driver, followed
 
@@ -118,7 +119,7 @@ def _is_of_user(thread: threading.Thread) -> bool:
     # The plugin marks the threads that exist before the collection.
     is_of_plugin = belongs_to_tool(thread) or hasattr(thread, "_flux_precedes_tests")
     is_of_trio = getattr(getattr(thread, "_target", None), "__module__", None) == _TRIO_WORKERS
-    return thread.is_alive() and not (is_of_plugin or is_of_trio or _is_executor(thread))
+    return thread.is_alive() and not (is_of_plugin or is_of_trio or executor_threads.can_follow(thread))
 
 
 def _read(thread: threading.Thread) -> tuple[str, float] | None:
@@ -129,19 +130,3 @@ def _has_late_wait(thread: threading.Thread) -> bool:
     """Whether a thread is still in a wait of an earlier block, whose timeout the OS does not see."""
     followed = getattr(thread, "_flux_thread", None)
     return followed is not None and (wait := followed.open_wait) is not None and wait.deadline != float("inf")
-
-
-def _of_executor(thread: threading.Thread, name: str) -> Any:  # noqa: ANN401
-    return getattr(thread, f"_FluxExecutorThread__{name}", None)
-
-
-def _is_executor(thread: threading.Thread) -> bool:
-    """Whether this is a thread of a FluxExecutor that uses our bindings. Those of libflux wait in C code."""
-    handle = getattr(_of_executor(thread, "flux_handle"), "handle", None)
-    return type(thread).__module__ == EXECUTOR and type(handle).__module__.startswith(BINDINGS)
-
-
-def _has_work(thread: threading.Thread) -> bool:
-    """Whether the next poll of an executor's thread may find a job, or the request to shut down."""
-    jobs, shutdown = _of_executor(thread, "packages_to_handle"), _of_executor(thread, "exit_event")
-    return jobs is None or shutdown is None or bool(jobs) or shutdown.is_set()

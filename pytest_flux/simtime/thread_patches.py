@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
+import math
 import threading
 from _thread import allocate_lock
 
 from pytest_flux.simtime.current import DEBUGGERS, TOOLS, caller, current, here
+from pytest_flux.simtime.executor_threads import stop_if_finished
 from pytest_flux.simtime.stretch import EXECUTOR
+from pytest_flux.simtime.thresholds import SHORTEST_PAUSE
 from pytest_flux.simtime.wait import FollowedThread, Wait
 from pytest_flux.system import waiting
+from pytest_flux.system.unpatched import time
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -130,10 +134,12 @@ def _join_thread(self: threading.Thread, timeout: float | None = None) -> None:
         with waiting.real_time:
             _join(self, timeout)
         return
-    other = getattr(self, "_flux_thread", None)
-    if other is not None and current() is not None and self is not threading.current_thread():
+    other = None if getattr(self, "_ident", None) == threading.get_ident() else getattr(self, "_flux_thread", None)
+    if other is not None and other.is_adopted:
+        _join_adopted(self, other, timeout)
+    elif other is not None and current() is not None:
         # Wait in virtual time until the thread is about to exit, and then in real time for the exit itself.
-        if not _wait_until_done(self, other, timeout):
+        if not other.done.wait(timeout):
             return
         with waiting.real_time:
             _join(self)
@@ -141,13 +147,24 @@ def _join_thread(self: threading.Thread, timeout: float | None = None) -> None:
         _join(self, timeout)
 
 
-def _wait_until_done(thread: threading.Thread, other: FollowedThread, timeout: float | None) -> bool:
-    if not other.is_adopted:
-        return other.done.wait(timeout)
-    # None of our code runs when an adopted thread exits.
-    if thread.is_alive() and (followed := current()) is not None:
-        followed[0].sleep(followed[1], timeout, lambda: not thread.is_alive())
-    return timeout is None or not thread.is_alive()
+def _join_adopted(thread: threading.Thread, other: FollowedThread, timeout: float | None) -> None:
+    """Join the thread of a FluxExecutor that is older than the block.
+
+    The garbage collector does this for an executor of an earlier test, at any moment, also while time cannot move. So
+    a thread without jobs must exit without the clock.
+    """
+    end = math.inf if timeout is None else time.monotonic() + timeout
+    while thread.is_alive() and time.monotonic() < end:
+        if stop_if_finished(thread):
+            if (wait := other.open_wait) is not None:
+                wait.end()
+        elif (followed := current()) is not None:
+            # None of our code runs when an adopted thread exits.
+            followed[0].sleep(followed[1], timeout, lambda: not thread.is_alive())
+            if timeout is not None:
+                return
+        with waiting.real_time:
+            _join(thread, SHORTEST_PAUSE)
 
 
 def _is_tool(module: str) -> bool:

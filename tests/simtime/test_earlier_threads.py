@@ -7,13 +7,13 @@ import os
 import threading
 import time
 from concurrent import futures
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 
 import pytest
 
 from pytest_flux import ClockError, flux_instance
 from pytest_flux.simtime.thread_states import PASSIVE, state_of
-from pytest_flux.system import notices
+from pytest_flux.system import notices, waiting
 from tests.parity.instances import eventually
 from tests.simtime.test_members import sees_timeouts
 
@@ -74,6 +74,16 @@ def test_flux_executor_with_an_earlier_job_shuts_down_in_the_block(instance):
             shutdown()
             assert future.result(timeout=0) == 0
             time.sleep(86400)
+
+
+@pytest.mark.parametrize("context", [nullcontext(), waiting.real_time], ids=["in the test", "in our code"])
+def test_an_idle_flux_executor_shuts_down_without_the_clock(instance, context):
+    """The garbage collector may shut down the executor of an earlier test anywhere."""
+    with flux_executor(instance) as (_, shutdown), instance.clock.follow():
+        begin = time.time()
+        with context:
+            shutdown()
+        assert time.time() == begin
 
 
 def test_an_idle_flux_executor_has_no_deadlines(instance):
