@@ -159,7 +159,8 @@ def test_two_interrupts_cancel(flux: Commands) -> None:
 
 
 def test_an_interrupt_loses_no_ids(flux: Commands) -> None:
-    with flux.popen("submit", "--wait", "-vv", "sleep", "60") as process:
+    # As in flux-core, stderr is buffered, but a log file is written line by line.
+    with flux.popen("submit", "--wait", "-vv", "--log-stderr=/dev/stderr", "sleep", "60") as process:
         assert process.stderr is not None
         assert b": submit {" in process.stderr.readline()
         process.send_signal(signal.SIGINT)
