@@ -33,6 +33,7 @@ if TYPE_CHECKING:
     from pytest_flux.verify.submissions import Submission
 
 REJECTED, DENIED, ALLOCATED = "rejected", "accepted, but denied by the scheduler", "allocated"
+_MANY = 100
 _OLDEST = "0.86.0"
 _REMOVED = ("job-exec", "job-list", QMANAGER, FEASIBILITY, RESOURCE, "sched-simple", "resource")
 
@@ -134,6 +135,7 @@ class Judge:
 
         With ``as_guest``, the tested code has a guest's rights, even if it had the owner's in the test.
         """
+        self._tune_commits(submissions)
         guests = ("guest", "owner") if as_guest else ("guest",)
         requests = [self._begin(each, is_guest=each.role in guests) for each in submissions]
         previous: list[Answer] = []
@@ -143,6 +145,13 @@ class Judge:
             yield from previous
             previous = [released if isinstance(released, Answer) else self._answer(each, released)]
         yield from previous
+
+    def _tune_commits(self, submissions: Sequence[Submission]) -> None:
+        """Let flux-core write the events of many jobs in fewer KVS commits, which saves a tenth of its time."""
+        if self._broker != "embedded":
+            # The journal does not wait for commits, but submissions do, and those with dependencies go one by one.
+            is_bulk = len(submissions) >= _MANY and not any("dependencies" in each.system for each in submissions)
+            self._flux.post("job-manager.set-batch-timeout", {"timeout": 0.1 if is_bulk else 0.01})
 
     def _begin(self, submission: Submission, *, is_guest: bool) -> Rpc:
         urgency, flags = submission.urgency, submission.flags
