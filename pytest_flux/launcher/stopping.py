@@ -74,6 +74,7 @@ class Stopping:
         self._is_starting = False
         self._state = ""
         self._has_lost_rank = False
+        self._orphans: list[BrokerQuery] = []
         self.signum = 0
         """The signal that is stopping the instance; 0 if there was none."""
 
@@ -130,6 +131,8 @@ class Stopping:
         for timer in (self._job_timer, self._shell_timer):
             if timer is not None:
                 timer.cancel()
+        for query in self._orphans:
+            query.cancel()
         self._cancel_query()
 
     def _cancel_query(self) -> None:
@@ -143,7 +146,17 @@ class Stopping:
         if leader >= 0:
             os.kill(leader, self.signum)
         else:
-            self._brokers.signal(self.signum)
+            self._disconnect_orphans(self._brokers.signal(self.signum))
+
+    def _disconnect_orphans(self, ranks: list[int]) -> None:
+        """Tell real brokers that their parent is gone. They would wait a minute for it to answer their goodbye."""
+        if self._path is not None:
+            from pytest_flux.launcher.query import BrokerQuery
+
+            requests = (("overlay.disconnect-parent", {"reason": "rank 0 has exited"}),)
+            for rank in ranks:
+                path = f"{self._rundir}/local-{rank}"
+                self._orphans.append(BrokerQuery(self._reactor, path, requests, lambda _: None, interval=_INTERVAL))
 
     def _probe(self, _: object = None) -> None:
         """Publish events until a real rank 0 has exited, if another rank has died.

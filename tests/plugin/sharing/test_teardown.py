@@ -111,10 +111,8 @@ def test_an_instance_with_a_named_path_does_not_stay_warm(run):
     run(HELPERS + source, "--flux-scope=session").assert_outcomes(passed=2)
 
 
-@pytest.mark.parametrize("rank", [1, 2])
+@pytest.mark.parametrize("rank", [0, 1, 2])
 def test_stop_just_after_a_rank_was_killed(engine, rank):
     with pytest_flux.start(3, broker=engine, personality="minimal", attrs={"tbon.topo": "kary:1"}) as flux:
-        # A suspended broker keeps its sockets open, so its parent cannot notice anything before the stop.
-        flux.brokers[rank].stop()
         flux.kill(rank=rank)
     assert "killed rank" not in flux.log

@@ -1,0 +1,116 @@
+"""The features that users combine, and the combinations that are refused.
+
+A *row* has one value of each axis. To add a feature, add a value or an axis here. ``rows.py`` generates the rows.
+"""
+
+MACHINES = ("no-flux", "flux-command", "flux-bindings")
+"""No Flux; its `flux` on PATH; and its C bindings importable too, as in a conda or Spack environment."""
+
+SETTINGS = {
+    "size": {"one": {}, "two": {"size": 2}},
+    "broker": {"auto": {}, "embedded": {"broker": "embedded"}},
+    "role": {"owner": {}, "guest": {"role": "guest"}},
+    "clock": {
+        "realtime": {},
+        "manual": {"clock": "manual"},
+        "autoclock": {"clock": "auto"},
+        "follow": {"clock": "manual"},
+    },
+    "pedantic": {"lenient": {}, "pedantic": {"pedantic": True}},
+    "nodes": {
+        "local": {},
+        "job": {"personality": "job"},
+        "system": {"personality": "system"},
+        "site": {"cluster": "site.toml"},
+        "prolog": {"cluster": ("site.toml", "prolog.toml")},
+    },
+    "scheduler": {"anysched": {}, "simple": {"scheduler": "simple"}, "fluxion": {"scheduler": "fluxion"}},
+    "path": {
+        "nopath": {},
+        "rundir": {"rundir": "{here}/run"},
+        "statedir": {"attrs": {"statedir": "{here}/state"}},
+        "dump": {"attrs": {"content.dump": "{here}/dump.tar"}},
+    },
+    # The functions of scenarios.py.
+    "scenario": {
+        "retry": {},
+        "leftovers": {},
+        "recovery": {"recovery": "{here}/earlier.tar"},
+        "failure": {},
+        "task_limit": {},
+    },
+}
+"""The settings of the instance, by axis and value. ``{here}`` is the directory of the row."""
+
+EXEMPT = {
+    "conf": "the sites are passed to brokers as conf",
+    "hosts": "the personality `system` sets host names",
+    "start_mode": "the test itself must start the other brokers",
+    "exit_timeout": "applies only after a broker has died",
+    "wrap": "its effect is that of the user's program",
+    "timeout": "every row sets it",
+    "fresh": "--flux-bad-days sets it",
+    "stall_timeout": "every row sets it",
+}
+"""The keywords of the marker that are on no axis, with the reason."""
+
+RUNS = {
+    "plain": [],
+    "prestart": ["--flux-prestart=1"],
+    # One worker, because the two tests must run one after the other.
+    "xdist": ["-n1"],
+    "verify": ["--flux-verify"],
+    # A slow broker changes no scenario's result.
+    "bad_days": ["--flux-bad-days=1", "--flux-faults=slow"],
+    "coverage": ["-p", "pytest_cov", "--cov=.", "--cov-report="],
+    "timeout": ["-p", "timeout", "--timeout=100"],
+}
+"""The arguments of pytest."""
+
+AXES = {
+    # The classes of clients.py.
+    "client": ["fixture", "command", "batch", "login", "bindings", "child", "executor"],
+    "run": list(RUNS),
+    # The fixtures of suite.py.
+    "fixture": ["marker", "custom", "factory", "call", "session", "module_factory"],
+    **{axis: list(values) for axis, values in SETTINGS.items()},
+}
+
+FAILURES = {
+    "failure": "AssertionError: the job has failed",
+    "task_limit": "a limit of pytest-flux",
+}
+"""The scenarios that must fail, with a part of the report. All others must pass."""
+
+
+def has(row, **values):
+    """Whether a row, which may be incomplete, has one of the space-separated values on each of these axes."""
+    return all(row.get(axis) in wanted.split() for axis, wanted in values.items())
+
+
+def is_meaningful(row):
+    """Only a site has enough cores to exceed the limit on tasks."""
+    return not has(row, scenario="task_limit", nodes="local job system")
+
+
+def _has_real_brokers(row):
+    return (
+        has(row, machine="flux-command flux-bindings", broker="auto", role="owner", clock="realtime")
+        and not has(row, run="verify bad_days")
+        and (row.get("has_fluxion") or has(row, scheduler="anysched simple"))
+    )
+
+
+UNSUPPORTED = {
+    "--flux-verify": lambda row: has(row, run="verify", machine="no-flux"),
+    "that personality needs its own rundir": lambda row: has(row, nodes="system", path="rundir"),
+    "real brokers run only mock jobs on the fake nodes": lambda row: (
+        _has_real_brokers(row) and has(row, nodes="site prolog") and not has(row, scenario="recovery")
+    ),
+}
+"""The rows in which no test may pass, by a part of the reason that the user must get."""
+
+
+def refusal(row):
+    """The reason with which a row must be refused; None if it must give the result of its scenario."""
+    return next((reason for reason, applies in UNSUPPORTED.items() if applies(row)), None)

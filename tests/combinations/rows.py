@@ -1,0 +1,49 @@
+"""Generate rows. ``machine`` holds the entries that describe the machine, which every row gets."""
+
+import itertools
+import random
+
+from allpairspy import AllPairs
+
+from tests.combinations.axes import AXES, is_meaningful, refusal
+
+_CANDIDATES = 1000
+
+
+def random_rows(machine, count, seed):
+    """Random rows, which differ between machines. Unsupported ones are included."""
+    generator = random.Random(f"{seed} {machine['machine']}")
+    rows = (
+        {**machine, **{axis: generator.choice(values) for axis, values in AXES.items()}} for _ in itertools.count()
+    )
+    return list(itertools.islice(filter(is_meaningful, rows), count))
+
+
+def all_pairs(machine):
+    """Supported rows in which every two values meet, if they can, and one row for each refusal."""
+
+    def as_row(values):
+        return {**machine, **dict(zip(AXES, values, strict=False))}
+
+    rows = list(map(as_row, AllPairs(list(AXES.values()), filter_func=lambda values: is_supported(as_row(values)))))
+    # With a filter, allpairspy stops at the first row that adds nothing, even if pairs are missing.
+    candidates = random_rows(machine, _CANDIDATES, seed=0)
+    covered = set().union(*map(pairs_of, rows))
+    others = [(pairs_of(row) - covered, row) for row in candidates if is_supported(row)]
+    while others := [(pairs - covered, row) for pairs, row in others if pairs - covered]:
+        pairs, row = max(others, key=lambda other: len(other[0]))
+        covered |= pairs
+        rows.append(row)
+    return [*rows, *{refusal(row): row for row in candidates if refusal(row)}.values()]
+
+
+def is_supported(row):
+    return is_meaningful(row) and not refusal(row)
+
+
+def pairs_of(row):
+    return set(itertools.combinations([(axis, row[axis]) for axis in AXES], 2))
+
+
+def name_of(row):
+    return "-".join(row[axis] for axis in ("machine", *AXES))

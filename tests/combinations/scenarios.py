@@ -1,0 +1,60 @@
+"""The bodies of the tests. ``axes.py:FAILURES`` lists those that must fail."""
+
+import fcntl
+import shlex
+import sys
+from pathlib import Path
+
+from pytest_flux.system.unpatched import time
+
+
+def _finish(flux, client, command, tasks=1):
+    jobid = client.submit(command, tasks)
+    flux.wait_all()
+    return client.result(jobid)
+
+
+def retry(flux, client, directory):
+    command = ["rmdir", str(directory / "input")]
+    assert _finish(flux, client, command) == "FAILED"
+    (directory / "input").mkdir()
+    assert _finish(flux, client, command) == "COMPLETED"
+    assert [job.status for job in flux.jobs] == ["FAILED", "COMPLETED"]
+    assert not (directory / "input").exists()
+
+
+def leftovers(flux, client, directory):
+    """Leave a job and a program running, with locks that the next test needs."""
+    for name in ("job", "program"):
+        with open(f"{name}.lock", "w") as lock:
+            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+
+    def service(name):
+        return [sys.executable, "-IS", "service.py", f"{name}.lock", str(directory / name)]
+
+    def wait_for(name):
+        deadline = time.monotonic() + flux.settings.timeout
+        while not (directory / name).exists():
+            assert job.state != "INACTIVE"
+            assert time.monotonic() < deadline
+            time.sleep(0.01)
+
+    job = flux.job(client.submit(service("job")))
+    if flux.settings.clock == "manual":
+        flux.clock.run_until((directory / "job").exists)
+    wait_for("job")
+    flux.run(f"{shlex.join(service('program'))} >/dev/null 2>&1 &", check=True)
+    wait_for("program")
+
+
+def recovery(flux, client, directory):
+    assert client.result(int(Path("earlier.id").read_text())) == "FAILED"
+
+
+def failure(flux, client, directory):
+    assert _finish(flux, client, ["false"]) == "COMPLETED", "the job has failed"
+
+
+def task_limit(flux, client, directory):
+    """The job fails as the test expects, but only because the embedded broker cannot run so many tasks."""
+    assert _finish(flux, client, ["false"], tasks=1100) == "FAILED"
