@@ -171,6 +171,9 @@ def _bootstrap_from_file(settings: Settings, spec: LaunchSpec, rundir: str, envi
         "tbon.topo": "custom",
         "statedir": f"{rundir}/state",
     }
+    if settings.recovery:
+        # Recovery sets the quorum, and the state directory if it starts from one.
+        del attributes["broker.quorum"], attributes["statedir"]
     spec = spec._replace(hosts=hosts, config_path=directory, exit_mode="leader")
     return _with_attributes(spec, attributes)
 

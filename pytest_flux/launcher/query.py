@@ -29,7 +29,7 @@ class BrokerQuery:
 
     ``answered`` is called with the payloads of the responses, in order; with an empty list if the broker refuses us,
     or answers with an error. Until the broker accepts clients, we try to connect every ``interval`` seconds, and
-    after some seconds less and less often.
+    after some seconds less and less often. ``flags`` are message flags for the requests.
     """
 
     def __init__(
@@ -40,12 +40,14 @@ class BrokerQuery:
         answered: Callable[[list[dict[str, Any]]], None],
         *,
         interval: float,
+        flags: int = 0,
     ) -> None:
         self._reactor = reactor
         self._path = path
         self._requests = requests
         self._answered = answered
         self._interval = interval
+        self._flags = flags
         self._start = time.monotonic()
         self._stream: Stream | None = None
         self._timer: Timer | None = reactor.call_later(interval, self._ask)
@@ -78,6 +80,7 @@ class BrokerQuery:
         self._stream = Stream(self._reactor, connection, self._receive, self._ask_later)
         for matchtag, (topic, payload) in enumerate(self._requests, 1):
             request = Message(REQUEST, topic, encode_json(payload), aux1=NODEID_ANY, aux2=matchtag, routes=[])
+            request.flags |= self._flags
             self._stream.write(encode_frame(request))
 
     def _ask_later(self) -> None:

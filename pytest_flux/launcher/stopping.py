@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Collection
+from functools import partial
 
 from pytest_flux.launcher.descendants import kill_job_shells, kill_jobs
 from pytest_flux.launcher.stderr import report
@@ -49,7 +50,7 @@ _FOLLOW_GRACE = 1.0
 _INTERVAL = 0.01
 _BEFORE_START = ("none", "load-builtins")
 _SIGNALED = ("join", "config-sync", "init", "quorum", "run")
-# The interval, in seconds, between events that make real brokers notice a dead child during shutdown.
+# The interval, in seconds, between requests that keep real brokers from waiting for a dead neighbour.
 _PROBE_INTERVAL = 0.1
 
 
@@ -74,7 +75,7 @@ class Stopping:
         self._is_starting = False
         self._state = ""
         self._has_lost_rank = False
-        self._orphans: list[BrokerQuery] = []
+        self._orphans: dict[int, BrokerQuery] = {}
         self.signum = 0
         """The signal that is stopping the instance; 0 if there was none."""
 
@@ -131,7 +132,7 @@ class Stopping:
         for timer in (self._job_timer, self._shell_timer):
             if timer is not None:
                 timer.cancel()
-        for query in self._orphans:
+        for query in self._orphans.values():
             query.cancel()
         self._cancel_query()
 
@@ -146,17 +147,26 @@ class Stopping:
         if leader >= 0:
             os.kill(leader, self.signum)
         else:
-            self._disconnect_orphans(self._brokers.signal(self.signum))
+            for rank in self._brokers.signal(self.signum):
+                if self._path is not None and rank not in self._orphans:
+                    self._dismiss(rank, [])
 
-    def _disconnect_orphans(self, ranks: list[int]) -> None:
-        """Tell real brokers that their parent is gone. They would wait a minute for it to answer their goodbye."""
-        if self._path is not None:
-            from pytest_flux.launcher.query import BrokerQuery
+    def _dismiss(self, rank: int, answers: list[dict[str, Any]]) -> None:
+        """Poll the state of a real broker that has outlived rank 0, and answer its goodbye.
 
-            requests = (("overlay.disconnect-parent", {"reason": "rank 0 has exited"}),)
-            for rank in ranks:
-                path = f"{self._rundir}/local-{rank}"
-                self._orphans.append(BrokerQuery(self._reactor, path, requests, lambda _: None, interval=_INTERVAL))
+        Its parent may be dead, and it would wait a minute for the answer.
+        """
+        from pytest_flux.launcher.query import BrokerQuery
+        from pytest_flux.protocol.message import FLAG_NORESPONSE
+
+        flags = 0
+        request: tuple[str, dict[str, Any]] = ("state-machine.get", {})
+        if answers and answers[0].get("state") == "goodbye":
+            request, flags = ("state-machine.post", {"event": "goodbye"}), FLAG_NORESPONSE
+        path, again = f"{self._rundir}/local-{rank}", partial(self._dismiss, rank)
+        self._orphans[rank] = BrokerQuery(
+            self._reactor, path, (request,), again, interval=_PROBE_INTERVAL, flags=flags
+        )
 
     def _probe(self, _: object = None) -> None:
         """Publish events until a real rank 0 has exited, if another rank has died.

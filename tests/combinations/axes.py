@@ -104,8 +104,9 @@ def _has_real_brokers(row):
 UNSUPPORTED = {
     "--flux-verify": lambda row: has(row, run="verify", machine="no-flux"),
     "that personality needs its own rundir": lambda row: has(row, nodes="system", path="rundir"),
+    # The jobs of other scenarios fit on the first node, which has a broker.
     "real brokers run only mock jobs on the fake nodes": lambda row: (
-        _has_real_brokers(row) and has(row, nodes="site prolog") and not has(row, scenario="recovery")
+        _has_real_brokers(row) and has(row, scenario="task_limit")
     ),
 }
 """The rows in which no test may pass, by a part of the reason that the user must get."""

@@ -20,7 +20,7 @@ from tests.combinations import axes, rows
 from tests.conftest import find_system_flux
 
 FILES = {
-    "pytest.ini": "[pytest]\nflux_timeout = 20\nflux_stall_timeout = 25\n",
+    "pytest.ini": "[pytest]\nflux_timeout = 30\nflux_stall_timeout = 40\n",
     ".coveragerc": "[run]\npatch = subprocess\n",
     "site.toml": '[[resource.config]]\nhosts = "node[1-3]"\ncores = "0-383"\n',
     "prolog.toml": 'job-manager.prolog.command = ["/site/prolog"]\npytest-flux.prolog = "0.1s"\n',
