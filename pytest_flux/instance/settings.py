@@ -209,6 +209,9 @@ class Settings:
                 raise SettingsError("hosts=, personality='system': that personality sets its own hostnames")
             if self.rundir is not None:
                 raise SettingsError("rundir=, personality='system': that personality needs its own rundir")
+            if self.recovery and self.size > 1 and self.start_mode == "all":
+                text = "the recovery of a system instance starts only rank 0; use size=1"
+                raise SettingsError(f"recovery=, personality='system', size={self.size}: {text}")
         elif self.start_mode == "leader" and self.size > 1:
             text = "brokers that bootstrap over PMI must start together; did you mean personality='system'?"
             raise SettingsError(f"start_mode='leader', personality={self.personality!r}: {text}")

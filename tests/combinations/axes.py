@@ -104,6 +104,7 @@ def _has_real_brokers(row):
 UNSUPPORTED = {
     "--flux-verify": lambda row: has(row, run="verify", machine="no-flux"),
     "that personality needs its own rundir": lambda row: has(row, nodes="system", path="rundir"),
+    "starts only rank 0": lambda row: has(row, nodes="system", scenario="recovery", size="two"),
     # The jobs of other scenarios fit on the first node, which has a broker.
     "real brokers run only mock jobs on the fake nodes": lambda row: (
         _has_real_brokers(row) and has(row, scenario="task_limit")

@@ -562,6 +562,7 @@ class Pool:
             # Do not report the failure again: it was reported for the test that caused it.
             self._kill(instance, held.nodeid)
         elif died:
+            instance.lifecycle.begin_stop()
             self._finish(instance, held.nodeid)
         else:
             # Record the instance first, so that it is killed at the end of the run if we are interrupted here.

@@ -116,3 +116,16 @@ def test_stop_just_after_a_rank_was_killed(engine, rank):
     with pytest_flux.start(3, broker=engine, personality="minimal", attrs={"tbon.topo": "kary:1"}) as flux:
         flux.kill(rank=rank)
     assert "killed rank" not in flux.log
+
+
+def test_the_survivors_of_a_crashed_broker_are_stopped_in_order(run):
+    source = """
+        @pytest.mark.flux(size=2, personality="system", attrs={"broker.rc3_path": "touch stopped"})
+        def test_crash(flux_instance):
+            flux_instance.brokers[1].send_signal("KILL")
+            flux_instance.brokers[1].wait()
+
+        def test_stopped():
+            assert os.path.exists("stopped")
+    """
+    run(HELPERS + source).assert_outcomes(passed=2, errors=1)
