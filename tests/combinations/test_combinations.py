@@ -70,6 +70,10 @@ def installed_bindings(system_flux):
 @pytest.fixture
 def machine(row, request, monkeypatch, no_flux_on_path):
     monkeypatch.delenv("PYTHONPATH", raising=False)
+    if row["run"] == "coverage":
+        # Our own coverage run and that of the row cannot measure the same process.
+        for name in ("COVERAGE_PROCESS_START", "COVERAGE_PROCESS_CONFIG", "COVERAGE_FILE"):
+            monkeypatch.delenv(name, raising=False)
     if row["machine"] != "no-flux":
         monkeypatch.setenv("PATH", os.path.dirname(request.getfixturevalue("system_flux")), prepend=os.pathsep)
     if row["machine"] == "flux-bindings":

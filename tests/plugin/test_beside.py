@@ -28,22 +28,15 @@ def test_two(flux_instance):
 @pytest.mark.parametrize(
     ("module", "arguments"),
     [
-        ("", ()),
         ("", ("--import-mode=importlib",)),
         ("", ("-p", "no:terminal")),
-        ("pytest_timeout", ("-p", "timeout", "--timeout=60")),
         ("pytest_randomly", ("-p", "randomly", "--randomly-seed=7")),
-        ("pytest_cov", ("-p", "pytest_cov", "--cov=test_it", "--cov-fail-under=0")),
         ("xdist", ("-n2", "--dist=loadfile")),
     ],
 )
-def test_plain_runs(run: Run, module: str, arguments: tuple[str, ...], monkeypatch: pytest.MonkeyPatch) -> None:
+def test_plain_runs(run: Run, module: str, arguments: tuple[str, ...]) -> None:
     if module and importlib.util.find_spec(module) is None:
         pytest.skip(f"{module} is not installed")
-    if module == "pytest_cov":
-        # Two measurements of one process, that of these tests and that of the inner run, do not go together.
-        monkeypatch.delenv("COVERAGE_PROCESS_START", raising=False)
-        monkeypatch.delenv("COVERAGE_FILE", raising=False)
     result = run(SOURCE, *arguments)
     assert result.ret == 0
 
