@@ -63,6 +63,10 @@ def unmet_requirement(spec: LaunchSpec, engine: Engine, environ: Mapping[str, st
         return f"banks need embedded brokers, and {real}, which would ignore their limits"
     if any(key.startswith("fake-resources") for key in values) and engine.release(environ) < _FIRST_WITH_FAKE_NODES:
         return f"fake nodes need flux-core 0.86 or embedded brokers, and {engine.broker} is older"
+    names_hosts = any(setting.startswith("hostlist=") for setting in spec.setattrs) and spec.hosts is None
+    if (spec.size or 1) > 1 and names_hosts and any(key.startswith("fake-resources") for key in values):
+        # Rank 0 would reject the other brokers, because their host names are not those of the site.
+        return f"a cluster with {spec.size} brokers needs embedded brokers, and {real}: use a single broker"
     if len(values.get("resource", "")) > _MAX_ARGUMENT:
         return f"the list of nodes is too long for a broker's command line, and {real}: use embedded brokers"
     if spec.scheduler == "fluxion" and not has_fluxion(engine, environ):

@@ -97,6 +97,7 @@ def _has_real_brokers(row):
     return (
         has(row, machine="flux-command flux-bindings", broker="auto", role="owner", clock="realtime")
         and not has(row, run="verify bad_days")
+        and not has(row, nodes="site prolog", size="two")
         and (row.get("has_fluxion") or has(row, scheduler="anysched simple"))
     )
 

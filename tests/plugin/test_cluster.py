@@ -96,3 +96,10 @@ def test_lost_fake_node_is_no_reason_to_skip(pytester: pytest.Pytester, run_pyte
     result = run_pytest("--flux-broker=embedded", "--flux-cluster=site.toml")
     result.assert_outcomes(failed=1)
     result.stdout.fnmatch_lines(["*node failure on gpu49 (rank 50)*"])
+
+
+@pytest.mark.since("0.86", "fake nodes")
+def test_site_with_several_brokers(engine, tmp_path):
+    (tmp_path / "site.toml").write_text('[[resource.config]]\nhosts = "node[1-3]"\ncores = "0"\n')
+    with pytest_flux.start(2, broker="auto", cluster=tmp_path / "site.toml") as flux:
+        assert flux.submit(["true"], nodes=2).wait() == 0
