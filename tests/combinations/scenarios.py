@@ -5,6 +5,9 @@ import shlex
 import sys
 from pathlib import Path
 
+import pytest
+
+from pytest_flux import JobFailed
 from pytest_flux.system.unpatched import time
 
 
@@ -21,6 +24,9 @@ def retry(flux, client, directory):
     assert _finish(flux, client, command) == "COMPLETED"
     assert [job.status for job in flux.jobs] == ["FAILED", "COMPLETED"]
     assert not (directory / "input").exists()
+    with pytest.raises(JobFailed, match="exit code 1"):
+        flux.jobs[0].check()
+    flux.jobs[1].check()
 
 
 def leftovers(flux, client, directory):
