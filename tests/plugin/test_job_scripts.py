@@ -10,6 +10,7 @@ from tests.plugin.test_examples import ROOT
 EXAMPLE = ROOT / "examples" / "script"
 MISTAKES = {
     "too many GPUs": ("--gpus-per-task=1", "--gpus-per-task=2", "unsatisfiable*8 GPUs"),
+    "too many exclusive GPUs": ("--gpus-per-task=1", "--gpus-per-task=2 -x", "unsatisfiable*16 GPUs*8 GPUs"),
     "step too long": ("-n8", "-n8 -t4h", "duration (4h) exceeds remaining instance lifetime"),
     "wrong queue": ("=pbatch", "=batch", "Invalid queue 'batch'"),
     "misspelled option": ("--gpus-per-task", "--gpu-per-task", "unrecognized arguments: --gpu-per-task"),

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING
 from pytest_flux.client.job_follow import JobResult
 from pytest_flux.client.story import tell
 from pytest_flux.instance.history.output_files import add_files
+from pytest_flux.protocol.job_request import counted
 from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.system.unpatched import os
 
@@ -154,7 +155,16 @@ def _failure(job: JobDetails, result: JobResult) -> str:
         return text
     if result.exception is None or result.fatal_exception is None:
         return f"failed with exit code {result.exit_code}"
-    return f"failed: {result.exception[2] or result.fatal_exception}"
+    text = f"failed: {result.exception[2] or result.fatal_exception}"
+    if result.fatal_exception == "alloc" and job._enclosing is not None:
+        # Fluxion does not say which resource is lacking.
+        text += f"; it requests {_size(job)}, in a job of {_size(job._enclosing)}"
+    return text
+
+
+def _size(job: JobDetails) -> str:
+    counts = {"node": job.nodes, "core": job.cores, "GPU": job.gpus}
+    return ", ".join(counted(count, noun) for noun, count in counts.items() if count)
 
 
 def only_tasks(path: str) -> str:
