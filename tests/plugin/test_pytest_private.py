@@ -8,8 +8,13 @@ from types import SimpleNamespace
 from pytest_flux.plugin import pytest_private
 
 PRIVATE = re.compile(r"""\b_pytest\b|(?<!self)(?<!pytest_flux)(?<!super\(\))\._[a-z]\w*|(?<!self, )"_[a-z]\w*""")
-OF_OTHERS = {"._asdict", "._replace", "._register", "._so_far"}
-"""Methods of named tuples, of execnet's Group, and of our Job."""
+OF_OTHERS = {
+    *("._asdict", "._replace", "._getframe", "._current_frames", '"_execute_child'),  # the standard library
+    "._register",  # execnet's Group
+    *("._so_far", "._current", "._flux_precedes_tests"),  # our own
+    '"_path',  # the suffix of some broker attributes
+}
+"""Matches that are not names of pytest."""
 
 
 def test_no_other_module_uses_private_names():
