@@ -192,6 +192,11 @@ DIFFERENCES = {
     "signals reach what a task has left": Difference(
         LENIENT, "Signals reach the background processes of an exited task.", "They do not; cancellation takes 25 s."
     ),
+    "a step may be as long as its allocation": Difference(
+        UNDETECTED,
+        "On a virtual clock, a first step may have the time limit of its allocation. `--flux-verify` finds this.",
+        "The step is rejected, because starting the allocation has taken some of its time.",
+    ),
     "nothing outlives an instance": Difference(
         UNDETECTED, "Background processes are killed when the instance exits.", "They keep running."
     ),
