@@ -89,6 +89,20 @@ def test_only_idle_instances_stop_in_the_background(run, engine):
     run(HELPERS + source, f"--flux-broker={engine}").assert_outcomes(passed=1)
 
 
+def test_the_check_for_idleness_creates_no_job_services(run):
+    """Creating them for every instance would make a short test a fifth slower."""
+    source = """
+        from pytest_flux.plugin.sharing.idleness import is_idle
+
+        def test_it(flux_instance):
+            assert is_idle(flux_instance.lifecycle)
+            flux_instance.lifecycle.close_connection()
+            # The broker handles the disconnect before it has finished greeting the next client.
+            assert flux_instance.rpc("job-ingest.dormant") == {"dormant": True}
+    """
+    run(source, "--flux-broker=embedded").assert_outcomes(passed=1)
+
+
 def test_a_dump_that_the_test_requested_is_complete(run, engine):
     source = """
         def test_request(flux_instance):

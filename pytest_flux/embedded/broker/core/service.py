@@ -406,6 +406,9 @@ class LazyService:
         If the service cannot be created, for example on a full disk, the request gets the error, and the next request
         tries again. The request ``NAME.dormant``, which only a placeholder answers, does not create the service.
         """
+        if message.topic == f"{self.name}.disconnect" and not message.wants_response:
+            # A service that does not exist yet has nothing to forget.
+            return
         if message.topic == f"{self.name}.dormant":
             self._router.respond(message.response(encode_json({"dormant": True})))
             return
