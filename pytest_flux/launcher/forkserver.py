@@ -87,8 +87,6 @@ _CLOCK_MODULES = (
     "pytest_flux.embedded.broker.clock.service",
     "pytest_flux.client.job_archive",
     "pytest_flux.embedded.broker.jobs.archive",
-    "pytest_flux.embedded.broker.lifecycle.enclosing",
-    "pytest_flux.embedded.broker.lifecycle.startlog",
     "pytest_flux.embedded.broker.services.heartbeat",
     "pytest_flux.storage.content_sqlite",
     "shutil",

@@ -308,6 +308,9 @@ def preload() -> None:
     """Import the modules of rank 0's subsystems in the process from which brokers are forked. Raises ImportError."""
     import pytest_flux.embedded.broker.exec.job_exec
     import pytest_flux.embedded.broker.jobs.manager
+    import pytest_flux.embedded.broker.jobs.supply
+    import pytest_flux.embedded.broker.lifecycle.enclosing
+    import pytest_flux.embedded.broker.lifecycle.startlog
     import pytest_flux.embedded.broker.resource.inventory
     import pytest_flux.embedded.broker.services.content
     import pytest_flux.embedded.broker.services.job_exec
