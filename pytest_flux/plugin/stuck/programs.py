@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from traceback import walk_stack
 
+from pytest_flux.launcher.descendants import signal_each
 from pytest_flux.simtime.collector import paused_collector
 from pytest_flux.simtime.descriptions import name_process
 from pytest_flux.system import process_table
-from pytest_flux.system.unpatched import os, signal
+from pytest_flux.system.unpatched import signal
 
 _MOST_NAMES = 5
 
@@ -38,9 +39,7 @@ class Programs:
         """Kill the programs and their descendants after a with statement, even those that it turns into orphans."""
         pids = self._list_trees()
         yield
-        for pid in pids:
-            with suppress(OSError):
-                os.kill(pid, signal.SIGKILL)
+        signal_each(pids, signal.SIGKILL)
 
     def _find_awaited(self) -> set[int]:
         stack = walk_stack(sys._current_frames()[self._thread])
