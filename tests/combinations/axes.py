@@ -34,6 +34,7 @@ SETTINGS = {
     # The functions of scenarios.py.
     "scenario": {
         "retry": {},
+        "stand_in": {},
         "leftovers": {},
         "recovery": {"recovery": "{here}/earlier.tar"},
         "failure": {},
@@ -62,6 +63,7 @@ RUNS = {
     "verify": ["--flux-verify"],
     # A slow broker changes no scenario's result.
     "bad_days": ["--flux-bad-days=1", "--flux-faults=slow"],
+    "preimport": ["--flux-bindings"],
     "coverage": ["-p", "pytest_cov", "--cov=.", "--cov-report="],
     "timeout": ["-p", "timeout", "--timeout=100"],
 }

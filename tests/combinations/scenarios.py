@@ -29,6 +29,14 @@ def retry(flux, client, directory):
     flux.jobs[1].check()
 
 
+def stand_in(flux, client, directory):
+    # Only embedded brokers can replace a path.
+    name = "./solver" if flux.lifecycle.engine() == "embedded" else "solver"
+    solver = flux.program(name, takes="2s" if flux.settings.clock else 0, status=[1, 0])
+    assert [_finish(flux, client, [name, turn]) for turn in ("first", "second")] == ["FAILED", "COMPLETED"]
+    assert [call.argv[-1] for call in solver.calls] == ["first", "second"]
+
+
 def leftovers(flux, client, directory):
     """Leave a job and a program running, with locks that the next test needs."""
     for name in ("job", "program"):

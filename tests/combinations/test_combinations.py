@@ -78,7 +78,7 @@ def machine(row, request, monkeypatch, no_flux_on_path):
         monkeypatch.setenv("PATH", os.path.dirname(request.getfixturevalue("system_flux")), prepend=os.pathsep)
     if row["machine"] == "flux-bindings":
         monkeypatch.setenv("PYTHONPATH", request.getfixturevalue("installed_bindings"))
-    if axes.has(row, client="bindings child executor"):
+    if axes.has(row, client="bindings child executor") or row["run"] == "preimport":
         request.getfixturevalue("flux_python")
     if row["client"] == "login" and shutil.which("bash") is None:
         pytest.skip("bash is not installed")
