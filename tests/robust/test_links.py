@@ -186,6 +186,20 @@ def test_answers_come_in_portions(clients: list[Client]) -> None:
         assert len(client.read(200)) >= 200
 
 
+def test_a_service_may_need_a_lookup_to_answer_its_own_lookups():
+    """flux-core's job-info does, when it runs beside an embedded broker."""
+    with pytest_flux.start(broker="embedded") as flux, Flux(flux.uri) as service:
+        flux.kvs.put("key", "value")
+        flux.run("flux module remove job-info", check=True)
+        service.service_add("job-info")
+        lookups = [service.rpc("job-info.lookup", {}) for _ in range(4)]
+        for lookup in lookups:
+            request = service.request_recv(20)
+            found = service.rpc("kvs.lookup", {"key": "key", "namespace": "primary", "flags": 0}).get(20)
+            service.respond(request, found)
+            assert lookup.get(20)["val"]["type"] == "val"
+
+
 @pytest.mark.slow
 def test_events_for_who_never_reads(clients: list[Client]) -> None:
     with pytest_flux.start(size=1, broker="embedded") as flux:

@@ -24,7 +24,7 @@ hundreds of streams to share a link.
 Requests without a stream have one answer each, and a client may send hundreds of them at once. Their answers would
 fill the links for seconds, and delay the answers to everybody else. So the client's broker limits the total size of
 the answers that are on their way (:data:`PORTION`). Until there is room for more answers, it keeps further requests,
-which are small (:data:`LOOKUPS`).
+which are small (:data:`LOOKUPS`). Clients that provide a service are exempt.
 """
 
 from __future__ import annotations

@@ -302,7 +302,11 @@ class LocalConnector:
                     self._router.refuse(message, error.errnum, error.text)
                     return
                 client.contacted.add(service)
-            client.ledger.ask(message)
+            if client.services:
+                # A service may need this lookup to answer its earlier ones, so keeping it back could deadlock.
+                self._router.request(message)
+            else:
+                client.ledger.ask(message)
             return
         if topic.endswith(".disconnect"):
             client.ledger.forget(message)
