@@ -67,6 +67,15 @@ DIFFERENCES = {
         ),
         lost="t0027 20; t2010 10; t2808 21",
     ),
+    "services of a module have a fixed order": Difference(
+        COSMETIC,
+        "`flux module list` shows the services of a module in a fixed order.",
+        "It shows them in the order of a hash table.",
+    ),
+    "a failed start is reported sooner": Difference(
+        COSMETIC,
+        "If a job fails to start, flux-core's own `flux run` may print its exit code before the shell's messages.",
+    ),
     "losses are noticed at once": Difference(
         RACE,
         "Rank 0 notices a dead child immediately.",

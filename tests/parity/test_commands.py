@@ -43,8 +43,10 @@ flux resource drain 1 some reason here
 wide=$(flux submit -N2 -n4 -t1h hostname)
 flux job wait-event -q $wide clean
 flux submit -q debug -n1 --urgency=hold sleep 1
-flux submit -n1 -t 100m sleep 1000
-echo $wide
+running=$(flux submit -n1 -t 100m sleep 1000)
+# A task that started later would look like a leak of the first test.
+flux job wait-event -q -p exec $running shell.start
+echo $running $wide
 """
 DIFFERENCES = {
     "a group without a command says what is missing": ["flux kvs", "flux event", "flux cron", "flux R"],
@@ -115,7 +117,9 @@ def _mask(text: str, directory: str) -> str:
     text = text.replace(directory + "/", "")
     for pattern, replacement in _VARYING:
         text = pattern.sub(replacement, text)
-    return text
+    # flux-core's command prints the events of two streams as they arrive ("a failed start is reported sooner").
+    lines = text.splitlines(keepends=True)
+    return "".join(sorted(lines, key=lambda line: line.startswith("flux-job: task(s) exited")))
 
 
 @pytest.fixture(scope="module")

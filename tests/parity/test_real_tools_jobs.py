@@ -50,7 +50,7 @@ SCRIPTS = {
         flux kvs put w=1; (sleep 0.3; flux kvs put w=2; flux kvs put w=3) & flux kvs get -w -c 3 w; wait
         flux kvs put x; flux kvs put .=1; flux kvs put a..b=1; flux kvs get a.; flux kvs getroot -b | wc -c
         flux content store </etc/hostname | flux content load; flux content load sha1-0000; flux content flush
-        flux module list | awk '{print $1, $6}' | sort
+        flux module list | awk '{print $1; n = split($6, all, ","); for (i = 1; i <= n; i++) print $1, all[i]}' | sort
     """,
     "resources": """
         flux resource list; flux resource list -s all -o rlist; flux resource status; flux resource info

@@ -68,8 +68,10 @@ r flux run -t s true
 r flux submit --dry-run -n '' -c '' true >/dev/null
 id=$(flux submit --urgency=hold true)
 for value in NaN '{"a":NaN}' 12345678901234567890123 '"\ud800"' 1e5; do r flux job memo $id "a=$value"; done
-flux job eventlog $id | grep memo
+# The job manager responds to a memo before it has committed the event.
 flux cancel $id
+flux job wait-event -q $id clean
+flux job eventlog $id | grep memo
 r flux hostlist a -1
 r flux hostlist -1.5 '-x y'
 r flux hostlist -n -0 'a[1-3]'
