@@ -99,7 +99,7 @@ def test_stall_timeout_ends_the_programs_of_the_test_only(run_stuck, pytester):
 WAYS = {
     "caught": "with suppress(BaseException): spin()",
     "again in the cleanup": "try: spin()\n    finally: spin()",
-    "frozen time": "with pytest.importorskip('freezegun').freeze_time('2001-01-01'): spin()",
+    "frozen time": "with __import__('freezegun').freeze_time('2001-01-01'): spin()",
     "after a fork": "os.waitpid(os.fork() or os._exit(0), 0); spin()",
     "suspended broker": "flux_instance.brokers[0].stop(); spin()",
     "no signals": "signal.signal(signal.SIGURG, signal.SIG_IGN); flux_instance.client.event_recv()",
@@ -109,6 +109,8 @@ WAYS = {
 @pytest.mark.parametrize("way", WAYS)
 @pytest.mark.slow
 def test_stall_timeout_fails_the_test(run_stuck, way):
+    if way == "frozen time":
+        pytest.importorskip("freezegun")
     result = run_stuck(f"def test(flux_instance):\n    {WAYS[way]}", "-o", "flux_stall_timeout=0.5")
     result.assert_outcomes(failed=1)
     result.stdout.fnmatch_lines(["*test_it.py::test seems stuck*", "*test_it.py:* in test: *"])

@@ -134,7 +134,8 @@ def test_a_person_is_told_where_they_are(tmp_path: Path) -> None:
     process = subprocess.Popen(
         EMBEDDED.command("-s1", f"--recovery={RECORDED}"),
         cwd=tmp_path,
-        env={**EMBEDDED.environ(), "PYTHONPATH": os.getcwd(), "PS1": "$ "},
+        # The shell is interactive, and would read the developer's start-up files.
+        env={**EMBEDDED.environ(), "PYTHONPATH": os.getcwd(), "PS1": "$ ", "HOME": str(tmp_path)},
         stdin=theirs,
         stdout=theirs,
         stderr=theirs,
