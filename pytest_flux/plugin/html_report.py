@@ -13,8 +13,8 @@ What must stay true:
 
 * An instance is collected once, before it ends, is replaced, or is returned to its owner: the pool calls
   `before_end`.
-* Each instance has a key that is unique in the run. If several workers share an instance, the key is its URI, and the
-  data of the last worker that collected it counts.
+* Each instance has a key that is unique in the run. If several workers share an instance, the key is its URI, and
+  their data is merged, in whatever order it arrives.
 * Nothing here makes a test fail: if an instance does not answer a request, the page has a note about that.
 """
 
@@ -231,9 +231,7 @@ class Recorder:
     def _add(self, collected: str) -> None:
         for instance in json.loads(collected):
             key = instance.pop("key")
-            # Merge the times, because each worker knows only its own tests.
-            instance["spans"] = {**self._instances.get(key, {}).get("spans", {}), **instance["spans"]}
-            self._instances[key] = instance
+            self._instances[key] = _merge(self._instances[key], instance) if key in self._instances else instance
 
     @pytest.hookimpl(trylast=True)
     def pytest_sessionfinish(self, session: pytest.Session) -> None:
@@ -350,6 +348,19 @@ def _collect(use: _Use) -> dict[str, Any]:
         "ended": time.time() if use.now is None else use.now,
         "spans": use.spans,
         "facts": {"settings": describe(instance.settings), **about},
+    }
+
+
+def _merge(*collected: dict[str, Any]) -> dict[str, Any]:
+    """Combine what two workers have collected from a shared instance. Where they differ, the later data counts."""
+    earlier, later = sorted(collected, key=lambda instance: instance["ended"])
+    jobs = {job["number"]: job for job in [*earlier["jobs"], *later["jobs"]]}
+    return {
+        **later,
+        "jobs": list(jobs.values()),
+        "stories": {**earlier["stories"], **later["stories"]},
+        # Each worker knows only the times of its own tests.
+        "spans": {**earlier["spans"], **later["spans"]},
     }
 
 

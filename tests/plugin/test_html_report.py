@@ -88,6 +88,44 @@ def test_whole_run(run: Run, pytester: pytest.Pytester, arguments: tuple[str, ..
     assert "COMPLETED" in [job.get("result") for job in instances[used]["jobs"]]
 
 
+@pytest.mark.slow
+def test_older_data_of_a_shared_instance_may_arrive_last(run: Run, pytester: pytest.Pytester) -> None:
+    pytest.importorskip("xdist", reason="pytest-xdist is not installed")
+    pytester.makeconftest("""
+        import os, pathlib, time, pytest
+
+        def wait_for(name):
+            while not pathlib.Path(name).exists():
+                time.sleep(0.01)
+
+        @pytest.hookimpl(tryfirst=True)
+        def pytest_runtest_logreport(report):
+            if report.when != "teardown":
+                return
+            if "PYTEST_XDIST_WORKER" not in os.environ:
+                pathlib.Path("reported").touch()
+            elif report.nodeid.endswith("early"):
+                pathlib.Path("collected").touch()
+                wait_for("reported")
+        """)
+    source = """
+        import pathlib
+        from conftest import wait_for
+
+        def test_early(flux_instance):
+            wait_for("attached")
+
+        def test_late(flux_instance):
+            pathlib.Path("attached").touch()
+            wait_for("collected")
+            flux_instance.submit("exit 3").result()
+        """
+    run(source, "--flux-report=page.html", "-n2", "--flux-shared").assert_outcomes(passed=2)
+    (instance,) = page_of(pytester)["instances"]
+    assert [job["code"] for job in instance["jobs"]] == [3]
+    assert instance["facts"]["jobs"] == "1 (1 failed)"
+
+
 @pytest.mark.skipif(pytest.version_tuple < (9,), reason="subtests came with pytest 9")
 def test_a_skipped_subtest_skips_no_test(run: Run, pytester: pytest.Pytester) -> None:
     source = """
