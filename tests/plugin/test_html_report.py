@@ -92,17 +92,20 @@ def test_whole_run(run: Run, pytester: pytest.Pytester, arguments: tuple[str, ..
 def test_older_data_of_a_shared_instance_may_arrive_last(run: Run, pytester: pytest.Pytester) -> None:
     pytest.importorskip("xdist", reason="pytest-xdist is not installed")
     pytester.makeconftest("""
-        import os, pathlib, time, pytest
+        import pathlib, time, pytest
 
         def wait_for(name):
+            deadline = time.monotonic() + 60
             while not pathlib.Path(name).exists():
+                assert time.monotonic() < deadline, name
                 time.sleep(0.01)
 
         @pytest.hookimpl(tryfirst=True)
         def pytest_runtest_logreport(report):
             if report.when != "teardown":
                 return
-            if "PYTEST_XDIST_WORKER" not in os.environ:
+            is_controller = hasattr(report, "node")
+            if is_controller:
                 pathlib.Path("reported").touch()
             elif report.nodeid.endswith("early"):
                 pathlib.Path("collected").touch()
