@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from textwrap import dedent
 
 import pytest
@@ -94,6 +95,29 @@ def test_stall_timeout_ends_the_programs_of_the_test_only(run_stuck, pytester):
         ]
     )
     assert process_table.has_exited(int((pytester.path / "pid").read_text()))
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(not hasattr(os, "sched_setaffinity"), reason="needs CPU affinity")
+def test_a_killed_program_keeps_its_status_if_the_test_wakes_late(run_stuck):
+    source = """
+        os.sched_setaffinity(0, {min(os.sched_getaffinity(0))})
+
+        @pytest.fixture(scope="module")
+        def server():
+            with subprocess.Popen(["cat"], stdin=subprocess.PIPE) as process:
+                yield process
+
+        @pytest.mark.flux(stall_timeout=0.5)
+        def test_waits_for_the_server(flux_instance, server):
+            # On one CPU, the watch and the server now run before this thread.
+            os.sched_setscheduler(0, os.SCHED_BATCH, os.sched_param(0))
+            server.wait()
+
+        def test_next(server):
+            assert server.wait(20) == -signal.SIGKILL
+        """
+    run_stuck(source, "-p", "no:randomly").assert_outcomes(passed=1, failed=1)
 
 
 WAYS = {

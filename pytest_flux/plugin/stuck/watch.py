@@ -31,6 +31,9 @@ if TYPE_CHECKING:
 _LOOKS, _LOOKS_AT_CLUSTER = 20, 4
 """How often we look at the instances within a timeout. A real cluster should not be polled much."""
 
+_INTERRUPTION_PATIENCE = 1.0
+"""Seconds for the error to reach the test. If it waits in C code, only the end of its programs may wake it."""
+
 _GOES_ON = (
     "The test goes on. To fail it instead, set stall_timeout=SECONDS in @pytest.mark.flux, flux_stall_timeout in the "
     "ini file, or --flux-stall-timeout."
@@ -136,6 +139,7 @@ class Watch:
             self.failure = text
             with self.programs.ending():
                 interruption.interrupt_test(self._thread, pytest.fail.Exception(text))
+                _await_interruption()
         self._stuck_since = time.monotonic()
 
     def _describe_stall(self, duration: str, instances: dict[FluxInstance, str]) -> str:
@@ -159,3 +163,13 @@ class Watch:
         terminal = state_of(self._item.config).terminal
         with suppress(OSError):
             os.write(2 if terminal is None else terminal, f"\n{text}\n".encode(errors="replace"))
+
+
+def _await_interruption() -> None:
+    """Let the test leave its wait before we kill its programs.
+
+    If the error came just after ``waitpid()`` had returned, ``Popen`` would lose the status, and later report 0.
+    """
+    deadline = time.monotonic() + _INTERRUPTION_PATIENCE
+    while interruption.is_pending() and time.monotonic() < deadline:
+        time.sleep(0.001)
