@@ -22,6 +22,7 @@ import pytest
 
 from pytest_flux.launcher import forkserver
 from pytest_flux.plugin.run import finish_loop
+from pytest_flux.plugin.stuck.ticker import ticker
 from pytest_flux.system.process_table import environment_of
 
 TOKEN = f"PYTEST_FLUX_TEST_PROCESS_{os.getpid()}"
@@ -70,6 +71,7 @@ def find_leaks(before: Snapshot, places: tuple[str, ...]) -> list[str]:
     leaks = _leaked_processes(before.processes)
     if _open_descriptors() - before.descriptors:
         gc.collect()  # an exception that the test caught may hold its objects in a cycle
+        ticker.stop()  # the watch for stuck tests may be connected to an instance right now
         leaks += _leaked_descriptors(_open_descriptors() - before.descriptors)
     leaks += [f"directory {path}" for path in sorted(_flux_directories() - before.directories)]
     leaks += [f"listening socket {path}" for path in sorted(_listening_sockets(places) - before.sockets)]
