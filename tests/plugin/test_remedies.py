@@ -21,7 +21,7 @@ MISTAKES = {
     "no clock": (None, "flux.submit_mock('2h').wait('RUN'); flux.wait_all(0.1)", "clock='manual'"),
     "too few nodes": (None, "assert flux.submit(['true'], nodes=4).wait()", "size= or cluster="),
     "held job": ("manual", "flux.submit(['true'], urgency=0); flux.wait_all()", "flux job urgency"),
-    "drained node": ("manual", "flux.drain(0); flux.submit(['true']); flux.wait_all()", "undrain()"),
+    "drained node": ("manual", "flux.drain(0); flux.submit(['true']); flux.wait_all()", "undrain(RANKS)"),
     "time limit": ("manual", "flux.submit_mock('2h', time_limit='1h'); flux.wait_all(); assert 0", "time limit: 1h"),
     "one item for a job": (None, "assert flux.submit(['echo hello']).wait()", "['echo', 'hello']"),
     "one item for a program": (None, "flux.run(['flux jobs -a'])", "['flux', 'jobs', '-a']"),

@@ -179,6 +179,28 @@ def test_jobs_that_keep_changing_are_no_stall(run_stuck, clock):
     run_stuck(source).assert_outcomes(passed=1)
 
 
+@pytest.mark.parametrize(("command", "explanations"), [("missing-solver", 1), ("true", 0)])
+@pytest.mark.slow
+def test_endless_retries_are_explained(pytester, engine, command, explanations):
+    source = f"""
+        def test(flux_instance):
+            for _ in range(5):
+                flux_instance.submit([{command!r}]).wait()
+            shorten(flux_instance, 3)
+            end = time.monotonic() + 5
+            while time.monotonic() < end and not os.path.getsize("stderr"):
+                flux_instance.submit([{command!r}]).wait(timeout=20)
+                time.sleep(0.1)
+            shorten(flux_instance, 60)
+        """
+    pytester.makepyfile(test_it=PRELUDE + dedent(source))
+    result = pytester.runpytest_subprocess(f"--flux-broker={engine}", timeout=60)
+    result.assert_outcomes(passed=1)
+    assert result.stderr.str().count("its last 5 jobs have failed") == explanations
+    if explanations:
+        result.stderr.fnmatch_lines(["*jobs: *FAILED*", "*flux_instance.program(NAME)*", "*pytest-timeout*"])
+
+
 @pytest.mark.slow
 def test_the_jobs_of_a_nested_instance_are_progress(flux_instance_factory, engine, monkeypatch):
     from pytest_flux.plugin.stuck.progress import measure

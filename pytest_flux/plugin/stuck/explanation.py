@@ -57,6 +57,16 @@ def explain(instance: FluxInstance, *, was_moving: bool) -> Explanation:
     return Explanation([*facts, *_describe_clock(clock, jobs)], list(found))
 
 
+def keeps_failing(instance: FluxInstance, count: int) -> bool:
+    """Whether the last ``count`` jobs that have finished have all failed or timed out."""
+    # The test may break or stop the instance at any moment.
+    with suppress(Exception), open_connection(instance) as flux:
+        # job-list puts the latest of the finished jobs first.
+        latest = [_status(job) for job in _list_jobs(instance, flux) if job["state"] == INACTIVE][:count]
+        return len(latest) == count and set(latest) <= {"FAILED", "TIMEOUT"}
+    return False
+
+
 def _with_own_view(clock: dict[str, Any], uri: str) -> dict[str, Any]:
     """Under ``follow()``, this process may be ahead of the instance, and knows the holds of its own threads."""
     patches = sys.modules.get("pytest_flux.simtime.patches")

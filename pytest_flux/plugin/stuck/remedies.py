@@ -19,12 +19,13 @@ _USE_A_CLOCK = (
     "this instance has no virtual clock, so takes=, mock jobs, sleep and begin times need real time; use "
     "@pytest.mark.flux(clock='manual'), and wait with wait_all() or inside `with flux_instance.clock.follow():`"
 )
+_REQUEST_LESS = "request less, or get more nodes, cores or GPUs with size= or cluster= in the marker"
 _UNSUCCESSFUL = {"FAILED", "CANCELED", "TIMEOUT"}
 
 _OF_STORIES = {
     r"queue \S+ is stopped": "start the queue with flux_instance.start_queue() or `flux queue start --all`",
     r"held because its urgency is 0": "release the held job with `flux job urgency ID default`",
-    r"; drained: rank": "return the drained nodes to service with flux_instance.undrain()",
+    r"; drained: rank": "return the drained nodes to service with flux_instance.undrain(RANKS)",
     r"; offline: rank": "start the offline brokers with flux_instance.brokers[RANK].start()",
     r"waiting for resources(?!.*; (drained|offline):)": (
         "other jobs use the resources: let them finish or cancel them, request less, or raise size="
@@ -32,6 +33,8 @@ _OF_STORIES = {
     r"waiting for its dependency (?!begin-time)": "a job cannot start before the job that it depends on",
     r"waiting for its prolog": "check why the site's prolog does not finish",
     r": timeout, exit code": "raise the job's time limit (time_limit=, -t), unless it is meant to time out",
+    r"start failed: .*: No such file": "install the job's program, or replace it with flux_instance.program(NAME)",
+    r"unsatisfiable request": _REQUEST_LESS,
 }
 """Remedies by the words with which ``client/story.py`` describes a job."""
 
@@ -44,7 +47,7 @@ _OF_ERRORS = {
         "import flux inside `with flux_instance.environ():`, or pass --flux-bindings; without an installed Flux, "
         "both need pip install 'pytest-flux[bindings]'"
     ),
-    r"unsatisfiable request": "request less, or get more nodes, cores or GPUs with size= or cluster= in the marker",
+    r"unsatisfiable request": _REQUEST_LESS,
     r"invalid Flux standard duration": "write a duration as one number with a unit, such as 3h or 90m, not 03:00:00",
 }
 

@@ -3,6 +3,8 @@
 There are too many ways to wait for us to recognize them all, so the watch looks only at the effect: a test is *stuck*
 while none of its instances has a job that is submitted or changes state. That may also be true of a correct, slow
 test. So by default we only explain, and a failure needs ``stall_timeout``.
+
+Endless retries change jobs all the time. They get the explanation, too, but never fail the test.
 """
 
 from __future__ import annotations
@@ -17,7 +19,7 @@ import pytest
 
 from pytest_flux.plugin.essentials import state_of
 from pytest_flux.plugin.stuck import location, progress
-from pytest_flux.plugin.stuck.explanation import explain
+from pytest_flux.plugin.stuck.explanation import explain, keeps_failing
 from pytest_flux.plugin.stuck.programs import Programs
 from pytest_flux.plugin.stuck.ticker import ticker
 from pytest_flux.simtime import interruption
@@ -31,6 +33,9 @@ if TYPE_CHECKING:
 _LOOKS, _LOOKS_AT_CLUSTER = 20, 4
 """How often we look at the instances within a timeout. A real cluster should not be polled much."""
 
+_RETRIES = 5
+"""This many failures in a row, in a test that has outlasted the timeout, look like endless retries."""
+
 _INTERRUPTION_PATIENCE = 1.0
 """Seconds for the error to reach the test. If it waits in C code, only the end of its programs may wake it."""
 
@@ -38,6 +43,7 @@ _GOES_ON = (
     "The test goes on. To fail it instead, set stall_timeout=SECONDS in @pytest.mark.flux, flux_stall_timeout in the "
     "ini file, or --flux-stall-timeout."
 )
+_RETRIES_GO_ON = "The test goes on, even with stall_timeout. To limit its total time, use pytest-timeout."
 _IS_EXPLAINED = pytest.StashKey[bool]()
 
 
@@ -54,7 +60,7 @@ class Watch:
         self._list_instances = list_instances
         self._stall_timeout = stall_timeout or math.inf
         self._thread = _thread.get_ident()
-        self._looked_at = self._stuck_since = time.monotonic()
+        self._looked_at = self._stuck_since = self._retries_checked_at = time.monotonic()
         self._jobs: dict[FluxInstance, object] = {}
         # The virtual time of each instance at the last look, and the instances in which it had moved.
         self._times: dict[FluxInstance, float | None] = {}
@@ -95,13 +101,17 @@ class Watch:
         if instances and now < min(self._looked_at + limit / looks, self._stuck_since + limit):
             return
         if not instances or is_in_debugger():
-            self._stuck_since = now
+            self._stuck_since = self._retries_checked_at = now
             return
         self._look(instances)
         if now - self._stuck_since >= self._stall_timeout:
             self._fail(instances)
         elif now - self._stuck_since >= timeout:
             self._explain(instances, timeout)
+        elif now - self._retries_checked_at >= timeout and self._stuck_since >= now:
+            # Only just after a change, so that a test which has stopped submitting gets the other explanation.
+            self._retries_checked_at = now
+            self._explain_retries(instances)
 
     def _look(self, instances: dict[FluxInstance, str]) -> None:
         self._moving.clear()
@@ -121,6 +131,15 @@ class Watch:
         with self._lock:
             if not self._is_closed:
                 self._print(f"{text}\n  {_GOES_ON if self._stall_timeout == math.inf else fails_later}")
+
+    def _explain_retries(self, instances: dict[FluxInstance, str]) -> None:
+        if not any(keeps_failing(instance, _RETRIES) for instance in instances):
+            return
+        problem = f"seems stuck: its last {_RETRIES} jobs have failed"
+        text = self._describe(problem, location.of_thread(self._item, self._thread), instances)
+        with self._lock:
+            if not self._is_closed:
+                self._print(f"{text}\n  {_RETRIES_GO_ON}")
 
     def _fail(self, instances: dict[FluxInstance, str]) -> None:
         """Interrupt the test. This is repeated: the test may catch the error, or hang again in its cleanup."""
