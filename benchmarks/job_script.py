@@ -42,7 +42,6 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--repeats", type=int, default=5)
     repeats = parser.parse_args().repeats
-    os.environ["BASH_ENV"] = str(EXAMPLE / "site.bash")
     # The first run imports modules.
     run(SMALL)
     pairs = [(run(SMALL), run(LARGE)) for _ in range(repeats)]

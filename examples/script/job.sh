@@ -5,8 +5,7 @@
 #flux: --time-limit=3h
 
 module load rocm
-source /usr/workspace/team/env.sh
-cd /p/scratch/team/run
+cd "$HOME" || exit 1
 
 flux run -N2 -n8 --gpus-per-task=1 ./solver input.dat
 echo finished

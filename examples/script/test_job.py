@@ -11,7 +11,6 @@ def site(flux_instance, tmp_path, monkeypatch):
     """Scripts run in an empty directory, without the site's modules and file systems."""
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("HOME", str(tmp_path))
-    monkeypatch.setenv("BASH_ENV", str(HERE / "site.bash"))
     monkeypatch.delenv("BASH_FUNC_module%%", raising=False)
     flux_instance.program("module")
     return flux_instance
