@@ -7,7 +7,6 @@ test, each run has a new instance, whose start is not timed.
 from __future__ import annotations
 
 import argparse
-import os
 import statistics
 import tempfile
 import time

@@ -15,6 +15,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+from packaging.version import Version
 
 import pytest_flux
 from pytest_flux import faults
@@ -24,6 +25,7 @@ from pytest_flux.launcher.flux_start import OPTIONS
 from pytest_flux.plugin.essentials import MARKER
 from pytest_flux.plugin.resolve_settings import FRESH
 from pytest_flux.protocol.release import FOLLOWED
+from tests.releases.versions import released
 
 ROOT = Path(__file__).parent.parent
 DOCS = ROOT / "docs"
@@ -182,9 +184,9 @@ def test_description_of_the_package_is_valid() -> None:
     assert messages.getvalue() == ""
 
 
-def test_citation_is_of_this_version() -> None:
+def test_citation_is_of_the_last_release() -> None:
     text = (ROOT / "CITATION.cff").read_text(encoding="utf-8")
-    assert f"\nversion: {pytest_flux.__version__}\n" in text
+    assert f"\nversion: {max(released(), key=Version)}\n" in text
 
 
 @pytest.mark.slow
