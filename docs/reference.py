@@ -285,9 +285,11 @@ def _settings() -> Iterator[str]:
     yield _heading("Settings", "-")
     yield f"{_text(pytest_flux.Settings)}\n"
     yield _heading("Markers", "-")
-    yield f"{_text(pytest_flux.mark)}\n"
+    yield "``pytest.mark.flux(size=4, ...)``"
+    yield "    Configure the ``flux_instance`` of a test, class or module.\n"
+    yield _entry("pytest_flux.mark(size=4, ...)", pytest_flux.mark)
     marker, text = essentials.FAULTS_MARKER.split(": ", 1)
-    yield f"``pytest.mark.{marker}``\n    {text}\n"
+    yield f"``pytest.mark.{marker}``\n    The {text}.\n"
     yield _heading("Options", "-")
     yield "Each option ``--flux-NAME`` can also be set as ``flux_NAME`` in the ini file. The exceptions are"
     yield "``--flux-show-config``, ``--flux-sweep`` and ``--flux-verify``.\n"

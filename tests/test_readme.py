@@ -96,7 +96,7 @@ def test_command_prints_what_it_says(command: str, output: str) -> None:
 
 @pytest.mark.slow
 def test_first_screen_shows_the_fixture_and_it_works(pytester: pytest.Pytester) -> None:
-    first_screen = "\n".join(README.read_text(encoding="utf-8").splitlines()[:24])
+    first_screen = "\n".join(README.read_text(encoding="utf-8").splitlines()[:27])
     (code,) = (block for block in _blocks(first_screen + "\n\n") if "def test" in block)
     assert "flux_instance" in code
     pytester.makepyfile(code)

@@ -114,7 +114,14 @@ class FluxInstance(Hinting):
         output: InstanceLog | None = None,
         lifeline: int | None = None,
         lifecycle: Lifecycle | None = None,
+        **misplaced: NoReturn,
     ) -> None:
+        if misplaced or (settings and not isinstance(settings, Settings)):
+            given = ", ".join(f"{name}={value!r}" for name, value in misplaced.items()) or "size=2"
+            raise TypeError(
+                f"FluxInstance() takes a Settings object; use `with pytest_flux.start({given}) as flux:`, or"
+                f" @pytest.mark.flux({given}) on a test that requests flux_instance"
+            )
         # Internal: the processes, files and connections of the instance.
         self.lifecycle = lifecycle or Lifecycle(
             settings or Settings(), keep=keep, durable=durable, trace=trace, output=output, lifeline=lifeline

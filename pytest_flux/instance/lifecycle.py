@@ -50,7 +50,8 @@ observers: list[Callable[[Lifecycle], None]] = []
 class Lifecycle:
     """An instance that this process starts and stops. FluxInstance documents the arguments.
 
-    ``environ`` replaces the environment of this process as the basis for that of the brokers.
+    ``environ`` replaces the environment of this process as the basis for that of the brokers. ``parent`` is the
+    directory in which to create the run directory.
     """
 
     def __init__(
@@ -63,6 +64,7 @@ class Lifecycle:
         output: InstanceLog | None = None,
         lifeline: int | None = None,
         environ: Mapping[str, str] | None = None,
+        parent: str | None = None,
     ) -> None:
         # In an ASCII locale, write job ids without the letter ƒ.
         write_ascii(not sys.getfilesystemencoding().startswith("utf"))
@@ -83,6 +85,7 @@ class Lifecycle:
         self._trace = trace
         self._lifeline = lifeline
         self._environ = environ
+        self._parent = parent
         # The length of the log at the moment when we began to stop the instance; None until then.
         self._stopped_at: int | None = None
         self._kind: str | None = None
@@ -116,7 +119,7 @@ class Lifecycle:
         environ.pop(started_by.VARIABLE, None)
         try:
             keep = self.keep or self._durable
-            self._preparation = prepare(self.settings, environ, keep=keep, trace=self._trace)
+            self._preparation = prepare(self.settings, environ, keep=keep, trace=self._trace, parent=self._parent)
             spec, output = self._preparation.spec, self.output.fileno()
             self._session = DetachedSession(spec, self._preparation.environ, output, lifeline=self._lifeline)
         except (LaunchError, OSError) as error:

@@ -5,15 +5,17 @@ from __future__ import annotations
 import contextlib
 import dataclasses
 import json
+import stat
 from collections.abc import Mapping
 
 from pytest_flux.instance.settings import Settings, SettingsError
+from pytest_flux.launcher.command import SYSTEM_STATEDIR
 from pytest_flux.launcher.engine import Engine, find_engine
 from pytest_flux.launcher.requirements import falls_back
 from pytest_flux.launcher.spec import LaunchError, LaunchSpec
 from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.system import following
-from pytest_flux.system.directories import KEPT_STATE, make_socket_directory
+from pytest_flux.system.directories import KEPT_STATE, find_statedir, make_socket_directory, make_temporary_directory
 from pytest_flux.system.sockets import gethostname
 from pytest_flux.system.unpatched import open, os, shutil, subprocess
 
@@ -74,8 +76,17 @@ def with_capable_broker(settings: Settings) -> Settings:
     return settings
 
 
-def prepare(settings: Settings, environ: Mapping[str, str], *, keep: bool, trace: bool) -> Preparation:
-    """Prepare the launch of an instance with these settings. Raises LaunchError."""
+def prepare(
+    settings: Settings, environ: Mapping[str, str], *, keep: bool, trace: bool, parent: str | None = None
+) -> Preparation:
+    """Prepare the launch of an instance with these settings. Raises LaunchError.
+
+    Unless the settings name a run directory, it is created in ``parent``, by default in the temporary directory.
+    """
+    if settings.statedir is not None:
+        _make_statedir(os.fspath(settings.statedir))
+    if settings.recovery:
+        _check_recovery(settings.recovery)
     spec, directory = settings.spec(), None
     environ = dict(environ)
     # Inside environ(), this variable would put our rundir into that of the other instance, which may stop first.
@@ -86,8 +97,8 @@ def prepare(settings: Settings, environ: Mapping[str, str], *, keep: bool, trace
         spec = spec._replace(admits_guests=True)
     if trace:
         spec = spec._replace(verbose=2)
-    if settings.personality == "system" or (settings.rundir is None and (keep or settings.personality == "job")):
-        directory = make_socket_directory()
+    if settings.rundir is None and (keep or parent or settings.personality in ("job", "system")):
+        directory = make_temporary_directory(parent) if parent else make_socket_directory()
         spec = spec._replace(rundir=directory, rundir_create=False, rundir_cleanup=not keep)
     elif keep:
         # The user chose the run directory, so create another directory for state and log.
@@ -105,6 +116,32 @@ def prepare(settings: Settings, environ: Mapping[str, str], *, keep: bool, trace
             shutil.rmtree(directory, ignore_errors=True)
         raise
     return Preparation(spec, environ, directory, os.getpid())
+
+
+def _make_statedir(path: str) -> None:
+    """Create the directory here, because a broker removes a statedir that it has created."""
+    try:
+        os.makedirs(path, mode=0o700, exist_ok=True)
+    except OSError as error:
+        raise LaunchError(f"statedir={path!r}: cannot create a directory: {error.strerror}") from None
+    if os.stat(path).st_mode & stat.S_ISVTX:
+        raise LaunchError(f"statedir={path!r}: Flux keeps no state in a sticky directory; use a subdirectory")
+
+
+def _check_recovery(recovery: bool | str | os.PathLike[str]) -> None:
+    """Explain a target that has no state. The launcher's errors are those of Flux, which know nothing of settings."""
+    if isinstance(recovery, bool):
+        path, note = SYSTEM_STATEDIR, "recovery=True opens the state of this machine's system instance"
+    else:
+        path, note = find_statedir(os.fspath(recovery)), "recovery= takes a dump or a statedir, not a rundir"
+    needed = f"{path}/content.sqlite" if os.path.isdir(path) else path
+    # The launcher reports other errors.
+    with contextlib.suppress(OSError):
+        try:
+            os.stat(needed)
+        except FileNotFoundError as error:
+            fix = "to recover an instance of your own, start it with statedir=DIR, and then pass recovery=DIR"
+            raise LaunchError(f"{needed}: {error.strerror} ({note}); {fix}") from None
 
 
 def _with_statedir(spec: LaunchSpec, directory: str) -> LaunchSpec:
@@ -174,7 +211,7 @@ def _bootstrap_from_file(settings: Settings, spec: LaunchSpec, rundir: str, envi
     if settings.recovery:
         # Recovery sets the quorum, and the state directory if it starts from one.
         del attributes["broker.quorum"], attributes["statedir"]
-    spec = spec._replace(hosts=hosts, config_path=directory, exit_mode="leader")
+    spec = spec._replace(hosts=hosts, config_path=directory)
     return _with_attributes(spec, attributes)
 
 

@@ -13,7 +13,17 @@ from typing import TYPE_CHECKING, Any, TypedDict, TypeVar
 from pytest_flux.client.hints import nearest
 from pytest_flux.client.timeouts import suggest_duration, to_seconds
 from pytest_flux.instance import PERSONALITIES
-from pytest_flux.launcher.spec import CLOCK_MODES, ROLES, START_MODES, LaunchError, LaunchSpec, hostnames
+from pytest_flux.launcher.spec import (
+    CLOCK_MODES,
+    EXIT_MODES,
+    PMI_CLIQUES,
+    ROLES,
+    START_MODES,
+    LaunchError,
+    LaunchSpec,
+    check_clique,
+    hostnames,
+)
 from pytest_flux.protocol.config_names import find_mistake
 from pytest_flux.protocol.schedulers import FLUXION_MODULES, SCHEDULERS
 from pytest_flux.system.unpatched import os
@@ -32,8 +42,11 @@ _TYPES: tuple[tuple[str, tuple[type, ...], str], ...] = (
     ("recovery", (str, os.PathLike, bool), "a path, True or False"),
     ("hosts", (str, type(None)), "a hostlist such as 'node[1-4]', or None"),
     ("wrap", (Iterable,), "a sequence of words or a comma-separated string"),
+    ("statedir", (str, os.PathLike, type(None)), "a path or None"),
+    ("pmi_clique", (str,), "a string"),
+    ("broker_opts", (Sequence,), "a sequence of options or a comma-separated string"),
 )
-_OF_USE = ("broker", "rundir", "exit_timeout", "wrap", "timeout", "pedantic")
+_OF_USE = ("broker", "rundir", "exit_timeout", "exit_mode", "wrap", "timeout", "pedantic")
 """Settings that an existing instance need not match. All others define the instance."""
 
 
@@ -61,6 +74,10 @@ class SettingsKeywords(TypedDict, total=False):
     pedantic: bool
     scheduler: str | None
     role: str
+    statedir: Path | None
+    exit_mode: str | None
+    pmi_clique: str
+    broker_opts: str | Sequence[str]
 
 
 class MarkerKeywords(TypedDict, total=False):
@@ -83,6 +100,10 @@ class MarkerKeywords(TypedDict, total=False):
     pedantic: bool | list[bool]
     scheduler: str | list[str] | None
     role: str | list[str]
+    statedir: Path | None
+    exit_mode: str | list[str] | None
+    pmi_clique: str | list[str]
+    broker_opts: str | Sequence[str]
     fresh: bool
     stall_timeout: Timeout | None
 
@@ -111,6 +132,10 @@ class FixtureKeywords(TypedDict, total=False):
     pedantic: bool | list[bool] | Callable[[Any], bool]
     scheduler: str | list[str] | Callable[[Any], str | None] | None
     role: str | list[str] | Callable[[Any], str]
+    statedir: Path | Callable[[Any], Path | None] | None
+    exit_mode: str | list[str] | Callable[[Any], str | None] | None
+    pmi_clique: str | list[str] | Callable[[Any], str]
+    broker_opts: str | Sequence[str] | Callable[[Any], str | Sequence[str]]
 
 
 class SettingsError(ValueError):
@@ -146,12 +171,19 @@ class Settings:
       rank; ``kvs``; ``minimal``, without rc scripts; ``system``, bootstrapped from a configuration file, with
       hosts named fake0 and so on.
     * ``rundir``: a directory for the sockets (default: a temporary one). A missing directory is created, and
-      removed afterwards.
+      removed afterwards. It holds no state.
+    * ``statedir``: a directory in which the instance saves its jobs and KVS, for ``recovery`` or a restart. It is
+      created if missing, and never removed.
     * ``recovery``: a state directory or dump file to start from; True for the state of the system instance.
     * ``attrs``: broker attributes by name; ``conf``: the broker's configuration, as nested mappings.
     * ``hosts``: the host names of the brokers, as a hostlist (RFC 29).
     * ``start_mode``: ``all``, or ``leader`` to start only rank 0; ``brokers[rank].start()`` starts the others.
     * ``exit_timeout``: seconds for which brokers keep running after the first one exits.
+    * ``exit_mode``: ``any``, or ``leader`` if only the exit of rank 0 starts that timer. None means ``any``, except
+      for the personality ``system``.
+    * ``pmi_clique``: which brokers appear to share a node: ``single`` (all), ``per-broker``, ``none`` (PMI does not
+      say) or a task map (RFC 34).
+    * ``broker_opts``: options for ``flux-broker``, as a tuple or a comma-separated string.
     * ``wrap``: a command to wrap brokers in, as a sequence or a comma-separated string.
     * ``clock``: ``manual`` or ``auto`` for virtual time, controlled by ``flux_instance.clock`` (embedded brokers
       only); None for the system clock.
@@ -181,6 +213,10 @@ class Settings:
     pedantic: bool = False
     scheduler: str | None = None
     role: str = field(default="owner", metadata={"choices": ROLES})
+    statedir: Path | None = None
+    exit_mode: str | None = field(default=None, metadata={"choices": EXIT_MODES})
+    pmi_clique: str = "single"
+    broker_opts: str | Sequence[str] = ()
 
     def __post_init__(self) -> None:
         if type(self.size) is not int or self.size < 1:
@@ -219,6 +255,37 @@ class Settings:
             self._check_hosts(self.hosts)
         if self.cluster is not None:
             self._check_cluster(self.cluster)
+        if self.statedir is not None:
+            self._check_statedir(os.fspath(self.statedir))
+        if self.pmi_clique != "single":
+            self._check_clique()
+        if self.broker_opts:
+            self._check_broker_options()
+
+    def _check_statedir(self, path: str) -> None:
+        if not path:
+            raise SettingsError("statedir='': expected the path of a directory")
+        if "statedir" in self.attrs:
+            raise SettingsError(f"statedir={path!r}, attrs={{'statedir': ...}}: these are mutually exclusive")
+        if self.recovery:
+            fix = f"use recovery={path!r} to inspect its state, or statedir= alone to run more jobs"
+            raise SettingsError(f"statedir={path!r}, recovery=: these are mutually exclusive; {fix}")
+        object.__setattr__(self, "statedir", os.path.abspath(path))
+
+    def _check_clique(self) -> None:
+        if self.personality == "system":
+            raise SettingsError("pmi_clique=, personality='system': that personality does not use PMI")
+        try:
+            check_clique(self.pmi_clique)
+        except LaunchError:
+            expected = f"expected {', '.join(PMI_CLIQUES)} or a task map such as '[[0,2,1,1]]'"
+            raise SettingsError(f"pmi_clique={self.pmi_clique!r}: {expected}") from None
+
+    def _check_broker_options(self) -> None:
+        words = _words(self.broker_opts)
+        # A broker would take any other first word for its initial program.
+        if not all(isinstance(word, str) for word in words) or not words[0].startswith("-"):
+            raise SettingsError(f"broker_opts={self.broker_opts!r}: expected options, such as '-Stbon.topo=kary:1'")
 
     def _check_cluster(self, cluster: Cluster) -> None:
         paths: tuple[Any, ...] = cluster if isinstance(cluster, tuple) else (cluster,)
@@ -255,6 +322,8 @@ class Settings:
         """The launch spec for these settings. It has no initial program, so the instance runs until it is stopped."""
         own = {"broker.rc2_none": "1", "log-stderr-mode": "local", "log-stderr-level": "6"}
         attrs = {**own, **{name: str(value) for name, value in self.attrs.items()}}
+        if self.statedir is not None:
+            attrs["statedir"] = os.fspath(self.statedir)
         target = None if self.recovery is None or isinstance(self.recovery, bool) else os.fspath(self.recovery)
         conf = tuple(_assignments(self.conf, ""))
         implied = "fluxion" if any(setting.startswith(FLUXION_MODULES) for setting in conf) else None
@@ -268,7 +337,9 @@ class Settings:
             recovery_target=target,
             exit_timeout=float(self.exit_timeout),
             scheduler=self.scheduler or implied,
+            exit_mode=self.exit_mode or ("leader" if self.personality == "system" else "any"),
             wrap=wrap_words(self),
+            broker_opts=_words(self.broker_opts),
             admits_guests="access.allow-guest-user=true" in conf,
         )
         return self._with_cluster(spec)
@@ -276,8 +347,11 @@ class Settings:
 
 def wrap_words(settings: Settings) -> tuple[str, ...]:
     """The words of the setting ``wrap``."""
-    wrap = settings.wrap
-    return tuple(wrap.split(",")) if isinstance(wrap, str) and wrap else tuple(wrap)
+    return _words(settings.wrap)
+
+
+def _words(value: str | Sequence[str]) -> tuple[str, ...]:
+    return tuple(value.split(",")) if isinstance(value, str) and value else tuple(value)
 
 
 NAMES = tuple(item.name for item in fields(Settings))

@@ -7,6 +7,7 @@ from pytest_flux.protocol.schedulers import SCHEDULERS
 
 EXIT_MODES = ("any", "leader")
 START_MODES = ("all", "leader")
+PMI_CLIQUES = ("single", "per-broker", "none")
 CLOCK_MODES = ("manual", "auto")
 ROLES = ("owner", "guest")
 
@@ -94,7 +95,7 @@ def validate(spec: LaunchSpec) -> None:
         return
     if spec.size <= 0:
         raise LaunchError("--test-size argument must be > 0")
-    _check_clique(spec.pmi_clique)
+    check_clique(spec.pmi_clique)
     if spec.hosts is not None and len(hostnames(spec.hosts)) != spec.size:
         raise LaunchError("--test-hosts hostlist has incorrect size")
 
@@ -116,8 +117,9 @@ def hostnames(hosts: str) -> tuple[str, ...]:
 _decoded: dict[str, tuple[str, ...]] = {}
 
 
-def _check_clique(clique: str) -> None:
-    if clique in ("single", "per-broker", "none"):
+def check_clique(clique: str) -> None:
+    """Raise LaunchError unless ``clique`` is one of PMI_CLIQUES or a task map (RFC 34)."""
+    if clique in PMI_CLIQUES:
         return
     from pytest_flux.protocol.taskmap import decode_taskmap
 

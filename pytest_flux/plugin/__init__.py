@@ -285,6 +285,10 @@ def pytest_runtest_makereport(
 ) -> Generator[None, pytest.TestReport, pytest.TestReport]:
     """Add logs and facts to a report."""
     state = state_of(item.config)
+    if call.excinfo is not None and isinstance(call.excinfo.value, pytest.fail.Exception):
+        from pytest_flux.plugin import scope_mismatch
+
+        scope_mismatch.explain(call.excinfo.value)
     if call.excinfo is not None and (state.is_active or _is_loaded("protocol", "errors")):
         from pytest_flux.plugin import tracebacks
 

@@ -12,7 +12,8 @@ from pytest_flux.plugin.hooks import *  # noqa: F403 - earlier releases defined 
 
 MARKER = (
     "flux(size=, broker=, personality=, scheduler=, pedantic=, role=, cluster=, recovery=, start_mode=,"
-    " exit_timeout=, wrap=, timeout=, rundir=, attrs=, conf=, hosts=, clock=, fresh=, stall_timeout=):"
+    " exit_timeout=, exit_mode=, pmi_clique=, broker_opts=, wrap=, timeout=, rundir=, statedir=, attrs=, conf=,"
+    " hosts=, clock=, fresh=, stall_timeout=):"
     " configure flux_instance; a list parametrizes the test"
 )
 FAULTS_MARKER = (

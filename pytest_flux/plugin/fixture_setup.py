@@ -27,7 +27,7 @@ from pytest_flux.launcher.engine import find_engine
 from pytest_flux.launcher.requirements import unmet_requirement
 from pytest_flux.launcher.role import BESIDE_SYSTEM
 from pytest_flux.launcher.spec import LaunchError
-from pytest_flux.plugin import failure_report, options, resolve_settings
+from pytest_flux.plugin import failure_report, options, resolve_settings, rundirs
 from pytest_flux.plugin.bad_days import attempt
 from pytest_flux.plugin.current import current_item, current_request, is_teardown
 from pytest_flux.plugin.engines import USE_EMBEDDED, skip
@@ -164,7 +164,7 @@ def _maker(config: pytest.Config, settings: Settings, *, shared: bool) -> Maker 
         return attach
     if options.value_of(config, "keep_alive"):
         require_engine(config, settings)
-        store = Store(kept_directory(), options.value_of(config, "max_instances"))
+        store = Store(kept_directory(), options.value_of(config, "max_instances"), rundirs.parent_of(config))
         take = partial(store.lease, lifeline=-1, alone=True)
         return lambda settings: FluxInstance(lifecycle=KeptLifecycle(settings, take))
     return None

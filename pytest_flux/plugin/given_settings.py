@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from pytest_flux.plugin.interface import PAIRS, RUN, SHAPE
-from pytest_flux.plugin.options import origin
+from pytest_flux.plugin.options import origin, path_of
 
 
 def shape_of(config: pytest.Config) -> dict[str, Any]:
@@ -15,9 +15,7 @@ def shape_of(config: pytest.Config) -> dict[str, Any]:
     said = {setting.name: origin(config, setting) for setting in SHAPE}
     shape = {name: value for name, (value, place) in said.items() if place != "default"}
     if "cluster" in shape:
-        is_ini = said["cluster"][1] == "ini"
-        base = config.inipath.parent if is_ini and config.inipath else config.invocation_params.dir
-        shape["cluster"] = str(base / shape["cluster"])
+        shape["cluster"] = path_of(config, "cluster")
     attributes = {name: value for name, (value, _) in pairs(config, "attr").items()}
     tables = {"attrs": attributes, "conf": conf_of(config)}
     return {**shape, **{name: table for name, table in tables.items() if table}}

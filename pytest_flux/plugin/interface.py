@@ -37,6 +37,9 @@ SHAPE = (
     Setting("recovery", "PATH", "", "start instances from a dump archive or state directory"),
     Setting("start_mode", "all|leader", "all", "brokers to start", ("all", "leader")),
     Setting("exit_timeout", "SECONDS", 20.0, "how long brokers keep running after the first one exits"),
+    Setting("exit_mode", "any|leader", "", "which broker's exit starts that timer", ("", "any", "leader")),
+    Setting("pmi_clique", "single|per-broker|none|TASKMAP", "single", "which brokers appear to share a node"),
+    Setting("broker_opts", "OPTS,...", "", "options for flux-broker"),
     Setting("wrap", "ARGS,...", "", "wrap brokers in a command"),
     Setting("timeout", "SECONDS", 60.0, "timeout for startup, shutdown and other waits"),
 )
@@ -50,6 +53,7 @@ RUN = (
     Setting(
         "keep", "failed|all", "no", "keep the rundir, state and log of instances, and print their location", KEPT
     ),
+    Setting("rundir", "DIR", "", "give each instance a run directory of its own inside DIR"),
     Setting("dump", "failed|all", "no", "dump the KVS of instances, and print how to open the dump", KEPT),
     Setting("dump_dir", "DIR", "", "directory for dumps (default: pytest's cache directory)"),
     Setting("report", "FILE", "", "write an HTML report of the tests, instances, jobs and logs"),

@@ -85,6 +85,13 @@ def value_of(config: pytest.Config, name: str) -> Any:  # noqa: ANN401 - by the 
     return next(origin(config, setting)[0] for setting in RUN if setting.name == name)
 
 
+def path_of(config: pytest.Config, name: str) -> str | None:
+    """The absolute path that a setting names, if any. A relative path in an ini file starts at that file."""
+    value, place = next(origin(config, setting) for setting in (*RUN, *SHAPE) if setting.name == name)
+    base = config.inipath.parent if place == "ini" and config.inipath else config.invocation_params.dir
+    return str(base / value) if value else None
+
+
 def early_value(config: pytest.Config, name: str) -> Any:  # noqa: ANN401 - by the setting's type
     """The value of any setting. This works before pytest has parsed all options."""
     setting = next(setting for setting in (*RUN, *SHAPE) if setting.name == name)

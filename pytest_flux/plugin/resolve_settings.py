@@ -194,7 +194,7 @@ def _parameters(node: Node) -> Mapping[str, Any]:
 
 def _is_harmful(given: Given) -> bool:
     """Whether a test with these keywords makes its instance useless for other tests."""
-    return bool(given.get("recovery")) or given.get("start_mode") == "leader"
+    return bool(given.get("recovery") or given.get("statedir")) or given.get("start_mode") == "leader"
 
 
 def _parameter(request: pytest.FixtureRequest) -> dict[str, Any]:

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from pytest_flux.plugin import current, engines, failure_report, given_settings, interface, options, threads
+from pytest_flux.plugin import current, engines, failure_report, given_settings, interface, options, rundirs, threads
 from pytest_flux.plugin.bad_days import attempt
 from pytest_flux.plugin.current import is_forked, surroundings
 from pytest_flux.plugin.tracebacks import is_plain
@@ -109,6 +109,7 @@ def configure(config: pytest.Config) -> None:
         enable_bindings(config)
     if options.value_of(config, "require"):
         engines.watch_starts(config)
+    rundirs.make_parent(config)
     flux_workers.fix_basetemp(config)
 
 

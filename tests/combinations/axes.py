@@ -8,6 +8,11 @@ MACHINES = ("no-flux", "flux-command", "flux-bindings")
 
 SETTINGS = {
     "size": {"one": {}, "two": {"size": 2}},
+    "launch": {
+        "usual": {},
+        "options": {"exit_mode": "leader", "broker_opts": "-Slog-level=7"},
+        "clique": {"pmi_clique": "per-broker"},
+    },
     "broker": {"auto": {}, "embedded": {"broker": "embedded"}},
     "role": {"owner": {}, "guest": {"role": "guest"}},
     "clock": {
@@ -29,6 +34,7 @@ SETTINGS = {
         "nopath": {},
         "rundir": {"rundir": "{here}/run"},
         "statedir": {"attrs": {"statedir": "{here}/state"}},
+        "saved": {"statedir": "{here}/saved"},
         "dump": {"attrs": {"content.dump": "{here}/dump.tar"}},
     },
     # The functions of scenarios.py.
@@ -59,7 +65,7 @@ RUNS = {
     "plain": [],
     "prestart": ["--flux-prestart=1"],
     # One worker, because the two tests must run one after the other.
-    "xdist": ["-n1"],
+    "xdist": ["-n1", "--flux-rundir=/tmp"],
     "verify": ["--flux-verify"],
     # A slow broker changes no scenario's result.
     "bad_days": ["--flux-bad-days=1", "--flux-faults=slow"],
@@ -91,7 +97,10 @@ def has(row, **values):
 
 
 def is_meaningful(row):
-    """Only a site has enough cores to exceed the limit on tasks."""
+    # These settings are mutually exclusive.
+    if has(row, nodes="system", launch="clique") or has(row, path="saved", scenario="recovery"):
+        return False
+    # Only a site has enough cores to exceed the limit on tasks.
     return not has(row, scenario="task_limit", nodes="local job system")
 
 

@@ -15,7 +15,7 @@ from pytest_flux.protocol.options import OptionParser
 from pytest_flux.protocol.schedulers import SCHEDULERS
 
 DOCS = Path(__file__).parents[2] / "docs"
-NOT_FOR_THE_LAUNCHER = {"personality", "attrs", "timeout", "cluster"}
+NOT_FOR_THE_LAUNCHER = {"personality", "attrs", "timeout", "cluster", "statedir"}
 """Settings that the test's process uses itself, or converts to other fields of the spec."""
 
 FOR_THE_LAUNCHER = [name for name in NAMES if name not in NOT_FOR_THE_LAUNCHER]
@@ -26,7 +26,7 @@ def quoted(text: str) -> list[str]:
     return re.findall(r"``(\w+)", text)
 
 
-WITHOUT_A_ROW = ("rundir", "attrs", "conf", "hosts", "clock")
+WITHOUT_A_ROW = ("rundir", "statedir", "attrs", "conf", "hosts", "clock")
 PLACES = {
     "instance/settings.py:SettingsKeywords": SettingsKeywords.__annotations__,
     "instance/settings.py:MarkerKeywords": MarkerKeywords.__annotations__,
@@ -45,6 +45,25 @@ def test_every_setting_is_declared(place: str) -> None:
     declared: Collection[str] = PLACES[place]
     missing = [name for name in NAMES if name not in declared]
     assert not missing, f"add {', '.join(missing)} to {place}"
+
+
+NO_SETTING = {
+    "setattr": "the setting is called attrs",
+    "killer_timeout": "the old name of exit_timeout",
+    "rundir_cleanup": "a fixture removes the rundir if it has created it, and never another",
+    "config_path": "cluster= reads a site's files, and broker_opts= can pass the option",
+    "sysconfig": "the system's configuration would make a test contact the real cluster's hosts",
+    "recovery_in_place": "statedir= restarts an instance in place",
+    "recovery_rollback": "a repair for administrators, which loses jobs",
+    "caliper_profile": "it only sets environment variables, which wrap= can do",
+    "verbose": "--flux-pmi-trace",
+    "report": "--flux-report",
+    **dict.fromkeys(("noexec", "attach", "link", "install_bindings", "version"), "starts no instance"),
+}
+
+
+def test_every_option_of_flux_start_is_a_setting_or_exempt() -> None:
+    assert {name for name in OPTIONS if name and name not in NAMES} == set(NO_SETTING)
 
 
 def test_options_have_the_defaults_of_the_settings() -> None:

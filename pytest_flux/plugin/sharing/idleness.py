@@ -26,7 +26,9 @@ _OWN_COMMANDS = (b"flux-job-validator", b"flux-job-frobnicator", b"flux-module-"
 
 def names_paths(settings: Settings) -> bool:
     """Whether the instance uses a path that the user has chosen, and so may use for something else."""
-    return bool(settings.rundir or settings.recovery or settings.wrap) or any(
+    if settings.rundir or settings.statedir or settings.recovery or settings.wrap or settings.broker_opts:
+        return True
+    return any(
         value and (name in _PATH_ATTRIBUTES or name.endswith("_path") or "/" in str(value))
         for name, value in settings.attrs.items()
     )

@@ -38,11 +38,12 @@ from pytest_flux.client.hints import nearest
 from pytest_flux.instance.errors import InstanceError
 from pytest_flux.instance.flux_instance import FluxInstance
 from pytest_flux.instance.job import JobList
+from pytest_flux.instance.lifecycle import Lifecycle
 from pytest_flux.instance.preparation import with_capable_broker
 from pytest_flux.instance.settings import Settings
 from pytest_flux.launcher.engine import find_engine
 from pytest_flux.launcher.spec import LaunchError
-from pytest_flux.plugin import dumping, options, pytest_private, resolve_settings
+from pytest_flux.plugin import dumping, options, pytest_private, resolve_settings, rundirs
 from pytest_flux.plugin.current import (
     add_finalizer,
     current_item,
@@ -190,6 +191,7 @@ class Pool:
         self._kept = options.value_of(config, "keep")
         self._dumps = dumping.is_on(config)
         self._trace: bool = options.value_of(config, "pmi_trace")
+        self._parent = rundirs.parent_of(config)
         self._stopping: list[tuple[FluxInstance, str, pytest.Item | None]] = []
         self._late: list[Late] = []
         self._marks = Marks(config)
@@ -222,7 +224,10 @@ class Pool:
     def make(self, settings: Settings) -> FluxInstance:
         """Create an instance without starting it."""
         # If dumps are wanted, keep the state on disk, because rank 0 may die.
-        return FluxInstance(settings, keep=self._kept != "no", durable=self._dumps, trace=self._trace)
+        lifecycle = Lifecycle(
+            settings, keep=self._kept != "no", durable=self._dumps, trace=self._trace, parent=self._parent
+        )
+        return FluxInstance(lifecycle=lifecycle)
 
     def acquire(
         self, name: str, settings: Settings, scope: str, nodeid: str, item: pytest.Item | None, make: Maker | None

@@ -100,11 +100,15 @@ class Lease:
 
 
 class Store:
-    """A directory of instances. It keeps at most ``limit`` unused instances; 0 means no limit."""
+    """A directory of instances. It keeps at most ``limit`` unused instances; 0 means no limit.
 
-    def __init__(self, directory: str, limit: int = 0) -> None:
+    The run directories of new instances are created in ``parent``, if that is given.
+    """
+
+    def __init__(self, directory: str, limit: int = 0, parent: str | None = None) -> None:
         self.directory = directory
         self._limit = limit
+        self._parent = parent
 
     def lease(self, settings: Settings, lifeline: int, *, alone: bool = False) -> Lease:
         """Lease an instance with these settings. It may still be starting. Raises InstanceError.
@@ -157,7 +161,7 @@ class Store:
             with contextlib.suppress(OSError):
                 os.unlink(path + suffix)
         log = InstanceLog(f"{path}.log")
-        lifecycle = Lifecycle(settings, output=log, lifeline=lifeline)
+        lifecycle = Lifecycle(settings, output=log, lifeline=lifeline, parent=self._parent)
         try:
             lifecycle.begin()
             # Write the record before the instance runs: if we are killed during the start, others can still find it.

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from pytest_flux.plugin import options, pytest_private
+from pytest_flux.plugin import options, pytest_private, rundirs
 from pytest_flux.plugin.xdist import flux_workers
 from pytest_flux.system.unpatched import fcntl, os
 
@@ -117,7 +117,7 @@ def shared_maker(config: pytest.Config) -> Callable[[Settings], FluxInstance] | 
 
         descriptor = lifeline()
         try:
-            return Store(directory, limit).lease(settings, descriptor)
+            return Store(directory, limit, rundirs.parent_of(config)).lease(settings, descriptor)
         finally:
             os.close(descriptor)
 
