@@ -92,8 +92,8 @@ def shadowed_names() -> set[str]:
 sys.meta_path.insert(0, OwnModules())
 SNAPSHOT = Snapshot()
 
-listeners: list[Callable[[str, str], None]] = []
-"""The listeners of ``system/notices.py``. They are here so that an unused plugin need not import that module."""
+listeners: list[Callable[..., None]] = []
+"""The listeners of ``findings/``. They are here so that an unused plugin need not import that package."""
 
 start_listeners: list[Callable[..., None]] = []
 """Likewise, the listeners for the starts of instances."""

@@ -1,6 +1,6 @@
 """``flux_instance.faults``: plan faults and conditions for an instance.
 
-A planned fault either happens or is reported (``notices.py``), and an error in the background thread is raised in the
+A planned fault either happens or is reported as a finding, and an error in the background thread is raised in the
 test. ``plan.py`` decides what is due, and ``watcher.py`` when to look.
 """
 
@@ -8,14 +8,15 @@ from __future__ import annotations
 
 import threading
 import traceback
+import warnings
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from types import CodeType
 
+from pytest_flux import findings
 from pytest_flux.client.control_connection import connect
 from pytest_flux.fault_injection.base import Fault, IdOfJob, ImpossibleFault
 from pytest_flux.fault_injection.journal import Journal
-from pytest_flux.fault_injection.notices import notify
 from pytest_flux.fault_injection.plan import Broken, History, Plan
 from pytest_flux.fault_injection.target import Condition, Instance, has_clock, time_of
 from pytest_flux.fault_injection.watcher import Watcher
@@ -146,7 +147,8 @@ class Faults:
         self._error = None
         self._plan.entries.clear()
         for text in texts:
-            notify(text)
+            if not findings.report(findings.Finding("missed-fault", text)):
+                warnings.warn(text, stacklevel=1)
 
     @contextmanager
     def _editing_plan(self) -> Iterator[None]:

@@ -9,7 +9,7 @@ import sys
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, NoReturn, Protocol, TypeVar
 
-from pytest_flux import bindings
+from pytest_flux import bindings, findings
 from pytest_flux._moved import MOVED_TO_LIFECYCLE
 from pytest_flux.client.control_connection import connect
 from pytest_flux.client.hints import Hinting, nearest
@@ -37,7 +37,6 @@ from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.message import NODEID_ANY
 from pytest_flux.simtime.debuggers import despite_pauses
 from pytest_flux.simtime.errors import MovingClock
-from pytest_flux.system import notices
 from pytest_flux.system.login_node import SYSTEM_URI
 from pytest_flux.system.unpatched import os, subprocess, time
 
@@ -170,7 +169,7 @@ class FluxInstance(Hinting):
     def start(self) -> None:
         """Start the instance and wait until it is running. Raises InstanceError."""
         self.lifecycle.start()
-        notices.notify_start(self)
+        findings.watch(self)
 
     def stop(self) -> None:
         """Shut the instance down in an orderly way. Raises InstanceError if it exits with an error.

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any
 
 from pytest_flux.client.control_connection import connect, find_owner_uri
 from pytest_flux.client.timeouts import to_seconds
+from pytest_flux.findings.log import FindingLog
 from pytest_flux.instance import started_by
 from pytest_flux.instance.brokers import BrokerHandle, Brokers
 from pytest_flux.instance.errors import InstanceError
@@ -98,6 +99,7 @@ class Lifecycle:
         # Whether earlier tests may have used the instance.
         self.is_reused = False
         self.history = JobHistory(lambda: self.client, lambda: [program.name for program in self.programs])
+        self.findings = FindingLog()
         self.programs: list[Program] = []
         # The plugin sets this. It arranges for a call at the end of the current test or fixture.
         self.add_finalizer: Callable[[Callable[[], None]], None] | None = None
@@ -182,6 +184,8 @@ class Lifecycle:
     def record_jobs(self, *, skip_existing: bool = False) -> None:
         """Start a new history of jobs."""
         self.history.begin(self.uri, self.engine(), exclusive=self.can_be_restored)
+        if self.engine() is not None:
+            self.findings.open(self.uri, exclusive=self.can_be_restored)
         if skip_existing:
             self.history.skip_existing(has_own_time=self.settings.clock is not None)
         for observer in observers:
@@ -470,6 +474,7 @@ class Lifecycle:
         self.before_stop()
         self._variables = self._kind = self._owner_uri = None
         self.forget_faults()
+        self.findings.close()
         self.history.close()
         while self.programs:
             self.programs.pop().close()

@@ -3,17 +3,15 @@
 from __future__ import annotations
 
 import atexit
-import contextlib
 from typing import TYPE_CHECKING
 
-from pytest_flux import pedantic
+from pytest_flux import findings, pedantic
 from pytest_flux.instance.flux_instance import FluxInstance
 from pytest_flux.instance.lifecycle import Lifecycle
 from pytest_flux.instance.preparation import with_capable_broker
 from pytest_flux.instance.settings import Settings, update, with_size
 from pytest_flux.launcher import forkserver
 from pytest_flux.simtime import reports
-from pytest_flux.system import notices
 from pytest_flux.system.unpatched import os
 
 if TYPE_CHECKING:
@@ -36,11 +34,11 @@ class StandaloneLifecycle(Lifecycle):
 
     def report_leniencies(self) -> None:
         """Pass on the new reports in the log. Outside pytest, only those of the clock are shown."""
-        if notices.listeners or self.settings.clock is not None:
+        if findings.listeners or self.settings.clock is not None:
             start, self._scanned = self._scanned, self.output.position()
             log = self.output.text(start, self._scanned)
             for text in pedantic.find_reports(log):
-                notices.notify("lenient", text)
+                findings.report(findings.Finding("not-portable", text))
             for text in reports.find_reports(log):
                 reports.report(f"pytest-flux: {text}")
 
@@ -56,16 +54,6 @@ class StandaloneLifecycle(Lifecycle):
 _running: set[StandaloneLifecycle] = set()
 # Forget the instances in a forked child: they belong to the parent.
 os.register_at_fork(after_in_child=_running.clear)
-
-
-def _report_running() -> None:
-    for lifecycle in list(_running):
-        # Another thread may be closing the log. That thread then reports the rest.
-        with contextlib.suppress(OSError, ValueError):
-            lifecycle.report_leniencies()
-
-
-notices.sources.append(_report_running)
 
 
 @atexit.register

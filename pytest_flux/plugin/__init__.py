@@ -81,9 +81,9 @@ def pytest_configure(config: pytest.Config) -> None:
     state = state_of(config)
     _configs.append(config)
     state.keep_terminal(config)
-    _safeguards.listeners.append(state.receive_notice)
+    _safeguards.listeners.append(state.receive_finding)
     config.add_cleanup(lambda: _configs.remove(config))
-    config.add_cleanup(lambda: _safeguards.listeners.remove(state.receive_notice))
+    config.add_cleanup(lambda: _safeguards.listeners.remove(state.receive_finding))
     _safeguards.start_listeners.append(_note_start)
     config.add_cleanup(lambda: _safeguards.start_listeners.remove(_note_start))
     config.addinivalue_line("markers", essentials.MARKER)
@@ -302,12 +302,10 @@ def pytest_runtest_makereport(
         from pytest_flux.plugin import run
 
         run.complete_report(item, report)
-    # The teardown report is the only one that every test has.
-    if report.when == "teardown" and _is_loaded("system", "notices"):
-        from pytest_flux.plugin import current, summary
+    if _is_loaded("findings", "report"):
+        from pytest_flux.plugin.findings import collection
 
-        for section, text in current.take_notices(item.config):
-            summary.add(report, section, [text])
+        collection.complete(item, report)
     return report
 
 

@@ -8,21 +8,9 @@ from collections.abc import Callable
 import pytest
 
 from pytest_flux.plugin.essentials import state_of
-from pytest_flux.system import notices
 
 _OF_EACH_TEST = ("PYTEST_CURRENT_TEST", "PYTEST_FLUX_STARTED_BY")
 """Variables that change for each test, and mean nothing to brokers."""
-
-
-def take_notices(config: pytest.Config) -> list[tuple[str, str]]:
-    """The section and text of each notice since the last call."""
-    for source in notices.sources:
-        source()
-    received = state_of(config).notices
-    taken = list(received)
-    for notice in taken:
-        del received[notice]
-    return taken
 
 
 def activate(config: pytest.Config) -> None:

@@ -17,6 +17,9 @@ USE_EMBEDDED = "use --flux-broker=embedded, or broker='embedded' in the marker"
 _remedies: dict[str, str] = {}
 """The remedy for each of our skips. A report keeps only the message, and pytest repeats those of wide fixtures."""
 
+_HAS_STARTED_SYSTEM = pytest.StashKey[bool]()
+"""Whether ``pytest_flux.start()`` has started a real Flux since the last report."""
+
 
 def skip(reason: str, remedy: str) -> NoReturn:
     """Skip the current test, and count it in the summary."""
@@ -34,11 +37,10 @@ def skip_message(reason: str, remedy: str) -> str:
 def watch_starts(config: pytest.Config) -> None:
     """Let the instances of ``pytest_flux.start()`` count for ``--flux-require``, too."""
     from pytest_flux.instance import lifecycle, standalone
-    from pytest_flux.system import notices
 
     def note(started: lifecycle.Lifecycle) -> None:
         if isinstance(started, standalone.StandaloneLifecycle) and started.engine() == "system":
-            notices.notify("engines", "system")
+            config.stash[_HAS_STARTED_SYSTEM] = True
 
     lifecycle.observers.append(note)
     config.add_cleanup(lambda: lifecycle.observers.remove(note))
@@ -48,6 +50,9 @@ def record(item: pytest.Item, report: pytest.TestReport, instances: list[FluxIns
     """Note in the report of a Flux test which brokers it ran on, or how to get it to run."""
     skipped = report.longrepr[2] if isinstance(report.longrepr, tuple) else ""
     remedy = _remedies.get(skipped)
+    if item.config.stash.get(_HAS_STARTED_SYSTEM, False):
+        item.config.stash[_HAS_STARTED_SYSTEM] = False
+        vars(report).update(flux_engines=["system"], has_flux_entries=True)
     if instances or remedy or _is_flux_test(item):
         kinds = [_kind(instance) for instance in instances] if report.when == "call" and not skipped else []
         vars(report).setdefault("flux_engines", []).extend(kinds)

@@ -4,11 +4,15 @@ from __future__ import annotations
 
 import posix
 from contextlib import suppress
+from typing import TYPE_CHECKING
 from weakref import WeakKeyDictionary
 
 import pytest
 
 from pytest_flux.plugin.hooks import *  # noqa: F403 - earlier releases defined them here
+
+if TYPE_CHECKING:
+    from pytest_flux.findings import Finding
 
 MARKER = (
     "flux(size=, broker=, personality=, scheduler=, pedantic=, role=, cluster=, recovery=, start_mode=,"
@@ -36,7 +40,7 @@ class State:
         # The fixtures that are being set up, the innermost last.
         self.requests: list[pytest.FixtureRequest] = []
         self.definitions: WeakKeyDictionary[pytest.FixtureRequest, pytest.FixtureDef[object]] = WeakKeyDictionary()
-        self.notices: dict[tuple[str, str], None] = {}
+        self.findings: dict[tuple[str, str], Finding] = {}
 
     def keep_terminal(self, config: pytest.Config) -> None:
         """Copy stderr before tests capture it, as pytest's faulthandler plugin does."""
@@ -45,9 +49,9 @@ class State:
                 self.terminal = terminal = posix.dup(2)
                 config.add_cleanup(lambda: posix.close(terminal))
 
-    def receive_notice(self, section: str, text: str) -> None:
-        """Keep a notice (``system/notices.py``) for the report of the current test."""
-        self.notices[section, text] = None
+    def receive_finding(self, finding: Finding) -> None:
+        """Keep a finding for the reports of the current test, unless it is a repetition."""
+        self.findings.setdefault((finding.code, finding.fact), finding)
 
 
 _STATE: pytest.StashKey[State] = pytest.StashKey()

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from pytest_flux.fault_injection import notices
+from pytest_flux import findings
 from pytest_flux.plugin.bad_days import attempt
 from pytest_flux.plugin.tracebacks import is_plain
 
@@ -27,7 +27,8 @@ def plan(item: pytest.Item, instances: Iterable[FluxInstance]) -> None:
         instance.faults.add(*marked.faults)
     if not instances:
         for fault in marked.faults:
-            notices.notify(f"{fault!r} never happened: the test had no instance when it started")
+            fact = f"{fault!r} never happened: the test had no instance when it started"
+            findings.report(findings.Finding("missed-fault", fact))
 
 
 def check(item: pytest.Item, instances: Iterable[FluxInstance]) -> None:

@@ -1,7 +1,7 @@
 """Our sections of pytest's terminal summary.
 
 To add a section, add a line to SECTIONS, and call :func:`add` while the report of a test is being made; code outside
-the plugin calls ``system/notices.py:notify`` at any time during the test. The entries travel as an attribute of the
+the plugin calls ``findings/__init__.py:report``. The entries travel as an attribute of the
 report, so pytest-xdist passes them from its workers to the controller.
 """
 
@@ -12,6 +12,8 @@ from typing import Any
 
 import pytest
 
+from pytest_flux.findings import Finding
+from pytest_flux.findings.codes import CODES, NOTICE
 from pytest_flux.pedantic import ABOUT_SITE
 from pytest_flux.plugin.engines import Tally
 
@@ -23,6 +25,7 @@ SECTIONS = {
     "missed_faults": ("flux: planned faults that never happened", "{nodeid}: {text}"),
     "missed_waits": ("flux: the clock jumped over work or a real timer", "{nodeid}: {text}"),
     "output_files": ("flux: output() left out output that went to a file", "{nodeid}: {text}"),
+    **{code.title: (f"flux: {code.title}", "{nodeid}: {text}") for code in CODES.values()},
     "dumps": ("flux: dumps", "{nodeid}:\n  {text}"),
     "kept": ("flux: kept", "{nodeid}: {text}"),
 }
@@ -32,7 +35,7 @@ _MOST_REPEATS = 5
 """Without ``-v``, a leniency is listed for this many tests. One environment variable may affect thousands."""
 
 
-def add(report: pytest.TestReport, section: str, texts: Iterable[str]) -> None:
+def add(report: pytest.TestReport, section: str, texts: Iterable[object]) -> None:
     """Add entries for the test of ``report`` to one of the SECTIONS."""
     vars(report).setdefault(f"flux_{section}", []).extend(texts)
     vars(report)["has_flux_entries"] = True
@@ -58,6 +61,9 @@ class Summary:
         """Collect the entries of a report."""
         for section, entries in self._entries.items():
             entries += [(report.nodeid, text) for text in getattr(report, f"flux_{section}", ())]
+        for finding in (Finding(**fields) for fields in getattr(report, "flux_findings", ())):
+            if CODES[finding.code].kind == NOTICE:
+                self._entries[CODES[finding.code].title].append((finding.test, str(finding)))
 
     def pytest_terminal_summary(self, terminalreporter: Any) -> None:  # noqa: ANN401 - private to pytest before 8
         """Print the sections that have entries."""

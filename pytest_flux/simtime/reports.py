@@ -9,8 +9,8 @@ from __future__ import annotations
 import re
 import sys
 
+from pytest_flux import findings
 from pytest_flux.simtime.holds import Hold
-from pytest_flux.system import notices
 
 SECTION = "missed_waits"
 """The section of pytest's summary."""
@@ -35,7 +35,5 @@ def report_jump(hold: Hold) -> None:
 
 def report(text: str) -> None:
     """List a report with the current test. Outside pytest, as in a broker, write it to stderr."""
-    if notices.listeners:
-        notices.notify(SECTION, text.removeprefix("pytest-flux: "))
-    else:
+    if not findings.report(findings.Finding("clock-jumped", text.removeprefix("pytest-flux: "))):
         print(text, file=sys.stderr, flush=True)

@@ -8,9 +8,9 @@ def notices(monkeypatch):
     """What the user is told about faults that never happened."""
     found = []
 
-    def listener(section, text):
-        if section == "missed_faults":
-            found.append(text)
+    def listener(finding):
+        if finding.code == "missed-fault":
+            found.append(str(finding))
 
-    monkeypatch.setattr("pytest_flux.system.notices.listeners", [listener])
+    monkeypatch.setattr("pytest_flux.findings.listeners", [listener])
     return found

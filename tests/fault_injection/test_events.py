@@ -204,7 +204,7 @@ def test_faults_that_never_happen_are_reported(notices):
 
 
 def test_outside_pytest_they_are_warnings(monkeypatch):
-    monkeypatch.setattr("pytest_flux.system.notices.listeners", [])
+    monkeypatch.setattr("pytest_flux.findings.listeners", [])
     with (
         pytest.warns(UserWarning, match=r"kill\(job=1, signal=9\) never happened"),
         bad_day(kill(job=1), size=1).instance(),

@@ -170,12 +170,12 @@ def test_a_program_imports_the_package_before_it_runs_pytest(pytester):
 def test_a_notice_of_a_module_that_the_test_imports(pytester):
     pytester.makepyfile("""
         def test_it():
-            from pytest_flux.system import notices
+            from pytest_flux import findings
 
-            notices.notify("kept", "something")
+            findings.report(findings.Finding("missed-fault", "something"))
     """)
     result = pytester.run(sys.executable, "-c", MAIN)
-    result.stdout.fnmatch_lines(["*= flux: kept =*", "*::test_it: something"])
+    result.stdout.fnmatch_lines(["*= flux: planned faults that never happened =*", "*::test_it: something"])
 
 
 def test_the_first_instance_is_requested_by_name(run):

@@ -11,9 +11,9 @@ from contextlib import contextmanager, nullcontext
 
 import pytest
 
-from pytest_flux import ClockError, flux_instance
+from pytest_flux import ClockError, findings, flux_instance
 from pytest_flux.simtime.thread_states import PASSIVE, state_of
-from pytest_flux.system import notices, waiting
+from pytest_flux.system import waiting
 from tests.parity.instances import eventually
 from tests.simtime.test_members import sees_timeouts
 
@@ -27,7 +27,7 @@ instance = flux_instance(broker="embedded", clock="manual", conf={"exec": {"mock
 @pytest.fixture
 def told(monkeypatch):
     texts = []
-    monkeypatch.setattr(notices, "listeners", [lambda _, text: texts.append(text)])
+    monkeypatch.setattr(findings, "listeners", [lambda finding: texts.append(str(finding))])
     return texts
 
 

@@ -12,9 +12,9 @@ from dataclasses import replace
 
 import pytest
 
-from pytest_flux import AsyncFluxInstance, ClockError, InstanceClock, JobTimeout, start
+from pytest_flux import AsyncFluxInstance, ClockError, InstanceClock, JobTimeout, findings, start
 from pytest_flux.simtime import reports
-from pytest_flux.system import notices, unpatched
+from pytest_flux.system import unpatched
 from tests.parity.instances import eventually
 from tests.simtime.test_members import python, sees_timeouts
 
@@ -53,7 +53,7 @@ def flux():
 def told(flux, monkeypatch):
     """A function that returns the reports so far."""
     texts = []
-    monkeypatch.setattr(notices, "listeners", [lambda _, text: texts.append(text)])
+    monkeypatch.setattr(findings, "listeners", [lambda finding: texts.append(str(finding))])
     return lambda: texts + reports.find_reports(flux.lifecycle.output.text())
 
 

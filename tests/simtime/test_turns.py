@@ -13,8 +13,7 @@ from datetime import timedelta
 
 import pytest
 
-from pytest_flux import ClockError, flux_instance, start
-from pytest_flux.system import notices
+from pytest_flux import ClockError, findings, flux_instance, start
 
 pytest.importorskip("time_machine")
 
@@ -116,12 +115,12 @@ def test_nothing_is_due_beside_an_idle_worker(flux, processes):
 
 
 def test_endless_polls_are_skipped_and_reported(monkeypatch):
-    sections = []
+    codes = []
     with start(broker="embedded", clock="manual", timeout=8) as flux, flux.clock.follow(), ticking(0.1):
-        monkeypatch.setattr(notices, "listeners", [lambda section, _: sections.append(section)])
+        monkeypatch.setattr(findings, "listeners", [lambda finding: codes.append(finding.code)])
         begin = flux.clock.now()
         assert flux.clock.advance("365d") - begin == timedelta(days=365)
-    assert sections == ["missed_waits"]
+    assert codes == ["clock-jumped"]
 
 
 @each_move

@@ -12,7 +12,7 @@ import stat
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING
 
-from pytest_flux.system import notices
+from pytest_flux import findings
 from pytest_flux.system.unpatched import open, os
 
 if TYPE_CHECKING:
@@ -29,7 +29,7 @@ def report_omission(output: JobOutput) -> None:
         streams = " and ".join(dict.fromkeys(each["stream"] for each in output.redirects))
         paths = " and ".join(dict.fromkeys(each["path"] for each in output.redirects))
         how = "pass files=True to read it, or files=False to leave it out"
-        notices.notify("output_files", f"{streams} went to {paths}: {how}")
+        findings.report(findings.Finding("output-omitted", f"{streams} went to {paths}: {how}"))
 
 
 def add_files(output: JobOutput, job: JobDetails) -> None:
@@ -76,7 +76,7 @@ def expand(template: str, values: Mapping[str, Sequence[str]]) -> list[str]:
 
 def _read_regular_file(path: str) -> bytes:
     if path == os.devnull:
-        notices.notify("output_files", f"output was discarded in {path}")
+        findings.report(findings.Finding("output-omitted", f"output was discarded in {path}"))
         return b""
     # Reading a FIFO or a device could block, or take data from the intended reader.
     if not stat.S_ISREG(os.stat(path).st_mode):

@@ -7,8 +7,8 @@ import os
 import pytest
 
 import pytest_flux
+from pytest_flux import findings
 from pytest_flux.instance.history.output_files import expand
-from pytest_flux.system import notices
 
 BOTH = "echo out$FLUX_TASK_RANK; echo err$FLUX_TASK_RANK >&2"
 
@@ -16,7 +16,7 @@ BOTH = "echo out$FLUX_TASK_RANK; echo err$FLUX_TASK_RANK >&2"
 @pytest.fixture
 def noticed(monkeypatch):
     texts = []
-    monkeypatch.setattr(notices, "listeners", [lambda section, text: texts.append((section, text))])
+    monkeypatch.setattr(findings, "listeners", [lambda finding: texts.append((finding.code, str(finding)))])
     return texts
 
 
@@ -34,7 +34,7 @@ def test_files_are_read_on_request(engine, tmp_path, noticed):
 
         assert job.output().stderr == b""
         assert noticed == [
-            ("output_files", "stderr went to e: pass files=True to read it, or files=False to leave it out")
+            ("output-omitted", "stderr went to e: pass files=True to read it, or files=False to leave it out")
         ]
         assert flux.submit(BOTH, output=os.devnull).output(files=True).stdout == b""
         assert "discarded" in noticed[-1][1]

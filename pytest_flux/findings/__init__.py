@@ -1,0 +1,64 @@
+"""Findings: everything that we tell the user about a test, apart from exceptions.
+
+A finding is created where the fact is known, crosses processes as data, and becomes text last. This file has the
+record, and the way to report one in pytest's process.
+
+* ``codes``: the table of codes.
+* ``log``: the file through which brokers, job shells and commands report.
+* ``plugin/findings/``: collecting, filtering and showing them.
+"""
+
+from __future__ import annotations
+
+import sys
+
+from pytest_flux.protocol.record import NamedTuple
+from pytest_flux.system.unpatched import time
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+
+class Finding(NamedTuple):
+    """One thing that the user should know.
+
+    ``code`` is a key of ``codes.CODES``. ``fact`` says what happened, and names the job if that helps. ``remedy`` is
+    empty unless we know one. ``job`` is the id of the job concerned. ``when`` is a time since the epoch, or 0 for the
+    present. A finding ``is_guess`` if its fact may be unrelated to the test's trouble. The plugin fills in ``test``.
+    """
+
+    code: str
+    fact: str
+    remedy: str = ""
+    job: int | None = None
+    when: float = 0.0
+    is_guess: bool = False
+    test: str = ""
+
+    def __str__(self) -> str:
+        return f"{self.fact}; {self.remedy}" if self.remedy else self.fact
+
+    def dated(self) -> Finding:
+        """Return the finding with the present time, unless it has a time."""
+        return self if self.when else self._replace(when=time.time())
+
+
+listeners: list[Callable[[Finding], None]] = []
+"""The last listener receives the findings. The plugin adds one for each pytest run."""
+start_listeners: list[Callable[..., None]] = []
+if "pytest" in sys.modules:
+    from pytest_flux._safeguards import listeners, start_listeners
+
+
+def report(finding: Finding) -> bool:
+    """Attach a finding to the current test, from any thread. Return False if pytest is not running here."""
+    if listeners:
+        listeners[-1](finding.dated())
+    return bool(listeners)
+
+
+def watch(instance: object) -> None:
+    """Let the plugin explain the stalls and failures of the tests that use an instance. Ignored outside pytest."""
+    if start_listeners:
+        start_listeners[-1](instance)

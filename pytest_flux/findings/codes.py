@@ -1,0 +1,51 @@
+"""The codes of findings. Users filter by them, so a released code keeps its name and meaning.
+
+``docs/findings.rst`` is generated from this table. Each code needs a test that produces it, and a similar one that
+does not (``tests/findings/support.py``).
+"""
+
+from __future__ import annotations
+
+from pytest_flux.protocol.record import NamedTuple
+
+NOTICE = "notice"
+"""Listed in the terminal summary, whatever the result of the test."""
+CAUSE = "cause"
+"""Shown only if the test fails or seems stuck, because a correct test may cause it on purpose."""
+ERROR = "error"
+"""Fails the test."""
+
+
+class Code(NamedTuple):
+    """``title`` heads a section of a report, which codes may share. ``meaning`` is for the manual."""
+
+    kind: str
+    title: str
+    meaning: str
+
+
+CODES = {
+    # -- notices, in the order of the terminal summary
+    "not-portable": Code(
+        NOTICE,
+        "may not pass on a real Flux (try --flux-pedantic)",
+        "The embedded broker has accepted something that flux-core rejects or handles differently.",
+    ),
+    "missed-fault": Code(
+        NOTICE,
+        "planned faults that never happened",
+        "A planned fault never happened, so the test has not exercised it.",
+    ),
+    "clock-jumped": Code(
+        NOTICE,
+        "the clock jumped over work or a real timer",
+        "Virtual time moved on while a thread or process was working, or waiting in a way that the clock cannot see.",
+    ),
+    "output-omitted": Code(
+        NOTICE,
+        "output() left out output that went to a file",
+        "``output()`` did not return a stream that the job wrote to a file. Pass ``files=True`` or ``files=False``.",
+    ),
+    # -- errors
+    # -- causes
+}

@@ -1,0 +1,98 @@
+"""The file through which brokers, job shells and commands report findings to the test's process.
+
+It lies in the rundir of the test's instance, and nested instances at any depth share it. Each line is a finding in
+JSON. Unlike a request, a write never waits for a broker, and unlike stderr, it changes nothing that a test checks.
+"""
+
+from __future__ import annotations
+
+import json
+from contextlib import suppress
+
+from pytest_flux.findings import Finding, report
+from pytest_flux.protocol import job_spool
+from pytest_flux.system.login_node import instance_uri
+from pytest_flux.system.unpatched import _thread, open, os
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+_FILE = "findings"
+_MAX_FACT = 2000
+
+
+def path_of(environ: Mapping[str, str], uri: str) -> str:
+    """Return the file for a process that has the environment ``environ`` and runs in the instance at ``uri``."""
+    return f"{os.path.dirname(job_spool.find_directory(environ, uri))}/{_FILE}"
+
+
+def append(path: str, finding: Finding, *, create: bool = False) -> bool:
+    """Add a finding to the file. Return False if that fails, as it does in an instance that belongs to no test."""
+    line = json.dumps(finding.dated()._replace(fact=finding.fact[:_MAX_FACT])) + "\n"
+    try:
+        with open(os.open(path, os.O_WRONLY | os.O_APPEND | os.O_CREAT * create, 0o600), "wb", buffering=0) as file:
+            # A single write keeps the lines of several processes apart.
+            file.write(line.encode())
+    except OSError:
+        return False
+    return True
+
+
+def record(finding: Finding, environ: Mapping[str, str] | None = None) -> bool:
+    """Report a finding from a command, or for a task with the environment ``environ``. See :func:`append`."""
+    environ = os.environ if environ is None else environ
+    uri = instance_uri(environ)
+    return append(path_of(environ, uri), finding) if uri else False
+
+
+class FindingLog:
+    """Reads the file of one instance, and passes the findings to :func:`report`."""
+
+    def __init__(self) -> None:
+        self.unreported: list[Finding] = []
+        """The findings that were read outside pytest."""
+        self._path = ""
+        self._position = 0
+        self._is_exclusive = False
+        # The watch for stuck tests reads in a thread of its own.
+        self._lock = _thread.RLock()
+
+    def open(self, uri: str, *, exclusive: bool) -> None:
+        """Start reading. Unless the instance is ``exclusive`` to this process, skip the findings so far."""
+        if self in _open_logs:
+            return
+        self._path, self._is_exclusive = path_of({}, uri), exclusive
+        # Tests that break the instance or fill its disk must still be able to run.
+        with suppress(OSError), open(os.open(self._path, os.O_WRONLY | os.O_CREAT, 0o600), "ab") as file:
+            self._position = 0 if exclusive else file.tell()
+            _open_logs.append(self)
+
+    def read(self) -> None:
+        """Report the new findings. An incomplete last line is left for later."""
+        with self._lock, suppress(OSError), open(self._path, "rb") as file:
+            file.seek(self._position)
+            for line in file.read().split(b"\n")[:-1]:
+                self._position += len(line) + 1
+                # A full disk may have cut a line short.
+                with suppress(ValueError):
+                    if not report(finding := Finding(*json.loads(line))):
+                        self.unreported.append(finding)
+
+    def close(self) -> None:
+        """Report the remaining findings, and remove the file if it is ours."""
+        if self in _open_logs:
+            _open_logs.remove(self)
+            self.read()
+            if self._is_exclusive:
+                with suppress(OSError):
+                    os.unlink(self._path)
+
+
+_open_logs: list[FindingLog] = []
+
+
+def read_all() -> None:
+    """Report the new findings of all running instances."""
+    for log in _open_logs[:]:
+        log.read()

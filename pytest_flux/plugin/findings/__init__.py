@@ -1,0 +1,1 @@
+"""Collect the findings of each test (``findings/``), and show them."""

@@ -1,0 +1,30 @@
+"""Help for tests of findings. ``test_codes.py`` checks that each code is named by both decorators somewhere."""
+
+from __future__ import annotations
+
+from contextlib import contextmanager
+
+from pytest_flux import findings
+from pytest_flux.findings import log
+
+
+def produces(*codes):
+    """Declare that a test asserts that findings with these codes are reported."""
+    return lambda test: test
+
+
+def avoids(*codes):
+    """Declare that a test asserts that these codes are not reported, in a situation that resembles theirs."""
+    return lambda test: test
+
+
+@contextmanager
+def recorded():
+    """Yield a list that receives the findings instead of the plugin. Those of other processes arrive at the end."""
+    found = []
+    findings.listeners.append(found.append)
+    try:
+        yield found
+        log.read_all()
+    finally:
+        findings.listeners.pop()
