@@ -15,6 +15,7 @@ from pytest_flux.protocol.eventlog import encode_event
 from pytest_flux.protocol.fluid import kvs_key
 from pytest_flux.protocol.job_spool import SpoolEncoder, spool_path
 from pytest_flux.protocol.jobspec import system_attributes
+from pytest_flux.system.current_process import FIRST_OTHER, open_descriptors
 from pytest_flux.system.unpatched import open, os
 
 TYPE_CHECKING = False
@@ -27,6 +28,8 @@ if TYPE_CHECKING:
 
 def spool_in_background(uri: str, directory: str) -> None:
     """Fork a process that writes the spool until the instance at ``uri`` exits. flux-core's rc1 calls this."""
+    # Older brokers pass rc1 further copies of its output pipes, and wait until all of them are closed.
+    os.closerange(FIRST_OTHER, max(open_descriptors()) + 1)
     with suppress(OSError, ProtocolError), connect(uri, None) as flux:
         # This raises an error if the instance is not a job.
         flux.getattr("parent-kvs-namespace")
