@@ -23,6 +23,8 @@ from pytest_flux.embedded.commands.jobs import account
 from pytest_flux.embedded.commands.manual import ONLY_ERRORS, flux_topic
 from pytest_flux.pedantic import ignored
 from pytest_flux.plugin import essentials, hooks, interface
+from pytest_flux.protocol import release_features
+from pytest_flux.protocol.release import parse_release
 from pytest_flux.system import variables
 
 DOCS = Path(__file__).parent
@@ -159,6 +161,7 @@ def render() -> dict[str, str]:
         "supported.rst": _supported(),
         "embedded.rst": _embedded(),
         "environment.rst": _environment(),
+        "versions.rst": _versions(),
     }
 
 
@@ -169,6 +172,17 @@ def _environment() -> str:
 
     internal = "\n".join(f"{_heading(topic, '~')}\n{define(table)}" for topic, table in variables.INTERNAL.items())
     return ENVIRONMENT.format(for_users=define(variables.FOR_USERS), internal=internal)
+
+
+def _versions() -> str:
+    """The page with its table of features replaced. The rest of this page is edited by hand."""
+    features = [each for each in vars(release_features).values() if isinstance(each, release_features.Feature)]
+    rows = "".join(
+        f"   * - {each.title}\n     - {each.since}\n     - {each.otherwise}\n"
+        for each in sorted(features, key=lambda each: parse_release(each.since))
+    )
+    start, header, rest = (DOCS / "versions.rst").read_text(encoding="utf-8").partition("- With older releases\n")
+    return start + header + rows + rest[rest.index("\n\n") + 1 :]
 
 
 def _embedded() -> str:

@@ -88,7 +88,7 @@ def _problem(reference: str) -> str | None:
     return f"{reference}: {reason}; {wanted} is in {', '.join(moved) or 'no file'}"
 
 
-@pytest.mark.parametrize("page", ["reference.rst", "supported.rst", "embedded.rst"])
+@pytest.mark.parametrize("page", ["reference.rst", "supported.rst", "embedded.rst", "versions.rst"])
 def test_written_pages_are_current(page: str) -> None:
     pages = runpy.run_path(str(DOCS / "reference.py"))["render"]()
     assert (DOCS / page).read_text(encoding="utf-8") == pages[page], "run: python docs/reference.py"

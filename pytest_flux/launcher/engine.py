@@ -16,6 +16,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping, Sequence
 
     from pytest_flux.protocol.release import Release
+    from pytest_flux.protocol.release_features import Feature
 
 #: The embedded broker. Its directory is the FLUX_EXEC_PATH of embedded instances.
 EMBEDDED_BROKER = os.path.join(
@@ -70,6 +71,10 @@ class Engine(NamedTuple):
             words = _ask(command, [command, "version"], without_instance).decode(errors="replace").split()
             _releases[command] = parse_release(words[1] if len(words) > 1 else "")
         return _releases.get(command) or parse_release(FOLLOWED)
+
+    def lacks(self, feature: Feature, environ: Mapping[str, str]) -> bool:
+        """Whether this is an installed Flux that is too old for a feature."""
+        return self.kind == "system" and not feature.is_in(self.release(environ))
 
 
 _releases: dict[str, Release] = {}
