@@ -2,6 +2,10 @@
 
 Two packages use this module: the embedded broker for its content store, and postmortem to read that store without a
 broker.
+
+Before 0.77, flux-core keeps its only checkpoint in the table ``checkpt``, and starts empty without it. Later releases
+move it to ``checkpt_v2`` and drop the old table. We keep both up to date, so that a database stays readable by the
+release that wrote it. That release may have run since we did, so the old table has the last word.
 """
 
 from __future__ import annotations
@@ -9,7 +13,7 @@ from __future__ import annotations
 import errno
 import json
 import sqlite3
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 
 from pytest_flux.protocol.blobref import DIGEST_SIZES, decode_blobref, hasher
 from pytest_flux.protocol.errors import FluxError, ProtocolError
@@ -144,6 +148,9 @@ _SCHEMA = (
     "CREATE TABLE IF NOT EXISTS checkpt_v2 (id INTEGER PRIMARY KEY AUTOINCREMENT NOT NULL, value TEXT)",
 )
 _PRUNE = "DELETE FROM checkpt_v2 WHERE id NOT IN (SELECT id FROM checkpt_v2 ORDER BY id DESC LIMIT ?)"
+_CREATE_OLD = "CREATE TABLE IF NOT EXISTS checkpt (key TEXT UNIQUE, value TEXT)"
+_NEWEST = "SELECT value FROM checkpt_v2 ORDER BY id DESC LIMIT 1"
+_NEWEST_OLD = "SELECT value FROM checkpt WHERE key = 'kvs-primary' LIMIT 1"
 _MARK = "UPDATE objects SET epoch = MAX(epoch, ?1) WHERE hash = CAST(?2 AS TEXT)"
 
 
@@ -211,11 +218,14 @@ class SqliteBacking:
             self._query(statement)
         if "epoch" not in [row[1] for row in self._query("PRAGMA table_info(objects)")]:
             self._query("ALTER TABLE objects ADD COLUMN epoch INT DEFAULT 0")
-        if self._query("SELECT 1 FROM sqlite_master WHERE type = 'table' AND tbl_name = 'checkpt'"):
-            # Older versions of flux-core stored a single checkpoint under a name, instead of a list.
-            for row in self._query("SELECT value FROM checkpt WHERE key = 'kvs-primary' LIMIT 1"):
-                self._query("INSERT INTO checkpt_v2 (value) VALUES (?)", row)
-            self._query("DROP TABLE checkpt")
+        self._has_old_table = "checkpt" in tables_of(self._db)
+        if self._has_old_table and (old := self._query(_NEWEST_OLD)) and old != self._query(_NEWEST):
+            self._query("INSERT INTO checkpt_v2 (value) VALUES (?)", old[0])
+
+    def add_old_table(self) -> None:
+        """From now on, also write checkpoints where flux-core before 0.77 looks for them."""
+        self._query(_CREATE_OLD)
+        self._has_old_table = True
 
     def _query(self, statement: str, values: tuple[Any, ...] = ()) -> list[Any]:
         try:
@@ -324,7 +334,9 @@ class SqliteBacking:
         self.confirm()
         text = compact_ascii(value)
         if self._renewable == self.epoch > 0:
-            self._query("UPDATE checkpt_v2 SET value = ? WHERE id = ?", (text, self.epoch))
+            with self._transaction():
+                self._query("UPDATE checkpt_v2 SET value = ? WHERE id = ?", (text, self.epoch))
+                self._update_old_table(text)
             return
         self._insert_checkpoint(text)
         self._renewable = self.epoch
@@ -333,7 +345,12 @@ class SqliteBacking:
         with self._transaction():
             self._query("INSERT INTO checkpt_v2 (value) VALUES (?)", (text,))
             self._query(_PRUNE, (self._max_checkpoints,))
+            self._update_old_table(text)
         self.epoch = self._query("SELECT MAX(id) FROM checkpt_v2")[0][0]
+
+    def _update_old_table(self, text: str) -> None:
+        if self._has_old_table:
+            self._query("REPLACE INTO checkpt (key, value) VALUES ('kvs-primary', ?)", (text,))
 
     def mark(self, epoch: int, digests: list[bytes]) -> int:
         """Set the epoch of blobs that are still needed. Return the number of these blobs."""
@@ -377,12 +394,39 @@ class SqliteBacking:
         return os.stat(self.path).st_size, space.f_bsize * space.f_bavail
 
 
+def tables_of(database: sqlite3.Connection) -> set[str]:
+    """The names of a database's tables."""
+    return {_text(name) for (name,) in database.execute("SELECT name FROM sqlite_master WHERE type = 'table'")}
+
+
+def checkpoint_tables(path: str) -> set[str]:
+    """The tables of a database that hold a checkpoint; none if it is missing, damaged or in use."""
+    from urllib.parse import quote
+
+    if not os.path.isfile(path):
+        return set()
+    # An immutable database gets no files beside it, but SQLite would ignore the write-ahead log that a crash left.
+    access = "mode=ro" if os.path.isfile(f"{path}-wal") else "immutable=1"
+    uri = f"file://{quote(os.fsencode(os.path.realpath(path)))}?{access}"
+    queries = {"checkpt": _NEWEST_OLD, "checkpt_v2": _NEWEST}
+    try:
+        with closing(sqlite3.connect(uri, timeout=_LOCK_TIMEOUT, uri=True)) as database:
+            check_schema(lambda statement: database.execute(statement).fetchall(), path)
+            return {
+                name for name in tables_of(database) & queries.keys() if database.execute(queries[name]).fetchall()
+            }
+    except (sqlite3.Error, FluxError, UnicodeDecodeError):
+        return set()
+
+
 @contextmanager
 def replace_database(path: str, temporary: str, max_checkpoints: int = MAX_CHECKPOINTS) -> Iterator[SqliteBacking]:
     """Yield a new database at ``temporary``. It replaces ``path`` if the block succeeds, and is removed otherwise."""
     remove_database(temporary)
     backing = SqliteBacking(temporary, volatile=True, max_checkpoints=max_checkpoints)
     try:
+        if "checkpt" in checkpoint_tables(path):
+            backing.add_old_table()
         yield backing
     except BaseException:
         backing.close()

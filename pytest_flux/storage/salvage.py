@@ -21,6 +21,7 @@ from pytest_flux.storage.content_sqlite import (
     decode_checkpoint,
     decode_object,
     replace_database,
+    tables_of,
 )
 from pytest_flux.system.unpatched import fcntl, open, os
 
@@ -165,6 +166,7 @@ class _Reader:
         """Copy the intact rows to ``target``: see _salvage."""
         try:
             check_schema(lambda statement: self._db.execute(statement).fetchall(), name)
+            tables = [table for table in ("checkpt_v2", "checkpt") if table in tables_of(self._db)]
         except sqlite3.Error as error:
             raise FluxError(errno.EINVAL, f"{name}: nothing can be recovered ({error})") from None
         batch: list[tuple[bytes, bytes]] = []
@@ -183,7 +185,7 @@ class _Reader:
                 target.store(batch)
                 batch = []
         target.store(batch)
-        for _, text in self._rows("checkpt_v2", "value"):
+        for text in (text for table in tables for _, text in self._rows(table, "value")):
             value = decode_checkpoint(text)
             try:
                 decode_blobref(value["rootref"])

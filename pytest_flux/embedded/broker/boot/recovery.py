@@ -120,7 +120,8 @@ def restore(attributes: Attributes, log: BrokerLog) -> None:
     if restored.problem:
         complain(f"{path}: {restored.problem}: only {restored.keys} keys are recovered")
     log.write(LOG_INFO, f"restored {restored.keys} keys ({restored.blobs} blobs)")
-    if link is not None:
+    # If only a copy was restored, the instance that owns the statedir still needs the link for its next start.
+    if link is not None and not _uses_copy(attributes):
         os.unlink(link)
 
 

@@ -218,7 +218,9 @@ class Inventory:
         past: list[Event] = []
         try:
             hosts = decode_hostlist(self._attributes.get("hostlist") or "")
-            past = self.journal.recall(hosts, lambda text: log.write(LOG_INFO, text, "resource"))
+            past = self.journal.recall(
+                hosts, lambda text: log.write(LOG_INFO, text, "resource"), upgrades=not self._is_recovery
+            )
         except ProtocolError as error:
             self._complain(f"{EVENTLOG}: {error}")
         self._begin(past, keeps_all=keeps_history or self._is_recovery)
@@ -252,6 +254,9 @@ class Inventory:
         if not is_known:
             self._follow_brokers()
         since, drained = self._checkpoint()
+        # Older releases of flux-core write no checkpoint, and find their drained nodes only in the log. A checkpoint
+        # would make our next start truncate that log.
+        self._has_only_log = bool(past) and not since and not self._is_strict
         if not keeps_all:
             self.journal.truncate(past, self._forget_before(since))
         self.define(resources, method)
@@ -437,7 +442,7 @@ class Inventory:
 
     def save(self) -> None:
         """Save the drained ranks for a restart."""
-        if self._is_recovery:
+        if self._is_recovery or self._has_only_log:
             return
         state = {
             ranks: {**entry, "nodelist": self._hosts(decode_idset(ranks))}

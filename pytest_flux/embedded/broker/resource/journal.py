@@ -67,10 +67,11 @@ class Journal:
         self._events: deque[tuple[Event, dict[str, Any] | None]] = deque()
         self._followers: list[Request] = []
 
-    def recall(self, hosts: Sequence[str], note: Callable[[str], None]) -> list[Event]:
+    def recall(self, hosts: Sequence[str], note: Callable[[str], None], *, upgrades: bool = True) -> list[Event]:
         """Read the events of an earlier run. ``hosts`` are the present hosts of the ranks, for events without hosts.
 
-        ``note`` is called with a text if the log had an old form. Raises ProtocolError if the log is malformed.
+        With ``upgrades``, a log in an old form is rewritten, and ``note`` is called with a text. Raises ProtocolError
+        if the log is malformed.
         """
         try:
             text = self._kvs.lookup(EVENTLOG).decode("utf-8", "surrogateescape")
@@ -78,7 +79,7 @@ class Journal:
             return []
         stored = decode_eventlog(text)
         events = _converted(stored, hosts)
-        if events is not stored:
+        if upgrades and events is not stored:
             # Write the converted log now. The conversion has added the present hosts of the ranks. At the next start,
             # the ranks may be on other hosts, and the conversion would add the wrong ones.
             self._kvs.put(EVENTLOG, "".join(map(encode_event, events)))

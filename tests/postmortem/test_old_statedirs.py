@@ -1,0 +1,92 @@
+"""A statedir stays readable by the release of flux-core that wrote it."""
+
+import json
+import shutil
+import sqlite3
+import subprocess
+from contextlib import closing
+
+import pytest
+
+import pytest_flux
+from pytest_flux.storage.content_sqlite import SqliteBacking, checkpoint_tables, replace_database
+from pytest_flux.storage.salvage import _salvage
+from tests.postmortem.test_commands import shell
+from tests.postmortem.test_crash import RECORDED, _age
+
+
+@pytest.fixture
+def database(tmp_path):
+    path = tmp_path / "odd ?#% name" / "content.sqlite"
+    path.parent.mkdir()
+    shutil.copyfile(RECORDED / "content.sqlite", path)
+    return path
+
+
+def old_checkpoint(database):
+    with closing(sqlite3.connect(database)) as connection:
+        ((value,),) = connection.execute("SELECT value FROM checkpt WHERE key = 'kvs-primary'")
+    return json.loads(value)
+
+
+def test_the_old_table_has_every_checkpoint_and_the_last_word(database):
+    _age(database)
+    with closing(SqliteBacking(str(database), volatile=False, tentative=True)) as backing:
+        backing.put_checkpoint(1)
+    assert old_checkpoint(database) == 1
+    with closing(SqliteBacking(str(database), volatile=False)) as backing:
+        backing.renew_checkpoint(2)
+        backing.renew_checkpoint(3)
+    assert old_checkpoint(database) == 3
+    with closing(sqlite3.connect(database)) as connection, connection:
+        connection.execute("UPDATE checkpt SET value = '4'")
+    with closing(SqliteBacking(str(database), volatile=False)) as backing:
+        assert backing.checkpoints()[:-1] == [4, 3, 1]
+
+
+@pytest.mark.parametrize("is_old", [False, True])
+def test_restoring_an_archive_keeps_the_format(database, is_old):
+    if is_old:
+        _age(database)
+    with replace_database(str(database), f"{database}.restore") as backing:
+        backing.put_checkpoint(1)
+    assert ("checkpt" in checkpoint_tables(str(database))) == is_old
+
+
+def test_an_old_database_can_be_salvaged(database):
+    _age(database)
+    _salvage(str(database), "old")
+    with pytest_flux.open_dump(database.parent) as dump:
+        assert len(dump.jobs()) == 7
+
+
+def test_inspecting_a_copy_leaves_the_link_to_the_next_restore(database):
+    state = database.parent
+    assert shell("-s1", "-Sstatedir=.", "-Scontent.dump=auto", script="true", cwd=state).code == 0
+    assert shell("-s1", "--recovery=.", "-Scontent.restore=auto", script="true", cwd=state).code == 0
+    assert (state / "dump" / "RESTORE").exists()
+
+
+@pytest.mark.slow
+@pytest.mark.system_flux
+@pytest.mark.parametrize(
+    "options", [("-s1", "--recovery=.", "--recovery-in-place"), ("-s2", "-Sstatedir=.")], ids=["repair", "restart"]
+)
+def test_flux_core_restarts_after_our_changes(system_flux, options, tmp_path):
+    def real(script):
+        # Only rank 0 opens the database.
+        command = [system_flux, "start", "-s2", f"-o,-Sstatedir={tmp_path}", "sh", "-ec", script]
+        return subprocess.run(command, stdout=subprocess.PIPE, text=True, check=True).stdout
+
+    real("""
+        flux run echo output; flux submit --urgency=0 true
+        flux kvs put mine.good=1 mine.bad=2; flux resource drain 1 broken
+    """)
+    for script in ("flux kvs unlink mine.bad; flux submit --urgency=0 false", "flux kvs put mine.new=3"):
+        done = shell(*options, script=script, cwd=tmp_path)
+        assert done.code == 0, done.stderr
+    found = real("""
+        flux jobs -ano {name}:{status} | sort; flux job attach $(flux jobs -f completed -no {id})
+        flux kvs ls mine; flux resource drain -no {ranks}:{reason}; flux run echo works
+    """)
+    assert found.split() == "echo:COMPLETED false:SCHED true:SCHED output good new 1:broken works".split()
