@@ -1,47 +1,134 @@
-"""Mark each run directory with its owner. `--flux-sweep` reads these marks to find what a crash has left behind."""
+"""Record which session owns a run directory, so that a later run can tell whether the directory is abandoned.
+
+A process id means something only in one process table, but hosts and containers may share a TMPDIR. And the date at
+which a process started moves whenever the system clock is stepped. So we record the process table, and the start in
+clock ticks since boot. Releases up to 0.2.0 recorded only the id and the date.
+"""
 
 from __future__ import annotations
 
+import contextlib
 import json
+from collections.abc import Mapping
+from typing import Any
 
+from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.system import process_table
-from pytest_flux.system.unpatched import open, time
+from pytest_flux.system.sockets import is_served
+from pytest_flux.system.unpatched import open, os, time
 
 MARKER = ".pytest-flux"
 """The name of the file that marks a run directory."""
 
+_LOCAL_FILE_SYSTEMS = "apfs bcachefs btrfs ext2 ext3 ext4 f2fs hfs overlay ramfs rootfs tmpfs xfs zfs".split()
+_START_TICKS = 19
+"""An index into the result of ``process_table.read_status``."""
+
+
+class Owner(NamedTuple):
+    """The front process of a session. ``created`` is its start in seconds since 1970, ``ticks`` in ticks since boot.
+
+    ``host``, ``boot`` and ``namespaces`` identify its process table. Facts that were not recorded are empty.
+    """
+
+    pid: int
+    created: float
+    ticks: str = ""
+    host: str = ""
+    boot: str = ""
+    namespaces: str = ""
+
+    def is_running(self) -> bool:
+        """Whether ``pid`` is still this process, so that we may signal it.
+
+        A zombie counts as ended: in many containers, init never reaps zombies, so they would stay for ever.
+        """
+        now = identify(self.pid)
+        if self.host and not self._shares_table(now):
+            return False
+        is_same = now.ticks == self.ticks if self.ticks else abs(now.created - self.created) < 1
+        return is_same and not process_table.has_exited(self.pid)
+
+    def wait_for_end(self, limit: float) -> bool:
+        """Wait until the process has ended. Return False if it has not ended within ``limit`` seconds."""
+        deadline, pause = time.monotonic() + limit, 0.001
+        while self.is_running():
+            if time.monotonic() > deadline:
+                return False
+            time.sleep(pause)
+            pause = min(2 * pause, 0.03)
+        return True
+
+    def reason_to_spare(self, rundir: str) -> str:
+        """Explain why the session may still be using ``rundir``; '' if it has provably ended."""
+        import psutil
+
+        here = identify(os.getpid())
+        if not here.created:
+            return "cannot be checked without /proc"
+        if self.is_running():
+            return f"in use by process {self.pid}"
+        if self._shares_table(here):
+            return ""
+        if self.host and self.host != here.host:
+            return f"belongs to host {self.host}; sweep there"
+        if is_served(f"{rundir}/start"):
+            return "in use by a running instance"
+        if self.host and (self.boot == here.boot or self.created > psutil.boot_time()):
+            return "belongs to another container; sweep there"
+        if not self.host and b"flux" in process_table.command_of(self.pid):
+            # Its date differs from the mark's, but the clock may have been stepped.
+            return f"may be in use by process {self.pid}"
+        # The mark names no host, or is older than our boot. Host names need not be unique.
+        return "" if _is_local(rundir) else "may be in use on another host that shares this file system"
+
+    def _shares_table(self, other: Owner) -> bool:
+        # A host can be renamed while it runs, so its name counts only where there is no boot id.
+        return (self.boot or self.host, self.namespaces) == (other.boot or other.host, other.namespaces)
+
+
+def identify(pid: int) -> Owner:
+    """Describe a process of our own process table. If it is gone, its start is empty."""
+    status = process_table.read_status(pid)
+    namespaces = []
+    for kind in ("pid", "time"):
+        with contextlib.suppress(OSError):
+            namespaces.append(os.readlink(f"/proc/self/ns/{kind}"))
+    return Owner(
+        pid,
+        created=process_table.start_time(pid) or 0.0,
+        ticks=status[_START_TICKS].decode() if status else "",
+        host=os.uname().nodename,
+        boot=process_table.read_file("sys", "kernel/random/boot_id").decode().strip(),
+        namespaces=" ".join(namespaces),
+    )
+
+
+def decode_owner(values: Mapping[str, Any]) -> Owner:
+    """The owner in a mark of this or an earlier release. Raises KeyError, TypeError or ValueError."""
+    optional = (str(values.get(name, "")) for name in Owner._fields[2:])
+    return Owner(int(values["pid"]), float(values["created"]), *optional)
+
 
 def mark(rundir: str, pid: int, *, kept: bool) -> None:
-    """Write the owner of a run directory, and whether the directory is ``kept``, into a file in the directory.
-
-    The owner is the front process of the session, with the process id ``pid``.
-    """
-    created = process_table.start_time(pid)
-    if created is None:
+    """Write the owner of a run directory, and whether the directory is ``kept``, into a file in the directory."""
+    owner = identify(pid)
+    if not owner.created:
         return
     try:
         with open(f"{rundir}/{MARKER}", "w", encoding="utf-8") as file:
-            json.dump({"pid": pid, "created": created, "rundir": rundir, "kept": kept}, file)
+            json.dump({**owner._asdict(), "rundir": rundir, "kept": kept}, file)
     except OSError:
         # The session has ended and removed its directory.
         return
 
 
-def is_running(pid: int, created: float) -> bool:
-    """Whether the process with this id and creation time (seconds since 1970) is still running."""
-    started = process_table.start_time(pid)
-    return started is not None and abs(started - created) < 1 and not process_table.has_exited(pid)
+def _is_local(path: str) -> bool:
+    """Whether a path is on a file system of this host alone."""
+    import psutil
 
-
-def wait_for_end(pid: int, created: float, limit: float) -> bool:
-    """Wait until a process has ended. Return False if it has not ended within ``limit`` seconds.
-
-    A zombie counts as ended: in many containers, init never reaps zombies, so they would stay for ever.
-    """
-    deadline, pause = time.monotonic() + limit, 0.001
-    while is_running(pid, created):
-        if time.monotonic() > deadline:
-            return False
-        time.sleep(pause)
-        pause = min(2 * pause, 0.03)
-    return True
+    kinds = {mount.mountpoint: mount.fstype for mount in psutil.disk_partitions(all=True)}
+    path = os.path.realpath(path)
+    while path not in kinds and path != "/":
+        path = os.path.dirname(path)
+    return kinds.get(path) in _LOCAL_FILE_SYSTEMS

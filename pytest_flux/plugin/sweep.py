@@ -1,7 +1,8 @@
 """``--flux-sweep``: remove what earlier runs have left: instances that were kept alive, and files after crashes.
 
-A directory is a leftover if its marker file names a session that has ended. A process is a leftover if its
-environment names such a directory. Directories that ``--flux-keep`` has kept are removed only on request.
+A directory is a leftover if its marker file names a session that has provably ended; other marked directories are
+named and left alone. A process is a leftover if its environment names such a directory. Directories that
+``--flux-keep`` has kept are removed only on request.
 """
 
 from __future__ import annotations
@@ -12,11 +13,11 @@ from collections.abc import Iterator
 
 import pytest
 
-from pytest_flux.instance.ownership import MARKER, is_running
+from pytest_flux.instance.ownership import MARKER, Owner, decode_owner
 from pytest_flux.plugin.sharing.registry import Store, kept_directory
-from pytest_flux.system.directories import check_private
+from pytest_flux.system.directories import check_private, remove_tree
 from pytest_flux.system.process_table import environment_of
-from pytest_flux.system.unpatched import open, os, shutil, tempfile
+from pytest_flux.system.unpatched import open, os, tempfile
 
 _GRACE = 2.0
 
@@ -26,28 +27,40 @@ def sweep(*, kept: bool = False) -> Iterator[str]:
 
     Raises UsageError if other users may have written the list of instances.
     """
-    yield from _sweep_leftovers(kept=kept)
-    store = Store(kept_directory())
     try:
-        records = store.records()
+        instances = Store(kept_directory()).sweep()
     except PermissionError as error:
         raise pytest.UsageError(f"flux: {error.filename}: {error.strerror}") from None
-    for record in records:
-        yield f"instance at {record.uri}: {'stopped' if record.process() else 'was gone'}"
-    store.stop_all()
-    shutil.rmtree(kept_directory(), ignore_errors=True)
-
-
-def _sweep_leftovers(*, kept: bool) -> Iterator[str]:
     for directory in sorted({tempfile.gettempdir(), "/tmp"}):
-        for rundir in _orphaned(directory, kept=kept):
-            for pid, name in _kill_processes(rundir):
-                yield f"process {pid} ({name}): killed"
-            shutil.rmtree(rundir, ignore_errors=True)
-            yield f"directory {rundir}: removed"
+        yield from _sweep_directory(directory, kept=kept)
+    for record, outcome in instances:
+        yield f"instance at {record.uri}: {outcome}"
 
 
-def _orphaned(directory: str, *, kept: bool) -> Iterator[str]:
+def _sweep_directory(directory: str, *, kept: bool) -> Iterator[str]:
+    for rundir, owner in _marked(directory, kept=kept):
+        if reason := owner.reason_to_spare(rundir):
+            yield f"directory {rundir}: left alone ({reason})"
+        else:
+            yield from _remove(rundir)
+
+
+def _remove(rundir: str) -> Iterator[str]:
+    try:
+        status = os.lstat(rundir)
+        for pid, name in _kill_processes(rundir):
+            yield f"process {pid} ({name}): killed"
+        remove_tree(rundir, (status.st_dev, status.st_ino))
+    except FileNotFoundError:
+        # Its session has just ended in the ordinary way.
+        return
+    except OSError as error:
+        yield f"directory {rundir}: cannot remove: {error.strerror}"
+    else:
+        yield f"directory {rundir}: removed"
+
+
+def _marked(directory: str, *, kept: bool) -> Iterator[tuple[str, Owner]]:
     with os.scandir(directory) as entries:
         names = [entry.path for entry in entries if entry.name.startswith("flux-")]
     for path in sorted(names):
@@ -58,9 +71,9 @@ def _orphaned(directory: str, *, kept: bool) -> Iterator[str]:
             # have one.
             if values.get("kept", os.path.exists(f"{path}/log")) and not kept:
                 continue
-            if values["rundir"] == path and not is_running(values["pid"], values["created"]):
-                yield path
-        except (OSError, ValueError, KeyError, TypeError):
+            if values["rundir"] == path:
+                yield path, decode_owner(values)
+        except (OSError, ValueError, KeyError, TypeError, AttributeError):
             continue
 
 

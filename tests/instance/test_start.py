@@ -247,8 +247,8 @@ def test_interrupted_start_for_later_runs_leaves_nothing(tmp_path: Path, place: 
     """An instance without a lifeline, which only its record could end. ^C comes when a function returns."""
     done = run(
         f"""
-import sys, psutil
-from pytest_flux.instance.ownership import wait_for_end
+import sys
+from pytest_flux.instance.ownership import identify
 from pytest_flux.instance.settings import Settings
 from pytest_flux.plugin.sharing.registry import Store
 
@@ -256,7 +256,7 @@ fronts = []
 
 def interrupt(frame, event, value):
     if event == "return" and frame.f_code.co_name == "start" and isinstance(value, int):
-        fronts.append((value, psutil.Process(value).create_time()))
+        fronts.append(identify(value))
     if event == "return" and frame.f_code.co_name == {place!r} and fronts:
         sys.setprofile(None)
         raise KeyboardInterrupt
@@ -266,7 +266,7 @@ sys.setprofile(interrupt)
 try:
     store.lease(Settings(broker="embedded"), -1, alone=True)
 except KeyboardInterrupt:
-    print(store.records(), [wait_for_end(*front, 9) for front in fronts[:1]])
+    print(store.records(), [front.wait_for_end(9) for front in fronts[:1]])
 """,
         tmp_path,
     )

@@ -162,7 +162,7 @@ def test_sweep_leaves_directories_of_others(shared: Path) -> None:
         (theirs / ".pytest-flux").write_text(note)
 
     assert as_nobody(plant) == ""
-    assert list(sweep()) == []
+    assert [line for line in sweep() if str(shared) in line] == []
     assert (theirs / ".pytest-flux").exists()
 
 
@@ -179,7 +179,7 @@ def test_sweep_believes_no_note_of_others(shared: Path) -> None:
         else:
             os.rename(ours / "note", ours / ".pytest-flux")
         ours.chmod(mode)
-    assert list(sweep()) == []
+    assert [line for line in sweep() if str(shared) in line] == []
     assert len(list(shared.glob("flux-bbbbb*"))) == 2
 
 

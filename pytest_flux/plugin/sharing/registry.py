@@ -27,20 +27,20 @@ from typing import Any
 from pytest_flux.instance.errors import InstanceError
 from pytest_flux.instance.lifecycle import Lifecycle
 from pytest_flux.instance.log import InstanceLog
-from pytest_flux.instance.ownership import is_running, wait_for_end
+from pytest_flux.instance.ownership import decode_owner, identify
 from pytest_flux.instance.settings import NAMES, Settings, describe
 from pytest_flux.launcher.engine import find_engine
 from pytest_flux.launcher.spec import LaunchError
-from pytest_flux.system import process_table
 from pytest_flux.system.directories import check_private
 from pytest_flux.system.unpatched import fcntl, open, os, signal, tempfile
 
 _STOP_LIMIT = 30.0
-_FILES = (".json", ".log", ".baseline")
+_FILES = (".json", ".new", ".log", ".baseline", ".baseline.new")
+_LOCKS = (".lock", ".use")
 
 
 class Record:
-    """An instance in a store: its location, a description of its settings, and its process id and creation time."""
+    """An instance in a store: its location, a description of its settings, and its front process."""
 
     def __init__(self, path: str) -> None:
         self.path = path
@@ -50,12 +50,11 @@ class Record:
         self.log: str = values["log"]
         self.shape: str = values["shape"]
         self.uri = f"local://{self.rundir}/local-0"
-        self._pid: int = values["pid"]
-        self._created: float = values["created"]
+        self.owner = decode_owner(values)
 
     def process(self) -> int | None:
-        """The id of the front process of the instance's session; None if it has exited."""
-        return self._pid if is_running(self._pid, self._created) else None
+        """The id of the front process of the instance's session; None if it is not running here."""
+        return self.owner.pid if self.owner.is_running() else None
 
     def stop(self) -> None:
         """Shut the instance down in an orderly way, wait until it has ended, and remove its files."""
@@ -68,16 +67,14 @@ class Record:
 
     def finish_stop(self) -> None:
         """Wait until the instance has ended, and remove its files."""
-        if not wait_for_end(self._pid, self._created, _STOP_LIMIT):
+        if not self.owner.wait_for_end(_STOP_LIMIT):
             self._signal(signal.SIGKILL)
-        for suffix in _FILES:
-            with contextlib.suppress(OSError):
-                os.unlink(self.path + suffix)
+        _remove(self.path, _FILES)
 
     def _signal(self, signum: int) -> None:
         if self.process() is not None:
             with contextlib.suppress(ProcessLookupError):
-                os.kill(self._pid, signum)
+                os.kill(self.owner.pid, signum)
 
 
 class Lease:
@@ -117,9 +114,8 @@ class Store:
         the instance runs until somebody stops it. With ``alone``, no other process uses the instance at the same
         time.
         """
-        os.makedirs(self.directory, mode=0o700, exist_ok=True)
         try:
-            check_private(self.directory)
+            _make_private(self.directory)
         except PermissionError as error:
             raise InstanceError(f"{self.directory}: {error.strerror}") from None
         if not alone:
@@ -157,17 +153,14 @@ class Store:
                 excess -= 1
 
     def _start(self, settings: Settings, path: str, lifeline: int) -> Record:
-        for suffix in _FILES:
-            with contextlib.suppress(OSError):
-                os.unlink(path + suffix)
+        _remove(path, _FILES)
         log = InstanceLog(f"{path}.log")
         lifecycle = Lifecycle(settings, output=log, lifeline=lifeline, parent=self._parent)
         try:
             lifecycle.begin()
             # Write the record before the instance runs: if we are killed during the start, others can still find it.
             pid, rundir = lifecycle.wait_rundir()
-            values: dict[str, Any] = {"rundir": rundir, "log": f"{path}.log", "pid": pid, "shape": describe(settings)}
-            values["created"] = process_table.start_time(pid) or 0.0
+            values = {**identify(pid)._asdict(), "rundir": rundir, "log": f"{path}.log", "shape": describe(settings)}
             with open(f"{path}.new", "w", encoding="utf-8") as file:
                 json.dump(values, file)
             os.replace(f"{path}.new", f"{path}.json")
@@ -182,17 +175,51 @@ class Store:
     def _load(self, path: str) -> Record | None:
         try:
             return Record(path)
-        except (OSError, ValueError, KeyError):
+        except (OSError, ValueError, KeyError, TypeError):
             return None
 
     def records(self) -> list[Record]:
         """All readable records. Raises PermissionError if other users may have written them."""
+        return [record for record in map(self._load, self._paths()) if record is not None]
+
+    def _paths(self) -> list[str]:
+        """The paths, without suffixes, of all instances that have a record or are being started."""
         if not os.path.lexists(self.directory):
             return []
         check_private(self.directory)
-        names = sorted(name for name in os.listdir(self.directory) if name.endswith(".json"))
-        records = [self._load(f"{self.directory}/{name.removesuffix('.json')}") for name in names]
-        return [record for record in records if record is not None]
+        return sorted({f"{self.directory}/{name.partition('.')[0]}" for name in os.listdir(self.directory)})
+
+    def sweep(self) -> list[tuple[Record, str]]:
+        """Stop the unused instances of this host, and remove their files. Return what happened to each instance.
+
+        Raises PermissionError.
+        """
+        outcomes = []
+        unused: dict[str, Record | None] = {}
+        with contextlib.ExitStack() as locks:
+            for path in self._paths():
+                reason = ""
+                try:
+                    for suffix in _LOCKS:
+                        locks.enter_context(_locked(path + suffix, fcntl.LOCK_EX | fcntl.LOCK_NB))
+                except BlockingIOError:
+                    reason = "in use by a running test"
+                record = self._load(path)
+                if record is not None and record.process() is not None and not reason:
+                    record.begin_stop()
+                    outcomes.append((record, "stopped"))
+                elif record is not None:
+                    reason = reason or record.owner.reason_to_spare(record.rundir)
+                    outcomes.append((record, f"left alone ({reason})" if reason else "was gone"))
+                if not reason:
+                    unused[path] = record
+            for path, record in unused.items():
+                if record is not None:
+                    record.finish_stop()
+                _remove(path, (*_FILES, *reversed(_LOCKS)))
+            with contextlib.suppress(OSError):
+                os.rmdir(self.directory)
+        return outcomes
 
     def stop_all(self) -> int:
         """Stop all instances and remove their records. Return their number. Raises PermissionError."""
@@ -211,7 +238,9 @@ def key_of(settings: Settings) -> str:
         # The files may have been edited since the instance was started.
         shape["cluster"] = settings.spec().conf
     program = [sys.executable, os.environ.get("PATH", ""), *_broker_of(settings)]
-    text = json.dumps([shape, program], sort_keys=True, default=str)
+    # Hosts and containers that share a TMPDIR must not replace each other's records.
+    here = identify(os.getpid())
+    text = json.dumps([shape, program, here.host, here.namespaces], sort_keys=True, default=str)
     return hashlib.sha256(text.encode()).hexdigest()[:16]
 
 
@@ -237,16 +266,33 @@ def _last_use(record: Record) -> float:
         return 0.0
 
 
+def _remove(path: str, suffixes: tuple[str, ...]) -> None:
+    for suffix in suffixes:
+        with contextlib.suppress(OSError):
+            os.unlink(path + suffix)
+
+
+def _make_private(directory: str) -> None:
+    os.makedirs(directory, mode=0o700, exist_ok=True)
+    check_private(directory)
+
+
 def _lock(path: str, how: int) -> int:
     """Lock a file and update its time. With LOCK_NB in ``how``, raises BlockingIOError if it is locked."""
-    descriptor = os.open(path, os.O_RDWR | os.O_CREAT, 0o600)
-    try:
-        fcntl.flock(descriptor, how)
-        os.utime(descriptor)
-    except BaseException:
+    while True:
+        descriptor = os.open(path, os.O_RDWR | os.O_CREAT, 0o600)
+        try:
+            fcntl.flock(descriptor, how)
+            with contextlib.suppress(FileNotFoundError):
+                if os.path.samestat(os.stat(path), os.fstat(descriptor)):
+                    os.utime(descriptor)
+                    return descriptor
+        except BaseException:
+            os.close(descriptor)
+            raise
+        # A sweep has removed the file while we waited for it.
         os.close(descriptor)
-        raise
-    return descriptor
+        _make_private(os.path.dirname(path))
 
 
 def _unlock(descriptor: int) -> None:
