@@ -29,7 +29,7 @@ class BrokerQuery:
 
     ``answered`` is called with the payloads of the responses, in order; with an empty list if the broker refuses us,
     or answers with an error. Until the broker accepts clients, we try to connect every ``interval`` seconds, and
-    after some seconds less and less often. ``flags`` are message flags for the requests.
+    after some seconds less and less often. ``posts`` are further messages, which get no response.
     """
 
     def __init__(
@@ -40,14 +40,14 @@ class BrokerQuery:
         answered: Callable[[list[dict[str, Any]]], None],
         *,
         interval: float,
-        flags: int = 0,
+        posts: tuple[Message, ...] = (),
     ) -> None:
         self._reactor = reactor
         self._path = path
         self._requests = requests
         self._answered = answered
         self._interval = interval
-        self._flags = flags
+        self._posts = posts
         self._start = time.monotonic()
         self._stream: Stream | None = None
         self._timer: Timer | None = reactor.call_later(interval, self._ask)
@@ -78,9 +78,10 @@ class BrokerQuery:
             return
         self._forget()
         self._stream = Stream(self._reactor, connection, self._receive, self._ask_later)
+        for message in self._posts:
+            self._stream.write(encode_frame(message))
         for matchtag, (topic, payload) in enumerate(self._requests, 1):
             request = Message(REQUEST, topic, encode_json(payload), aux1=NODEID_ANY, aux2=matchtag, routes=[])
-            request.flags |= self._flags
             self._stream.write(encode_frame(request))
 
     def _ask_later(self) -> None:
@@ -105,7 +106,8 @@ class BrokerQuery:
         except ProtocolError:
             self._end([])
             return
-        if len(self._payloads) == len(self._requests):
+        # Without requests, stay connected: a broker may drop the posts of a client that has left.
+        if self._requests and len(self._payloads) == len(self._requests):
             self._end([payload for _, payload in sorted(self._payloads.items())])
 
     def _end(self, payloads: list[dict[str, Any]]) -> None:

@@ -17,6 +17,7 @@ if TYPE_CHECKING:
     from typing import Any, Protocol
 
     from pytest_flux.launcher.query import BrokerQuery
+    from pytest_flux.protocol.message import Message
 
     class Brokers(Protocol):
         """The interface to the brokers that are stopped."""
@@ -157,16 +158,13 @@ class Stopping:
         Its parent may be dead, and it would wait a minute for the answer.
         """
         from pytest_flux.launcher.query import BrokerQuery
-        from pytest_flux.protocol.message import FLAG_NORESPONSE
 
-        flags = 0
-        request: tuple[str, dict[str, Any]] = ("state-machine.get", {})
-        if answers and answers[0].get("state") == "goodbye":
-            request, flags = ("state-machine.post", {"event": "goodbye"}), FLAG_NORESPONSE
         path, again = f"{self._rundir}/local-{rank}", partial(self._dismiss, rank)
-        self._orphans[rank] = BrokerQuery(
-            self._reactor, path, (request,), again, interval=_PROBE_INTERVAL, flags=flags
-        )
+        if answers and answers[0].get("state") == "goodbye":
+            query = BrokerQuery(self._reactor, path, (), lambda _: None, interval=_PROBE_INTERVAL, posts=_goodbyes())
+        else:
+            query = BrokerQuery(self._reactor, path, (("state-machine.get", {}),), again, interval=_PROBE_INTERVAL)
+        self._orphans[rank] = query
 
     def _probe(self, _: object = None) -> None:
         """Publish events until a real rank 0 has exited, if another rank has died.
@@ -255,6 +253,18 @@ class ExitReaper:
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
+
+
+def _goodbyes() -> tuple[Message, ...]:
+    """The messages that end a broker's wait for its parent. Each release ignores the one that it does not know."""
+    from pytest_flux.protocol.message import FLAG_NORESPONSE, NODEID_ANY, REQUEST, RESPONSE, Message, encode_json
+
+    event = encode_json({"event": "goodbye"})
+    return (
+        Message(REQUEST, "state-machine.post", event, flags=FLAG_NORESPONSE, aux1=NODEID_ANY, routes=[]),
+        # Older brokers do not have that method, but accept the parent's response from a client.
+        Message(RESPONSE, "overlay.goodbye", routes=[]),
+    )
 
 
 def _encode(ranks: Collection[int]) -> str:
