@@ -13,6 +13,7 @@ from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Any
 
 from pytest_flux.client.control_connection import connect
+from pytest_flux.protocol.fluid import parse_fluid
 from pytest_flux.simtime import reports, thresholds
 from pytest_flux.simtime.arbiter import JUMP, Arbiter
 from pytest_flux.simtime.debuggers import is_in_debugger
@@ -24,12 +25,31 @@ from pytest_flux.system.unpatched import _thread, time
 if TYPE_CHECKING:
     from pytest_flux.client import Flux
 
+_AFTER_JOB = ("after-start", "after-finish", "after-success", "after-failure", "after-except")
+
 
 def _has_other_thread() -> bool:
     """Whether a thread of the test, such as a timer, may be about to end the wait."""
     from pytest_flux.simtime.threads import has_unfollowed_thread
 
     return has_unfollowed_thread([threading.main_thread()])
+
+
+def _with_dependencies(awaited: set[int], jobs: list[dict[str, Any]]) -> set[int]:
+    """The ids in ``awaited``, and those of all the ``jobs`` that they depend on (RFC 26)."""
+    found, singletons = set(awaited), set()
+    # A job can depend only on earlier ones, so one pass from the latest to the earliest is enough.
+    for job in sorted(jobs, key=lambda each: each["id"], reverse=True):
+        key = job["userid"], job.get("name")
+        if job["id"] in found or key in singletons:
+            found.add(job["id"])
+            for description in job.get("dependencies", ()):
+                scheme, _, value = description.partition("=")
+                if scheme in _AFTER_JOB:
+                    found.add(parse_fluid(value))
+                elif scheme == "singleton":
+                    singletons.add(key)
+    return found
 
 
 class StallWatch:
@@ -71,18 +91,17 @@ class StallWatch:
             self._judge(state, holds, is_blocked=is_blocked)
 
     def _ends_other_job(self, flux: Flux, state: dict[str, Any]) -> bool:
-        """Whether the next deadline is only the time limit of jobs that the call does not wait for.
+        """Whether the next deadline is only the time limit of jobs that the call does not wait for, even indirectly.
 
         A test waits briefly to show that its job is blocked, so the job that blocks it must keep running.
         """
         # A program presumably waits for the jobs that it has submitted. Meanwhile, the clock runs at real speed.
         begin = state["now"] - (time.monotonic() - self._begun_at)
-        jobs = flux.jobs.list(
-            ["t_submit", "expiration"], constraint={"states": ["active"]}, timeout=thresholds.STALL_CHECK_TIMEOUT
-        )
+        attributes = ["t_submit", "expiration", "dependencies", "name", "userid"]
+        jobs = flux.jobs.list(attributes, constraint={"states": ["active"]}, timeout=thresholds.STALL_CHECK_TIMEOUT)
         ending = {job["id"] for job in jobs if abs(job.get("expiration", 0.0) - state["next"]) < 1}
         awaited = {job["id"] for job in jobs if job["t_submit"] > begin} if self._job is None else {self._job}
-        return bool(ending and awaited) and ending.isdisjoint(awaited)
+        return bool(ending and awaited) and ending.isdisjoint(_with_dependencies(awaited, jobs))
 
     def _judge(self, state: dict[str, Any], holds: list[Hold], *, is_blocked: bool) -> None:
         real, before, self._seen = time.monotonic(), self._seen, state

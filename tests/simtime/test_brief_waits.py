@@ -16,7 +16,7 @@ flux = flux_instance(broker="embedded", clock="auto")
 
 @pytest.fixture
 def blocker(flux):
-    job = flux.submit(["sleep", "inf"], time_limit="1h", nodes=1, exclusive=True)
+    job = flux.submit(["sleep", "inf"], time_limit="1h", nodes=1, exclusive=True, name="blocker")
     job.wait("RUN")
     return job
 
@@ -50,3 +50,9 @@ def test_a_long_wait_outlasts_the_blocker(flux, blocker):
 
 def test_a_brief_wait_reaches_the_limit_of_its_own_job(blocker):
     assert blocker.wait(timeout=9.9).status == "TIMEOUT"
+
+
+def test_a_brief_wait_reaches_the_limits_of_dependencies(flux, blocker):
+    twin = flux.submit(["true"], name="blocker", dependency="singleton")
+    last = flux.submit(["true"], dependency=f"afterok:{twin}")
+    assert (last.wait(timeout=9.9).status, blocker.status) == ("COMPLETED", "TIMEOUT")
