@@ -2,7 +2,8 @@
 
 We cannot follow them all. A wait that has begun in real time cannot be interrupted, and a server or a watchdog must
 keep its real timeouts. The threads of a ``FluxExecutor`` have neither problem: they only work for the instance, and
-poll ten times a second. So we *adopt* them: they hold time from now on, and their next wait is virtual.
+poll ten times a second. So we *adopt* them: they hold time from now on, and their next wait is virtual. The
+threads of a pool are followed for one task at a time (``pool_tasks.py``).
 
 A jump over any other thread is reported, unless that thread has been idle or belongs to the test runner.
 """
@@ -17,6 +18,7 @@ from pytest_flux.simtime import executor_threads, reports, thresholds
 from pytest_flux.simtime.current import adopted
 from pytest_flux.simtime.holds import WAITING, Hold
 from pytest_flux.simtime.monotonic import MonotonicClocks, continued
+from pytest_flux.simtime.pool_tasks import PoolTasks
 from pytest_flux.simtime.thread_states import PASSIVE, read_thread
 from pytest_flux.simtime.threads import belongs_to_tool
 from pytest_flux.simtime.wait import MICROSECONDS, FollowedThread
@@ -40,6 +42,7 @@ class EarlierThreads:
 
     def __init__(self, driver: Follower) -> None:
         self._driver = driver
+        self.pool_tasks = PoolTasks(driver)
         self._adopted: dict[threading.Thread, FollowedThread] = {}
         # The state of each thread that may still have to be reported, and when it was read.
         self._seen = {each: _read(each) for each in threading.enumerate() if _is_of_user(each)}
@@ -104,7 +107,7 @@ class EarlierThreads:
         for thread, before in list(self._seen.items()):
             self._seen[thread] = state = _read(thread)
             has_slept = state == before and state is not None and state[0] == PASSIVE and not _has_late_wait(thread)
-            is_missed = has_jumped and not has_slept
+            is_missed = has_jumped and not has_slept and thread not in self.pool_tasks.workers
             if is_missed:
                 reports.report_jump(_UNFOLLOWED._replace(owner=f"thread {thread.name!r}"))
             if is_missed or not thread.is_alive():

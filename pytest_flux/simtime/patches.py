@@ -14,7 +14,7 @@ from contextlib import ExitStack, contextmanager, suppress
 from typing import TYPE_CHECKING, Any
 
 from pytest_flux.client.control_connection import connect
-from pytest_flux.simtime import joining
+from pytest_flux.simtime import joining, pool_tasks
 from pytest_flux.simtime.current import active_follower, current, followers, here
 from pytest_flux.simtime.date_patches import complete_time_machine
 from pytest_flux.simtime.driver import Driver
@@ -135,6 +135,9 @@ def follow(flux: Flux, now: int, timeout: float) -> Iterator[None]:
         # A former member still has its patches.
         if not joining.has_joined():
             stack.enter_context(_replace_waits())
+        of_pools = Replacements({pool_tasks.MODULE: driver.earlier_threads.pool_tasks.places})
+        stack.callback(of_pools.undo)
+        of_pools.apply()
         stack.callback(followers.clear)
         stack.callback(setattr, here, "followed", None)
         stack.callback(driver.close)

@@ -1,0 +1,67 @@
+"""The tasks of a thread pool follow the clock, however old its threads are."""
+
+from __future__ import annotations
+
+import threading
+import time
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import nullcontext
+
+import pytest
+
+from pytest_flux import flux_instance
+
+pytest.importorskip("time_machine")
+
+instance = flux_instance(broker="embedded", clock="manual", scope="module")
+
+
+@pytest.fixture(params=["in an earlier block", "in real time"])
+def pool(request, instance):
+    """A pool whose two threads have been started."""
+    with ThreadPoolExecutor(2) as pool:
+        with nullcontext() if request.param == "in real time" else instance.clock.follow():
+            list(pool.map(threading.Barrier(2).wait, [None, None]))
+        yield pool
+
+
+def nap(seconds):
+    time.sleep(seconds)
+    return time.time()
+
+
+@pytest.mark.parametrize("processes", [False, True])
+def test_tasks_start_on_time_and_queue_for_a_free_thread(instance, pool, processes):
+    submit = pool.submit
+    for _ in range(2):
+        with instance.clock.follow(processes=processes):
+            begin, tasks = time.time(), [submit(nap, 10) for _ in range(5)]
+            time.sleep(3600)
+            assert sorted(round(task.result(0) - begin) for task in tasks) == [10, 10, 20, 20, 30]
+
+
+def test_time_does_not_move_while_a_pool_shuts_down(instance, pool):
+    with instance.clock.follow():
+        begin, timer = time.time(), threading.Timer(3600, int)
+        timer.start()
+        pool.submit(nap, 10)
+        pool.shutdown()
+        timer.cancel()
+        assert round(time.time() - begin) == 10
+        timer.join()
+
+
+def test_an_earlier_task_keeps_its_real_timeout(instance, pool):
+    stop, started = threading.Event(), threading.Event()
+
+    def serve():
+        started.set()
+        return stop.wait(60)
+
+    server = pool.submit(serve)
+    started.wait()
+    with instance.clock.follow():
+        begin = time.time()
+        assert [round(end - begin) for end in pool.map(nap, [40, 40], timeout=100)] == [40, 80]
+    stop.set()
+    assert server.result()
