@@ -61,7 +61,7 @@ FORMS = ("dec", "hex", "dothex", "kvs", "f58", "f58plain", "emoji", "words")
 """The forms of job ids that `flux job id --to` and :func:`encode_fluid` accept."""
 
 
-class _NoWords(ProtocolError):
+class NoWordsError(ProtocolError):
     """The package mnemonicode, which has the list of words, is not installed."""
 
 
@@ -169,7 +169,7 @@ def parse_fluid(text: str | int) -> int:
         if stripped[:1] > "\uffff":
             return _parse_digits(stripped.rstrip(_SPACE), EMOJI, _MAX_EMOJI)
         return _parse_integer(stripped.rstrip(_SPACE))
-    except _NoWords:
+    except NoWordsError:
         raise
     except (KeyError, ValueError):
         raise ProtocolError("not a job id", repr(text[:80])) from None
@@ -214,7 +214,9 @@ def _mnemonicode() -> Any:  # noqa: ANN401 - it has no types
     try:
         import mnemonicode
     except ImportError:
-        raise _NoWords("job ids in words need the package mnemonicode: pip install 'pytest-flux[words]'") from None
+        raise NoWordsError(
+            "job ids in words need the package mnemonicode: pip install 'pytest-flux[words]'"
+        ) from None
     return mnemonicode
 
 

@@ -19,6 +19,7 @@ from pytest_flux.system.unpatched import os
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
+    from types import ModuleType
 
 VARIABLE = "PYTEST_FLUX_BINDINGS"
 
@@ -31,12 +32,18 @@ advisers: list[Callable[[], bool]] = []
 setting = f"set {VARIABLE}=replacement"
 """How the user asks for the replacement. The plugin names its option instead, where that would help."""
 
+declined: list[ModuleType] = []
+"""The C module, if this process has loaded it but chosen the replacement, which may then borrow from it."""
+
 _SIMULATED = (clock_socket.VARIABLE, fake_node.HOST, site_environ.HOSTS_FILE, site_environ.VERSION)
 
 
 def keeps_c_module() -> bool:
     """Whether this process keeps the C module that it has just loaded. Raises ValueError."""
-    return not wants_replacement() or _is_too_old(loaded_c_version() or OLDEST)
+    if not wants_replacement() or _is_too_old(loaded_c_version() or OLDEST):
+        return True
+    declined[:] = [sys.modules["_flux._core"]]
+    return False
 
 
 def wants_replacement() -> bool:

@@ -195,3 +195,20 @@ def test_follow_ignores_a_library_without_a_namespace(monkeypatch):
         patch.setitem(sys.modules, "cffi_library", Library())
         with instance.clock.follow():
             assert instance.submit_mock("2h").wait().status == "COMPLETED"
+
+
+@pytest.mark.since(bindings.OLDEST, "older Python files do not work with the replacement")
+def test_the_replacement_borrows_the_words_of_the_c_module(run, loadable):
+    if loadable == "imitation":
+        pytest.skip("only a real C module has the list of words")
+    source = """
+sys.modules["mnemonicode"] = None
+from flux.job import JobID
+
+def test_words():
+    words = "reform-remote-galileo--heart-package-academy"
+    assert (loaded(), JobID(words), JobID(6731191091817518).words) == ("ours", 6731191091817518, words)
+    with pytest.raises(ValueError):
+        JobID(words.replace("heart", "xyzzy"))
+"""
+    run(source, "--flux-bindings").assert_outcomes(passed=1)

@@ -32,7 +32,7 @@ from pytest_flux.embedded.bindings.rpc import (
 )
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.eventlog import decode_event
-from pytest_flux.protocol.fluid import dothex, encode_fluid, parse_fluid, wants_ascii
+from pytest_flux.protocol.fluid import NoWordsError, dothex, encode_fluid, parse_fluid, wants_ascii
 from pytest_flux.protocol.job_state import (
     ACTIVE,
     CANCELED,
@@ -48,10 +48,35 @@ from pytest_flux.protocol.job_state import (
 from pytest_flux.protocol.json_value import decode_json
 from pytest_flux.protocol.signed_jobspec import sign_none, unwrap_none
 from pytest_flux.protocol.wait_status import describe_failure, exit_code
+from pytest_flux.system import bindings_choice
 from pytest_flux.system.unpatched import os
 from pytest_flux.system.waiting import followed_time
 
 # -- ids
+
+
+def _parse_id(name: str) -> int:
+    """Without our extra ``words``, the list of words comes from an installed Flux."""
+    try:
+        return parse_fluid(name)
+    except NoWordsError:
+        for core in bindings_choice.declined:
+            result = core.ffi.new("flux_jobid_t *")
+            if core.lib.flux_job_id_parse(chars(name), result) == 0:
+                return int(result[0])
+        raise
+
+
+def _encode_id(jobid: int, form: str) -> str:
+    """The reverse of :func:`_parse_id`."""
+    try:
+        return encode_fluid(jobid, form)
+    except NoWordsError:
+        for core in bindings_choice.declined:
+            result = core.ffi.new("char[128]")
+            if core.lib.flux_job_id_encode(jobid, b"words", result, len(result)) == 0:
+                return str(core.ffi.string(result).decode())
+        raise
 
 
 @function("char *, flux_jobid_t * -> int")
@@ -61,7 +86,7 @@ def flux_job_id_parse(s: Any, id: Any) -> int:
     if not name or id is NULL:
         return int(fail(errno.EINVAL))
     try:
-        id[0] = parse_fluid(name.lstrip().removeprefix("job."))
+        id[0] = _parse_id(name.lstrip().removeprefix("job."))
     except ProtocolError:
         return int(fail(errno.EINVAL))
     return 0
@@ -85,7 +110,7 @@ def flux_job_id_encode(id: int, type: Any, buf: Any, bufsz: int) -> int:
     if form == "f58" and wants_ascii(os.environ):
         form = "f58plain"
     try:
-        return _write(buf, bufsz, encode_fluid(id, form))
+        return _write(buf, bufsz, _encode_id(id, form))
     except ProtocolError:
         return int(fail(errno.EPROTO))
 
