@@ -5,6 +5,7 @@ from __future__ import annotations
 import runpy
 import shutil
 import sys
+import sysconfig
 import tempfile
 from pathlib import Path
 from typing import Any
@@ -27,6 +28,15 @@ class CustomBuildHook(BuildHookInterface):  # type: ignore[type-arg]
         finally:
             sys.path.remove(self.root)
         build_data["shared_data"][f"{self._made}/share"] = "share"
+        if sysconfig.get_config_var("Py_GIL_DISABLED"):
+            self._omit_flux_python(build_data)
+
+    def _omit_flux_python(self, build_data: dict[str, Any]) -> None:
+        """flux-python has no wheel for free-threaded Python, and no environment marker can express that."""
+        for requirements in self.metadata.core.optional_dependencies.values():
+            requirements[:] = [each for each in requirements if not each.startswith("flux-python")]
+        # Keep installers from reusing this wheel for another interpreter.
+        build_data["infer_tag"] = True
 
     def finalize(self, version: str, build_data: dict[str, Any], artifact_path: str) -> None:
         """Remove them again."""

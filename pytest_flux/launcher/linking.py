@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import glob
 import sys
+import sysconfig
+from importlib.util import find_spec
 
 from pytest_flux.launcher.engine import EMBEDDED_BROKER, installed_flux
 from pytest_flux.launcher.spec import LaunchError
@@ -13,7 +16,8 @@ REQUIREMENTS = os.path.join(os.path.dirname(__file__), "flux-python.txt")
 _PLATFORM = "manylinux_2_17_x86_64"
 # The range of minor versions of Python 3 for which flux-python has a pinned wheel.
 _OLDEST, _NEWEST = 10, 14
-_NEEDED = ("yaml", "ply")
+# The modules that the Python files import, with their distributions.
+_NEEDED = {"yaml": "pyyaml", "ply": "ply"}
 
 # Set FLUX_EXEC_PATH, which tells the launcher where the broker is. Otherwise it would run each `flux` on PATH to find
 # one, beginning with this script.
@@ -95,9 +99,9 @@ def _install_once(directory: str) -> None:
     finally:
         shutil.rmtree(temporary, ignore_errors=True)
     print(f"Installed in {directory}. Embedded instances and --flux-bindings will use this directory.")
-    lacking = _lacking()
-    if lacking:
-        print(f"The bindings also need {' and '.join(lacking)}: pip install 'pytest-flux[bindings]'")
+    if lacking := [distribution for module, distribution in _NEEDED.items() if find_spec(module) is None]:
+        installer = "pip" if find_spec("pip") else "uv pip"
+        print(f"The bindings also need {' and '.join(lacking)}: {installer} install {' '.join(lacking)}")
 
 
 def _install_newest_wheel(directory: str) -> None:
@@ -105,10 +109,11 @@ def _install_newest_wheel(directory: str) -> None:
 
     Each run of pip finds only wheels for one version.
     """
-    command = [sys.executable, "-m", "pip", "install", "--quiet", "--target", directory, "--platform", _PLATFORM]
+    command = [*_find_pip(), "install", "--quiet", "--target", directory, "--platform", _PLATFORM]
     command += ["--only-binary=:all:", "--no-deps", "--no-compile", "--require-hashes", "-r", REQUIREMENTS]
     for minor in range(_NEWEST, _OLDEST - 1, -1):
-        versioned = [*command, f"--python-version=3.{minor}"]
+        # By default, pip asks for the ABI of its own interpreter, which may be free-threaded.
+        versioned = [*command, f"--python-version=3.{minor}", "--implementation=cp", f"--abi=cp3{minor}"]
         done = subprocess.run(versioned, stderr=subprocess.PIPE, text=True, errors="replace", check=False)
         if done.returncode == 0:
             print(" ".join(versioned))
@@ -119,10 +124,18 @@ def _install_newest_wheel(directory: str) -> None:
     raise LaunchError(f"--install-bindings: pip failed with exit code {done.returncode}")
 
 
-def _lacking() -> list[str]:
-    from importlib import util
-
-    return [name for name in _NEEDED if util.find_spec(name) is None]
+def _find_pip() -> list[str]:
+    """The command that runs pip, which uv's environments lack. `uv pip` cannot ask for another ABI."""
+    if find_spec("pip") is not None:
+        return [sys.executable, "-m", "pip"]
+    # Python comes with a wheel of pip for new environments, and pip can run from it.
+    wheels = sysconfig.get_config_var("WHEEL_PKG_DIR") or f"{sysconfig.get_path('stdlib')}/ensurepip/_bundled"
+    if found := glob.glob(f"{glob.escape(wheels)}/pip-*.whl"):
+        return [sys.executable, f"{max(found)}/pip"]
+    # Debian puts that wheel in a separate package.
+    if (uv := shutil.which("uv")) is not None:
+        return [uv, "tool", "run", f"--python={sys.executable}", "pip"]
+    raise LaunchError(f"--install-bindings: {sys.executable} has no pip, and uv is not on PATH; install one of them")
 
 
 def _keep_files_of_flux(directory: str) -> None:

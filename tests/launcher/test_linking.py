@@ -6,6 +6,7 @@ import hashlib
 import os
 import subprocess
 import sys
+import sysconfig
 import zipfile
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -15,6 +16,7 @@ import pytest
 
 import pytest_flux
 from pytest_flux.launcher import linking
+from pytest_flux.launcher.spec import LaunchError
 from pytest_flux.protocol.release import FOLLOWED
 from pytest_flux.system import python_path
 
@@ -198,6 +200,19 @@ def test_bindings_that_pip_does_not_find(machine: Machine) -> None:
     assert done.returncode == 1
     assert done.stderr.splitlines()[-1] == "flux-start: --install-bindings: pip failed with exit code 1"
     assert [path for path in (machine.home / ".local/share/pytest-flux").iterdir() if path.suffix != ".lock"] == []
+
+
+def test_pip_is_found_outside_the_environment(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(linking, "find_spec", lambda _: None)
+    monkeypatch.setitem(sysconfig.get_config_vars(), "WHEEL_PKG_DIR", str(tmp_path))
+    monkeypatch.setenv("PATH", str(tmp_path))
+    with pytest.raises(LaunchError, match="has no pip, and uv is not on PATH"):
+        linking._find_pip()
+    (tmp_path / "uv").touch(0o755)
+    assert linking._find_pip()[:3] == [str(tmp_path / "uv"), "tool", "run"]
+    with zipfile.ZipFile(tmp_path / "pip-25.0-py3-none-any.whl", "w") as archive:
+        archive.writestr("pip/__main__.py", "print('bundled')")
+    assert subprocess.check_output(linking._find_pip()) == b"bundled\n"
 
 
 def test_the_pinned_bindings_are_those_of_the_followed_release() -> None:
