@@ -46,6 +46,18 @@ CODES = {
         "output() left out output that went to a file",
         "``output()`` did not return a stream that the job wrote to a file. Pass ``files=True`` or ``files=False``.",
     ),
+    "program-ended": Code(
+        NOTICE,
+        "programs that were ended",
+        "A test or fixture left a program running outside its instance, so its `teardown <instances.rst#teardown>`_ "
+        "or a stall ended it. ``--flux-keep-programs`` leaves such programs running.",
+    ),
+    "program-killed": Code(
+        NOTICE,
+        "programs that were ended",
+        "A program was killed because a stalled test was waiting for it, because ``run()`` timed out, or by "
+        "``kill()`` on an instance of ``start()``. ``--flux-keep-programs`` does not prevent that.",
+    ),
     # -- errors
     # -- causes
 }

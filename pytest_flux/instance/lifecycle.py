@@ -25,6 +25,7 @@ from pytest_flux.instance.settings import Settings
 from pytest_flux.launcher.detached import DetachedSession
 from pytest_flux.launcher.engine import find_engine
 from pytest_flux.launcher.spec import LaunchError
+from pytest_flux.ownership.rule import STARTED_BY
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.fluid import write_ascii
 from pytest_flux.system import waiting
@@ -104,7 +105,7 @@ class Lifecycle:
         # The plugin sets this. It arranges for a call at the end of the current test or fixture.
         self.add_finalizer: Callable[[Callable[[], None]], None] | None = None
         # The plugin also sets these: the source of the mark for new programs, and ``flux_instance_factory``.
-        self.started_by: Callable[[], str] | None = None
+        self.started_by: Callable[[], started_by.Mark] | None = None
         self.factory: Callable[..., Any] | None = None
         self.before_stop: Callable[[], None] = lambda: None
 
@@ -118,7 +119,7 @@ class Lifecycle:
         inherited = os.environ if self._environ is None else self._environ
         environ = {name: value for name, value in inherited.items() if name not in ("FLUX_URI", SYSTEM_URI)}
         log_out(environ)
-        environ.pop(started_by.VARIABLE, None)
+        environ.pop(STARTED_BY, None)
         try:
             keep = self.keep or self._durable
             self._preparation = prepare(self.settings, environ, keep=keep, trace=self._trace, parent=self._parent)
@@ -261,7 +262,11 @@ class Lifecycle:
         self._close_connections()
         session, self._session = self._session, None
         if session is not None:
-            session.kill()
+            try:
+                if session.poll() is None and session.rundir is not None:
+                    started_by.kill_programs(session.rundir, None if self.started_by is None else self.started_by())
+            finally:
+                session.kill()
         self._end()
 
     def renew(self) -> None:
@@ -491,9 +496,7 @@ class Lifecycle:
 
             inside = self.variables()
             result.update({name: inside[name] for name in SCHEDULER_VARIABLES if name in inside})
-        result.pop(started_by.VARIABLE, None)
-        if self.started_by is not None:
-            result[started_by.VARIABLE] = self.started_by()
+        result[STARTED_BY] = str(os.getpid()) if self.started_by is None else self.started_by().value
         if self.engine() != "embedded":
             from pytest_flux.client.environment import complete_for_real_brokers
 

@@ -8,31 +8,36 @@ So they are found by a mark in the environment that they inherit.
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from typing import Any
 
 from pytest_flux.instance.errors import ProgramStalled
-from pytest_flux.simtime.orphans import kill_trees
+from pytest_flux.instance.started_by import end_and_report, given_up, report_programs
+from pytest_flux.ownership.process import Process, kill_each, with_descendants
+from pytest_flux.ownership.rule import BESIDE, Owner
 from pytest_flux.simtime.stalls import StallWatch
-from pytest_flux.system import process_table
-from pytest_flux.system.unpatched import os, signal, subprocess, time
+from pytest_flux.system.login_node import instance_uri
+from pytest_flux.system.unpatched import os, subprocess
 
-_OF_JOBS = (b"FLUX_JOB_ID=", b"FLUX_ENCLOSING_ID=")
-_LIMIT, _PAUSE = 2.0, 0.01
+_REASON = given_up("because run() stopped waiting for its program")
 
 
 @contextmanager
 def ending_descendants(environ: Mapping[str, str]) -> Iterator[dict[str, str]]:
-    """Yield ``environ`` with a mark. If the block raises an error, kill the processes that have the mark."""
+    """Yield ``environ`` with a mark. If the block raises an error, kill the programs with the mark, but no jobs."""
     name = f"PYTEST_FLUX_RUN_{os.urandom(6).hex()}"
+    owner = Owner([f"{name}="], [os.path.dirname(instance_uri(environ).removeprefix("local://"))])
+
+    def find() -> dict[Process, str]:
+        return {process: place for process, place in owner.find().items() if place == BESIDE}
+
     try:
         yield {**environ, name: "1"}
     except KeyboardInterrupt:
         # The terminal has sent the signal to the descendants too, which may be cleaning up.
         raise
     except BaseException:
-        inherited = {os.fsencode(variable) + b"=" + os.fsencode(value) for variable, value in environ.items()}
-        _kill_marked(f"{name}=".encode(), inherited)
+        end_and_report(find, _REASON)
         raise
 
 
@@ -49,7 +54,12 @@ def run_unless_stalled(
 
     def give_up(error: Exception) -> None:
         stalls.append(error)
-        kill_trees([process.pid])
+        # Once the program has been reaped, its id may be another's.
+        if process.returncode is None:
+            tree = with_descendants([process.pid])
+            report_programs(tree[1:], _REASON)
+            kill_each(tree)
+            process.kill()
 
     with subprocess.Popen(argv, **options) as process:
         try:
@@ -65,22 +75,3 @@ def run_unless_stalled(
         stalled.problem = str(stalls[0])
         raise stalled
     return subprocess.CompletedProcess(argv, process.returncode, stdout, stderr)
-
-
-def _kill_marked(mark: bytes, inherited: set[bytes]) -> None:
-    deadline = time.monotonic() + _LIMIT
-    # Search again after each round, because a process may have forked meanwhile.
-    while time.monotonic() < deadline:
-        found = [pid for pid in process_table.with_environment([mark]) if not _is_in_job(pid, inherited)]
-        if not found:
-            return
-        for pid in found:
-            with suppress(OSError):
-                os.kill(pid, signal.SIGKILL)
-        time.sleep(_PAUSE)
-
-
-def _is_in_job(pid: int, inherited: set[bytes]) -> bool:
-    """Whether a process belongs to a job that the program has submitted. Jobs inherit the mark, but are Flux's."""
-    variables = process_table.environment_of(pid).split(b"\0")
-    return any(variable.startswith(_OF_JOBS) and variable not in inherited for variable in variables)

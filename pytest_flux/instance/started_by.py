@@ -1,55 +1,84 @@
-"""End the programs that a test or fixture has left running.
+"""End the programs that a test or fixture has left running, and name each one in a finding.
 
 Stopping or restoring an instance misses two kinds of processes: programs that were started beside it, with ``run()``,
-``env`` or ``environ()``, and daemons whose job has finished in an instance that lives on. Both may be orphans, so the
-process tree does not tell whose they are. Instead, their environment names the test or fixture that started them.
+``env`` or ``environ()``, and daemons whose job has finished in an instance that lives on.
 """
 
 from __future__ import annotations
 
-from pytest_flux.launcher.descendants import signal_each
+from collections.abc import Callable, Collection
+
+from pytest_flux.findings import Finding, report
+from pytest_flux.ownership.of_instance import find_programs
+from pytest_flux.ownership.process import Process, end_all
+from pytest_flux.ownership.rule import BESIDE, INSIDE, STARTED_BY, Owner
 from pytest_flux.system import process_table
-from pytest_flux.system.unpatched import os, signal, time
+from pytest_flux.system.unpatched import os
 
-VARIABLE = "PYTEST_FLUX_STARTED_BY"
-
-# Seconds from SIGTERM to SIGKILL, and from SIGKILL until we give up on a process that hangs in the kernel.
-_GRACE, _KILL_LIMIT = 2.0, 5.0
-_INTERVAL = 0.005
-# These libraries start helpers on first use and keep them for the life of the interpreter. They warn or fail in a
-# later test if one has died.
-_OF_INTERPRETER = (b"from multiprocessing.", b"loky.backend.")
+# Seconds from SIGTERM to SIGKILL.
+_GRACE = 2.0
+_HOW_TO_KEEP = (
+    "if later tests need it, start it during the setup of a wider fixture, or pass --flux-keep-programs "
+    "(flux_keep_programs in the ini file)"
+)
 
 
 class Mark:
-    """The ``value`` of the variable for one test or fixture."""
+    """The mark of the test or fixture ``name``. With ``keeps_programs``, it ends nothing outside instances."""
 
-    def __init__(self) -> None:
+    def __init__(self, name: str, *, keeps_programs: bool) -> None:
         self.value = f"{os.getpid()}-{os.urandom(6).hex()}"
+        self.owner = Owner([f"{STARTED_BY}={self.value}\0"])
+        self._name = name
+        self.keeps_programs = keeps_programs
         # A login node has thousands of processes, and reading all their environments would slow down every test.
         self._earlier = set(process_table.process_ids())
 
+    def find(self) -> dict[Process, str]:
+        """Return the processes that the teardown would end now, each with its place."""
+        found = self.owner.find(self._earlier)
+        return {process: place for process, place in found.items() if place == INSIDE or not self.keeps_programs}
+
     def end_processes(self) -> None:
-        """End the processes that have this mark, and any that they still fork, and wait for their exit."""
-        running = self._find()
-        signal_each(running, signal.SIGTERM)
-        signal_each(running, signal.SIGCONT)
-        start = time.monotonic()
-        while running and (waited := time.monotonic() - start) < _GRACE + _KILL_LIMIT:
-            if waited > _GRACE:
-                signal_each(running, signal.SIGKILL)
-            time.sleep(_INTERVAL)
-            # An exiting process loses its environment before it releases its files and locks.
-            running = list({*(pid for pid in running if not process_table.has_exited(pid)), *self._find()})
-
-    def _find(self) -> list[int]:
-        entry = f"{VARIABLE}={self.value}\0".encode()
-        new = set(process_table.process_ids()) - self._earlier
-        return [pid for pid in new if entry in process_table.environment_of(pid) and not _serves_interpreter(pid)]
+        """End these processes, and wait for their exit."""
+        end_and_report(self.find, left_running(f"at the teardown of {self._name}"), _GRACE)
 
 
-def _serves_interpreter(pid: int) -> bool:
-    if process_table.parent_of(pid) != os.getpid():
-        return False
-    command = process_table.command_of(pid)
-    return any(name in command for name in _OF_INTERPRETER)
+def left_running(occasion: str) -> Finding:
+    """The reason for ending a program that ``--flux-keep-programs`` would have kept."""
+    return Finding("program-ended", f"was ended {occasion}", _HOW_TO_KEEP)
+
+
+def given_up(occasion: str) -> Finding:
+    """The reason for a kill that the test has asked for, with a timeout or a call."""
+    return Finding("program-killed", f"was killed {occasion}")
+
+
+def kill_programs(rundir: str, mark: Mark | None) -> None:
+    """Kill the programs beside an instance that is being killed. Of tests and fixtures, only ``mark`` counts."""
+
+    def kill(started_by: str, reason: Finding) -> None:
+        end_and_report(lambda: dict.fromkeys(find_programs([rundir], started_by), BESIDE), reason)
+
+    kill(str(os.getpid()), given_up("together with its instance"))
+    if mark is not None and not mark.keeps_programs:
+        kill(mark.value, left_running("together with its instance"))
+
+
+def end_and_report(find: Callable[[], dict[Process, str]], reason: Finding, grace: float = 0.0) -> None:
+    """End the processes that ``find`` returns, and report those outside instances, but not what they still fork."""
+    if found := find():
+        report_programs([process for process, place in found.items() if place == BESIDE], reason)
+        end_all(find, grace)
+
+
+def report_programs(processes: Collection[Process], reason: Finding) -> None:
+    """Report ``reason`` for each tree among ``processes``. Call this first: a dead process has no command."""
+    from pytest_flux.simtime.descriptions import name_process
+
+    ancestors = {each.pid: process_table.ancestors_of(each.pid) for each in processes if each.is_running()}
+    for pid, own in ancestors.items():
+        if own.isdisjoint(ancestors):
+            count = sum(pid in above for above in ancestors.values())
+            others = f" with {count} descendant{'s' * (count > 1)}" if count else ""
+            report(reason._replace(fact=f"{name_process(pid)}{others} {reason.fact}"))

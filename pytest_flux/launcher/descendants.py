@@ -3,9 +3,8 @@
 A process that daemonizes leaves its group, its session and its parent, but not the tree: when its parent dies, it
 becomes the child of its nearest ancestor that is a *subreaper* (prctl(2), Linux).
 
-Programs that a test runs outside of the instance are not its descendants. Their environment identifies them:
-FLUX_START_URI names the instance to which they belong, FLUX_JOB_TMPDIR the instance whose job they are. Daemons on
-systems without subreapers (macOS, gVisor) are found in the same way, unless they have changed their environment.
+Programs that a test runs outside of the instance are not its descendants, and neither are daemons on systems without
+subreapers (macOS, gVisor). ``ownership/of_instance.py`` finds those.
 """
 
 from __future__ import annotations
@@ -14,19 +13,13 @@ from pytest_flux.system.unpatched import os, signal, time
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
+    from collections.abc import Sequence
 
-# Import pytest_flux.system.process_table only in functions that look for processes: most instances end by themselves,
-# and never need it.
+# The modules that look for processes are imported late: most instances end by themselves, and never need them.
 
 _KILL_LIMIT = 5.0
 _INTERVAL = 0.002
 _JOB_ROUNDS = 5
-
-# The beginning of the environment variables that mark the processes of an instance, and of its jobs. The path of the
-# rundir follows.
-_OF_INSTANCE = b"FLUX_START_URI=local://"
-_OF_JOB = b"FLUX_JOB_TMPDIR="
 
 
 def signal_descendants(signum: int) -> None:
@@ -85,52 +78,37 @@ def kill_job_shells() -> None:
 
 
 def kill_marked(*rundirs: str) -> None:
-    """Kill the processes whose environment names an instance in ``rundirs``, and any that they still fork."""
-    _kill_until_gone(lambda: _marked(rundirs, _OF_INSTANCE, _OF_JOB))
+    """Kill the processes of the instances in ``rundirs``, and any that they still fork."""
+    from pytest_flux.ownership.of_instance import find_processes
+    from pytest_flux.ownership.process import end_all
+
+    end_all(lambda: find_processes(rundirs))
 
 
 def end_orphans(rundir: str, grace: float) -> None:
     """As :func:`end_descendants`, but for orphans whose parent is process 1, because we are not a subreaper."""
+    from pytest_flux.ownership.of_instance import find_processes
+    from pytest_flux.ownership.process import end_all
     from pytest_flux.system.process_table import parent_of
 
-    def find() -> list[int]:
-        return [pid for pid in _marked([rundir], _OF_INSTANCE, _OF_JOB) if parent_of(pid) == 1]
-
-    signal_each(find(), signal.SIGTERM)
-    deadline = time.monotonic() + grace
-    while time.monotonic() < deadline:
-        if not find():
-            return
-        time.sleep(_INTERVAL)
-    _kill_until_gone(find)
+    end_all(lambda: [process for process in find_processes([rundir]) if parent_of(process.pid) == 1], grace)
 
 
 def kill_jobs(rundir: str) -> None:
     """Kill the processes of the instance's jobs. They may fork in the meantime, so call this repeatedly."""
+    from pytest_flux.ownership.of_instance import find_jobs
+    from pytest_flux.ownership.process import kill_each
+
     for _ in range(_JOB_ROUNDS):
-        if not signal_each(_marked([rundir], _OF_JOB), signal.SIGKILL):
+        if not (found := find_jobs(rundir)):
             return
+        kill_each(found)
 
 
-def _kill_until_gone(find: Callable[[], list[int]]) -> None:
-    deadline = time.monotonic() + _KILL_LIMIT
-    while signal_each(find(), signal.SIGKILL) and time.monotonic() < deadline:
-        time.sleep(_INTERVAL)
-
-
-def signal_each(processes: Sequence[int], signum: int) -> bool:
-    """Send a signal to these processes. Return whether there were any."""
+def signal_each(processes: Sequence[int], signum: int) -> None:
+    """Send a signal to these descendants of ours."""
     for pid in processes:
         try:
             os.kill(pid, signum)
         except (ProcessLookupError, PermissionError):
             continue
-    return bool(processes)
-
-
-def _marked(rundirs: Sequence[str], *variables: bytes) -> list[int]:
-    from pytest_flux.system.process_table import with_environment
-
-    paths = [os.fsencode(rundir) for rundir in rundirs if os.path.isabs(rundir)]
-    marks = [variable + path + b"/" for path in paths for variable in variables]
-    return with_environment(marks) if marks else []

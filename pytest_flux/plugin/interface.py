@@ -63,6 +63,7 @@ RUN = (
     ),
     Setting("pmi_trace", "", False, "include a PMI trace in failure reports"),
     Setting("keep_alive", "", False, "keep instances running for reuse by the next run"),
+    Setting("keep_programs", "", False, "do not end the programs that tests leave running outside their instances"),
     Setting("bindings", "", False, "enable `import flux` without libflux (pip install 'pytest-flux[bindings]')"),
     Setting("max_instances", "N", 8, "maximum number of shared or kept-alive instances"),
     Setting("workers", "", False, "run the workers of pytest-xdist (-n) as tasks of a Flux job"),

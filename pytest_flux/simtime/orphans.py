@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
-
+from pytest_flux.ownership.of_instance import find_marked
+from pytest_flux.ownership.process import kill_each, with_descendants
 from pytest_flux.system import clock_socket, following, process_table
-from pytest_flux.system.unpatched import os, signal
+from pytest_flux.system.unpatched import os
 
 
 def environment_marks(directory: str) -> tuple[bytes, bytes]:
@@ -14,31 +14,14 @@ def environment_marks(directory: str) -> tuple[bytes, bytes]:
     return os.fsencode(f"{following.VARIABLE}={directory}\0"), os.fsencode(f"{clock_socket.VARIABLE}={path}\0")
 
 
-def ancestors_of(pid: int) -> set[int]:
-    """The ids of all ancestors of a process."""
-    found: set[int] = set()
-    while (pid := process_table.parent_of(pid)) and pid not in found:
-        found.add(pid)
-    return found
-
-
 def kill_daemons(directory: str) -> None:
     """Kill the orphans that tools have left after following the clock at ``directory``, and their descendants.
 
     Only those with the instance's environment count: a fixture may start a server of its own inside a block.
     """
     invitation, clock = environment_marks(directory)
-    invited = process_table.with_environment([invitation])
+    invited = [process.pid for process in find_marked([os.fsdecode(invitation)], [os.path.dirname(directory)])]
     found = [
         pid for pid in invited if process_table.parent_of(pid) == 1 and clock in process_table.environment_of(pid)
     ]
-    kill_trees(found)
-
-
-def kill_trees(found: list[int]) -> None:
-    """Kill processes and their descendants."""
-    children_of = process_table.children_finder()
-    for pid in found:
-        found += children_of(pid)
-        with suppress(OSError):
-            os.kill(pid, signal.SIGKILL)
+    kill_each(with_descendants(found))

@@ -12,9 +12,10 @@ from collections.abc import Collection
 from pytest_flux.simtime import real_sleep, thresholds
 from pytest_flux.simtime.descriptions import find_real_timer, is_own_program
 from pytest_flux.simtime.holds import WAITING, WORKING, Hold
-from pytest_flux.simtime.orphans import ancestors_of, environment_marks
+from pytest_flux.simtime.orphans import environment_marks
 from pytest_flux.simtime.thread_states import RUNNING, TIMED, UNKNOWN, state_of
 from pytest_flux.system import process_table
+from pytest_flux.system.process_table import ancestors_of
 from pytest_flux.system.unpatched import os
 
 

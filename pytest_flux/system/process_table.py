@@ -142,6 +142,14 @@ def parent_of(pid: int) -> int:
         return 0
 
 
+def ancestors_of(pid: int) -> set[int]:
+    """The ids of all ancestors of a process."""
+    found: set[int] = set()
+    while (pid := parent_of(pid)) and pid not in found:
+        found.add(pid)
+    return found
+
+
 def name_of(pid: int) -> str:
     """The name of a process; empty if it has ended."""
     if _HAS_PROC:

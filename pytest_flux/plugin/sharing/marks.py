@@ -2,14 +2,20 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TYPE_CHECKING
 
-from pytest_flux.instance.started_by import VARIABLE, Mark
+from pytest_flux.instance.started_by import Mark
+from pytest_flux.ownership.rule import STARTED_BY
+from pytest_flux.plugin import options
 from pytest_flux.plugin.current import current_request
+from pytest_flux.system.login_node import instance_uri
 from pytest_flux.system.unpatched import os
 
 if TYPE_CHECKING:
     import pytest
+
+    from pytest_flux.instance.lifecycle import Lifecycle
 
 
 class Marks:
@@ -20,24 +26,41 @@ class Marks:
         # The key None stands for the test.
         self._marks: dict[pytest.FixtureRequest | None, Mark] = {}
         self._expired: list[Mark] = []
+        self._instances: set[Lifecycle] = set()
+        self._keeps_programs: bool = options.value_of(config, "keep_programs")
 
-    def current(self) -> str:
-        """The mark for a program that starts now."""
-        return self._value_for(current_request(self._config))
+    def add_instance(self, lifecycle: Lifecycle) -> None:
+        """Mark the programs and jobs that are started through an instance from now on."""
+        self._instances = {lifecycle, *(each for each in self._instances if each.is_running)}
+        lifecycle.started_by = partial(self._hand_out, lifecycle)
 
-    def _value_for(self, request: pytest.FixtureRequest | None) -> str:
-        owner = None if request is None or request.scope == "function" else request
+    def current(self) -> Mark | None:
+        """The mark of the current test or fixture, if it has needed one."""
+        return self._marks.get(_owner_of(current_request(self._config)))
+
+    def _hand_out(self, lifecycle: Lifecycle) -> Mark:
+        return self._mark_for(current_request(self._config), [lifecycle])
+
+    def _mark_for(self, request: pytest.FixtureRequest | None, instances: list[Lifecycle]) -> Mark:
+        owner = _owner_of(request)
         if owner not in self._marks:
-            self._marks[owner] = Mark()
+            name = "the test" if owner is None else f"the fixture {owner.fixturename}"
+            # Several threads of a test may start their first program together.
+            self._marks.setdefault(owner, Mark(name, keeps_programs=self._keeps_programs))
             if owner is not None:
                 owner.addfinalizer(lambda: self.expire(owner))
-        return self._marks[owner].value
+        for lifecycle in instances:
+            if lifecycle.is_running and lifecycle.pid is not None:
+                self._marks[owner].owner.add_instance(lifecycle.rundir, lifecycle.pid)
+        return self._marks[owner]
 
     def switch_to(self, request: pytest.FixtureRequest | None) -> None:
         """Update ``os.environ`` inside a block of ``environ()`` that spans several fixtures or tests."""
         # Leave the mark of another pytest, whose test has started this one.
-        if os.environ.get(VARIABLE, "").startswith(f"{os.getpid()}-"):
-            os.environ[VARIABLE] = self._value_for(request)
+        if os.environ.get(STARTED_BY, "").startswith(f"{os.getpid()}-"):
+            uri = instance_uri(os.environ)
+            entered = [each for each in self._instances if each.is_running and f"{each.rundir}/" in uri]
+            os.environ[STARTED_BY] = self._mark_for(request, entered).value
 
     def expire(self, owner: pytest.FixtureRequest | None) -> None:
         """Record that a fixture, or the test, has been torn down."""
@@ -55,3 +78,7 @@ class Marks:
         for owner in list(self._marks):
             self.expire(owner)
         self.end_expired()
+
+
+def _owner_of(request: pytest.FixtureRequest | None) -> pytest.FixtureRequest | None:
+    return None if request is None or request.scope == "function" else request

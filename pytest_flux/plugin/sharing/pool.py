@@ -194,7 +194,7 @@ class Pool:
         self._parent = rundirs.parent_of(config)
         self._stopping: list[tuple[FluxInstance, str, pytest.Item | None]] = []
         self._late: list[Late] = []
-        self._marks = Marks(config)
+        self.marks = Marks(config)
         self._after_teardown = contextlib.ExitStack()
         # The leaks of the current test that were found while its fixtures were torn down.
         self._leaks: list[str] = []
@@ -344,7 +344,7 @@ class Pool:
             instance.kill()
             raise
         if instance.lifecycle.pid is not None:
-            instance.lifecycle.started_by = self._marks.current
+            self.marks.add_instance(instance.lifecycle)
 
     def _take_ready(self, settings: Settings) -> FluxInstance:
         for instance in self._ready if surroundings() == self._surroundings else ():
@@ -395,7 +395,7 @@ class Pool:
 
     def before(self, item: pytest.Item) -> None:
         """Prepare instances of wide scope for a test: tear down unsuitable ones, and replace broken ones."""
-        self._marks.switch_to(None)
+        self.marks.switch_to(None)
         for place in list(self.places):
             # A fixture has a place for each of its instances, and all of them go with it.
             if place in self.places and not place.suits(item):
@@ -463,7 +463,7 @@ class Pool:
 
     def adopt(self, request: pytest.FixtureRequest) -> None:
         """After the set-up of a fixture of wide scope, make the present state the baseline."""
-        self._marks.switch_to(current_request(self.config))
+        self.marks.switch_to(current_request(self.config))
         for held in self.held:
             # Skip the fixture that provides the instance: the baseline already includes its work.
             if held.scope == "function" or (held.request is request and held.name == request.fixturename):
@@ -487,8 +487,8 @@ class Pool:
         """Restore instances after one fixture of wide scope has ended, before another one is set up in its place."""
         for held in [held for held in self.held if held.scope != "function"]:
             self._check_after_fixtures(held)
-        self._marks.end_expired()
-        self._marks.switch_to(request)
+        self.marks.end_expired()
+        self.marks.switch_to(request)
 
     def after(self, item: pytest.Item) -> list[str]:
         """After a test, check the instances of wide scope. Tear down fixtures whose instance was for this test only.
@@ -498,8 +498,8 @@ class Pool:
         try:
             return self._check_and_release(item)
         finally:
-            self._marks.expire(None)
-            self._marks.end_expired()
+            self.marks.expire(None)
+            self.marks.end_expired()
 
     def _check_and_release(self, item: pytest.Item) -> list[str]:
         leaks, self._leaks = self._leaks, []
@@ -634,7 +634,7 @@ class Pool:
         for instance, _, _ in self._stopping:
             instance.kill()
         self._stopping.clear()
-        self._marks.close()
+        self.marks.close()
 
 
 def with_engine(settings: Settings, config: pytest.Config) -> Settings:

@@ -1,29 +1,35 @@
-"""The programs for which a stuck test may be waiting."""
+"""The programs of a stuck test. A stall ends those that it waits for, and those that its teardown would end."""
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
-from traceback import walk_stack
+from typing import TYPE_CHECKING
 
-from pytest_flux.launcher.descendants import signal_each
+from pytest_flux.instance.started_by import given_up, left_running, report_programs
+from pytest_flux.ownership.process import Process, kill_each, with_descendants
+from pytest_flux.plugin import run
+from pytest_flux.plugin.stuck import waits
 from pytest_flux.simtime.collector import paused_collector
 from pytest_flux.simtime.descriptions import name_process
 from pytest_flux.system import process_table
-from pytest_flux.system.unpatched import signal
+from pytest_flux.system.unpatched import _thread
+
+if TYPE_CHECKING:
+    import pytest
 
 _MOST_NAMES = 5
 
 
 class Programs:
-    """The children that this process starts from now on, and those that ``thread`` waits for with ``subprocess``.
+    """The children that this process starts from now on, and those that this thread waits for with ``subprocess``.
 
     Other children belong to fixtures, which stop them.
     """
 
-    def __init__(self, thread: int) -> None:
-        self._thread = thread
+    def __init__(self, config: pytest.Config) -> None:
+        self._config = config
+        self._thread, self._native_thread = _thread.get_ident(), _thread.get_native_id()
         self.spare_existing()
 
     def spare_existing(self) -> None:
@@ -32,30 +38,29 @@ class Programs:
 
     def describe(self) -> list[str]:
         """Name the first few programs."""
-        return [name_process(pid) for pid in self._list_trees()[:_MOST_NAMES]]
+        return [name_process(process.pid) for process in self.list_trees()[:_MOST_NAMES]]
 
     @contextmanager
     def ending(self) -> Iterator[None]:
-        """Kill the programs and their descendants after a with statement, even those that it turns into orphans."""
-        pids = self._list_trees()
+        """Kill the programs that a stall ends after a with statement, even those that it turns into orphans."""
+        trees = self.list_trees()
+        awaited = self._find_awaited({process.pid for process in trees})
+        pool = run.pool_if_any(self._config)
+        mark = None if pool is None else pool.marks.current()
+        left = [] if mark is None else [each for each in mark.find() if each in trees and each not in awaited]
+        report_programs(awaited, given_up("by stall_timeout, because the test was waiting for it"))
+        report_programs(left, left_running("by stall_timeout"))
         yield
-        signal_each(pids, signal.SIGKILL)
+        kill_each([*awaited, *left])
 
-    def _find_awaited(self) -> set[int]:
-        stack = walk_stack(sys._current_frames()[self._thread])
-        calls = [frame for frame, _ in stack if frame.f_globals.get("__name__") == "subprocess"]
-        return {getattr(frame.f_locals.get("self"), "pid", 0) for frame in calls}
+    def _find_awaited(self, pids: set[int]) -> list[Process]:
+        with paused_collector:
+            awaited = waits.in_libraries(self._thread) | waits.in_kernel(self._native_thread, pids)
+        return with_descendants(sorted(awaited & pids))
 
-    def _list_trees(self) -> list[int]:
+    def list_trees(self) -> list[Process]:
+        """Return the running programs and their descendants."""
         # simtime/debuggers.py explains why the collector must not run.
         with paused_collector:
-            spared = self._spared - self._find_awaited()
-        pids = sorted(process_table.children() - spared - process_table.own_servers)
-        children_of = process_table.children_finder()
-        for pid in pids:
-            pids += children_of(pid)
-        return [pid for pid in pids if not process_table.has_exited(pid) and not _serves_later_tests(pid)]
-
-
-def _serves_later_tests(pid: int) -> bool:
-    return b"multiprocessing.resource_tracker" in process_table.read_file(pid, "cmdline")
+            spared = self._spared - waits.in_subprocess(self._thread)
+        return with_descendants(sorted(process_table.children() - spared - process_table.own_servers))

@@ -55,7 +55,7 @@ class Watch:
     ) -> None:
         self.failure = ""
         """The report, once the watch has failed the test."""
-        self.programs = Programs(_thread.get_ident())
+        self.programs = Programs(item.config)
         self._item = item
         self._list_instances = list_instances
         self._stall_timeout = stall_timeout or math.inf

@@ -10,8 +10,7 @@ from collections.abc import Callable, Collection
 from pytest_flux.embedded.broker.clock.turns import Turn, Turns
 from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.simtime import thresholds
-from pytest_flux.simtime.orphans import ancestors_of
-from pytest_flux.system.process_table import start_time
+from pytest_flux.system.process_table import ancestors_of, start_time
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

@@ -10,9 +10,16 @@ from pytest_flux.simtime import reports, thresholds
 from pytest_flux.simtime.activity import ProcessWatch
 from pytest_flux.simtime.descriptions import describe, find_real_timer
 from pytest_flux.simtime.holds import FIRM, WAITING, WORKING, Hold
-from pytest_flux.simtime.orphans import ancestors_of
 from pytest_flux.simtime.thread_states import LOCK, PASSIVE, POLLING, UNKNOWN, read_thread, state_of
-from pytest_flux.system.process_table import has_exited, has_proc, is_runnable, name_of, parent_of, read_file
+from pytest_flux.system.process_table import (
+    ancestors_of,
+    has_exited,
+    has_proc,
+    is_runnable,
+    name_of,
+    parent_of,
+    read_file,
+)
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
