@@ -20,15 +20,17 @@ _MANY = 1 << 14
 
 def open_descriptors() -> list[int]:
     """All open descriptors."""
-    found: Iterable[int]
+    return [descriptor for descriptor in _possible_descriptors() if _is_open(descriptor)]
+
+
+def _possible_descriptors() -> Iterable[int]:
     try:
         # This works on Linux and on macOS. One of the descriptors found is that of the listing, which is closed by
         # now.
-        found = map(int, os.listdir("/dev/fd"))
+        return map(int, os.listdir("/dev/fd"))
     except OSError:
         # A container without /proc. Descriptors get the lowest free number, so none will be above this range.
-        found = range(_MANY)
-    return [descriptor for descriptor in found if _is_open(descriptor)]
+        return range(_MANY)
 
 
 def keep_to_ourselves() -> None:
@@ -41,7 +43,7 @@ def keep_to_ourselves() -> None:
 def close_all_but(kept: int) -> None:
     """Close all descriptors except the standard ones and ``kept``."""
     # Stop at the highest open descriptor: without close_range, Python makes a system call for each possible number.
-    last = max(open_descriptors())
+    last = max(_possible_descriptors())
     os.closerange(FIRST_OTHER, kept)
     os.closerange(max(FIRST_OTHER, kept + 1), last + 1)
 

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from functools import partial
 
 from pytest_flux.embedded.broker.boot.bizcard import Bizcard, machine_identity, require_one_machine
@@ -24,7 +25,7 @@ from pytest_flux.embedded.broker.boot.methods import (
 )
 from pytest_flux.embedded.broker.core.topology import Topology
 from pytest_flux.protocol.errors import ProtocolError
-from pytest_flux.protocol.hostlist import encode_hostlist
+from pytest_flux.protocol.hostlist import decode_hostlist, encode_hostlist
 from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.protocol.taskmap import decode_taskmap
 
@@ -37,7 +38,7 @@ __all__ = ["Boot", "BootError", "PeerCards", "Trace", "bootstrap", "interface_hi
 Trace = Callable[[str], None]
 
 _ALIKE = "pytest-flux.alike"
-"""The key with which rank 0 publishes the common part of all other cards, if these differ only in their URIs.
+"""The key with which rank 0 publishes the common part of all other cards, if these differ only in URIs and hosts.
 
 In a large instance, it saves each broker from fetching the cards of all others, as flux-core's brokers do.
 """
@@ -115,21 +116,20 @@ class Boot:
         peers = topology.children(self.rank) if parent is None else [parent, *topology.children(self.rank)]
         # With a configured table, brokers publish no cards, because the table has their URIs.
         own = card._replace(secret=None) if self.method != "config" else None
-        alike = "".join(own.frame()) if own is not None and self.size >= _MANY else None
+        is_large = self.size >= _MANY
         try:
             cards = self._whois(peers)
-            if alike and own is not None and parent is None:
+            if is_large and own is not None and parent is None:
                 self._whois_others(cards, own)
-                if all(cards[rank]._replace(uri=own.uri) == own for rank in range(1, self.size)):
-                    self.put(_ALIKE, alike)
+                self._put_summary([cards[rank] for rank in range(1, self.size)], own)
         except BootError:
             # Enter the second barrier even after an error, because the other brokers are waiting there.
             self.give_up(barriers=1)
             raise
         # A second barrier: flux-core's brokers must know the keys of their peers before the peers connect.
         self.barrier()
-        if alike and own is not None and parent is not None and self.get(_ALIKE) == alike:
-            cards = {**dict.fromkeys(range(1, self.size), own), **cards}
+        if is_large and own is not None and parent is not None:
+            cards = self._get_summary(own) | cards
         self._whois_others(cards, own)
         self.finalize()
         ordered = [cards[rank] for rank in range(self.size)]
@@ -138,6 +138,24 @@ class Boot:
         if endpoint is None:
             raise BootError(f"{self.method}: the business card of rank {parent} has no URI to connect to")
         return PeerCards(ordered, encode_hostlist(card.host for card in ordered), endpoint)
+
+    def _put_summary(self, others: Sequence[Bizcard], own: Bizcard) -> None:
+        """Publish one card for all ranks but 0, if they are alike. On fake nodes, its host is a hostlist."""
+        if all(card._replace(host=own.host, uri=own.uri) == own for card in others):
+            hosts = [card.host for card in others]
+            summary = own._replace(host=own.host if set(hosts) == {own.host} else encode_hostlist(hosts), uri=())
+            # If the value is too long for the server, each broker fetches all cards.
+            with suppress(Refused):
+                self._store.put(_ALIKE, summary.encode())
+
+    def _get_summary(self, own: Bizcard) -> dict[int, Bizcard]:
+        """The cards of all ranks but 0, without their URIs; empty if rank 0 has published no summary."""
+        if (text := self.get(_ALIKE)) is None:
+            return {}
+        if text == own._replace(uri=()).encode():
+            return dict.fromkeys(range(1, self.size), own)
+        hosts = decode_hostlist(Bizcard.decode(text).host)
+        return {rank: Bizcard(host, (), own.pubkey, own.machine) for rank, host in enumerate(hosts, 1)}
 
     def give_up(self, barriers: int = 2) -> None:
         """Enter the remaining barriers without publishing a card, so that the other brokers notice the failure."""

@@ -161,7 +161,9 @@ class Execution:
         self._not_running: set[int] = set()
         self._in_barrier: dict[int, dict[str, str]] = {}
         self._statuses: dict[int, int] = {}
-        self._tasks_done: set[int] = set()
+        # The shells that have neither ended nor reported the end of their tasks.
+        self._with_tasks: set[int] = set()
+        self._is_leader_done = False
         self._early_exit: TaskExit | None = None
         self._has_task_ended = False
         self._given_up: GaveUp | None = None
@@ -224,7 +226,7 @@ class Execution:
             self._without_shell = set(self._ranks).difference(ranks)
         for rank in ranks:
             self._links[rank] = Link(self._router, self._shells, rank, self._work.job_id, self._report, self.lose)
-        self._not_ready, self._not_running = set(ranks), set(ranks)
+        self._not_ready, self._not_running, self._with_tasks = set(ranks), set(ranks), set(ranks)
 
     def begin(self, lost: Sequence[int] = ()) -> None:
         """Start the shells, unless the job has ``lost`` nodes."""
@@ -350,7 +352,8 @@ class Execution:
         elif isinstance(report, TaskExit):
             self._task_ended(report)
         elif isinstance(report, TasksDone):
-            self._tasks_done.add(rank)
+            self._with_tasks.discard(rank)
+            self._is_leader_done |= rank == self._leader
             self._check_finish()
         elif isinstance(report, PmiBarrier):
             self._in_barrier[rank] = report.values
@@ -607,21 +610,21 @@ class Execution:
 
         Until then the leading shell logs messages, and can end the job if another shell hangs.
         """
-        active = set(self._active)
-        if self._leader not in self._tasks_done:
+        if not self._is_leader_done or self._with_tasks:
             return
-        if active == {self._leader}:
+        if self._active == [self._leader]:
             self._links[self._leader].command(Finish())
-        elif self._timer is None and active <= self._tasks_done:
+        elif self._timer is None:
             # All tasks have ended. As flux-core does, set a time limit for the exit of the other shells.
             self._arm(self._limits.shell_exit, self._hangs_at_end)
 
     def _shell_ended(self, rank: int, status: int) -> None:
         self._statuses[rank] = status
+        self._with_tasks.discard(rank)
         self._check_finish()
         if self._leader in self._statuses and not self._has_logged_exit and self._state is not State.OVER:
             self._leader_ended(self._statuses[self._leader], self._active)
-        if not self._active:
+        if len(self._statuses) == len(self._links):
             self._complete()
 
     def _leader_ended(self, status: int, active: list[int]) -> None:

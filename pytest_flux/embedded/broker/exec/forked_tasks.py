@@ -17,11 +17,12 @@ import os
 import signal
 import sys
 import time
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from functools import partial
 
 from pytest_flux import pedantic
 from pytest_flux.embedded.broker import races
+from pytest_flux.embedded.broker.boot.bizcard import Bizcard
 from pytest_flux.embedded.broker.resource import discovery
 from pytest_flux.protocol.fluid import wants_ascii, write_ascii
 from pytest_flux.reactor.program import PYTHON_IGNORES, Program
@@ -37,6 +38,8 @@ if TYPE_CHECKING:
 _INHERITED_FRAMES = 50
 
 _brokers: dict[str, Callable[[Sequence[str]], int]] = {}
+_environs: list[Mapping[str, str]] = []
+"""The environment of the last broker that this process has forked, if any."""
 
 
 def enable(flux: str, main: Callable[[Sequence[str]], int]) -> None:
@@ -47,6 +50,7 @@ def enable(flux: str, main: Callable[[Sequence[str]], int]) -> None:
 def replacement(program: Program, descriptors: Collection[int], path: str) -> Callable[[], NoReturn] | None:
     """Return the function that can replace the executable at ``path``, if any. It keeps ``descriptors`` open."""
     if path in _brokers and list(program.argv[1:2]) == ["broker"]:
+        _prepare_for_broker(program.environ)
         main = partial(_run_broker, _brokers[path], program)
     elif _brokers and os.path.islink(link := path + stand_in.LINK_SUFFIX) and os.access(path, os.X_OK):
         argv = [os.path.basename(path), *program.argv[1:]]
@@ -54,6 +58,21 @@ def replacement(program: Program, descriptors: Collection[int], path: str) -> Ca
     else:
         return None
     return partial(exit_after, partial(_run, main, program, descriptors))
+
+
+def _prepare_for_broker(environ: Mapping[str, str]) -> None:
+    """Do once, before the fork, what would cost each of a hundred brokers time and private memory."""
+    if not _environs:
+        import pytest_flux.embedded.broker.core.node_socket  # noqa: F401
+
+        # This compiles the patterns for business cards.
+        Bizcard.decode(Bizcard("", ("ipc://",), machine="").encode())
+    # The process of a job shell does not need its own environment.
+    previous = _environs.pop() if _environs else dict(os.environ)
+    for name in previous.keys() - environ.keys():
+        del os.environ[name]
+    os.environ.update({name: value for name, value in environ.items() if previous.get(name) != value})
+    _environs.append(environ)
 
 
 def _run(main: Callable[[], int], program: Program, descriptors: Collection[int]) -> int:
@@ -69,12 +88,11 @@ def _run(main: Callable[[], int], program: Program, descriptors: Collection[int]
 
 
 def _run_broker(main: Callable[[Sequence[str]], int], program: Program) -> int:
-    os.environ.clear()
-    os.environ.update(program.environ)
     time.tzset()
     write_ascii(wants_ascii(os.environ))
     sys.setrecursionlimit(sys.getrecursionlimit() + _INHERITED_FRAMES)
     _brokers.clear()
+    _environs.clear()
     races.active = pedantic.report = None
     discovery.cores.cache_clear()
     discovery.described_node.cache_clear()

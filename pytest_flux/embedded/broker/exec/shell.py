@@ -12,6 +12,7 @@ import signal
 from collections.abc import Callable, Iterator
 
 from pytest_flux.embedded.broker.exec import options
+from pytest_flux.embedded.broker.exec.condensing import starts_instance
 from pytest_flux.embedded.broker.exec.messages import (
     CreditRequest,
     ExceptionNote,
@@ -39,7 +40,8 @@ from pytest_flux.embedded.broker.exec.options import (
 from pytest_flux.embedded.broker.exec.output import Credit, Output, log_line
 from pytest_flux.embedded.broker.exec.placement import Placement, place
 from pytest_flux.embedded.broker.exec.pmi import ShellPmi, pmi_name, pmi_values
-from pytest_flux.embedded.broker.exec.shell_process import ShellProcess, ShellProcesses
+from pytest_flux.embedded.broker.exec.shell_pool import SharedProcess, ShellProcesses
+from pytest_flux.embedded.broker.exec.shell_process import ShellProcess, find_by_directory, send_signal
 from pytest_flux.embedded.broker.exec.stage_in import Staging, stage_in_options
 from pytest_flux.embedded.broker.exec.task import Task
 from pytest_flux.embedded.broker.exec.task_setup import TaskSetup, find_tmpdir, job_text
@@ -64,6 +66,9 @@ _PMI_FD = 20
 
 _AT_ONCE = 100
 """If a job is killed before its tasks have started, this many tasks are skipped in one round of the reactor."""
+
+_MANY_NODES = 16
+"""A job on more fake nodes than this saves processes (see shell_pool.py)."""
 
 _FINAL = (signal.SIGTERM, signal.SIGALRM, signal.SIGKILL)
 """After one of these signals, a terminal does not wait for a client to read the output of a task that has ended."""
@@ -118,10 +123,8 @@ class Shell:
         self._settled = 0
         self._code = 0
         self._fatal_status = self._status = 0
-
-    @property
-    def _number(self) -> int:
-        return list(self._resources).index(self._rank)
+        self._number = (list(resources) if placement is None else placement.ranks).index(rank)
+        self._is_one_of_many = attributes.has_fake_nodes and self._number > 0 and len(resources) > _MANY_NODES
 
     # -- start
 
@@ -220,11 +223,14 @@ class Shell:
         """Get the process that opens files and starts tasks. ShellFailure if it cannot be started."""
         if self._process is None:
             try:
-                self._process = self._processes.take(self._setup.job_cpus)
+                if self._is_one_of_many and starts_instance(self.jobspec):
+                    callbacks = self._process_ended, self._backlogged
+                    self._process = self._processes.share(self.job_id, self._rank, *callbacks)
+                else:
+                    self._process = self._processes.take(self._setup.job_cpus)
+                    self._process.ended, self._process.backlogged = self._process_ended, self._backlogged
             except OSError as error:
                 raise ShellFailure(f"error starting the shell's process: {error.strerror}") from None
-            self._process.ended = self._process_ended
-            self._process.backlogged = self._backlogged
         return self._process
 
     def _debug(self, text: str, component: str = "") -> None:
@@ -266,8 +272,15 @@ class Shell:
 
     def run(self) -> None:
         """Start the tasks, and report Running."""
-        if not self.is_over and not self._has_run:
+        if not self._has_run:
             self._has_run = True
+            if self._is_one_of_many:
+                self._processes.in_turn(self._open_shared_files)
+            else:
+                self._open_shared_files()
+
+    def _open_shared_files(self) -> None:
+        if not self.is_over:
             try:
                 self.output.open([task.tags for task in self.tasks], self._opened, running=True)
             except ShellFailure as failure:
@@ -296,7 +309,8 @@ class Shell:
             return
         for _ in range(_AT_ONCE):
             task = next(tasks, None)
-            if task is None or not task.forgo():
+            # The first task always starts, so that a missing program has the same status however late our turn is.
+            if task is None or task is self.tasks[0] or not task.forgo():
                 break
         else:
             self.reactor.call_soon(lambda: self._start_next(tasks))
@@ -494,7 +508,13 @@ class Shell:
         if self._has_exited:
             return
         self._has_exited = True
-        if self._process is not None:
+        if isinstance(self._process, SharedProcess):
+            if any(task.is_running for task in self.tasks) and not self._process.spares_tasks:
+                # This follows the death of a process of our own, but the shared one lives on.
+                for pid in find_by_directory(self._tmpdir):
+                    send_signal(pid, signal.SIGKILL, to_group=False)
+            self._processes.leave(self.job_id, self._rank)
+        elif self._process is not None:
             self._processes.give(self._process)
         if self._tmpdir:
             self._directories.remove(self._tmpdir)

@@ -56,7 +56,6 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any, NoReturn
 
-_MAX_SPARE = 8
 _CHUNK = 1 << 16
 _MAX_DESCRIPTORS = 16
 _HIGH, _LOW = 1 << 20, 1 << 18
@@ -122,6 +121,10 @@ class ShellProcess:
     def is_unchanged(self) -> bool:
         """Whether the process has the priority and limits with which it was started."""
         return traits(self.pid) == self._traits
+
+    def forget_shell(self) -> None:
+        """Stop calling ``ended`` and ``backlogged``."""
+        self.ended = self.backlogged = _ignore
 
     # -- requests
 
@@ -277,7 +280,7 @@ class ShellProcess:
         while self._read():
             # Read what the process sent before it ended.
             pass
-        orphans = _find_by_directory(self._job) if os.WIFSIGNALED(status) and self._job else []
+        orphans = find_by_directory(self._job) if os.WIFSIGNALED(status) and self._job else []
         # A task can kill the process before its pid has been reported.
         tasks = [*self._tasks, *(orphans if self._starting else ())]
         is_lost = self.ended is not _ignore and not all(map(has_exited, tasks))
@@ -290,7 +293,7 @@ class ShellProcess:
         self.ended(status)
 
 
-def _find_by_directory(directory: str) -> list[int]:
+def find_by_directory(directory: str) -> list[int]:
     """Return the processes that have inherited the environment of the job with this FLUX_JOB_TMPDIR."""
     return list(with_environment([os.fsencode(f"FLUX_JOB_TMPDIR={directory}\0")]))
 
@@ -311,53 +314,6 @@ def _ignore(_: object) -> None:
 def _packed(program: Program) -> tuple[Any, ...]:
     limits = tuple((int(kind), soft) for kind, soft in program.limits)
     return list(program.argv), dict(program.environ), program.cwd, program.group, limits, program.terminal
-
-
-class ShellProcesses:
-    """The processes for the shells of one broker. Free ones are reused."""
-
-    def __init__(self, reactor: Reactor) -> None:
-        self._reactor = reactor
-        self._free: list[ShellProcess] = []
-        self._used: set[ShellProcess] = set()
-
-    def take(self, cpus: frozenset[int] | None = None) -> ShellProcess:
-        """Get a process for one job. Raises OSError if none can be started.
-
-        The process runs on ``cpus``, or if that is None, on the processors of the broker.
-        """
-        self._free = [process for process in self._free if process.is_idle]
-        # Prefer a process that is already bound to these processors.
-        process = next((process for process in self._free if process.cpus == cpus), None)
-        if process is not None:
-            self._free.remove(process)
-        elif self._free:
-            process = self._free.pop()
-        else:
-            process = ShellProcess(self._reactor)
-        process.cpus = cpus
-        self._used.add(process)
-        return process
-
-    def pids(self, *, spare: bool) -> list[int]:
-        """The ids of the processes that are in use, or of the spare ones."""
-        return [process.pid for process in (self._free if spare else self._used) if process.pid]
-
-    def give(self, process: ShellProcess) -> None:
-        """Give the process of an ended job back to this pool, which keeps it for another job, or kills it."""
-        self._used.discard(process)
-        process.ended = process.backlogged = _ignore
-        if process.is_idle and len(self._free) < _MAX_SPARE and process.is_unchanged:
-            self._free.append(process)
-        else:
-            process.kill()
-
-    def destroy(self) -> None:
-        """Kill all processes."""
-        for process in (*self._free, *self._used):
-            process.kill()
-        self._free.clear()
-        self._used.clear()
 
 
 # -- in the process
@@ -480,7 +436,10 @@ class _Server:
         self._socket.sendall(_NOTICE.pack(_EXIT, pid, status))
 
     def _open(self, path: str, flags: int) -> None:
-        self._files[path] = os.open(path, flags, 0o644)
+        descriptor = os.open(path, flags, 0o644)
+        if path in self._files:
+            os.close(self._files[path])
+        self._files[path] = descriptor
 
     def _write(self, path: str, data: bytes) -> None:
         left = memoryview(data)

@@ -31,7 +31,7 @@ from pytest_flux.embedded.broker.exec.messages import (
 )
 from pytest_flux.embedded.broker.exec.options import ShellFailure, reads_file
 from pytest_flux.embedded.broker.exec.shell import Shell
-from pytest_flux.embedded.broker.exec.shell_process import ShellProcesses
+from pytest_flux.embedded.broker.exec.shell_pool import ShellProcesses
 from pytest_flux.embedded.broker.exec.terminal import LIST, SESSION
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.fluid import f58plain

@@ -135,36 +135,38 @@ def test_every_rank_learns_the_endpoint_of_its_own_parent() -> None:
 
 @pytest.mark.parametrize("kvsname", ["-", pytest.param("kvs_1_0", marks=pytest.mark.slow)])
 def test_many_cards(kvsname: str) -> None:
+    hosts = [f"node{rank}-of-many-racks" for rank in range(70)]
     # More than are asked for at once, of a server that can bear it.
     topology = Topology("kary:0", 70)
 
     def broker(rank: int) -> PeerCards:
-        boot = bootstrap(launcher.environ(rank), {}, f"fake{rank}")
-        return boot.exchange(Bizcard(f"fake{rank}", (f"ipc:///tmp/tbon-{rank}",)), topology)
+        boot = bootstrap(launcher.environ(rank), {}, hosts[rank])
+        return boot.exchange(Bizcard(hosts[rank], (f"ipc:///tmp/tbon-{rank}",)), topology)
 
     with launched(70, kvsname=kvsname) as launcher:
         peers = every_rank(launcher, broker)
-    assert {peer.hostlist for peer in peers} == {"fake[0-69]"}
+    assert {peer.hostlist for peer in peers} == {",".join(hosts)}
     conversations = [[line[line.index(" ") + 1 :] for line in launcher.conversation(rank)] for rank in (1, 69)]
-    # Rank 0 has not said that all are on the same host, so all cards are asked for.
+    # The hostlist is too long for rank 0 to publish, so all cards are asked for.
     assert len(conversations[0]) == len(conversations[1]) == 2 * (4 + 4 + 1 + 69 + 1)
     assert all(line.startswith(said) for line, said in zip(conversations[0], ["C: ", "S: "] * 100, strict=False))
 
 
 @pytest.mark.slow
-def test_rank_0_tells_many_that_they_are_alike() -> None:
+@pytest.mark.parametrize(("host", "hostlist"), [("vm", ",".join(["vm"] * 70)), ("n{}", "n[0-69]")], ids=["one", "fake"])
+def test_rank_0_tells_many_that_they_are_alike(host: str, hostlist: str) -> None:
     """Then nobody else has to get the cards of all."""
     topology = Topology("kary:2", 70)
 
     def broker(rank: int) -> PeerCards:
         boot = bootstrap(launcher.environ(rank), {}, "vm")
         secret = None if rank else "word"
-        return boot.exchange(Bizcard("vm", (f"ipc:///tmp/tbon-{rank}",), secret=secret), topology)
+        return boot.exchange(Bizcard(host.format(rank), (f"ipc:///tmp/tbon-{rank}",), secret=secret), topology)
 
     with launched(70) as launcher:
         peers = every_rank(launcher, broker)
     for rank, peer in enumerate(peers):
-        assert peer.hostlist == ",".join(["vm"] * 70)
+        assert peer.hostlist == hostlist
         assert peer.cards[0].secret == "word"
         assert peer.parent_endpoint == (f"ipc:///tmp/tbon-{topology.parent(rank)}" if rank else "")
     asked = [sum(" C: cmd=get " in line for line in launcher.conversation(rank)) for rank in range(70)]

@@ -12,7 +12,8 @@ from pathlib import Path
 
 import pytest
 
-from pytest_flux.embedded.broker.exec.shell_process import ShellProcess, ShellProcesses
+from pytest_flux.embedded.broker.exec.shell_pool import ShellProcesses
+from pytest_flux.embedded.broker.exec.shell_process import ShellProcess
 from pytest_flux.reactor.program import STDOUT, Program
 from pytest_flux.reactor.reactor import Reactor
 
