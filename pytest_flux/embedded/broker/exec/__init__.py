@@ -10,6 +10,7 @@ communicates with the other shells by messages of the service ``job-shell``. The
   connections; ``forked_tasks``: tasks that need no new interpreter; ``task_command``: stand-ins for paths;
 * ``placement``: which tasks run where; ``options``, ``mustache``: check the options of a jobspec, and fill in its
   templates;
-* ``fake_nodes``, ``condensing``, ``limit_report``: large jobs on one machine; ``job_path``: our commands on PATH;
+* ``fake_nodes``, ``condensing``, ``shell_pool``, ``limit_report``: large jobs on one machine;
+* ``job_path``: our commands on PATH;
 * ``guest``: a job's logs in the KVS; ``ending``: how jobs are killed.
 """
