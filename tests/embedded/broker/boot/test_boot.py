@@ -153,7 +153,9 @@ def test_many_cards(kvsname: str) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("host", "hostlist"), [("vm", ",".join(["vm"] * 70)), ("n{}", "n[0-69]")], ids=["one", "fake"])
+@pytest.mark.parametrize(
+    ("host", "hostlist"), [("vm", ",".join(["vm"] * 70)), ("n{}", "n[0-69]")], ids=["one", "fake"]
+)
 def test_rank_0_tells_many_that_they_are_alike(host: str, hostlist: str) -> None:
     """Then nobody else has to get the cards of all."""
     topology = Topology("kary:2", 70)

@@ -1,0 +1,48 @@
+"""Say how a test can supply a program that a job has not found."""
+
+from __future__ import annotations
+
+import difflib
+import re
+from collections.abc import Collection
+
+_BASH_WORDS = frozenset(
+    {"[[", "alias", "declare", "disown", "export", "function", "let", "local", "mapfile", "popd", "pushd"}
+    | {"readarray", "readonly", "select", "shopt", "source", "time", "trap", "type", "typeset", "ulimit"}
+    | {"case", "do", "done", "elif", "esac", "fi", "for", "read", "return", "then"}
+)
+_CSH_WORDS = frozenset({"@", "end", "endif", "foreach", "limit", "setenv", "unlimit", "unsetenv"})
+
+_PROGRAM = re.compile(r"(?![A-Z\d_]+$)\w[\w.+-]*|(?!-)[^\s=]*/\S+")
+"""A plausible program. An option, a number or a variable in that place comes from a mistake in the script."""
+
+
+def remedy_in_script(name: str, stand_ins: Collection[str]) -> str:
+    """The remedy for a command that a shell has not found; empty if a stand-in would only hide a mistake."""
+    if name in _BASH_WORDS or name in _CSH_WORDS:
+        shell = "bash" if name in _BASH_WORDS else "csh"
+        return f"`{name}` is part of {shell}, not a program: run these lines with {shell}"
+    if name not in stand_ins and not _PROGRAM.fullmatch(name):
+        return ""
+    return f"if this is a program, note that {only_tasks(name)}" if "/" in name else remedy_for_task(name, stand_ins)
+
+
+def remedy_for_task(name: str, stand_ins: Collection[str]) -> str:
+    """The remedy for the missing command of a task."""
+    if name == "flux":
+        return "PATH was replaced, as by a login shell's profile: add `flux` there, or use broker='embedded'"
+    if name in stand_ins:
+        return "it has a stand-in, but PATH was replaced, as by a login shell's profile: use the stand-in's .path"
+    if name in _BASH_WORDS | {"cd"} or re.search(r"[\s=]", name):
+        return "Flux starts a task without a shell: use `bash -c` for a shell's syntax"
+    text = f"to replace it, call flux_instance.program({name!r})"
+    similar = difflib.get_close_matches(name, stand_ins, n=1)
+    return f"{text} (there is a stand-in for {similar[0]!r})" if similar else text
+
+
+def only_tasks(path: str) -> str:
+    """Explain what to do about a path that is called directly."""
+    return (
+        f"program({path!r}) replaces only the command of a task: start it with `flux run`, "
+        "or make the path a link to the stand-in's .path"
+    )

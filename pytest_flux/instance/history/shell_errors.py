@@ -1,0 +1,137 @@
+"""Recognize the messages with which bash, dash, zsh and csh say that they could not run a line.
+
+No trap sees all such errors, so we read what the shell has printed. A file name and a line number prove nothing:
+compilers, applications, ``set -x`` and a script's own log lines have them too. So the message must also be one of the
+shells' own.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+
+from pytest_flux.protocol.record import NamedTuple
+
+_MAX_LINE = 4096
+
+_LABEL = re.compile(r"^(?: *\d+: )+")
+"""The task ranks that ``--label-io`` puts before each line."""
+
+_SYSTEM_ERROR = (
+    "(?i:no such file(?: or directory)?|directory nonexistent|permission denied|read-only file system"
+    "|(?:is|not) a directory|exec format error|text file busy|bad file descriptor|file exists"
+    "|(?:argument list|file name) too long|too many open files|too many levels of symbolic links"
+    "|no space left on device|disk quota exceeded|cannot allocate memory)"
+)
+
+_STRICT_BUILTIN = (
+    r"(?:\.|\[\[?|\(\(|break|cd|chdir|continue|declare|exec|exit|export|getopts|let|local|mapfile|popd|printf|pushd"
+    "|read|readarray|readonly|return|set|setopt|shopt|source|test|trap|typeset|umask|unset)"
+)
+"""Builtins that complain only about a line that they cannot run."""
+
+_HARMLESS = re.compile(
+    r"\d: (?:\S+: )?(?:warning|alias|bg|command|disown|fg|hash|jobs|kill|type|ulimit|unalias|wait): "
+    r"(?!(?:command )?not found$|.*(?:invalid|Illegal) option)"
+    r"|(?i:broken pipe|I/O error|interrupted system call)$"
+    r"|^rm: No match\.$"
+    r"|^\++ "
+)
+"""Answers to questions, cleanups with nothing left to do, this machine's limits, closed pipes, and ``set -x``."""
+
+
+def _messages(prefix: str, *messages: str) -> list[re.Pattern[str]]:
+    return [re.compile(f"{prefix}(?:{message})") for message in messages]
+
+
+# The first match counts. The group `program` is a command that does not exist. The group `path` may also be the file
+# of a redirection or of `source`, because the shell uses the same words for those.
+_BASH_AND_DASH = _messages(
+    # Dash adds the name of a sourced file, and `eval`.
+    r"(?:.+?: line \d+: |[^:]+: \d+: (?:\S*/\S+: |\S+\.sh: )?(?:eval: )?)",
+    r"(?:exec: )?(?P<program>[^:]*): (?:command )?not found",
+    r"(?:exec: )?(?P<path>[^:]+): No such file or directory",
+    rf"{_STRICT_BUILTIN}: .+|.*: {_SYSTEM_ERROR}",
+    r".+: (?:command not found|cannot execute.*|cannot overwrite existing file|ambiguous redirect)",
+    r".+ \(error token is .*\)|arithmetic expression: .+|Illegal number: .*|.+: substring expression < 0",
+    r"(?:.+: )?[Bb]ad substitution.*|.+: (?:bad array subscript|invalid indirect expansion|invalid variable name)",
+    r"\S+: (?:unbound variable|parameter (?:null or )?not set(?: or null)?|readonly variable|is read only)",
+    r".+: (?:not a valid identifier|cannot assign .+|must use subscript when assigning associative array)",
+    r"syntax error(?: near| in conditional|: unexpected|: invalid).*|Syntax error: .+|unexpected EOF while .+",
+    r"\w+: (?:-\S+: invalid option|Illegal option .+)|shift: (?:can't shift that many|.+ argument required)",
+    r"no match: .+|Cannot fork",
+)
+_ZSH = [
+    *_messages(
+        r"\S+:(?:\d+:)? ",
+        r"command not found: (?P<program>.+)",
+        r"bad (?:substitution|math expression: .+)|no matches found: .+",
+    ),
+    *_messages(
+        r"[^:]+:\d+: ",
+        r"no such file or directory: (?P<path>.*)",
+        rf"(?=[a-z]){_SYSTEM_ERROR}: .*|\d+: bad file descriptor|fork failed: .+",
+        r"bad assignment|bad pattern: .+|division by zero|\S+: parameter not set|read-only variable: .+|= not found",
+        r"parse error(?: near| in command|: condition).+|unmatched .|closing brace expected|unknown condition: .+",
+    ),
+    *_messages(rf"[^:]+:{_STRICT_BUILTIN}:\d+: ", ".+"),
+]
+_CSH = _messages(
+    "",
+    r"(?P<program>\S+): Command not found\.",
+    rf"\S+: {_SYSTEM_ERROR}\.(?: Wrong Architecture\.| Binary file not executable\.)?",
+    r"\S+: (?:Undefined variable|No match|Ambiguous|Subscript out of range|Event not found|\S*end\w* not found)\.",
+    r"(?:@|cd|foreach|if|set|setenv|source|switch|while): (?:Expression Syntax|Syntax Error|Variable name must .+"
+    r"|Too (?:few|many) arguments|Badly formed number|Improper then|Empty if|Words not parenthesized|Missing .+)\.",
+    r"(?:Illegal variable name|Bad : modifier in .+|Badly placed \(.*|(?:Missing|Unmatched) '?\W'?|Too many [()]'s"
+    r"|Division by 0|Invalid null command|Ambiguous (?:in|out)put redirect|Missing name for redirect)\.",
+)
+_WITHOUT_LINE_NUMBER = _messages(
+    "",
+    r"\S+: (?P<program>[^:]+): command not found",
+    r".+: bad interpreter: .+|\S+: fork: (?!retry).+",
+    rf"(?:\S*/)?(?:ba|da|z)?sh: (?:[^:]+: {_SYSTEM_ERROR}|can't open input file: .+|0: Can't open .+)",
+    # This is how `#!/usr/bin/env` reports a missing interpreter.
+    r"(?:\S*/)?env: ['\u2018]?(?P<program>.+?)['\u2019]?: No such file or directory",
+)
+_MESSAGES = [*_BASH_AND_DASH, *_ZSH, *_CSH, *_WITHOUT_LINE_NUMBER]
+
+_ANY_MESSAGE = re.compile(r"\d: |\.$|sh: |env: |fork: |bad |found")
+"""Every message contains this. Testing it first saves most of the time for an application's output."""
+
+
+class ShellError(NamedTuple):
+    """A message of a shell, without the directory of the script.
+
+    ``missing`` is the name of a command that does not exist, or the path of a command or file that does not.
+    """
+
+    line: str
+    missing: str
+
+
+def unlabeled_lines(text: str) -> Iterator[str]:
+    """Yield the lines of a job's output without their labels and repetitions."""
+    # A message may quote a carriage return, so this is not splitlines().
+    lines = (line.removesuffix("\r")[-_MAX_LINE:] for line in text.split("\n"))
+    return iter(dict.fromkeys(_LABEL.sub("", line.lstrip("\0")) for line in lines))
+
+
+def parse_shell_error(line: str) -> ShellError | None:
+    """Return the error that a line reports, or None if it is harmless or not a shell's."""
+    if not _ANY_MESSAGE.search(line) or _HARMLESS.search(line):
+        return None
+    match = next(filter(None, (pattern.fullmatch(line) for pattern in _MESSAGES)), None)
+    if match is None:
+        return None
+    groups = match.groupdict("")
+    # Without a slash, a command would have been searched in PATH, so the name is that of a file.
+    missing = groups["path"] if "/" in groups.get("path", "") else groups.get("program", "")
+    # The messages of csh begin with their subject instead of the script.
+    shown = line if match.re in _CSH else re.sub(r"^/[^ :]*/", "", line)
+    return ShellError(shown.replace("\r", r"\r"), missing)
+
+
+def find_shell_errors(text: str) -> list[ShellError]:
+    """Return the errors in the output of a script."""
+    return list(filter(None, map(parse_shell_error, unlabeled_lines(text))))

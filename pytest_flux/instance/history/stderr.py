@@ -1,0 +1,76 @@
+"""Gather what a job has written to stderr: from Flux's output log, from its files, and from our copy of those."""
+
+from __future__ import annotations
+
+import errno
+from typing import TYPE_CHECKING
+
+from pytest_flux.client.job_archive import read_key
+from pytest_flux.client.job_follow import OUTPUT, JobOutput, OutputLog
+from pytest_flux.instance.history.output_files import add_files
+from pytest_flux.protocol.errors import FluxError
+from pytest_flux.protocol.eventlog import decode_eventlog
+from pytest_flux.protocol.record import NamedTuple
+from pytest_flux.system.stderr_copy import StderrCopy
+from pytest_flux.system.unpatched import os
+
+if TYPE_CHECKING:
+    from pytest_flux.client import Flux
+    from pytest_flux.instance.history.details import JobDetails
+
+
+class Stderr(NamedTuple):
+    """``text`` may repeat lines. ``gap`` says why a part is missing, and is empty if none is."""
+
+    text: str
+    gap: str
+
+
+def lineage(job: JobDetails) -> list[JobDetails]:
+    """The jobs that lead from the test's instance to ``job``, including it."""
+    return [job] if job._enclosing is None else [*lineage(job._enclosing), job]
+
+
+def read_stderr(job: JobDetails, *, has_finished: bool) -> Stderr:
+    """Return the stderr of a job so far."""
+    jobs = lineage(job)
+    spools = jobs[0]._source.spools
+    copy, is_complete = StderrCopy(spools, (each.id for each in jobs)).read() if spools else (b"", False)
+    output = JobOutput()
+    try:
+        output, gap = job._source.ask(job.id, lambda flux: _read_log(flux, job.id, has_finished=has_finished))
+        # The script may also have written to the file directly, which the copy does not show.
+        gap = _add_stderr_files(output, job) or gap
+    except OSError as error:
+        gap = f"{error.filename}: {os.strerror(error.errno)}" if error.filename and error.errno else str(error)
+    return Stderr((copy + b"\n" + output.stderr).decode(errors="replace"), "" if is_complete else gap)
+
+
+def _read_log(flux: Flux, jobid: int, *, has_finished: bool) -> tuple[JobOutput, str]:
+    gap = ""
+    if has_finished:
+        try:
+            return flux.jobs.output(jobid), gap
+        except FluxError as error:
+            # The archive of a nested instance has only the end of long output.
+            if error.errnum != errno.EFBIG:
+                raise
+            gap = "only the end of its long output was kept"
+    log = OutputLog()
+    for event in decode_eventlog(read_key(flux, jobid, OUTPUT) or ""):
+        log.add(event)
+    log.finish()
+    return log.output, gap
+
+
+def _add_stderr_files(output: JobOutput, job: JobDetails) -> str:
+    """Add the files to ``output.stderr``, and describe what they lack. Raises OSError."""
+    output.redirects = [each for each in output.redirects if each["stream"] == "stderr"]
+    if not output.redirects:
+        return ""
+    path = output.redirects[0]["path"]
+    if path == os.devnull:
+        return f"it went to {path}"
+    add_files(output, job)
+    # flux-core's shell keeps its position in a file that was emptied, which leaves a hole.
+    return f"{path} was truncated" if output.stderr.startswith(b"\0") else ""
