@@ -97,3 +97,6 @@ listeners: list[Callable[..., None]] = []
 
 start_listeners: list[Callable[..., None]] = []
 """Likewise, the listeners for the starts of instances."""
+
+directory_sources: list[Callable[[], tuple[list[str], list[str]]]] = []
+"""Likewise, the functions that tell ``sandbox/`` the directories of a pytest run."""

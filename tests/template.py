@@ -68,9 +68,9 @@ def _import_everything() -> None:
         arguments = [f"--rootdir={directory}", f"--basetemp={directory}/base", "-p", "no:cacheprovider", directory]
         code = pytest.main(["--flux-broker=embedded", *arguments])
         assert code == 0, f"the session of the template ended with {code!r}"
-    from pytest_flux.launcher import forkserver
+    from pytest_flux.launcher import warm_python
 
-    forkserver._preload()
+    warm_python.preload()
 
 
 def _run(arguments: list[str], environ: dict[str, str], directory: str, path: list[str]) -> int:

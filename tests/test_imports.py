@@ -38,7 +38,7 @@ UNUSED_BY_BROKERS = {
         ("import pytest_flux.launcher.flux_start", UNUSED_BY_THE_FRONT),
         ("import pytest_flux.launcher.supervisor, pytest_flux.embedded.broker.main", UNUSED_BY_BROKERS),
         # Whatever a session may need, services of jobs included.
-        ("from pytest_flux.launcher.forkserver import _preload; _preload()", UNUSED_ANYWHERE),
+        ("from pytest_flux.launcher import forkserver; forkserver.warm_python.preload()", UNUSED_ANYWHERE),
         ("from pytest_flux.instance import attached, flux_instance", {"pytest", "_pytest", "pluggy"}),
         ("import pytest_flux.plugin", {"pytest_flux.instance.settings", "pytest_flux.plugin.sharing.pool"}),
     ],

@@ -42,6 +42,7 @@ from pytest_flux.system.unpatched import os, subprocess, time
 
 if TYPE_CHECKING:
     from datetime import timedelta
+    from pathlib import Path  # noqa: TID251 - for the test itself
     from types import CodeType, TracebackType
 
     from typing_extensions import Unpack
@@ -322,6 +323,15 @@ class FluxInstance(Hinting):
             for program in self.lifecycle.programs:
                 program.add_to(os.environ)
 
+    def path(self, path: str | os.PathLike[str]) -> Path:
+        """Return the Path through which the test creates or reads a file of the sandbox, such as ``/p/scratch/in``.
+
+        Links are followed as in the sandbox. Raises ValueError for a place that jobs cannot write to.
+        """
+        from pytest_flux.sandbox.access import path_for_test
+
+        return path_for_test(self.lifecycle.sandbox, os.fspath(path))
+
     def program(
         self,
         name: str | os.PathLike[str],
@@ -333,6 +343,7 @@ class FluxInstance(Hinting):
 
         If ``name`` is a path, such as ``"./solver"``, tasks whose command is that path run the stand-in, whether or
         not the file exists. A relative path starts at the task's working directory. This needs embedded brokers.
+        In a directory of the ``sandbox``, the file is also created, so that any program can call it.
 
         A launch ``takes`` some time (seconds, ``"2h"`` or a timedelta; virtual if the instance has a clock). Then it
         ``writes`` files (a mapping from paths, relative to its working directory, to contents), prints ``stdout``
@@ -387,7 +398,12 @@ class FluxInstance(Hinting):
         if options["text"] and "encoding" not in options:
             options.setdefault("errors", "replace")
         try:
-            done = self._run_program(argv, options)
+            if (sandbox := self.lifecycle.sandbox) is None:
+                done = self._run_program(argv, options)
+            else:
+                from pytest_flux.sandbox.access import run_inside
+
+                done = run_inside(sandbox, self._run_program, argv, options)
         except ProgramTimeout:
             raise
         except subprocess.TimeoutExpired as error:
@@ -421,7 +437,12 @@ class FluxInstance(Hinting):
 
     def dump(self, path: str | os.PathLike[str]) -> None:
         """Write the KVS to an archive, like `flux dump`. Raises CalledProcessError on failure."""
-        self.owner.run(["flux", "dump", "--quiet", os.fspath(path)], check=True)
+        # The archive is the test's own file, so this command does not run in the sandbox.
+        argv = ["flux", "dump", "--quiet", os.fspath(path)]
+        options = {"stdin": subprocess.DEVNULL, "capture_output": True, "errors": "replace", "timeout": None}
+        done = self._run_program(argv, {**options, "env": self.owner.env})
+        if done.returncode:
+            raise ProgramFailed(done.returncode, argv, done.stdout, done.stderr)
 
     # -- services
 

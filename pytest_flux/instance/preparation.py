@@ -10,12 +10,13 @@ from collections.abc import Mapping
 
 from pytest_flux.instance.settings import Settings, SettingsError
 from pytest_flux.launcher.command import SYSTEM_STATEDIR
-from pytest_flux.launcher.engine import Engine, find_engine
+from pytest_flux.launcher.engine import Engine, find_engine, system_sockets
 from pytest_flux.launcher.requirements import falls_back
 from pytest_flux.launcher.spec import LaunchError, LaunchSpec
 from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.system import following
 from pytest_flux.system.directories import KEPT_STATE, find_statedir, make_socket_directory, make_temporary_directory
+from pytest_flux.system.login_node import SYSTEM_URI
 from pytest_flux.system.sockets import gethostname
 from pytest_flux.system.unpatched import open, os, shutil, subprocess
 
@@ -111,6 +112,8 @@ def prepare(
             spec = _with_services(settings, spec, directory or os.fspath(settings.rundir or ""), environ)
         if keep and directory is not None and not settings.recovery:
             spec = _with_statedir(spec, directory)
+        if settings.sandbox:
+            spec = _with_sandbox(settings, spec, environ)
     except BaseException:
         if directory is not None:
             shutil.rmtree(directory, ignore_errors=True)
@@ -142,6 +145,27 @@ def _check_recovery(recovery: bool | str | os.PathLike[str]) -> None:
         except FileNotFoundError as error:
             fix = "to recover an instance of your own, start it with statedir=DIR, and then pass recovery=DIR"
             raise LaunchError(f"{needed}: {error.strerror} ({note}); {fix}") from None
+
+
+def _with_sandbox(settings: Settings, spec: LaunchSpec, environ: Mapping[str, str]) -> LaunchSpec:
+    from pytest_flux.sandbox import SandboxError
+    from pytest_flux.sandbox.policy import make_policy, parse_directories
+
+    attributes = dict(setting.partition("=")[::2] for setting in spec.setattrs)
+    # ``environ`` no longer names the enclosing instance.
+    uris = [os.environ.get(name, "") for name in ("FLUX_URI", SYSTEM_URI)]
+    enclosing = [uri.removeprefix("local://") for uri in uris if uri.startswith("local:///")]
+    try:
+        policy = make_policy(
+            parse_directories(settings.sandbox),
+            environ,
+            own=filter(None, (spec.rundir, attributes.get("statedir"))),
+            inputs=filter(None, (spec.recovery_target, attributes.get("content.restore"))),
+            sockets=[*system_sockets(environ), *enclosing],
+        )
+    except SandboxError as error:
+        raise LaunchError(f"sandbox={settings.sandbox!r}: {error}") from None
+    return spec._replace(sandbox=tuple(policy))
 
 
 def _with_statedir(spec: LaunchSpec, directory: str) -> LaunchSpec:

@@ -52,6 +52,7 @@ _OF_USE = ("broker", "rundir", "exit_timeout", "exit_mode", "wrap", "timeout", "
 
 Path = str | os.PathLike[str]
 Cluster = Path | tuple[Path, ...]
+SandboxPaths = bool | Path | tuple[Path, ...]
 
 
 class SettingsKeywords(TypedDict, total=False):
@@ -74,6 +75,7 @@ class SettingsKeywords(TypedDict, total=False):
     pedantic: bool
     scheduler: str | None
     role: str
+    sandbox: SandboxPaths
     statedir: Path | None
     exit_mode: str | None
     pmi_clique: str
@@ -100,6 +102,7 @@ class MarkerKeywords(TypedDict, total=False):
     pedantic: bool | list[bool]
     scheduler: str | list[str] | None
     role: str | list[str]
+    sandbox: SandboxPaths | Sequence[SandboxPaths]
     statedir: Path | None
     exit_mode: str | list[str] | None
     pmi_clique: str | list[str]
@@ -132,6 +135,7 @@ class FixtureKeywords(TypedDict, total=False):
     pedantic: bool | list[bool] | Callable[[Any], bool]
     scheduler: str | list[str] | Callable[[Any], str | None] | None
     role: str | list[str] | Callable[[Any], str]
+    sandbox: SandboxPaths | Sequence[SandboxPaths] | Callable[[Any], SandboxPaths]
     statedir: Path | Callable[[Any], Path | None] | None
     exit_mode: str | list[str] | Callable[[Any], str | None] | None
     pmi_clique: str | list[str] | Callable[[Any], str]
@@ -193,6 +197,8 @@ class Settings:
     * ``pedantic``: make embedded brokers reject what flux-core rejects, and expose its race conditions.
     * ``role``: ``owner``, or ``guest`` to run the tested code as an ordinary user on a login node (embedded brokers
       only).
+    * ``sandbox``: run jobs and the programs of ``run()`` on a read-only machine, on which the given directories are
+      empty and writable: a path, a tuple of paths, or True for none (embedded brokers only; needs bubblewrap).
     * ``timeout``: the timeout in seconds for startup and shutdown, and the default for other waits.
     """
 
@@ -217,6 +223,7 @@ class Settings:
     exit_mode: str | None = field(default=None, metadata={"choices": EXIT_MODES})
     pmi_clique: str = "single"
     broker_opts: str | Sequence[str] = ()
+    sandbox: SandboxPaths = False
 
     def __post_init__(self) -> None:
         if type(self.size) is not int or self.size < 1:
@@ -261,6 +268,18 @@ class Settings:
             self._check_clique()
         if self.broker_opts:
             self._check_broker_options()
+        if self.sandbox is not False:
+            self._check_sandbox()
+
+    def _check_sandbox(self) -> None:
+        from pytest_flux.sandbox import SandboxError
+        from pytest_flux.sandbox.policy import parse_directories
+
+        try:
+            # An empty tuple must not turn the protection off.
+            object.__setattr__(self, "sandbox", parse_directories(self.sandbox) or True)
+        except SandboxError as error:
+            raise SettingsError(f"sandbox={self.sandbox!r}: {error}") from None
 
     def _check_statedir(self, path: str) -> None:
         if not path:
@@ -339,6 +358,7 @@ class Settings:
             scheduler=self.scheduler or implied,
             exit_mode=self.exit_mode or ("leader" if self.personality == "system" else "any"),
             wrap=wrap_words(self),
+            sandbox=() if self.sandbox else None,
             broker_opts=_words(self.broker_opts),
             admits_guests="access.allow-guest-user=true" in conf,
         )

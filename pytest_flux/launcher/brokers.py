@@ -68,7 +68,12 @@ class Brokers:
         at_once = size if spec.start_mode == "all" else 1
         # Only a newly executed program loads the library in LD_PRELOAD.
         is_wrapped = bool(spec.wrap) or spec.caliper_profile is not None
-        self._spawner = Spawner(engine, size, group, lifeline, wrap=is_wrapped, at_once=at_once)
+        if spec.sandbox is None:
+            self._spawner = Spawner(engine, size, group, lifeline, wrap=is_wrapped, at_once=at_once)
+        else:
+            from pytest_flux.launcher.sandboxed import SandboxSpawner
+
+            self._spawner = SandboxSpawner(spec, engine, group, lifeline, found)
         self._reactor = reactor
         self._spec = spec
         self._engine = engine

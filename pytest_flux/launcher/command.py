@@ -38,7 +38,9 @@ def broker_argv(spec: LaunchSpec, engine: Engine, rank: int | None, rundir: str)
         raise LaunchError(
             f"--clock={spec.clock}: virtual time is not supported by {engine.broker}; use --broker=embedded"
         )
-    if spec.scheduler is not None or ((spec.conf or spec.role == "guest") and engine.kind != "embedded"):
+    if spec.scheduler is not None or (
+        (spec.conf or spec.sandbox or spec.role == "guest") and engine.kind != "embedded"
+    ):
         from pytest_flux.launcher.requirements import unmet_requirement
 
         if reason := unmet_requirement(spec, engine, os.environ):

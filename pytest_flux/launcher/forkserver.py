@@ -39,6 +39,7 @@ import sys
 import threading
 from collections.abc import Mapping
 
+from pytest_flux.launcher import warm_python
 from pytest_flux.launcher.descendants import kill_marked, signal_each
 from pytest_flux.launcher.spec import PROCESS_LIMITS, LaunchError, LaunchSpec, validate
 from pytest_flux.system import process_table
@@ -46,7 +47,6 @@ from pytest_flux.system.current_process import surroundings, take_surroundings
 from pytest_flux.system.optional_features import name_process, wake_with_parent
 from pytest_flux.system.sockets import receive_descriptors, send_descriptors, socket, socketpair
 from pytest_flux.system.unpatched import os, select, signal
-from pytest_flux.system.user_coverage import unwanted_variables
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -54,43 +54,10 @@ if TYPE_CHECKING:
 
     from pytest_flux.system.current_process import Surroundings
 
-_PROGRAM = """\
-import gc, sys
-gc.disable()
-if not getattr(sys.flags, "safe_path", False):
-    del sys.path[0]
-sys.path += [place for place in {path!r} if place not in sys.path]
-from importlib.util import module_from_spec, spec_from_file_location
-spec = spec_from_file_location("pytest_flux", {package!r} + "/__init__.py", submodule_search_locations=[{package!r}])
-sys.modules["pytest_flux"] = package = module_from_spec(spec)
-spec.loader.exec_module(package)
-from pytest_flux.system.direct_import import DirectFinder
-sys.meta_path.insert(0, DirectFinder)
-from pytest_flux.launcher.forkserver import serve
-serve({fd}, {guardian!r})
-"""
-_PACKAGE = os.path.dirname(os.path.dirname(os.path.abspath(__file__)))
 _LENGTH = 4
 """Number of bytes for a length, a process id or an error number in a message."""
 
 _MAX_DESCRIPTORS = 3
-# Modules that sessions need. The server imports them before the first fork.
-_MODULES = (
-    "pytest_flux.embedded.broker.main",
-    "pytest_flux.launcher.control",
-    "pytest_flux.launcher.pmi_service",
-    "pytest_flux.launcher.session",
-    "pytest_flux.launcher.supervisor",
-)
-# Modules for instances with a virtual clock. Their nested instances are forked too, and need all but the first.
-_CLOCK_MODULES = (
-    "pytest_flux.embedded.broker.clock.service",
-    "pytest_flux.client.job_archive",
-    "pytest_flux.embedded.broker.jobs.archive",
-    "pytest_flux.embedded.broker.services.heartbeat",
-    "pytest_flux.storage.content_sqlite",
-    "shutil",
-)
 
 
 class ForkServer:
@@ -103,24 +70,12 @@ class ForkServer:
         from pytest_flux.system.unpatched import subprocess
 
         self._socket, theirs = socketpair()
-        program = _PROGRAM.format(
-            path=[place for place in sys.path if os.path.isabs(place)],
-            package=_PACKAGE,
-            fd=theirs.fileno(),
-            guardian=_guardian,
-        )
         try:
             self._process = subprocess.Popen(
-                [sys.executable, "-c", program],
+                warm_python.command(__name__, "serve", theirs.fileno(), _guardian),
                 stdin=subprocess.DEVNULL,
                 pass_fds=(theirs.fileno(),),
-                # Leave out PYTHONPATH: the program adds its directories to sys.path, after the standard places.
-                # And the server must not end with the test that happens to start it.
-                env={
-                    name: value
-                    for name, value in os.environ.items()
-                    if name not in ("PYTHONPATH", "PYTEST_FLUX_STARTED_BY", *unwanted_variables())
-                },
+                env=warm_python.environ(),
                 # Do not inherit our working directory: if it was removed, Python 3.13 cannot import anything.
                 # Sessions change to the user's directory.
                 cwd="/",
@@ -289,7 +244,7 @@ def serve(descriptor: int, guardian: str) -> NoReturn:
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     # Unblock the signals that current() blocked while it started this process.
     signal.pthread_sigmask(signal.SIG_SETMASK, ())
-    _preload()
+    warm_python.preload()
     watch = _watch(descriptor, guardian)
     while True:
         if any(ready != descriptor for ready, _ in watch.poll()):
@@ -312,7 +267,7 @@ def serve(descriptor: int, guardian: str) -> NoReturn:
             continue
         fields, *environment = marshal.loads(request)
         if LaunchSpec(*fields).clock:
-            _preload_clock()
+            warm_python.preload_clock()
         # Block SIGCHLD: otherwise our handler could run in the child, and reap the children of the session.
         signal.pthread_sigmask(signal.SIG_BLOCK, (signal.SIGCHLD,))
         try:
@@ -368,37 +323,6 @@ def _reap(signum: int, frame: object) -> None:
             _sessions.discard(pid)
     except ChildProcessError:
         return
-
-
-def _preload_clock() -> None:
-    """Import the virtual clock once, rather than in each broker of each instance that has one."""
-    try:
-        for module in _CLOCK_MODULES:
-            __import__(module)
-    except ImportError:
-        # The broker that needs the module reports the error.
-        return
-
-
-def _preload() -> None:
-    """Import the modules that sessions and brokers use, so that all of them share the memory."""
-    import ctypes
-    import gc
-    from importlib import import_module
-
-    from pytest_flux.embedded.broker.main import preload
-
-    try:
-        for module in _MODULES:
-            import_module(module)
-        preload()
-    except ImportError:
-        # Ignore the error: the session that needs the module reports it.
-        pass
-    ctypes.CDLL(None)
-    # The program has disabled the collector, because imports create many objects and little garbage.
-    gc.freeze()
-    gc.enable()
 
 
 def _run(

@@ -30,7 +30,7 @@ class Lifeline:
 
     def __init__(self, descriptor: int, rundir: Rundir) -> None:
         self.descriptor = descriptor
-        self._rundir = rundir
+        self.rundir = rundir
         self._supervisor = os.getpid()
 
     def attach(self) -> None:
@@ -52,8 +52,8 @@ class Lifeline:
         """Kill the rest of the instance, call ``clean_up``, remove the rundir and exit."""
         try:
             kill_descendants()
-            kill_marked(self._rundir.path)
+            kill_marked(self.rundir.path)
             clean_up()
         finally:
-            remove_leftovers([self._rundir])
+            remove_leftovers([self.rundir])
             os._exit(128 + signal.SIGKILL)

@@ -47,6 +47,8 @@ def unmet_requirement(spec: LaunchSpec, engine: Engine, environ: Mapping[str, st
     if engine.kind == "embedded":
         return ""
     real = f"{engine.broker} is a real Flux"
+    if spec.sandbox is not None:
+        return f"a sandbox needs embedded brokers, and {real}"
     if spec.role == "guest":
         if spec.broker == "auto" and (risk := risk_to_cluster(environ)):
             return risk

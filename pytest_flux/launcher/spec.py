@@ -35,6 +35,7 @@ class LaunchSpec(NamedTuple):
     ``pedantic`` makes embedded brokers as unforgiving as flux-core; real brokers need no such option.
     ``role`` is one of ROLES. ``admits_guests`` says that the users of the modelled site are guests.
     ``notes`` name the parts of the site's files that the instance does not use.
+    ``sandbox`` has the fields of a ``sandbox/policy.py:Policy``. It is empty until the launch has been prepared.
 
     ``test_options`` names the given options that need a ``size``, in Flux's order. Without a ``size``, these
     options are rejected, even if they repeat a default.
@@ -69,6 +70,7 @@ class LaunchSpec(NamedTuple):
     role: str = "owner"
     admits_guests: bool = False
     notes: tuple[str, ...] = ()
+    sandbox: tuple[tuple[str, ...], ...] | None = None
 
 
 def validate(spec: LaunchSpec) -> None:

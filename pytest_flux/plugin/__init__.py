@@ -86,6 +86,8 @@ def pytest_configure(config: pytest.Config) -> None:
     config.add_cleanup(lambda: _safeguards.listeners.remove(state.receive_finding))
     _safeguards.start_listeners.append(_note_start)
     config.add_cleanup(lambda: _safeguards.start_listeners.remove(_note_start))
+    _safeguards.directory_sources.append(_list_directories)
+    config.add_cleanup(lambda: _safeguards.directory_sources.remove(_list_directories))
     config.addinivalue_line("markers", essentials.MARKER)
     config.addinivalue_line("markers", essentials.FAULTS_MARKER)
     if _must_activate(config):
@@ -102,6 +104,12 @@ def _note_start(instance: FluxInstance) -> None:
     from pytest_flux.plugin.stuck.hooks import note_start
 
     note_start(_configs[-1], instance)
+
+
+def _list_directories() -> tuple[list[str], list[str]]:
+    from pytest_flux.plugin.sandbox import directories_of
+
+    return directories_of(_configs[-1])
 
 
 def _must_activate(config: pytest.Config) -> bool:

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 MARKER = (
     "flux(size=, broker=, personality=, scheduler=, pedantic=, role=, cluster=, recovery=, start_mode=,"
     " exit_timeout=, exit_mode=, pmi_clique=, broker_opts=, wrap=, timeout=, rundir=, statedir=, attrs=, conf=,"
-    " hosts=, clock=, fresh=, stall_timeout=):"
+    " hosts=, clock=, sandbox=, fresh=, stall_timeout=):"
     " configure flux_instance; a list parametrizes the test"
 )
 FAULTS_MARKER = (

@@ -157,6 +157,11 @@ def _node_of(request: pytest.FixtureRequest) -> resolve_settings.Node:
 def _maker(config: pytest.Config, settings: Settings, *, shared: bool) -> Maker | None:
     """A function that attaches to the instance of another process; None if this process starts its own instances."""
     uri = attached_uri(config)
+    if settings.sandbox:
+        if uri is not None:
+            skip(f"sandbox={settings.sandbox!r} was requested, but the instance at {uri} has none", _DETACH)
+        # Another process or run has other temporary directories.
+        return None
     if uri is not None:
         return lambda settings: _attach(uri, settings)
     if shared and (attach := shared_maker(config)) is not None:
@@ -252,7 +257,14 @@ def _attach(uri: str, settings: Settings) -> FluxInstance:
 def require_engine(config: pytest.Config, settings: Settings) -> None:
     """Skip a test whose engine is missing, and name the searched places. Fail it if the run requires the engine."""
     required = options.value_of(config, "require")
-    if settings.cluster or settings.conf or settings.scheduler or settings.clock or settings.role != "owner":
+    if (
+        settings.cluster
+        or settings.conf
+        or settings.scheduler
+        or settings.clock
+        or settings.sandbox
+        or settings.role != "owner"
+    ):
         _require_support(_spec_of(settings))
     if settings.broker != "system" and not (required and settings.broker == "auto"):
         return

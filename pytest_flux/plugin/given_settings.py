@@ -16,9 +16,18 @@ def shape_of(config: pytest.Config) -> dict[str, Any]:
     shape = {name: value for name, (value, place) in said.items() if place != "default"}
     if "cluster" in shape:
         shape["cluster"] = path_of(config, "cluster")
+    if "sandbox" in shape:
+        shape["sandbox"] = _parse_sandbox(shape["sandbox"])
     attributes = {name: value for name, (value, _) in pairs(config, "attr").items()}
     tables = {"attrs": attributes, "conf": conf_of(config)}
     return {**shape, **{name: table for name, table in tables.items() if table}}
+
+
+def _parse_sandbox(text: str) -> bool | tuple[str, ...]:
+    """Convert true, false, or paths that are separated by commas or on separate lines."""
+    if text.lower() in ("true", "false"):
+        return text.lower() == "true"
+    return tuple(filter(None, map(str.strip, text.replace("\n", ",").split(","))))
 
 
 def show(config: pytest.Config) -> str:

@@ -183,7 +183,8 @@ def _merge(config: pytest.Config, node: Node, parameter: Given, given: Given, wh
     if keywords.get("cluster"):
         keywords["cluster"] = find_cluster(keywords["cluster"], node)
     settings = _update(of_run(config), keywords, where, _OF_TEST)
-    return Wanted(settings, is_fresh)
+    # Each test gets empty directories.
+    return Wanted(settings, is_fresh or bool(settings.sandbox))
 
 
 def _parameters(node: Node) -> Mapping[str, Any]:

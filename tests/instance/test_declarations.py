@@ -15,7 +15,7 @@ from pytest_flux.protocol.options import OptionParser
 from pytest_flux.protocol.schedulers import SCHEDULERS
 
 DOCS = Path(__file__).parents[2] / "docs"
-NOT_FOR_THE_LAUNCHER = {"personality", "attrs", "timeout", "cluster", "statedir"}
+NOT_FOR_THE_LAUNCHER = {"personality", "attrs", "timeout", "cluster", "sandbox", "statedir"}
 """Settings that the test's process uses itself, or converts to other fields of the spec."""
 
 FOR_THE_LAUNCHER = [name for name in NAMES if name not in NOT_FOR_THE_LAUNCHER]

@@ -13,6 +13,7 @@ from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING
 
 from pytest_flux import findings
+from pytest_flux.sandbox.output_files import locate_output
 from pytest_flux.system.unpatched import open, os
 
 if TYPE_CHECKING:
@@ -34,10 +35,11 @@ def report_omission(output: JobOutput) -> None:
 
 def add_files(output: JobOutput, job: JobDetails) -> None:
     """Add the content of the job's output files to their streams. Raises OSError if a file cannot be read."""
-    for stream, template in dict.fromkeys((each["stream"], each["path"]) for each in output.redirects):
-        path = os.path.join(job.cwd or "", template)
+    for (stream, template), redirect in {(each["stream"], each["path"]): each for each in output.redirects}.items():
         try:
+            path = locate_output(redirect, os.path.join(job.cwd or "", template))
             paths = expand(path, _tag_values(job)) if _TAG.search(path) else [path]
+            paths = [locate_output(redirect, each) for each in paths]
             setattr(output, stream, getattr(output, stream) + b"".join(map(_read_regular_file, paths)))
         except OSError as error:
             text = f"cannot read the {stream} of job {job}: {error.strerror}"

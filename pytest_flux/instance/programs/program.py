@@ -27,6 +27,7 @@ from pytest_flux.instance.programs.outcome import Behaviour, Outcome, Plan
 from pytest_flux.instance.programs.server import Request, Server
 from pytest_flux.instance.programs.stdin import Input
 from pytest_flux.instance.programs.waits import sharing_waits
+from pytest_flux.sandbox.access import install_stand_in
 from pytest_flux.simtime.job_pipes import is_shell
 from pytest_flux.simtime.thresholds import LONGEST_KILL
 from pytest_flux.system import clock_socket, stand_in
@@ -38,6 +39,7 @@ if TYPE_CHECKING:
     from pytest_flux.instance.job import Job
     from pytest_flux.instance.job_history import History
     from pytest_flux.instance.settings import Settings
+    from pytest_flux.sandbox.view import Sandbox
 
 __all__ = ["Call", "Program"]
 
@@ -56,6 +58,9 @@ class _Lifecycle(Protocol):
 
     @property
     def can_be_restored(self) -> bool: ...
+
+    @property
+    def sandbox(self) -> Sandbox | None: ...
 
     def engine(self) -> str | None: ...
 
@@ -123,6 +128,8 @@ class Program(Hinting):
             write_executable(self.path, address, self._behaviour.special_ranks)
             if "/" in self.name:
                 os.symlink(self.name, self.path + stand_in.REPLACES_SUFFIX)
+                if (sandbox := lifecycle.sandbox) is not None:
+                    install_stand_in(sandbox, self.name, self.path)
             self._server = Server(address, self._answer_request)
             self.add_to(os.environ)
         except BaseException:

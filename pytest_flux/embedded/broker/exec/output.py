@@ -22,6 +22,7 @@ from pytest_flux.protocol.ioencode import decode_io
 from pytest_flux.protocol.json_value import quote
 from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.reactor.clock import Clock
+from pytest_flux.sandbox.output_files import note_sandbox
 
 _LEVELS = ("FATAL", "FATAL", "FATAL", "ERROR", " WARN", None, "DEBUG", "TRACE")
 
@@ -177,6 +178,7 @@ class Output:
             if options.path is not None:
                 path = self._tags.render(options.path, node=size)
                 context: dict[str, object] = {"stream": stream, "rank": ranks, "path": path}
+                note_sandbox(context)
                 self._send(stream, 0, event_line(self._clock.time(), "redirect", context))
 
     def write(self, stream: str, rank: int, pieces: Sequence[bytes]) -> None:

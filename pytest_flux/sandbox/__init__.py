@@ -1,0 +1,12 @@
+"""``sandbox=``: a private view of the file system for the jobs and programs of an instance.
+
+``policy.py`` decides what the view contains, ``mounts.py`` turns that into a table of mounts, and ``bubblewrap.py``
+into a command. ``view.py`` stores the result in the rundir, and translates paths for the processes outside.
+"""
+
+MARKER = "/.pytest-flux-sandbox"
+"""In a sandbox, this is a link to its directory. Unlike a variable, it reaches every nested instance."""
+
+
+class SandboxError(ValueError):
+    """A sandbox cannot be set up. The message has the cause and the remedy."""

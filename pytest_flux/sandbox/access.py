@@ -1,0 +1,80 @@
+"""The test's access to a sandbox: ``path()``, ``run()`` and ``program()``."""
+
+from __future__ import annotations
+
+import errno
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from pathlib import Path  # noqa: TID251 - for the test itself
+from typing import Any
+
+from pytest_flux.sandbox.view import Sandbox
+from pytest_flux.system.unpatched import os, shutil, subprocess
+
+
+def path_for_test(sandbox: Sandbox | None, path: str) -> Path:
+    """See ``FluxInstance.path``. The test is not confined, so a mistake must not give it the path of a real file."""
+    if sandbox is None:
+        raise ValueError(f"path({path!r}): this instance has no sandbox; use @pytest.mark.flux(sandbox=DIRECTORY)")
+    absolute = _absolute(os.path.expanduser(path))
+    place = sandbox.locate(absolute)
+    if not sandbox.is_writable(absolute):
+        raise ValueError(f"path({path!r}): {place} is not in a directory of the sandbox; add one to sandbox=")
+    return Path(place)
+
+
+def run_inside(
+    sandbox: Sandbox,
+    run: Callable[[Sequence[str], dict[str, Any]], subprocess.CompletedProcess[str]],
+    argv: Sequence[str] | str,
+    options: dict[str, Any],
+) -> subprocess.CompletedProcess[str]:
+    """Call ``run`` with arguments for ``subprocess.run`` that start the program in the sandbox."""
+    words = [os.fsdecode(word) for word in ([argv] if isinstance(argv, (str, bytes, os.PathLike)) else argv)]
+    if options.get("shell"):
+        words[:0] = ["/bin/sh", "-c"]
+    words[0] = os.fsdecode(options.get("executable") or words[0])
+    cwd = _absolute(os.fsdecode(options.get("cwd") or os.getcwd()))
+    # bubblewrap would report these two mistakes with exit code 1, as if the program had run.
+    if not sandbox.has_directory(cwd):
+        raise FileNotFoundError(errno.ENOENT, "No such directory in the sandbox; add it to sandbox=", cwd)
+    _check_program(sandbox, words[0], cwd, os.get_exec_path(options["env"]))
+    # A timeout kills only bubblewrap's own process, which is the program's parent.
+    with sandbox.command(cwd, "--die-with-parent") as (prefix, descriptor):
+        inherited = (*options.get("pass_fds", ()), descriptor)
+        ours = {"shell": False, "executable": None, "cwd": "/", "pass_fds": inherited, "close_fds": True}
+        try:
+            done = run([*prefix, *words], options | ours)
+        except subprocess.TimeoutExpired as error:
+            error.cmd = argv
+            raise
+    done.args = argv
+    return done
+
+
+def _check_program(sandbox: Sandbox, name: str, cwd: str, search_path: Sequence[str]) -> None:
+    number = errno.ENOENT
+    for directory in [""] if "/" in name else search_path:
+        path = sandbox.locate(os.path.join(cwd, directory, name))
+        if os.path.isfile(path) and os.access(path, os.X_OK):
+            return
+        if os.path.exists(path):
+            number = errno.EACCES
+    raise OSError(number, f"{os.strerror(number)} in the sandbox", name)
+
+
+def install_stand_in(sandbox: Sandbox, name: str, executable: str) -> None:
+    """Copy the ``executable`` of a stand-in to the path ``name``, if that is in a private directory."""
+    directory, file = os.path.split(_absolute(name))
+    if sandbox.is_private(directory):
+        path = os.path.join(sandbox.locate(directory), file)
+        os.makedirs(os.path.dirname(path), exist_ok=True)
+        # An existing link may lead to a real file.
+        with suppress(FileNotFoundError):
+            os.unlink(path)
+        shutil.copy(executable, path)
+
+
+def _absolute(path: str) -> str:
+    """Unlike ``os.path.abspath``, keep ``..``, whose meaning depends on links."""
+    return path if os.path.isabs(path) else os.path.join(os.getcwd(), path)

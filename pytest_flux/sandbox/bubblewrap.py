@@ -1,0 +1,72 @@
+"""The command line of bubblewrap, and the explanation of its failures."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Iterator, Mapping
+from contextlib import suppress
+
+from pytest_flux.sandbox import SandboxError
+from pytest_flux.sandbox.mounts import DEVICES, LINK, MASKED, PROCESSES, READABLE, REBUILT, Mounts
+from pytest_flux.system.unpatched import open, os, shutil
+
+_FALLBACK = 'see "Without bubblewrap" in docs/scripts.rst'
+_RESTRICTIONS = {
+    ("kernel.apparmor_restrict_unprivileged_userns", "1"): "0",
+    ("kernel.unprivileged_userns_clone", "0"): "1",
+    ("user.max_user_namespaces", "0"): "10000",
+}
+"""The kernel settings that forbid user namespaces, each with a value that allows them."""
+
+
+def find_bubblewrap(environ: Mapping[str, str]) -> str:
+    """Return the path of ``bwrap``. Raises SandboxError."""
+    if not sys.platform.startswith("linux"):
+        raise SandboxError(f"bubblewrap needs Linux: {_FALLBACK}")
+    path = shutil.which("bwrap", path=environ.get("PATH", os.defpath))
+    if path is None:
+        raise SandboxError(f"bwrap is not on PATH: install the package bubblewrap (apt, dnf, conda), or {_FALLBACK}")
+    return os.path.abspath(path)
+
+
+def explain_failure(stderr: str) -> str:
+    """Describe a failure to start a program in a sandbox, with the remedy."""
+    cause = "bubblewrap failed: " + (stderr.strip().rpartition("\n")[2] or "it has not run its command")
+    for (name, forbidding), allowing in _RESTRICTIONS.items():
+        with suppress(OSError), open(f"/proc/sys/{name.replace('.', '/')}", encoding="ascii") as file:
+            if file.read().strip() == forbidding:
+                return f"{cause}; allow user namespaces with `sudo sysctl {name}={allowing}`, or {_FALLBACK}"
+    return (
+        f"{cause}; if this is a container, allow user namespaces (Docker: --security-opt seccomp=unconfined "
+        f"--security-opt apparmor=unconfined), or {_FALLBACK}"
+    )
+
+
+def make_options(mounts: Mounts, links: Mapping[str, str]) -> Iterator[str]:
+    """The options that create ``mounts``, and further ``links`` by their paths."""
+    # Root gets the same treatment as other users, and so cannot change the mounts. Process ids are not private,
+    # because the clock, stand-ins and the cleanup exchange them with the processes outside.
+    yield from ("--unshare-user-try", "--cap-drop", "ALL")
+    # The root starts as an empty directory.
+    for path in sorted(mounts.kinds.keys() - {"/"}):
+        yield from (*_option_for(mounts, path), path)
+    for path, target in links.items():
+        yield from ("--symlink", target, path)
+    for path, kind in mounts.kinds.items():
+        if kind in (REBUILT, DEVICES):
+            yield from ("--remount-ro", path)
+
+
+def _option_for(mounts: Mounts, path: str) -> tuple[str, ...]:
+    kind = mounts.kinds[path]
+    if kind == LINK:
+        return "--symlink", os.readlink(path)
+    options = {
+        # The file may be removed while the instance runs.
+        READABLE: ("--ro-bind-try", path),
+        REBUILT: ("--tmpfs",),
+        MASKED: ("--ro-bind", os.devnull),
+        DEVICES: ("--dev",),
+        PROCESSES: ("--proc",),
+    }
+    return options.get(kind, ("--bind", mounts.outside(path)))
