@@ -71,6 +71,13 @@ while (now := time.process_time()) == start:
     pass
 sys.exit(now - start > 0.001)
 """,
+    # It may be missing, and Ubuntu 24.04 and many containers forbid its namespaces.
+    "bubblewrap": """
+import subprocess
+from pytest_flux.system.optional_features import become_subreaper
+subprocess.run("bwrap --unshare-user-try --ro-bind / / --dev /dev --proc /proc true".split(), check=True)
+sys.exit(not become_subreaper())
+""",
     # Containers may have version 1, or none.
     "cgroup version 2": """
 sys.exit(" cgroup2 " not in open("/proc/mounts").read())

@@ -5,7 +5,8 @@
 #flux: --time-limit=3h
 
 module load rocm
-cd "$HOME" || exit 1
+cd /p/scratch || exit 1
+rm -f result.dat
 
 flux run -N2 -n8 --gpus-per-task=1 ./solver input.dat
-echo finished
+cp result.dat "$HOME"

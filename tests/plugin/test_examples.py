@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.capabilities import lacks
 from tests.plugin.conftest import Run
 
 ROOT = Path(__file__).parent.parent.parent
@@ -87,6 +88,8 @@ def test_snippets(
     files = write_snippets(page, pytester.path)
     if not files:
         return
+    if any("sandbox=" in text for text in files.values()) and lacks("bubblewrap"):
+        pytest.skip("this system lacks bubblewrap")
     # Modules of brokers are loaded by a test.
     scripts = [
         file for file, text in files.items() if not file.startswith(("test_", "conftest")) and "mod_main" not in text

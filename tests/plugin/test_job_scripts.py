@@ -25,10 +25,11 @@ def script(pytester):
 
 
 @pytest.mark.slow
+@pytest.mark.needs("bubblewrap")
 @pytest.mark.usefixtures("script")
 def test_example(run_pytest):
     result = run_pytest()
-    result.assert_outcomes(passed=3)
+    result.assert_outcomes(passed=4)
     result.stdout.no_fnmatch_line("=* flux: *")
 
 
@@ -39,6 +40,15 @@ def test_the_page_shows_the_example():
             assert textwrap.indent(part, "    ") in page
 
 
+@pytest.mark.parametrize("line", ["cd /only-at-the-site", "source /only-at-the-site/env.sh", "ls $NOT_SET/"])
+def test_the_fallback_stops_at_what_only_the_site_has(run_pytest, script, line):
+    script.write_text(script.read_text().replace("module load rocm", f"{line}\ntouch {script}.continued"))
+    result = run_pytest("test_without_sandbox.py")
+    result.stdout.fnmatch_lines(["E *JobFailed*"])
+    assert not script.with_name("job.sh.continued").exists()
+
+
+@pytest.mark.needs("bubblewrap")
 @pytest.mark.parametrize(("right", "wrong", "message"), MISTAKES.values(), ids=MISTAKES)
 def test_the_example_names_a_mistake(run_pytest, script, right, wrong, message):
     script.write_text(script.read_text().replace(right, wrong))
