@@ -13,6 +13,7 @@ from __future__ import annotations
 import contextlib
 import errno
 from collections.abc import Callable, Generator, Iterator
+from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
@@ -89,6 +90,11 @@ def _holding(
     run = None if is_teardown(config) else attempt.current(config)
     if run is not None:
         settings = run.prepare(settings)
+    if settings.sandbox:
+        # Each test gets empty directories. A hook may have added the setting, so the place does not know that yet.
+        wanted = wanted._replace(is_fresh=True)
+        if request is not None and request.scope != "function" and item is not None:
+            pool.places[-1].wanted = wanted
     # The factory promises a new instance. And never share an instance whose clock can be moved.
     may_reuse, may_share = name != NAME, shared and not wanted.is_fresh and settings.clock is None
     make = _maker(config, settings, shared=may_share) if may_reuse else None
@@ -312,9 +318,12 @@ class FluxInstanceFactory:
             skip(f"{NAME} cannot start instances, because this run uses the one at {uri}", _DETACH)
         settings = resolve_settings.of_node(node, self._config, resolve_settings.with_size(size, given))
 
-        def wanted_by(_: pytest.Item | None) -> Wanted:
+        def wanted_by(test: pytest.Item | None) -> Wanted:
             # A test's markers do not apply to a caller of wider scope, but each bad day needs a new instance.
-            return Wanted(settings, is_fresh=attempt.current(self._config) is not None)
+            # Nor may a test that asks for a sandbox run without one.
+            marked = None if test is None or "sandbox" in given else resolve_settings.of_item(test)
+            sandbox = (marked is not None and marked.settings.sandbox) or settings.sandbox
+            return Wanted(replace(settings, sandbox=sandbox), is_fresh=attempt.current(self._config) is not None)
 
         steps = _holding(self._pool, NAME, request, node, wanted_by(item))
         with _placing(self._pool, request, wanted_by):

@@ -183,8 +183,7 @@ def _merge(config: pytest.Config, node: Node, parameter: Given, given: Given, wh
     if keywords.get("cluster"):
         keywords["cluster"] = find_cluster(keywords["cluster"], node)
     settings = _update(of_run(config), keywords, where, _OF_TEST)
-    # Each test gets empty directories.
-    return Wanted(settings, is_fresh or bool(settings.sandbox))
+    return Wanted(settings, is_fresh)
 
 
 def _parameters(node: Node) -> Mapping[str, Any]:
