@@ -37,6 +37,7 @@ if TYPE_CHECKING:
     from pytest_flux.client.timeouts import Timeout
     from pytest_flux.fault_injection.injector import Faults, History
     from pytest_flux.instance.programs.program import Program
+    from pytest_flux.sandbox.view import Sandbox
 
 _STOPPED_BY_US = 128 + 15
 _LOST_PARENT = 1
@@ -388,6 +389,15 @@ class Lifecycle:
         if self._session is None or self._session.rundir is None:
             raise InstanceError("the instance is not running")
         return self._session.rundir
+
+    @property
+    def sandbox(self) -> Sandbox | None:
+        """The sandbox of the running instance; None if the settings ask for none."""
+        if not self.settings.sandbox:
+            return None
+        from pytest_flux.sandbox.view import Sandbox, directory_in
+
+        return Sandbox(directory_in(self.rundir))
 
     @property
     def uri(self) -> str:

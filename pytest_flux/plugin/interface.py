@@ -34,6 +34,7 @@ SHAPE = (
     Setting("pedantic", "", False, "make embedded brokers reject what flux-core rejects, and expose races"),
     Setting("role", "owner|guest", "owner", "run the tested code as the owner, or as a guest", ("owner", "guest")),
     Setting("cluster", "PATH", "", "model a site, given its Flux configuration (a TOML file or a directory)"),
+    Setting("sandbox", "DIR,...|true|false", "", "give jobs a read-only machine with these empty directories"),
     Setting("recovery", "PATH", "", "start instances from a dump archive or state directory"),
     Setting("start_mode", "all|leader", "all", "brokers to start", ("all", "leader")),
     Setting("exit_timeout", "SECONDS", 20.0, "how long brokers keep running after the first one exits"),

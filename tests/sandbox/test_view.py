@@ -145,10 +145,10 @@ def test_own_rundir_and_statedir(machine):
     with pytest_flux.start(
         broker="embedded", sandbox=True, rundir=machine / "run", statedir=machine / "state"
     ) as site:
-        site.kvs.put("key", 42)
+        site.kvs.put_json("key", 42)
     assert not (machine / "run/sandbox").exists()
     with pytest_flux.start(broker="embedded", sandbox=True, recovery=machine / "state") as site:
-        assert site.kvs.get("key") == 42
+        assert site.kvs.get_json("key") == 42
 
 
 def test_interpreter_stays_visible_below_a_named_directory():
