@@ -14,6 +14,12 @@ from hatchling.builders.hooks.plugin.interface import BuildHookInterface
 from hatchling.metadata.plugin.interface import MetadataHookInterface
 
 
+def _can_build_flux_python() -> bool:
+    """Whether the `flux` on PATH has the headers that the sdist of flux-python needs."""
+    command = shutil.which("flux")
+    return command is not None and (Path(command).resolve().parent.parent / "include/flux/core.h").exists()
+
+
 class CustomBuildHook(BuildHookInterface):  # type: ignore[type-arg]
     """Adds what ``docs/manual.py`` writes to the files that go below the prefix of an installation."""
 
@@ -28,7 +34,7 @@ class CustomBuildHook(BuildHookInterface):  # type: ignore[type-arg]
         finally:
             sys.path.remove(self.root)
         build_data["shared_data"][f"{self._made}/share"] = "share"
-        if sysconfig.get_config_var("Py_GIL_DISABLED"):
+        if sysconfig.get_config_var("Py_GIL_DISABLED") and not _can_build_flux_python():
             self._omit_flux_python(build_data)
 
     def _omit_flux_python(self, build_data: dict[str, Any]) -> None:
