@@ -25,7 +25,8 @@ from pytest_flux.plugin.declarations import define as flux_instance
 from pytest_flux.plugin.declarations import mark
 from pytest_flux.plugin.fixture_setup import FluxInstanceFactory
 from pytest_flux.postmortem.dump import Dump, DumpJob, DumpKvs, open_dump
-from pytest_flux.protocol.errors import FluxError, ProtocolError
+from pytest_flux.protocol.errors import FluxError, ProtocolError, PytestFluxError
+from pytest_flux.protocol.literals import JobState, JobStatus
 from pytest_flux.simtime.clock import ClockError, InstanceClock
 from pytest_flux.simtime.holds import Hold
 from pytest_flux.system.rejection_log import Rejection
@@ -64,6 +65,8 @@ __all__ = [
     "JobLookupError",
     "JobOutput",
     "JobResult",
+    "JobState",
+    "JobStatus",
     "JobTimeout",
     "Jobs",
     "Kvs",
@@ -73,6 +76,7 @@ __all__ = [
     "ProgramFailed",
     "ProgramTimeout",
     "ProtocolError",
+    "PytestFluxError",
     "Rejection",
     "Replay",
     "ReplayedJob",

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from pytest_flux.protocol.errors import PytestFluxError
 from pytest_flux.protocol.hostlist import decode_hostlist, encode_hostlist
 from pytest_flux.protocol.idset import decode_idset, encode_idset
 
@@ -10,7 +11,7 @@ if TYPE_CHECKING:
     from pytest_flux.client.handle import Flux
 
 
-class InvalidTargetError(LookupError):
+class InvalidTargetError(LookupError, PytestFluxError):
     """A text is neither an idset nor a hostlist."""
 
 

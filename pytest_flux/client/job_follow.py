@@ -5,7 +5,7 @@ from __future__ import annotations
 import errno
 
 from pytest_flux.client.hints import Hinting, nearest
-from pytest_flux.protocol.errors import FluxError, ProtocolError
+from pytest_flux.protocol.errors import FluxError, ProtocolError, PytestFluxError
 from pytest_flux.protocol.eventlog import decode_events
 from pytest_flux.protocol.job_state import (
     CANCELED,
@@ -28,6 +28,7 @@ if TYPE_CHECKING:
 
     from pytest_flux.client.connection import Connection, Rpc
     from pytest_flux.protocol.eventlog import Event
+    from pytest_flux.protocol.literals import JobState, JobStatus, ResultName
 
     EventCallback = Callable[[Event], None]
     from typing import Any
@@ -55,7 +56,7 @@ def _status_name(word: str) -> str:
 
 
 class JobResult(Hinting):
-    """The result of a job. It is true if the job succeeded: ``assert job.wait()``.
+    """The result of a job. It is true if the job itself succeeded; :meth:`Job.check` also looks inside the job.
 
     It also compares equal to its return code and to its status: ``job.wait() == 0``, ``job.wait() == "FAILED"``. It
     equals 0 only if the job succeeded, although Flux can end a job whose return code is 0. In a set or as a dict key
@@ -143,14 +144,14 @@ class JobResult(Hinting):
         return f58(self.id)
 
     @property
-    def state(self) -> str:
+    def state(self) -> JobState:
         """The job's state, which is INACTIVE once it has finished."""
         return state_name(self._state)
 
     @property
-    def status(self) -> str:
+    def status(self) -> JobStatus:
         """COMPLETED, FAILED, CANCELED or TIMEOUT, or the state if the job is still active."""
-        return result_name(self.result) if self._state == INACTIVE else self.state
+        return self.name if self.state == "INACTIVE" else self.state
 
     @property
     def succeeded(self) -> bool:
@@ -211,7 +212,7 @@ class JobResult(Hinting):
     return_code = returncode
 
     @property
-    def name(self) -> str:
+    def name(self) -> ResultName:
         """The name of the result: COMPLETED, FAILED, CANCELED or TIMEOUT."""
         return result_name(self.result)
 
@@ -221,12 +222,16 @@ class JobResult(Hinting):
         return {**self.values, "result": job_result(has_exited_with_0, self.values.get("exception_type"))}
 
     def check(self) -> None:
-        """Raise JobFailed unless the job succeeded."""
+        """Raise JobFailed unless the job itself succeeded.
+
+        A batch job succeeds if the last line of its script does. Prefer :meth:`Job.check`, which also finds failed
+        steps and errors of the shell.
+        """
         if not self.succeeded:
             raise JobFailed(self)
 
 
-class JobFailed(RuntimeError):
+class JobFailed(RuntimeError, PytestFluxError):
     """A job, or something inside it, did not succeed. ``result`` is the result of the job itself."""
 
     __module__ = "pytest_flux"

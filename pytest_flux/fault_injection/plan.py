@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 
 from pytest_flux.fault_injection.base import Fault, Lasting, OfJob, TooLate
 from pytest_flux.fault_injection.target import Condition, Instance, has_clock, time_of
-from pytest_flux.protocol.errors import FluxError
+from pytest_flux.protocol.errors import FluxError, PytestFluxError
 from pytest_flux.simtime.clock import seconds_of
 from pytest_flux.simtime.patches import is_followed
 from pytest_flux.system.conditions import is_true
@@ -28,7 +28,7 @@ History = list[tuple[datetime, str]]
 _EXPIRED = "the instance had expired"
 
 
-class Broken(AssertionError):
+class Broken(AssertionError, PytestFluxError):
     """A condition of :meth:`Faults.always` was false. The message names the condition and the time."""
 
     __module__ = "pytest_flux.faults"

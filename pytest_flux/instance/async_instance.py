@@ -36,6 +36,7 @@ if TYPE_CHECKING:
     from pytest_flux.client.timeouts import Timeout
     from pytest_flux.instance.flux_instance import FluxInstance
     from pytest_flux.instance.submission import Command, SubmitKeywords
+    from pytest_flux.protocol.literals import AwaitedState, JobState, JobStatus
 
 _T = TypeVar("_T")
 
@@ -64,12 +65,12 @@ class AsyncJob(Hinting):
         return f58(self.id)
 
     @property
-    async def state(self) -> str:
+    async def state(self) -> JobState:
         """The current state: DEPEND, PRIORITY, SCHED, RUN, CLEANUP or INACTIVE."""
         return (await self._so_far()).state
 
     @property
-    async def status(self) -> str:
+    async def status(self) -> JobStatus:
         """The job's state while it is active, and then COMPLETED, FAILED, CANCELED or TIMEOUT."""
         return (await self._so_far()).status
 
@@ -91,9 +92,9 @@ class AsyncJob(Hinting):
     async def wait(self, state: None = None, timeout: Timeout | None = None) -> JobResult: ...
 
     @overload
-    async def wait(self, state: str, timeout: Timeout | None = None) -> None: ...
+    async def wait(self, state: AwaitedState, timeout: Timeout | None = None) -> None: ...
 
-    async def wait(self, state: str | None = None, timeout: Timeout | None = None) -> JobResult | None:
+    async def wait(self, state: AwaitedState | None = None, timeout: Timeout | None = None) -> JobResult | None:
         """Wait for the job to finish and return its result.
 
         If a ``state`` such as ``"RUN"`` is given, wait only until the job has reached that state.

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from pytest_flux.client.kvs import PRIMARY, TREEOBJ, Kvs
 from pytest_flux.client.timeouts import to_seconds
-from pytest_flux.protocol.errors import FluxError
+from pytest_flux.protocol.errors import FluxError, PytestFluxError
 from pytest_flux.simtime.errors import ClockError
 from pytest_flux.system.unpatched import os, subprocess
 
@@ -19,17 +19,17 @@ _T = TypeVar("_T")
 _MOST_OUTPUT = 4000
 
 
-class InstanceError(Exception):
+class InstanceError(PytestFluxError):
     """An instance failed to start or exited with an error. The message includes each rank's last log lines."""
 
     __module__ = "pytest_flux"
 
 
-class BindingsError(ImportError):
+class BindingsError(ImportError, PytestFluxError):
     """Flux's own Python bindings cannot be imported."""
 
 
-class ProgramFailed(subprocess.CalledProcessError):
+class ProgramFailed(subprocess.CalledProcessError, PytestFluxError):
     """A program exited with a nonzero code. The message includes its output."""
 
     __module__ = "pytest_flux"
@@ -38,7 +38,7 @@ class ProgramFailed(subprocess.CalledProcessError):
         return super().__str__() + _written(self.stdout, self.stderr)
 
 
-class ProgramTimeout(subprocess.TimeoutExpired):
+class ProgramTimeout(subprocess.TimeoutExpired, PytestFluxError):
     """A program did not exit in time. The message includes its output so far."""
 
     __module__ = "pytest_flux"

@@ -14,7 +14,7 @@ from pytest_flux.instance import job_sync
 from pytest_flux.instance.errors import named
 from pytest_flux.instance.history.details import JobDetails
 from pytest_flux.instance.history.sources import JobSource
-from pytest_flux.protocol.errors import FluxError
+from pytest_flux.protocol.errors import FluxError, PytestFluxError
 from pytest_flux.protocol.fluid import f58
 from pytest_flux.simtime.debuggers import despite_pauses
 from pytest_flux.simtime.errors import MOVE_THE_CLOCK, ClockError
@@ -28,13 +28,14 @@ if TYPE_CHECKING:
     from pytest_flux.client.job_follow import JobOutput, JobResult
     from pytest_flux.client.timeouts import Timeout
     from pytest_flux.instance.history.summary import Summary
+    from pytest_flux.protocol.literals import AwaitedState, JobState, JobStatus
     from pytest_flux.simtime.stalls import StallWatch
 
 
 _T = TypeVar("_T")
 
 
-class JobTimeout(TimeoutError):
+class JobTimeout(TimeoutError, PytestFluxError):
     """A job did not reach the expected state in time. The message describes the job."""
 
     __module__ = "pytest_flux"
@@ -44,7 +45,7 @@ class StalledJobTimeout(JobTimeout, ClockError):
     """A job waits for a stopped clock."""
 
 
-class JobLookupError(LookupError):
+class JobLookupError(LookupError, PytestFluxError):
     """A job finished without the expected state or event. The message describes the job."""
 
     __module__ = "pytest_flux"
@@ -112,12 +113,12 @@ class Job(JobDetails):
         return f58(self.id)
 
     @property
-    def state(self) -> str:
-        """The current state: DEPEND, PRIORITY, SCHED, RUN, CLEANUP, INACTIVE."""
+    def state(self) -> JobState:
+        """The current state: DEPEND, PRIORITY, SCHED, RUN, CLEANUP or INACTIVE. FAILED is a :attr:`status`."""
         return self._so_far().state
 
     @property
-    def status(self) -> str:
+    def status(self) -> JobStatus:
         """The job's state while it is active, and then COMPLETED, FAILED, CANCELED or TIMEOUT."""
         return self._so_far().status
 
@@ -168,10 +169,13 @@ class Job(JobDetails):
     def wait(self, state: None = None, timeout: Timeout | None = None) -> JobResult: ...
 
     @overload
-    def wait(self, state: str, timeout: Timeout | None = None) -> None: ...
+    def wait(self, state: AwaitedState, timeout: Timeout | None = None) -> None: ...
 
-    def wait(self, state: str | None = None, timeout: Timeout | None = None) -> JobResult | None:
-        """Wait for the job to finish, and return its result: ``assert job.wait() == 0``.
+    def wait(self, state: AwaitedState | None = None, timeout: Timeout | None = None) -> JobResult | None:
+        """Wait for the job to finish, and return its result: ``assert job.wait().status == "TIMEOUT"``.
+
+        To assert success, use :meth:`check`. ``assert job.wait()`` and ``job.wait().check()`` judge only the job
+        itself, so they pass for a batch job with a failed step.
 
         With a ``state``, wait until the job is or was in that state: ``job.wait("RUN")``. Raises JobLookupError if
         the job finishes without reaching it, and ValueError for an unknown state. Waiting for RUN also gives the
@@ -189,9 +193,10 @@ class Job(JobDetails):
     def check(self, timeout: Timeout | None = None) -> None:
         """Wait for the job to finish, and raise JobFailed unless it and everything inside it have succeeded.
 
-        A batch job is COMPLETED if the last line of its script succeeds. This call also fails if, at any depth, a
-        step did not complete, a submission was rejected, or a shell could not find a command, file or directory.
-        The message lists these problems, with the script's stderr and the stories of the steps.
+        A batch job is COMPLETED if the last line of its script succeeds. Unlike ``job.wait().check()``, this call
+        also fails if, at any depth, a step did not complete, a submission was rejected, or a shell could not find a
+        command, file or directory. The message lists these problems, with the script's stderr and the stories of the
+        steps.
         """
         from pytest_flux.instance.history.problems import describe, find_problems
 
@@ -303,7 +308,7 @@ class Job(JobDetails):
 class JobList(list[Job]):
     """A list of jobs in order of submission. Jobs that are submitted later are not added to it.
 
-    Its slices and copies are JobLists too.
+    Its slices and copies are JobLists too. Like any list, it is true unless it is empty, even if its jobs failed.
     """
 
     __module__ = "pytest_flux"

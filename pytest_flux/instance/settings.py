@@ -25,6 +25,8 @@ from pytest_flux.launcher.spec import (
     hostnames,
 )
 from pytest_flux.protocol.config_names import find_mistake
+from pytest_flux.protocol.errors import PytestFluxError
+from pytest_flux.protocol.literals import ClockMode, ExitMode, Personality, Role, Scheduler, StartMode
 from pytest_flux.protocol.schedulers import FLUXION_MODULES, SCHEDULERS
 from pytest_flux.system.unpatched import os
 
@@ -60,24 +62,24 @@ class SettingsKeywords(TypedDict, total=False):
 
     size: int
     broker: str
-    personality: str
+    personality: Personality
     rundir: Path | None
     recovery: bool | Path | None
     attrs: Mapping[str, object]
     conf: Mapping[str, Any]
     hosts: str | None
-    start_mode: str
+    start_mode: StartMode
     exit_timeout: Timeout
     wrap: str | Sequence[str]
     timeout: Timeout
-    clock: str | None
+    clock: ClockMode | None
     cluster: Cluster | None
     pedantic: bool
-    scheduler: str | None
-    role: str
+    scheduler: Scheduler | None
+    role: Role
     sandbox: SandboxPaths
     statedir: Path | None
-    exit_mode: str | None
+    exit_mode: ExitMode | None
     pmi_clique: str
     broker_opts: str | Sequence[str]
 
@@ -87,24 +89,24 @@ class MarkerKeywords(TypedDict, total=False):
 
     size: int | list[int]
     broker: str | list[str]
-    personality: str | list[str]
+    personality: Personality | list[Personality]
     rundir: Path | None
     recovery: bool | Path | list[bool | Path] | None
     attrs: Mapping[str, object] | Sequence[Mapping[str, object]]
     conf: Mapping[str, Any] | Sequence[Mapping[str, Any]]
     hosts: str | list[str] | None
-    start_mode: str | list[str]
+    start_mode: StartMode | list[StartMode]
     exit_timeout: Timeout | list[Timeout]
     wrap: str | Sequence[str]
     timeout: Timeout | list[Timeout]
-    clock: str | list[str | None] | None
+    clock: ClockMode | list[ClockMode | None] | None
     cluster: Cluster | Sequence[Cluster | None] | None
     pedantic: bool | list[bool]
-    scheduler: str | list[str] | None
-    role: str | list[str]
+    scheduler: Scheduler | list[Scheduler] | None
+    role: Role | list[Role]
     sandbox: SandboxPaths | Sequence[SandboxPaths]
     statedir: Path | None
-    exit_mode: str | list[str] | None
+    exit_mode: ExitMode | list[ExitMode] | None
     pmi_clique: str | list[str]
     broker_opts: str | Sequence[str]
     fresh: bool
@@ -120,29 +122,29 @@ class FixtureKeywords(TypedDict, total=False):
 
     size: int | list[int] | Callable[[Any], int]
     broker: str | list[str] | Callable[[Any], str]
-    personality: str | list[str] | Callable[[Any], str]
+    personality: Personality | list[Personality] | Callable[[Any], Personality]
     rundir: Path | Callable[[Any], Path | None] | None
     recovery: bool | Path | list[bool | Path] | Callable[[Any], bool | Path] | None
     attrs: Mapping[str, object] | Sequence[Mapping[str, object]] | Callable[[Any], Mapping[str, object]]
     conf: Mapping[str, Any] | Sequence[Mapping[str, Any]] | Callable[[Any], Mapping[str, Any]]
     hosts: str | list[str] | Callable[[Any], str | None] | None
-    start_mode: str | list[str] | Callable[[Any], str]
+    start_mode: StartMode | list[StartMode] | Callable[[Any], StartMode]
     exit_timeout: Timeout | list[Timeout] | Callable[[Any], Timeout]
     wrap: str | Sequence[str] | Callable[[Any], str | Sequence[str]]
     timeout: Timeout | list[Timeout] | Callable[[Any], Timeout]
-    clock: str | list[str | None] | Callable[[Any], str | None] | None
+    clock: ClockMode | list[ClockMode | None] | Callable[[Any], ClockMode | None] | None
     cluster: Cluster | Sequence[Cluster | None] | Callable[[Any], Cluster | None] | None
     pedantic: bool | list[bool] | Callable[[Any], bool]
-    scheduler: str | list[str] | Callable[[Any], str | None] | None
-    role: str | list[str] | Callable[[Any], str]
+    scheduler: Scheduler | list[Scheduler] | Callable[[Any], Scheduler | None] | None
+    role: Role | list[Role] | Callable[[Any], Role]
     sandbox: SandboxPaths | Sequence[SandboxPaths] | Callable[[Any], SandboxPaths]
     statedir: Path | Callable[[Any], Path | None] | None
-    exit_mode: str | list[str] | Callable[[Any], str | None] | None
+    exit_mode: ExitMode | list[ExitMode] | Callable[[Any], ExitMode | None] | None
     pmi_clique: str | list[str] | Callable[[Any], str]
     broker_opts: str | Sequence[str] | Callable[[Any], str | Sequence[str]]
 
 
-class SettingsError(ValueError):
+class SettingsError(ValueError, PytestFluxError):
     """A setting is invalid. The message names the setting, its value and a valid alternative.
 
     Fixtures and markers, including ``flux_instance_factory``, raise ``pytest.UsageError`` with this message instead.
@@ -204,23 +206,23 @@ class Settings:
 
     size: int = 1
     broker: str = "auto"
-    personality: str = field(default="full", metadata={"choices": PERSONALITIES})
+    personality: Personality = field(default="full", metadata={"choices": PERSONALITIES})
     rundir: str | os.PathLike[str] | None = None
     recovery: bool | str | os.PathLike[str] | None = False
     attrs: Mapping[str, object] = field(default_factory=dict)
     conf: Mapping[str, Any] = field(default_factory=dict)
     hosts: str | None = None
-    start_mode: str = field(default="all", metadata={"choices": START_MODES})
+    start_mode: StartMode = field(default="all", metadata={"choices": START_MODES})
     exit_timeout: float = 20.0
     wrap: str | Sequence[str] = ()
     timeout: float = 60.0
-    clock: str | None = field(default=None, metadata={"choices": CLOCK_MODES})
+    clock: ClockMode | None = field(default=None, metadata={"choices": CLOCK_MODES})
     cluster: Cluster | None = None
     pedantic: bool = False
-    scheduler: str | None = None
-    role: str = field(default="owner", metadata={"choices": ROLES})
+    scheduler: Scheduler | None = None
+    role: Role = field(default="owner", metadata={"choices": ROLES})
     statedir: Path | None = None
-    exit_mode: str | None = field(default=None, metadata={"choices": EXIT_MODES})
+    exit_mode: ExitMode | None = field(default=None, metadata={"choices": EXIT_MODES})
     pmi_clique: str = "single"
     broker_opts: str | Sequence[str] = ()
     sandbox: SandboxPaths = False

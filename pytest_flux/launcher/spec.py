@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from pytest_flux.protocol.errors import PytestFluxError
 from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.protocol.schedulers import SCHEDULERS
 
@@ -15,7 +16,7 @@ ROLES = ("owner", "guest")
 PROCESS_LIMITS = "(limits of processes: ulimit -u, pids.max of the cgroup)"
 
 
-class LaunchError(ValueError):
+class LaunchError(ValueError, PytestFluxError):
     """An instance cannot be launched. The text is the message without its prefix ``flux-start: ``."""
 
 

@@ -20,6 +20,7 @@ if TYPE_CHECKING:
 
     from pytest_flux.instance.flux_instance import FluxInstance
     from pytest_flux.instance.settings import FixtureKeywords, MarkerKeywords
+    from pytest_flux.protocol.literals import Scope
 
 __tracebackhide__ = is_plain
 
@@ -28,7 +29,7 @@ def define(
     size: int | list[int] | Callable[[Any], int] | None = None,
     /,
     *,
-    scope: str = "function",
+    scope: Scope = "function",
     shared: bool = False,
     autouse: bool = False,
     name: str | None = None,

@@ -1,11 +1,17 @@
-"""The errors that decoders and services raise."""
+"""The base class of our exceptions, and the errors that decoders and services raise."""
 
 from __future__ import annotations
 
 import os
 
 
-class ProtocolError(ValueError):
+class PytestFluxError(Exception):
+    """The base class of the exceptions that pytest-flux defines. Most also derive from a standard exception."""
+
+    __module__ = "pytest_flux"
+
+
+class ProtocolError(ValueError, PytestFluxError):
     """Malformed input. ``what`` describes the problem, and ``where`` identifies the input or position."""
 
     def __init__(self, what: str, where: str = "") -> None:
@@ -14,7 +20,7 @@ class ProtocolError(ValueError):
         self.where = where
 
 
-class FluxError(OSError):
+class FluxError(OSError, PytestFluxError):
     """An error response (RFC 6, "Response Messages"): a Linux errno, and the response's text, if it has one.
 
     Services raise FluxError to answer a request with an error. Clients raise it when they receive an error response.

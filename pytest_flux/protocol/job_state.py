@@ -9,27 +9,34 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
     from typing import Any
 
+    from pytest_flux.protocol.literals import JobState, ResultName
+
 NEW, DEPEND, PRIORITY, SCHED, RUN, CLEANUP, INACTIVE = 1, 2, 4, 8, 16, 32, 64
 PENDING = DEPEND | PRIORITY | SCHED
 RUNNING = RUN | CLEANUP
 ACTIVE = PENDING | RUNNING
 
-STATES = {
-    "NEW": NEW,
-    "DEPEND": DEPEND,
-    "PRIORITY": PRIORITY,
-    "SCHED": SCHED,
-    "RUN": RUN,
-    "CLEANUP": CLEANUP,
-    "INACTIVE": INACTIVE,
+_STATE_NAMES: dict[int, JobState] = {
+    NEW: "NEW",
+    DEPEND: "DEPEND",
+    PRIORITY: "PRIORITY",
+    SCHED: "SCHED",
+    RUN: "RUN",
+    CLEANUP: "CLEANUP",
+    INACTIVE: "INACTIVE",
 }
-_STATE_NAMES = {value: name for name, value in STATES.items()}
+STATES: dict[str, int] = {name: value for value, name in _STATE_NAMES.items()}
 _STATE_SHORT = {"N": NEW, "D": DEPEND, "P": PRIORITY, "S": SCHED, "R": RUN, "C": CLEANUP, "I": INACTIVE}
 _STATE_GROUPS = {"PENDING": PENDING, "PD": PENDING, "RUNNING": RUNNING, "RU": RUNNING, "ACTIVE": ACTIVE, "A": ACTIVE}
 
 COMPLETED, FAILED, CANCELED, TIMEOUT = 1, 2, 4, 8
-RESULTS = {"COMPLETED": COMPLETED, "FAILED": FAILED, "CANCELED": CANCELED, "TIMEOUT": TIMEOUT}
-_RESULT_NAMES = {value: name for name, value in RESULTS.items()}
+_RESULT_NAMES: dict[int, ResultName] = {
+    COMPLETED: "COMPLETED",
+    FAILED: "FAILED",
+    CANCELED: "CANCELED",
+    TIMEOUT: "TIMEOUT",
+}
+RESULTS: dict[str, int] = {name: value for value, name in _RESULT_NAMES.items()}
 _RESULT_SHORT = {"CD": COMPLETED, "F": FAILED, "CA": CANCELED, "TO": TIMEOUT}
 
 FLAG_DEBUG, FLAG_WAITABLE, FLAG_NOVALIDATE = 2, 4, 8
@@ -91,7 +98,7 @@ def _number(value: int) -> int:
     return int(value) if isinstance(value, _Named) else value
 
 
-def state_name(state: int) -> str:
+def state_name(state: int) -> JobState:
     """The name of one state. Raises ProtocolError for an unknown number."""
     if _number(state) not in _STATE_NAMES:
         raise ProtocolError("not a job state", str(state))
@@ -110,7 +117,7 @@ def parse_state(name: str) -> int:
     raise ProtocolError("not a job state", repr(name[:40]))
 
 
-def result_name(result: int) -> str:
+def result_name(result: int) -> ResultName:
     """The name of a result. Raises ProtocolError for an unknown number."""
     if _number(result) not in _RESULT_NAMES:
         raise ProtocolError("not a job result", str(result))

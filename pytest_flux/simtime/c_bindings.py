@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any
 
+from pytest_flux.protocol.errors import PytestFluxError
 from pytest_flux.simtime.replacements import Replacements
 from pytest_flux.system import bindings_choice
 
@@ -26,7 +27,7 @@ WAITING: Methods = {
 }
 
 
-class WrongBindingsError(RuntimeError):
+class WrongBindingsError(RuntimeError, PytestFluxError):
     """The process has imported Flux's C module, which cannot serve this test."""
 
 

@@ -24,6 +24,7 @@ from pytest_flux.system.unpatched import os
 
 if TYPE_CHECKING:
     from pytest_flux.client import Flux, Rpc
+    from pytest_flux.protocol.literals import ClockMode
     from pytest_flux.simtime.driver import Driver
     from pytest_flux.simtime.mover import Mover
 
@@ -53,12 +54,13 @@ class InstanceClock:
         return f"<InstanceClock, last seen at {self._seen}>" if self._seen else "<InstanceClock>"
 
     @property
-    def mode(self) -> str:
+    def mode(self) -> ClockMode:
         """The mode of the clock, ``manual`` or ``auto``. Assign to it to change the mode."""
-        return str(self._ask("now")["mode"])
+        mode: ClockMode = self._ask("now")["mode"]
+        return mode
 
     @mode.setter
-    def mode(self, mode: str) -> None:
+    def mode(self, mode: ClockMode) -> None:
         self._ask("mode", {"mode": mode})
 
     @property

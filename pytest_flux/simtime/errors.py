@@ -4,13 +4,15 @@ from __future__ import annotations
 
 import errno
 
+from pytest_flux.protocol.errors import PytestFluxError
+
 MOVE_THE_CLOCK = (
     "jobs, sleep and slow() faults need virtual time to pass. Wait inside `with flux_instance.clock.follow():` (with "
     "processes=True for a Python tool), call wait_all() or clock.advance() first, or use clock='auto'"
 )
 
 
-class ClockError(Exception):
+class ClockError(PytestFluxError):
     """The clock cannot be moved as far as requested."""
 
     __module__ = "pytest_flux"
@@ -25,7 +27,7 @@ def clock_error(error: OSError) -> ClockError:
     return (OutlivedError if error.errno == errno.EDEADLK else ClockError)(getattr(error, "text", "") or str(error))
 
 
-class NothingDue(Exception):
+class NothingDue(PytestFluxError):
     """Every thread is waiting without a timeout and the instance has nothing to do, so the test would hang."""
 
     __module__ = "pytest_flux.faults"

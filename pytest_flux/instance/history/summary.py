@@ -122,7 +122,7 @@ def _outcome(job: JobDetails, *, full: bool) -> str:
     result = job._current().result
     if result is None:
         return "active"
-    parts = [result.status]
+    parts: list[str] = [result.status]
     if result.status == "FAILED":
         if result.fatal_exception is not None and (full or result.waitstatus == 0):
             parts.append(f"exception {_one_line(result.fatal_exception)}")
