@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 
 from pytest_flux.embedded.broker.boot.recovery import is_recovery
 from pytest_flux.protocol.stdlog import LOG_ERR
@@ -45,6 +45,17 @@ def parse_time_left(text: str) -> int | None:
         return None
     days, hours, minutes, seconds = map(int, found.groups("0"))
     return ((days * 24 + hours) * 60 + minutes) * 60 + seconds
+
+
+def _name_of_job(jobid: str, environ: Mapping[str, str]) -> str:
+    """The last task of an array has the array's id, for which squeue would list every task."""
+    task = environ.get("SLURM_ARRAY_TASK_ID", "")
+    return f"{jobid}_{task}" if environ.get("SLURM_ARRAY_JOB_ID") == jobid and task.isdecimal() else jobid
+
+
+def _without_filters(environ: Mapping[str, str]) -> dict[str, str]:
+    """Leave out the user's defaults for squeue, which may hide our job."""
+    return {name: value for name, value in environ.items() if not name.startswith(("SQUEUE_", "SLURM_CLUSTERS"))}
 
 
 class SlurmTimeLimit:
@@ -84,7 +95,7 @@ class SlurmTimeLimit:
             if status:
                 self._fail(f"squeue failed: {stderr.decode(errors='replace').strip()[:200]}")
             else:
-                self._update(parse_time_left(stdout.decode(errors="replace")))
+                self._take(stdout.decode(errors="replace"))
             done()
 
         def timed_out() -> None:
@@ -93,16 +104,31 @@ class SlurmTimeLimit:
             done()
 
         self._reactor.call_later(_PERIOD, self._poll)
-        command = ["squeue", "--noheader", f"--job={self._jobid}", "-o", "%L"]
+        command = ["squeue", "--noheader", f"--job={_name_of_job(self._jobid, os.environ)}", "-o", "%L"]
         try:
             self._squeue = Process(
-                self._reactor, command, on_stdout=stdout.extend, on_stderr=stderr.extend, ended=ended, discard=True
+                self._reactor,
+                command,
+                environ=_without_filters(os.environ),
+                on_stdout=stdout.extend,
+                on_stderr=stderr.extend,
+                ended=ended,
+                discard=True,
             )
         except OSError as error:
             self._fail(f"squeue: {error.strerror}")
             done()
         else:
             timeout = self._reactor.call_later(_TIMEOUT, timed_out)
+
+    def _take(self, output: str) -> None:
+        """Use the shortest time: a heterogeneous job has a line for each component."""
+        lines = output.split()
+        times = [left for left in map(parse_time_left, lines) if left is not None]
+        if times or "UNLIMITED" in lines:
+            self._update(min(times, default=None))
+        else:
+            self._fail(f"expected a time from squeue, got {output.strip()!r:.200}")
 
     def _update(self, left: int | None) -> None:
         expiration = 0.0 if left is None else self._reactor.clock.time() + left

@@ -49,6 +49,25 @@ def test_instances_without_the_limit(squeue, tmp_path, option):
     assert shell(option, script=SUBMIT, cwd=tmp_path, environ=squeue("echo 5:00")) == (0, "", "")
 
 
+@pytest.mark.parametrize(
+    ("variables", "script"),
+    [
+        ({"SLURM_ARRAY_JOB_ID": "7", "SLURM_ARRAY_TASK_ID": "2"}, '[ "$2" = --job=7_2 ] || echo 0:30; echo 5:00'),
+        ({"SLURM_ARRAY_JOB_ID": "3", "SLURM_ARRAY_TASK_ID": "2"}, '[ "$2" = --job=7 ] && echo 5:00'),
+        ({"SQUEUE_PARTITION": "other"}, '[ "$SQUEUE_PARTITION" ] || echo 5:00'),
+        ({}, "echo 9:00; echo 5:00"),
+    ],
+    ids=["last task of an array", "submitted by an array", "filter", "heterogeneous"],
+)
+def test_the_limit_is_that_of_our_job(squeue, tmp_path, variables, script):
+    done = shell(script="flux job timeleft", cwd=tmp_path, environ={**squeue(script), **variables})
+    assert 200 < int(done.stdout) <= 300
+
+
+def test_an_empty_answer_is_reported(squeue, tmp_path):
+    assert "expected a time from squeue, got ''" in shell(script="true", cwd=tmp_path, environ=squeue("true")).stderr
+
+
 def test_the_limit_does_not_outlast_a_restart(squeue, tmp_path):
     assert shell("-Sstatedir=.", script=SUBMIT, cwd=tmp_path, environ=squeue("echo 5:00")).code == 1
     assert shell("-Sstatedir=.", script=SUBMIT, cwd=tmp_path) == (0, "", "")
