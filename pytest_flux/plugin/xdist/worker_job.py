@@ -33,6 +33,7 @@ from pytest_flux.instance.errors import InstanceError
 from pytest_flux.instance.settings import Settings
 from pytest_flux.plugin import options
 from pytest_flux.plugin.tracebacks import is_plain
+from pytest_flux.plugin.xdist.lost_tests import LostTests
 from pytest_flux.plugin.xdist.transport import ENVIRONMENT, Rendezvous
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.fluid import f58
@@ -77,6 +78,8 @@ class Job:
         self.id = jobid
         self.has_started = threading.Event()
         self.has_ended = threading.Event()
+        self.is_ending = False
+        self.connections: list[socket.socket] = []
         self.names: dict[int, str] = {}
         self._lines: dict[int, list[str]] = {}
         self._partial: dict[tuple[int, str], str] = {}
@@ -93,8 +96,9 @@ class Job:
             while not follower.done:
                 self._flux.dispatch(None)
         except OSError:
-            # The instance has ended, and the job with it.
-            pass
+            # The instance has ended, and the job with it. But workers can outlive a broken ssh connection.
+            if not self._flux.uri.startswith("ssh://"):
+                self._disconnect()
         finally:
             self.has_ended.set()
             self._flux.close()
@@ -102,6 +106,17 @@ class Job:
     def _note(self, event: Event) -> None:
         if event["name"] == "start":
             self.has_started.set()
+        elif event["name"] == "exception" and event["context"]["severity"] == 0:
+            self.is_ending = True
+        elif event["name"] in ("finish", "clean"):
+            self._disconnect()
+
+    def _disconnect(self) -> None:
+        """End the connections to the tasks. A host that has fallen silent never closes them."""
+        self.is_ending = True
+        for connection in self.connections:
+            with contextlib.suppress(OSError):
+                connection.shutdown(socket.SHUT_RDWR)
 
     def _take(self, event: Event) -> None:
         if event["name"] == "log":
@@ -134,7 +149,7 @@ class Job:
             return any(line.startswith("pytest-flux: the worker") for line in self._lines.get(task, ()))
 
         with self._changed:
-            self._changed.wait_for(has_ended, _LAST_WORDS)
+            self._changed.wait_for(has_ended, 0 if self.is_ending else _LAST_WORDS)
             return "\n".join(self._lines.get(task, ()))
 
 
@@ -159,6 +174,7 @@ class FluxWorkers:
         self._group: Any = None
         self._make_other: Any = None
         self._tasks: dict[str, int] = {}
+        self._successor: Guest | None = None
 
     def _connect(self) -> None:
         if self._instance.is_running:
@@ -199,6 +215,7 @@ class FluxWorkers:
         self._job = Job(self._uri, self._submit(len(local)))
         self._group = group
         self._make_other, group.makegateway = group.makegateway, self._make
+        self._config.pluginmanager.register(LostTests(self._find_successor), "flux-lost-tests")
 
     def _submit(self, count: int) -> int:
         given = shlex.split(options.value_of(self._config, "workers_args"))
@@ -247,7 +264,7 @@ class FluxWorkers:
         group = self._group
         group.allocate_id(spec)
         spec.execmodel = spec.execmodel or group.remote_execmodel.backend
-        guest = self._wait_for_guest()
+        guest, self._successor = self._successor or self._wait_for_guest(), None
         task = guest.about["task"]
         assert self._job is not None
         self._job.forget(task)
@@ -258,6 +275,16 @@ class FluxWorkers:
         group._register(gateway)
         return gateway
 
+    def _find_successor(self) -> str:
+        """Wait for the task that will replace a dead worker. If there is none, return the reason."""
+        assert self._job is not None
+        try:
+            if self._successor is None or self._job.is_ending:
+                self._successor = self._wait_for_guest()
+        except pytest.UsageError as error:
+            return str(error)
+        return ""
+
     def _wait_for_guest(self) -> Guest:
         """Wait for the next task to connect. Raises UsageError if no more tasks will come."""
         assert self._rendezvous is not None
@@ -266,7 +293,10 @@ class FluxWorkers:
         deadline = 0.0
         while True:
             with contextlib.suppress(queue.Empty):
-                return self._rendezvous.guests.get(timeout=_INTERVAL)
+                guest = self._rendezvous.guests.get(timeout=_INTERVAL)
+                self._job.connections.append(guest.connection)
+                if not self._job.is_ending:
+                    return guest
             now = time.monotonic()
             if self._job.has_started.is_set():
                 deadline = deadline or now + _DIAL_LIMIT
@@ -279,7 +309,10 @@ class FluxWorkers:
 
     def _story(self) -> str:
         assert self._job is not None
-        return tell(self._instance.client, self._job.id)
+        try:
+            return tell(self._instance.client, self._job.id)
+        except OSError as error:
+            return f"cannot reach its instance: {error}"
 
     def explain(self, worker: str, report: pytest.TestReport) -> None:
         """Add the worker's output, and how it ended, to the report of its crash."""
@@ -294,6 +327,8 @@ class FluxWorkers:
         """End the remaining workers, and wait until their job has ended."""
         if self._rendezvous is not None:
             self._rendezvous.close()
+        for connection in self._job.connections if self._job is not None else ():
+            connection.close()
         if self._job is not None and not self._job.has_ended.wait(_END_LIMIT):
             with contextlib.suppress(FluxError, OSError):
                 self._instance.client.jobs.cancel(self._job.id, "pytest has ended")

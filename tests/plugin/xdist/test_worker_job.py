@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import select
 import signal
+import socket
 import subprocess
 import sys
 import uuid
@@ -243,6 +244,37 @@ def test_on_a_real_flux(
 
 
 # -- ends
+
+SILENT = """
+import os, pytest, socket, stat, subprocess, time
+
+@pytest.mark.parametrize("number", range(4))
+def test(number):
+    if number == 1:
+        # Like a host without power, keep the connection to pytest open beyond the end of the job.
+        hand_over()
+        subprocess.run(["flux", "cancel", "--all", "-m", "power failure"])
+        time.sleep(600)
+
+def hand_over():
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as keeper:
+        keeper.connect("keeper")
+        paths = {int(name): f"/dev/fd/{name}" for name in os.listdir("/dev/fd")}
+        sockets = [fd for fd, path in paths.items() if os.path.exists(path) and stat.S_ISSOCK(os.stat(path).st_mode)]
+        socket.send_fds(keeper, [b"."], sockets)
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("inside")
+def test_pytest_ends_with_the_job_and_names_the_lost_tests(run: Run) -> None:
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as keeper:
+        keeper.bind("keeper")
+        result = run(SILENT, "-n1", "--flux-workers", *PLAIN)
+    result.assert_outcomes(passed=1, failed=1)
+    assert result.ret == pytest.ExitCode.TESTS_FAILED
+    result.stdout.fnmatch_lines(["*flux: lost workers*", "*job * has ended", "*power failure*"])
+    assert [line[-3:] for line in result.outlines if line.startswith("did not finish")] == ["[1]", "[2]", "[3]"]
 
 
 HANGING = """
