@@ -67,7 +67,9 @@ def resolve(target: str, *, wait: bool = False, force_local: bool = False) -> st
 def _find(target: str, *, wait: bool, force_local: bool) -> str:
     scheme, colon, rest = target.partition(":")
     if colon and scheme == "pid":
-        return _uri_of_process(rest)
+        from pytest_flux.client.process_uri import uri_of_process
+
+        return uri_of_process(rest)
     if colon and scheme in _FLUX_CORE_SCHEMES:
         raise ValueError(f"{target}: the {scheme} scheme requires flux-core")
     if colon and scheme != "jobid":
@@ -92,37 +94,6 @@ def _find(target: str, *, wait: bool, force_local: bool) -> str:
     if uri is None:
         with Flux() as flux:
             uri = flux.getattr("local-uri")
-    return uri
-
-
-def _uri_of_process(pid: str) -> str:
-    """The URI of the instance that a process belongs to, from the FLUX_URI of the process.
-
-    For a broker, read the FLUX_URI of its child process: the broker's own FLUX_URI is that of the parent instance.
-    """
-    import psutil
-
-    from pytest_flux.system.process_table import environment_of
-
-    try:
-        process = psutil.Process(int(pid))
-        is_broker = "broker" in process.name()
-        source = next(iter(process.children()), None) if is_broker else process
-        environment = environment_of(source.pid) if source else b""
-        if source and not environment:
-            # Let psutil raise the reason, if there is one.
-            source.environ()
-    except ValueError:
-        raise ValueError(f"pid:{pid}: expected a process id") from None
-    except psutil.NoSuchProcess:
-        raise ValueError(f"pid:{pid}: no such process") from None
-    except psutil.AccessDenied:
-        raise ValueError(f"pid:{pid}: no permission to read its environment") from None
-    if source is None:
-        raise ValueError(f"PID {pid} is a flux-broker and no child found")
-    uri = os.fsdecode((b"\0" + environment).partition(b"\0FLUX_URI=")[2].partition(b"\0")[0])
-    if not uri:
-        raise ValueError(f"PID {pid} doesn't seem to have a FLUX_URI")
     return uri
 
 
