@@ -49,9 +49,6 @@ RETRIES_VARIABLE = login_node.RETRIES
 SSH_VARIABLE = "FLUX_SSH"
 """The environment variable with the program to use instead of ssh."""
 
-COMMAND_VARIABLE = "FLUX_SSH_RCMD"
-"""The environment variable with the path of the `flux` command on the other host."""
-
 _RETRIES = 5
 _FIRST_DELAY = 0.016
 _LONGEST_DELAY = 2.0
@@ -148,20 +145,6 @@ def _retry_count() -> int:
     return count
 
 
-def _ssh_command(uri: str) -> list[str]:
-    """The command line for ``ssh://[USER@]HOST[:PORT]/PATH``. Raises ValueError for any other URI."""
-    place, slash, path = uri[len(_SSH) :].partition("/")
-    host, colon, port = place.rpartition(":")
-    if not colon:
-        host, port = place, ""
-    if not slash or not path or not host or host.startswith("-") or (colon and not port.isdigit()):
-        raise ValueError(f"cannot connect to {uri!r}: expected ssh://[USER@]HOST[:PORT]/PATH")
-    ports = ["-p", port] if port else []
-    program = os.environ.get(SSH_VARIABLE) or "ssh"
-    remote = (os.environ.get(COMMAND_VARIABLE) or "flux").split()
-    return [program, *ports, host, *remote, "relay", f"/{path}"]
-
-
 def _is_here(uri: str) -> bool:
     """Whether to connect without ssh: the host is a fake node, or it is this one and ``FLUX_SSH`` is not set."""
     from pytest_flux.system.site_environ import names_fake_node
@@ -172,7 +155,9 @@ def _is_here(uri: str) -> bool:
 
 def _connect_by_ssh(uri: str) -> socket:
     """Connect to the relay that ssh starts. If ssh fails, the connection ends without a greeting."""
-    command = _ssh_command(uri)
+    from pytest_flux.client.ssh import ssh_command
+
+    command = ssh_command(uri, os.environ)
     ours, theirs = socketpair(AF_UNIX, SOCK_STREAM)
     descriptor = theirs.fileno()
     actions = [(os.POSIX_SPAWN_DUP2, descriptor, 0), (os.POSIX_SPAWN_DUP2, descriptor, 1)]

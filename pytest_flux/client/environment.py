@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 import itertools
+import sys
 
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.rexec import FLAG_STDOUT
@@ -21,6 +22,8 @@ if TYPE_CHECKING:
 _VARIABLES = ("FLUX_CONNECTOR_PATH", "FLUX_EXEC_PATH", "FLUX_MODULE_PATH", "FLUX_START_URI", "PYTEST_FLUX_PYTHON")
 # Variables that are lists, with their separators. An installed Flux adds its own directories to these lists.
 _LISTS = {"MANPATH": ":", "LUA_PATH": ";", "LUA_CPATH": ";"}
+_OUR_COMMAND = f"{os.path.dirname(os.path.dirname(os.path.abspath(__file__)))}/embedded/libexec/remote"
+_SUBCOMMANDS = "/libexec/flux/cmd"
 
 
 def ask_environment(flux: Connection, timeout: float) -> dict[str, str]:
@@ -52,10 +55,14 @@ def enter(
     if environ.get("FLUX_URI") != uri and environ.get("FLUX_KVS_NAMESPACE", "").startswith("job-"):
         # We are in a job of another instance. The instance at `uri` does not have the KVS namespace of that job.
         del result["FLUX_KVS_NAMESPACE"]
-    for name in (*_VARIABLES, *others):
+    # The directories of a Flux that exists only on another host would hide those of the local one.
+    is_installed_here = not uri.startswith("ssh://") or _find_command(inside) is not None
+    for name in (*_VARIABLES, *others) if is_installed_here else others:
         result.pop(name, None)
         if name in inside:
             result[name] = inside[name]
+    if not is_installed_here:
+        result.pop("FLUX_START_URI", None)
     for name, separator in _LISTS.items():
         if name in inside:
             result[name] = _join(inside[name], environ.get(name), separator)
@@ -103,10 +110,18 @@ def _join(inside: str, ours: str | None, separator: str) -> str:
 
 
 def _add_command(environ: dict[str, str], inside: Mapping[str, str]) -> None:
-    """Add the directory of the instance's `flux` to PATH, unless PATH already finds the same `flux`."""
+    """Add the directory of the instance's `flux` to PATH, unless PATH already finds the same `flux`.
+
+    If this host has no `flux` at all, add ours. Jobs inherit PATH, so the instance's directory still comes first.
+    """
     command, found = _find_command(inside), _find_command(environ)
     if command is not None and (found is None or not os.path.samefile(found, command)):
         child_environment.contribute(environ, "flux", os.path.dirname(command))
+    elif found is None:
+        places = inside.get("FLUX_EXEC_PATH", "").split(":")
+        remote = [f"{place.removesuffix(_SUBCOMMANDS)}/bin" for place in places if place.endswith(_SUBCOMMANDS)]
+        child_environment.contribute(environ, "flux", *remote[:1], _OUR_COMMAND, moves=False)
+        environ["PYTEST_FLUX_PYTHON"] = sys.executable
 
 
 def _find_command(environ: Mapping[str, str]) -> str | None:
