@@ -12,7 +12,7 @@ from pytest_flux.findings import Finding, report
 from pytest_flux.ownership.of_instance import find_programs
 from pytest_flux.ownership.process import Process, end_all
 from pytest_flux.ownership.rule import BESIDE, INSIDE, STARTED_BY, Owner
-from pytest_flux.system import process_table
+from pytest_flux.system import following, process_table
 from pytest_flux.system.unpatched import os
 
 # Seconds from SIGTERM to SIGKILL.
@@ -63,6 +63,15 @@ def kill_programs(rundir: str, mark: Mark | None) -> None:
     kill(str(os.getpid()), given_up("together with its instance"))
     if mark is not None and not mark.keeps_programs:
         kill(mark.value, left_running("together with its instance"))
+
+
+def report_daemons(rundir: str) -> None:
+    """Report the daemons of ``follow(processes=True)`` that an instance kills when it stops."""
+    directory = following.directory_of(f"{rundir}/clock")
+    if os.path.exists(following.job_list(directory)):
+        from pytest_flux.simtime.orphans import find_daemons
+
+        report_programs(find_daemons(directory), given_up("together with its instance"))
 
 
 def end_and_report(find: Callable[[], dict[Process, str]], reason: Finding, grace: float = 0.0) -> None:

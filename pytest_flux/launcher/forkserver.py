@@ -277,11 +277,12 @@ def serve(descriptor: int, guardian: str) -> NoReturn:
         if pid == 0:
             signal.signal(signal.SIGCHLD, signal.SIG_DFL)
             connection.close()
+        elif pid > 0:
+            # Record the front before it can be reaped, or its id would stay in the set and might be reused.
+            _sessions.add(pid)
         signal.pthread_sigmask(signal.SIG_UNBLOCK, (signal.SIGCHLD,))
         if pid == 0:
             _run(fields, *environment, *descriptors)
-        if pid > 0:
-            _sessions.add(pid)
         for each in descriptors:
             os.close(each)
         try:
@@ -308,8 +309,12 @@ def _watch(descriptor: int, guardian: str) -> select.poll:
 
 
 def _end_sessions() -> None:
-    """Kill the fronts of all sessions. Their supervisors then kill everything else."""
+    """Kill the fronts of all sessions, and the programs of tests. The supervisors then kill everything else."""
+    from pytest_flux.ownership.of_instance import find_programs
+    from pytest_flux.ownership.process import end_all
+
     signal_each(list(_sessions), signal.SIGKILL)
+    end_all(lambda: find_programs(_rundirs, f"{os.getppid()}-"))
 
 
 def _end_programs() -> None:

@@ -31,7 +31,7 @@ class Lifeline:
     def __init__(self, descriptor: int, rundir: Rundir) -> None:
         self.descriptor = descriptor
         self.rundir = rundir
-        self._supervisor = os.getpid()
+        self._front = os.getppid()
 
     def attach(self) -> None:
         """Prepare a new broker: get SIGCONT if the supervisor dies, and adopt orphaned descendants."""
@@ -41,7 +41,7 @@ class Lifeline:
     def wake_parent(self, signum: int) -> None:
         """Handle SIGCONT: if the supervisor is dead, resume the front, which may be suspended."""
         parent = os.getppid()
-        if parent not in (1, self._supervisor):
+        if parent == self._front:
             os.kill(parent, signum)
 
     def has_ended(self) -> bool:

@@ -46,15 +46,17 @@ def run_session(spec: LaunchSpec, engine: Engine, *, lifeline: int | None = None
     seconds, or for 20 seconds if that timeout is infinite. If this process is killed, or the descriptor ``lifeline``
     is closed, the whole session is killed immediately. For ``status`` see Links.
 
-    Call this in the main thread of a process without other threads or children. Raises LaunchError if nothing can be
-    started.
+    Call this in the main thread of a process without other threads. Raises LaunchError if nothing can be started.
     """
     open_standard_descriptors()
     terminal = Terminal.save()
     # Do not let the sweeper inherit our descriptors, such as pipes of pytest: it would keep them open.
     keep_to_ourselves()
     sweeper = Sweeper()
-    become_subreaper()
+    # After `server & exec flux-start`, or with `> >(tee log)`, some of our descendants are not the instance's.
+    owns_descendants = not _has_children()
+    if owns_descendants:
+        become_subreaper()
     # Set a handler for SIGCHLD. The signal may be inherited as ignored, and BSDs drop a blocked signal whose action
     # is the default.
     signal.signal(signal.SIGCHLD, lambda *_: None)
@@ -84,7 +86,7 @@ def run_session(spec: LaunchSpec, engine: Engine, *, lifeline: int | None = None
     for theirs in (signal_reader, notes, watch):
         os.close(theirs)
     try:
-        return _Front(pid, engine, signals, signal_writer, take_notes, terminal, sweeper).run()
+        return _Front(pid, engine, signals, signal_writer, take_notes, terminal, sweeper, owns_descendants).run()
     finally:
         signal.pthread_sigmask(signal.SIG_SETMASK, before)
 
@@ -108,6 +110,7 @@ class _Front:
         notes: int,
         terminal: Terminal | None,
         sweeper: Sweeper,
+        owns_descendants: bool,
     ) -> None:
         self._pid = pid
         self._engine = engine
@@ -116,6 +119,7 @@ class _Front:
         self._notes = notes
         self._terminal = terminal
         self._sweeper = sweeper
+        self._owns_descendants = owns_descendants
 
     def run(self) -> int:
         """Pass signals on until the supervisor has ended, and return the exit code."""
@@ -143,7 +147,7 @@ class _Front:
                     os.kill(self._pid, signal.SIGKILL)
 
     def _end(self, code: int) -> int:
-        if code >= 0 and not _has_children():
+        if code >= 0 and not (self._owns_descendants and _has_children()):
             self._sweeper.dismiss()
             return code
         # The supervisor has died, so clean up here. We may not know the directories of the newest brokers. These
@@ -153,7 +157,8 @@ class _Front:
             from pytest_flux.launcher.statedir import ask_for_statedir
 
             directories += ask_for_statedir(f"{directories[0].path}/local-0")
-        end_descendants(_GRACE)
+        if self._owns_descendants:
+            end_descendants(_GRACE)
         for directory in directories[:1]:
             kill_marked(directory.path)
         remove_leftovers(directories)

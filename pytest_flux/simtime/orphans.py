@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from pytest_flux.ownership.of_instance import find_marked
-from pytest_flux.ownership.process import kill_each, with_descendants
+from pytest_flux.ownership.process import Process, with_descendants
 from pytest_flux.system import clock_socket, following, process_table
 from pytest_flux.system.unpatched import os
 
@@ -14,14 +14,15 @@ def environment_marks(directory: str) -> tuple[bytes, bytes]:
     return os.fsencode(f"{following.VARIABLE}={directory}\0"), os.fsencode(f"{clock_socket.VARIABLE}={path}\0")
 
 
-def kill_daemons(directory: str) -> None:
-    """Kill the orphans that tools have left after following the clock at ``directory``, and their descendants.
+def find_daemons(directory: str) -> list[Process]:
+    """Return the orphans that tools have left after following the clock at ``directory``, and their descendants.
 
-    Only those with the instance's environment count: a fixture may start a server of its own inside a block.
+    Only those with the instance's environment count: a fixture may start a server of its own inside a block. The
+    daemons of tests and fixtures are left to their teardown.
     """
     invitation, clock = environment_marks(directory)
     invited = [process.pid for process in find_marked([os.fsdecode(invitation)], [os.path.dirname(directory)])]
     found = [
         pid for pid in invited if process_table.parent_of(pid) == 1 and clock in process_table.environment_of(pid)
     ]
-    kill_each(with_descendants(found))
+    return with_descendants(found)

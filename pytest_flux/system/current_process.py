@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import sys
 
 from pytest_flux.system.optional_features import allowed_cpus, read_umask, room_for_writing, use_cpus
@@ -133,3 +134,14 @@ def take_surroundings(given: Surroundings) -> None:
                 resource.setrlimit(kind, limit)
             except (OSError, ValueError):
                 continue
+
+
+def signal_leaderless_group(group: int, signum: int) -> None:
+    """Signal what is left of a group whose leader has been reaped. Raises ProcessLookupError if nothing is."""
+    try:
+        os.kill(group, 0)
+    except ProcessLookupError:
+        os.killpg(group, signum)
+    else:
+        # The system reuses the id only after the whole group has exited.
+        raise ProcessLookupError(errno.ESRCH, os.strerror(errno.ESRCH))

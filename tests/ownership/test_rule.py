@@ -3,6 +3,7 @@
 import os
 import signal
 import subprocess
+import sys
 
 import pytest
 
@@ -11,6 +12,7 @@ from pytest_flux.instance.program_tree import ending_descendants
 from pytest_flux.ownership.of_instance import find_jobs, find_processes
 from pytest_flux.ownership.process import end_all, identify
 from pytest_flux.ownership.rule import BESIDE, INSIDE, STARTED_BY, Owner
+from pytest_flux.system.current_process import signal_leaderless_group
 from tests.findings.support import avoids, produces, recorded
 
 PROGRAM = "sh -c 'echo $$; exec sleep 100'"
@@ -60,6 +62,19 @@ def test_a_reused_id_gets_no_signal():
         earlier.send_signal(signal.SIGKILL)
         process.send_signal(signal.SIGTERM)
     assert (was_running, child.returncode) == (False, -signal.SIGTERM)
+
+
+def test_a_reused_group_id_gets_no_signal(start):
+    with pytest.raises(ProcessLookupError):
+        signal_leaderless_group(start(f"exec {PROGRAM}").pid, 0)
+    signal_leaderless_group(os.getpgid(start(f"{PROGRAM} &").pid), 0)
+
+
+def test_flux_start_spares_the_children_that_it_inherits():
+    script = 'sleep 100 >&- & echo $!; exec "$0" -m pytest_flux -s1 true'
+    server = identify(int(subprocess.check_output(["sh", "-c", script, sys.executable])))
+    assert server.is_running()
+    end_all(lambda: [server] if server.is_running() else [])
 
 
 def test_the_launcher_leaves_a_program_to_its_test_while_pytest_lives(start, tmp_path):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import errno
 import os
 import signal
@@ -18,6 +19,7 @@ from pytest_flux.protocol.wait_status import exit_code
 from pytest_flux.reactor.pipe import CHUNK, LineBuffer, PipeReader, PipeWriter
 from pytest_flux.reactor.program import STDERR, STDIN, STDOUT, Program, close_all
 from pytest_flux.reactor.reactor import Reactor
+from pytest_flux.system.current_process import signal_leaderless_group
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -233,14 +235,18 @@ class Task:
     def _signals_leftovers(self) -> bool:
         """Whether to signal the process group of a task that has exited."""
         try:
-            os.killpg(self.pid, 0)
+            signal_leaderless_group(self.pid, 0)
         except OSError:
             # Nothing is left; we have just not read the end of the output yet.
             return False
         return pedantic.tolerate("signals reach what a task has left")
 
     def _kill(self, signum: int) -> None:
-        send_signal(self.pid, signum, to_group=self._leads_group)
+        if self.status is None:
+            send_signal(self.pid, signum, to_group=self._leads_group)
+        elif self._leads_group:
+            with contextlib.suppress(ProcessLookupError, PermissionError):
+                signal_leaderless_group(self.pid, signum)
 
     def destroy(self, *, kill: bool) -> None:
         """Close the streams and, with ``kill``, kill the task's remaining processes. The shell is not notified."""
