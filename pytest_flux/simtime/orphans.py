@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from pytest_flux.ownership.of_instance import find_marked
-from pytest_flux.ownership.process import Process, with_descendants
+from pytest_flux.ownership.process import Process, kill_each, with_descendants
 from pytest_flux.system import clock_socket, following, process_table
 from pytest_flux.system.unpatched import os
 
@@ -26,3 +26,8 @@ def find_daemons(directory: str) -> list[Process]:
         pid for pid in invited if process_table.parent_of(pid) == 1 and clock in process_table.environment_of(pid)
     ]
     return with_descendants(found)
+
+
+def kill_daemons(directory: str) -> None:
+    """Kill the processes of :func:`find_daemons`."""
+    kill_each(find_daemons(directory))
