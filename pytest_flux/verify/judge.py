@@ -9,6 +9,7 @@ sites: it reloads its configuration, its resources and its scheduler.
 
 from __future__ import annotations
 
+import errno
 import json
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
@@ -22,7 +23,8 @@ from pytest_flux.protocol.fluid import parse_fluid
 from pytest_flux.protocol.job_state import FLAG_NOVALIDATE, FLAG_WAITABLE, URGENCY_DEFAULT, URGENCY_MAX, URGENCY_MIN
 from pytest_flux.protocol.jobspec import system_attributes
 from pytest_flux.protocol.message import ROLE_OWNER, ROLE_USER
-from pytest_flux.protocol.release import parse_release
+from pytest_flux.protocol.release import FOLLOWED, parse_release
+from pytest_flux.protocol.release_features import VERIFY
 from pytest_flux.protocol.resource_set import ResourceSet, children_text, resources_from_config
 from pytest_flux.protocol.schedulers import FEASIBILITY, QMANAGER, RESOURCE
 from pytest_flux.system.unpatched import open, os
@@ -34,7 +36,8 @@ if TYPE_CHECKING:
 
 REJECTED, DENIED, ALLOCATED = "rejected", "accepted, but denied by the scheduler", "allocated"
 _MANY = 100
-_OLDEST = "0.86.0"
+# Words of sched-simple's reasons, the same whether it denies a job or answers the validator "feasibility".
+_NO_GPUS, _TOO_LARGE = "resource type 'gpu'", "unsatisfiable"
 _REMOVED = ("job-exec", "job-list", QMANAGER, FEASIBILITY, RESOURCE, "sched-simple", "resource")
 
 
@@ -51,6 +54,11 @@ class Answer(NamedTuple):
     reason: str = ""
     allocation: ResourceSet | None = None
 
+    @property
+    def lacks_gpus(self) -> bool:
+        """Whether the job was refused only because the scheduler knows no GPUs."""
+        return _NO_GPUS in self.reason
+
     def __str__(self) -> str:
         defaults = f"; defaults {json.dumps(self.defaults, sort_keys=True)}" if self.defaults else ""
         return f"{self.outcome}: {self.resources or self.reason}{defaults}"
@@ -63,6 +71,7 @@ class Judge:
         self._broker, self._environ, self._timeout = broker, environ, timeout
         self._instance: Lifecycle | None = None
         self._jobspecs: dict[int, dict[str, Any]] = {}
+        self.release = parse_release(FOLLOWED)
 
     def close(self) -> None:
         """Kill the instance."""
@@ -88,8 +97,8 @@ class Judge:
         if present.pedantic != wanted.pedantic or (needs_hosts and present.attrs != wanted.attrs):
             self.close()
         instance = self._instance or self._start(wanted)
-        if parse_release(self._flux.getattr("version")) < parse_release(_OLDEST):
-            raise UnsupportedSite(f"fake nodes need flux-core {_OLDEST} or newer")
+        if not VERIFY.is_in(self.release):
+            raise UnsupportedSite(f"verification needs flux-core {VERIFY.since} or newer")
         try:
             self._configure(site, f"{instance.rundir}/R")
         except FluxError as error:
@@ -99,6 +108,7 @@ class Judge:
         instance = self._instance = _Private(settings, environ=self._environ)
         instance.start()
         self._flux = instance.client
+        self.release = parse_release(self._flux.getattr("version"))
         events = dict.fromkeys(("submit", "alloc", "exception", "clean"), 1)
         self._journal = self._flux.rpc("job-manager.events-journal", {"allow": events}, streaming=True)
         return instance
@@ -127,7 +137,9 @@ class Judge:
             try:
                 flux.rpc("module.load", {"path": name, "args": arguments, "exec": False}).get()
             except FluxError as error:
-                raise UnsupportedSite(f"{name}: {error.strerror}") from None
+                # In older releases of flux-sched, the resource module also does the work of this one.
+                if (name, error.errnum) != (FEASIBILITY, errno.ENOENT):
+                    raise UnsupportedSite(f"{name}: {error.strerror}") from None
         flux.rpc("job-manager.queue-start", {"start": True, "all": True, "nocheckpoint": True}).get()
 
     def answer(self, submissions: Sequence[Submission], *, as_guest: bool = False) -> Iterator[Answer]:
@@ -143,8 +155,17 @@ class Judge:
             # Stay one job ahead, so that this instance works while the caller waits for the other one.
             released = self._release(each, request)
             yield from previous
-            previous = [released if isinstance(released, Answer) else self._answer(each, released)]
+            previous = [self._decide(each, released)]
         yield from previous
+
+    def _decide(self, submission: Submission, released: int | Answer) -> Answer:
+        """Return the answer to a job. A scheduler without GPUs can still tell that the rest is too large."""
+        answer = released if isinstance(released, Answer) else self._answer(submission, released)
+        if not answer.lacks_gpus:
+            return answer
+        released = self._release(submission, self._submit(submission, submission.without_gpus()))
+        rest = released if isinstance(released, Answer) else self._answer(submission, released)
+        return rest if _TOO_LARGE in rest.reason else answer
 
     def _tune_commits(self, submissions: Sequence[Submission]) -> None:
         """Let flux-core write the events of many jobs in fewer KVS commits, which saves a tenth of its time."""

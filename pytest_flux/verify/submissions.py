@@ -58,6 +58,10 @@ class Submission:
         system = {name: value for name, value in self.system.items() if name not in names}
         return {**self.jobspec, "attributes": {**self.jobspec["attributes"], "system": system | changes}}
 
+    def without_gpus(self) -> Jobspec:
+        """The jobspec without its GPUs and dependencies. It must have passed Flux's validation."""
+        return {**self.without("dependencies"), "resources": _without_gpus(self.jobspec["resources"])}
+
     def key(self, *, is_exact: bool) -> str:
         """A text that is equal for requests that get the same answer.
 
@@ -77,6 +81,14 @@ class Submission:
     def constrains(self, operator: str) -> bool:
         """Whether the constraints (RFC 31) use this operator at any depth."""
         return f'"{operator}":' in json.dumps(self.system.get("constraints"))
+
+
+def _without_gpus(vertices: list[dict[str, Any]]) -> list[dict[str, Any]]:
+    return [
+        {**vertex, "with": _without_gpus(vertex["with"])} if "with" in vertex else vertex
+        for vertex in vertices
+        if vertex["type"] != "gpu"
+    ]
 
 
 def _is_ordinary(value: object) -> bool:

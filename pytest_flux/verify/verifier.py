@@ -78,7 +78,7 @@ class Verifier:
                 continue
             left = time_left(each, enclosing.limits)
             ours, theirs = within(left, each, *answers) if each.parents else answers
-            verdict = self._comparison.verdict(each, site, ours, theirs)
+            verdict = self._comparison.verdict(each, site, ours, theirs, self._real.release)
             resources = theirs.allocation if verdict.is_compared else None
             self._allocations[each.address] = _Allocation(resources, limits_of(each, ours, theirs, left))
             yield each.title, verdict

@@ -10,9 +10,13 @@ from pathlib import Path
 import pytest
 
 import pytest_flux
+from pytest_flux.protocol.release import parse_release
+from pytest_flux.protocol.release_features import SIMPLE_GPUS, VERIFY
 from pytest_flux.verify.plugins import find_submission_plugins
+from tests.conftest import system_version
 
-pytestmark = pytest.mark.since("0.88", "the embedded broker makes the decisions of that release")
+pytestmark = pytest.mark.since(VERIFY.since, "it cannot be a judge")
+NEEDS_GPUS = pytest.mark.since(SIMPLE_GPUS.since, "its sched-simple has no GPUs")
 
 SITE = """
 policy.jobspec.defaults.system = {queue = "cpu", duration = "30m"}
@@ -145,10 +149,11 @@ def test_a_run_that_checked_nothing_fails_if_a_real_flux_is_required(verify, sou
 
 
 def test_an_old_flux_checks_nothing(verify):
-    source = module("flux submit true") + "from pytest_flux.verify import judge; judge._OLDEST = '9.0.0'"
+    source = module("flux submit true")
+    source += "from pytest_flux.verify import judge; judge.VERIFY = judge.VERIFY._replace(since='9.0.0')"
     result = verify(source, "--flux-require=system")
     assert result.ret == 1
-    result.stdout.fnmatch_lines(["  1 not checked: *need flux-core 9.0.0 or newer*"])
+    result.stdout.fnmatch_lines(["  1 not checked: *needs flux-core 9.0.0 or newer*"])
 
 
 @pytest.mark.slow
@@ -239,6 +244,7 @@ def test_a_guest_finds_what_has_changed_at_the_site(verify, pytester, workers):
     )
 
 
+@NEEDS_GPUS
 def test_nested_jobs_must_fit_into_their_allocation_at_the_site(verify, pytester):
     changed = pytester.makefile(".toml", changed=SITE.replace("0-3", "0-1").replace("2h", "1h"))
     inner = "flux alloc -q gpu -N1 flux alloc -N1 flux run"
@@ -268,6 +274,22 @@ def test_steps_must_fit_into_the_time_that_is_left_at_the_site(verify, pytester)
             "7 requests *; 2 disagree; 0 not checked",
         ]
     )
+
+
+@pytest.mark.system_flux
+@pytest.mark.parametrize(
+    "validators", ["", 'ingest.validator.plugins = ["jobspec", "feasibility"]'], ids=["", "ingest"]
+)
+def test_a_job_with_gpus_is_no_false_alarm_but_may_be_too_large(system_flux, run, pytester, monkeypatch, validators):
+    monkeypatch.setenv("PATH", str(Path(system_flux).parent), prepend=":")
+    pytester.makefile(".toml", site=SITE + validators)
+    changed = pytester.makefile(".toml", changed=SITE.replace("gpu[1-2]", "gpu1") + validators)
+    source = module("flux submit -q gpu -N1 -n1 -g1 true", "flux submit -q gpu -N2 -n2 -g1 true")
+    with pytest_flux.start(broker="embedded", role="guest", cluster=changed) as site:
+        result = run(source, "--flux-broker=auto", f"--flux-verify={site.uri}")
+    result.assert_outcomes(passed=1, failed=1)
+    unchecked = 0 if SIMPLE_GPUS.is_in(parse_release(system_version())) else 1
+    result.stdout.fnmatch_lines(["  flux-core *satisfiable*", f"*; 1 disagrees; {unchecked} not checked"])
 
 
 def test_a_leniency_concerns_only_its_own_request(verify):
@@ -399,7 +421,7 @@ BREAKAGES = {
 
 @pytest.mark.slow
 @pytest.mark.system_flux
-@pytest.mark.parametrize("name", BREAKAGES)
+@pytest.mark.parametrize("name", [pytest.param(name, marks=[NEEDS_GPUS] * ("GPU" in name)) for name in BREAKAGES])
 def test_a_broken_embedded_broker_is_caught(system_flux, pytester, monkeypatch, name):
     file, right, wrong, options = BREAKAGES[name]
     path = shutil.copytree(Path(pytest_flux.__file__).parent, pytester.path / "copy" / "pytest_flux") / file
