@@ -9,6 +9,7 @@ from pytest_flux.client.control_connection import connect
 from pytest_flux.client.job_follow import MAIN, OutputLog
 from pytest_flux.client.jobs import Jobs
 from pytest_flux.client.kvs import Kvs
+from pytest_flux.client.releases import require_journal
 from pytest_flux.protocol import job_archive
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.eventlog import decode_eventlog
@@ -36,6 +37,7 @@ def submit_times(flux: Connection) -> dict[int, float]:
 
     This reads the job manager's journal, because job-list may not have heard of the latest jobs yet.
     """
+    require_journal(flux)
     rpc = flux.rpc("job-manager.events-journal", {"full": True, "allow": {"submit": 1}}, nodeid=0, streaming=True)
     times = {}
     try:

@@ -1,8 +1,8 @@
 """Support for older releases of flux-core, whose answers differ.
 
-We never ask for the broker's version, because its answers to other requests show whether it is an older release. If a
+Where possible, we do not ask for the broker's version, because its answers show whether it is an older release. If a
 method is unknown, :func:`ask` repeats the request under the method's other name. :func:`answers_of_job_list` stops
-reading after the only answer that an old broker sends.
+reading after the only answer that an old broker sends. What cannot be hidden is in ``protocol/release_features.py``.
 """
 
 from __future__ import annotations
@@ -18,6 +18,7 @@ if TYPE_CHECKING:
     from typing import Any
 
     from pytest_flux.client.connection import Connection, Payload, Rpc
+    from pytest_flux.protocol.release_features import Feature
 
 
 OTHER_NAMES = {
@@ -43,6 +44,32 @@ def ask(
         except FluxError as second:
             # If the method is missing under both names, raise the error with the name that the caller knows.
             raise (error if second.errnum == errno.ENOSYS else second) from None
+
+
+def version_without(flux: Connection, feature: Feature) -> str:
+    """The version of a real broker that is too old for a feature; otherwise ''. Raises OSError."""
+    from pytest_flux.protocol.release import parse_release
+
+    version: str = flux.rpc("attr.get", {"name": "version"}).get()["value"]
+    if feature.is_in(parse_release(version)):
+        return ""
+    try:
+        # An embedded broker reports the version of the site that it models. Only it has this method.
+        flux.rpc("connector-local.lenient", {"text": "", "forwarded": False}).get()
+    except FluxError as error:
+        if error.errnum in (errno.ENOSYS, errno.EPERM):
+            return version
+    return ""
+
+
+def require_journal(flux: Connection) -> None:
+    """Raise FluxError if the job manager's journal has the old format, which never says where its backlog ends."""
+    from pytest_flux.protocol.release_features import JOURNAL
+    from pytest_flux.system.embedded_need import needs_embedded
+
+    if version := version_without(flux, JOURNAL):
+        text = f"tracking jobs needs flux-core {JOURNAL.since} or the embedded broker, and this is {version}"
+        raise needs_embedded(f"tracking jobs on flux-core {version}", FluxError(errno.ENOTSUP, text))
 
 
 def answers_of_job_list(rpc: Rpc) -> Iterator[dict[str, Any]]:

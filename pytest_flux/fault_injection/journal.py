@@ -9,6 +9,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
+from pytest_flux.client.releases import require_journal
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.fluid import parse_fluid
 from pytest_flux.protocol.job_state import CLEANUP, NEW, next_state
@@ -45,6 +46,7 @@ class Journal:
     """
 
     def __init__(self, client: Flux, *, count_purged: bool) -> None:
+        require_journal(client)
         self.has_events = self.has_real_events = False
         self._client = client
         self._latest: KnownJob | None = None

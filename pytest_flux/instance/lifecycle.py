@@ -9,6 +9,7 @@ from __future__ import annotations
 import sys
 import threading
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 from pytest_flux.client.control_connection import connect, find_owner_uri
@@ -19,6 +20,7 @@ from pytest_flux.instance.brokers import BrokerHandle, Brokers
 from pytest_flux.instance.errors import InstanceError
 from pytest_flux.instance.job_history import History as JobHistory
 from pytest_flux.instance.log import InstanceLog, LogText, last_words, progress, tail, without_shutdown
+from pytest_flux.instance.old_releases import report_recovery_risk, report_unsupported
 from pytest_flux.instance.ownership import mark
 from pytest_flux.instance.preparation import Preparation, prepare
 from pytest_flux.instance.settings import Settings
@@ -125,6 +127,7 @@ class Lifecycle:
             keep = self.keep or self._durable
             self._preparation = prepare(self.settings, environ, keep=keep, trace=self._trace, parent=self._parent)
             spec, output = self._preparation.spec, self.output.fileno()
+            report_recovery_risk(spec, self._preparation.environ)
             self._session = DetachedSession(spec, self._preparation.environ, output, lifeline=self._lifeline)
         except (LaunchError, OSError) as error:
             raise self._failure(str(error)) from None
@@ -188,6 +191,9 @@ class Lifecycle:
         self.history.begin(self.uri, self.engine(), exclusive=self.can_be_restored)
         if self.engine() is not None:
             self.findings.open(self.uri, exclusive=self.can_be_restored)
+        if self.engine() != "embedded":
+            with suppress(OSError):
+                report_unsupported(self.client)
         if skip_existing:
             self.history.skip_existing(has_own_time=self.settings.clock is not None)
         for observer in observers:

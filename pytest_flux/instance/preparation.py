@@ -14,6 +14,7 @@ from pytest_flux.launcher.engine import Engine, find_engine, system_sockets
 from pytest_flux.launcher.requirements import falls_back
 from pytest_flux.launcher.spec import LaunchError, LaunchSpec
 from pytest_flux.protocol.record import NamedTuple
+from pytest_flux.protocol.release_features import CONF, MODPROBE
 from pytest_flux.system import following
 from pytest_flux.system.directories import KEPT_STATE, find_statedir, make_socket_directory, make_temporary_directory
 from pytest_flux.system.login_node import SYSTEM_URI
@@ -30,9 +31,7 @@ site_has_guests = False
 """Set by ``--flux-verify=URI``, for which brokers must tell the tested code from ``flux_instance.owner``."""
 
 _SCRIPTS = os.path.join(os.path.dirname(os.path.dirname(os.path.abspath(__file__))), "embedded", "libexec")
-# The first release of flux-core whose rc scripts use `flux modprobe`. (Embedded instances need no rc scripts: their
-# services are built in, and cost nothing until they are used.)
-_FIRST_WITH_MODPROBE = (0, 77, 0)
+# Embedded instances need no rc scripts: their services are built in, and cost nothing until they are used.
 _RC = {"job": "rc1-job.py", "kvs": "rc1-kvs.py"}
 
 
@@ -72,7 +71,9 @@ def with_capable_broker(settings: Settings) -> Settings:
         # The start reports these errors.
         with contextlib.suppress(LaunchError, SettingsError):
             engine = find_engine("auto", os.environ, dry_run=True)
-            if engine.kind != "embedded" and falls_back(settings.spec(), engine, os.environ):
+            # This personality has a configuration of its own, which the spec does not show yet.
+            lacks_conf = settings.personality == "system" and settings.conf and engine.lacks(CONF, os.environ)
+            if lacks_conf or (engine.kind != "embedded" and falls_back(settings.spec(), engine, os.environ)):
                 return dataclasses.replace(settings, broker="embedded")
     return settings
 
@@ -189,7 +190,7 @@ def _with_services(settings: Settings, spec: LaunchSpec, rundir: str, environ: d
     if settings.personality == "minimal":
         return _with_attributes(spec, {"broker.rc1_path": "", "broker.rc3_path": ""})
     environ["PYTEST_FLUX_CORES"] = str(CORES_PER_RANK)
-    if engine.release(environ) < _FIRST_WITH_MODPROBE:
+    if engine.lacks(MODPROBE, environ):
         script, what = f"{_SCRIPTS}/rc-without-modprobe", settings.personality
         return _with_attributes(
             spec, {"broker.rc1_path": f"{script} load {what}", "broker.rc3_path": f"{script} remove {what}"}

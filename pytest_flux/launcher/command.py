@@ -13,15 +13,12 @@ from pytest_flux.system.unpatched import open, os
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Mapping
-    from typing import Any
 
     from pytest_flux.launcher.engine import Engine
     from pytest_flux.launcher.spec import LaunchSpec
 
 CONF_FILE = "start-conf.json"
 """The file in the rundir with the values of ``--conf``, for brokers that do not have this option."""
-
-_FIRST_WITH_CONF = (0, 84, 0)
 
 #: The default of ``--recovery``: the state of the system instance.
 SYSTEM_STATEDIR = "/var/lib/flux"
@@ -64,8 +61,10 @@ def broker_argv(spec: LaunchSpec, engine: Engine, rank: int | None, rundir: str)
     if config_path is not None:
         argv.append(f"-c{config_path}")
     argv += (f"--conf={value}" for value in spec.conf)
-    if spec.recovery and _may_configure_scripts(spec, engine):
-        argv.append("--conf=job-manager={}")
+    if spec.recovery:
+        from pytest_flux.launcher.recovery_risk import options_against_scripts
+
+        argv += options_against_scripts(spec, engine, os.environ)
     if rank is not None:
         argv.append(f"--setattr=rundir={rundir}")
         if spec.hosts is not None:
@@ -76,28 +75,20 @@ def broker_argv(spec: LaunchSpec, engine: Engine, rank: int | None, rundir: str)
 
 
 def with_conf_file(spec: LaunchSpec, engine: Engine, rundir: str | None) -> LaunchSpec:
-    """Replace ``--conf`` by a configuration file in ``rundir`` if the broker is older than flux-core 0.84.
+    """Replace ``--conf`` by a configuration file in ``rundir`` if the broker does not have the option.
 
-    Such brokers do not have the option. Raises LaunchError if a file cannot express the same settings.
+    Raises LaunchError if a file cannot express the same settings.
     """
-    if not spec.conf or engine.kind == "embedded" or engine.release(os.environ) >= _FIRST_WITH_CONF:
+    if not spec.conf or engine.kind == "embedded":
         return spec
-    needs = f"--conf={spec.conf[0]}: {engine.broker} has no --conf, which requires flux-core 0.84"
-    if rundir is None or spec.config_path is not None or spec.sysconfig or spec.recovery:
-        raise LaunchError(f"{needs}: write a TOML file, and pass its directory as --config-path")
     import json
 
-    tables: dict[str, Any] = {}
-    for setting in spec.conf:
-        name, _, value = setting.partition("=")
-        *parents, last = name.split(".")
-        table = tables
-        try:
-            for parent in parents:
-                table = table.setdefault(parent, {})
-            table[last] = json.loads(value)
-        except (TypeError, AttributeError, ValueError):
-            raise LaunchError(f"{needs}: only the form NAME.NAME=JSON can be emulated") from None
+    from pytest_flux.launcher.requirements import conf_as_tables
+    from pytest_flux.protocol.release_features import CONF
+
+    if not engine.lacks(CONF, os.environ):
+        return spec
+    tables = conf_as_tables(spec, engine, has_rundir=rundir is not None)
     path = f"{rundir}/{CONF_FILE}"
     try:
         with open(path, "w", encoding="utf-8") as file:
@@ -185,14 +176,6 @@ def _config_path(spec: LaunchSpec, engine: Engine) -> str | None:
         # If the prefix is /usr, the configuration is in /etc, not in /usr/etc.
         return f"{'' if prefix == '/usr' else prefix}/etc/flux/system/conf.d"
     return None
-
-
-def _may_configure_scripts(spec: LaunchSpec, engine: Engine) -> bool:
-    """Whether the settings may give a real broker a prolog, epilog or housekeeping that ``--conf`` can undo."""
-    is_configured = bool(
-        spec.conf or spec.broker_opts or spec.config_path or spec.sysconfig or _recovers_system(spec)
-    )
-    return is_configured and engine.kind != "embedded" and engine.release(os.environ) >= _FIRST_WITH_CONF
 
 
 def _recovers_system(spec: LaunchSpec) -> bool:

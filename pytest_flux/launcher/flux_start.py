@@ -214,6 +214,8 @@ def _run(argv: Sequence[str]) -> int:
             spec = _recover_in_place(spec, engine)
         if options.has("recovery-rollback"):
             spec = _allow_rollback(spec)
+        if spec.recovery and engine.kind != "embedded":
+            _warn_of_scripts(spec, engine)
         if spec.size is None:
             return _become_broker(spec, engine)
         if spec.noexec:
@@ -229,6 +231,13 @@ def _run(argv: Sequence[str]) -> int:
         return 1
     except KeyboardInterrupt:
         return 130
+
+
+def _warn_of_scripts(spec: LaunchSpec, engine: Engine) -> None:
+    from pytest_flux.launcher.recovery_risk import find_recovery_risk
+
+    if risk := find_recovery_risk(spec, engine, os.environ):
+        report(f"Warning: {risk}")
 
 
 def _choose_engine(spec: LaunchSpec) -> Engine:

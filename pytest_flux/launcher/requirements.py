@@ -7,10 +7,13 @@ from __future__ import annotations
 
 from pytest_flux.launcher.role import risk_to_cluster
 from pytest_flux.launcher.scheduler import has_fluxion
+from pytest_flux.launcher.spec import LaunchError
+from pytest_flux.protocol.release_features import CONF, FAKE_NODES
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Mapping
+    from typing import Any
 
     from pytest_flux.launcher.engine import Engine
     from pytest_flux.launcher.spec import LaunchSpec
@@ -23,7 +26,6 @@ _EMBEDDED_ONLY = {
 }
 """Configuration keys that flux-core lacks, each with a portable alternative."""
 
-_FIRST_WITH_FAKE_NODES = (0, 86, 0)
 _MAX_ARGUMENT = 130_000
 """Linux limits each argument of a program to 128 KiB."""
 
@@ -63,8 +65,8 @@ def unmet_requirement(spec: LaunchSpec, engine: Engine, environ: Mapping[str, st
             return f"{key} needs embedded brokers, and {real}: {alternative}"
     if any(key.partition(".")[0] == "banks" for key in values):
         return f"banks need embedded brokers, and {real}, which would ignore their limits"
-    if any(key.startswith("fake-resources") for key in values) and engine.release(environ) < _FIRST_WITH_FAKE_NODES:
-        return f"fake nodes need flux-core 0.86 or embedded brokers, and {engine.broker} is older"
+    if any(key.startswith("fake-resources") for key in values) and engine.lacks(FAKE_NODES, environ):
+        return f"fake nodes need flux-core {FAKE_NODES.since} or embedded brokers, and {engine.broker} is older"
     names_hosts = any(setting.startswith("hostlist=") for setting in spec.setattrs) and spec.hosts is None
     if (spec.size or 1) > 1 and names_hosts and any(key.startswith("fake-resources") for key in values):
         # Rank 0 would reject the other brokers, because their host names are not those of the site.
@@ -73,4 +75,30 @@ def unmet_requirement(spec: LaunchSpec, engine: Engine, environ: Mapping[str, st
         return f"the list of nodes is too long for a broker's command line, and {real}: use embedded brokers"
     if spec.scheduler == "fluxion" and not has_fluxion(engine, environ):
         return f"the scheduler 'fluxion' needs flux-sched or embedded brokers, and {real} without flux-sched"
+    if spec.conf and engine.lacks(CONF, environ):
+        try:
+            conf_as_tables(spec, engine)
+        except LaunchError as error:
+            return str(error)
     return ""
+
+
+def conf_as_tables(spec: LaunchSpec, engine: Engine, *, has_rundir: bool = True) -> dict[str, Any]:
+    """The content of a file that replaces ``--conf``. Raises LaunchError if no file can."""
+    import json
+
+    needs = f"--conf={spec.conf[0]}: {engine.broker} has no --conf, which requires flux-core {CONF.since}"
+    if not has_rundir or spec.config_path is not None or spec.sysconfig or spec.recovery:
+        raise LaunchError(f"{needs}: write a TOML file, and pass its directory as --config-path")
+    tables: dict[str, Any] = {}
+    for setting in spec.conf:
+        name, _, value = setting.partition("=")
+        *parents, last = name.split(".")
+        table = tables
+        try:
+            for parent in parents:
+                table = table.setdefault(parent, {})
+            table[last] = json.loads(value)
+        except (TypeError, AttributeError, ValueError):
+            raise LaunchError(f"{needs}: only the form NAME.NAME=JSON can be emulated") from None
+    return tables

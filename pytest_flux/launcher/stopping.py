@@ -53,6 +53,7 @@ _BEFORE_START = ("none", "load-builtins")
 _SIGNALED = ("join", "config-sync", "init", "quorum", "run")
 # The interval, in seconds, between requests that keep real brokers from waiting for a dead neighbour.
 _PROBE_INTERVAL = 0.1
+_PUBLISH = "event.publish"
 
 
 class Stopping:
@@ -166,14 +167,18 @@ class Stopping:
             query = BrokerQuery(self._reactor, path, (("state-machine.get", {}),), again, interval=_PROBE_INTERVAL)
         self._orphans[rank] = query
 
-    def _probe(self, _: object = None) -> None:
+    def _probe(self, _: object = None, topic: str = _PUBLISH) -> None:
         """Publish events until a real rank 0 has exited, if another rank has died.
 
         A real broker notices a dead child only when it sends to it. Without heartbeats, it would wait for the child
         to shut down until we kill it.
         """
         if self._path is not None and self._has_lost_rank and not self._is_starting and self._brokers.pid(0) >= 0:
-            self._ask("event.publish", self._probe, {"topic": "flux-start.probe", "flags": 0}, _PROBE_INTERVAL)
+            from pytest_flux.client.releases import OTHER_NAMES
+
+            # Alternate between the names that the method has in different releases.
+            again = partial(self._probe, topic=OTHER_NAMES.get(topic, _PUBLISH))
+            self._ask(topic, again, {"topic": "flux-start.probe", "flags": 0}, _PROBE_INTERVAL)
 
     def _kill_jobs(self) -> None:
         kill_jobs(self._rundir)

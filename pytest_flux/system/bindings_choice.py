@@ -13,6 +13,7 @@ from __future__ import annotations
 import sys
 
 from pytest_flux.protocol.release import parse_release
+from pytest_flux.protocol.release_features import PYPI_BINDINGS
 from pytest_flux.system import clock_socket, fake_node, login_node, site_environ
 from pytest_flux.system.unpatched import os
 
@@ -23,7 +24,7 @@ if TYPE_CHECKING:
 
 VARIABLE = "PYTEST_FLUX_BINDINGS"
 
-OLDEST = "0.82"
+OLDEST = PYPI_BINDINGS.since
 """The oldest release whose Python files work with the replacement."""
 
 advisers: list[Callable[[], bool]] = []

@@ -75,7 +75,7 @@ def test_control(uri: str) -> None:
         other = jobs.submit(from_command(["sleep", "60"]))
         jobs.cancel(other, "note")
         assert jobs.result(other, timeout=WAIT).values["exception_note"] == "note"
-        for call in (jobs.cancel, jobs.kill, jobs.lookup):
+        for call in (jobs.cancel, jobs.kill, lambda jobid: jobs.lookup(jobid, "eventlog")):
             with pytest.raises(FluxError) as error:
                 call(12345)
             assert error.value.errnum in (errno.ENOENT, errno.EINVAL)

@@ -26,7 +26,7 @@ def uri(system_flux: str) -> Iterator[str]:
     process = subprocess.Popen(
         [
             *(system_flux, "start", "-s3", "--test-hosts=node[0-2]"),
-            *("-Sbroker.rc1_path=", "-Sbroker.rc3_path="),
+            *("-o,-Sbroker.rc1_path=", "-o,-Sbroker.rc3_path="),
             *("sh", "-c", "echo $FLUX_URI; exec cat"),
         ],
         stdin=subprocess.PIPE,

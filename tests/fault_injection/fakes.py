@@ -45,7 +45,7 @@ def journal_of(*jobs, config=None, purged=0):
         events = [{"name": name, "context": context} for name, context in pairs]
         answers.append({**answer, "id": FIRST_ID + index, "events": events})
     client = mock.Mock()
-    client.rpc.return_value.get.side_effect = [config or {}, *answers, {"id": -1}, *[{}] * 9]
+    client.rpc.return_value.get.side_effect = [{"value": "0.88.0"}, config or {}, *answers, {"id": -1}, *[{}] * 9]
     client.rpc.return_value.is_ready.return_value = False
     client.jobs.stats.return_value = {"inactive_purged": purged}
     return Journal(client, count_purged=True), client

@@ -28,16 +28,19 @@ def test_nodes_that_the_test_has_drained(engine):
 
 
 @pytest.mark.parametrize(
-    ("kind", "key", "command"),
-    [(stop_queue, "start", "flux queue stop {}"), (refuse, "enable", "flux queue disable -m mine {}")],
+    ("kind", "key", "reason"), [(stop_queue, "start", {}), (refuse, "enable", {"reason": "mine"})]
 )
-def test_queues_that_the_test_has_closed(engine, kind, key, command):
+def test_queues_that_the_test_has_closed(engine, kind, key, reason):
+    def close(name):
+        # The arguments of `flux queue` differ between releases.
+        flux.rpc(f"job-manager.queue-{key}", {"name": name, key: False, "all": False, **reason})
+
     with pytest_flux.start(broker=engine, conf=QUEUES) as flux:
         flux.start_queue()
-        flux.run(command.format("before"), check=True)
+        close("before")
         flux.faults.add(kind(lasts=None), kind(lasts=None))
         assert not any(states(flux, key).values())
-        flux.run(command.format("during"), check=True)
+        close("during")
         flux.faults.end()
         assert states(flux, key) == {"before": False, "during": False, "other": True}
 

@@ -78,9 +78,15 @@ def test_starter(pytester):
     result.stdout.no_fnmatch_line("=* flux: *")
 
 
-@pytest.mark.parametrize("page", sorted((ROOT / "docs").glob("*.rst")), ids=lambda page: page.stem)
+def _pages():
+    """The tutorial works with every supported Flux."""
+    as_followed = pytest.mark.since("0.88", "the manual describes that release")
+    for page in sorted((ROOT / "docs").glob("*.rst")):
+        yield pytest.param(page, id=page.stem, marks=() if page.stem == "tutorial" else as_followed)
+
+
+@pytest.mark.parametrize("page", list(_pages()))
 @pytest.mark.slow
-@pytest.mark.since("0.88", "the manual describes that release")
 def test_snippets(
     pytester: pytest.Pytester, run_pytest: Run, page: Path, engine: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:

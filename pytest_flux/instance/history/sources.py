@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, TypeVar
 
 from pytest_flux.client.control_connection import connect
 from pytest_flux.client.job_archive import archived_flux, end_of_run, nested_uri, read_key, submit_times
+from pytest_flux.client.releases import require_journal
 from pytest_flux.client.uri import local_uri
 from pytest_flux.instance.history.purged import PurgedFile, PurgedJobs
 from pytest_flux.protocol import job_archive
@@ -230,6 +231,8 @@ class NestedJobs(JobSource):
         if self._archive is None:
             records = self._parent.ask(self._jobid, self._saved_jobs)
             if records is None:
+                if not isinstance(self._parent, NestedJobs):
+                    require_journal(self._parent.connect())
                 raise FluxError(errno.ENODATA, _NOT_ARCHIVED.format(f58(self._jobid)))
             self._archive = records
             self._disconnect()

@@ -702,6 +702,7 @@ def descriptors():
 
 
 def attributes():
+    needs((0, 67), "its Python has no conf_get()", BINDINGS)
     assert (handle.attr_get("rank"), handle.get_rank(), handle.attr_get("size")) == ("0", 0, "2")
     # Both brokers run on one host, which stands for the lower rank.
     host = raw.flux_hostmap_lookup(handle.handle, "1", ffi.NULL)
@@ -831,6 +832,7 @@ def jobs():
 
 
 def journal():
+    needs((0, 68), "its Python has no JournalConsumer", BINDINGS)
     consumer = flux.job.JournalConsumer(handle).start()
     jobid = flux.job.submit(handle, command("true"))
     names = []

@@ -74,7 +74,7 @@ class FakeFlux:
             responses = iter([*logs, {"id": -1}])
             return SimpleNamespace(get=lambda: next(responses), cancel=lambda _: None, abandon=lambda: None)
         stats = {"max_jobid": max(self.records, default=0), "active_jobs": 1, "inactive_jobs": len(self.records) - 1}
-        return SimpleNamespace(get=lambda _=None: {**stats, "now": 1000.0})
+        return SimpleNamespace(get=lambda _=None: {**stats, "now": 1000.0, "value": "0.88.0"})
 
     def close(self):
         self.is_closed = True

@@ -26,7 +26,8 @@ def test_jobs_by_any_route_in_order(engine, tmp_path):
         flux.start_queue()
         first = flux.submit(["echo", "a b"], nodes=2, time_limit="5m", queue="debug", env={"A": "1"}, cwd=tmp_path)
         flux.run(
-            f"flux exec -r1 flux submit --job-name=next --bank=lab --dependency=afterok:{first.id} true", check=True
+            f"flux exec -r1 flux submit --job-name=next --setattr=bank=lab --dependency=afterok:{first.id} true",
+            check=True,
         )
         flux.submit("flux submit --urgency=hold false").result().check()
         jobs = flux.jobs

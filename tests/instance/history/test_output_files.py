@@ -20,6 +20,15 @@ def noticed(monkeypatch):
     return texts
 
 
+@pytest.mark.since("0.71", "its shell writes no file for each task or node")
+def test_files_of_each_task_and_node_are_read(engine, tmp_path, noticed):
+    with pytest_flux.start(2, broker=engine) as flux:
+        (tmp_path / "t2").write_text("of an earlier job")
+        each = flux.submit(BOTH, nodes=2, output="t{{task.id}}", error="{{node.name}}.{{node.id}}", cwd=tmp_path)
+        assert tuple(each.output(text=True, files=True)) == ("out0\nout1\n", "err0\nerr1\n")
+        assert noticed == []
+
+
 def test_files_are_read_on_request(engine, tmp_path, noticed):
     with pytest_flux.start(2, broker=engine) as flux:
         job = flux.submit(BOTH, error="e", cwd=tmp_path)
@@ -27,9 +36,6 @@ def test_files_are_read_on_request(engine, tmp_path, noticed):
         assert (tuple(job.output(files=False)), flux.submit(BOTH).output().stderr) == ((b"out0\n", b""), b"err0\n")
         shared = flux.submit(BOTH, output="o", cwd=tmp_path).output(text=True, files=True)
         assert sorted(shared.stdout.split()) == sorted(shared.stderr.split()) == ["err0", "out0"]
-        (tmp_path / "t2").write_text("of an earlier job")
-        each = flux.submit(BOTH, nodes=2, output="t{{task.id}}", error="{{node.name}}.{{node.id}}", cwd=tmp_path)
-        assert tuple(each.output(text=True, files=True)) == ("out0\nout1\n", "err0\nerr1\n")
         assert noticed == []
 
         assert job.output().stderr == b""

@@ -72,6 +72,7 @@ def test_programs_of_wider_fixtures_and_of_the_interpreter_survive_a_test(run):
     run(HELPERS + source).assert_outcomes(passed=3)
 
 
+@pytest.mark.since("0.68", "its `flux exec` waits for daemons, which inherit stray descriptors")
 def test_only_idle_instances_stop_in_the_background(run, engine):
     source = """
         from pytest_flux.plugin.sharing.idleness import is_idle

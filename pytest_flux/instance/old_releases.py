@@ -1,0 +1,35 @@
+"""Findings about an installed Flux that is too old."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Mapping
+from typing import TYPE_CHECKING
+
+from pytest_flux import findings
+from pytest_flux.client.releases import version_without
+from pytest_flux.launcher.engine import find_engine
+from pytest_flux.launcher.recovery_risk import find_recovery_risk
+from pytest_flux.protocol.release_features import SUPPORT
+
+if TYPE_CHECKING:
+    from pytest_flux.client import Flux
+    from pytest_flux.launcher.spec import LaunchSpec
+
+
+def report_unsupported(flux: Flux) -> None:
+    """Report a running instance whose release we do not support. Raises OSError."""
+    if version := version_without(flux, SUPPORT):
+        remedy = f"use flux-core {SUPPORT.since} or newer, or the embedded broker"
+        _report(findings.Finding("unsupported-flux", f"flux-core {version} is unsupported", remedy))
+
+
+def report_recovery_risk(spec: LaunchSpec, environ: Mapping[str, str]) -> None:
+    """Report the scripts that a recovery may run, before it starts. Raises LaunchError."""
+    if spec.recovery and (risk := find_recovery_risk(spec, find_engine(spec.broker, environ, dry_run=True), environ)):
+        _report(risk)
+
+
+def _report(finding: findings.Finding) -> None:
+    if not findings.report(finding):
+        sys.stderr.write(f"pytest-flux: {finding}\n")
