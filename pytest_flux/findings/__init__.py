@@ -1,7 +1,7 @@
 """Findings: everything that we tell the user about a test, apart from exceptions.
 
 A finding is created where the fact is known, crosses processes as data, and becomes text last. This file has the
-record, and the way to report one in pytest's process.
+record, and the way to report one in pytest's process or in a broker.
 
 * ``codes``: the table of codes.
 * ``log``: the file through which brokers, job shells and commands report.
@@ -25,7 +25,8 @@ class Finding(NamedTuple):
 
     ``code`` is a key of ``codes.CODES``. ``fact`` says what happened, and names the job if that helps. ``remedy`` is
     empty unless we know one. ``job`` is the id of the job concerned. ``when`` is a time since the epoch, or 0 for the
-    present. A finding ``is_guess`` if its fact may be unrelated to the test's trouble. The plugin fills in ``test``.
+    present. A finding ``is_guess`` if its fact may be unrelated to the test's trouble. The plugin fills in ``test``,
+    and the name of the ``instance`` if it knows that.
     """
 
     code: str
@@ -35,6 +36,7 @@ class Finding(NamedTuple):
     when: float = 0.0
     is_guess: bool = False
     test: str = ""
+    instance: str = ""
 
     def __str__(self) -> str:
         return f"{self.fact}; {self.remedy}" if self.remedy else self.fact
@@ -50,11 +52,16 @@ start_listeners: list[Callable[..., None]] = []
 if "pytest" in sys.modules:
     from pytest_flux._safeguards import listeners, start_listeners
 
+forward: Callable[[Finding], object] | None = None
+"""Passes a finding on to the test's process, if this process is a broker."""
+
 
 def report(finding: Finding) -> bool:
     """Attach a finding to the current test, from any thread. Return False if pytest is not running here."""
     if listeners:
         listeners[-1](finding.dated())
+    elif forward is not None:
+        forward(finding)
     return bool(listeners)
 
 

@@ -31,6 +31,21 @@ CODES = {
         "may not pass on a real Flux (try --flux-pedantic)",
         "The embedded broker has accepted something that flux-core rejects or handles differently.",
     ),
+    "site-setting": Code(
+        NOTICE,
+        "may not pass on a real Flux (try --flux-pedantic)",
+        "A file or setting of the ``cluster=`` is unused, or its model is incomplete.",
+    ),
+    "needs-owner": Code(
+        NOTICE,
+        "needs owner rights, which users of this site lack (try --flux-role=guest)",
+        "The test owns the instance of a site, and has made a request that the site's users may not make.",
+    ),
+    "leaked-state": Code(
+        NOTICE,
+        "state leaked by tests (restored)",
+        "The test has left jobs or other changes in an instance that later tests reuse.",
+    ),
     "missed-fault": Code(
         NOTICE,
         "planned faults that never happened",
@@ -60,4 +75,9 @@ CODES = {
     ),
     # -- errors
     # -- causes
+    "timeout-expired": Code(
+        CAUSE,
+        "virtual time",
+        "A ``timeout`` command has expired in virtual time. To guard against hangs, use ``/usr/bin/timeout``.",
+    ),
 }

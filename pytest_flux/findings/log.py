@@ -18,7 +18,7 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-_FILE = "findings"
+_FILE = "pytest-flux-findings"
 _MAX_FACT = 2000
 
 
@@ -52,6 +52,8 @@ class FindingLog:
     def __init__(self) -> None:
         self.unreported: list[Finding] = []
         """The findings that were read outside pytest."""
+        self.remedies: Mapping[str, str] = {}
+        """The remedies, by code, that depend on how the instance was started."""
         self._path = ""
         self._position = 0
         self._is_exclusive = False
@@ -62,6 +64,7 @@ class FindingLog:
         """Start reading. Unless the instance is ``exclusive`` to this process, skip the findings so far."""
         if self in _open_logs:
             return
+        self.unreported.clear()
         self._path, self._is_exclusive = path_of({}, uri), exclusive
         # Tests that break the instance or fill its disk must still be able to run.
         with suppress(OSError), open(os.open(self._path, os.O_WRONLY | os.O_CREAT, 0o600), "ab") as file:
@@ -76,7 +79,8 @@ class FindingLog:
                 self._position += len(line) + 1
                 # A full disk may have cut a line short.
                 with suppress(ValueError):
-                    if not report(finding := Finding(*json.loads(line))):
+                    finding = Finding(*json.loads(line))
+                    if not report(finding._replace(remedy=self.remedies.get(finding.code, finding.remedy))):
                         self.unreported.append(finding)
 
     def close(self) -> None:

@@ -12,6 +12,7 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
+from pytest_flux import findings
 from pytest_flux.client.control_connection import connect, find_owner_uri
 from pytest_flux.client.timeouts import to_seconds
 from pytest_flux.findings.log import FindingLog
@@ -185,6 +186,8 @@ class Lifecycle:
             self.kill()
             raise
         self.record_jobs()
+        for note in self._preparation.spec.notes if self._preparation is not None else ():
+            findings.report(findings.Finding("site-setting", f"cluster: {note}"))
 
     def record_jobs(self, *, skip_existing: bool = False) -> None:
         """Start a new history of jobs."""

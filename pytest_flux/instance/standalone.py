@@ -5,7 +5,6 @@ from __future__ import annotations
 import atexit
 from typing import TYPE_CHECKING
 
-from pytest_flux import findings, pedantic
 from pytest_flux.instance.flux_instance import FluxInstance
 from pytest_flux.instance.lifecycle import Lifecycle
 from pytest_flux.instance.preparation import with_capable_broker
@@ -19,32 +18,26 @@ if TYPE_CHECKING:
 
     from pytest_flux.instance.settings import SettingsKeywords
 
+_REMEDIES = {
+    "not-portable": "pytest_flux.start() ignores pytest's options, so pass it pedantic=True",
+    "needs-owner": "pytest_flux.start() ignores pytest's options, so pass it role='guest'",
+}
+
 
 class StandaloneLifecycle(Lifecycle):
     """An instance that is stopped when the program exits, if it is still running."""
 
-    # How far the log has been searched for leniencies.
-    _scanned = 0
-
     def begin(self) -> None:
         """Start the instance without waiting for it. Raises InstanceError."""
-        self._scanned = 0
+        self.findings.remedies = _REMEDIES
         _running.add(self)
         super().begin()
 
-    def report_leniencies(self) -> None:
-        """Pass on the new reports in the log. Outside pytest, only those of the clock are shown."""
-        if findings.listeners or self.settings.clock is not None:
-            start, self._scanned = self._scanned, self.output.position()
-            log = self.output.text(start, self._scanned)
-            for text in pedantic.find_reports(log):
-                findings.report(findings.Finding("not-portable", text))
-            for text in reports.find_reports(log):
-                reports.report(f"pytest-flux: {text}")
-
     def _end(self) -> str | None:
         kept = super()._end()
-        self.report_leniencies()
+        # Outside pytest, only the jumps of the clock are shown.
+        for jump in {each.fact: each for each in self.findings.unreported if each.code == "clock-jumped"}.values():
+            reports.report(jump)
         _running.discard(self)
         if not _running:
             forkserver.close_unless_kept()

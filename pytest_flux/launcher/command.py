@@ -159,9 +159,9 @@ def announcement(spec: LaunchSpec, argv: list[str], rank: int | None) -> str:
     if spec.config_path is not None and (spec.sysconfig or _recovers_system(spec)):
         lines = f"flux-start: Warning: overriding recovery/--sysconfig path with {spec.config_path}\n"
     if spec.notes and not rank:
-        from pytest_flux.pedantic import ABOUT_SITE, PREFIX
+        from pytest_flux.pedantic import PREFIX
 
-        lines += "".join(f"{PREFIX}{ABOUT_SITE}{note}\n" for note in spec.notes)
+        lines += "".join(f"{PREFIX}cluster: {note}\n" for note in spec.notes)
     if spec.verbose >= 1:
         prefix = "" if rank is None else f"{rank}: "
         lines += f"flux-start: {prefix}{' '.join(argv)}\n"

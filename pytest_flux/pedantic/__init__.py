@@ -5,7 +5,7 @@ flux-core. By default the leniency is reported and the operation continues. In p
 it does in flux-core. The races that pedantic mode exposes are in ``embedded/broker/races/``.
 
 * ``leniencies``: the catalogue of messages. ``ignored``: the settings and jobspecs that are checked.
-* ``reporter``: how a report reaches a broker, and so the stderr in which the pytest plugin finds it.
+* ``reporter``: how a report reaches a broker, which makes a finding of it.
 * ``stdio``: sockets instead of pipes. ``stream_paths``: the commands that depend on pipes.
 * ``site_version``: the command lines of a site with an older release.
 
@@ -29,11 +29,8 @@ VARIABLE = "PYTEST_FLUX_PEDANTIC"
 PREFIX = "flux-start: not portable: "
 """The start of each report on stderr."""
 
-ABOUT_SITE = "cluster: "
-"""The start of a report about a site's files. It is the same for all tests, so the summary shows it once."""
-
-report: Callable[[str], None] | None = None
-"""Reports a message, if this process is a broker. Other processes ask the broker at FLUX_URI."""
+report: Callable[..., None] | None = None
+"""Reports a message, optionally with a finding's code, if this process is a broker. Others ask their broker."""
 
 relied_on: set[str] = set()
 """The names of the leniencies that this process has allowed. ``--flux-verify`` gets them with each submission."""
@@ -87,10 +84,3 @@ def allows(text: str) -> bool:
     from pytest_flux.pedantic.reporter import ask
 
     return ask(login_node.instance_uri(os.environ), text) is not False
-
-
-def find_reports(stderr: str) -> list[str]:
-    """Return the reports in the output of an instance."""
-    if PREFIX not in stderr:
-        return []
-    return list(dict.fromkeys(part.partition("\n")[0] for part in stderr.split(PREFIX)[1:]))

@@ -3,20 +3,17 @@
 from __future__ import annotations
 
 import inspect
-import re
 from typing import TYPE_CHECKING, Any
 from weakref import WeakKeyDictionary
 
 import pytest
 
-from pytest_flux import pedantic
+from pytest_flux import findings
 from pytest_flux.instance.limit_reports import describe_limits
 from pytest_flux.plugin import engines, hints, options, pytest_private, summary
 from pytest_flux.plugin.cluster import skip_if_tasks_could_not_run
 from pytest_flux.plugin.current import is_subtest, is_teardown
 from pytest_flux.plugin.tracebacks import is_plain
-from pytest_flux.simtime import reports
-from pytest_flux.system.login_node import NEEDS_OWNER
 from pytest_flux.system.unpatched import os, time
 
 if TYPE_CHECKING:
@@ -88,12 +85,10 @@ def complete(pool: Pool, item: pytest.Item, report: pytest.TestReport) -> None:
     if report.when == "teardown" and item.stash.get(_LEAKS, None):
         leaks = item.stash[_LEAKS]
         report.sections.append(("flux: left behind", "\n".join(leaks)))
-        summary.add(report, "leaks", leaks)
+        for leak in leaks:
+            findings.report(findings.Finding("leaked-state", leak))
     for held in dict.fromkeys((*pool.used_by(item), *item.stash.get(_ENDED, ()))):
         output = _new_output(held)
-        summary.add(report, "lenient", pedantic.find_reports(output))
-        summary.add(report, reports.SECTION, reports.find_reports(output))
-        summary.add(report, "owner", re.findall(f"{NEEDS_OWNER}(.*)", output))
         if limits := describe_limits(output):
             stories += _fail_for_limits(report, held.name, limits)
     ended = item.stash.get(_ENDED, {}) if report.when == "teardown" and report.failed else {}

@@ -9,7 +9,6 @@ from itertools import chain, islice
 from typing import TYPE_CHECKING
 
 from pytest_flux.instance.history.problems import find_problems, first_lines, only_tasks
-from pytest_flux.simtime import reports
 from pytest_flux.system import following, stand_in
 from pytest_flux.system.unpatched import open, os
 
@@ -49,8 +48,7 @@ def of_failure(instance: FluxInstance, log: str, error: str) -> dict[str, list[s
         ],
     }
     if instance.settings.clock is not None:
-        logged = [*reports.find_reports(log), *reports.find_reports(log, reports.EXPIRED)]
-        found["virtual time"] = [*logged, *_collect(instance, _python_off_the_clock(instance))]
+        found["virtual time"] = [*_collect(instance, _python_off_the_clock(instance))]
     # This error comes from our guard in system/login_node.py.
     if instance.settings.role == "guest" and "Unable to connect to Flux: Invalid argument" in error:
         found["import flux"] = list(_BLOCKED_LIBFLUX)

@@ -14,7 +14,6 @@ import pytest
 
 from pytest_flux.findings import Finding
 from pytest_flux.findings.codes import CODES, NOTICE
-from pytest_flux.pedantic import ABOUT_SITE
 from pytest_flux.plugin.engines import Tally
 
 SECTIONS = {
@@ -69,7 +68,7 @@ class Summary:
         """Print the sections that have entries."""
         for section, (title, form) in SECTIONS.items():
             entries = self._entries[section]
-            if section in ("lenient", "owner", "missed_waits"):
+            if section not in ("dumps", "kept"):
                 entries = _grouped(entries, None if terminalreporter.verbosity > 0 else _MOST_REPEATS)
             if entries:
                 terminalreporter.section(title)
@@ -84,7 +83,7 @@ def _grouped(entries: list[tuple[str, str]], most: int | None) -> list[tuple[str
         tests.setdefault(text, []).append(nodeid)
     grouped = []
     for text, nodeids in tests.items():
-        if text.startswith(ABOUT_SITE) and len(nodeids) > 1:
+        if text.startswith("cluster: ") and len(nodeids) > 1:
             grouped.append((f"{len(nodeids)} tests", text))
             continue
         grouped += [(nodeid, text) for nodeid in nodeids[:most]]

@@ -10,6 +10,7 @@ import math
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
+from pytest_flux.findings import Finding
 from pytest_flux.simtime import reports, thresholds
 from pytest_flux.simtime.activity import find_passive
 from pytest_flux.simtime.arbiter import JUMP, RUN, Arbiter, Force, over_all, over_none
@@ -27,9 +28,11 @@ if TYPE_CHECKING:
 NOTHING_DUE, TOO_LATE = "nothing more is due", "the limit has passed"
 
 
-_SKIPPED = (
-    "over the waits of the test's threads and programs, which had delayed advance(), run_until() or wait_all() "
-    "for too long; wait with time.sleep() or job.wait() instead, or raise the timeout"
+_SKIPPED = Finding(
+    "clock-jumped",
+    "the clock jumped over the waits of the test's threads and programs, which had delayed advance(), run_until() "
+    "or wait_all() for too long",
+    "wait with time.sleep() or job.wait() instead, or raise the timeout",
 )
 
 
@@ -98,7 +101,7 @@ class Stepper:
             self._budget -= time.monotonic() - started
         if time.monotonic() > step.gives_up_at:
             self._mover = None
-            reports.report(reports.JUMPED + _SKIPPED)
+            reports.report(_SKIPPED)
         elif driver.now >= self._last or (step.stops_short and not step.has_moved and step.next):
             return NOTHING_DUE if step.next == math.inf and driver.now < self._last else TOO_LATE
         return ""

@@ -15,11 +15,12 @@ from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.fluid import f58, parse_fluid
 from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.system.login_node import instance_uri
-from pytest_flux.system.unpatched import open, os
+from pytest_flux.system.unpatched import open, os, time
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
+    from typing import Any
 
 _FILE = "rejections"
 _MAX_TEXT = 1000
@@ -49,9 +50,9 @@ def job_of(environ: Mapping[str, object]) -> int | None:
         return None
 
 
-def record(directory: str, command: str, reason: str, jobid: int | None) -> None:
+def record(directory: str, command: str, reason: str, jobid: int | None, when: float) -> None:
     """Append a rejection to the file in ``directory``, if a test has created that directory."""
-    line = json.dumps([command[:_MAX_TEXT], reason[:_MAX_TEXT], jobid]) + "\n"
+    line = json.dumps([command[:_MAX_TEXT], reason[:_MAX_TEXT], jobid, when]) + "\n"
     # A single write keeps the lines of several processes apart.
     with suppress(OSError), open(f"{directory}/{_FILE}", "ab", buffering=0) as file:
         file.write(line.encode())
@@ -62,13 +63,24 @@ def record_command(name: str, arguments: Sequence[str], message: str) -> None:
     if (uri := instance_uri(os.environ)) and "--dry-run" not in arguments:
         reason = "; ".join(line for line in message.splitlines() if not line.startswith("usage: "))
         command = shlex.join(["flux", name, *arguments])
-        record(job_spool.find_directory(os.environ, uri), command, reason, job_of(os.environ))
+        record(job_spool.find_directory(os.environ, uri), command, reason, job_of(os.environ), time.time())
 
 
 def read(directory: str) -> list[Rejection]:
-    """Return the rejections so far. An incomplete last line is ignored, because it may still be being written."""
+    """Return the rejections so far."""
+    return [Rejection(*fields[:3]) for fields in _read_lines(directory)]
+
+
+def read_times(directory: str) -> dict[str, float]:
+    """Return the time at which each command was last rejected."""
+    # The brokers of an instance that an earlier release has kept alive record no times.
+    return {fields[0]: fields[3] for fields in _read_lines(directory) if fields[3:]}
+
+
+def _read_lines(directory: str) -> list[Any]:
+    """An incomplete last line is ignored, because it may still be being written."""
     try:
         with open(f"{directory}/{_FILE}", "rb") as file:
-            return [Rejection(*json.loads(line)) for line in file.read().split(b"\n")[:-1]]
+            return [json.loads(line) for line in file.read().split(b"\n")[:-1]]
     except FileNotFoundError:
         return []

@@ -128,11 +128,6 @@ def test_pedantic_mode_replaces_a_number_in_the_environment(reports, monkeypatch
     assert environment == {"A": "a", "N": value}
 
 
-def test_reports_are_found_once_each():
-    stderr = f"{pedantic.PREFIX}a\nother\npartial line{pedantic.PREFIX}b\n{pedantic.PREFIX}a\n"
-    assert pedantic.find_reports(stderr) == ["a", "b"]
-
-
 @pytest.mark.slow
 @pytest.mark.parametrize("is_pedantic", [False, True])
 def test_a_command_asks_its_broker(monkeypatch, is_pedantic):

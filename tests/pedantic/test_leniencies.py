@@ -15,10 +15,11 @@ import pytest
 
 import pytest_flux
 from pytest_flux.faults import fill_disk
-from pytest_flux.pedantic import PREFIX, find_reports, ignored
+from pytest_flux.pedantic import PREFIX, ignored
 from pytest_flux.pedantic.leniencies import LENIENCIES
 from pytest_flux.protocol.fluid import kvs_key
 from tests.parity.differences import DIFFERENCES, LENIENT
+from tests.pedantic.printed import find_reports
 
 
 class Case(NamedTuple):

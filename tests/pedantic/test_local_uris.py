@@ -3,8 +3,8 @@
 import pytest
 
 import pytest_flux
-from pytest_flux.pedantic import find_reports
 from tests.guests.sites import write_site
+from tests.pedantic.printed import find_reports
 
 
 @pytest.fixture(params=[{}, {"role": "guest", "pedantic": True}], ids=["owner", "pedantic guest"])

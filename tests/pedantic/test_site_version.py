@@ -14,6 +14,7 @@ from pytest_flux.embedded.commands.flux import main
 from pytest_flux.pedantic.site_version import ADDED, FIRST_WITHOUT_ABBREVIATIONS
 from pytest_flux.protocol.release import FOLLOWED, parse_release
 from pytest_flux.system import site_environ
+from tests.pedantic.printed import find_reports
 
 
 @pytest.fixture
@@ -97,7 +98,7 @@ def test_directives_and_steps(tmp_path):
     (tmp_path / "job.sh").write_text("#!/bin/sh\n#flux: -n1 --time=30\nflux run --time=1 echo --task 1\n")
     with old_site() as site:
         site.run("flux job status $(flux batch job.sh)", cwd=tmp_path, check=True)
-        (report,) = pedantic.find_reports(site.log)
+        (report,) = find_reports(site.log)
     assert "flux-core 0.80.0 may reject the argument --task" in report
 
 

@@ -13,7 +13,6 @@ from dataclasses import replace
 import pytest
 
 from pytest_flux import AsyncFluxInstance, ClockError, InstanceClock, JobTimeout, findings, start
-from pytest_flux.simtime import reports
 from pytest_flux.system import unpatched
 from tests.parity.instances import eventually
 from tests.simtime.test_members import python, sees_timeouts
@@ -52,9 +51,14 @@ def flux():
 @pytest.fixture
 def told(flux, monkeypatch):
     """A function that returns the reports so far."""
-    texts = []
-    monkeypatch.setattr(findings, "listeners", [lambda finding: texts.append(str(finding))])
-    return lambda: texts + reports.find_reports(flux.lifecycle.output.text())
+    found = []
+    monkeypatch.setattr(findings, "listeners", [found.append])
+
+    def read(code="clock-jumped"):
+        flux.lifecycle.findings.read()
+        return list(dict.fromkeys(str(each) for each in found if each.code == code))
+
+    return read
 
 
 def outcome(flux, command, mode, timeout=50):
@@ -176,9 +180,9 @@ def test_python_joins_before_the_users_sitecustomize(flux, tmp_path):
         assert flux.run(f"PYTHONPATH={tmp_path}:$PYTHONPATH {sys.executable} -c pass").stdout == "2000\n"
 
 
-def test_a_timeout_command_that_expires_is_logged(flux):
+def test_a_timeout_command_that_expires_is_reported(flux, told):
     assert outcome(flux, "timeout 10m solver", "wait_all") == "FAILED"
-    [text] = reports.find_reports(flux.lifecycle.output.text(), reports.EXPIRED)
+    [text] = told("timeout-expired")
     assert "`timeout` command after 600 s" in text
 
 

@@ -11,7 +11,7 @@ import sys
 from collections.abc import Callable, Sequence
 from functools import partial
 
-from pytest_flux import pedantic
+from pytest_flux import findings, pedantic
 from pytest_flux.embedded.broker.boot import recovery
 from pytest_flux.embedded.broker.boot.boot import BootError, bootstrap
 from pytest_flux.embedded.broker.boot.start_up import (
@@ -26,6 +26,7 @@ from pytest_flux.embedded.broker.boot.start_up import (
 from pytest_flux.embedded.broker.broker import Broker
 from pytest_flux.embedded.broker.core import defaults
 from pytest_flux.embedded.broker.core.attributes import Attributes
+from pytest_flux.embedded.broker.core.findings import record
 from pytest_flux.embedded.broker.core.leniency_reports import Reporter
 from pytest_flux.embedded.broker.core.log import BrokerLog
 from pytest_flux.embedded.broker.lazy_services import preload
@@ -183,6 +184,7 @@ def _die_at_once() -> list[int]:
 def _create(attributes: Attributes, options: Options, log: BrokerLog, clock: Clock, cleanup: Cleanups) -> Broker:
     reporter = Reporter(attributes)
     pedantic.report = reporter.report
+    findings.forward = partial(record, attributes)
     config = configure(attributes, options)
     raise_open_files()
     attributes.set("broker.starttime", f"{clock.time():.2f}")

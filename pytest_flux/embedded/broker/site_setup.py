@@ -42,7 +42,7 @@ def _replace_scripts(config: dict[str, Any], model: dict[str, Any]) -> None:
     dropped = {name: table for name, table in model.get("dropped", {}).items() if name not in manager}
     for name in SCRIPTS:
         if name in model and name not in dropped and pedantic.report is not None:
-            pedantic.report(f"{pedantic.ABOUT_SITE}{_TABLE}.{name} has no effect, because no {name} was dropped")
+            pedantic.report(f"cluster: {_TABLE}.{name} has no effect, because no {name} was dropped", "site-setting")
     untimed = [name for name in dropped if name not in model]
     if untimed and pedantic.tolerate("the site's scripts are dropped", scripts=", ".join(untimed)):
         dropped = {name: table for name, table in dropped.items() if name in model}

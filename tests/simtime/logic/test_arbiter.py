@@ -77,7 +77,7 @@ def test_each_hold_gets_one_grace_period_and_one_report(stand, process, hold):
     other = hold._replace(pid=8, root=8)
     for holds, seconds, count in (([hold], 2, 1), ([hold], 0, 1), ([hold, other], 2, 2), ([], 0, 2), ([hold], 2, 3)):
         assert (stand(*holds, force=over_all), len(process.reports)) == ((JUMP, seconds), count)
-    assert process.reports[0].startswith("pytest-flux: the clock jumped while a process (tool) is ")
+    assert process.reports[0].fact.startswith("the clock jumped while a process (tool) is ")
 
 
 def test_time_runs_at_real_speed_up_to_the_deadline(arbiter, stand, real):

@@ -24,6 +24,7 @@ from pytest_flux.embedded.broker.clock.start import MODES
 from pytest_flux.embedded.broker.clock.stops import Stops
 from pytest_flux.embedded.broker.clock.table import HoldTable, Look
 from pytest_flux.embedded.broker.clock.timekeeper import Report, Workload, earliest
+from pytest_flux.findings import Finding
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.reactor.virtual_clock import VirtualClock
 from pytest_flux.simtime import reports, thresholds
@@ -402,7 +403,8 @@ class LeadingTimekeeper(RootTimekeeper):
         # This is for the report of a failed test. With an initial program, our stderr is the user's.
         if limit is not None and not self._workload.initial_program():
             remedy = "if it was only a guard against hangs, allow for the run time of jobs or use /usr/bin/timeout"
-            reports.report(f"{reports.EXPIRED}a `timeout` command after {limit:g} s; {remedy}")
+            fact = f"virtual time ended a `timeout` command after {limit:g} s"
+            reports.report(Finding("timeout-expired", fact, remedy))
 
     def _is_stuck(self) -> bool:
         """Whether time will not move for now: the clock has no driver, or waits for a job that is being killed."""

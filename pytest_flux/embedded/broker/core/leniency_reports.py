@@ -1,10 +1,12 @@
-"""Carry the report of a leniency from a broker to the stderr of the outermost instance."""
+"""Carry the report of a leniency from a broker to the outermost instance, which prints and records it."""
 
 from __future__ import annotations
 
 import errno
 
 from pytest_flux import pedantic
+from pytest_flux.embedded.broker.core.findings import is_fixture, record
+from pytest_flux.findings import Finding
 from pytest_flux.pedantic.reporter import ask
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.system import login_node
@@ -33,30 +35,29 @@ class Reporter:
     def __init__(self, attributes: Attributes) -> None:
         self._attributes = attributes
         self._outer_uri = login_node.instance_uri(os.environ)
-        self._early: list[str] | None = []
+        self._early: list[tuple[str, str]] | None = []
         self._seen: set[str] = set()
 
     def begin(self, rank: int) -> None:
         """Send the reports about the configuration. All ranks read the same one, so only rank 0 reports them."""
         early, self._early = self._early or [], None
-        for text in early if rank == 0 else ():
-            self.report(text)
+        for text, code in early if rank == 0 else ():
+            self.report(text, code)
 
-    def report(self, text: str) -> None:
-        """Send a report to the outer instance, or print it."""
+    def report(self, text: str, code: str = "not-portable") -> None:
+        """Send a report to the outer instance, or print and record it."""
         if self._early is not None:
-            self._early.append(text)
+            self._early.append((text, code))
             return
         text = " ".join(text[:_LONGEST].splitlines())
         if text in self._seen:
             return
-        # A top-level instance without an initial program is a fixture. It may serve several tests, each of which
-        # needs its own report, and the plugin looks for them in this instance's stderr.
-        is_fixture = "broker.rc2_none" in self._attributes and not self._attributes.get("parent-uri")
-        if not is_fixture:
+        # A fixture may serve several tests, each of which needs its own report.
+        if not is_fixture(self._attributes):
             self._seen.add(text)
-        if not is_fixture and ask(self._outer_uri, text, is_forwarded=True):
-            return
+            if ask(self._outer_uri, text, is_forwarded=True):
+                return
+        record(self._attributes, Finding(code, text))
         try:
             os.write(2, f"{pedantic.PREFIX}{text}\n".encode(errors="backslashreplace"))
         except OSError:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import os
 
+from pytest_flux import findings
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.job_state import FLAG_NOVALIDATE, FLAG_WAITABLE, URGENCY_DEFAULT
 from pytest_flux.system.login_node import NEEDS_OWNER
@@ -36,9 +37,11 @@ _NAMES = {
 
 
 def report(what: str) -> None:
-    """Write a report to the instance's output, where the pytest plugin finds it."""
+    """Report a finding, and print it for the users of `flux-start`."""
+    what = " ".join(what[:200].splitlines())
+    findings.report(findings.Finding("needs-owner", what))
     try:
-        os.write(2, f"{NEEDS_OWNER}{' '.join(what[:200].splitlines())}\n".encode(errors="backslashreplace"))
+        os.write(2, f"{NEEDS_OWNER}{what}\n".encode(errors="backslashreplace"))
     except OSError:
         # A closed stderr must not fail the request.
         return

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from pytest_flux.embedded.broker.core.service import Request
 
 
-def record_rejection(attributes: Attributes, request: Request, reason: str) -> None:
+def record_rejection(attributes: Attributes, request: Request, reason: str, when: float) -> None:
     """Record a request to ``job-ingest.submit`` that has failed for ``reason``."""
     if request.message.userid in SIMULATED_USERIDS:
         return
@@ -37,4 +37,4 @@ def record_rejection(attributes: Attributes, request: Request, reason: str) -> N
         submitter = parse_fluid(jobid)
     parent = attributes.get("parent-uri")
     directory = job_spool.find_directory(os.environ if parent else {}, parent or attributes.get("local-uri") or "")
-    rejection_log.record(directory, command, reason, submitter)
+    rejection_log.record(directory, command, reason, submitter, when)

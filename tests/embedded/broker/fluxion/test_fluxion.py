@@ -11,8 +11,8 @@ from pytest_flux.client import Flux
 from pytest_flux.client.jobspec import from_command
 from pytest_flux.launcher.engine import find_engine
 from pytest_flux.launcher.scheduler import has_fluxion
-from pytest_flux.pedantic import find_reports
 from pytest_flux.protocol.schedulers import FLUXION_MODULES, QMANAGER, RESOURCE
+from tests.pedantic.printed import find_reports
 
 NODES = {"fake-resources": {"nnodes": 3, "cores-per-node": 4, "gpus-per-node": 2}}
 UNSATISFIABLE = 'alloc denied due to type="unsatisfiable"'
