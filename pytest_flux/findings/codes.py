@@ -73,8 +73,19 @@ CODES = {
         "A program was killed because a stalled test was waiting for it, because ``run()`` timed out, or by "
         "``kill()`` on an instance of ``start()``. ``--flux-keep-programs`` does not prevent that.",
     ),
+    "worker-of-other-instance": Code(
+        NOTICE,
+        "pool workers without the test's environment",
+        "Inside ``environ()``, a task went to a process pool whose workers have the environment of another instance. "
+        "This is harmless if the task does not use Flux.",
+    ),
     # -- errors
     # -- causes
+    "worker-without-instance": Code(
+        CAUSE,
+        "pool workers without the test's environment",
+        "Inside ``environ()``, a task went to a process pool whose workers were started outside any instance.",
+    ),
     "timeout-expired": Code(
         CAUSE,
         "virtual time",

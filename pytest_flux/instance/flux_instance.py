@@ -7,7 +7,7 @@ import difflib
 import errno
 import sys
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, NoReturn, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Literal, NoReturn, Protocol, TypeVar, get_args, overload
 
 from pytest_flux import bindings, findings
 from pytest_flux._moved import MOVED_TO_LIFECYCLE
@@ -34,6 +34,7 @@ from pytest_flux.instance.log import InstanceLog, LogText
 from pytest_flux.instance.settings import NAMES, Settings, describe, wrap_words
 from pytest_flux.pedantic import host_names
 from pytest_flux.protocol.errors import FluxError
+from pytest_flux.protocol.literals import OverlayStatus
 from pytest_flux.protocol.message import NODEID_ANY
 from pytest_flux.simtime.debuggers import despite_pauses
 from pytest_flux.simtime.errors import MovingClock
@@ -56,14 +57,14 @@ if TYPE_CHECKING:
     from pytest_flux.instance.other_users.users import OtherUsers
     from pytest_flux.instance.programs.outcome import ProgramKeywords
     from pytest_flux.instance.programs.program import Call, Program
+    from pytest_flux.instance.run_keywords import Arguments, RunKeywords
     from pytest_flux.instance.settings import SettingsKeywords
     from pytest_flux.instance.submission import Command, SubmitKeywords
     from pytest_flux.simtime.clock import InstanceClock
     from pytest_flux.simtime.stalls import StallWatch
     from pytest_flux.system.rejection_log import Rejection
 
-OVERLAY_STATUS = ("full", "partial", "degraded", "lost", "offline")
-"""States of the overlay network below a rank (flux-core's overlay.c)."""
+OVERLAY_STATUS = get_args(OverlayStatus)
 
 _T = TypeVar("_T")
 
@@ -306,14 +307,17 @@ class FluxInstance(Hinting):
         """Return a context manager that sets ``os.environ`` to :attr:`env`.
 
         Use it for code under test that runs in this process. Inside it, ``import flux`` finds the installed Flux's
-        bindings, or the pure-Python replacement.
+        bindings, or the pure-Python replacement. New processes get this environment with every start method of
+        multiprocessing; the running workers of a pool keep theirs.
         """
+        from pytest_flux.instance.process_pools import watching_pools
+
         before, inside = dict(os.environ), self.env
         changed = [name for name in before.keys() | inside.keys() if before.get(name) != inside.get(name)]
         programs = list(self.lifecycle.programs)
         try:
             _assign(inside, changed)
-            with bindings.importable(inside), host_names.install():
+            with bindings.importable(inside), host_names.install(), watching_pools(before):
                 yield
         finally:
             _assign(before, changed)
@@ -363,12 +367,22 @@ class FluxInstance(Hinting):
 
         return Program(self, name, function, how)
 
+    @overload
     def run(
-        self,
-        argv: Sequence[str] | str,
-        *more: NoReturn,
-        **options: Any,  # noqa: ANN401
-    ) -> subprocess.CompletedProcess[str]:
+        self, argv: Arguments, *, text: Literal[True] = True, input: str | None = None, **options: Unpack[RunKeywords]
+    ) -> subprocess.CompletedProcess[str]: ...
+
+    @overload
+    def run(
+        self, argv: Arguments, *, text: Literal[False], input: bytes | None = None, **options: Unpack[RunKeywords]
+    ) -> subprocess.CompletedProcess[bytes]: ...
+
+    @overload
+    def run(
+        self, argv: Arguments, *, text: bool, input: str | bytes | None = None, **options: Unpack[RunKeywords]
+    ) -> subprocess.CompletedProcess[Any]: ...
+
+    def run(self, argv: Any, *more: NoReturn, **options: Any) -> subprocess.CompletedProcess[Any]:
         """Run a program in the instance's environment and wait for it to exit.
 
         Accepts the arguments of ``subprocess.run``. A string is run by a shell. Both streams are captured, unless you
@@ -377,6 +391,9 @@ class FluxInstance(Hinting):
         environment, except for the instance's ``FLUX_URI`` and `flux` command. Exceptions raised for ``check=True``
         and ``timeout=`` include the output. There is no timeout by default. A timeout also kills the
         descendants of the program, unless they have cleared their environment; its jobs keep running.
+
+        Two keywords differ from those of :meth:`submit`: there, ``env=`` adds to the environment, and ``input=`` is a
+        path instead of the data. ``env={**os.environ, "NAME": "value"}`` means the same in both.
         """
         refuse_words("run", argv, more)
         defaults: dict[str, Any] = {"text": True, "stdin": subprocess.DEVNULL, "env": None}
@@ -525,6 +542,9 @@ class FluxInstance(Hinting):
         (paths), ``label_io``, ``unbuffered``, ``dependency`` (``"afterok:ƒ2oLkTLb"``), ``begin_time`` (a datetime, or
         seconds since the epoch), ``requires`` (RFC 35), ``attributes``, ``shell_options`` (both by dotted path),
         ``urgency``, ``flags`` (``"waitable,debug"``). Raises TypeError for others.
+
+        Two keywords differ from those of :meth:`run`: there, ``env=`` replaces the environment, and ``input=`` is the
+        data instead of a path. ``stdin=`` is a clearer name for the path.
         """
         from pytest_flux.instance.submission import Submission
 
@@ -602,6 +622,9 @@ class FluxInstance(Hinting):
         """Wait until all :attr:`jobs` have finished, including those submitted meanwhile, and return them.
 
         A manual clock is moved as far as necessary. Raises JobTimeout, which describes the unfinished jobs.
+
+        Unlike ``assert job.wait()``, ``assert wait_all()`` only shows that there is a job, which may have failed. To
+        assert success, call :meth:`Job.check` on each job.
         """
         from pytest_flux.instance.all_jobs import wait_all
 
@@ -684,7 +707,7 @@ class FluxInstance(Hinting):
             raise BindingsError(f"cannot import Flux's Python bindings: {error}") from None
         return flux.Flux(self._endpoint)
 
-    def wait_status(self, status: str, *, rank: int = 0, timeout: Timeout | None = None) -> None:
+    def wait_status(self, status: OverlayStatus, *, rank: int = 0, timeout: Timeout | None = None) -> None:
         """Wait until the overlay network below ``rank`` is full, partial, degraded, lost or offline.
 
         Raises TimeoutError, which names the present status, and ValueError for an unknown status.

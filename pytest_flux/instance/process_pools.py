@@ -1,0 +1,172 @@
+"""Extend ``environ()`` to the processes of multiprocessing and joblib, which may not inherit ``os.environ``.
+
+The children of a fork server inherit the environment of its first use, so we send them the current one. A worker that
+is already running may be busy for someone else, or hold a connection. We leave it alone, and report when its pool
+receives a task inside a block.
+"""
+
+# ruff: noqa: ANN401 - this module patches other libraries, and passes their arguments on
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager
+from functools import wraps
+from importlib import import_module
+from typing import TYPE_CHECKING, Any
+from weakref import WeakKeyDictionary
+
+from pytest_flux.client.connection import SYSTEM_URI
+from pytest_flux.findings import Finding, report
+from pytest_flux.simtime.replacements import Replacements
+from pytest_flux.system.login_node import instance_uri
+from pytest_flux.system.site_environ import HOSTS_FILE
+from pytest_flux.system.unpatched import _thread, os
+
+if TYPE_CHECKING:
+    from pytest_flux.simtime.replacements import Place
+
+_LAUNCHER = "multiprocessing.popen_forkserver"
+
+# This is text because the child runs it before it has our sys.path. Our sitecustomize only ran in the fork server.
+_ENTER = f"""
+import os
+os.environ.clear()
+os.environ.update(environ)
+if {HOSTS_FILE!r} in environ:
+    from pytest_flux.pedantic import host_names
+    host_names.install()
+"""
+
+_NEW_POOL = "create the pool inside `with flux_instance.environ():`"
+_NEW_LOKY_POOL = (
+    "first call {package}.get_reusable_executor(reuse=True).shutdown() inside the block, to get new workers"
+)
+
+
+class _CurrentEnviron:
+    """Gives the process that unpickles it the environment of this one."""
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return exec, (_ENTER, {"environ": dict(os.environ)})
+
+
+class _SpawnWithEnviron:
+    """Stands for ``multiprocessing.spawn`` in the module that starts the children of the fork server."""
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(sys.modules["multiprocessing.spawn"], name)
+
+    def get_preparation_data(self, name: str) -> dict[str, object]:
+        """The data that a child unpickles before it imports any of the user's modules."""
+        data = sys.modules["multiprocessing.spawn"].get_preparation_data(name)
+        return {"pytest_flux_environ": _CurrentEnviron(), **data}
+
+
+class _Pools:
+    """The patches, which last while any block does. The blocks of fixtures and threads may end in any order."""
+
+    def __init__(self) -> None:
+        self._lock = _thread.allocate_lock()
+        self._blocks = 0
+        self._outer_uri = ""
+        self._outer_server: int | None = None
+        # The instance of each process that was started inside a block.
+        self._uris: WeakKeyDictionary[object, str] = WeakKeyDictionary()
+        self._replacements = Replacements(
+            {
+                _LAUNCHER: lambda module: [(module, "spawn", _SpawnWithEnviron())],
+                "multiprocessing.process": self._process_places,
+                "multiprocessing.pool": self._pool_places,
+                "concurrent.futures.process": self._executor_places,
+                "joblib.externals.loky.process_executor": self._executor_places,
+                "loky.process_executor": self._executor_places,
+            }
+        )
+
+    @contextmanager
+    def watching(self, outer: Mapping[str, str]) -> Iterator[None]:
+        """Apply the patches for one block. ``outer`` is the environment before the block."""
+        with self._lock:
+            if not self._blocks:
+                self._outer_uri, self._outer_server = instance_uri(outer), _fork_server()
+                self._replacements.apply()
+            self._blocks += 1
+        try:
+            yield
+        finally:
+            with self._lock:
+                self._blocks -= 1
+                if not self._blocks:
+                    self._restore()
+
+    def _restore(self) -> None:
+        self._replacements.undo()
+        if _fork_server() not in (None, self._outer_server):
+            # This server has the environment of a block for the rest of its life.
+            vars(import_module(_LAUNCHER))["spawn"] = _SpawnWithEnviron()
+
+    def _process_places(self, module: Any) -> Iterator[Place]:
+        yield _call_first(self._note_start, module.BaseProcess, "start")
+
+    def _note_start(self, process: object) -> None:
+        self._uris[process] = instance_uri(os.environ)
+
+    def _pool_places(self, module: Any) -> Iterator[Place]:
+        def check(pool: Any) -> None:
+            self._check(list(getattr(pool, "_pool", ())), "multiprocessing.Pool", _NEW_POOL)
+
+        for name in ("apply_async", "_map_async", "imap", "imap_unordered"):
+            yield _call_first(check, module.Pool, name)
+
+    def _executor_places(self, module: Any) -> Iterator[Place]:
+        def check(pool: Any) -> None:
+            workers = list((getattr(pool, "_processes", None) or {}).values())
+            if hasattr(pool, "get_reusable_executor"):
+                library = module.__name__.partition(".")[0]
+                self._check(workers, f"{library} pool", _NEW_LOKY_POOL.format(package=module.__package__))
+            else:
+                self._check(workers, "ProcessPoolExecutor", _NEW_POOL)
+
+        # Each submit() calls this method. The tested code may have saved submit() itself, or patched it.
+        yield _call_first(check, module.ProcessPoolExecutor, "_start_executor_manager_thread")
+
+    def _check(self, workers: list[object], pool: str, remedy: str) -> None:
+        # The sockets of an instance, for its ranks and for its owner, are in one directory.
+        ours = os.path.dirname(instance_uri(os.environ))
+        # The workers of a ThreadPool are not processes.
+        for uri in {self._uris.get(worker, self._outer_uri) for worker in workers if hasattr(worker, "_popen")}:
+            if os.path.dirname(uri) != ours:
+                report(_describe(uri, pool, remedy))
+
+
+def _describe(uri: str, pool: str, remedy: str) -> Finding:
+    fact = f"a task was sent to a {pool} whose workers were started outside this environ() block"
+    # Without a URI, Flux connects to the system instance.
+    uri = uri or SYSTEM_URI
+    is_missing = uri.startswith("local://") and not os.path.exists(uri.removeprefix("local://"))
+    if is_missing and uri == SYSTEM_URI:
+        return Finding("worker-without-instance", f"{fact}, so they cannot find the instance", remedy, is_guess=True)
+    target = "an instance that has stopped" if is_missing else "another instance"
+    return Finding("worker-of-other-instance", f"{fact}, so their jobs would go to {target} ({uri})", remedy)
+
+
+def _call_first(function: Callable[[Any], None], owner: type, name: str) -> Place:
+    """Replace a method by one that first passes its object to ``function``."""
+    original = getattr(owner, name)
+
+    @wraps(original)
+    def method(self: object, /, *arguments: object, **keywords: object) -> object:
+        function(self)
+        return original(self, *arguments, **keywords)
+
+    return owner, name, method
+
+
+def _fork_server() -> int | None:
+    server = getattr(sys.modules.get("multiprocessing.forkserver"), "_forkserver", None)
+    return getattr(server, "_forkserver_pid", None)
+
+
+watching_pools = _Pools().watching

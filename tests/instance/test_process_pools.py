@@ -1,0 +1,124 @@
+"""The processes of pools get the environment of environ(), or are reported.
+
+Fork servers and joblib's workers last as long as their interpreter, so each scenario is a program.
+"""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+from importlib.util import find_spec
+from pathlib import Path
+
+import pytest
+
+from tests.findings.support import avoids, produces
+
+pytestmark = pytest.mark.slow
+
+SITE = Path(__file__).parents[2] / "examples/script/site.toml"
+PROGRAM = """
+import os, socket, sys
+from concurrent.futures import ProcessPoolExecutor
+from multiprocessing import get_context
+
+def look():
+    return dict(os.environ), socket.gethostname()
+
+def check_new_process(method):
+    with ProcessPoolExecutor(1, get_context(method)) as pool:
+        assert pool.submit(look).result() == look()
+
+if __name__ == "__main__":
+    from pytest_flux import findings, start
+    found = []
+    findings.listeners.append(found.append)
+
+    def take():
+        taken, found[:] = {(each.code, each.fact.rpartition(", so ")[2]) for each in found}, []
+        return taken
+"""
+
+
+@pytest.fixture
+def run(tmp_path, monkeypatch):
+    monkeypatch.delenv("FLUX_URI", raising=False)
+
+    def run_scenario(body):
+        (tmp_path / "scenario.py").write_text(PROGRAM + body)
+        done = subprocess.run([sys.executable, "scenario.py"], cwd=tmp_path, capture_output=True, timeout=100)
+        assert done.returncode == 0, done.stderr.decode()
+
+    return run_scenario
+
+
+@avoids("worker-of-other-instance", "worker-without-instance")
+@pytest.mark.parametrize("is_server_older", [True, False])
+def test_new_processes_have_the_current_environment(run, is_server_older):
+    run(f"""
+    if {is_server_older}:
+        check_new_process("forkserver")
+    site = dict(role="guest", pedantic=True, cluster={str(SITE)!r})
+    with start(broker="embedded", **site) as first, start(broker="embedded") as second:
+        host = socket.gethostname()
+        with first.environ():
+            assert socket.gethostname() != host
+            for method in ("forkserver", "fork", "spawn"):
+                check_new_process(method)
+            with second.environ():
+                check_new_process("forkserver")
+            first.program("solver")
+            check_new_process("forkserver")
+    check_new_process("forkserver")
+    assert not take()
+    """)
+
+
+@produces("worker-of-other-instance", "worker-without-instance")
+@avoids("worker-of-other-instance", "worker-without-instance")
+def test_reused_workers_are_reported_when_they_get_a_task(run):
+    run("""
+    from multiprocessing.pool import ThreadPool
+    from pytest_flux.instance import process_pools
+    process_pools.SYSTEM_URI = "local:///no/system/instance"
+    fork = get_context("fork")
+    with fork.Pool(1) as early, ThreadPool(1) as threads, start(broker="embedded") as second:
+        with start(broker="embedded") as first:
+            uri, executor = first.uri, ProcessPoolExecutor(1, get_context("spawn"))
+            for view in (first, first.owner):
+                with view.environ():
+                    executor.submit(int).result()
+            with second.environ():
+                threads.apply(int)
+                assert not take()
+                executor.submit(int).result()
+                assert take() == {("worker-of-other-instance", f"their jobs would go to another instance ({uri})")}
+                early.map(abs, [1])
+                assert take() == {("worker-without-instance", "they cannot find the instance")}
+        executor.submit(int).result()
+        assert not take()
+        with second.environ():
+            executor.submit(int).result()
+        assert "has stopped" in take().pop()[1]
+        os.environ["FLUX_URI"] = "ssh://localhost/enclosing/local-0"
+        with fork.Pool(1) as enclosed, second.environ():
+            enclosed.apply(int)
+        assert "another instance (ssh://localhost/enclosing/local-0)" in take().pop()[1]
+    """)
+
+
+@pytest.mark.skipif(find_spec("joblib") is None, reason="joblib is not installed")
+def test_the_remedy_for_joblib_works(run):
+    run("""
+    def uri_of_worker():
+        return joblib.Parallel(2)([joblib.delayed(os.getenv)("FLUX_URI")])[0]
+
+    with start(broker="embedded") as first, first.environ():
+        import joblib
+        assert (uri_of_worker(), found) == (first.uri, [])
+    with start(broker="embedded") as second, second.environ():
+        assert uri_of_worker() != second.uri
+        eval(next(word for word in found[0].remedy.split() if word.startswith("joblib.")))
+        assert take()
+        assert (uri_of_worker(), found) == (second.uri, [])
+    """)
