@@ -47,7 +47,7 @@ CONF = Feature(
 RECOVERY_WITHOUT_SCRIPTS = Feature(
     CONF.since,
     "Recovery without the site's ``[job-manager]`` table",
-    "Epilogs and housekeeping may run, and a warning says so",
+    "Its scripts may run, and a warning says so",
 )
 SIMPLE_GPUS = Feature("0.84", "GPUs with sched-simple", "Such jobs are denied; ``--flux-verify`` does not check GPUs")
 FAKE_NODES = Feature("0.86", "Fake nodes, as with ``cluster=``", "The test needs the embedded broker")

@@ -1,4 +1,7 @@
-"""Check the files of a release, for ``tox -e release``: build them, and run the README's examples from the wheel."""
+"""Check a release, for ``tox -e release``: build it, and run the README and the tests with each real Flux.
+
+PYTEST_FLUX_SYSTEM may name several `flux` commands here, separated by colons.
+"""
 
 import os
 import re
@@ -10,7 +13,10 @@ import tempfile
 import textwrap
 from pathlib import Path
 
+from pytest_flux.protocol.release import FOLLOWED, parse_release
+
 ROOT = Path(__file__).parents[2]
+VARIABLE = "PYTEST_FLUX_SYSTEM"
 # The README's second example is an excerpt from a module with these imports.
 IMPORTS = "from datetime import timedelta\nimport pytest\nimport tool\n"
 
@@ -28,11 +34,16 @@ def require(condition, problem):
         sys.exit(f"release check failed: {problem}")
 
 
-def require_real_flux():
-    """Without one, the tests that need it would be skipped, and the check would pass."""
-    flux = shutil.which(os.environ.get("PYTEST_FLUX_SYSTEM") or "flux")
-    is_real = flux is not None and "pytest-flux" not in run(flux, "version")
-    require(is_real, "no real Flux; set PYTEST_FLUX_SYSTEM to the path of its `flux` command")
+def find_installations():
+    """The version of each real `flux`. Without one, tests would be skipped, and the check would pass."""
+    versions = {}
+    for name in (os.environ.get(VARIABLE) or "flux").split(os.pathsep):
+        flux = shutil.which(name)
+        answer = run(flux, "version") if flux else ""
+        is_real = answer.startswith("commands:") and "pytest-flux" not in answer
+        require(is_real, f"{name!r} is no real Flux; set {VARIABLE} to the paths of `flux` commands")
+        versions[os.path.abspath(flux)] = answer.split()[1]
+    return versions
 
 
 def build(directory):
@@ -43,9 +54,10 @@ def build(directory):
     return wheel
 
 
-def run_readme(wheel, directory):
+def run_readme(wheel, directory, path):
+    directory.mkdir()
     readme = (ROOT / "README.rst").read_text(encoding="utf-8")
-    environ = {**os.environ, "PATH": f"{directory}/.venv/bin:{os.environ['PATH']}", "PYTHONPATH": ""}
+    environ = {**os.environ, "PATH": f"{directory}/.venv/bin:{path}", "PYTHONPATH": ""}
 
     def shell(command):
         return run("sh", "-c", command, cwd=directory, env=environ)
@@ -70,7 +82,31 @@ def run_readme(wheel, directory):
     run_tests("test_tool.py", IMPORTS + second)
 
 
-if __name__ == "__main__":
-    require_real_flux()
+def run_tox(name, flux, *arguments):
+    argv = [sys.executable, "-m", "tox", "run", "--skip-missing-interpreters=false", "-e", name, "--", *arguments]
+    done = subprocess.run(argv, cwd=ROOT, env={**os.environ, VARIABLE: flux})
+    require(done.returncode == 0, f"tox -e {name} failed with {flux}")
+
+
+def run_system_tests(flux, version):
+    if parse_release(version) >= parse_release(FOLLOWED):
+        run_tox("system", flux)
+    else:
+        run_tox("system", flux, "-m", "system_flux and not slow")
+        run_tox("system", flux, "tests/plugin/test_examples.py")
+
+
+def main():
+    versions, path = find_installations(), os.environ["PATH"]
     with tempfile.TemporaryDirectory(prefix="release-") as outside:
-        run_readme(build(Path(outside, "dist")), Path(outside))
+        wheel = build(Path(outside, "dist"))
+        for number, search in enumerate([path, *(f"{os.path.dirname(flux)}:{path}" for flux in versions)]):
+            run_readme(wheel, Path(outside, str(number)), search)
+    run_tox("oldest", next(iter(versions)))
+    for flux, version in versions.items():
+        run_system_tests(flux, version)
+    print(f"release check passed with flux-core {', '.join(versions.values())}")
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,142 @@
+"""Older releases of flux-core, as far as they can be imitated. The `system_flux` tests run on the real ones."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+import pytest_flux
+from pytest_flux.client.connection import Connection
+from pytest_flux.instance.lifecycle import Lifecycle
+from pytest_flux.instance.preparation import with_capable_broker
+from pytest_flux.launcher.engine import EMBEDDED_BROKER, find_engine
+from pytest_flux.launcher.recovery_risk import find_recovery_risk
+from pytest_flux.launcher.spec import LaunchSpec
+from pytest_flux.system.embedded_need import find_need
+from tests.findings.support import avoids, produces, recorded
+from tests.releases.check import find_installations
+
+
+@pytest.fixture
+def install(tmp_path, monkeypatch):
+    """Put a Flux on PATH that tells its version, and whose broker fails. Return its `flux`."""
+
+    def install(version):
+        flux, broker = tmp_path / version / "bin/flux", tmp_path / version / "libexec/flux/cmd/flux-broker"
+        scripts = {
+            flux: f'[ $1 = version ] && echo commands: {version} || FLUX_EXEC_PATH={broker.parent} "$@"',
+            broker: "echo broker started >&2; exit 1",
+        }
+        for path, script in scripts.items():
+            path.parent.mkdir(parents=True)
+            path.write_text(f"#!/bin/sh\n{script}\n")
+            path.chmod(0o755)
+        monkeypatch.setenv("PATH", str(flux.parent), prepend=":")
+        return str(flux)
+
+    return install
+
+
+@produces("unsupported-flux")
+@avoids("unsupported-flux")
+@pytest.mark.parametrize(
+    ("version", "is_real", "is_supported", "has_journal"),
+    [
+        ("0.60.0", True, False, False),
+        ("0.62.0-5-gabc", True, False, True),
+        ("0.63.0", True, True, True),
+        ("0.60.0", False, True, True),
+    ],
+)
+def test_support_depends_on_the_version_of_a_real_broker(monkeypatch, version, is_real, is_supported, has_journal):
+    def without_extension(self, topic, *arguments, rpc=Connection.rpc, **keywords):
+        return rpc(self, topic.replace(".lenient", ".unknown"), *arguments, **keywords)
+
+    if is_real:
+        monkeypatch.setattr(Connection, "rpc", without_extension)
+    # As for an attached instance, the kind of broker is unknown.
+    monkeypatch.setattr(Lifecycle, "engine", lambda _: None)
+    conf = {"pytest-flux": {"flux-version": version}}
+    with recorded() as found, pytest_flux.start(broker="embedded", conf=conf) as flux:
+        assert [each.code for each in found] == ([] if is_supported else ["unsupported-flux"])
+        flux.lifecycle.history.is_foreign = False
+        if has_journal:
+            assert flux.jobs == []
+        else:
+            with pytest.raises(pytest_flux.FluxError, match=r"needs flux-core 0\.61") as error:
+                len(flux.jobs)
+            assert find_need(error.value) == "tracking jobs on flux-core 0.60.0"
+
+
+@avoids("recovery-runs-scripts")
+@pytest.mark.parametrize(
+    ("version", "settings", "environ", "expected"),
+    [
+        ("0.63.0", {}, {}, []),
+        ("0.83.0", {"sysconfig": True}, {}, ["housekeeping", "0.84"]),
+        ("0.83.0", {"recovery_target": None}, {}, ["housekeeping", "0.84"]),
+        ("0.83.0", {}, {"FLUX_CONF_DIR": "/site"}, ["housekeeping", "0.84"]),
+        ("0.84.0", {"sysconfig": True}, {}, []),
+        ("0.78.0", {"setattrs": ("cron.directory=/site",)}, {}, ["cron", "0.79"]),
+        ("0.79.0", {"setattrs": ("cron.directory=/site",)}, {}, []),
+    ],
+)
+def test_the_risks_of_a_recovery(install, version, settings, environ, expected):
+    engine = find_engine(install(version), os.environ)
+    spec = LaunchSpec(recovery=True, recovery_target="dump.tar")._replace(**settings)
+    risk = str(find_recovery_risk(spec, engine, environ))
+    assert [word for word in ("housekeeping", "cron", "0.79", "0.84") if word in risk] == expected
+
+
+@produces("recovery-runs-scripts")
+def test_the_warning_precedes_the_recovery(install, tmp_path):
+    install("0.78.0")
+    (dump := tmp_path / "dump.tar").touch()
+    command = [
+        Path(sys.executable).with_name("flux-start"),
+        f"--recovery={dump}",
+        f"--config-path={tmp_path}",
+        "true",
+    ]
+    warning, started = subprocess.run(command, capture_output=True, text=True).stderr.splitlines()
+    assert warning.startswith("flux-start: Warning: in recovery mode, flux-core 0.78.0 may run the prolog")
+    assert started == "broker started"
+    with recorded() as found, pytest.raises(pytest_flux.InstanceError, match="broker started"):
+        pytest_flux.start(recovery=dump, attrs={"cron.directory": str(tmp_path)})
+    assert [each.code for each in found] == ["recovery-runs-scripts"]
+
+
+@pytest.mark.parametrize(
+    ("version", "settings", "broker"),
+    [
+        ("0.83.0", {}, "auto"),
+        ("0.83.0", {"recovery": "dump.tar"}, "embedded"),
+        ("0.83.0", {"personality": "system"}, "embedded"),
+        ("0.84.0", {"recovery": "dump.tar"}, "auto"),
+    ],
+)
+def test_conf_that_no_file_can_replace_needs_the_embedded_broker(install, version, settings, broker):
+    install(version)
+    assert with_capable_broker(pytest_flux.Settings(conf={"queues": {"a": {}}}, **settings)).broker == broker
+
+
+def test_the_spooler_keeps_no_descriptor_of_rc1(tmp_path):
+    """Older brokers leak pipes to rc1, and wait for their end, as `cat` does here."""
+    script = Path(EMBEDDED_BROKER).parent / "archive/rc1.d/spool-jobs"
+    rc1 = f"PYTEST_FLUX_ARCHIVER={sys.executable} PYTEST_FLUX_SPOOL={tmp_path} {script} 7>&1 | cat"
+    with pytest_flux.start(broker="embedded") as flux:
+        flux.run(["flux", "alloc", "-n1", "sh", "-c", rc1], check=True, timeout=30)
+    assert len(list(tmp_path.iterdir())) == 1
+
+
+def test_the_release_check_accepts_several_installations(install, monkeypatch):
+    versions = {install(version): version for version in ("0.63.0", "0.88.0")}
+    monkeypatch.setenv("PYTEST_FLUX_SYSTEM", ":".join(versions))
+    assert find_installations() == versions
+    monkeypatch.setenv("PYTEST_FLUX_SYSTEM", ":".join([*versions, "/missing/flux"]))
+    with pytest.raises(SystemExit, match="/missing/flux"):
+        find_installations()
