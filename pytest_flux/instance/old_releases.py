@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import sys
 from collections.abc import Mapping
 from typing import TYPE_CHECKING
@@ -32,4 +33,9 @@ def report_recovery_risk(spec: LaunchSpec, environ: Mapping[str, str]) -> None:
 
 def _report(finding: findings.Finding) -> None:
     if not findings.report(finding):
-        sys.stderr.write(f"pytest-flux: {finding}\n")
+        _print_once(f"pytest-flux: {finding}\n")
+
+
+@functools.cache
+def _print_once(line: str) -> None:
+    sys.stderr.write(line)

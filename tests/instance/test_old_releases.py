@@ -62,7 +62,7 @@ def test_support_depends_on_the_version_of_a_real_broker(monkeypatch, version, i
     monkeypatch.setattr(Lifecycle, "engine", lambda _: None)
     conf = {"pytest-flux": {"flux-version": version}}
     with recorded() as found, pytest_flux.start(broker="embedded", conf=conf) as flux:
-        assert [each.code for each in found] == ([] if is_supported else ["unsupported-flux"])
+        assert {each.code for each in found} == (set() if is_supported else {"unsupported-flux"})
         flux.lifecycle.history.is_foreign = False
         if has_journal:
             assert flux.jobs == []
