@@ -27,6 +27,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator
 
     from pytest_flux.client.connection import Connection, Rpc
+    from pytest_flux.findings import Finding
     from pytest_flux.protocol.eventlog import Event
     from pytest_flux.protocol.literals import JobState, JobStatus, ResultName
 
@@ -242,6 +243,8 @@ class JobFailed(RuntimeError, PytestFluxError):
             how = f"{result.fatal_exception}: {result.exception[2]}"
         super().__init__(message or f"job {result.f58} {result.name.lower()}" + (f" ({how})" if how else ""))
         self.result = result
+        # Internal: the problems that the message lists, which reports need not repeat.
+        self.findings: list[Finding] = []
 
     def __reduce__(self) -> tuple[type[JobFailed], tuple[JobResult, str], dict[str, Any]]:
         return type(self), (self.result, str(self)), self.__dict__

@@ -79,8 +79,31 @@ CODES = {
         "Inside ``environ()``, a task went to a process pool whose workers have the environment of another instance. "
         "This is harmless if the task does not use Flux.",
     ),
+    "stderr-unchecked": Code(
+        NOTICE,
+        "check() could not read all of a job's stderr",
+        "``check()`` has passed without a part of its evidence. Embedded brokers keep a copy of the first 8 MiB of "
+        "an output file. Beyond that, and on real brokers, the file must stay in place.",
+    ),
     # -- errors
+    "job-limit": Code(
+        ERROR,
+        "limit exceeded",
+        "A limit of pytest-flux has ended a job that Flux would have run. For an instance from ``start()``, "
+        "``stop()`` raises ``InstanceError`` instead.",
+    ),
+    "system-limit": Code(
+        ERROR,
+        "limit exceeded",
+        "An embedded broker or a stand-in ran out of file descriptors (``ulimit -n``) or processes (``ulimit -u``). "
+        "Each running task needs about six descriptors.",
+    ),
     # -- causes
+    "job-failed": Code(CAUSE, "problems in jobs", "A job of the test has failed, timed out or been canceled."),
+    "rejected-submission": Code(CAUSE, "rejected submissions", "A submission was rejected, and so left no job."),
+    "shell-error": Code(CAUSE, "problems in jobs", "A shell could not run a line of a job's script."),
+    "missing-program": Code(CAUSE, "problems in jobs", "A job has failed because it lacks a program or stand-in."),
+    "step-failed": Code(CAUSE, "problems in jobs", "A job inside a batch job or allocation did not complete."),
     "worker-without-instance": Code(
         CAUSE,
         "pool workers without the test's environment",

@@ -46,12 +46,30 @@ def record(finding: Finding, environ: Mapping[str, str] | None = None) -> bool:
     return append(path_of(environ, uri), finding) if uri else False
 
 
+def read_file(path: str) -> list[Finding]:
+    """Return the findings in a file, without reporting them."""
+    with suppress(OSError), open(path, "rb") as file:
+        return _decode(file.read())
+    return []
+
+
+def _decode(data: bytes) -> list[Finding]:
+    found = []
+    for line in data.split(b"\n")[:-1]:
+        # A full disk may have cut a line short.
+        with suppress(ValueError):
+            found.append(Finding(*json.loads(line)))
+    return found
+
+
 class FindingLog:
     """Reads the file of one instance, and passes the findings to :func:`report`."""
 
     def __init__(self) -> None:
         self.unreported: list[Finding] = []
-        """The findings that were read outside pytest."""
+        """The findings that were read outside pytest, or withheld."""
+        self.withheld: tuple[str, ...] = ()
+        """The codes that ``stop()`` raises, so that they must not fail the test as well."""
         self.remedies: Mapping[str, str] = {}
         """The remedies, by code, that depend on how the instance was started."""
         self._path = ""
@@ -75,13 +93,16 @@ class FindingLog:
         """Report the new findings. An incomplete last line is left for later."""
         with self._lock, suppress(OSError), open(self._path, "rb") as file:
             file.seek(self._position)
-            for line in file.read().split(b"\n")[:-1]:
-                self._position += len(line) + 1
-                # A full disk may have cut a line short.
-                with suppress(ValueError):
-                    finding = Finding(*json.loads(line))
-                    if not report(finding._replace(remedy=self.remedies.get(finding.code, finding.remedy))):
-                        self.unreported.append(finding)
+            data = file.read()
+            self._position += data.rfind(b"\n") + 1
+            for finding in _decode(data):
+                self.add(finding)
+
+    def add(self, finding: Finding) -> None:
+        """Report a finding about this instance, or keep it in ``unreported``."""
+        remedy = self.remedies.get(finding.code, finding.remedy)
+        if finding.code in self.withheld or not report(finding._replace(remedy=remedy)):
+            self.unreported.append(finding)
 
     def close(self) -> None:
         """Report the remaining findings, and remove the file if it is ours."""

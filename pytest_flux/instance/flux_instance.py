@@ -29,7 +29,6 @@ from pytest_flux.instance.errors import (
 from pytest_flux.instance.events import Events
 from pytest_flux.instance.job import Job, JobList, JobTimeout
 from pytest_flux.instance.lifecycle import Lifecycle
-from pytest_flux.instance.limit_reports import describe_limits
 from pytest_flux.instance.log import InstanceLog, LogText
 from pytest_flux.instance.settings import NAMES, Settings, describe, wrap_words
 from pytest_flux.pedantic import host_names
@@ -170,6 +169,8 @@ class FluxInstance(Hinting):
 
     def start(self) -> None:
         """Start the instance and wait until it is running. Raises InstanceError."""
+        if self.lifecycle.add_finalizer is None:
+            self.lifecycle.findings.withheld = ("job-limit",)
         self.lifecycle.start()
         findings.watch(self)
 
@@ -191,8 +192,11 @@ class FluxInstance(Hinting):
             self.lifecycle.stop()
             for program in programs:
                 program.check()
-        if caller is not None and was_running and (limits := describe_limits(self.lifecycle.output.text())):
-            raise InstanceError(limits)
+        unreported = self.lifecycle.findings.unreported
+        limits = list(dict.fromkeys(str(each) for each in unreported if each.code in ("job-limit", "system-limit")))
+        if caller is not None and was_running and limits:
+            first, *others = limits
+            raise InstanceError(f"{first} (and {len(others)} more like it)" if others else first)
 
     def kill(self, rank: int | None = None) -> None:
         """Kill the instance immediately; this is not reported as an error. With ``rank``, kill only that broker."""

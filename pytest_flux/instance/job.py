@@ -7,7 +7,7 @@ from contextlib import nullcontext
 from typing import TYPE_CHECKING, Any, ClassVar, Literal, SupportsIndex, TypeVar, overload
 
 from pytest_flux.client.handle import own_time
-from pytest_flux.client.job_follow import JobFailed, JobText
+from pytest_flux.client.job_follow import JobText
 from pytest_flux.client.story import STANDS_STILL
 from pytest_flux.client.timeouts import to_seconds
 from pytest_flux.instance import job_sync
@@ -194,15 +194,12 @@ class Job(JobDetails):
         """Wait for the job to finish, and raise JobFailed unless it and everything inside it have succeeded.
 
         A batch job is COMPLETED if the last line of its script succeeds. Unlike ``job.wait().check()``, this call
-        also fails if, at any depth, a step did not complete, a submission was rejected, or a shell could not find a
-        command, file or directory. The message lists these problems, with the script's stderr and the stories of the
-        steps.
+        also fails if, at any depth, a step did not complete, a submission was rejected, or a shell could not run a
+        line. The message lists these problems, with the script's stderr and the stories of the steps.
         """
-        from pytest_flux.instance.history.problems import describe, find_problems
+        from pytest_flux.instance.history.problems import check
 
-        result = self.result(timeout)
-        if problems := find_problems(self):
-            raise JobFailed(result, describe(self, problems))
+        check(self, self.result(timeout))
 
     @overload
     def output(

@@ -4,12 +4,10 @@ from __future__ import annotations
 
 import inspect
 from typing import TYPE_CHECKING, Any
-from weakref import WeakKeyDictionary
 
 import pytest
 
 from pytest_flux import findings
-from pytest_flux.instance.limit_reports import describe_limits
 from pytest_flux.plugin import engines, hints, options, pytest_private, summary
 from pytest_flux.plugin.cluster import skip_if_tasks_could_not_run
 from pytest_flux.plugin.current import is_subtest, is_teardown
@@ -20,7 +18,6 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
     from pytest_flux.instance.flux_instance import FluxInstance
-    from pytest_flux.instance.log import InstanceLog
     from pytest_flux.plugin.sharing.pool import Held, Late, Pool
 
 __tracebackhide__ = is_plain
@@ -31,8 +28,6 @@ _LEAKS = pytest.StashKey[list[str]]()
 _ENDED = pytest.StashKey["dict[Held, list[tuple[str, str]]]"]()
 _KEPT = pytest.StashKey[set[str]]()
 """Directories of ``--flux-keep=all`` that have already been reported with a passing test."""
-_SCANNED: WeakKeyDictionary[InstanceLog, int] = WeakKeyDictionary()
-"""How far each log has been searched for leniencies."""
 _MAX_JOBS = 10
 _JOB_PATIENCE = 2.0
 _MOST_LOG = 100_000
@@ -87,10 +82,6 @@ def complete(pool: Pool, item: pytest.Item, report: pytest.TestReport) -> None:
         report.sections.append(("flux: left behind", "\n".join(leaks)))
         for leak in leaks:
             findings.report(findings.Finding("leaked-state", leak))
-    for held in dict.fromkeys((*pool.used_by(item), *item.stash.get(_ENDED, ()))):
-        output = _new_output(held)
-        if limits := describe_limits(output):
-            stories += _fail_for_limits(report, held.name, limits)
     ended = item.stash.get(_ENDED, {}) if report.when == "teardown" and report.failed else {}
     for held in pool.used_by(item):
         if report.when == "call" and held.instance.settings.cluster is not None:
@@ -122,28 +113,11 @@ def complete(pool: Pool, item: pytest.Item, report: pytest.TestReport) -> None:
         dumping.complete(item, report, [(held.name, held.instance) for held in pool.used_by(item)])
 
 
-def _fail_for_limits(report: pytest.TestReport, name: str, limits: str) -> list[tuple[str, str]]:
-    """Fail a test that may have mistaken our limit for a failure of its job. Return a section if it has failed."""
-    if report.failed:
-        return [(f"flux: limit exceeded ({name})", limits)]
-    report.outcome, report.longrepr = "failed", f"flux: {limits}"
-    vars(report).pop("wasxfail", None)
-    return []
-
-
 def _hints(held: Held, since: float, report: pytest.TestReport) -> Iterator[tuple[str, str]]:
     log = _quietly(lambda: held.instance.lifecycle.log_since(held.mark, since), "")
     for title, lines in hints.of_failure(held.instance, log, report.longreprtext).items():
         if lines:
             yield f"flux: {title} ({held.name})", "\n".join(lines)
-
-
-def _new_output(held: Held) -> str:
-    """The output of an instance since the test began, except what has been searched for an earlier report."""
-    output = held.instance.lifecycle.output
-    start, end = max(held.mark, _SCANNED.get(output, 0)), output.position()
-    _SCANNED[output] = end
-    return output.text(start, end) if start < end else ""
 
 
 def _newly_kept(pool: Pool, item: pytest.Item) -> Iterator[str]:

@@ -8,7 +8,8 @@ from contextlib import suppress
 from itertools import chain, islice
 from typing import TYPE_CHECKING
 
-from pytest_flux.instance.history.problems import find_problems, first_lines, only_tasks
+from pytest_flux.instance.history.missing_programs import only_tasks
+from pytest_flux.instance.history.problems import find_problems, first_lines
 from pytest_flux.system import following, stand_in
 from pytest_flux.system.unpatched import open, os
 
@@ -80,7 +81,7 @@ def _problems(instance: FluxInstance) -> Iterator[str]:
     for job in instance.jobs[:_MAX_JOBS]:
         # Reading the output of all other jobs could take long.
         if job._current().is_instance or job.returncode in _CANNOT_EXECUTE:
-            yield from (problem.text for problem in find_problems(job) if not problem.is_obvious)
+            yield from (str(problem) for problem in find_problems(job) if problem.code != "job-failed")
 
 
 def _never_called(instance: FluxInstance) -> Iterator[str]:
@@ -126,7 +127,7 @@ def _cause(job: Job, name: str) -> str:
         command = each.command[0]
         if command != name and os.path.basename(command) == os.path.basename(name):
             return f"the command of job {each} is {command}: to replace it, call flux_instance.program({command!r})"
-    problems = [problem.text for problem in find_problems(job)]
+    problems = [str(problem) for problem in find_problems(job)]
     if problems:
         return next((text for text in problems if os.path.basename(name) in text), problems[0])
     if job.state != "INACTIVE":

@@ -44,9 +44,6 @@ MAX_TASKS = 1 << 14
 MAX_CONDENSED_TASKS = 1 << 21
 """Tasks of one job on fake nodes if only a few of them get a process."""
 
-JOB_ENDED_BY_LIMIT = "a limit of pytest-flux, not of Flux, ended job"
-"""The text with which an embedded broker reports that one of the limits on tasks has ended a job."""
-
 MAX_FAKE_TASKS = 1 << 10
 """Real tasks that run on the fake nodes of an instance at the same time."""
 

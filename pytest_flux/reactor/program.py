@@ -270,16 +270,20 @@ class Process:
         self._status: int | None = None
         self._readers: list[PipeReader] = []
         callbacks: dict[int, Callable[..., None] | None] = {STDIN: on_stdin, STDOUT: on_stdout, STDERR: on_stderr}
-        self.pid, pipes = start_program(
-            argv,
-            environ=environ,
-            cwd=cwd,
-            pipes=[stream for stream, callback in callbacks.items() if callback is not None],
-            discard=discard,
-            group=group,
-            to_sh=to_sh,
-            make_pipe=make_pipe,
-        )
+        try:
+            self.pid, pipes = start_program(
+                argv,
+                environ=environ,
+                cwd=cwd,
+                pipes=[stream for stream, callback in callbacks.items() if callback is not None],
+                discard=discard,
+                group=group,
+                to_sh=to_sh,
+                make_pipe=make_pipe,
+            )
+        except OSError as error:
+            reactor.note_errno(error.errno)
+            raise
         reactor.on_child(self.pid, self._exited, stopped)
         self.stdin = PipeWriter(reactor, pipes[STDIN], on_stdin) if STDIN in pipes else None
         for stream, callback in ((STDOUT, on_stdout), (STDERR, on_stderr)):

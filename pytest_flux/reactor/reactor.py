@@ -82,6 +82,7 @@ class Reactor:
     ``on_slow`` is called after a callback that took more than ``SLOW`` seconds, as measured by ``stopwatch``. It gets
     the callback, its arguments, and the seconds.
     If the clock is virtual, ``on_idle`` is called once whenever the loop has nothing left to do.
+    Code that fails to get a descriptor or a process passes the errno to ``note_errno``, which a broker replaces.
     """
 
     monotonic = staticmethod(time.monotonic)
@@ -91,6 +92,7 @@ class Reactor:
         self.clock = Clock() if clock is None else clock
         self.on_idle: Callback | None = None
         self.on_error: ErrorCallback | None = None
+        self.note_errno: Callable[[int | None], None] = lambda _: None
         self.on_slow: Callable[[object, tuple[object, ...], float], None] | None = None
         self.stopwatch: Callable[[], float] = time.monotonic
         self._poll: Any = (epoll or select.poll)()

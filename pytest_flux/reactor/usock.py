@@ -248,6 +248,7 @@ class UsockServer:
         except OSError as error:
             # If descriptors have run out, stop accepting for a moment, and serve the clients that are connected.
             if error.errno in (errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM):
+                self.reactor.note_errno(error.errno)
                 self.reactor.on_readable(self._listener.fileno(), None)
                 self.reactor.call_later(0.1, self._resume)
             return
@@ -256,6 +257,7 @@ class UsockServer:
             rolemask = self._authorize(userid)
             refusal = errno.EPERM if rolemask == ROLE_NONE else errno.EMFILE if self._is_crowded(sock) else 0
             if refusal:
+                self.reactor.note_errno(refusal)
                 sock.send(bytes([refusal]))
                 sock.close()
                 return

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+from tests.findings.support import produces
 
+
+@produces("job-limit")
 def test_reports(run):
     result = run(
         """

@@ -16,6 +16,7 @@ from pytest_flux.embedded.broker.core.local import Client, LocalConnector
 from pytest_flux.embedded.broker.core.log import BrokerLog
 from pytest_flux.embedded.broker.core.router import Router
 from pytest_flux.embedded.broker.core.service import Request, Service
+from pytest_flux.embedded.broker.core.shortages import Shortages
 from pytest_flux.embedded.broker.core.topology import Topology
 from pytest_flux.embedded.broker.lazy_services import LazyServices
 from pytest_flux.embedded.broker.lifecycle.runat import Runat, owner_uri, program_environ
@@ -113,6 +114,8 @@ class Broker:
         self._add_services()
         self.overlay.on_change.append(self._child_changed)
         log.add_follower(self._logged)
+        self._shortages = Shortages(attributes)
+        reactor.note_errno = self._shortages.note
         reactor.on_error = self.report
         reactor.on_slow = self._report_slow
         self._slow_file = os.environ.get(_WATCH)
@@ -379,6 +382,7 @@ class Broker:
         if self._timekeeper is not None:
             self._timekeeper.close()
         self.overlay.close()
+        self._shortages.close()
 
     # -- errors
 
@@ -387,6 +391,9 @@ class Broker:
 
         The exception ends the broker only if the callback is a method of this object or of the state machine.
         """
+        if isinstance(error, OSError) and not isinstance(error, (BlockingIOError, FluxError)):
+            # First, because even an import needs a descriptor.
+            self._shortages.note(error.errno)
         import traceback
 
         text = "".join(traceback.format_exception(error)).rstrip()

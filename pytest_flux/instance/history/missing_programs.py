@@ -1,10 +1,13 @@
-"""Say how a test can supply a program that a job has not found."""
+"""Say how a test can supply a program or file that a job has not found."""
 
 from __future__ import annotations
 
 import difflib
 import re
 from collections.abc import Collection
+
+from pytest_flux.instance.history.shell_errors import ShellError
+from pytest_flux.system.unpatched import os
 
 _BASH_WORDS = frozenset(
     {"[[", "alias", "declare", "disown", "export", "function", "let", "local", "mapfile", "popd", "pushd"}
@@ -15,6 +18,19 @@ _CSH_WORDS = frozenset({"@", "end", "endif", "foreach", "limit", "setenv", "unli
 
 _PROGRAM = re.compile(r"(?![A-Z\d_]+$)\w[\w.+-]*|(?!-)[^\s=]*/\S+")
 """A plausible program. An option, a number or a variable in that place comes from a mistake in the script."""
+
+
+def remedy_for(error: ShellError, stand_ins: Collection[str]) -> str:
+    """The remedy for an error of a shell; empty if we know none."""
+    if error.is_read_only:
+        return "to let the script write there, name that directory in sandbox="
+    # A site's path starts with a directory that this machine lacks, such as /usr/workspace. "/out" is rather the
+    # result of an unset variable.
+    names = error.absolute_path.split("/")
+    if len(names) > 2 and not os.path.exists("/".join(names[:3])):
+        how = "path() or program()" if error.missing else "path()"
+        return f"a path of the site needs a directory in sandbox=, which the test fills with flux_instance.{how}"
+    return remedy_in_script(error.missing, stand_ins)
 
 
 def remedy_in_script(name: str, stand_ins: Collection[str]) -> str:

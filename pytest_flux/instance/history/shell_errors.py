@@ -41,7 +41,7 @@ _HARMLESS = re.compile(
 
 
 def _messages(prefix: str, *messages: str) -> list[re.Pattern[str]]:
-    return [re.compile(f"{prefix}(?:{message})") for message in messages]
+    return [re.compile(f"(?:{prefix})(?:{message})") for message in messages]
 
 
 # The first match counts. The group `program` is a command that does not exist. The group `path` may also be the file
@@ -51,7 +51,7 @@ _BASH_AND_DASH = _messages(
     r"(?:.+?: line \d+: |[^:]+: \d+: (?:\S*/\S+: |\S+\.sh: )?(?:eval: )?)",
     r"(?:exec: )?(?P<program>[^:]*): (?:command )?not found",
     r"(?:exec: )?(?P<path>[^:]+): No such file or directory",
-    rf"{_STRICT_BUILTIN}: .+|.*: {_SYSTEM_ERROR}",
+    rf"cd: .+|.*: {_SYSTEM_ERROR}",
     r".+: (?:command not found|cannot execute.*|cannot overwrite existing file|ambiguous redirect)",
     r".+ \(error token is .*\)|arithmetic expression: .+|Illegal number: .*|.+: substring expression < 0",
     r"(?:.+: )?[Bb]ad substitution.*|.+: (?:bad array subscript|invalid indirect expansion|invalid variable name)",
@@ -59,11 +59,15 @@ _BASH_AND_DASH = _messages(
     r".+: (?:not a valid identifier|cannot assign .+|must use subscript when assigning associative array)",
     r"syntax error(?: near| in conditional|: unexpected|: invalid).*|Syntax error: .+|unexpected EOF while .+",
     r"\w+: (?:-\S+: invalid option|Illegal option .+)|shift: (?:can't shift that many|.+ argument required)",
-    r"no match: .+|Cannot fork",
+    r"conditional binary operator expected|unexpected (?:argument|token) .+ conditional .+|no match: .+|Cannot fork",
+)
+# Any text may follow a builtin, so the line must look more like a shell's than "rank: 3: test: passed" does.
+_OF_BUILTINS = _messages(
+    rf"(?:.+?: line \d+: |[^:]*(?:/[^:]+|sh): \d+: ){_STRICT_BUILTIN}: |[^:]+:{_STRICT_BUILTIN}:\d+: ", ".+"
 )
 _ZSH = [
     *_messages(
-        r"\S+:(?:\d+:)? ",
+        r"[^:]+:\d+: |\S+: ",
         r"command not found: (?P<program>.+)",
         r"bad (?:substitution|math expression: .+)|no matches found: .+",
     ),
@@ -74,7 +78,6 @@ _ZSH = [
         r"bad assignment|bad pattern: .+|division by zero|\S+: parameter not set|read-only variable: .+|= not found",
         r"parse error(?: near| in command|: condition).+|unmatched .|closing brace expected|unknown condition: .+",
     ),
-    *_messages(rf"[^:]+:{_STRICT_BUILTIN}:\d+: ", ".+"),
 ]
 _CSH = _messages(
     "",
@@ -94,7 +97,9 @@ _WITHOUT_LINE_NUMBER = _messages(
     # This is how `#!/usr/bin/env` reports a missing interpreter.
     r"(?:\S*/)?env: ['\u2018]?(?P<program>.+?)['\u2019]?: No such file or directory",
 )
-_MESSAGES = [*_BASH_AND_DASH, *_ZSH, *_CSH, *_WITHOUT_LINE_NUMBER]
+_MESSAGES = [*_BASH_AND_DASH, *_OF_BUILTINS, *_ZSH, *_CSH, *_WITHOUT_LINE_NUMBER]
+
+_ABSOLUTE_PATH = re.compile(rf"(?:^|(?::|cd to|create|open) )(/[^\s:]+)(?=: (?:{_SYSTEM_ERROR}|.*not found)|$)")
 
 _ANY_MESSAGE = re.compile(r"\d: |\.$|sh: |env: |fork: |bad |found")
 """Every message contains this. Testing it first saves most of the time for an application's output."""
@@ -104,10 +109,17 @@ class ShellError(NamedTuple):
     """A message of a shell, without the directory of the script.
 
     ``missing`` is the name of a command that does not exist, or the path of a command or file that does not.
+    ``absolute_path`` is the file or directory that the message is about, if its path is absolute.
     """
 
     line: str
     missing: str
+    absolute_path: str
+
+    @property
+    def is_read_only(self) -> bool:
+        """Whether the shell could not write because the file system is read-only."""
+        return "read-only file system" in self.line.lower()
 
 
 def unlabeled_lines(text: str) -> Iterator[str]:
@@ -129,7 +141,8 @@ def parse_shell_error(line: str) -> ShellError | None:
     missing = groups["path"] if "/" in groups.get("path", "") else groups.get("program", "")
     # The messages of csh begin with their subject instead of the script.
     shown = line if match.re in _CSH else re.sub(r"^/[^ :]*/", "", line)
-    return ShellError(shown.replace("\r", r"\r"), missing)
+    paths = _ABSOLUTE_PATH.findall(shown)
+    return ShellError(shown.replace("\r", r"\r"), missing, paths[-1] if paths else "")
 
 
 def find_shell_errors(text: str) -> list[ShellError]:

@@ -36,6 +36,7 @@ from pytest_flux.system.process_table import parent_of
 from pytest_flux.system.unpatched import _thread, os, shutil, tempfile, time
 
 if TYPE_CHECKING:
+    from pytest_flux.findings.log import FindingLog
     from pytest_flux.instance.job import Job
     from pytest_flux.instance.job_history import History
     from pytest_flux.instance.settings import Settings
@@ -47,6 +48,7 @@ __all__ = ["Call", "Program"]
 class _Lifecycle(Protocol):
     settings: Settings
     history: History
+    findings: FindingLog
     programs: list[Program]
     add_finalizer: Callable[[Callable[[], None]], None] | None
 
@@ -130,7 +132,7 @@ class Program(Hinting):
                 os.symlink(self.name, self.path + stand_in.REPLACES_SUFFIX)
                 if (sandbox := lifecycle.sandbox) is not None:
                     install_stand_in(sandbox, self.name, self.path)
-            self._server = Server(address, self._answer_request)
+            self._server = Server(address, self._answer_request, lifecycle.findings.add)
             self.add_to(os.environ)
         except BaseException:
             self.close()

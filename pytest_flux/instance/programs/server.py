@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+import errno
 import marshal
 from collections.abc import Callable
 from contextlib import closing, suppress
 from typing import Any
 
+from pytest_flux.findings import Finding
+from pytest_flux.findings.shortage import shortage_of
+from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.system import stand_in
 from pytest_flux.system.sockets import AF_UNIX, SOCK_STREAM, accept, receive_descriptors, socket, socketpair
@@ -33,7 +37,10 @@ class Server:
     code, and keep the clock from moving while they wait.
     """
 
-    def __init__(self, path: str, answer: Callable[[Request], tuple[Any, ...]]) -> None:
+    def __init__(
+        self, path: str, answer: Callable[[Request], tuple[Any, ...]], report: Callable[[Finding], None]
+    ) -> None:
+        self._report = report
         self._path = path
         self._answer = answer
         self._listener = socket(AF_UNIX, SOCK_STREAM)
@@ -54,9 +61,15 @@ class Server:
         for each in (control, self._listener):
             poll.register(each, select.POLLIN)
         try:
-            with suppress(OSError):
-                while control.fileno() not in dict(poll.poll()):
-                    _thread.start_new_thread(self._answer_connection, (accept(self._listener),))
+            while control.fileno() not in dict(poll.poll()):
+                connection = accept(self._listener)
+                try:
+                    _thread.start_new_thread(self._answer_connection, (connection,))
+                except RuntimeError:
+                    self._note_errno(errno.EAGAIN)
+                    connection.close()
+        except OSError as error:
+            self._note_errno(error.errno)
         finally:
             self._listener.close()
             control.close()
@@ -64,8 +77,18 @@ class Server:
 
     def _answer_connection(self, connection: socket) -> None:
         # A stand-in can be killed at any moment, even halfway through its request.
-        with closing(connection), suppress(OSError, EOFError):
-            connection.sendall(stand_in.ANSWER + marshal.dumps(self._answer(_receive_request(connection))))
+        with closing(connection), suppress(EOFError):
+            try:
+                connection.sendall(stand_in.ANSWER + marshal.dumps(self._answer(_receive_request(connection))))
+            except FluxError:
+                # The errno is a broker's, which reports its own limits.
+                pass
+            except OSError as error:
+                self._note_errno(error.errno)
+
+    def _note_errno(self, errnum: int | None) -> None:
+        if finding := shortage_of(errnum, "the test's process, which answers stand-ins,"):
+            self._report(finding)
 
     def close(self) -> None:
         """Stop accepting requests, and remove the socket."""

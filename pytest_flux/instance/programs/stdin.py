@@ -7,6 +7,7 @@ test asks for the input, the stand-in never waits for it, and consumes only a pi
 
 from __future__ import annotations
 
+import errno
 import stat
 from contextlib import suppress
 
@@ -74,7 +75,11 @@ class Input:
         """Take what can be had without delaying the process or affecting others. Then close the descriptor."""
         self._lock.acquire()
         if self._is_stream and not self._is_complete and self._is_own_pipe():
-            _thread.start_new_thread(self._drain_and_close, ())
+            try:
+                _thread.start_new_thread(self._drain_and_close, ())
+            except RuntimeError as error:
+                self._close_and_unlock()
+                raise OSError(errno.EAGAIN, str(error)) from None
             return
         try:
             if is_recorded and not self._is_complete:

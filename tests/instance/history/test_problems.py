@@ -5,6 +5,9 @@ import pickle
 import pytest
 
 import pytest_flux
+from pytest_flux.instance.history.problems import find_problems
+from pytest_flux.system.stderr_copy import MAX_SIZE
+from tests.findings.support import avoids, produces, recorded
 
 
 @pytest.fixture
@@ -106,3 +109,46 @@ def test_rejections_with_submission_plugins(site, tmp_path, monkeypatch):
     reasons = [each.reason for each in site.rejections]
     assert len(reasons) == 3
     pytest.LineMatcher(reasons).fnmatch_lines(["*--wrong*", "invalid*duration", "*'a'*"])
+
+
+def codes_of(job):
+    return [finding.code for finding in find_problems(job)]
+
+
+@produces("shell-error", "missing-program", "step-failed", "job-failed")
+@avoids("shell-error", "missing-program", "step-failed", "job-failed")
+def test_problems_are_findings(site):
+    site.program("app")
+    job = run_script(site, "flux run -n $(($TYPO * 2)) app\nflux run ap\nflux run false", shell="bash")
+    assert codes_of(job) == ["shell-error", "missing-program", "step-failed"]
+    assert [finding.job for finding in find_problems(job)] == [each.id for each in (job, *job.jobs)]
+    assert codes_of(run_script(site, "flux run -n $((1 * 2)) app & wait; kill $!", shell="bash")) == []
+    failed, running = site.submit(["false"]), site.submit(["sh", "-c", "absent; sleep 1h"])
+    site.clock.advance("1m")
+    assert (codes_of(failed), running.status, codes_of(running)) == (["job-failed"], "RUN", ["shell-error"])
+
+
+@avoids("stderr-unchecked")
+def test_the_evidence_outlives_the_output_file(site):
+    for number, action in enumerate(["rm $0", "mv $0 moved$0", ": >$0"]):
+        for command in ("kill", "absent"):
+            # The action must follow the message into the file.
+            script, path = f"{command} %3; sleep 1; {action}", f"{command}{number}"
+            site.run(["flux", "submit", f"--output={path}", "bash", "-c", script, path], check=True)
+    jobs = site.wait_all()
+    with recorded() as found:
+        for job in jobs[::2]:
+            job.check()
+    assert found == []
+    assert list(map(codes_of, jobs[1::2])) == [["shell-error"]] * 3
+    nested = run_script(site, "flux run --output=step sh -c 'absent; rm step'", "-N1 --output=/dev/null")
+    problems_of(nested).fnmatch_lines([f"job {nested.jobs[0]} printed*absent*"])
+
+
+@produces("stderr-unchecked")
+def test_missing_evidence_is_reported(engine, tmp_path):
+    script = f"head -c {MAX_SIZE + 2**20} /dev/zero; rm out"
+    with pytest_flux.start(broker=engine) as flux, recorded() as found:
+        flux.run(["flux", "run", "--output=out", "sh", "-c", script], cwd=tmp_path, check=True)
+        flux.jobs[0].check()
+    assert [(each.code, f"{tmp_path}/out" in each.fact) for each in found] == [("stderr-unchecked", True)]

@@ -41,7 +41,7 @@ def test_an_interpreter_that_does_not_fit_into_the_first_line(tmp_path, monkeypa
         return "", b"", 0, 3, repr(request.argv).encode(), b"", {}
 
     directory = make_socket_directory()
-    server = Server(f"{directory}/socket", answer)
+    server = Server(f"{directory}/socket", answer, print)
     try:
         write_executable(f"{tmp_path}/bin/it's", f"{directory}/socket", [])
         done = subprocess.run([f"{tmp_path}/bin/it's", "-c"], stdin=subprocess.DEVNULL, capture_output=True)

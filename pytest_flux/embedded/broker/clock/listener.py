@@ -90,7 +90,8 @@ class ClockListener:
             channel = Channel(self._reactor, accept(self._socket))
         except BlockingIOError:
             return
-        except OSError:
+        except OSError as error:
+            self._reactor.note_errno(error.errno)
             # Descriptors have run out. Pause, because the socket stays readable.
             self._reactor.on_readable(self._socket.fileno(), None)
             self._reactor.call_later(_RETRY, self._resume)

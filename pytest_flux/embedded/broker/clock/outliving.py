@@ -83,6 +83,6 @@ class OutlivingJobs:
         """End the jobs that hold the clock."""
         jobs, self._off_clock = self._off_clock.intersection(self._live_jobs()), set()
         for job in sorted(jobs):
-            report_limit(self._attributes, f58(job), f"it {_REASON}")
+            report_limit(self._attributes, job, f"it {_REASON}")
             request = {"id": job, "type": "clock", "severity": 0, "note": f"it {_REASON}"}
             self._router.rpc("job-manager.raise", request, lambda _: None)

@@ -35,6 +35,7 @@ from pytest_flux.embedded.broker import races
 from pytest_flux.embedded.broker.exec.ending import ExitPolicy, KillLadder, LimitWarning, is_time_limit, kill_config
 from pytest_flux.embedded.broker.exec.fake_nodes import ProcessLimit
 from pytest_flux.embedded.broker.exec.guest import Guest, Streams
+from pytest_flux.embedded.broker.exec.limit_report import report_limit
 from pytest_flux.embedded.broker.exec.messages import (
     Command,
     Credit,
@@ -215,9 +216,7 @@ class Execution:
         return True
 
     def _report_limit(self, excess: LimitExceeded) -> None:
-        from pytest_flux.embedded.broker.exec.limit_report import report_limit
-
-        report_limit(self._attributes, f58_for(self._work.job_id, os.environ), excess.text)
+        report_limit(self._attributes, self._work.job_id, excess.text)
 
     def _link_shells(self) -> None:
         ranks, placement = self._ranks, self._placement

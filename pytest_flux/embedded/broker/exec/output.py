@@ -23,6 +23,7 @@ from pytest_flux.protocol.json_value import quote
 from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.reactor.clock import Clock
 from pytest_flux.sandbox.output_files import note_sandbox
+from pytest_flux.system.stderr_copy import StderrCopy
 
 _LEVELS = ("FATAL", "FATAL", "FATAL", "ERROR", " WARN", None, "DEBUG", "TRACE")
 
@@ -97,6 +98,7 @@ class Output:
         directory: str,
         send: Send,
         process: Callable[[], ShellProcess],
+        find_copy: Callable[[], StderrCopy | None],
     ) -> None:
         self.directory = directory
         self._clock = clock
@@ -105,6 +107,7 @@ class Output:
         self._shell = shell
         self._send = send
         self._process = process
+        self._copy = None if self._options["stderr"].path is None else find_copy()
         self._opened: set[str] = set()
         self._failed: set[str] = set()
         self._unwritten = 0
@@ -173,6 +176,8 @@ class Output:
 
     def redirect(self, ntasks: int, size: int) -> None:
         """Log the paths of output files. Tags for a task or its node are not replaced in these paths."""
+        if self._copy is not None:
+            self._copy.create()
         ranks = f"[0-{ntasks - 1}]" if ntasks > 1 else "0"
         for stream, options in self._options.items():
             if options.path is not None:
@@ -187,6 +192,9 @@ class Output:
         if file is None:
             self._send(stream, sum(map(len, pieces)), data_lines(self._clock.time(), stream, rank, pieces))
             return
+        # If both streams share the file, stdout counts too: the script may have run `exec 2>&1`.
+        if self._copy is not None and self._options[stream].path == self._options["stderr"].path:
+            self._copy.append(b"".join(pieces))
         label = f"{rank}: ".encode() if file.label else b""
 
         def written(_: int, errnum: int) -> None:

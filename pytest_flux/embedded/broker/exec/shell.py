@@ -172,7 +172,7 @@ class Shell:
                 self._debug(f"input batch timeout = {options.batch_timeout(self.options):.3f}s", "input.util")
             self._stage_in(shell)
         except Exception as error:  # noqa: BLE001 - see failure_of
-            self.die(failure_of(error))
+            self._die_of(error)
 
     def _place_tasks(self) -> Placement:
         # Rank 0 adds this key for the shells at other brokers: see Link.start.
@@ -230,6 +230,7 @@ class Shell:
                     self._process = self._processes.take(self._setup.job_cpus)
                     self._process.ended, self._process.backlogged = self._process_ended, self._backlogged
             except OSError as error:
+                self.reactor.note_errno(error.errno)
                 raise ShellFailure(f"error starting the shell's process: {error.strerror}") from None
         return self._process
 
@@ -326,7 +327,7 @@ class Shell:
         try:
             self._start(task, tasks)
         except Exception as error:  # noqa: BLE001 - see failure_of
-            self.die(failure_of(error))
+            self._die_of(error)
 
     def _start(self, task: Task, others: Iterator[Task]) -> None:
         process = self._take_process()
@@ -343,6 +344,7 @@ class Shell:
                     adjust_oom(task.pid, self._oom_adjustment, self._debug)
                 self._start_next(others)
                 return
+            self.reactor.note_errno(errnum)
             code = {errno.ENOENT: 127, errno.EACCES: 126, errno.EPERM: 126}.get(errnum, 1)
             where = f"task {task.tags.rank} (host {self.attributes.host_in(self._resources, self._rank)})"
             self.die(ShellFailure(f"{where}: start failed: {program.argv[0]}: {os.strerror(errnum)}", code))
@@ -476,6 +478,12 @@ class Shell:
                 self._send_output("log", 0, log_line(now, self._number, level, text, component))
         self.report(GaveUp(failure.text, failure.wait_status))
         self._finish(self._fatal_status)
+
+    def _die_of(self, error: Exception) -> None:
+        # A ShellFailure may have replaced the error, as when a job's files cannot be written.
+        if isinstance(cause := error if isinstance(error, OSError) else error.__context__, OSError):
+            self.reactor.note_errno(cause.errno)
+        self.die(failure_of(error))
 
     def destroy(self, signum: int = signal.SIGKILL) -> None:
         """Kill everything immediately, as a shell process would do if it got the signal ``signum``."""

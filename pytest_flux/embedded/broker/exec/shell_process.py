@@ -218,8 +218,9 @@ class ShellProcess:
                     sent = self._socket.send(data)
             except (BlockingIOError, InterruptedError):
                 break
-            except OSError:
-                # The process has ended. ``_exited`` reports that.
+            except OSError as error:
+                # The process has ended, or does when we close the socket. ``_exited`` reports that.
+                self._reactor.note_errno(error.errno)
                 self._close()
                 return
             self._size -= sent

@@ -38,8 +38,10 @@ from pytest_flux.embedded.broker.exec.placement import Placement
 from pytest_flux.embedded.broker.exec.shell_process import ShellProcess
 from pytest_flux.embedded.broker.exec.task_command import with_path_stand_in
 from pytest_flux.embedded.broker.resource import discovery
-from pytest_flux.protocol.fluid import f58_for, f58plain
+from pytest_flux.protocol.errors import ProtocolError
+from pytest_flux.protocol.fluid import f58_for, f58plain, parse_fluid
 from pytest_flux.protocol.hostlist import encode_hostlist
+from pytest_flux.protocol.job_spool import find_directory
 from pytest_flux.protocol.json_value import value_at
 from pytest_flux.protocol.resource_set import ids_of, text_of
 from pytest_flux.reactor.clock import Clock
@@ -50,6 +52,7 @@ from pytest_flux.system.fake_node import CONDENSED_HOSTS, node_environ
 from pytest_flux.system.limits import KINDS
 from pytest_flux.system.login_node import SYSTEM_URI, log_out
 from pytest_flux.system.login_shell import lmod_hook
+from pytest_flux.system.stderr_copy import StderrCopy
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -104,7 +107,14 @@ class TaskSetup:
         system = jobspec["attributes"].get("system", {})
         self._cwd = str(system.get("cwd") or os.getcwd())
         self.output = Output(
-            clock, options.output_options(self._options), self._tags, self._shell, self._cwd, send, process
+            clock,
+            options.output_options(self._options),
+            self._tags,
+            self._shell,
+            self._cwd,
+            send,
+            process,
+            self._stderr_copy,
         )
         self.input_path: str | None = None
         self._environ: dict[str, str] = {}
@@ -112,6 +122,16 @@ class TaskSetup:
         self._messages: list[options.Message] = []
         self.job_cpus: Cpus | None = None
         self.cpus: list[Cpus | None] = []
+
+    def _stderr_copy(self) -> StderrCopy | None:
+        parent = self._attributes.get("parent-uri")
+        directory = find_directory(os.environ if parent else {}, parent or self._attributes.get("local-uri") or "")
+        enclosing = filter(None, (self._attributes.get("jobid-path") or "").split("/"))
+        try:
+            return StderrCopy(directory, [*map(parse_fluid, enclosing), self._job_id])
+        except ProtocolError:
+            # The path comes from an environment variable, which a wrapper of the broker may have changed.
+            return None
 
     def prepare(self) -> None:
         """Prepare everything for the tasks. Raises ShellFailure; minor problems are reported in the job's output."""

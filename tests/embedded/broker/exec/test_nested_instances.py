@@ -2,12 +2,8 @@
 
 from __future__ import annotations
 
-import errno
-from unittest import mock
-
 import pytest
 
-from pytest_flux import FluxError
 from pytest_flux.embedded.broker.boot import tbon
 from pytest_flux.embedded.broker.boot.condensed import describe_condensed
 from pytest_flux.embedded.broker.core.attributes import Attributes
@@ -15,8 +11,6 @@ from pytest_flux.embedded.broker.core.topology import Topology
 from pytest_flux.embedded.broker.exec import limit_report
 from pytest_flux.embedded.broker.exec.condensing import representatives
 from pytest_flux.embedded.broker.exec.placement import Placement
-from pytest_flux.instance.limit_reports import describe_limits
-from pytest_flux.protocol.limits import JOB_ENDED_BY_LIMIT
 from pytest_flux.protocol.taskmap import Block, Taskmap
 from pytest_flux.system import fake_node
 
@@ -44,13 +38,6 @@ def test_a_condensed_instance_describes_a_broker_on_each_node(monkeypatch, topol
     assert list(map(attributes.get, names)) == ["40", "n[1-40]", "[[0,40,1,1]]", critical]
 
 
-def test_a_limit_is_reported_to_the_outermost_instance(monkeypatch, capfd):
-    connect = mock.MagicMock()
-    outer = connect.return_value.__enter__.return_value
-    outer.rpc.return_value.get.side_effect = [{"value": "outermost"}, FluxError(errno.ENOENT), {}]
-    monkeypatch.setattr(limit_report, "Connection", connect)
-    limit_report.report_limit({"parent-uri": "outer", "jobid-path": "/f1/f2"}, "f3", "too large")
-    assert [call.args[0] for call in connect.call_args_list] == ["outer", "outermost"]
-    assert f"{JOB_ENDED_BY_LIMIT} f1/f2/f3: too large".encode() in outer.rpc.call_args.args[1]
-    limit_report.report_limit({}, "f4", "too large")
-    assert describe_limits(capfd.readouterr().err) == f"{JOB_ENDED_BY_LIMIT} f4: too large"
+def test_a_limit_is_printed_if_there_is_no_test(tmp_path, capfd):
+    limit_report.report_limit({"local-uri": f"local://{tmp_path}/local-0", "jobid-path": "/f1/f2"}, 2, "too large")
+    pytest.LineMatcher(capfd.readouterr().err.splitlines()).fnmatch_lines(["a limit*ended job f1/f2/?3: too large"])
