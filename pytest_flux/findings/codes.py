@@ -85,6 +85,16 @@ CODES = {
         "``check()`` has passed without a part of its evidence. Embedded brokers keep a copy of the first 8 MiB of "
         "an output file. Beyond that, and on real brokers, the file must stay in place.",
     ),
+    "unsupported-flux": Code(
+        NOTICE,
+        "the installed Flux is too old",
+        "The test ran on a release of flux-core that pytest-flux does not support, so some features may fail.",
+    ),
+    "recovery-runs-scripts": Code(
+        NOTICE,
+        "the installed Flux is too old",
+        "This release of flux-core cannot be kept from running the configured scripts during a recovery.",
+    ),
     # -- errors
     "job-limit": Code(
         ERROR,
