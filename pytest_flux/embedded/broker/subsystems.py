@@ -528,7 +528,8 @@ class Subsystems:
             # Do nothing: if rc1 loaded the job manager, rc1 also registered cleanup commands that end the jobs.
             done()
         else:
-            self._manager.settle(done)
+            # Tests often leave jobs to the end of their instance, and may assert that its log has no errors.
+            self._manager.settle(done, quiet="broker.rc2_none" in self._attributes or "jobid" in self._attributes)
 
     def _archive_purged(self, jobids: list[int]) -> None:
         from pytest_flux.embedded.broker.jobs.archive import archive_purged

@@ -306,16 +306,21 @@ class JobManager:
         self.save_changes()
         self.batch.close()
 
-    def settle(self, done: Callable[[], None]) -> None:
+    def settle(self, done: Callable[[], None], *, quiet: bool = True) -> None:
         """Cancel the running jobs, and keep the waiting ones, as flux-core's etc/rc1 does at "cleanup".
 
         ``done`` is called when no job is running and all changes are in the KVS, or when jobs take too long to end.
+        Unless ``quiet``, log the line that flux-core's `flux cancel` prints.
         """
         self.queues.halt()
         if self.perilog is not None:
             self.perilog.is_shutting_down = True
             self.perilog.skip(set(self.table.active))
-        for job in [job for job in self.table.active.values() if job.state == RUN]:
+        running = [job for job in self.table.active.values() if job.state == RUN]
+        if running and not quiet:
+            jobs = "1 job" if len(running) == 1 else f"{len(running)} jobs"
+            self._log.write(LOG_ERR, f"cleanup.2: flux-cancel: Canceled {jobs} (0 errors)")
+        for job in running:
             self.events.raise_exception(job, "cancel", 0)
         callbacks = [done]
 
