@@ -67,6 +67,9 @@ def write_flux_script(rundir: str, python: str, system_uri: str | None = None) -
             os.chmod(directory, 0o755)  # the umask may have removed permissions
         except FileExistsError:
             pass
+        # The user may have chosen the rundir. A real broker leaves a link here, but never a file.
+        if os.path.isfile(path) and not os.path.islink(path) and not is_flux_script(path):
+            raise OSError(errno.EEXIST, os.strerror(errno.EEXIST))
         if forbids_programs(directory):
             _link_command(path)
         else:

@@ -12,17 +12,15 @@ import json
 from collections.abc import Mapping
 from typing import Any
 
+from pytest_flux.ownership import process
 from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.system import process_table
+from pytest_flux.system.directories import is_local
 from pytest_flux.system.sockets import is_served
 from pytest_flux.system.unpatched import open, os, time
 
 MARKER = ".pytest-flux"
 """The name of the file that marks a run directory."""
-
-_LOCAL_FILE_SYSTEMS = "apfs bcachefs btrfs ext2 ext3 ext4 f2fs hfs overlay ramfs rootfs tmpfs xfs zfs".split()
-_START_TICKS = 19
-"""An index into the result of ``process_table.read_status``."""
 
 
 class Owner(NamedTuple):
@@ -80,7 +78,7 @@ class Owner(NamedTuple):
             # Its date differs from the mark's, but the clock may have been stepped.
             return f"may be in use by process {self.pid}"
         # The mark names no host, or is older than our boot. Host names need not be unique.
-        return "" if _is_local(rundir) else "may be in use on another host that shares this file system"
+        return "" if is_local(rundir) else "may be in use on another host that shares this file system"
 
     def _shares_table(self, other: Owner) -> bool:
         # A host can be renamed while it runs, so its name counts only where there is no boot id.
@@ -88,8 +86,7 @@ class Owner(NamedTuple):
 
 
 def identify(pid: int) -> Owner:
-    """Describe a process of our own process table. If it is gone, its start is empty."""
-    status = process_table.read_status(pid)
+    """Describe a process of our own process table. If it is gone, ``created`` is 0."""
     namespaces = []
     for kind in ("pid", "time"):
         with contextlib.suppress(OSError):
@@ -97,7 +94,7 @@ def identify(pid: int) -> Owner:
     return Owner(
         pid,
         created=process_table.start_time(pid) or 0.0,
-        ticks=status[_START_TICKS].decode() if status else "",
+        ticks=str(process.identify(pid).started),
         host=os.uname().nodename,
         boot=process_table.read_file("sys", "kernel/random/boot_id").decode().strip(),
         namespaces=" ".join(namespaces),
@@ -121,14 +118,3 @@ def mark(rundir: str, pid: int, *, kept: bool) -> None:
     except OSError:
         # The session has ended and removed its directory.
         return
-
-
-def _is_local(path: str) -> bool:
-    """Whether a path is on a file system of this host alone."""
-    import psutil
-
-    kinds = {mount.mountpoint: mount.fstype for mount in psutil.disk_partitions(all=True)}
-    path = os.path.realpath(path)
-    while path not in kinds and path != "/":
-        path = os.path.dirname(path)
-    return kinds.get(path) in _LOCAL_FILE_SYSTEMS

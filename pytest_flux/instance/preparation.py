@@ -206,8 +206,10 @@ def _with_fake_cores(settings: Settings, spec: LaunchSpec, rundir: str) -> Launc
     """Make the instance read R from a file, because a configuration cannot list the same host for several ranks."""
     hosts = settings.hosts or ",".join([gethostname()] * settings.size)
     os.makedirs(rundir, mode=0o700, exist_ok=True)
-    _write(f"{rundir}/R", json.dumps(_resources(hosts, settings.size, CORES_PER_RANK)))
-    path = json.dumps(f"{rundir}/R")
+    # The rundir may be the user's, with an R of its own.
+    file = f"{rundir}/pytest-flux.R"
+    _write(file, json.dumps(_resources(hosts, settings.size, CORES_PER_RANK)))
+    path = json.dumps(file)
     return spec._replace(conf=("resource.noverify=true", f"resource.path={path}", *spec.conf))
 
 

@@ -31,13 +31,14 @@ class Rundir(NamedTuple):
 
     ``path`` is the path as the user wrote it; ``location`` is absolute and without links. ``identity`` is the device
     and inode number, so that another directory at the same path is not removed. The value can be sent to another
-    process, which may then remove the directory for us.
+    process, which may then remove the directory for us. If it ``had_bin`` before we came, that is the user's.
     """
 
     path: str
     cleanup: bool
     location: str
     identity: tuple[int, int]
+    had_bin: bool = False
 
     def remove(self) -> None:
         """Remove the directory with its content if ``cleanup`` is set. LaunchError if something cannot be removed."""
@@ -79,7 +80,9 @@ def prepare_rundir(spec: LaunchSpec) -> Rundir:
         raise LaunchError(f"{path}: symlink owned by another user (uid {link.st_uid})")
     _check(path, status)
     cleanup = created or spec.rundir_cleanup
-    return Rundir(path, cleanup, os.path.realpath(path), (status.st_dev, status.st_ino))
+    return Rundir(
+        path, cleanup, os.path.realpath(path), (status.st_dev, status.st_ino), os.path.lexists(f"{path}/bin")
+    )
 
 
 def _make_missing(path: str) -> bool:
@@ -135,18 +138,20 @@ def remove_leftovers(directories: Iterable[Rundir]) -> None:
         except LaunchError as error:
             report(str(error))
         if not directory.cleanup:
-            _remove_sockets(directory.path)
+            _remove_files_of_brokers(directory)
 
 
-def _remove_sockets(rundir: str) -> None:
+def _remove_files_of_brokers(directory: Rundir) -> None:
+    rundir = directory.path
     try:
         for name in os.listdir(rundir):
             path = f"{rundir}/{name}"
-            is_socket = name.startswith(("start", "local-", "tbon-")) and stat.S_ISSOCK(os.lstat(path).st_mode)
-            if is_socket or name == CONF_FILE:
+            kind, _, rank = name.partition("-")
+            is_named_by_us = name == "start" or kind == "tbon" or (kind == "local" and rank[:1].isdecimal())
+            if (is_named_by_us and stat.S_ISSOCK(os.lstat(path).st_mode)) or name == CONF_FILE:
                 os.unlink(path)
         # Remove the directory bin, which brokers create for a link to the flux command.
-        if os.path.islink(f"{rundir}/bin/flux"):
+        if not directory.had_bin and os.path.islink(f"{rundir}/bin/flux"):
             os.unlink(f"{rundir}/bin/flux")
             os.rmdir(f"{rundir}/bin")
     except OSError:

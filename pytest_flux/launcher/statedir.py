@@ -15,6 +15,7 @@ from collections.abc import Callable
 
 from pytest_flux.launcher.rundir import Rundir
 from pytest_flux.reactor.reactor import Reactor
+from pytest_flux.system.directories import is_local
 from pytest_flux.system.unpatched import os, time
 
 TYPE_CHECKING = False
@@ -139,12 +140,12 @@ def remove_untold_statedir(since: float) -> None:
     """
     place = os.environ.get("TMPDIR", "/var/tmp")
     candidates = _candidates(place, since)
-    if candidates and not _others(since - _YOUTH):
-        for path in candidates:
-            try:
-                os.rmdir(path)
-            except OSError:
-                continue
+    # Our broker has made at most one directory, and we cannot see the processes of other hosts.
+    if len(candidates) == 1 and is_local(place) and not _others(since - _YOUTH):
+        try:
+            os.rmdir(candidates[0])
+        except OSError:
+            return
 
 
 def _candidates(place: str, since: float) -> list[str]:

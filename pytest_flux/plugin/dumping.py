@@ -29,15 +29,27 @@ _NAME_MAX = 120
 
 
 class _Made:
-    """A dump of a fixture's instance, or the reason why there is none. The dump is removed unless ``is_wanted``."""
+    """A dump of a fixture's instance, or the reason why there is none.
+
+    It is written to ``draft``, and moved to ``path`` when a report wants it. So a test that passes leaves the dump of
+    an earlier failure alone.
+    """
 
     def __init__(self, name: str, instance: FluxInstance) -> None:
         self.name = name
         self.instance = instance
-        self.path = ""
-        self.is_wanted = False
+        self.path = self.draft = ""
         self.problem = ""
         self.notes: list[str] = []
+
+    def keep(self) -> None:
+        """Give the dump its final name."""
+        if self.draft and not self.problem:
+            try:
+                os.replace(self.draft, self.path)
+                self.draft = ""
+            except OSError as error:
+                self.problem = str(error)
 
     @property
     def text(self) -> str:
@@ -69,14 +81,16 @@ def complete(item: pytest.Item, report: pytest.TestReport, used: Iterable[tuple[
     if report.failed or is_all:
         if report.when == "call":
             # Dump again: the test has continued since the dump for a failed subtest.
+            for made in item.stash.get(_MADE, []):
+                _discard(item.config, made.draft)
             item.stash[_MADE] = []
         _dump_once(item, used)
     for made in item.stash.get(_MADE, []):
         if report.failed or is_all:
-            made.is_wanted = True
+            made.keep()
             report.sections.append((f"flux: dump ({made.name})", made.text))
-        elif report.when == "teardown" and not made.is_wanted and made.path:
-            _remove(item.config, made.path)
+        if report.when == "teardown":
+            _discard(item.config, made.draft)
     if is_all and not report.failed:
         # pytest does not show report sections of passed tests, so hand the paths to the summary.
         summary.add(report, "dumps", [made.text for made in item.stash.get(_MADE, [])])
@@ -85,9 +99,11 @@ def complete(item: pytest.Item, report: pytest.TestReport, used: Iterable[tuple[
         item.stash[_MADE] = []
 
 
-def _remove(config: pytest.Config, path: str) -> None:
-    """Remove a dump. Also remove its directory if we created it and it is empty."""
-    with contextlib.suppress(FileNotFoundError):
+def _discard(config: pytest.Config, path: str) -> None:
+    """Remove a draft, if there is one. Also remove its directory if we created it and it is empty."""
+    if not path:
+        return
+    with contextlib.suppress(OSError):
         os.unlink(path)
     if not options.value_of(config, "dump_dir"):
         with contextlib.suppress(OSError):
@@ -102,7 +118,8 @@ def _dump_once(item: pytest.Item, used: Iterable[tuple[str, FluxInstance]]) -> N
             all_made.append(made)
             try:
                 made.path = os.path.join(_directory(item.config), _file_name(item, name, len(all_made)))
-                made.notes = _write(instance, made.path)
+                made.draft = os.path.join(os.path.dirname(made.path), f".draft-{os.urandom(8).hex()}.tar.gz")
+                made.notes = _write(instance, made.draft)
             except (OSError, ProtocolError, FluxError) as error:
                 made.problem = getattr(error, "text", None) or str(error)
 

@@ -14,12 +14,12 @@ from collections.abc import Iterator
 import pytest
 
 from pytest_flux.instance.ownership import MARKER, Owner, decode_owner
+from pytest_flux.ownership.of_instance import find_processes
+from pytest_flux.ownership.process import Process, end_all
 from pytest_flux.plugin.sharing.registry import Store, kept_directory
+from pytest_flux.system import process_table
 from pytest_flux.system.directories import check_private, remove_tree
-from pytest_flux.system.process_table import environment_of
 from pytest_flux.system.unpatched import open, os, tempfile
-
-_GRACE = 2.0
 
 
 def sweep(*, kept: bool = False) -> Iterator[str]:
@@ -86,18 +86,16 @@ def _read_ours(path: str) -> bytes:
 
 
 def _kill_processes(rundir: str) -> list[tuple[int, str]]:
-    """Kill brokers and their children: the processes whose environment names this directory's control service."""
-    import psutil
+    """Kill the brokers, jobs and programs of an abandoned instance. Return their ids and names."""
+    names: dict[int, str] = {}
+    # The sweep may have been started from a shell that was once attached to this instance.
+    spared = set(process_table.ancestors_of(os.getpid()))
 
-    variable = os.fsencode(f"FLUX_START_URI=local://{rundir}/start")
-    killed: dict[psutil.Process, str] = {}
-    for process in psutil.process_iter():
-        try:
-            if variable in environment_of(process.pid).split(b"\0") and process.pid != os.getpid():
-                killed[process] = process.name()
-                process.kill()
-        except (psutil.Error, OSError):
-            continue
-    # Wait, so that none of them writes to the directory while it is being removed.
-    psutil.wait_procs(list(killed), timeout=_GRACE)
-    return [(process.pid, name) for process, name in killed.items()]
+    def find() -> list[Process]:
+        found = [process for process in find_processes([rundir]) if process.pid not in spared]
+        for process in found:
+            names.setdefault(process.pid, process_table.name_of(process.pid))
+        return found
+
+    end_all(find)
+    return list(names.items())

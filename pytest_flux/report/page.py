@@ -24,7 +24,13 @@ def write(path: str, data: dict[str, Any], template: str = _RUN_PAGE) -> None:
 
     ``template`` is the path of an HTML file and its script, without ``.html`` and ``.js``.
     """
-    directory = os.path.dirname(os.path.abspath(path))
+    if os.path.exists(path) and not os.path.isfile(path):
+        # A pipe or a device, such as /dev/null, must not be replaced by a file. Nor must a link, below.
+        with open(path, "w", encoding="utf-8") as file:
+            file.write(render(data, template))
+        return
+    path = os.path.realpath(path)
+    directory = os.path.dirname(path)
     descriptor, temporary = tempfile.mkstemp(dir=directory, prefix=".flux-report-")
     try:
         with open(descriptor, "w", encoding="utf-8") as file:

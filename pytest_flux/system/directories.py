@@ -19,6 +19,8 @@ if TYPE_CHECKING:
 #: brokers have the same limit.
 MAX_RUNDIR = (104 if os.uname().sysname == "Darwin" else 108) - len("/local-9999") - 1
 
+_LOCAL_FILE_SYSTEMS = "apfs bcachefs btrfs ext2 ext3 ext4 f2fs hfs overlay ramfs rootfs tmpfs xfs zfs".split()
+
 KEPT_STATE = "state"
 """The name of the statedir inside a directory that ``--flux-keep`` has kept."""
 
@@ -88,6 +90,17 @@ def find_statedir(path: str) -> str:
     inner = os.path.join(path, KEPT_STATE)
     is_kept = not os.path.lexists(f"{path}/content.sqlite") and os.path.lexists(f"{inner}/content.sqlite")
     return inner if is_kept else path
+
+
+def is_local(path: str) -> bool:
+    """Whether a path is on a file system of this host alone."""
+    import psutil
+
+    kinds = {mount.mountpoint: mount.fstype for mount in psutil.disk_partitions(all=True)}
+    path = os.path.realpath(path)
+    while path not in kinds and path != "/":
+        path = os.path.dirname(path)
+    return kinds.get(path) in _LOCAL_FILE_SYSTEMS
 
 
 def make_socket_directory() -> str:

@@ -90,5 +90,4 @@ def test_killed_processes_have_exited_before_their_directory_is_removed(tmp_path
     with subprocess.Popen(["sh", "-c", "echo; read line"], env=environ, **pipes) as process:
         process.stdout.readline()
         assert [pid for pid, _ in _kill_processes(str(tmp_path))] == [process.pid]
-        # The process is our child, so without the wait it would still exist, at least as a zombie.
-        assert not psutil.pid_exists(process.pid)
+        assert process.poll() == -9
