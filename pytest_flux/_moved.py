@@ -18,6 +18,7 @@ MOVED = {
     "pytest_flux.instance.fault": "pytest_flux.fault_injection.kinds",
     "pytest_flux.instance.faults": "pytest_flux.fault_injection.injector",
     "pytest_flux.instance.history.job_list": "pytest_flux.instance.job",
+    "pytest_flux.plugin.bad_days.rerun": "pytest_flux.plugin.rerun",
     "pytest_flux.protocol.lz4": "pytest_flux.storage.lz4",
     "pytest_flux.protocol.trace": "pytest_flux.traces.formats",
     "pytest_flux.reactor.processes": "pytest_flux.system.process_table",

@@ -13,6 +13,7 @@ from pytest_flux.fault_injection.target import Condition, Instance
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.job_state import RUN
 from pytest_flux.simtime.clock import Delay, seconds_of
+from pytest_flux.system.embedded_need import needs_embedded
 
 if TYPE_CHECKING:
     from typing_extensions import Self
@@ -187,7 +188,7 @@ class Fault:
             if error.errnum != errno.ENOSYS:
                 raise
             text = f'{self!r} needs embedded brokers: start the instance with broker="embedded"'
-            raise FluxError(errno.ENOSYS, text) from None
+            raise needs_embedded(f"the fault {self!r}", FluxError(errno.ENOSYS, text)) from None
 
     def end(self, flux: Instance, others: Sequence[Self]) -> None:
         """Repair the damage of this fault, but not that of ``others``, and keep what the test itself has changed."""

@@ -95,6 +95,16 @@ CODES = {
         "the installed Flux is too old",
         "This release of flux-core cannot be kept from running the configured scripts during a recovery.",
     ),
+    "needs-embedded": Code(
+        NOTICE,
+        "tests that ran again on the embedded broker",
+        'With ``broker="auto"``, the installed Flux could not serve the test, which showed only while it ran.',
+    ),
+    "unused-instance": Code(
+        NOTICE,
+        "instances that were never used",
+        "A call such as ``flux_instance(size=4)`` returns another instance, and the test has not used that one.",
+    ),
     # -- errors
     "job-limit": Code(
         ERROR,

@@ -11,6 +11,7 @@ from pytest_flux.instance.log import LogText, by_writer
 from pytest_flux.launcher.engine import find_engine
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.system import process_table, waiting
+from pytest_flux.system.embedded_need import needs_embedded
 from pytest_flux.system.unpatched import os, signal
 
 if TYPE_CHECKING:
@@ -138,7 +139,8 @@ class BrokerHandle(Hinting):
         """
         if not self._can_rejoin() and (self.rank in self._lifecycle.killed or not self.is_running):
             text = 'a real broker that was bootstrapped over PMI cannot rejoin its instance: use personality="system"'
-            raise FluxError(errno.ENOTSUP, f"cannot restart broker {self.rank}: {text}")
+            refusal = FluxError(errno.ENOTSUP, f"cannot restart broker {self.rank}: {text}")
+            raise needs_embedded("restarting a broker", refusal)
         if self.rank in self._lifecycle.killed:
             # Wait for the end of the killed broker: until then, it cannot be started again.
             self.wait()

@@ -37,6 +37,7 @@ from pytest_flux.protocol.literals import OverlayStatus
 from pytest_flux.protocol.message import NODEID_ANY
 from pytest_flux.simtime.debuggers import despite_pauses
 from pytest_flux.simtime.errors import MovingClock
+from pytest_flux.system.embedded_need import needs_embedded
 from pytest_flux.system.login_node import SYSTEM_URI
 from pytest_flux.system.unpatched import os, subprocess, time
 
@@ -103,6 +104,8 @@ class FluxInstance(Hinting):
 
     _others = _OTHER_NAMES
     _is_owner = False
+    # Internal: lets the plugin find out whether the instance is ever used.
+    on_use: Callable[[], None] | None = None
 
     def __init__(
         self,
@@ -122,10 +125,23 @@ class FluxInstance(Hinting):
                 f"FluxInstance() takes a Settings object; use `with pytest_flux.start({given}) as flux:`, or"
                 f" @pytest.mark.flux({given}) on a test that requests flux_instance"
             )
-        # Internal: the processes, files and connections of the instance.
         self.lifecycle = lifecycle or Lifecycle(
             settings or Settings(), keep=keep, durable=durable, trace=trace, output=output, lifeline=lifeline
         )
+
+    @property
+    def lifecycle(self) -> Lifecycle:
+        """The processes, files and connections of the instance. Every use of the instance goes through here.
+
+        :meta private:
+        """
+        if on_use := self.on_use:
+            on_use()
+        return self._lifecycle
+
+    @lifecycle.setter
+    def lifecycle(self, lifecycle: Lifecycle) -> None:
+        self._lifecycle = lifecycle
 
     def __repr__(self) -> str:
         state = f"at {self.uri}" if self.is_running else "not running"
@@ -616,10 +632,11 @@ class FluxInstance(Hinting):
         """Every submission that was rejected since the test started, in order, including those inside batch jobs."""
         rejections = self.lifecycle.history.rejections()
         if rejections is None:
-            raise RuntimeError(
+            error = RuntimeError(
                 "rejections are recorded only by a running embedded instance that was started for tests; "
                 "set broker='embedded', or assert on the stderr of the submitting command"
             )
+            raise needs_embedded("flux_instance.rejections", error)
         return rejections
 
     def wait_all(self, timeout: Timeout | None = None) -> JobList:

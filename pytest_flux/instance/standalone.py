@@ -14,6 +14,8 @@ from pytest_flux.simtime import reports
 from pytest_flux.system.unpatched import os
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from typing_extensions import Unpack
 
     from pytest_flux.instance.settings import SettingsKeywords
@@ -22,6 +24,9 @@ _REMEDIES = {
     "not-portable": "pytest_flux.start() ignores pytest's options, so pass it pedantic=True",
     "needs-owner": "pytest_flux.start() ignores pytest's options, so pass it role='guest'",
 }
+
+adjusters: list[Callable[[Settings], Settings]] = []
+"""Through these, the plugin chooses the embedded broker for a test that has turned out to need it."""
 
 
 class StandaloneLifecycle(Lifecycle):
@@ -64,6 +69,8 @@ def start(size: int | None = None, /, **given: Unpack[SettingsKeywords]) -> Flux
     the keywords. Raises SettingsError for an invalid setting, and InstanceError if the instance fails.
     """
     settings = update(Settings(), with_size(size, given), "pytest_flux.start()")
+    for adjust in adjusters:
+        settings = adjust(settings)
     instance = FluxInstance(lifecycle=StandaloneLifecycle(with_capable_broker(settings)))
     instance.start()
     return instance

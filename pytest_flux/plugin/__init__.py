@@ -101,9 +101,11 @@ def pytest_configure(config: pytest.Config) -> None:
 
 
 def _note_start(instance: FluxInstance) -> None:
+    from pytest_flux.plugin.fallback import hooks as fallback
     from pytest_flux.plugin.stuck.hooks import note_start
 
     note_start(_configs[-1], instance)
+    fallback.note_start(_configs[-1], instance.lifecycle)
 
 
 def _list_directories() -> tuple[list[str], list[str]]:
@@ -159,6 +161,15 @@ def pytest_collection() -> None:
         thread._flux_precedes_tests = True  # type: ignore[attr-defined]
 
 
+@pytest.hookimpl(tryfirst=True)
+def pytest_pycollect_makeitem(collector: pytest.Module | pytest.Class, name: str, obj: object) -> None:
+    """Reject a test that was decorated with ``pytest_flux.flux_instance``."""
+    if _is_loaded("plugin", "wrong_forms"):
+        from pytest_flux.plugin import wrong_forms
+
+        wrong_forms.check_collected(collector, name, obj)
+
+
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
     """Run a test once for each value in the lists of its markers."""
     if "flux_instance" in metafunc.fixturenames:
@@ -190,11 +201,14 @@ def pytest_runtestloop(session: pytest.Session) -> Generator[None, object, objec
 
 @pytest.hookimpl(wrapper=True, tryfirst=True)
 def pytest_runtest_protocol(item: pytest.Item, nextitem: pytest.Item | None) -> Generator[None, object, object]:
-    """Record which test is running."""
+    """Record which test is running. Run it again if it turns out to need the embedded broker."""
     state = state_of(item.config)
     state.item, state.next_item, state.is_teardown = item, nextitem, False
     try:
-        return (yield)
+        result = yield
+        if state.rerun is not None:
+            state.rerun(nextitem)
+        return result
     finally:
         state.item, state.is_teardown = None, False
 
@@ -278,12 +292,13 @@ def pytest_runtest_teardown(item: pytest.Item) -> Generator[None, object, object
 
 @pytest.hookimpl(wrapper=True)
 def pytest_make_collect_report() -> Generator[None, pytest.CollectReport, pytest.CollectReport]:
-    """Add advice to the error of a test module that cannot import flux."""
+    """Add advice to the error of a test module that cannot import flux, or misuses a custom fixture."""
     report = yield
     if report.failed:
-        from pytest_flux.plugin import tracebacks
+        from pytest_flux.plugin import tracebacks, wrong_forms
 
         tracebacks.explain_import(report)
+        wrong_forms.explain(report, getattr(report, "call", None))
     return report
 
 
@@ -306,6 +321,10 @@ def pytest_runtest_makereport(
         tracebacks.simplify(report, call.excinfo)
     else:
         report = yield
+    if report.failed and _is_loaded("plugin", "wrong_forms"):
+        from pytest_flux.plugin import wrong_forms
+
+        wrong_forms.explain(report, call)
     if state.is_active:
         from pytest_flux.plugin import run
 

@@ -66,6 +66,11 @@ def current_request(config: pytest.Config) -> pytest.FixtureRequest | None:
     return next(reversed(state_of(config).requests), None)
 
 
+def is_in_wide_fixture(config: pytest.Config) -> bool:
+    """Whether a fixture that outlives the current test is being set up."""
+    return any(request.scope != "function" for request in state_of(config).requests)
+
+
 def add_finalizer(config: pytest.Config, finalizer: Callable[[], None]) -> None:
     """Call ``finalizer`` when the fixture that is being set up is torn down, or else when the current test is."""
     owner = current_request(config) or (None if is_teardown(config) else current_item(config))

@@ -2,20 +2,17 @@
 
 from __future__ import annotations
 
-import linecache
-import re
 import sys
 from collections.abc import Callable, Generator
 from typing import TYPE_CHECKING, Any
 
 import pytest
 
+from pytest_flux.plugin import wrong_forms
 from pytest_flux.plugin.interface import SCOPES
 from pytest_flux.plugin.tracebacks import is_plain
 
 if TYPE_CHECKING:
-    from types import FrameType
-
     from typing_extensions import Unpack
 
     from pytest_flux.instance.flux_instance import FluxInstance
@@ -43,7 +40,6 @@ def define(
     """
     from pytest_flux.plugin import resolve_settings
 
-    _refuse_other_forms(sys._getframe(1), size)
     keywords = resolve_settings.with_size(size, given)
     resolve_settings.check(keywords, "pytest_flux.flux_instance()", ("scope", "shared", "autouse", "name"))
     axes = resolve_settings.axes_of(keywords)
@@ -67,30 +63,8 @@ def define(
     how: Any = {"scope": "session" if shared else scope, "params": params, "ids": ids}
     decorate: Any = pytest.fixture(**how, autouse=autouse, name=name)
     fixture: Callable[..., Generator[FluxInstance, None, None]] = decorate(staticmethod(provide))
+    wrong_forms.note_definition(sys._getframe(1), size, fixture)
     return fixture
-
-
-def _refuse_other_forms(caller: FrameType, argument: object) -> None:
-    """Raise UsageError if :func:`define` is used as a decorator or a context manager.
-
-    The result cannot object by itself, because pytest recognizes a fixture by its exact type. So we read the line of
-    the call. Without the source, the user gets the error of pytest or Python.
-    """
-    line = linecache.getline(caller.f_code.co_filename, caller.f_lineno).lstrip()
-    # A bare decorator would turn a test into a fixture, and the test would silently never run.
-    takes_test = getattr(argument, "__name__", "").lower().startswith("test") and line.startswith(
-        ("@", "def ", "async def ", "class ")
-    )
-    if takes_test or re.match(r"@[\w.]*\bflux_instance\(", line):
-        mistake, form = "decorator", "@pytest.mark.flux(size=2) above `def test_it(flux_instance):`"
-    elif re.match(r"(async )?with (.*, )?[\w.]*\bflux_instance\(", line):
-        mistake, form = "context manager", "`with pytest_flux.start(size=2) as flux:`"
-    else:
-        return
-    raise pytest.UsageError(
-        f"flux: pytest_flux.flux_instance() is not a {mistake}: use {form}, or define a fixture at the top of the"
-        " module with `two = pytest_flux.flux_instance(size=2)`"
-    )
 
 
 def mark(size: int | list[int] | None = None, /, **given: Unpack[MarkerKeywords]) -> pytest.MarkDecorator:

@@ -12,6 +12,8 @@ import pytest
 from pytest_flux.plugin.hooks import *  # noqa: F403 - earlier releases defined them here
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from pytest_flux.findings import Finding
 
 MARKER = (
@@ -30,6 +32,9 @@ class State:
     """What our hooks record in every session, because a test may need Flux at any moment."""
 
     is_active = is_called = is_teardown = False
+    # plugin/fallback/ sets these: the function that replaces the current run, and whether that is running.
+    rerun: Callable[[pytest.Item | None], None] | None = None
+    is_fallback = False
     item: pytest.Item | None = None
     next_item: pytest.Item | None = None
     terminal: int | None = None

@@ -86,7 +86,7 @@ def complete(pool: Pool, item: pytest.Item, report: pytest.TestReport) -> None:
     for held in pool.used_by(item):
         if report.when == "call" and held.instance.settings.cluster is not None:
             log = held.instance.lifecycle.log_since(held.mark, _start_of(item, held))
-            skip_if_tasks_could_not_run(item, report, log, held.instance.size)
+            skip_if_tasks_could_not_run(item, report, log, held.instance.settings)
         if report.when == "call" and not is_subtest(item.config):
             # Add properties to the test, not to this report: JUnit files use the properties of the test's last
             # report, which pytest copies from the test.

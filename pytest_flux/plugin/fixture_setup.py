@@ -34,9 +34,11 @@ from pytest_flux.plugin.current import current_item, current_request, is_teardow
 from pytest_flux.plugin.engines import USE_EMBEDDED, skip
 from pytest_flux.plugin.resolve_settings import Wanted
 from pytest_flux.plugin.sharing.leased import KeptLifecycle
-from pytest_flux.plugin.sharing.pool import Place, with_engine
+from pytest_flux.plugin.sharing.places import Place
+from pytest_flux.plugin.sharing.pool import with_engine
 from pytest_flux.plugin.sharing.registry import Store, kept_directory
 from pytest_flux.plugin.tracebacks import is_plain
+from pytest_flux.plugin.unused_instance import UseWatch
 from pytest_flux.plugin.xdist.flux_workers import is_task
 from pytest_flux.plugin.xdist.shared_instances import shared_maker
 from pytest_flux.protocol.schedulers import QMANAGER
@@ -86,7 +88,7 @@ def _holding(
     This is not a context manager, because the frames of contextlib would appear in the report of a failed start.
     """
     config, item = pool.config, current_item(pool.config)
-    settings = pool.settle(wanted.settings, node.nodeid)
+    settings = resolve_settings.with_fallback(pool.settle(wanted.settings, node.nodeid), config)
     run = None if is_teardown(config) else attempt.current(config)
     if run is not None:
         settings = run.prepare(settings)
@@ -94,7 +96,7 @@ def _holding(
         # Each test gets empty directories. A hook may have added the setting, so the place does not know that yet.
         wanted = wanted._replace(is_fresh=True)
         if request is not None and request.scope != "function" and item is not None:
-            pool.places[-1].wanted = wanted
+            pool.places.latest.wanted = wanted
     # The factory promises a new instance. And never share an instance whose clock can be moved.
     may_reuse, may_share = name != NAME, shared and not wanted.is_fresh and settings.clock is None
     make = _maker(config, settings, shared=may_share) if may_reuse else None
@@ -107,12 +109,19 @@ def _holding(
         nodeid = node.nodeid or (item.nodeid if item is not None and scope == "function" else name)
         held = pool.acquire(name, settings, scope, nodeid, item, make)
     held.request = request
-    held.instance.lifecycle.factory = FluxInstanceFactory(pool, config)
+    held.instance.lifecycle.factory = partial(_start_another, pool)
     try:
         with contextlib.nullcontext() if run is None else run.live(held.instance):
             yield held.instance
     finally:
         _release(pool, held)
+
+
+def _start_another(pool: Pool, size: int | None, /, **given: Unpack[SettingsKeywords]) -> FluxInstance:
+    """Serve a call of a fixture's instance, such as ``flux_instance(size=4)``."""
+    instance = FluxInstanceFactory(pool, pool.config)(size, **given)
+    pool.add_finalizer(UseWatch(instance).report)
+    return instance
 
 
 def _release(pool: Pool, held: Held) -> None:
@@ -135,8 +144,7 @@ def _placing(
     # Register the fixture before its set-up. If the set-up fails, pytest caches the error, and the pool can discard
     # only what pytest has cached for registered fixtures.
     place = Place(request, wanted_by, item)
-    pool.places.append(place)
-    request.addfinalizer(lambda: pool.places.remove(place))
+    pool.places.add(place)
     try:
         yield
     except InstanceError:

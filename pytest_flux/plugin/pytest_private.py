@@ -44,9 +44,38 @@ def fixture_definitions(item: pytest.Item) -> list[pytest.FixtureDef[object]]:
     return [each for definitions in by_name.values() for each in definitions]
 
 
-def argument_names(item: pytest.Item) -> Sequence[str]:
-    """The fixtures in a test's own signature. Fallback: all of its fixtures."""
-    return getattr(getattr(item, "_fixtureinfo", None), "argnames", getattr(item, "fixturenames", ()))
+def watch_lookups(config: pytest.Config, before: Callable[[pytest.FixtureRequest, str], None]) -> None:
+    """Call ``before`` whenever a fixture is requested. No hook is called for a cached one.
+
+    Fallback: only for ``getfixturevalue()`` itself, not for the arguments of the fixture that it names.
+    """
+    private = "_get_active_fixturedef"
+    method = private if hasattr(pytest.FixtureRequest, private) else "getfixturevalue"
+    original = getattr(pytest.FixtureRequest, method)
+
+    def look_up(request: pytest.FixtureRequest, argname: str) -> object:
+        __tracebackhide__ = True
+        if request.config is config:
+            before(request, argname)
+        return original(request, argname)
+
+    setattr(pytest.FixtureRequest, method, look_up)
+    config.add_cleanup(lambda: setattr(pytest.FixtureRequest, method, original))
+
+
+def repeat_lookup(item: Any, request: pytest.FixtureRequest, name: str) -> None:  # noqa: ANN401
+    """Request a fixture for ``item`` if ``request`` was kept from an earlier test. Fallback: nothing."""
+    own: Any = getattr(item, "_request", None)
+    if own and getattr(own, "_fixture_defs", None) is not getattr(request, "_fixture_defs", None):
+        own.getfixturevalue(name)
+
+
+def add_argument(definition: Any, name: str) -> None:  # noqa: ANN401
+    """Make pytest request ``name`` whenever it reuses a fixture that is being set up. Fallback: it does not."""
+    with suppress(AttributeError):
+        declared = definition.argnames
+        definition.argnames = (*declared, name)
+        definition.addfinalizer(lambda: setattr(definition, "argnames", declared))
 
 
 def set_nodeid(item: Any, nodeid: str) -> None:  # noqa: ANN401

@@ -5,6 +5,7 @@ Keywords override markers, and markers override the settings of the run.
 
 from __future__ import annotations
 
+import dataclasses
 import itertools
 from collections.abc import Iterable, Mapping
 from typing import Any, NamedTuple
@@ -15,6 +16,7 @@ from pytest_flux.instance import settings as instance_settings
 from pytest_flux.instance.settings import NAMES, Settings, SettingsError
 from pytest_flux.plugin import given_settings, options
 from pytest_flux.plugin.cluster import find_cluster
+from pytest_flux.plugin.essentials import state_of
 from pytest_flux.plugin.tracebacks import is_plain
 
 __tracebackhide__ = is_plain
@@ -208,6 +210,12 @@ def _decode(value: object, fixture: str) -> dict[str, Any]:
         text = f"{value!r}: expected a number of brokers or a mapping of keywords"
         raise pytest.UsageError(f"flux: parameter of {fixture}: {text}")
     return dict(value or {})
+
+
+def with_fallback(settings: Settings, config: pytest.Config) -> Settings:
+    """Replace ``broker="auto"`` while a test runs again because it needs the embedded broker."""
+    is_replaced = state_of(config).is_fallback and settings.broker == "auto"
+    return dataclasses.replace(settings, broker="embedded") if is_replaced else settings
 
 
 def stall_timeout_of(node: Node) -> float:

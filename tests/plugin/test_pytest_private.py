@@ -27,8 +27,10 @@ def test_the_fallbacks_for_missing_attributes():
     item = SimpleNamespace(fixturenames=["a"], stash=object())
     config = SimpleNamespace(getoption={}.get, pluginmanager=SimpleNamespace(get_plugin={}.get))
     pytest_private.renew(item)
+    pytest_private.repeat_lookup(item, object(), "a")
+    pytest_private.add_argument(object(), "a")
     pytest_private.set_nodeid(item, "other")
-    assert pytest_private.requested_fixtures(item) == pytest_private.argument_names(item) == ["a"]
+    assert pytest_private.requested_fixtures(item) == ["a"]
     assert pytest_private.fixture_definitions(item) == []
     assert pytest_private.run_state(item) == [{}, []]
     assert pytest_private.raw_ini(config, "flux_size") is None

@@ -20,6 +20,7 @@ from pytest_flux.protocol.simulated_users import MAX_USERS, SIMULATED_USERIDS
 from pytest_flux.protocol.site_model import is_idle
 from pytest_flux.simtime.clock import seconds_of
 from pytest_flux.system import waiting
+from pytest_flux.system.embedded_need import needs_embedded
 
 if TYPE_CHECKING:
     from datetime import timedelta
@@ -160,7 +161,8 @@ def _check_mocks_allowed(flux: Flux) -> None:
     """Without this setting, flux-core would accept the jobs and then fail each of them."""
     if not flux.rpc("config.get", {}, nodeid=0).get().get("exec", {}).get("testexec", {}).get("allow-guests"):
         setting = 'conf={"exec": {"testexec": {"allow-guests": True}}}'
-        raise RuntimeError(f"other_users: real brokers run the mock jobs of other users only with {setting}")
+        error = RuntimeError(f"other_users: real brokers run the mock jobs of other users only with {setting}")
+        raise needs_embedded("flux_instance.other_users", error)
 
 
 def _check_count(method: str, name: str, value: object, lowest: int, highest: int) -> None:

@@ -32,6 +32,7 @@ from pytest_flux.simtime.job_pipes import is_shell
 from pytest_flux.simtime.thresholds import LONGEST_KILL
 from pytest_flux.system import clock_socket, stand_in
 from pytest_flux.system.directories import make_socket_directory
+from pytest_flux.system.embedded_need import needs_embedded
 from pytest_flux.system.process_table import parent_of
 from pytest_flux.system.unpatched import _thread, os, shutil, tempfile, time
 
@@ -102,11 +103,12 @@ class Program(Hinting):
         self._behaviour = Behaviour(self.name, function, keywords)
         self._lifecycle = lifecycle = instance.lifecycle
         if "/" in self.name and lifecycle.engine() != "embedded":
-            raise ValueError(
+            error = ValueError(
                 f"program({self.name!r}): only embedded brokers that were started for tests can intercept a path; "
                 f"set broker='embedded', or use program({os.path.basename(self.name)!r}) and pass its .path to the "
                 "code that needs a path"
             )
+            raise needs_embedded(f"program({self.name!r})", error)
         self._clock = lifecycle.variables().get(clock_socket.VARIABLE, "")
         self._process = os.getpid()
         self._lock = _thread.allocate_lock()

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 import pytest
 
+from pytest_flux.plugin.essentials import state_of
 from pytest_flux.plugin.tracebacks import is_plain
 from pytest_flux.protocol.simulated_users import SIMULATED_USERIDS
 
@@ -160,6 +161,6 @@ def current(config: pytest.Config) -> Attempt | None:
 
 
 def is_hidden(config: pytest.Config) -> bool:
-    """Whether nobody will see the reports of the running test."""
+    """Whether nobody will see the reports of the running test, because another run replaces them."""
     attempt = current(config)
-    return attempt is not None and attempt.is_hidden
+    return (attempt is not None and attempt.is_hidden) or state_of(config).rerun is not None

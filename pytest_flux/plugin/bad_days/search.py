@@ -5,7 +5,7 @@ Hypothesis finds.
 
 Existing tests must work unchanged. Making each day a parameter would report every failing day and shrink none, and
 ``@given`` would rerun only the function, with the same instance. So we rerun the whole test protocol with new
-fixtures (``rerun.py``), and let Hypothesis choose the days.
+fixtures (``plugin/rerun.py``), and let Hypothesis choose the days.
 
 Invariants:
 
@@ -29,7 +29,7 @@ import pytest
 from pytest_flux.plugin import given_settings, options
 from pytest_flux.plugin.bad_days import attempt
 from pytest_flux.plugin.bad_days.attempt import Attempt
-from pytest_flux.plugin.bad_days.rerun import Recording, Rerunner
+from pytest_flux.plugin.rerun import Recording, Rerunner
 from pytest_flux.simtime.patches import find_time_machine, leave
 from pytest_flux.system.unpatched import time
 

@@ -27,7 +27,6 @@ from __future__ import annotations
 
 import contextlib
 import dataclasses
-import inspect
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from typing import Any, NamedTuple, Protocol
@@ -53,11 +52,11 @@ from pytest_flux.plugin.current import (
     surroundings,
     tear_down,
 )
-from pytest_flux.plugin.resolve_settings import Wanted
 from pytest_flux.plugin.sharing.baseline import Baseline, Verdict
 from pytest_flux.plugin.sharing.idleness import is_idle, names_paths
 from pytest_flux.plugin.sharing.leased import KeptLifecycle, SharedLifecycle
 from pytest_flux.plugin.sharing.marks import Marks
+from pytest_flux.plugin.sharing.places import Places
 from pytest_flux.plugin.tracebacks import is_plain
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.simtime.clock import ClockError
@@ -105,59 +104,16 @@ class Held:
         """Whether a test uses the instance, through its fixtures or with ``getfixturevalue``."""
         if self.scope == "function" and self.user is item:
             return True
-        # If a fixture has started the instance with flux_instance_factory, the instance belongs to the tests that use
-        # that fixture, not to all tests that use the factory.
-        name = self.name if self.request is None else self.request.fixturename
-        return name in pytest_private.requested_fixtures(item)
+        return self.fixture in pytest_private.requested_fixtures(item)
+
+    @property
+    def fixture(self) -> str | None:
+        """The fixture through which tests get the instance. For ``flux_instance_factory``, that is its caller."""
+        return self.name if self.request is None else self.request.fixturename
 
     def end_use(self) -> None:
         """Record that the current test has ended."""
         self.last, self.user, self.is_new = self.user, None, False
-
-
-class Place:
-    """A fixture of wide scope that is set up, or whose set-up has failed.
-
-    ``wanted_by`` tells what a test needs from the fixture. ``wanted`` is the answer for the test ``item``;
-    None if no further test may use the result.
-    """
-
-    def __init__(
-        self, request: pytest.FixtureRequest, wanted_by: Callable[[pytest.Item], Wanted | None], item: pytest.Item
-    ) -> None:
-        self.name = request.fixturename or resolve_settings.FIXTURE
-        self.wanted = wanted_by(item)
-        self._wanted_by = wanted_by
-        self._request = request
-
-    def suits(self, item: pytest.Item) -> bool:
-        """Whether a test can use the fixture as it is set up now."""
-        names = getattr(item, "fixturenames", ())
-        if self.name not in names and not _can_ask(item):
-            return True
-        wanted = self._wanted_by(item)
-        return wanted is not None and not wanted.is_fresh and wanted == self.wanted
-
-    def finish(self) -> None:
-        """Tear the fixture down."""
-        tear_down(self._request)
-
-
-def _can_ask(item: pytest.Item) -> bool:
-    """Whether a test or one of its fixtures might call ``getfixturevalue``.
-
-    A fixture may have the argument ``request`` for other purposes, as ``tmp_path`` does.
-    """
-    fixtures = pytest_private.fixture_definitions(item)
-    return "request" in pytest_private.argument_names(item) or any(
-        "request" in each.argnames and "getfixturevalue" in _names_in(each.func) for each in fixtures
-    )
-
-
-def _names_in(function: Any) -> tuple[str, ...]:  # noqa: ANN401
-    """The names of the attributes and globals that a function uses."""
-    names: tuple[str, ...] = getattr(getattr(inspect.unwrap(function), "__code__", None), "co_names", ())
-    return names
 
 
 class Late(NamedTuple):
@@ -186,7 +142,7 @@ class Pool:
         self._note_end = note_end
         JobList.base_directory = _base_directory(config)
         self.held: list[Held] = []
-        self.places: list[Place] = []
+        self.places = Places(config, self._prepare_fixtures)
         self.strict: bool = options.value_of(config, "strict")
         self._kept = options.value_of(config, "keep")
         self._dumps = dumping.is_on(config)
@@ -396,21 +352,19 @@ class Pool:
     def before(self, item: pytest.Item) -> None:
         """Prepare instances of wide scope for a test: tear down unsuitable ones, and replace broken ones."""
         self.marks.switch_to(None)
-        for place in list(self.places):
-            # A fixture has a place for each of its instances, and all of them go with it.
-            if place in self.places and not place.suits(item):
-                place.finish()
-        for held in self._wide_for(item):
+        self.places.begin_test(item)
+
+    def _prepare_fixtures(self, item: pytest.Item, names: set[str]) -> None:
+        for held in self._wide_of(names):
             if (held.broken or held.instance.lifecycle.has_ended) and held in self.held:
                 self._replace(held, item.nodeid)
                 self._set_up_again(held)
-        for held in self._wide_for(item):
+        for held in self._wide_of(names):
             self.prepare(held, item)
 
-    def _wide_for(self, item: pytest.Item) -> list[Held]:
-        """The instances of wide scope that a test uses, or may request while it runs."""
-        wide = [held for held in self.held if held.scope != "function"]
-        return [held for held in wide if held.is_used_by(item) or _can_ask(item)]
+    def _wide_of(self, names: set[str]) -> list[Held]:
+        """The instances of wide scope that these fixtures hold."""
+        return [held for held in self.held if held.scope != "function" and held.fixture in names]
 
     def prepare(self, held: Held, item: pytest.Item | None) -> None:
         """Replace an instance that an earlier test has broken. Record where the log of this test begins."""
@@ -512,9 +466,7 @@ class Pool:
                 held.end_use()
             else:
                 self._check_after_fixtures(held)
-        for place in list(self.places):
-            if place in self.places and place.wanted is not None and place.wanted.is_fresh:
-                place.finish()
+        self.places.end_test()
         self._after_teardown.close()
         return leaks
 

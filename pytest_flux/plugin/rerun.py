@@ -7,7 +7,6 @@ logged, so that the caller can choose the run that the user sees.
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from functools import partial
 from typing import Any
 
@@ -24,7 +23,7 @@ class Recording:
 
     def __init__(self) -> None:
         self.reports: list[pytest.TestReport] = []
-        self.steps: list[Callable[[], object]] = []
+        self.steps: list[partial[object]] = []
 
     @property
     def has_failed(self) -> bool:
@@ -36,6 +35,10 @@ class Recording:
         """Whether the test function has run and passed, and nothing else has failed."""
         calls = [report for report in self.reports if report.when == "call"]
         return bool(calls) and calls[-1].passed and not self.has_failed
+
+    def drop(self, reports: list[pytest.TestReport]) -> None:
+        """Leave these reports out of the replay."""
+        self.steps = [step for step in self.steps if step.keywords.get("report") not in reports]
 
     def replay(self) -> None:
         """Log the run."""
@@ -73,16 +76,19 @@ class _RecordedHook:
 
 
 class Rerunner:
-    """Create it before the item's first run. ``plugin`` is the caller, whose own protocol hooks are skipped."""
+    """Create it before the item's first run. ``plugin`` is the caller, whose own protocol hooks are skipped.
 
-    def __init__(self, item: pytest.Item, plugin: object) -> None:
+    If the first run ``has_started``, the item's attributes are not saved, because plugins have patched them for it.
+    """
+
+    def __init__(self, item: pytest.Item, plugin: object = None, *, has_started: bool = False) -> None:
         self._item = item
         manager = item.config.pluginmanager
         # A forked run could not tell us about its instance.
         skipped = [each for each in (plugin, manager.get_plugin("pytest_forked")) if each is not None]
         self._protocol = manager.subset_hook_caller("pytest_runtest_protocol", skipped)
         self._containers: list[Any] = [
-            vars(item),
+            {} if has_started else vars(item),
             *pytest_private.run_state(item),
             item.own_markers,
             item.user_properties,
@@ -96,7 +102,7 @@ class Rerunner:
     def run(self, nextitem: pytest.Item | pytest.Collector | None, *, is_hidden: bool) -> Recording:
         """Run the test with new fixtures. Those of wider scope are kept if ``nextitem`` needs them."""
         if self._has_run:
-            self._reset()
+            self.reset()
         self._has_run = True
         session, recording = self._item.session, Recording()
         original = session.gethookproxy
@@ -112,7 +118,8 @@ class Rerunner:
         recording.steps.insert(0, partial(_refill, failed, failed.copy()))
         return recording
 
-    def _reset(self) -> None:
+    def reset(self) -> None:
+        """Undo the changes that a run has made to the item."""
         for container, content in zip(self._containers, self._contents, strict=True):
             _refill(container, content)
         pytest_private.renew(self._item)

@@ -1,0 +1,41 @@
+"""Report a call such as ``flux_instance(size=4)`` whose result is never used.
+
+The call looks as if it changed the fixture, but starts another instance.
+"""
+
+from __future__ import annotations
+
+import sys
+from traceback import walk_stack
+from typing import TYPE_CHECKING
+
+from pytest_flux import findings
+from pytest_flux.instance.settings import describe
+
+if TYPE_CHECKING:
+    from pytest_flux.instance.flux_instance import FluxInstance
+
+
+class UseWatch:
+    """Notices the first use of an instance by anyone but the plugin, which itself uses all instances for reports."""
+
+    def __init__(self, instance: FluxInstance) -> None:
+        self._instance = instance
+        instance.on_use = self._note_use
+
+    def _note_use(self) -> None:
+        for frame, _ in walk_stack(sys._getframe(1)):
+            module = str(frame.f_globals.get("__name__"))
+            if module.startswith("pytest_flux.plugin."):
+                return
+            if not module.startswith("pytest_flux."):
+                break
+        self._instance.on_use = None
+
+    def report(self) -> None:
+        """Report the instance if it is still unused."""
+        if self._instance.on_use is not None:
+            settings = describe(self._instance.settings)
+            fact = f"calling flux_instance() started another instance ({settings}), which was never used"
+            remedy = "use the result of the call, or configure the fixture itself with @pytest.mark.flux(...)"
+            findings.report(findings.Finding("unused-instance", fact, remedy))

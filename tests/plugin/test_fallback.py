@@ -1,0 +1,131 @@
+"""With ``broker="auto"``, a test that turns out to need the embedded broker gets its verdict there."""
+
+import os
+import re
+from xml.etree import ElementTree
+
+import pytest
+
+from pytest_flux.system.embedded_need import find_need, needs_embedded
+from tests.findings.support import avoids, produces
+from tests.plugin.test_engine_choice import installed  # noqa: F401 - an autouse fixture
+
+SOURCE = """
+    import pytest, pytest_flux
+
+    set_up = []
+
+    @pytest.fixture(scope="module", autouse=True)
+    def unrelated():
+        set_up.append(1)
+        yield
+        raise OSError(f"set up {len(set_up)} time")
+
+    @pytest.fixture(scope="module")
+    def wide(flux_instance_factory):
+        return flux_instance_factory()
+
+    @pytest.fixture
+    def app(flux_instance):
+        return flux_instance.program("./app")
+
+    @pytest.fixture
+    def checked(wide):
+        yield
+        assert not wide.rejections
+
+    def test_in_setup(app, flux_instance):
+        flux_instance.submit(["./app"]).check()
+
+    def test_caught(flux_instance):
+        with pytest.raises(RuntimeError):
+            flux_instance.rejections
+        assert flux_instance.lifecycle.engine() == "embedded"
+
+    def test_in_teardown(checked):
+        pass
+
+    def test_real_again(wide):
+        assert wide.lifecycle.engine() == "system"
+
+    def test_explicit(flux_instance_factory):
+        flux_instance_factory(broker="system").rejections
+
+    def test_wrong(wide):
+        print("ran on", wide.lifecycle.engine())
+        assert wide.rejections
+    """
+
+
+def rerun_tests(result):
+    return set(re.findall(r"::test_(\w+): the test needs the embedded broker .*broker=", result.stdout.str()))
+
+
+@produces("needs-embedded")
+@avoids("needs-embedded")
+@pytest.mark.slow
+@pytest.mark.parametrize("options", [[], ["--flux-scope=session", "-n1"]], ids=["plain", "xdist"])
+def test_only_tests_with_a_need_run_again(pytester, run_pytest, options):
+    pytester.makepyfile(test_it=SOURCE)
+    result = run_pytest("--junitxml=results.xml", *options)
+    result.assert_outcomes(passed=3, failed=3, errors=1)
+    assert rerun_tests(result) == {"in_setup", "in_teardown", "wrong"}
+    result.stdout.fnmatch_lines(["E * set up 1 time", "*_ test_wrong _*", "E * assert []", "ran on embedded"])
+    assert "ran on system" not in result.outlines
+    assert len(ElementTree.parse("results.xml").findall(".//testcase[@name='test_in_setup']")) == 1
+
+
+def test_the_first_run_neither_stops_pytest_nor_opens_the_debugger(pytester, run_pytest):
+    pytester.makepyfile("""
+        import unittest, pytest_flux
+
+        class Test(unittest.TestCase):
+            def test_start(self):
+                with pytest_flux.start() as flux:
+                    assert not flux.rejections
+
+            def test_then(self):
+                pass
+        """)
+    result = run_pytest("-x", "--pdb")
+    result.assert_outcomes(passed=2)
+    assert rerun_tests(result) == {"start"}
+
+
+@pytest.mark.slow
+@pytest.mark.system_flux
+@pytest.mark.since("0.86", "fake nodes")
+def test_needs_beside_a_real_flux(run, pytester, system_flux, monkeypatch):
+    monkeypatch.delenv("FLUX_EXEC_PATH")
+    monkeypatch.setenv("PATH", os.path.dirname(system_flux), prepend=os.pathsep)
+    pytester.makefile(".toml", site='[[resource.config]]\nhosts = "node[1-8]"\ncores = "0-3"')
+    source = """
+        from pytest_flux.faults import slow
+
+        def test_right(flux_instance):
+            flux_instance.submit(["true"], nodes=4).check()
+
+        def test_wrong(flux_instance):
+            assert not flux_instance.submit(["true"], nodes=4).wait()
+
+        def test_mock(flux_instance):
+            assert flux_instance.submit_mock(0.01, nodes=4).wait()
+
+        def test_fault(flux_instance):
+            flux_instance.faults.add(slow())
+
+        def test_users(flux_instance):
+            flux_instance.other_users.fill()
+        """
+    result = run(source, "--flux-broker=auto", "--flux-cluster=site.toml", "--flux-scope=session")
+    result.assert_outcomes(passed=4, failed=1)
+    result.stdout.fnmatch_lines(["FAILED *test_wrong*"])
+    assert rerun_tests(result) == {"right", "wrong", "fault", "users"}
+
+
+def test_a_need_is_found_behind_other_errors():
+    outer, inner = KeyError(), OSError()
+    outer.__cause__, inner.__context__ = inner, outer
+    assert find_need(outer) is None
+    needs_embedded("a feature", inner)
+    assert find_need(outer) == "a feature"
