@@ -6,7 +6,7 @@ import stat
 
 from pytest_flux.launcher.engine import EMBEDDED_BROKER
 from pytest_flux.launcher.spec import LaunchError, hostnames
-from pytest_flux.system.directories import find_statedir
+from pytest_flux.system.directories import SYSTEM_STATEDIR, find_statedir
 from pytest_flux.system.login_node import unblock
 from pytest_flux.system.unpatched import open, os
 
@@ -20,9 +20,6 @@ if TYPE_CHECKING:
 CONF_FILE = "start-conf.json"
 """The file in the rundir with the values of ``--conf``, for brokers that do not have this option."""
 
-#: The default of ``--recovery``: the state of the system instance.
-SYSTEM_STATEDIR = "/var/lib/flux"
-
 
 def broker_argv(spec: LaunchSpec, engine: Engine, rank: int | None, rundir: str) -> list[str]:
     """The command line of one broker; ``rank`` is None in normal mode, which has no ``rundir``.
@@ -35,9 +32,7 @@ def broker_argv(spec: LaunchSpec, engine: Engine, rank: int | None, rundir: str)
         raise LaunchError(
             f"--clock={spec.clock}: virtual time is not supported by {engine.broker}; use --broker=embedded"
         )
-    if spec.scheduler is not None or (
-        (spec.conf or spec.sandbox or spec.role == "guest") and engine.kind != "embedded"
-    ):
+    if spec.scheduler is not None or engine.kind != "embedded":
         from pytest_flux.launcher.requirements import unmet_requirement
 
         if reason := unmet_requirement(spec, engine, os.environ):

@@ -5,6 +5,7 @@
 
 from __future__ import annotations
 
+from pytest_flux.launcher.old_broker import unreadable_statedir
 from pytest_flux.launcher.role import risk_to_cluster
 from pytest_flux.launcher.scheduler import has_fluxion
 from pytest_flux.launcher.spec import LaunchError
@@ -55,6 +56,8 @@ def unmet_requirement(spec: LaunchSpec, engine: Engine, environ: Mapping[str, st
         if spec.broker == "auto" and (risk := risk_to_cluster(environ)):
             return risk
         return f"the role 'guest' needs embedded brokers, and {real}, which belongs to the user who starts it"
+    if reason := unreadable_statedir(spec, engine, environ):
+        return reason
     if spec.clock is not None:
         return f"clock={spec.clock!r}: virtual time is not supported by {engine.broker}"
     if values.get("sched-simple.queue-policy") in ("fcfs", '"fcfs"'):

@@ -26,7 +26,7 @@ JOURNAL = Feature("0.61", "``flux_instance.jobs``, ``Job.jobs`` and faults", "Th
 SUPPORT = Feature("0.63", "Support by pytest-flux", "Tests still run, with the finding ``unsupported-flux``")
 VERIFY = Feature("0.69", "``--flux-verify``", "No request is checked")
 MODPROBE = Feature("0.77", "``flux modprobe``", "A script loads the modules of a personality")
-NEW_CHECKPOINTS = Feature("0.77", "Starting from a statedir of 0.77 or newer", "The statedir is rejected; use a dump")
+NEW_CHECKPOINTS = Feature("0.77", "Starting from a statedir of 0.77 or newer", "Needs the embedded broker, or a dump")
 # 0.77 and 0.78 have `flux modprobe`, but their rc1 does not use it by default.
 RECOVERY_WITHOUT_EXECUTION = Feature(
     "0.79", "Recovery without ``job-exec`` and ``cron``", "Cron entries may run, and a warning says so"

@@ -21,6 +21,9 @@ MAX_RUNDIR = (104 if os.uname().sysname == "Darwin" else 108) - len("/local-9999
 
 _LOCAL_FILE_SYSTEMS = "apfs bcachefs btrfs ext2 ext3 ext4 f2fs hfs overlay ramfs rootfs tmpfs xfs zfs".split()
 
+SYSTEM_STATEDIR = "/var/lib/flux"
+"""The default of ``--recovery``: the state of the system instance."""
+
 KEPT_STATE = "state"
 """The name of the statedir inside a directory that ``--flux-keep`` has kept."""
 

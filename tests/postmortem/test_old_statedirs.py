@@ -9,6 +9,10 @@ from contextlib import closing
 import pytest
 
 import pytest_flux
+from pytest_flux.launcher.command import broker_argv
+from pytest_flux.launcher.engine import Engine
+from pytest_flux.launcher.requirements import falls_back
+from pytest_flux.launcher.spec import LaunchError, LaunchSpec
 from pytest_flux.storage.content_sqlite import SqliteBacking, checkpoint_tables, replace_database
 from pytest_flux.storage.salvage import _salvage
 from tests.postmortem.test_commands import shell
@@ -53,6 +57,26 @@ def test_restoring_an_archive_keeps_the_format(database, is_old):
     assert ("checkpt" in checkpoint_tables(str(database))) == is_old
 
 
+@pytest.mark.parametrize("way", ["recovery", "setattr", "broker-opts"])
+def test_an_old_broker_gets_no_statedir_that_it_would_take_for_empty(database, way, monkeypatch):
+    state = str(database.parent)
+    spec = {
+        "recovery": LaunchSpec(recovery=True, recovery_target=state),
+        "setattr": LaunchSpec(setattrs=(f"statedir={state}",)),
+        "broker-opts": LaunchSpec(broker_opts=("-S", f"statedir={state}")),
+    }[way]
+    engine = Engine("system", "/old/flux-broker", {})
+    monkeypatch.setattr(Engine, "release", lambda *_: (0, 77, 0))
+    assert not falls_back(spec, engine, {})
+    monkeypatch.setattr(Engine, "release", lambda *_: (0, 76, 0))
+    assert falls_back(spec, engine, {})
+    with pytest.raises(LaunchError, match=r"needs flux-core 0\.77"):
+        broker_argv(spec, engine, None, "")
+    assert list(database.parent.iterdir()) == [database]
+    _age(database)
+    assert not falls_back(spec, engine, {})
+
+
 def test_an_old_database_can_be_salvaged(database):
     _age(database)
     _salvage(str(database), "old")
@@ -74,7 +98,6 @@ def test_inspecting_a_copy_leaves_the_link_to_the_next_restore(database):
 )
 def test_flux_core_restarts_after_our_changes(system_flux, options, tmp_path):
     def real(script):
-        # Only rank 0 opens the database.
         command = [system_flux, "start", "-s2", f"-o,-Sstatedir={tmp_path}", "sh", "-ec", script]
         return subprocess.run(command, stdout=subprocess.PIPE, text=True, check=True).stdout
 
