@@ -73,11 +73,11 @@ CODES = {
         "A program was killed because a stalled test was waiting for it, because ``run()`` timed out, or by "
         "``kill()`` on an instance of ``start()``. ``--flux-keep-programs`` does not prevent that.",
     ),
-    "worker-of-other-instance": Code(
+    "stale-worker": Code(
         NOTICE,
         "pool workers without the test's environment",
-        "Inside ``environ()``, a task went to a process pool whose workers have the environment of another instance. "
-        "This is harmless if the task does not use Flux.",
+        "Inside ``environ()``, a task went to a process pool whose workers have the environment of another instance, "
+        "or lack a stand-in. This is harmless if the task does not use Flux.",
     ),
     "stderr-unchecked": Code(
         NOTICE,

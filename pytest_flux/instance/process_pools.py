@@ -14,12 +14,13 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from functools import wraps
 from importlib import import_module
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 from weakref import WeakKeyDictionary
 
 from pytest_flux.client.connection import SYSTEM_URI
 from pytest_flux.findings import Finding, report
 from pytest_flux.simtime.replacements import Replacements
+from pytest_flux.system.child_environment import SHELL_RC_PATH, entries
 from pytest_flux.system.login_node import instance_uri
 from pytest_flux.system.site_environ import HOSTS_FILE
 from pytest_flux.system.unpatched import _thread, os
@@ -40,9 +41,7 @@ if {HOSTS_FILE!r} in environ:
 """
 
 _NEW_POOL = "create the pool inside `with flux_instance.environ():`"
-_NEW_LOKY_POOL = (
-    "first call {package}.get_reusable_executor(reuse=True).shutdown() inside the block, to get new workers"
-)
+_NEW_LOKY_POOL = "call {package}.get_reusable_executor(reuse=True).shutdown() inside the block, to get new workers"
 
 
 class _CurrentEnviron:
@@ -64,16 +63,27 @@ class _SpawnWithEnviron:
         return {"pytest_flux_environ": _CurrentEnviron(), **data}
 
 
+class _Setup(NamedTuple):
+    """The parts of an environment that decide where a job goes, and what it runs."""
+
+    uri: str
+    stand_ins: frozenset[str]
+
+
+def _setup_of(environ: Mapping[str, str]) -> _Setup:
+    return _Setup(instance_uri(environ), frozenset(entries(environ, SHELL_RC_PATH)))
+
+
 class _Pools:
     """The patches, which last while any block does. The blocks of fixtures and threads may end in any order."""
 
     def __init__(self) -> None:
         self._lock = _thread.allocate_lock()
         self._blocks = 0
-        self._outer_uri = ""
+        self._outer = _setup_of({})
         self._outer_server: int | None = None
-        # The instance of each process that was started inside a block.
-        self._uris: WeakKeyDictionary[object, str] = WeakKeyDictionary()
+        # The processes that were started inside a block.
+        self._started: WeakKeyDictionary[object, _Setup] = WeakKeyDictionary()
         self._replacements = Replacements(
             {
                 _LAUNCHER: lambda module: [(module, "spawn", _SpawnWithEnviron())],
@@ -90,7 +100,7 @@ class _Pools:
         """Apply the patches for one block. ``outer`` is the environment before the block."""
         with self._lock:
             if not self._blocks:
-                self._outer_uri, self._outer_server = instance_uri(outer), _fork_server()
+                self._outer, self._outer_server = _setup_of(outer), _fork_server()
                 self._replacements.apply()
             self._blocks += 1
         try:
@@ -111,7 +121,7 @@ class _Pools:
         yield _call_first(self._note_start, module.BaseProcess, "start")
 
     def _note_start(self, process: object) -> None:
-        self._uris[process] = instance_uri(os.environ)
+        self._started[process] = _setup_of(os.environ)
 
     def _pool_places(self, module: Any) -> Iterator[Place]:
         def check(pool: Any) -> None:
@@ -133,12 +143,15 @@ class _Pools:
         yield _call_first(check, module.ProcessPoolExecutor, "_start_executor_manager_thread")
 
     def _check(self, workers: list[object], pool: str, remedy: str) -> None:
-        # The sockets of an instance, for its ranks and for its owner, are in one directory.
-        ours = os.path.dirname(instance_uri(os.environ))
+        ours = _setup_of(os.environ)
         # The workers of a ThreadPool are not processes.
-        for uri in {self._uris.get(worker, self._outer_uri) for worker in workers if hasattr(worker, "_popen")}:
-            if os.path.dirname(uri) != ours:
-                report(_describe(uri, pool, remedy))
+        for theirs in {self._started.get(worker, self._outer) for worker in workers if hasattr(worker, "_popen")}:
+            # The sockets of an instance, for its ranks and for its owner, are in one directory.
+            if os.path.dirname(theirs.uri) != os.path.dirname(ours.uri):
+                report(_describe(theirs.uri, pool, remedy))
+            elif ours.stand_ins - theirs.stand_ins:
+                fact = f"a task was sent to a {pool} whose workers are older than a stand-in, so they would miss it"
+                report(Finding("stale-worker", fact, f"after program(), {remedy}"))
 
 
 def _describe(uri: str, pool: str, remedy: str) -> Finding:
@@ -149,7 +162,7 @@ def _describe(uri: str, pool: str, remedy: str) -> Finding:
     if is_missing and uri == SYSTEM_URI:
         return Finding("worker-without-instance", f"{fact}, so they cannot find the instance", remedy, is_guess=True)
     target = "an instance that has stopped" if is_missing else "another instance"
-    return Finding("worker-of-other-instance", f"{fact}, so their jobs would go to {target} ({uri})", remedy)
+    return Finding("stale-worker", f"{fact}, so their jobs would go to {target} ({uri})", remedy)
 
 
 def _call_first(function: Callable[[Any], None], owner: type, name: str) -> Place:

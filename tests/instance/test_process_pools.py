@@ -52,7 +52,7 @@ def run(tmp_path, monkeypatch):
     return run_scenario
 
 
-@avoids("worker-of-other-instance", "worker-without-instance")
+@avoids("stale-worker", "worker-without-instance")
 @pytest.mark.parametrize("is_server_older", [True, False])
 def test_new_processes_have_the_current_environment(run, is_server_older):
     run(f"""
@@ -74,8 +74,8 @@ def test_new_processes_have_the_current_environment(run, is_server_older):
     """)
 
 
-@produces("worker-of-other-instance", "worker-without-instance")
-@avoids("worker-of-other-instance", "worker-without-instance")
+@produces("stale-worker", "worker-without-instance")
+@avoids("stale-worker", "worker-without-instance")
 def test_reused_workers_are_reported_when_they_get_a_task(run):
     run("""
     from multiprocessing.pool import ThreadPool
@@ -92,9 +92,13 @@ def test_reused_workers_are_reported_when_they_get_a_task(run):
                 threads.apply(int)
                 assert not take()
                 executor.submit(int).result()
-                assert take() == {("worker-of-other-instance", f"their jobs would go to another instance ({uri})")}
+                assert take() == {("stale-worker", f"their jobs would go to another instance ({uri})")}
                 early.map(abs, [1])
                 assert take() == {("worker-without-instance", "they cannot find the instance")}
+            first.program("solver")
+            with first.environ():
+                executor.submit(int).result()
+                assert take() == {("stale-worker", "they would miss it")}
         executor.submit(int).result()
         assert not take()
         with second.environ():
