@@ -5,4 +5,4 @@ import pytest_flux
 
 def test_fails(flux_instance: pytest_flux.FluxInstance) -> None:
     job = flux_instance.submit(["sh", "-c", "echo something is wrong >&2; exit 3"])
-    assert job.wait()
+    job.check()

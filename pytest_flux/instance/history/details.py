@@ -140,7 +140,7 @@ class JobDetails(Hinting):
         return job_request.command_of(self._current().jobspec)
 
     @property
-    def script(self) -> str | None:
+    def script(self) -> str | Any:  # noqa: ANN401 - a test knows its batch jobs, and need not check for None
         """The text of the batch script, or None if this is not a batch job."""
         return job_request.script_of(self._current().jobspec)
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import shlex
 from collections.abc import Callable
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from pytest_flux.client.hints import Hinting
 
@@ -23,7 +23,8 @@ class Call(Hinting):
     """The working directory."""
     env: dict[str, str]
     """The environment. For a parallel launch, it is that of the task with the lowest rank."""
-    job: Job | None
+    # As in typeshed, Any stands for a None that the test need not check for: it knows where its program ran.
+    job: Job | Any
     """The innermost job in which the program ran, or None if it ran outside of any job."""
 
     def __init__(self, argv: list[str], cwd: str, env: dict[str, str], job: Job | None) -> None:
