@@ -19,6 +19,9 @@ from collections.abc import Callable, Sequence
 from importlib.machinery import ModuleSpec, PathFinder
 from types import ModuleType
 
+IS_SUPPORTED = sys.platform not in ("win32", "emscripten", "wasi")
+"""False on platforms without the Unix modules that we need. See ``plugin/unsupported.py``."""
+
 _LIBRARY = os.__file__.rpartition("/")[0]
 _EXPORTED_BY_UNPATCHED = "_thread fcntl os select shutil signal subprocess tempfile time".split()
 _USED_BY_THOSE = "builtins genericpath io posixpath".split()
@@ -89,8 +92,9 @@ def shadowed_names() -> set[str]:
     return found - {"test"}
 
 
-sys.meta_path.insert(0, OwnModules())
-SNAPSHOT = Snapshot()
+if IS_SUPPORTED:
+    sys.meta_path.insert(0, OwnModules())
+    SNAPSHOT = Snapshot()
 
 listeners: list[Callable[..., None]] = []
 """The listeners of ``findings/``. They are here so that an unused plugin need not import that package."""

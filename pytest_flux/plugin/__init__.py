@@ -432,3 +432,9 @@ def flux_instance_factory(request: pytest.FixtureRequest) -> FluxInstanceFactory
     from pytest_flux.plugin.fixture_setup import FluxInstanceFactory
 
     return FluxInstanceFactory(pool, request.config)
+
+
+if not _safeguards.IS_SUPPORTED:
+    from pytest_flux.plugin.unsupported import replace_plugin
+
+    replace_plugin(globals())

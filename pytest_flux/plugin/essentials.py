@@ -2,19 +2,22 @@
 
 from __future__ import annotations
 
-import posix
 from contextlib import suppress
 from typing import TYPE_CHECKING
 from weakref import WeakKeyDictionary
 
 import pytest
 
+from pytest_flux._safeguards import IS_SUPPORTED
 from pytest_flux.plugin.hooks import *  # noqa: F403 - earlier releases defined them here
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
     from pytest_flux.findings import Finding
+
+if IS_SUPPORTED:
+    import posix
 
 MARKER = (
     "flux(size=, broker=, personality=, scheduler=, pedantic=, role=, cluster=, recovery=, start_mode=,"
