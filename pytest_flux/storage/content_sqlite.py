@@ -410,7 +410,7 @@ def checkpoint_tables(path: str) -> set[str]:
     uri = f"file://{quote(os.fsencode(os.path.realpath(path)))}?{access}"
     queries = {"checkpt": _NEWEST_OLD, "checkpt_v2": _NEWEST}
     try:
-        with closing(sqlite3.connect(uri, timeout=_LOCK_TIMEOUT, uri=True)) as database:
+        with closing(sqlite3.connect(uri, timeout=0, uri=True)) as database:
             check_schema(lambda statement: database.execute(statement).fetchall(), path)
             return {
                 name for name in tables_of(database) & queries.keys() if database.execute(queries[name]).fetchall()
