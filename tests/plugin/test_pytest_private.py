@@ -11,6 +11,7 @@ PRIVATE = re.compile(r"""\b_pytest\b|(?<!self)(?<!pytest_flux)(?<!super\(\))\._[
 OF_OTHERS = {
     *("._asdict", "._replace", "._getframe", "._current_frames", '"_execute_child'),  # the standard library
     "._register",  # execnet's Group
+    "._max_worker_restart",  # pytest-xdist's DSession
     *("._so_far", "._current", "._flux_precedes_tests"),  # our own
     '"_path',  # the suffix of some broker attributes
 }
