@@ -70,8 +70,8 @@ CODES = {
     "program-killed": Code(
         NOTICE,
         "programs that were ended",
-        "A program was killed because a stalled test was waiting for it, because ``run()`` timed out, or by "
-        "``kill()`` on an instance of ``start()``. ``--flux-keep-programs`` does not prevent that.",
+        "A program was killed because a stalled test was waiting for it, because ``run()`` timed out, or "
+        "together with an instance of ``start()``. ``--flux-keep-programs`` does not prevent that.",
     ),
     "stale-worker": Code(
         NOTICE,

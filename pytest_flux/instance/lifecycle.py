@@ -241,6 +241,8 @@ class Lifecycle:
         self._close_connections()
         if self._session is not None:
             self._stopped_at = self.output.position()
+            if self.started_by is None and self.is_running:
+                started_by.report_daemons(self.rundir)
             self._session.terminate()
 
     def await_stop(self) -> int:

@@ -139,6 +139,8 @@ def broker_environ(
         environ["PMI_RANK"] = str(rank)
         environ["PMI_SIZE"] = str(spec.size)
         environ["FLUX_START_URI"] = f"local://{rundir}/start"
+        # If a test has started us, its mark would make our cleanup leave these processes to that test.
+        environ.pop("PYTEST_FLUX_STARTED_BY", None)
         if spec.hosts is not None:
             environ["FLUX_FAKE_HOSTNAME"] = hostnames(spec.hosts)[rank]
     return environ

@@ -52,8 +52,8 @@ def command(module: str, function: str, *arguments: object) -> list[str]:
 def environ() -> dict[str, str]:
     """The environment for :func:`command`."""
     # Leave out PYTHONPATH: the program adds its directories to sys.path, after the standard places.
-    # And the interpreter must not end with the test that happens to start it.
-    unwanted = ("PYTHONPATH", "PYTEST_FLUX_STARTED_BY", *unwanted_variables())
+    # And the interpreter must not end with the test that happens to start it, or with that test's instance.
+    unwanted = ("PYTHONPATH", "PYTEST_FLUX_STARTED_BY", "FLUX_START_URI", *unwanted_variables())
     return {name: value for name, value in os.environ.items() if name not in unwanted}
 
 

@@ -34,7 +34,7 @@ from functools import cache, partial
 from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.reactor.pipe import PipeReader, PipeWriter
 from pytest_flux.reactor.reactor import Reactor
-from pytest_flux.system.current_process import keep_to_ourselves, open_standard_descriptors
+from pytest_flux.system.current_process import keep_to_ourselves, open_standard_descriptors, signal_leaderless_group
 from pytest_flux.system.limits import KINDS
 from pytest_flux.system.optional_features import O_PATH
 from pytest_flux.system.posix_spawn import posix_spawn
@@ -298,8 +298,10 @@ class Process:
 
     def kill(self, signum: int) -> None:
         """Signal the child, or its whole group if it has one. ProcessLookupError if no process is left."""
-        if self._group:
+        if self._group and self.is_running:
             os.killpg(self.pid, signum)
+        elif self._group:
+            signal_leaderless_group(self.pid, signum)
         elif self.is_running:
             os.kill(self.pid, signum)
         else:
