@@ -46,14 +46,16 @@ def test_descriptors_of_a_broker(site):
     assert limits_in(found) == {f"a broker ran out of file descriptors (ulimit -n is {limit})"}
 
 
-def test_descriptors_for_the_clock(site):
+@pytest.mark.slow
+def test_a_clock_without_descriptors_does_not_stall(site):
     path = site.env["PYTEST_FLUX_CLOCK"]
+    job = site.submit(["sleep", "1h"])
+    site.clock.advance("1m")
     leave_descriptors(site, 2)
-    with recorded() as found:
-        with ExitStack() as stack:
-            for _ in range(20):
-                stack.enter_context(socket.socket(socket.AF_UNIX)).connect(path)
-                site.getattr("size")
+    with recorded() as found, ExitStack() as stack:
+        for _ in range(20):
+            stack.enter_context(socket.socket(socket.AF_UNIX)).connect(path)
+        assert "ulimit -n" in site.client.jobs.wait_event(job.id, "exception")["context"]["note"]
         site.kill()
     assert len(limits_in(found)) == 1
 

@@ -39,6 +39,7 @@ if TYPE_CHECKING:
 
 _LONGEST_LINE = 1 << 22
 _RETRY = 0.1
+_MAX_RETRIES = 10
 
 
 class Channel:
@@ -71,12 +72,17 @@ class Channel:
 
 
 class ClockListener:
-    """Listens at ``path``, and calls ``on_request`` with each new channel and its first message. Raises OSError."""
+    """Listens at ``path``, and calls ``on_request`` with each new channel and its first message. Raises OSError.
+
+    ``on_starved`` is called if there has been no descriptor for a new channel for a second.
+    """
 
     def __init__(self, reactor: Reactor, path: str, on_request: Callable[[Channel, dict[str, Any]], None]) -> None:
         self._reactor = reactor
         self._path = path
         self._on_request = on_request
+        self.on_starved: Callable[[], None] = lambda: None
+        self._retries = 0
         self._socket = listen(path)
         # A client can stop time, so only the instance owner may connect. The `sleep` of guests uses real time.
         os.chmod(path, 0o700)
@@ -95,7 +101,11 @@ class ClockListener:
             # Descriptors have run out. Pause, because the socket stays readable.
             self._reactor.on_readable(self._socket.fileno(), None)
             self._reactor.call_later(_RETRY, self._resume)
+            self._retries += 1
+            if self._retries % _MAX_RETRIES == 0:
+                self.on_starved()
             return
+        self._retries = 0
 
         def first(message: dict[str, Any]) -> None:
             channel.on_message = lambda _: None

@@ -11,6 +11,8 @@ from pytest_flux.embedded.broker.clock.root import RootTimekeeper
 from pytest_flux.embedded.broker.clock.sleepers import Sleepers
 from pytest_flux.embedded.broker.clock.table import HoldTable
 from pytest_flux.embedded.broker.clock.turns import Turn
+from pytest_flux.protocol.job_state import RUN
+from pytest_flux.protocol.message import USERID_UNKNOWN
 from pytest_flux.reactor.virtual_clock import MICROSECONDS
 from pytest_flux.simtime import thresholds
 from pytest_flux.system import clock_socket
@@ -46,7 +48,14 @@ class SocketService:
     def listen(self, reactor: Reactor, path: str) -> None:
         """Open the clock socket, and publish its path to the programs that brokers start. Raises OSError."""
         self._listener = ClockListener(reactor, path, self._serve)
+        self._listener.on_starved = self._end_running_jobs
         os.environ[clock_socket.VARIABLE] = path
+
+    def _end_running_jobs(self) -> None:
+        """Break a deadlock: time waits for a sleeper that cannot connect, and only time would free a descriptor."""
+        exception = {"type": "clock", "severity": 0, "note": "the broker ran out of file descriptors (ulimit -n)"}
+        jobs = {"userid": USERID_UNKNOWN, "states": RUN, "dry_run": False}
+        self._router.rpc("job-manager.raiseall", jobs | exception, lambda _: None)
 
     def close(self) -> None:
         """Close the clock socket."""
