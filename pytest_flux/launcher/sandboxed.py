@@ -19,7 +19,7 @@ from pytest_flux.launcher.lifeline import Lifeline
 from pytest_flux.launcher.rundir import Rundir
 from pytest_flux.launcher.spawn import Launch, Spawner
 from pytest_flux.launcher.spec import LaunchError, LaunchSpec
-from pytest_flux.sandbox import MARKER, SandboxError
+from pytest_flux.sandbox import SandboxError, is_inside
 from pytest_flux.system.directories import make_directory
 from pytest_flux.system.optional_features import become_subreaper
 from pytest_flux.system.unpatched import open, os
@@ -104,7 +104,7 @@ class SandboxSpawner(Spawner):
 
 def run_starter() -> NoReturn:
     """In the sandbox, spawn the brokers of the request on stdin, and write their process ids to stdout."""
-    if not os.path.islink(MARKER):
+    if not is_inside():
         sys.exit("it has run its command without a sandbox")
     request = marshal.loads(sys.stdin.buffer.read())
     spec, engine = LaunchSpec(*request["spec"]), Engine(*request["engine"])

@@ -4,8 +4,15 @@
 into a command. ``view.py`` stores the result in the rundir, and translates paths for the processes outside.
 """
 
+from pytest_flux.system.unpatched import os
+
 MARKER = "/.pytest-flux-sandbox"
 """In a sandbox, this is a link to its directory. Unlike a variable, it reaches every nested instance."""
+
+
+def is_inside() -> bool:
+    """Whether this process runs in a sandbox."""
+    return os.path.islink(MARKER)
 
 
 class SandboxError(ValueError):

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from pytest_flux.sandbox import MARKER
+from pytest_flux.sandbox import MARKER, is_inside
 from pytest_flux.system.unpatched import os
 
 TYPE_CHECKING = False
@@ -12,13 +12,13 @@ if TYPE_CHECKING:
 
 def note_sandbox(redirect: dict[str, object]) -> None:
     """Add the sandbox of this process, if any, to the context of a ``redirect`` event."""
-    if os.path.islink(MARKER):
+    if is_inside():
         redirect["sandbox"] = os.readlink(MARKER)
 
 
 def locate_output(redirect: Mapping[str, object], path: str) -> str:
     """Return the place at which we find ``path``, the file of a ``redirect`` event. Raises OSError."""
-    if "sandbox" not in redirect or os.path.islink(MARKER):
+    if "sandbox" not in redirect or is_inside():
         return path
     from pytest_flux.sandbox.view import Sandbox
 

@@ -177,6 +177,9 @@ def is_passive(pid: int, *, sees_input: bool = False) -> bool:
     found = _read_from_proc(pid) if process_table.has_proc() else None
     if found is None or found[0] != {POLLING}:
         return found is not None and found[0] == {PASSIVE}
+    if process_table.name_of(pid) == "bwrap":
+        # It only waits for its command.
+        return True
     if is_shell(pid):
         tasks = process_table.children_finder()(pid)
         return bool(tasks) and (all(map(process_table.is_suspended, tasks)) or (sees_input and awaits_job_input(pid)))

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any
 from pytest_flux.client.control_connection import connect
 from pytest_flux.protocol.fluid import parse_fluid
 from pytest_flux.simtime import reports, thresholds
+from pytest_flux.simtime.activity import find_passive
 from pytest_flux.simtime.arbiter import JUMP, Arbiter
 from pytest_flux.simtime.debuggers import is_in_debugger
 from pytest_flux.simtime.errors import MOVE_THE_CLOCK, ClockError
@@ -88,7 +89,9 @@ class StallWatch:
                 if self._arbiter.move(holds[:-1], round(state["now"] * 1e6), due, due)[0] == JUMP:
                     reports.report_jump(holds[-1])
                     flux.rpc("clock.look", {"to": state["next"]}, nodeid=0).get(thresholds.STALL_CHECK_TIMEOUT)
-            self._judge(state, holds, is_blocked=is_blocked)
+            # A broker in a sandbox cannot see what our programs wait for.
+            passive = find_passive([], [each for each in holds if not each.in_job], sees_input=False)
+            self._judge(state, [each for each in holds if each.pid not in passive], is_blocked=is_blocked)
 
     def _ends_other_job(self, flux: Flux, state: dict[str, Any]) -> bool:
         """Whether the next deadline is only the time limit of jobs that the call does not wait for, even indirectly.

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from pytest_flux.sandbox.inside import is_concealed
 from pytest_flux.simtime import real_sleep
 from pytest_flux.system import process_table
 from pytest_flux.system.unpatched import os
@@ -47,7 +48,8 @@ def read_thread(pid: int, thread_id: int) -> tuple[str, float] | None:
         return PASSIVE, cpu
     function = process_table.read_file(path, "wchan") if precise else b""
     if function in (b"", b"0"):
-        return UNKNOWN, cpu
+        # A broker in a sandbox sees that the test's programs are blocked. The test tells it which ones are passive.
+        return BLOCKED if precise and is_concealed(pid) else UNKNOWN, cpu
     if b"futex" in function:
         # The fourth argument of the system call is the timeout. Many systems show it only to ancestors.
         timeout = process_table.read_file(path, "syscall").split()[4:5]

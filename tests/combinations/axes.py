@@ -22,6 +22,7 @@ SETTINGS = {
         "follow": {"clock": "manual"},
     },
     "pedantic": {"lenient": {}, "pedantic": {"pedantic": True}},
+    "sandbox": {"unconfined": {}, "sandbox": {"sandbox": "/p/scratch"}},
     "nodes": {
         "local": {},
         "job": {"personality": "job"},
@@ -108,6 +109,7 @@ def _has_real_brokers(row):
     return (
         has(row, machine="flux-command flux-bindings", broker="auto", role="owner", clock="realtime")
         and not has(row, run="verify bad_days")
+        and has(row, sandbox="unconfined")
         and not has(row, nodes="site prolog", size="two")
         and (row.get("has_fluxion") or has(row, scheduler="anysched simple"))
     )
@@ -117,6 +119,7 @@ UNSUPPORTED = {
     "--flux-verify": lambda row: has(row, run="verify", machine="no-flux"),
     "that personality needs its own rundir": lambda row: has(row, nodes="system", path="rundir"),
     "starts only rank 0": lambda row: has(row, nodes="system", scenario="recovery", size="two"),
+    "the sandbox protects this path": lambda row: has(row, sandbox="sandbox", path="dump"),
     # The jobs of other scenarios fit on the first node, which has a broker.
     "real brokers run only mock jobs on the fake nodes": lambda row: (
         _has_real_brokers(row) and has(row, scenario="task_limit")

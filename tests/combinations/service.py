@@ -13,7 +13,7 @@ def save_state(*_):
 
 
 if __name__ == "__main__":
-    fcntl.flock(os.open(sys.argv[1], os.O_CREAT | os.O_WRONLY), fcntl.LOCK_EX | fcntl.LOCK_NB)
+    fcntl.flock(os.open(sys.argv[1], os.O_RDONLY), fcntl.LOCK_EX | fcntl.LOCK_NB)
     signal.signal(signal.SIGTERM, save_state)
     os.mkdir(sys.argv[2])
     time.sleep(200)

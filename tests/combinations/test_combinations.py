@@ -16,6 +16,7 @@ import pytest_flux
 from pytest_flux.instance.settings import MarkerKeywords
 from pytest_flux.launcher.engine import find_engine
 from pytest_flux.launcher.scheduler import has_fluxion
+from tests.capabilities import lacks
 from tests.combinations import axes, rows
 from tests.conftest import find_system_flux
 
@@ -80,6 +81,8 @@ def machine(row, request, monkeypatch, no_flux_on_path):
         monkeypatch.setenv("PYTHONPATH", request.getfixturevalue("installed_bindings"))
     if axes.has(row, client="bindings child executor") or row["run"] == "preimport":
         request.getfixturevalue("flux_python")
+    if row["sandbox"] == "sandbox" and lacks("bubblewrap"):
+        pytest.skip("this system lacks bubblewrap")
     if row["client"] == "login" and shutil.which("bash") is None:
         pytest.skip("bash is not installed")
 

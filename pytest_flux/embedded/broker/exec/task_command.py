@@ -12,6 +12,7 @@ import shlex
 from collections.abc import Mapping, Sequence
 from itertools import dropwhile
 
+from pytest_flux.sandbox.inside import find_original
 from pytest_flux.system.login_shell import kept_directories
 from pytest_flux.system.stand_in import BY_PATH_SUFFIX, REPLACES_SUFFIX
 
@@ -23,6 +24,7 @@ def with_path_stand_in(command: Sequence[str], environ: Mapping[str, str], cwd: 
     """Return ``command``, with the executable of a stand-in in place of the path that it stands for."""
     words, program = list(command), program_of(command)
     executable = _stand_in_for(program, environ, cwd) if "/" in program else None
+    executable = executable or find_original(program, environ, cwd)
     if executable is None:
         return words
     if _is_shell_command(words):
