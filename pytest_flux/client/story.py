@@ -31,6 +31,7 @@ from pytest_flux.protocol.job_state import CLEANUP, DEPEND, INACTIVE, PRIORITY, 
 from pytest_flux.protocol.jobspec import Jobspec, system_attributes
 from pytest_flux.protocol.stdlog import LOG_WARNING
 from pytest_flux.protocol.wait_status import exit_code
+from pytest_flux.sandbox.output_files import locate_output
 from pytest_flux.system.sockets import is_served
 from pytest_flux.system.unpatched import open, os
 
@@ -127,6 +128,7 @@ def _output(flux: Flux, jobid: int, jobspec: Jobspec, events: list[Any]) -> dict
         text = value_of(Kvs(flux, f"job-{jobid}").lookup("output").get(_TIMEOUT)).value().decode(errors="replace")
     streams: dict[str, list[bytes]] = {}
     files: dict[str, list[str]] = {}
+    redirects: dict[str, dict[str, Any]] = {}
     logged: dict[str, None] = {}
     for event in decode_eventlog(text):
         if event["name"] == "data":
@@ -137,19 +139,21 @@ def _output(flux: Flux, jobid: int, jobspec: Jobspec, events: list[Any]) -> dict
             logged[str(event["context"].get("message"))] = None
         elif event["name"] == "redirect":
             path = os.path.join(system_attributes(jobspec).get("cwd", ""), event["context"]["path"])
+            redirects[path] = event["context"]
             files.setdefault(path, []).append(event["context"]["stream"])
     output = {stream: b"".join(pieces).decode(errors="replace") for stream, pieces in streams.items()}
     for path, names in files.items():
         # The files of a remote instance are on another host.
-        tail = _tail(path) if flux.uri.startswith("local://") else "(not read)"
+        tail = _tail(path, redirects[path]) if flux.uri.startswith("local://") else "(not read)"
         output[f"{' and '.join(dict.fromkeys(names))} (written to {path})"] = tail
     notes = {event["context"].get("note") for event in events if event["name"] == "exception"}
     return {"log of the job shell": "\n".join(line for line in logged if line not in notes), **output}
 
 
-def _tail(path: str) -> str:
+def _tail(path: str, redirect: dict[str, Any]) -> str:
     """The end of an output file, or a note that says why there is none."""
     try:
+        path = locate_output(redirect, path)
         # Reading a FIFO or a device could block, or take data from the intended reader.
         if not stat.S_ISREG((status := os.stat(path)).st_mode):
             return "(not a regular file)"

@@ -105,6 +105,12 @@ CODES = {
         "instances that were never used",
         "A call such as ``flux_instance(size=4)`` returns another instance, and the test has not used that one.",
     ),
+    "ran-in-tmp": Code(
+        NOTICE,
+        "jobs that ran in /tmp",
+        "A job could not enter its working directory, so Flux ran it in ``/tmp``, where it may have changed other "
+        "files. On real brokers, only ``check()`` notices this.",
+    ),
     # -- errors
     "job-limit": Code(
         ERROR,
@@ -119,6 +125,11 @@ CODES = {
         "Each running task needs about six descriptors.",
     ),
     # -- causes
+    "output-protected": Code(
+        CAUSE,
+        "problems in jobs",
+        "A job's output file lies in a directory that the sandbox protects, such as the project.",
+    ),
     "job-failed": Code(CAUSE, "problems in jobs", "A job of the test has failed, timed out or been canceled."),
     "rejected-submission": Code(CAUSE, "rejected submissions", "A submission was rejected, and so left no job."),
     "shell-error": Code(CAUSE, "problems in jobs", "A shell could not run a line of a job's script."),

@@ -59,6 +59,7 @@ class SandboxSpawner(Spawner):
         except SandboxError as error:
             raise LaunchError(f"sandbox: {error}") from None
         self._check_outputs()
+        warm_python.compile_commands()
 
     def _check_outputs(self) -> None:
         for name, _, value in (setting.partition("=") for setting in self._spec.setattrs):

@@ -57,6 +57,18 @@ def environ() -> dict[str, str]:
     return {name: value for name, value in os.environ.items() if name not in unwanted}
 
 
+def compile_commands() -> None:
+    """Save the bytecode of the `flux` command, which it cannot do in a sandbox. Without it, it takes twice as long.
+
+    pip saves the bytecode when it installs a package, but uv and editable installs do not.
+    """
+    import compileall
+
+    if not sys.dont_write_bytecode and os.access(f"{_PACKAGE}/__pycache__", os.W_OK):
+        for folder in ("embedded/commands", "client", "system", "protocol"):
+            compileall.compile_dir(f"{_PACKAGE}/{folder}", quiet=2)
+
+
 def preload_clock() -> None:
     """Import the virtual clock once, rather than in each broker of each instance that has one."""
     try:

@@ -32,7 +32,11 @@ class Command(Fixture):
 
 class Batch(Command):
     def submit(self, command, tasks=1):
-        return self.flux("batch", f"-n{tasks}", "--wrap", shlex.join(["flux", "run", f"-n{tasks}", *command]))
+        # In a sandbox, the project is read-only.
+        output = ["--output=/p/scratch/{{id}}.out"] if self.instance.settings.sandbox else []
+        return self.flux(
+            "batch", f"-n{tasks}", *output, "--wrap", shlex.join(["flux", "run", f"-n{tasks}", *command])
+        )
 
 
 class Login(Command):

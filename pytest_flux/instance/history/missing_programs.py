@@ -59,6 +59,6 @@ def remedy_for_task(name: str, stand_ins: Collection[str]) -> str:
 def only_tasks(path: str) -> str:
     """Explain what to do about a path that is called directly."""
     return (
-        f"program({path!r}) replaces only the command of a task: start it with `flux run`, "
-        "or make the path a link to the stand-in's .path"
+        f"program({path!r}) replaces only the command of a task, "
+        "unless the file is in a directory of sandbox=: add one, and give program() the full path"
     )

@@ -11,12 +11,16 @@ from pytest_flux.instance.history.output_files import add_files
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.eventlog import decode_eventlog
 from pytest_flux.protocol.record import NamedTuple
+from pytest_flux.sandbox.reports import report_lost_directory
 from pytest_flux.system.stderr_copy import StderrCopy
 from pytest_flux.system.unpatched import os
 
 if TYPE_CHECKING:
     from pytest_flux.client import Flux
     from pytest_flux.instance.history.details import JobDetails
+
+_FALLBACK = "Going to /tmp instead"
+"""The end of the message of a job shell that cannot enter the job's directory."""
 
 
 class Stderr(NamedTuple):
@@ -32,13 +36,15 @@ def lineage(job: JobDetails) -> list[JobDetails]:
 
 
 def read_stderr(job: JobDetails, *, has_finished: bool) -> Stderr:
-    """Return the stderr of a job so far."""
+    """Return the stderr of a job so far, and report it if the job ran in /tmp."""
     jobs = lineage(job)
     spools = jobs[0]._source.spools
     copy, is_complete = StderrCopy(spools, (each.id for each in jobs)).read() if spools else (b"", False)
     output = JobOutput()
     try:
         output, gap = job._source.ask(job.id, lambda flux: _read_log(flux, job.id, has_finished=has_finished))
+        if any(str(each.get("message")).endswith(_FALLBACK) for each in output.log):
+            report_lost_directory(job.id, job.cwd or "")
         # The script may also have written to the file directly, which the copy does not show.
         gap = _add_stderr_files(output, job) or gap
     except OSError as error:

@@ -22,7 +22,9 @@ from pytest_flux.protocol.ioencode import decode_io
 from pytest_flux.protocol.json_value import quote
 from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.reactor.clock import Clock
+from pytest_flux.sandbox import is_inside
 from pytest_flux.sandbox.output_files import note_sandbox
+from pytest_flux.sandbox.reports import report_protected_output
 from pytest_flux.system.stderr_copy import StderrCopy
 
 _LEVELS = ("FATAL", "FATAL", "FATAL", "ERROR", " WARN", None, "DEBUG", "TRACE")
@@ -172,6 +174,8 @@ class Output:
             finished()
 
     def _cannot_open(self, path: str, errnum: int) -> ShellFailure:
+        if errnum == errno.EROFS and is_inside():
+            report_protected_output(os.path.realpath(os.path.join(self.directory, path)))
         return plugin_failure("output", (ERROR, f"open: {path}: {os.strerror(errnum)}", "output.task"))
 
     def redirect(self, ntasks: int, size: int) -> None:

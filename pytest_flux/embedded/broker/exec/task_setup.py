@@ -46,6 +46,7 @@ from pytest_flux.protocol.json_value import value_at
 from pytest_flux.protocol.resource_set import ids_of, text_of
 from pytest_flux.reactor.clock import Clock
 from pytest_flux.reactor.program import Program
+from pytest_flux.sandbox.reports import report_lost_directory
 from pytest_flux.system import clock_socket, following
 from pytest_flux.system.clock_socket import with_clock
 from pytest_flux.system.fake_node import CONDENSED_HOSTS, node_environ
@@ -183,6 +184,8 @@ class TaskSetup:
         host = self._host
         text = f"host {host}: Could not change dir to {self._cwd}: {os.strerror(number)}. Going to /tmp instead"
         self.output.log(ERROR, text)
+        if self._shell == 0:
+            report_lost_directory(self._job_id, self._cwd)
         self._cwd = self.output.directory = "/tmp"
 
     def _bind(self) -> None:

@@ -1,0 +1,21 @@
+"""The findings about directories that a job lacks, to which a sandbox is the remedy."""
+
+from __future__ import annotations
+
+from pytest_flux.findings import Finding, report
+from pytest_flux.protocol.fluid import f58
+from pytest_flux.system.unpatched import os
+
+
+def report_lost_directory(jobid: int, cwd: str) -> None:
+    """Report that a job shell has fallen back to /tmp."""
+    fact = f"job {f58(jobid)} ran in /tmp, because it could not enter {cwd}"
+    remedy = "create that directory; if it is one of the site's, name it in sandbox="
+    report(Finding("ran-in-tmp", fact, remedy, jobid))
+
+
+def report_protected_output(path: str) -> None:
+    """Report that the sandbox has kept a job shell from opening an output file."""
+    fact = f"a job could not write its output to {os.path.dirname(path)}, which is read-only in the sandbox"
+    remedy = "submit it from tmp_path or from a directory that sandbox= names, with cwd= or monkeypatch.chdir()"
+    report(Finding("output-protected", fact, remedy))

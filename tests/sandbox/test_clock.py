@@ -1,0 +1,36 @@
+"""The virtual clock and large jobs across the border of a sandbox."""
+
+import dataclasses
+
+import pytest
+
+import pytest_flux
+from pytest_flux.faults import NothingDue
+from pytest_flux.simtime.errors import ClockError
+from tests.plugin.test_job_scripts import EXAMPLE
+
+pytestmark = pytest.mark.needs("bubblewrap")
+
+
+def test_copies_of_a_stand_in_run_as_large_jobs():
+    with pytest_flux.start(cluster=EXAMPLE / "site.toml", clock="manual", sandbox="/p") as site:
+        solver = site.program("/p/bin/solver", takes="1m")
+        site.run("cp bin/solver copy && ln -s bin/solver link", cwd="/p", check=True)
+        for command in ("./copy", "./link", "solver"):
+            site.submit([command], nodes=1024, num_tasks=4096, cwd="/p", env={"PATH": "/p/bin"})
+        site.submit(["false"])
+        assert [job.status for job in site.wait_all()] == [*["COMPLETED"] * 3, "FAILED"]
+        assert len(solver.calls) == 3
+
+
+@pytest.mark.slow
+@pytest.mark.needs("exact processor time")
+def test_blocked_programs_are_noticed():
+    with pytest_flux.start(clock="manual", sandbox="/p") as site:
+        with site.clock.follow(), pytest.raises(NothingDue):
+            site.run("mkfifo fifo; read line <fifo", cwd="/p")
+        site.program("solver", takes="1h")
+        settings, site.settings = site.settings, dataclasses.replace(site.settings, timeout=1)
+        with pytest.raises(ClockError, match="nothing has moved the manual clock"):
+            site.run("flux run solver | cat")
+        site.settings = settings

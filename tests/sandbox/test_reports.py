@@ -1,0 +1,29 @@
+"""The findings about a job's directories."""
+
+import pytest
+
+import pytest_flux
+from tests.findings.support import avoids, produces, recorded
+
+
+@produces("ran-in-tmp")
+@avoids("ran-in-tmp")
+def test_job_that_falls_back_to_tmp(engine, tmp_path):
+    with recorded() as found, pytest_flux.start(broker=engine) as flux:
+        jobs = [flux.submit(["true"], cwd=cwd) for cwd in ("/only-at-the-site", "/tmp", tmp_path)]
+        for job in jobs:
+            # Embedded brokers report it by themselves.
+            job.wait() if engine == "embedded" else job.check()
+    assert [(each.code, each.job) for each in found] == [("ran-in-tmp", jobs[0].id)]
+    assert "/only-at-the-site" in found[0].fact
+
+
+@produces("output-protected")
+@avoids("output-protected")
+@pytest.mark.needs("bubblewrap")
+def test_output_in_a_protected_directory():
+    with recorded() as found, pytest_flux.start(broker="embedded", sandbox="/p/scratch") as flux:
+        for path in ("../out", "missing/out", "out"):
+            flux.submit(["true"], cwd="/p/scratch", output=path).wait()
+    assert [each.code for each in found] == ["output-protected"]
+    assert "output to /p, which" in found[0].fact
