@@ -54,11 +54,16 @@ _running: set[StandaloneLifecycle] = set()
 os.register_at_fork(after_in_child=_running.clear)
 
 
+def list_running() -> list[StandaloneLifecycle]:
+    """The instances of :func:`start` that have not been stopped."""
+    return list(_running)
+
+
 @atexit.register
 def _stop_all() -> None:
-    for lifecycle in list(_running):
+    for lifecycle in list_running():
         lifecycle.begin_stop()
-    for lifecycle in list(_running):
+    for lifecycle in list_running():
         lifecycle.finish_stop()
 
 

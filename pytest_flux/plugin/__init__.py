@@ -49,7 +49,7 @@ def pytest_addhooks(pluginmanager: pytest.PytestPluginManager) -> None:
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_load_initial_conftests(early_config: pytest.Config, args: list[str]) -> None:
-    """Make our imports, and `import flux`, work before the first conftest is imported."""
+    """Make our imports, `import flux` and ``--flux-environ=session`` work before the first conftest is imported."""
     if shadowed := _safeguards.shadowed_names():
         from pytest_flux.plugin import preload
 
@@ -63,6 +63,13 @@ def pytest_load_initial_conftests(early_config: pytest.Config, args: list[str]) 
         from pytest_flux.plugin import verify
 
         verify.keep_paths(early_config, args)
+    if early_config.known_args_namespace.flux_environ or interface.is_given(early_config, "environ"):
+        from pytest_flux.plugin import options
+
+        if options.early_value(early_config, "environ") == "session":
+            from pytest_flux.plugin.environ import of_session
+
+            of_session.start_early(early_config)
 
 
 @pytest.hookimpl(tryfirst=True)

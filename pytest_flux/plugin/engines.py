@@ -17,8 +17,8 @@ USE_EMBEDDED = "use --flux-broker=embedded, or broker='embedded' in the marker"
 _remedies: dict[str, str] = {}
 """The remedy for each of our skips. A report keeps only the message, and pytest repeats those of wide fixtures."""
 
-_HAS_STARTED_SYSTEM = pytest.StashKey[bool]()
-"""Whether ``pytest_flux.start()`` has started a real Flux since the last report."""
+_OF_START = pytest.StashKey[set[str]]()
+"""The kinds of brokers that ``pytest_flux.start()`` has started since the last report."""
 
 
 def skip(reason: str, remedy: str) -> NoReturn:
@@ -39,9 +39,12 @@ def watch_starts(config: pytest.Config) -> None:
     from pytest_flux.instance import lifecycle, standalone
 
     def note(started: lifecycle.Lifecycle) -> None:
-        if isinstance(started, standalone.StandaloneLifecycle) and started.engine() == "system":
-            config.stash[_HAS_STARTED_SYSTEM] = True
+        if isinstance(started, standalone.StandaloneLifecycle):
+            config.stash.setdefault(_OF_START, set()).add(str(started.engine()))
 
+    # A conftest may have started one when it was imported.
+    for started in standalone.list_running():
+        note(started)
     lifecycle.observers.append(note)
     config.add_cleanup(lambda: lifecycle.observers.remove(note))
 
@@ -50,9 +53,9 @@ def record(item: pytest.Item, report: pytest.TestReport, instances: list[FluxIns
     """Note in the report of a Flux test which brokers it ran on, or how to get it to run."""
     skipped = report.longrepr[2] if isinstance(report.longrepr, tuple) else ""
     remedy = _remedies.get(skipped)
-    if item.config.stash.get(_HAS_STARTED_SYSTEM, False):
-        item.config.stash[_HAS_STARTED_SYSTEM] = False
-        vars(report).update(flux_engines=["system"], has_flux_entries=True)
+    if started := item.config.stash.get(_OF_START, None):
+        vars(report).update(flux_engines=sorted(started), flux_has_start=True, has_flux_entries=True)
+        started.clear()
     if instances or remedy or _is_flux_test(item):
         kinds = [_kind(instance) for instance in instances] if report.when == "call" and not skipped else []
         vars(report).setdefault("flux_engines", []).extend(kinds)
@@ -77,12 +80,13 @@ class Tally:
     def __init__(self) -> None:
         self._kinds: dict[str, set[str]] = {}
         self._remedies: dict[str, str] = {}
-        self._is_unmet = False
+        self._is_unmet = self._has_start = False
 
     def collect(self, report: pytest.TestReport) -> None:
         """Count a report."""
         if hasattr(report, "flux_engines"):
             self._kinds.setdefault(report.nodeid, set()).update(report.flux_engines)
+        self._has_start |= hasattr(report, "flux_has_start")
         if remedy := getattr(report, "flux_remedy", None):
             self._remedies[report.nodeid] = remedy
 
@@ -115,6 +119,9 @@ class Tally:
         if self._is_unmet:
             text = f"flux: --flux-require=system failed: 0 of {_tests(len(self._kinds))} reached a real Flux"
             terminalreporter.line(f"{text}; --flux-verify checks the tests that need the embedded broker", red=True)
+            if self._has_start:
+                text = "pytest_flux.start() ignores pytest's options: pass it broker=, or use --flux-environ=session"
+                terminalreporter.line(f"flux: {text}", red=True)
 
 
 def _tests(count: int) -> str:

@@ -102,7 +102,8 @@ def complete(pool: Pool, item: pytest.Item, report: pytest.TestReport) -> None:
     for held, jobs in ended.items():
         stories += jobs
         logs += _logs(held, _start_of(item, held))
-    engines.record(item, report, [held.instance for held in pool.used_by(item)])
+    # A test with instances of its own has not run on the one that encloses the session.
+    engines.record(item, report, [held.instance for held in list(pool.of_fixtures(item)) or pool.used_by(item)])
     report.sections = [*stories, *report.sections, *logs]
     if report.when == "call" and not report.failed and options.value_of(item.config, "keep") == "all":
         # List the kept directories in the summary, because pytest does not show the sections of a passing test.

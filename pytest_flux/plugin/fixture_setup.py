@@ -30,12 +30,12 @@ from pytest_flux.launcher.role import BESIDE_SYSTEM
 from pytest_flux.launcher.spec import LaunchError
 from pytest_flux.plugin import failure_report, options, resolve_settings, rundirs
 from pytest_flux.plugin.bad_days import attempt
+from pytest_flux.plugin.creation import settle, with_engine
 from pytest_flux.plugin.current import current_item, current_request, is_teardown
 from pytest_flux.plugin.engines import USE_EMBEDDED, skip
 from pytest_flux.plugin.resolve_settings import Wanted
 from pytest_flux.plugin.sharing.leased import KeptLifecycle
 from pytest_flux.plugin.sharing.places import Place
-from pytest_flux.plugin.sharing.pool import with_engine
 from pytest_flux.plugin.sharing.registry import Store, kept_directory
 from pytest_flux.plugin.tracebacks import is_plain
 from pytest_flux.plugin.unused_instance import UseWatch
@@ -88,7 +88,7 @@ def _holding(
     This is not a context manager, because the frames of contextlib would appear in the report of a failed start.
     """
     config, item = pool.config, current_item(pool.config)
-    settings = resolve_settings.with_fallback(pool.settle(wanted.settings, node.nodeid), config)
+    settings = resolve_settings.with_fallback(settle(wanted.settings, node.nodeid, config), config)
     run = None if is_teardown(config) else attempt.current(config)
     if run is not None:
         settings = run.prepare(settings)
@@ -112,6 +112,7 @@ def _holding(
     held.instance.lifecycle.factory = partial(_start_another, pool)
     try:
         with contextlib.nullcontext() if run is None else run.live(held.instance):
+            pool.on_provided(held)
             yield held.instance
     finally:
         _release(pool, held)
@@ -177,7 +178,7 @@ def _maker(config: pytest.Config, settings: Settings, *, shared: bool) -> Maker 
         # Another process or run has other temporary directories.
         return None
     if uri is not None:
-        return lambda settings: _attach(uri, settings)
+        return lambda settings: attach_to(uri, settings)
     if shared and (attach := shared_maker(config)) is not None:
         require_engine(config, settings)
         return attach
@@ -242,7 +243,8 @@ def _check_start(settings: Settings) -> None:
             raise pytest.UsageError(f"flux: {describe(settings)}: {error}") from None
 
 
-def _attach(uri: str, settings: Settings) -> FluxInstance:
+def attach_to(uri: str, settings: Settings) -> FluxInstance:
+    """Return an object for the instance at ``uri``. Skip the test if that instance has other settings."""
     instance = attached_instance(uri, settings)
     wanted = [name for name in non_defaults(settings) if name in DEFINING]
     if wanted:

@@ -238,7 +238,7 @@ class Recorder:
         """Collect running instances. Then write the page or, in a worker, pass the data to the controller."""
         pool = self._pool()
         if pool is not None:
-            for held in pool.everything():
+            for held in filter(None, [*pool.everything(), pool.enclosing]):
                 self.before_end(held)
         if self._is_worker:
             self._config.workeroutput["flux_instances"] = self._take_collected()  # type: ignore[attr-defined]

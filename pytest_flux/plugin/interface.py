@@ -48,6 +48,13 @@ SHAPE = (
 
 RUN = (
     Setting("scope", "SCOPE", "function", "scope of the flux_instance fixture", SCOPES),
+    Setting(
+        "environ",
+        "session|test",
+        "no",
+        "set os.environ for one instance during the whole session, or for the instance of each test",
+        ("no", "session", "test"),
+    ),
     Setting("shared", "", False, "share flux_instance between all pytest-xdist workers"),
     Setting("strict", "", False, "report state leaked into a reused instance as an error"),
     Setting("stall_timeout", "SECONDS", 0.0, "fail a test if no job is submitted or changes state for this long"),

@@ -48,7 +48,8 @@ def pytest_enter_pdb(config: pytest.Config) -> None:
     """When a test enters the debugger, show how to attach to its instances from another terminal."""
     pool = run.pool_if_any(config)
     if pool is not None:
-        terminal.show_in_debugger(config, [(held.name, held.instance) for held in pool.held])
+        in_use = filter(None, [*pool.held, pool.enclosing])
+        terminal.show_in_debugger(config, [(held.name, held.instance) for held in in_use])
 
 
 def pytest_terminal_summary(terminalreporter: Any, config: pytest.Config) -> None:  # noqa: ANN401

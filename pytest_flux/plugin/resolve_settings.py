@@ -232,3 +232,9 @@ def of_run(config: pytest.Config) -> Settings:
     if _RUN not in config.stash:
         config.stash[_RUN] = _update(Settings(), given_settings.shape_of(config), "settings")
     return config.stash[_RUN]
+
+
+def forget_run(config: pytest.Config) -> None:
+    """Make :func:`of_run` read the options again, because conftests may still change them."""
+    if _RUN in config.stash:
+        del config.stash[_RUN]

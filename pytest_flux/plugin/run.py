@@ -43,6 +43,10 @@ def pool_of(config: pytest.Config) -> Pool:
 
         bindings_advice.register(config)
         pool = config.stash[_POOL] = Pool(config, failure_report.note_end)
+        if options.value_of(config, "environ") != "no":
+            from pytest_flux.plugin.environ.of_test import EnvironOfTests
+
+            config.pluginmanager.register(EnvironOfTests(pool), "flux-test-environ")
     return pool
 
 
@@ -151,6 +155,10 @@ def register_plugins(config: pytest.Config) -> None:
         bad_days.register(config)
     elif config.getoption("flux_faults") is not None:
         raise pytest.UsageError("--flux-faults requires --flux-bad-days=N")
+    if options.value_of(config, "environ") == "session":
+        from pytest_flux.plugin.environ import of_session
+
+        of_session.plugin_of(config).join(pool_of(config))
 
 
 def command(config: pytest.Config) -> int | None:
@@ -281,6 +289,7 @@ def _wide_ahead(pool: Pool, item: pytest.Item, kind: type[pytest.Collector]) -> 
 def _settings_ahead(pool: Pool, item: pytest.Item) -> list[Settings]:
     """The settings of the instance that a test will need; none if they are not known yet."""
     from pytest_flux.plugin import resolve_settings
+    from pytest_flux.plugin.creation import settle
     from pytest_flux.plugin.sharing.idleness import names_paths
 
     if resolve_settings.FIXTURE not in getattr(item, "fixturenames", ()):
@@ -288,7 +297,7 @@ def _settings_ahead(pool: Pool, item: pytest.Item) -> list[Settings]:
     wanted = resolve_settings.of_item(item)
     if wanted is None:
         return []
-    settings = pool.settle(wanted.settings, item.nodeid)
+    settings = settle(wanted.settings, item.nodeid, pool.config)
     return [] if names_paths(settings) else [settings]
 
 
@@ -302,9 +311,9 @@ def complete_report(item: pytest.Item, report: pytest.TestReport) -> None:
 
 
 def instances_of(item: pytest.Item) -> list[FluxInstance]:
-    """The instances that a test uses."""
+    """The instances that a test has from its fixtures."""
     pool = pool_if_any(item.config)
-    return [] if pool is None else [held.instance for held in pool.used_by(item)]
+    return [] if pool is None else [held.instance for held in pool.of_fixtures(item)]
 
 
 def finish_loop(config: pytest.Config) -> None:

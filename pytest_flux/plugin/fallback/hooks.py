@@ -110,7 +110,7 @@ class Fallback:
 
     def _add_held(self, item: pytest.Item) -> None:
         pool = run.pool_if_any(self._config)
-        for held in () if pool is None else pool.used_by(item):
+        for held in () if pool is None else pool.of_fixtures(item):
             if _is_replaceable(held.instance.lifecycle):
                 self._instances.setdefault(held.instance.lifecycle, held.mark)
 

@@ -33,16 +33,14 @@ from typing import Any, NamedTuple, Protocol
 
 import pytest
 
-from pytest_flux.client.hints import nearest
 from pytest_flux.instance.errors import InstanceError
 from pytest_flux.instance.flux_instance import FluxInstance
 from pytest_flux.instance.job import JobList
-from pytest_flux.instance.lifecycle import Lifecycle
-from pytest_flux.instance.preparation import with_capable_broker
 from pytest_flux.instance.settings import Settings
 from pytest_flux.launcher.engine import find_engine
 from pytest_flux.launcher.spec import LaunchError
-from pytest_flux.plugin import dumping, options, pytest_private, resolve_settings, rundirs
+from pytest_flux.plugin import dumping, options, pytest_private, resolve_settings
+from pytest_flux.plugin.creation import make_instance
 from pytest_flux.plugin.current import (
     add_finalizer,
     current_item,
@@ -63,7 +61,6 @@ from pytest_flux.simtime.clock import ClockError
 from pytest_flux.system.unpatched import os
 
 __tracebackhide__ = is_plain
-_NAMED_ENGINES = ("auto", "system", "embedded")
 # The maximum number of instances that stop in the background at a time. More would slow down the running tests.
 _MAX_STOPPING = 4
 
@@ -111,6 +108,14 @@ class Held:
         """The fixture through which tests get the instance. For ``flux_instance_factory``, that is its caller."""
         return self.name if self.request is None else self.request.fixturename
 
+    def begin_records(self) -> None:
+        """Leave the log and the jobs so far out of the reports of the test that begins."""
+        self.mark = self.instance.lifecycle.output.position()
+        self.instance.lifecycle.record_jobs(skip_existing=True)
+        if self.since is not None:
+            with contextlib.suppress(OSError, ClockError):
+                self.since = self.instance.clock.now().timestamp()
+
     def end_use(self) -> None:
         """Record that the current test has ended."""
         self.last, self.user, self.is_new = self.user, None, False
@@ -142,12 +147,13 @@ class Pool:
         self._note_end = note_end
         JobList.base_directory = _base_directory(config)
         self.held: list[Held] = []
+        # The instance that all tests run inside. No fixture holds it, and it is neither restored nor replaced.
+        self.enclosing: Held | None = None
+        # Called when a fixture has an instance ready for the current test.
+        self.on_provided: Callable[[Held], None] = lambda _: None
         self.places = Places(config, self._prepare_fixtures)
         self.strict: bool = options.value_of(config, "strict")
         self._kept = options.value_of(config, "keep")
-        self._dumps = dumping.is_on(config)
-        self._trace: bool = options.value_of(config, "pmi_trace")
-        self._parent = rundirs.parent_of(config)
         self._stopping: list[tuple[FluxInstance, str, pytest.Item | None]] = []
         self._late: list[Late] = []
         self.marks = Marks(config)
@@ -168,22 +174,12 @@ class Pool:
 
     # -- starting
 
-    def settle(self, settings: Settings, nodeid: str) -> Settings:
-        """Let hooks change the settings, and choose the engine. Raises UsageError."""
-        changed = self.config.hook.pytest_flux_settings(config=self.config, settings=settings, nodeid=nodeid)
-        if changed is not None and not isinstance(changed, Settings):
-            raise pytest.UsageError(
-                f"flux: the hook pytest_flux_settings returned {changed!r}; expected Settings or None"
-            )
-        return with_capable_broker(with_engine(changed or settings, self.config))
-
-    def make(self, settings: Settings) -> FluxInstance:
-        """Create an instance without starting it."""
-        # If dumps are wanted, keep the state on disk, because rank 0 may die.
-        lifecycle = Lifecycle(
-            settings, keep=self._kept != "no", durable=self._dumps, trace=self._trace, parent=self._parent
-        )
-        return FluxInstance(lifecycle=lifecycle)
+    def enclose(self, name: str, instance: FluxInstance) -> None:
+        """Take over the running instance of ``--flux-environ=session``."""
+        self.enclosing = Held(name, instance, "session", name)
+        # This only tells the plugins that were registered after the start.
+        instance.start()
+        self.config.hook.pytest_flux_instance_started(config=self.config, instance=instance, nodeid=name)
 
     def acquire(
         self, name: str, settings: Settings, scope: str, nodeid: str, item: pytest.Item | None, make: Maker | None
@@ -307,7 +303,7 @@ class Pool:
             if instance.settings == settings:
                 self._ready.remove(instance)
                 return instance
-        return self.make(settings)
+        return make_instance(settings, self.config)
 
     def prestart(self, wanted: list[Settings]) -> None:
         """Start instances with these settings in advance. Kill unused instances that have other settings."""
@@ -320,7 +316,7 @@ class Pool:
                 usable.remove(match)
                 spare.remove(match)
             else:
-                match = self.make(settings)
+                match = make_instance(settings, self.config)
                 try:
                     match.lifecycle.begin()
                 except InstanceError:
@@ -347,11 +343,21 @@ class Pool:
 
     def used_by(self, item: pytest.Item) -> Iterator[Held]:
         """The instances that a test uses."""
+        yield from self.of_fixtures(item)
+        if self.enclosing is not None:
+            yield self.enclosing
+
+    def of_fixtures(self, item: pytest.Item) -> Iterator[Held]:
+        """The instances that a test has from its fixtures."""
         return (held for held in list(self.held) if held.is_used_by(item))
 
     def before(self, item: pytest.Item) -> None:
         """Prepare instances of wide scope for a test: tear down unsuitable ones, and replace broken ones."""
         self.marks.switch_to(None)
+        if self.enclosing is not None:
+            # An earlier test may have shut it down.
+            with contextlib.suppress(OSError, InstanceError):
+                self.enclosing.begin_records()
         self.places.begin_test(item)
 
     def _prepare_fixtures(self, item: pytest.Item, names: set[str]) -> None:
@@ -361,6 +367,7 @@ class Pool:
                 self._set_up_again(held)
         for held in self._wide_of(names):
             self.prepare(held, item)
+            self.on_provided(held)
 
     def _wide_of(self, names: set[str]) -> list[Held]:
         """The instances of wide scope that these fixtures hold."""
@@ -372,11 +379,7 @@ class Pool:
         if held.broken:
             self._replace(held, held.nodeid if item is None else item.nodeid)
         elif not held.is_new:
-            held.mark = held.instance.lifecycle.output.position()
-            held.instance.lifecycle.record_jobs(skip_existing=True)
-            if held.since is not None:
-                with contextlib.suppress(OSError, ClockError):
-                    held.since = held.instance.clock.now().timestamp()
+            held.begin_records()
         self._remember(held)
 
     def _replace(self, held: Held, nodeid: str) -> None:
@@ -571,6 +574,14 @@ class Pool:
                 late.append(Late(item, nodeid, f"{type(error).__name__}: {error}"))
         return late
 
+    def stop_enclosing(self) -> None:
+        """Shut down the instance that the tests ran inside, if there is one. Raises InstanceError."""
+        held, self.enclosing = self.enclosing, None
+        if held is not None:
+            held.instance.keep = self._is_kept(held)
+            held.instance.lifecycle.begin_stop()
+            self._finish(held.instance, held.nodeid)
+
     def everything(self) -> list[Held]:
         """The running instances: those that fixtures hold, and warm ones."""
         return [*self.held, *self._idle]
@@ -587,18 +598,6 @@ class Pool:
             instance.kill()
         self._stopping.clear()
         self.marks.close()
-
-
-def with_engine(settings: Settings, config: pytest.Config) -> Settings:
-    """Replace the name of an engine by its path, if a hook provides the engine. Raises UsageError."""
-    if settings.broker in _NAMED_ENGINES or "/" in settings.broker:
-        return settings
-    path = config.hook.pytest_flux_engine(config=config, broker=settings.broker)
-    if path is None:
-        near = nearest(settings.broker, _NAMED_ENGINES)
-        text = f"{near} Paths and names provided by the pytest_flux_engine hook are also accepted"
-        raise pytest.UsageError(f"flux: broker={settings.broker!r}: {text}")
-    return dataclasses.replace(settings, broker=path)
 
 
 def _base_directory(config: pytest.Config) -> str | None:
