@@ -23,7 +23,7 @@ from pytest_flux.instance.job_history import History as JobHistory
 from pytest_flux.instance.log import InstanceLog, LogText, last_words, progress, tail, without_shutdown
 from pytest_flux.instance.old_releases import report_recovery_risk, report_unsupported
 from pytest_flux.instance.ownership import mark
-from pytest_flux.instance.preparation import Preparation, prepare
+from pytest_flux.instance.preparation import Preparation, prepare, recovery_advice
 from pytest_flux.instance.settings import Settings
 from pytest_flux.launcher.detached import DetachedSession
 from pytest_flux.launcher.engine import find_engine
@@ -324,7 +324,7 @@ class Lifecycle:
         return self.kept_at
 
     def _failure(self, reason: str) -> InstanceError:
-        text = tail(self.output.text())
+        text = recovery_advice(self.settings) + tail(self.output.text())
         return InstanceError(f"{self._name()}: {reason}\n{text}{_kept(self._end())}")
 
     def _name(self) -> str:

@@ -92,8 +92,6 @@ def prepare(
     """
     if settings.statedir is not None:
         _make_statedir(os.fspath(settings.statedir))
-    if settings.recovery:
-        _check_recovery(settings.recovery)
     spec, directory = settings.spec(), None
     environ = dict(environ)
     # Inside environ(), this variable would put our rundir into that of the other instance, which may stop first.
@@ -137,20 +135,17 @@ def _make_statedir(path: str) -> None:
         raise LaunchError(f"statedir={path!r}: Flux keeps no state in a sticky directory; use a subdirectory")
 
 
-def _check_recovery(recovery: bool | str | os.PathLike[str]) -> None:
-    """Explain a target that has no state. The launcher's errors are those of Flux, which know nothing of settings."""
-    if isinstance(recovery, bool):
+def recovery_advice(settings: Settings) -> str:
+    """A line for the error of a start, if ``recovery=`` leads to no state. The launcher's own errors are Flux's."""
+    if not settings.recovery:
+        return ""
+    if isinstance(settings.recovery, bool):
         path, note = SYSTEM_STATEDIR, "recovery=True opens the state of this machine's system instance"
     else:
-        path, note = find_statedir(os.fspath(recovery)), "recovery= takes a dump or a statedir, not a rundir"
-    needed = f"{path}/content.sqlite" if os.path.isdir(path) else path
-    # The launcher reports other errors.
-    with contextlib.suppress(OSError):
-        try:
-            os.stat(needed)
-        except FileNotFoundError as error:
-            fix = "to recover an instance of your own, start it with statedir=DIR, and then pass recovery=DIR"
-            raise LaunchError(f"{needed}: {error.strerror} ({note}); {fix}") from None
+        path, note = find_statedir(os.fspath(settings.recovery)), "recovery= takes a dump or a statedir, not a rundir"
+    if os.path.isfile(path) or os.path.exists(f"{path}/content.sqlite"):
+        return ""
+    return f"{note}; to recover an instance of your own, start it with statedir=DIR, then pass recovery=DIR\n"
 
 
 def _with_sandbox(settings: Settings, spec: LaunchSpec, environ: Mapping[str, str]) -> LaunchSpec:

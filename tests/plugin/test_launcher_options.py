@@ -42,8 +42,9 @@ def test_statedir_inside_a_missing_rundir_is_not_removed_with_it():
 @pytest.mark.parametrize("target", [".", "removed", True])
 def test_recovery_without_state_names_statedir(target, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr("pytest_flux.instance.preparation.SYSTEM_STATEDIR", "system")
-    with pytest.raises(InstanceError, match=r"No such file or directory .* statedir=DIR"):
+    if target is True and os.path.exists("/var/lib/flux"):
+        pytest.skip("this machine has a system instance")
+    with pytest.raises(InstanceError, match=r"(?s)No such file or directory.* statedir=DIR"):
         pytest_flux.start(broker="embedded", recovery=target)
 
 
