@@ -115,7 +115,7 @@ def test_lists_of_options_and_keywords_are_complete() -> None:
 
 def test_everything_public_is_documented() -> None:
     text = (DOCS / "api.rst").read_text(encoding="utf-8")
-    documented = re.findall(r"^\.\. auto\w+:: pytest_flux\.(\w+)(?:\(\))?$", text, re.MULTILINE)
+    documented = re.findall(r"^\.\. (?:auto\w+|data):: pytest_flux\.(\w+)(?:\(\))?$", text, re.MULTILINE)
     assert ".. automodule:: pytest_flux.faults\n" in text
     assert set(pytest_flux.__all__) - {*documented, *faults.__all__} == set()
 

@@ -40,6 +40,17 @@ def test_tasks_start_on_time_and_queue_for_a_free_thread(instance, pool, process
             assert sorted(round(task.result(0) - begin) for task in tasks) == [10, 10, 20, 20, 30]
 
 
+def test_time_waits_for_a_thread_that_is_slow_to_take_its_task(instance):
+    inside = threading.Event()
+    with ThreadPoolExecutor(1, initializer=lambda: inside.wait() and time.sleep(0.2)) as pool:
+        pool.submit(int).cancel()
+        with instance.clock.follow():
+            begin, task = time.time(), pool.submit(time.time)
+            inside.set()
+            time.sleep(3600)
+            assert task.result() == begin
+
+
 def test_time_does_not_move_while_a_pool_shuts_down(instance, pool):
     with instance.clock.follow():
         begin, timer = time.time(), threading.Timer(3600, int)
