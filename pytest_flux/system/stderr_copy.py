@@ -1,4 +1,6 @@
-"""The copy that embedded job shells keep of a job's stderr file, because a script may move, empty or delete the file.
+"""The copy that embedded job shells keep of a job's stderr, as evidence for ``Job.check()``.
+
+A script may move, empty or delete its output file, and a nested instance archives only the end of long output.
 
 Copies lie with the spools of nested instances (``protocol/job_spool.py``), so they exist only during a test.
 A copy that cannot be continued is renamed, which tells the reader and stops the job's other shells.

@@ -32,6 +32,7 @@ from pytest_flux.protocol.message import (
     encode_json,
 )
 from tests.capabilities import peak_memory
+from tests.findings.support import recorded
 
 MEGABYTE = 1 << 20
 LOOKUP = {"key": "big", "flags": 0, "namespace": "primary"}
@@ -354,7 +355,7 @@ def test_nobody_reads_the_messages_of_an_instance() -> None:
 @pytest.mark.flux(broker="embedded")
 def test_clients_leave_descriptors_for_jobs(flux_instance: FluxInstance) -> None:
     resource.prlimit(flux_instance.brokers[0].pid, resource.RLIMIT_NOFILE, (200, 200))
-    with contextlib.ExitStack() as stack:
+    with recorded() as found, contextlib.ExitStack() as stack:
         answer = b"\0"
         while answer == b"\0":
             client = stack.enter_context(socket.socket(socket.AF_UNIX))
@@ -362,3 +363,4 @@ def test_clients_leave_descriptors_for_jobs(flux_instance: FluxInstance) -> None
             answer = client.recv(1)
         assert answer == bytes((errno.EMFILE,))
         assert flux_instance.client.jobs.run(["echo", "room"], timeout=60).stdout == b"room\n"
+    assert [each.code for each in found] == ["system-limit"]

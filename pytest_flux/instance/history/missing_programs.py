@@ -23,7 +23,7 @@ _PROGRAM = re.compile(r"(?![A-Z\d_]+$)\w[\w.+-]*|(?!-)[^\s=]*/\S+")
 def remedy_for(error: ShellError, stand_ins: Collection[str]) -> str:
     """The remedy for an error of a shell; empty if we know none."""
     if error.is_read_only:
-        return "to let the script write there, name that directory in sandbox="
+        return "if this is a directory of the site, name it in sandbox="
     # A site's path starts with a directory that this machine lacks, such as /usr/workspace. "/out" is rather the
     # result of an unset variable.
     names = error.absolute_path.split("/")
@@ -45,6 +45,8 @@ def remedy_in_script(name: str, stand_ins: Collection[str]) -> str:
 
 def remedy_for_task(name: str, stand_ins: Collection[str]) -> str:
     """The remedy for the missing command of a task."""
+    if not name.strip():
+        return ""
     if name == "flux":
         return "PATH was replaced, as by a login shell's profile: add `flux` there, or use broker='embedded'"
     if name in stand_ins:

@@ -143,6 +143,8 @@ def test_the_evidence_outlives_the_output_file(site):
     assert list(map(codes_of, jobs[1::2])) == [["shell-error"]] * 3
     nested = run_script(site, "flux run --output=step sh -c 'absent; rm step'", "-N1 --output=/dev/null")
     problems_of(nested).fnmatch_lines([f"job {nested.jobs[0]} printed*absent*"])
+    long = run_script(site, "flux submit --wait sh -c 'absent; sleep 1; head -c 300000 /dev/zero'")
+    assert codes_of(long) == ["shell-error"]
 
 
 @produces("stderr-unchecked")

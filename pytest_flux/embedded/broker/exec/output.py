@@ -100,7 +100,7 @@ class Output:
         directory: str,
         send: Send,
         process: Callable[[], ShellProcess],
-        find_copy: Callable[[], StderrCopy | None],
+        copy: StderrCopy | None,
     ) -> None:
         self.directory = directory
         self._clock = clock
@@ -109,7 +109,7 @@ class Output:
         self._shell = shell
         self._send = send
         self._process = process
-        self._copy = None if self._options["stderr"].path is None else find_copy()
+        self._copy = copy
         self._opened: set[str] = set()
         self._failed: set[str] = set()
         self._unwritten = 0
@@ -193,12 +193,14 @@ class Output:
     def write(self, stream: str, rank: int, pieces: Sequence[bytes]) -> None:
         """Pass on lines that a task has written."""
         file = self._files.get((stream, rank))
+        # If both streams share a file, stdout counts too: the script may have run `exec 2>&1`.
+        if self._copy and (
+            stream == "stderr" or (file and self._options[stream].path == self._options["stderr"].path)
+        ):
+            self._copy.append(b"".join(pieces))
         if file is None:
             self._send(stream, sum(map(len, pieces)), data_lines(self._clock.time(), stream, rank, pieces))
             return
-        # If both streams share the file, stdout counts too: the script may have run `exec 2>&1`.
-        if self._copy is not None and self._options[stream].path == self._options["stderr"].path:
-            self._copy.append(b"".join(pieces))
         label = f"{rank}: ".encode() if file.label else b""
 
         def written(_: int, errnum: int) -> None:

@@ -107,16 +107,9 @@ class TaskSetup:
         )
         system = jobspec["attributes"].get("system", {})
         self._cwd = str(system.get("cwd") or os.getcwd())
-        self.output = Output(
-            clock,
-            options.output_options(self._options),
-            self._tags,
-            self._shell,
-            self._cwd,
-            send,
-            process,
-            self._stderr_copy,
-        )
+        stdout, stderr = options.output_options(self._options)
+        copy = self._stderr_copy() if stderr.path is not None or attributes.get("parent-uri") else None
+        self.output = Output(clock, (stdout, stderr), self._tags, self._shell, self._cwd, send, process, copy)
         self.input_path: str | None = None
         self._environ: dict[str, str] = {}
         self._limits: list[tuple[int, int]] = []
