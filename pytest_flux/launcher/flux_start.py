@@ -17,7 +17,7 @@ if __name__ == "__main__" or os.path.basename(sys.argv[0]) == "flux-start":
     # Imports create many objects and no garbage. Supervisor and brokers enable the collector before their loops run.
     gc.disable()
 
-from pytest_flux.launcher.command import announcement, broker_argv, broker_environ, with_conf_file
+from pytest_flux.launcher.command import SYSTEM_STATEDIR, announcement, broker_argv, broker_environ, with_conf_file
 from pytest_flux.launcher.engine import EMBEDDED_BROKER, Engine, find_engine
 from pytest_flux.launcher.spec import LaunchError, LaunchSpec, validate
 from pytest_flux.launcher.stderr import report, write_error
@@ -236,7 +236,9 @@ def _run(argv: Sequence[str]) -> int:
 def _warn_of_scripts(spec: LaunchSpec, engine: Engine) -> None:
     from pytest_flux.launcher.recovery_risk import find_recovery_risk
 
-    if risk := find_recovery_risk(spec, engine, os.environ):
+    risk = find_recovery_risk(spec, engine, os.environ)
+    # A missing target is an error, so nothing will start.
+    if risk and os.path.exists(spec.recovery_target or SYSTEM_STATEDIR):
         report(f"Warning: {risk}")
 
 

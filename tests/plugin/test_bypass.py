@@ -128,5 +128,5 @@ def test_a_shell_that_cannot_start_is_not_mistaken_for_a_bypass(run, engine):
             assert flux_instance.submit(["env", "solver"], output="absent/out").result().succeeded
         """
     result = run(source, f"--flux-broker={engine}")
-    result.stdout.fnmatch_lines(["log of the job shell:", "*absent/out: No such file or directory"])
+    result.stdout.fnmatch_lines(["log of the job shell:", "*absent/out*: No such file or directory"])
     result.stdout.no_fnmatch_line("*misses a stand-in*")

@@ -95,6 +95,7 @@ def test_identical_requests_are_judged_once(verify, project, option):
     assert (project / "calls").read_text().split() == ["_start", "_start", "_answer", "_answer"]
 
 
+@pytest.mark.since("0.81", "its validator does not check host constraints")
 def test_hosts_are_those_of_the_allocation(verify):
     inside = "flux run --requires=host:cpu2 true; flux run --requires=host:cpu3 true"
     result = verify(module(f"flux alloc -N1 --requires=host:cpu2 sh -c '{inside}'"))
@@ -234,7 +235,7 @@ def test_a_guest_finds_what_has_changed_at_the_site(verify, pytester, workers):
         [
             '  request: *"duration": 5400*',
             "  embedded broker: allocated: cpu1/core0; defaults *",
-            "  flux-core *: rejected: requested duration (1.5h) exceeds policy limit of 1h*",
+            "  flux-core *: rejected: requested duration *exceeds policy limit of 1h*",
             "  flux-core *: accepted, but denied by the scheduler: *",
             "  flux-core *: rejected: only the instance owner can submit with FLUX_JOB_WAITABLE",
             "2 requests of 2 tests agree with *; 3 disagree; 0 not checked",

@@ -46,7 +46,8 @@ def test_jobs_by_any_route_in_order(engine, tmp_path):
         assert (two.wait(), two.nodes, len(one.hosts), one.jobs) == (0, 1, 2, [])
 
         assert (held.nodes, held.hosts, held.tasks) == (None, [], 1)
-        flux.run(f"flux update --wait {held} duration=1h", check=True)
+        flux.run(f"flux update {held} duration=1h", check=True)
+        held.wait_event("jobspec-update")
         assert held.time_limit == timedelta(hours=1)
 
 
