@@ -11,8 +11,11 @@ from pytest_flux.instance.flux_instance import FluxInstance
 from pytest_flux.instance.lifecycle import Lifecycle
 from pytest_flux.instance.preparation import with_capable_broker
 from pytest_flux.instance.settings import Settings
+from pytest_flux.launcher.engine import find_engine
+from pytest_flux.launcher.spec import LaunchError
 from pytest_flux.plugin import dumping, options, rundirs
 from pytest_flux.plugin.tracebacks import is_plain
+from pytest_flux.system.unpatched import os
 
 __tracebackhide__ = is_plain
 _NAMED_ENGINES = ("auto", "system", "embedded")
@@ -56,3 +59,11 @@ def with_engine(settings: Settings, config: pytest.Config) -> Settings:
         text = f"{near} Paths and names provided by the pytest_flux_engine hook are also accepted"
         raise pytest.UsageError(f"flux: broker={settings.broker!r}: {text}")
     return dataclasses.replace(settings, broker=path)
+
+
+def with_broker_path(settings: Settings) -> Settings:
+    """Name the broker by its path, if it exists, so that settings that mean the same compare equal."""
+    try:
+        return dataclasses.replace(settings, broker=find_engine(settings.broker, os.environ, dry_run=True).broker)
+    except LaunchError:
+        return settings

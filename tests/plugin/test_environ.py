@@ -85,6 +85,19 @@ def test_session_obeys_conftests_and_reports_dead_brokers(run, pytester):
     result.stdout.fnmatch_lines(["*teardown of test_kills*", "*rank 1 with exit code 137", "running: [[]True]"])
 
 
+@pytest.mark.system_flux
+@pytest.mark.parametrize("role", ["owner", "guest"])
+def test_session_beside_a_real_flux(run, pytester, system_flux, monkeypatch, role):
+    monkeypatch.setenv("PATH", os.path.dirname(system_flux), prepend=os.pathsep)
+    pytester.makeconftest(HELPERS + CONFTEST)
+    source = HELPERS + "    from conftest import URI\n    def test(): assert flux('getattr local-uri') == URI"
+    result = run(
+        source, "--flux-environ=session", "--flux-broker=auto", f"--flux-role={role}", "--flux-require=system"
+    )
+    result.assert_outcomes(passed=1)
+    assert result.ret == (role == "guest")
+
+
 def test_session_leaves_an_attached_instance_running(run):
     with pytest_flux.start(broker="embedded") as flux:
         source = HELPERS + "    def test(): flux('kvs put key=1')"

@@ -20,7 +20,7 @@ import pytest
 from pytest_flux.instance import preparation
 from pytest_flux.instance.errors import InstanceError
 from pytest_flux.plugin import fixture_setup, options, resolve_settings, rundirs
-from pytest_flux.plugin.creation import is_engine_of_hook, make_instance, settle
+from pytest_flux.plugin.creation import is_engine_of_hook, make_instance, settle, with_broker_path
 from pytest_flux.plugin.tracebacks import is_plain
 
 if TYPE_CHECKING:
@@ -104,7 +104,7 @@ class EnvironOfSession:
         if settings.cluster and settings.broker == "auto":
             # Real brokers run no tasks on fake nodes, and a test cannot be repeated in another instance.
             settings = replace(settings, broker="embedded")
-        choice = (settings, [options.value_of(config, name) for name in _OF_START])
+        choice = (with_broker_path(settings), [options.value_of(config, name) for name in _OF_START])
         if self._instance is None or choice != self._choice:
             self._stop()
             self._instance, self._choice = self._start(settings), choice

@@ -37,10 +37,8 @@ from pytest_flux.instance.errors import InstanceError
 from pytest_flux.instance.flux_instance import FluxInstance
 from pytest_flux.instance.job import JobList
 from pytest_flux.instance.settings import Settings
-from pytest_flux.launcher.engine import find_engine
-from pytest_flux.launcher.spec import LaunchError
 from pytest_flux.plugin import dumping, options, pytest_private, resolve_settings
-from pytest_flux.plugin.creation import make_instance
+from pytest_flux.plugin.creation import make_instance, with_broker_path
 from pytest_flux.plugin.current import (
     add_finalizer,
     current_item,
@@ -613,8 +611,4 @@ def _find(among: Iterable[Held], shape: Settings, node: resolve_settings.Node) -
 
 def _shape_of(settings: Settings) -> Settings:
     """The settings that distinguish instances: without the time limit, and with the path of the broker."""
-    try:
-        broker = find_engine(settings.broker, os.environ, dry_run=True).broker
-    except LaunchError:
-        broker = settings.broker
-    return dataclasses.replace(settings, broker=broker, timeout=0.0)
+    return dataclasses.replace(with_broker_path(settings), timeout=0.0)
