@@ -121,7 +121,7 @@ def _holding(
 def _start_another(pool: Pool, size: int | None, /, **given: Unpack[SettingsKeywords]) -> FluxInstance:
     """Serve a call of a fixture's instance, such as ``flux_instance(size=4)``."""
     instance = FluxInstanceFactory(pool, pool.config)(size, **given)
-    pool.add_finalizer(UseWatch(instance).report)
+    pool.add_finalizer(UseWatch(pool.config, instance).close)
     return instance
 
 

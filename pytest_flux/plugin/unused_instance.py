@@ -6,8 +6,11 @@ The call looks as if it changed the fixture, but starts another instance.
 from __future__ import annotations
 
 import sys
+from collections.abc import Generator
 from traceback import walk_stack
 from typing import TYPE_CHECKING
+
+import pytest
 
 from pytest_flux import findings
 from pytest_flux.instance.settings import describe
@@ -19,9 +22,11 @@ if TYPE_CHECKING:
 class UseWatch:
     """Notices the first use of an instance by anyone but the plugin, which itself uses all instances for reports."""
 
-    def __init__(self, instance: FluxInstance) -> None:
+    def __init__(self, config: pytest.Config, instance: FluxInstance) -> None:
+        self._config = config
         self._instance = instance
         instance.on_use = self._note_use
+        config.pluginmanager.register(self)
 
     def _note_use(self) -> None:
         for frame, _ in walk_stack(sys._getframe(1)):
@@ -32,10 +37,25 @@ class UseWatch:
                 break
         self._instance.on_use = None
 
-    def report(self) -> None:
+    @pytest.hookimpl(wrapper=True, trylast=True)
+    def pytest_runtest_makereport(self) -> Generator[None, pytest.TestReport, pytest.TestReport]:
+        """A test that has ended early may have been about to use the instance."""
+        report = yield
+        if report.failed:
+            self._report(is_guess=True)
+        elif report.skipped:
+            self._instance.on_use = None
+        return report
+
+    def close(self) -> None:
         """Report the instance if it is still unused."""
+        self._config.pluginmanager.unregister(self)
+        self._report(is_guess=False)
+
+    def _report(self, *, is_guess: bool) -> None:
         if self._instance.on_use is not None:
+            self._instance.on_use = None
             settings = describe(self._instance.settings)
             fact = f"calling flux_instance() started another instance ({settings}), which was never used"
             remedy = "use the result of the call, or configure the fixture itself with @pytest.mark.flux(...)"
-            findings.report(findings.Finding("unused-instance", fact, remedy))
+            findings.report(findings.Finding("unused-instance", fact, remedy, is_guess=is_guess))

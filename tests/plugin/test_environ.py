@@ -33,6 +33,11 @@ SUITE = """
         flux("run true")
         assert len(flux_instance.jobs) == 1
 
+    @pytest.mark.flux(size=1)
+    def test_marker_alone():
+        assert flux("getattr size") == "1"
+
+    @pytest.mark.flux
     def test_nothing_is_restored():
         assert (os.environ["FLUX_URI"], flux("kvs get key")) == (URI, "1")
 
@@ -46,7 +51,7 @@ def test_session(run, pytester, options):
     pytester.makeconftest(HELPERS + CONFTEST)
     pytester.makeini("[pytest]\nflux_environ = session")
     result = run(HELPERS + SUITE, "--flux-size=2", "--flux-report=report.html", *options)
-    result.assert_outcomes(passed=3, failed=1)
+    result.assert_outcomes(passed=4, failed=1)
     result.stdout.fnmatch_lines(
         ["*flux: job * (session)*", "culprit: failed*", "*try --flux-pedantic*", "*leaves_th*"]
     )

@@ -9,6 +9,12 @@ from tests.findings.support import avoids, produces
 @avoids("unused-instance")
 def test_only_unused_results_are_reported(run):
     source = """
+        import pytest
+
+        def test_skipped(flux_instance):
+            other = flux_instance(size=1)
+            pytest.skip()
+
         def test_dropped(flux_instance):
             flux_instance(size=2)
 
@@ -24,8 +30,9 @@ def test_only_unused_results_are_reported(run):
                 pass
         """
     result = run(source, "--flux-scope=session", "--flux-report=report.html")
-    result.assert_outcomes(passed=3, failed=1)
-    assert re.findall(r"::test_(\w+): calling flux_instance.*never used", result.stdout.str()) == [
+    result.assert_outcomes(passed=3, failed=1, skipped=1)
+    result.stdout.fnmatch_lines(["E *assert 1 == 2*", "*(size=2), which was never used*", "*flux: broker*"])
+    assert re.findall(r"::test_(\w+): .*calling flux_instance.*never used", result.stdout.str()) == [
         "dropped",
         "failing",
     ]

@@ -19,7 +19,7 @@ import pytest
 
 from pytest_flux.instance import preparation
 from pytest_flux.instance.errors import InstanceError
-from pytest_flux.plugin import fixture_setup, options, resolve_settings, rundirs
+from pytest_flux.plugin import fixture_setup, options, pytest_private, resolve_settings, rundirs
 from pytest_flux.plugin.creation import is_engine_of_hook, make_instance, settle, with_broker_path
 from pytest_flux.plugin.tracebacks import is_plain
 
@@ -129,6 +129,14 @@ class EnvironOfSession:
         self._pool = pool
         resolve_settings.forget_run(self._config)
         pool.enclose(_NAME, self.provide())
+
+    @pytest.fixture(autouse=True)
+    def _flux_instance_of_marker(self, request: pytest.FixtureRequest) -> None:
+        """Give a test whose marker has settings its own instance, if it has none of our other fixtures."""
+        if resolve_settings.marked(request.node).keys() - {resolve_settings.STALL_TIMEOUT}:
+            modules = {str(each.func.__module__) for each in pytest_private.fixture_definitions(request.node)}
+            if not any(module.startswith("pytest_flux.") for module in modules - {__name__}):
+                request.getfixturevalue(resolve_settings.FIXTURE)
 
     @pytest.hookimpl(wrapper=True)
     def pytest_runtest_teardown(self) -> Generator[None, object, object]:
