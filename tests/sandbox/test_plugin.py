@@ -1,6 +1,7 @@
 """Sandboxes with the plugin's ways to provide an instance."""
 
 import os
+import signal
 import subprocess
 import sys
 import time
@@ -67,7 +68,8 @@ def test(site, tmp_path, has):
 
 
 @pytest.mark.slow
-def test_nothing_is_left_after_sigkill(pytester):
+@pytest.mark.parametrize("signum", [signal.SIGKILL, signal.SIGINT])
+def test_nothing_is_left_after_a_signal(pytester, signum):
     pytester.makepyfile(
         """
         def test(flux_instance):
@@ -79,7 +81,8 @@ def test_nothing_is_left_after_sigkill(pytester):
     mark = f"MARK_{os.urandom(6).hex()}"
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True, env={**os.environ, mark: "1"}) as process:
         rundir = Path(next(line for line in process.stdout if line.startswith("READY")).split()[1])
-        process.kill()
+        process.send_signal(signum)
+        process.wait(60)
     deadline = time.monotonic() + 30
     while rundir.exists() or process_table.with_environment([mark.encode()]):
         assert time.monotonic() < deadline

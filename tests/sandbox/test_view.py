@@ -27,10 +27,10 @@ def machine():
             Path(name, directory).mkdir()
             Path(name, directory, "file").write_text("precious")
         Path(name, "link").symlink_to(f"{name}/target")
-        with socket.socket(socket.AF_UNIX) as first, socket.socket(socket.AF_UNIX) as second:
-            for rank, listener in enumerate((first, second)):
-                listener.bind(f"{name}/home/local-{rank}")
-            yield Path(name)
+        for path in ("home/local-0", "home/local-1", "target/local"):
+            with socket.socket(socket.AF_UNIX) as listener:
+                listener.bind(f"{name}/{path}")
+        yield Path(name)
 
 
 @pytest.fixture(scope="module")
@@ -38,6 +38,7 @@ def site(machine):
     directories = (SCRATCH, f"{SCRATCH}/inner", TEAM, machine / "site", machine / "link/new")
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("FLUX_URI", f"local://{machine}/home/local-0")
+        patch.setattr("pytest_flux.instance.preparation.system_sockets", lambda _: [f"{machine}/link/local"])
         instance = pytest_flux.start(size=2, broker="embedded", sandbox=directories, clock="manual")
     yield instance
     instance.stop()
@@ -70,8 +71,10 @@ def test_only_private_and_temporary_directories_are_writable(site, machine, tmp_
 
 
 def test_named_directories_and_sockets_are_hidden_and_the_rest_is_readable(site, machine):
-    script = "cat home/file link/file site/file; for s in home/local-*; do test -S $s || echo ' hidden'; done"
-    assert site.run(script, cwd=machine).stdout.split() == ["preciousprecious", "hidden", "hidden"]
+    script = (
+        "cat home/file link/file site/file; for s in home/local-* target/local; do test -S $s || echo ' hidden'; done"
+    )
+    assert site.run(script, cwd=machine).stdout.split() == ["preciousprecious", "hidden", "hidden", "hidden"]
 
 
 def test_path_never_leads_to_a_protected_file(site, machine):
