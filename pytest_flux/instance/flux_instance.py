@@ -120,7 +120,7 @@ class FluxInstance(Hinting):
         **misplaced: NoReturn,
     ) -> None:
         if misplaced or (settings and not isinstance(settings, Settings)):
-            given = ", ".join(f"{name}={value!r}" for name, value in misplaced.items()) or "size=2"
+            given = ", ".join(f"{name}={misplaced[name]!r}" for name in misplaced) or "size=2"
             raise TypeError(
                 f"FluxInstance() takes a Settings object; use `with pytest_flux.start({given}) as flux:`, or"
                 f" @pytest.mark.flux({given}) on a test that requests flux_instance"

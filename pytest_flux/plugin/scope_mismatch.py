@@ -22,8 +22,8 @@ flux: a {scope}-scoped fixture can start an instance of its own:
 Or give flux_instance that scope with --flux-scope={scope}."""
 
 
-def explain(error: pytest.fail.Exception) -> None:
+def explain(error: BaseException) -> None:
     """Extend the message if it is that of a scope mismatch. pytest may raise the same error for several tests."""
-    if error.msg and (match := _MISMATCH.match(error.msg)):
+    if isinstance(error, pytest.fail.Exception) and error.msg and (match := _MISMATCH.match(error.msg)):
         remedy = _REMEDY.format(scope=match[1])
         error.msg = error.msg.removesuffix(remedy) + remedy

@@ -1,7 +1,8 @@
-"""Let the tasks of a ``ThreadPoolExecutor`` follow the clock, even if its threads are older than ``follow()``.
+"""Let the tasks of a ``ThreadPoolExecutor`` follow the clock, even if an earlier block has started its threads.
 
 Such a thread is followed only while it runs a task that a followed thread has submitted. So a server that was
-submitted before the block keeps its real timeouts.
+submitted before the block keeps its real timeouts. So does a pool that has never followed a clock, because tests may
+use it as a watchdog.
 
 We cannot see an older thread wait for its next task. Instead, one wait stands for a pool's older threads: it has
 input, and so keeps time from moving, whenever one of them is about to start a task or to exit.
@@ -83,7 +84,7 @@ class PoolTasks:
     def _add_pool(self, pool: ThreadPoolExecutor) -> _EarlierPool | None:
         followed = set(self._driver.threads[:])
         workers = [worker for worker in list(pool._threads) if getattr(worker, "_flux_thread", None) not in followed]
-        if not workers:
+        if not any(hasattr(worker, "_flux_thread") for worker in workers):
             return None
         earlier, wait = _EarlierPool(pool, workers), Wait(math.inf)
         wait.is_done = earlier.is_about_to_act

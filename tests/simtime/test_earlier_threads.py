@@ -94,19 +94,18 @@ def test_an_idle_flux_executor_has_no_deadlines(instance):
         assert time.time() == begin
 
 
-@pytest.mark.parametrize("submitted", [pytest.param("never", marks=needs_proc), "before", "inside"])
-def test_a_jump_over_a_pool_is_reported_if_it_has_earlier_work(instance, told, submitted):
+@pytest.mark.parametrize("has_work", [pytest.param(False, marks=needs_proc), True])
+def test_a_jump_over_a_pool_is_reported_if_it_has_work(instance, told, has_work):
     with futures.ThreadPoolExecutor(1, "earlier") as pool:
-        worker, done = pool.submit(threading.get_native_id).result(), threading.Event()
-        eventually(lambda: submitted != "never" or state_of(os.getpid(), worker) == PASSIVE, "the worker is not idle")
-        if submitted == "before":
-            pool.submit(done.wait, 600)
+        worker = pool.submit(threading.get_native_id).result()
+        eventually(lambda: has_work or state_of(os.getpid(), worker) == PASSIVE, "the worker is not idle")
         with instance.clock.follow():
-            if submitted == "inside":
-                pool.submit(done.wait, 600)
+            done = threading.Event()
+            future = pool.submit(done.wait) if has_work else None
             time.sleep(3600)
             done.set()
-    assert ["thread 'earlier_0'" in text for text in told] == [True] * (submitted == "before")
+            assert future is None or future.result()
+    assert ["thread 'earlier_0'" in text for text in told] == [True] * has_work
 
 
 @pytest.mark.parametrize(("jump", "count"), [(3600, 1), (0, 0)])

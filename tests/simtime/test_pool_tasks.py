@@ -1,11 +1,10 @@
-"""The tasks of a thread pool follow the clock, however old its threads are."""
+"""The tasks of a thread pool follow the clock, even if its threads are from an earlier block."""
 
 from __future__ import annotations
 
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import nullcontext
 
 import pytest
 
@@ -16,11 +15,11 @@ pytest.importorskip("time_machine")
 instance = flux_instance(broker="embedded", clock="manual", scope="module")
 
 
-@pytest.fixture(params=["in an earlier block", "in real time"])
-def pool(request, instance):
+@pytest.fixture
+def pool(instance):
     """A pool whose two threads have been started."""
     with ThreadPoolExecutor(2) as pool:
-        with nullcontext() if request.param == "in real time" else instance.clock.follow():
+        with instance.clock.follow():
             list(pool.map(threading.Barrier(2).wait, [None, None]))
         yield pool
 
@@ -43,7 +42,8 @@ def test_tasks_start_on_time_and_queue_for_a_free_thread(instance, pool, process
 def test_time_waits_for_a_thread_that_is_slow_to_take_its_task(instance):
     inside = threading.Event()
     with ThreadPoolExecutor(1, initializer=lambda: inside.wait() and time.sleep(0.2)) as pool:
-        pool.submit(int).cancel()
+        with instance.clock.follow():
+            pool.submit(int).cancel()
         with instance.clock.follow():
             begin, task = time.time(), pool.submit(time.time)
             inside.set()

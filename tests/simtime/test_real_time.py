@@ -109,21 +109,16 @@ def test_alarms(flux):
 
 
 def test_earlier_threads(instance):
-    inside = threading.Event()
-
     def nap():
-        inside.wait()
         begin = unpatched.time.monotonic()
         time.sleep(1)
-        return unpatched.time.monotonic() - begin, time.time()
+        return unpatched.time.monotonic() - begin
 
     with ThreadPoolExecutor(1) as pool:
-        task = pool.submit(nap)
+        pool.submit(int).result()
         with instance.clock.follow():
-            inside.set()
-            slept, date = task.result()
-    assert slept >= 1
-    assert date < YEAR_2020
+            assert pool.submit(nap).result() >= 1
+            assert pool.submit(time.time).result() < YEAR_2020
 
 
 def test_our_own_timeouts(flux):
