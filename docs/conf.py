@@ -1,7 +1,8 @@
 """The documentation as a site: ``pip install -e '.[docs]'``, then ``sphinx-build -W -n docs SITE``.
 
-Pages link to each other by file, `Jobs <jobs.rst>`_, so that they can be read in a clone. Here such links lead to
-pages of the site, and links to other files download these. A link to a file that does not exist is a warning.
+Pages link to each other by file, as in `Jobs <jobs.rst>`_ or `Teardown <instances.rst#teardown>`_, so that they can
+be read in a clone. Here such links lead to pages of the site, and links to other files download these. A link to a
+file or section that does not exist is a warning.
 """
 
 from __future__ import annotations
@@ -47,6 +48,14 @@ html_copy_source = False
 _log = logging.getLogger(__name__)
 
 
+def label_sections(app: Sphinx, doctree: nodes.document) -> None:
+    """Give each section the label ``page#anchor``."""
+    page, labels = app.env.docname, app.env.domains.standard_domain.anonlabels
+    for section in doctree.findall(nodes.section):
+        # The section's own id differs if the text of a link has taken the name.
+        labels.setdefault(f"{page}#{nodes.make_id(section[0].astext())}", (page, section["ids"][0]))
+
+
 def resolve_files(app: Sphinx, doctree: nodes.document) -> None:
     """Turn links to files into links to pages, or into downloads."""
     page = ROOT / "docs" / f"{app.env.docname}.rst"
@@ -55,7 +64,8 @@ def resolve_files(app: Sphinx, doctree: nodes.document) -> None:
         uri = link.get("refuri", "")
         if not uri or ":" in uri or uri.startswith("#"):
             continue
-        target = (base / uri).resolve()
+        path, _, anchor = uri.partition("#")
+        target = (base / path).resolve()
         target = INCLUDED.get(target, target)
         inside = target.relative_to(ROOT / "docs") if target.is_relative_to(ROOT / "docs") else None
         if inside is not None and str(inside.with_suffix("")) in app.env.found_docs and target.suffix == ".rst":
@@ -63,9 +73,9 @@ def resolve_files(app: Sphinx, doctree: nodes.document) -> None:
                 "",
                 *link.children,
                 refdomain="std",
-                reftype="doc",
+                reftype="ref" if anchor else "doc",
                 refdoc=app.env.docname,
-                reftarget=f"/{inside.with_suffix('')}",
+                reftarget=f"{inside.with_suffix('')}#{anchor}" if anchor else f"/{inside.with_suffix('')}",
                 refexplicit=True,
                 refwarn=True,
             )
@@ -113,5 +123,6 @@ def _ancestors(node: nodes.Node) -> Iterator[nodes.Node]:
 def setup(app: Sphinx) -> None:
     """Register the resolvers."""
     app.connect("missing-reference", resolve_name)
+    app.connect("doctree-read", label_sections)
     # Before Sphinx collects the files to download.
     app.connect("doctree-read", resolve_files, priority=100)

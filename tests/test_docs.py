@@ -39,7 +39,7 @@ _DRAWN = re.compile(r"[\w/]+/\w+\.py|[\w/]+/(?=\")")
 _MODULE = re.compile(r"``(pytest_flux(?:\.\w+)+)")
 _FILE = re.compile(r"[\w/]+\.py\b")
 # `text <file>`_, or .. _text: file
-_LINK = re.compile(r"<([\w./-]+)>`_|^\.\. _[^:]+: ([\w./-]+)$", re.MULTILINE)
+_LINK = re.compile(r"<([\w./-]+)(?:#[\w-]+)?>`_|^\.\. _[^:]+: ([\w./-]+)$", re.MULTILINE)
 
 
 def _pages() -> list[Path]:
