@@ -99,7 +99,11 @@ def _make_missing(path: str) -> bool:
 
 def _make_temporary() -> str:
     """Create a directory ``flux-XXXXXX`` (see temporary_parent); in /tmp if $TMPDIR is too long for sockets."""
-    parent = temporary_parent(os.environ)
+    environ = dict(os.environ)
+    if "PYTEST_FLUX_STARTED_BY" in environ:
+        # A fixture may have started us beside a test's instance, whose directory is removed while we still run.
+        environ.pop("FLUX_START_URI", None)
+    parent = temporary_parent(environ)
     if not has_room_for_rundir(parent, os.environ):
         parent = "/tmp"
     try:

@@ -85,7 +85,12 @@ AXES = {
     **{axis: list(values) for axis, values in SETTINGS.items()},
 }
 
+BYSTANDERS = ("fork", "spawn", "forkserver", "server", "on_demand", "instance", "enclosing", "neighbour")
+"""The axis ``bystander``: the functions of bystanders.py. They are costly, so most default rows have ``nobody``."""
+
 FAILURES = {
+    # Only rows with a bystander have this scenario.
+    "stall": "seems stuck",
     "failure": "AssertionError: the job has failed",
     "task_limit": "a limit of pytest-flux",
 }
@@ -102,6 +107,9 @@ def is_meaningful(row):
     if has(row, nodes="system", launch="clique") or has(row, path="saved", scenario="recovery"):
         return False
     # Only a site has enough cores to exceed the limit on tasks.
+    if has(row, scenario="leftovers", bystander="on_demand"):
+        # The program would be kept, and so would its lock.
+        return False
     return not has(row, scenario="task_limit", nodes="local job system")
 
 

@@ -5,16 +5,17 @@ import random
 
 from allpairspy import AllPairs
 
-from tests.combinations.axes import AXES, is_meaningful, refusal
+from tests.combinations.axes import AXES, BYSTANDERS, FAILURES, is_meaningful, refusal
 
 _CANDIDATES = 1000
+ALL_AXES = {**AXES, "scenario": [*AXES["scenario"], "stall"], "bystander": ["nobody", *BYSTANDERS]}
 
 
-def random_rows(machine, count, seed):
+def random_rows(machine, count, seed, axes=AXES):
     """Random rows, which differ between machines. Unsupported ones are included."""
     generator = random.Random(f"{seed} {machine['machine']}")
     rows = (
-        {**machine, **{axis: generator.choice(values) for axis, values in AXES.items()}} for _ in itertools.count()
+        {**machine, **{axis: generator.choice(values) for axis, values in axes.items()}} for _ in itertools.count()
     )
     return list(itertools.islice(filter(is_meaningful, rows), count))
 
@@ -37,6 +38,18 @@ def all_pairs(machine):
     return [*rows, *{refusal(row): row for row in candidates if refusal(row)}.values()]
 
 
+def with_bystanders(rows):
+    """Put each bystander into a row that passes and one that fails, and add a row in which the tests stall."""
+    rows = [{**row, "bystander": "nobody"} for row in rows]
+    for bystander, fails in itertools.product(BYSTANDERS, (False, True)):
+        free = (row for row in rows if row["bystander"] == "nobody" and (row["scenario"] in FAILURES) == fails)
+        row = next(row for row in free if is_supported({**row, "bystander": bystander}))
+        row["bystander"] = bystander
+        if fails:
+            rows.append({**row, "scenario": "stall", "run": "plain"})
+    return rows
+
+
 def is_supported(row):
     return is_meaningful(row) and not refusal(row)
 
@@ -46,4 +59,4 @@ def pairs_of(row):
 
 
 def name_of(row):
-    return "-".join(row[axis] for axis in ("machine", *AXES))
+    return "-".join(row[axis] for axis in ("machine", *ALL_AXES))

@@ -72,3 +72,8 @@ def failure(flux, client, directory):
 def task_limit(flux, client, directory):
     """The job fails as the test expects, but only because the embedded broker cannot run so many tasks."""
     assert _finish(flux, client, ["false"], tasks=1100) == "FAILED"
+
+
+def stall(flux, client, directory):
+    """``suite.py`` has shortened the stall_timeout."""
+    time.sleep(flux.settings.timeout)

@@ -4,6 +4,7 @@ import ast
 import contextlib
 from pathlib import Path
 
+import bystanders
 import clients
 import pytest
 import scenarios
@@ -40,7 +41,18 @@ def client(flux):
         yield client
 
 
+@pytest.fixture(scope="session")
+def bystander():
+    yield from getattr(bystanders, ROW["bystander"])()
+
+
 @pytest.mark.parametrize("turn", [1, 2])
-def test_scenario(flux, client, tmp_path, turn):
+def test_scenario(flux, client, tmp_path, request, turn):
+    if ROW["bystander"] != "nobody":
+        with flux.environ():
+            request.getfixturevalue("bystander")()
+    if ROW["scenario"] == "stall":
+        # As a setting, a short timeout would also apply to the start of the bystander.
+        request.config.pluginmanager.get_plugin("flux-stuck")._watch._stall_timeout = 0.3
     with flux.clock.follow() if ROW["clock"] == "follow" else contextlib.nullcontext():
         getattr(scenarios, ROW["scenario"])(flux, client, tmp_path)

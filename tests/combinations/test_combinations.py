@@ -34,8 +34,8 @@ def rows_of(name):
     if name != "no-flux":
         machine["has_fluxion"] = has_fluxion(find_engine(find_system_flux().path, os.environ), os.environ)
     if count := os.environ.get("COMBINATIONS_RANDOM"):
-        return rows.random_rows(machine, int(count), os.environ.get("COMBINATIONS_SEED", "1"))
-    return rows.all_pairs(machine)
+        return rows.random_rows(machine, int(count), os.environ.get("COMBINATIONS_SEED", "1"), rows.ALL_AXES)
+    return rows.with_bystanders(rows.all_pairs(machine))
 
 
 def parameters():
@@ -90,18 +90,32 @@ def machine(row, request, monkeypatch, no_flux_on_path):
 @pytest.fixture
 def project(row, pytester, earlier):
     """Write the files of the inner session."""
-    for name in ("suite.py", "clients.py", "scenarios.py", "service.py"):
+    for name in ("suite.py", "bystanders.py", "clients.py", "scenarios.py", "service.py"):
         shutil.copy(Path(__file__).with_name(name), pytester.path)
     for name, text in FILES.items():
         (pytester.path / name).write_text(text)
     shutil.copy(earlier / "earlier.id", pytester.path)
-    settings = {name: value for axis, values in axes.SETTINGS.items() for name, value in values[row[axis]].items()}
+    settings = {
+        name: value for axis, values in axes.SETTINGS.items() for name, value in values.get(row[axis], {}).items()
+    }
     # The path of pytester is too long for sockets.
     with tempfile.TemporaryDirectory(dir="/tmp") as here:
         shutil.copy(earlier / "earlier.tar", here)
         os.mkdir(f"{here}/state", 0o700)
         (pytester.path / "row.txt").write_text(repr((row, settings)).replace("{here}", here))
         yield
+
+
+def run_as_job(arguments):
+    """Run pytest in an enclosing instance, which must keep its other job and receive no more."""
+    with pytest_flux.start(2) as enclosing:
+        other = enclosing.submit(["sleep", "1000"])
+        job = enclosing.submit([sys.executable, "-m", "pytest", *arguments], shell_options={"cpu-affinity": "off"})
+        job.wait(timeout=200)
+        assert (other.state, len(enclosing.jobs)) == ("RUN", 2)
+        output = job.output()
+        stdout, stderr = output.stdout.decode().splitlines(), output.stderr.decode().splitlines()
+        return pytest.RunResult(job.returncode, stdout, stderr, 0)
 
 
 @pytest.mark.slow
@@ -111,13 +125,18 @@ def test_row(row, pytester, run_pytest):
     arguments = ["suite.py", "-rs", "--tb=short", "--junitxml=results.xml", *axes.RUNS[row["run"]]]
     if row["fixture"] == "session":
         arguments.append("--flux-scope=session")
+    if row["bystander"] == "on_demand":
+        arguments.append("--flux-keep-programs")
+    if row["bystander"] == "enclosing":
+        result = run_as_job([*arguments, f"--basetemp={pytester.path}/tmp"])
     # Which bindings get loaded, and what coverage measures, depends on how the interpreter starts.
-    if row["machine"] == "flux-bindings" or row["run"] == "coverage":
+    elif row["machine"] == "flux-bindings" or row["run"] == "coverage":
         result = pytester.runpytest_subprocess(*arguments, timeout=200)
     else:
         result = run_pytest(*arguments)
 
     output = f"{result.stdout}\n{result.stderr}"
+    assert "programs that were ended" not in output or row["scenario"] == "leftovers"
     if reason := axes.refusal(row):
         assert reason in output
         assert result.ret == pytest.ExitCode.USAGE_ERROR or not {"passed", "failed"} & result.parseoutcomes().keys()

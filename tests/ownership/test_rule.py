@@ -77,6 +77,14 @@ def test_flux_start_spares_the_children_that_it_inherits():
     end_all(lambda: [server] if server.is_running() else [])
 
 
+def test_flux_start_outlives_the_instance_beside_which_it_was_started():
+    command = [sys.executable, "-m", "pytest_flux", "-s1", "sh", "-c", "echo; read line; flux getattr size"]
+    with pytest_flux.start(broker="embedded") as flux:
+        other = subprocess.Popen(command, env=flux.env, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+        other.stdout.readline()
+    assert other.communicate(timeout=60)[0] == b"1\n"
+
+
 def test_the_launcher_leaves_a_program_to_its_test_while_pytest_lives(start, tmp_path):
     with subprocess.Popen(["sh", "-c", "echo; read line"], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as starter:
         starter.stdout.readline()

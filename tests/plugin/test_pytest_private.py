@@ -10,6 +10,8 @@ from pytest_flux.plugin import pytest_private
 PRIVATE = re.compile(r"""\b_pytest\b|(?<!self)(?<!pytest_flux)(?<!super\(\))\._[a-z]\w*|(?<!self, )"_[a-z]\w*""")
 OF_OTHERS = {
     *("._asdict", "._replace", "._getframe", "._current_frames", '"_execute_child'),  # the standard library
+    '"_processes',  # ProcessPoolExecutor
+    "._base",  # a module of concurrent.futures
     "._register",  # execnet's Group
     "._max_worker_restart",  # pytest-xdist's DSession
     *("._so_far", "._current", "._flux_precedes_tests"),  # our own
