@@ -120,4 +120,4 @@ def test_a_path_of_the_site_needs_the_sandbox(stderr_of, tmp_path):
     for line in ("cd {}/run", "echo > {}/run/out", "{}/bin/app"):
         for directory in ("/absent/scratch", tmp_path):
             [error] = find_shell_errors(stderr_of(line.format(directory)))
-            assert ("sandbox=" in remedy_for(error, ())) == (directory != tmp_path), error
+            assert ("a path of the site" in remedy_for(error, ())) == (directory != tmp_path), error
