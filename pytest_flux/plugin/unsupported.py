@@ -14,7 +14,6 @@ from typing import Any, NoReturn
 
 import pytest
 
-from pytest_flux._names import PLACES
 from pytest_flux.plugin import essentials
 
 REASON = f"Flux needs Linux, and this platform is {sys.platform}"
@@ -28,7 +27,7 @@ def replace_plugin(namespace: dict[str, Any]) -> None:
     namespace.update({name: _define(name=name) for name in namespace["__all__"]})
     namespace.update({hook.__name__: hook for hook in (pytest_cmdline_main, pytest_configure, pytest_report_header)})
     package = vars(sys.modules["pytest_flux"])
-    package.update({name: _find_placeholder(name) for name in PLACES if name != "__version__"})
+    package.update({name: _find_placeholder(name) for name in sys.modules["pytest_flux"].__all__})
     for name, find in (("faults", _find_fault), ("bindings", _find_placeholder)):
         module = sys.modules[f"pytest_flux.{name}"] = ModuleType(f"pytest_flux.{name}")
         vars(module)["__getattr__"] = find
