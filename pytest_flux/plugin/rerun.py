@@ -23,7 +23,7 @@ class Recording:
 
     def __init__(self) -> None:
         self.reports: list[pytest.TestReport] = []
-        self.steps: list[partial[object]] = []
+        self.steps: list[partial[Any]] = []
 
     @property
     def has_failed(self) -> bool:

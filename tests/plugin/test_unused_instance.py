@@ -31,7 +31,7 @@ def test_only_unused_results_are_reported(run):
         """
     result = run(source, "--flux-scope=session", "--flux-report=report.html")
     result.assert_outcomes(passed=3, failed=1, skipped=1)
-    result.stdout.fnmatch_lines(["E *assert 1 == 2*", "*(size=2), which was never used*", "*flux: broker*"])
+    result.stdout.fnmatch_lines(["E *assert 1 == 2*", "*(size=2*which was never used*", "*flux: broker*"])
     assert re.findall(r"::test_(\w+): .*calling flux_instance.*never used", result.stdout.str()) == [
         "dropped",
         "failing",
