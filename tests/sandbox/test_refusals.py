@@ -62,6 +62,12 @@ def test_attached_instance(pytester, run_pytest):
     result.stdout.fnmatch_lines(["*sandbox=True was requested, but the instance at * has none*"])
 
 
+def test_instance_of_the_whole_session(run_pytest):
+    result = run_pytest("--flux-environ=session", "--flux-sandbox=true")
+    assert result.ret == pytest.ExitCode.USAGE_ERROR
+    result.stderr.fnmatch_lines(["*each test needs a new sandbox*"])
+
+
 @pytest.mark.system_flux
 def test_real_brokers(system_flux):
     with pytest.raises(InstanceError, match="a sandbox needs embedded brokers"):

@@ -101,6 +101,10 @@ class EnvironOfSession:
                 other = f"--flux-{name.replace('_', '-')}"
                 raise pytest.UsageError(f"{_OPTION}, {other}: {reason}; use --flux-environ=test")
         settings = settle(resolve_settings.of_run(config), _NAME, config)
+        if settings.sandbox:
+            raise pytest.UsageError(
+                f"{_OPTION}, --flux-sandbox: each test needs a new sandbox; use --flux-environ=test"
+            )
         if settings.cluster and settings.broker == "auto":
             # Real brokers run no tasks on fake nodes, and a test cannot be repeated in another instance.
             settings = replace(settings, broker="embedded")
