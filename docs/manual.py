@@ -72,7 +72,7 @@ def _options() -> list[tuple[str, str]]:
         default = f" (default: {setting.default})" if setting.default else ""
         found.append((f"{option}={setting.metavar}" if setting.metavar else option, f"{setting.text}{default}."))
     found += [
-        (f"--flux-{name}={metavar}", f"{text}; repeatable.") for name, (metavar, text) in interface.PAIRS.items()
+        (f"--flux-{name}={metavar}", f"{text}; repeatable.") for name, (metavar, text) in interface.REPEATABLE.items()
     ]
     found += [(f"--flux-{name.replace('_', '-')}", f"{text}.") for name, text in interface.COMMANDS.items()]
     return [*found, ("--flux-sweep[=all]", f"{interface.SWEEP}."), ("--flux-verify[=URI]", f"{interface.VERIFY}.")]

@@ -21,6 +21,7 @@ from pytest_flux.embedded.broker.core.service import Service
 from pytest_flux.embedded.commands import LACKING
 from pytest_flux.embedded.commands.jobs import account
 from pytest_flux.embedded.commands.manual import ONLY_ERRORS, flux_topic
+from pytest_flux.findings import codes
 from pytest_flux.pedantic import ignored
 from pytest_flux.plugin import essentials, hooks, interface
 from pytest_flux.protocol import release_features
@@ -81,6 +82,49 @@ If your code builds the environment of a child itself, pass on ``PATH``, ``PYTHO
 variables that start with ``FLUX_`` or ``PYTEST_FLUX_``. Do not rely on the values below, which may change.
 
 {internal}"""
+FINDINGS = """\
+Findings
+========
+
+A *finding* is a fact about a test, with a remedy if we know one. The explanation of a stuck test, the failure report,
+the terminal summary and the HTML report show the same findings, with their codes in brackets.
+
+Filtering
+---------
+
+Findings are not Python warnings. To ignore a code or make it an error, pass ``--flux-findings=ACTION:CODE``, or list
+filters in the ini file:
+
+.. code-block:: ini
+
+    [pytest]
+    flux_findings =
+        error
+        ignore:output-omitted
+        error:rejected-submission
+
+The actions are ``error``, ``ignore`` and ``default``. Without a code, a filter applies to all notices. The last
+filter for a code wins, and the command line comes after the ini file.
+
+Notices
+-------
+
+These are listed even if the test passes.
+
+{notice}
+Errors
+------
+
+These fail the test.
+
+{error}
+Causes
+------
+
+These are shown if a test fails or seems stuck: first the events in the order in which they happened, then the
+conditions that still last. A guess is marked as one, and is left out if a cause is known.
+
+{cause}"""
 SUPPORTED = """\
 Supported commands and services
 ===============================
@@ -158,11 +202,20 @@ def render() -> dict[str, str]:
     """The pages, by file."""
     return {
         "reference.rst": _reference(),
+        "findings.rst": _findings(),
         "supported.rst": _supported(),
         "embedded.rst": _embedded(),
         "environment.rst": _environment(),
         "versions.rst": _versions(),
     }
+
+
+def _findings() -> str:
+    entries = dict.fromkeys((codes.NOTICE, codes.ERROR, codes.CAUSE), "")
+    for name, code in sorted(codes.CODES.items()):
+        meaning = textwrap.fill(code.meaning, 114, break_on_hyphens=False)
+        entries[code.kind] += f"``{name}``\n{textwrap.indent(meaning, '    ')}\n"
+    return FINDINGS.format(**entries)
 
 
 def _environment() -> str:
@@ -312,7 +365,7 @@ def _settings() -> Iterator[str]:
         default = f" (default: {setting.default})" if setting.default else ""
         yield f"``{option}={setting.metavar}``" if setting.metavar else f"``{option}``"
         yield f"    {setting.text}{default}\n"
-    for name, (metavar, text) in interface.PAIRS.items():
+    for name, (metavar, text) in interface.REPEATABLE.items():
         yield f"``--flux-{name}={metavar}``\n    {text}; repeatable (one per line in the ini file)\n"
     for name, text in interface.COMMANDS.items():
         yield f"``--flux-{name.replace('_', '-')}``\n    {text}\n"

@@ -1,4 +1,4 @@
-"""Explain why the scheduler has not started a job."""
+"""Explain why a job has not started, or has not finished."""
 
 from __future__ import annotations
 
@@ -6,24 +6,64 @@ from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
 
 from pytest_flux.client.resources import ResourceList
+from pytest_flux.findings import Finding
 from pytest_flux.protocol.constraint import Node, compile_constraint
 from pytest_flux.protocol.fluid import f58
 from pytest_flux.protocol.job_request import counted, requested
-from pytest_flux.protocol.job_state import SCHED
+from pytest_flux.protocol.job_state import CLEANUP, DEPEND, PRIORITY, SCHED
 from pytest_flux.protocol.jobspec import Jobspec, jobspec_counts, system_attributes
+from pytest_flux.protocol.resource_set import ResourceSet
 
 if TYPE_CHECKING:
     from pytest_flux.client.handle import Flux
-    from pytest_flux.protocol.resource_set import ResourceSet
+
+_HELD = 0
 
 
-def pending_reason(flux: Flux, jobid: int, jobspec: Jobspec, timeout: float) -> str:
-    """Return why a job is still in the state SCHED. ``timeout`` limits each request, in seconds."""
+def why_active(flux: Flux, job: dict[str, Any], jobspec: Jobspec, events: list[Any], timeout: float) -> Finding:
+    """Return what a job is waiting for, given its attributes from `job-list`. ``timeout`` limits each request.
+
+    The fact completes the sentence "the job is ...". A normal wait is only a guess at the cause of a stall.
+    """
+    state, names = job["state"], [event["name"] for event in events]
+    if state == DEPEND:
+        dependencies = ", ".join(map(_dependency, job.get("dependencies", ())))
+        fact = f"waiting for its dependency {dependencies}" if dependencies else "waiting for a dependency"
+        return Finding("job-pending", fact, is_guess=True)
+    if state in (PRIORITY, SCHED) and job.get("urgency") == _HELD:
+        remedy = f"release the held job with `flux job urgency {f58(job['id'])} default`"
+        return Finding("job-held", "held because its urgency is 0", remedy)
+    if state == PRIORITY:
+        return Finding("job-pending", "waiting for its priority", is_guess=True)
+    if state == SCHED:
+        if job.get("priority") == _HELD:
+            return Finding("job-held", "held because its priority is 0")
+        return _pending_reason(flux, job["id"], jobspec, timeout)
+    where = f" on {ranks_text(job['ranks'])}" if job.get("ranks") else ""
+    if names.count("prolog-start") > names.count("prolog-finish"):
+        remedy = "check why the site's prolog does not finish"
+        return Finding("job-pending", f"waiting for its prolog{where}", remedy, is_guess=True)
+    if state == CLEANUP:
+        has_epilog = names.count("epilog-start") > names.count("epilog-finish")
+        remedy = "check why the site's epilog does not finish" if has_epilog else ""
+        return Finding("job-pending", f"finished and being cleaned up{where}", remedy, is_guess=True)
+    return Finding("job-running", f"running{where}", is_guess=True)
+
+
+def _dependency(text: str) -> str:
+    """Describe a dependency from `job-list`, such as ``after-success=123``, with the job id in F58."""
+    scheme, _, value = text.partition("=")
+    return f"{scheme} of job {f58(int(value))}" if value.isdecimal() and scheme != "begin-time" else text
+
+
+def _pending_reason(flux: Flux, jobid: int, jobspec: Jobspec, timeout: float) -> Finding:
     queue = system_attributes(jobspec).get("queue")
     status = _queue_status(flux, queue, timeout)
     if not status.get("start", True):
         reason = status.get("stop_reason") or status.get("reason")
-        return f"waiting because queue {queue or 'default'} is stopped" + (f" ({reason})" if reason else "")
+        fact = f"waiting because queue {queue or 'default'} is stopped" + (f" ({reason})" if reason else "")
+        remedy = "start the queue with flux_instance.start_queue() or `flux queue start --all`"
+        return Finding("queue-stopped", fact, remedy)
     resources = _eligible(flux, jobspec, timeout)
     fits = _fits(jobspec, resources)
     # A job that does not fit waits for resources, whatever the other queues hold.
@@ -36,7 +76,14 @@ def pending_reason(flux: Flux, jobid: int, jobspec: Jobspec, timeout: float) -> 
         cause = "waiting for the scheduler"
     where = "" if not system_attributes(jobspec).get("constraints") else " on the nodes that it may use"
     supply = f"{cause}: it needs {_needs(jobspec)}; {_free(jobspec, resources)} are free{where}"
-    return "; ".join((supply, *_unavailable(flux, timeout)))
+    unavailable = dict(_unavailable(flux, timeout))
+    fact = "; ".join((supply, *unavailable))
+    if fits:
+        return Finding("job-pending", fact, is_guess=True)
+    if unavailable and not _fits(jobspec, ResourceList(resources.all, resources.down, ResourceSet())):
+        return Finding("nodes-unavailable", fact, " and ".join(dict.fromkeys(unavailable.values())))
+    remedy = "other jobs use the resources: let them finish or cancel them, request less, or raise size="
+    return Finding("resources-busy", fact, remedy)
 
 
 def _queue_status(flux: Flux, queue: str | None, timeout: float) -> dict[str, Any]:
@@ -99,13 +146,15 @@ def _free(jobspec: Jobspec, resources: ResourceList) -> str:
     return text
 
 
-def _unavailable(flux: Flux, timeout: float) -> Iterator[str]:
-    """The ranks on which no jobs can run, and the reasons."""
+def _unavailable(flux: Flux, timeout: float) -> Iterator[tuple[str, str]]:
+    """The ranks on which no jobs can run, with the reasons, and the remedy for each."""
     status = flux.rpc("resource.status", nodeid=0).get(timeout)
     if status.get("offline"):
-        yield f"offline: {ranks_text(status['offline'])}"
+        remedy = "start the offline brokers with flux_instance.brokers[RANK].start()"
+        yield f"offline: {ranks_text(status['offline'])}", remedy
     for ranks, drain in status.get("drain", {}).items():
-        yield f"drained: {ranks_text(ranks)}" + (f" ({drain['reason']})" if drain.get("reason") else "")
+        fact = f"drained: {ranks_text(ranks)}" + (f" ({drain['reason']})" if drain.get("reason") else "")
+        yield fact, "return the drained nodes to service with flux_instance.undrain(RANKS)"
 
 
 def ranks_text(idset: str) -> str:

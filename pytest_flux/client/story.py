@@ -11,14 +11,14 @@ import json
 import shlex
 import stat
 from collections.abc import Callable, Iterator, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Literal
 
 from pytest_flux.client.control_connection import connect
 from pytest_flux.client.job_archive import archived_flux, nested_uri, read_key
 from pytest_flux.client.job_follow import JobResult
 from pytest_flux.client.kvs import Kvs, value_of
-from pytest_flux.client.mpi_hints import mpi_hints
-from pytest_flux.client.pending_reason import pending_reason, ranks_text
+from pytest_flux.client.mpi_mismatch import find_mismatch
+from pytest_flux.client.pending_reason import why_active
 from pytest_flux.client.uri import local_uri
 from pytest_flux.protocol import job_archive
 from pytest_flux.protocol.duration import format_duration
@@ -27,7 +27,7 @@ from pytest_flux.protocol.eventlog import decode_eventlog
 from pytest_flux.protocol.fluid import f58
 from pytest_flux.protocol.ioencode import decode_io
 from pytest_flux.protocol.job_request import command_of, counted, name_of, script_of, with_updates
-from pytest_flux.protocol.job_state import CLEANUP, DEPEND, INACTIVE, PRIORITY, SCHED, result_name, state_name
+from pytest_flux.protocol.job_state import INACTIVE, result_name, state_name
 from pytest_flux.protocol.jobspec import Jobspec, system_attributes
 from pytest_flux.protocol.stdlog import LOG_WARNING
 from pytest_flux.protocol.wait_status import exit_code
@@ -38,37 +38,37 @@ from pytest_flux.system.unpatched import open, os
 if TYPE_CHECKING:
     from pytest_flux.client.handle import Flux
 
-STANDS_STILL = "time stands still until the test moves it (clock='manual')"
+_STANDS_STILL = "time stands still until the test moves it (clock='manual')"
+
+ClockDetail = Literal["all", "holds", "none"]
+"""What to say about a virtual clock. A test that moves it needs the holds, but no advice to move it."""
 
 _TIMEOUT = 2.0
 _MAX_OUTPUT = 4000
 _MAX_COMMAND = 500
 _MAX_INNER_JOBS = 5
-_HELD = 0
 _NOT_FOUND = 127
 _FAILURES = (OSError, ProtocolError, LookupError, TypeError, ValueError, AttributeError)
 
 
-def tell(flux: Flux, jobid: int, job: dict[str, Any] | None = None, *, with_steps: bool = True) -> str:
+def tell(
+    flux: Flux, jobid: int, job: dict[str, Any] | None = None, *, with_steps: bool = True, clock: ClockDetail = "all"
+) -> str:
     """Describe a job in several lines. ``job`` holds its attributes from `job-list`, if the caller knows them."""
     if job is None:
         request = {"id": jobid, "attrs": ["all"]}
         job = _quietly(lambda: flux.rpc("job-list.list-id", request).get(_TIMEOUT)["job"], {})
-    return "\n".join(_lines(flux, jobid, job or {}, with_steps))
+    return "\n".join(_lines(flux, jobid, job or {}, with_steps, clock))
 
 
-def without_clock_advice(story: str) -> str:
-    """Remove the advice to move the clock, for a test that does move it."""
-    return story.replace(f"; {STANDS_STILL}", "").replace(f", {STANDS_STILL}", "")
-
-
-def _lines(flux: Flux, jobid: int, job: dict[str, Any], with_steps: bool) -> Iterator[str]:
+def _lines(flux: Flux, jobid: int, job: dict[str, Any], with_steps: bool, clock: ClockDetail) -> Iterator[str]:
     request = {"id": jobid, "keys": ["eventlog", "jobspec"], "flags": 0}
     values = _quietly(lambda: flux.rpc("job-info.lookup", request).get(_TIMEOUT), {})
     events = _quietly(lambda: decode_eventlog(values["eventlog"]), [])
     jobspec = _quietly(lambda: with_updates(json.loads(values["jobspec"]), events), {})
     name = job.get("name") or _quietly(lambda: name_of(jobspec), "?")
-    yield f"{name}: {_state(flux, job, jobspec, events) if job.get('state') else _logged_state(jobid, events)}"
+    state = _state(flux, job, jobspec, events, clock) if job.get("state") else _logged_state(jobid, events)
+    yield f"{name}: {state}"
     yield from _quietly(lambda: [_command(jobspec)], [])
     yield from _quietly(lambda: list(_causes(JobResult(jobid, events), jobspec, job)), [])
     for event in events:
@@ -81,9 +81,10 @@ def _lines(flux: Flux, jobid: int, job: dict[str, Any], with_steps: bool) -> Ite
         if text := text.rstrip("\n"):
             yield f"{title}:"
             yield text if len(text) <= _MAX_OUTPUT else f"[...]{text[-_MAX_OUTPUT:]}"
-    yield from _quietly(lambda: mpi_hints(jobspec, job, "".join(output.values())), [])
+    if mismatch := _quietly(lambda: find_mismatch(jobspec, job.get("ntasks", 1), "".join(output.values())), None):
+        yield f"hint: {mismatch}"
     if with_steps:
-        yield from _quietly(lambda: _inner_jobs(flux, jobid, events), [])
+        yield from _quietly(lambda: _inner_jobs(flux, jobid, events, clock), [])
 
 
 def _command(jobspec: Jobspec) -> str:
@@ -168,7 +169,7 @@ def _tail(path: str, redirect: dict[str, Any]) -> str:
 # -- the jobs inside a batch job or an allocation
 
 
-def _inner_jobs(flux: Flux, jobid: int, events: list[Any]) -> list[str]:
+def _inner_jobs(flux: Flux, jobid: int, events: list[Any], clock: ClockDetail) -> list[str]:
     """Describe the inner jobs that have failed or have not finished."""
     uri = nested_uri(events)
     if uri is None:
@@ -176,14 +177,17 @@ def _inner_jobs(flux: Flux, jobid: int, events: list[Any]) -> list[str]:
     if not any(event["name"] == "finish" for event in events) and is_served(local_uri(uri).removeprefix("local://")):
         with connect(local_uri(uri), _TIMEOUT) as inner:
             listed = sorted(inner.jobs.list(timeout=_TIMEOUT), key=lambda job: job["id"])
-            return _tell_some([(inner, job["id"]) for job in listed if not job.get("success")])
+            return _tell_some([(inner, job["id"]) for job in listed if not job.get("success")], clock)
     archive = job_archive.decompress(read_key(flux, jobid, job_archive.NESTED, _TIMEOUT) or "")
     jobs = [(archived_flux(record), each) for each, record in sorted(job_archive.decode_jobs(archive).items())]
-    return _tell_some([(inner, each) for inner, each in jobs if not inner.jobs.so_far(each).success])
+    return _tell_some([(inner, each) for inner, each in jobs if not inner.jobs.so_far(each).success], clock)
 
 
-def _tell_some(jobs: list[tuple[Flux, int]]) -> list[str]:
-    lines = [f"inner job {f58(jobid)}:\n{_indented(tell(flux, jobid))}" for flux, jobid in jobs[:_MAX_INNER_JOBS]]
+def _tell_some(jobs: list[tuple[Flux, int]], clock: ClockDetail) -> list[str]:
+    lines = [
+        f"inner job {f58(jobid)}:\n{_indented(tell(flux, jobid, clock=clock))}"
+        for flux, jobid in jobs[:_MAX_INNER_JOBS]
+    ]
     if len(jobs) > _MAX_INNER_JOBS:
         lines.append(f"and {counted(len(jobs) - _MAX_INNER_JOBS, 'more inner job')}")
     return lines
@@ -200,16 +204,16 @@ def _logged_state(jobid: int, events: list[Any]) -> str:
     return result.state if events else "unknown to job-list"
 
 
-def _state(flux: Flux, job: dict[str, Any], jobspec: Jobspec, events: list[Any]) -> str:
+def _state(flux: Flux, job: dict[str, Any], jobspec: Jobspec, events: list[Any], detail: ClockDetail) -> str:
     if job["state"] == INACTIVE:
         status = job.get("waitstatus")
         return (
             f"{result_name(job['result']).lower()}, exit code {exit_code(status or 0) or int(not job.get('success'))}"
         )
-    why = _quietly(lambda: _reason(flux, job, jobspec, events), "")
-    clock = _quietly(lambda: clock_state(flux), {})
-    if clock.get("is_stopped"):
-        why = f"{why}; " * bool(why) + STANDS_STILL
+    why = _quietly(lambda: why_active(flux, job, jobspec, events, _TIMEOUT).fact, "")
+    clock = {} if detail == "none" else _quietly(lambda: clock_state(flux), {})
+    if detail == "all" and clock.get("is_stopped"):
+        why = f"{why}; " * bool(why) + _STANDS_STILL
     name = state_name(job["state"])
     line = f"{name}, {why}" if why else name
     return f"{line}\n{clock['text']}" if clock.get("text") else line
@@ -219,32 +223,6 @@ def clock_state(flux: Flux) -> dict[str, Any]:
     """What holds the virtual clock. Raises FluxError if the instance has none."""
     flux.rpc("attr.get", {"name": "clock.mode"}).get(_TIMEOUT)
     return flux.rpc("clock.holds", nodeid=0).get(_TIMEOUT)
-
-
-def _reason(flux: Flux, job: dict[str, Any], jobspec: Jobspec, events: list[Any]) -> str:
-    state = job["state"]
-    if state == DEPEND:
-        dependencies = [_dependency(text) for text in job.get("dependencies", ())]
-        return f"waiting for its dependency {', '.join(dependencies)}" if dependencies else "waiting for a dependency"
-    if state in (PRIORITY, SCHED) and job.get("urgency") == _HELD:
-        return "held because its urgency is 0"
-    if state == PRIORITY:
-        return "waiting for its priority"
-    if state == SCHED:
-        if job.get("priority") == _HELD:
-            return "held because its priority is 0"
-        return pending_reason(flux, job["id"], jobspec, _TIMEOUT)
-    where = f" on {ranks_text(job['ranks'])}" if job.get("ranks") else ""
-    names = [event["name"] for event in events]
-    if names.count("prolog-start") > names.count("prolog-finish"):
-        return f"waiting for its prolog{where}"
-    return f"finished and being cleaned up{where}" if state == CLEANUP else f"running{where}"
-
-
-def _dependency(text: str) -> str:
-    """Describe a dependency from `job-list`, such as ``after-success=123``, with the job id in F58."""
-    scheme, _, value = text.partition("=")
-    return f"{scheme} of job {f58(int(value))}" if value.isdecimal() and scheme != "begin-time" else text
 
 
 def _quietly(ask: Callable[[], Any], otherwise: Any) -> Any:  # noqa: ANN401

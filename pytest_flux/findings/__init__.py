@@ -5,7 +5,8 @@ record, and the way to report one in pytest's process or in a broker.
 
 * ``codes``: the table of codes.
 * ``log``: the file through which brokers, job shells and commands report.
-* ``plugin/findings/``: collecting, filtering and showing them.
+* ``text``: their order, and their text in each place.
+* ``plugin/findings/``: the part that needs pytest or an instance: filters, and the search for causes.
 """
 
 from __future__ import annotations

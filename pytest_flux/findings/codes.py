@@ -15,6 +15,9 @@ CAUSE = "cause"
 ERROR = "error"
 """Fails the test."""
 
+LIKELY_REMEDY = "likely remedy"
+"""The title of the causes that have no section of their own."""
+
 
 class Code(NamedTuple):
     """``title`` heads a section of a report, which codes may share. ``meaning`` is for the manual."""
@@ -41,6 +44,12 @@ CODES = {
         "needs owner rights, which users of this site lack (try --flux-role=guest)",
         "The test owns the instance of a site, and has made a request that the site's users may not make.",
     ),
+    "stand-in-bypassed": Code(
+        NOTICE,
+        "stand-ins that may have been bypassed",
+        "A job has not called a stand-in, and names the real program by its path or puts it on ``PATH``. Create a "
+        "stand-in for the path, or give the code the stand-in's ``path``.",
+    ),
     "leaked-state": Code(
         NOTICE,
         "state leaked by tests (restored)",
@@ -54,7 +63,9 @@ CODES = {
     "clock-jumped": Code(
         NOTICE,
         "the clock jumped over work or a real timer",
-        "Virtual time moved on while a thread or process was working, or waiting in a way that the clock cannot see.",
+        "Virtual time moved on while a thread or process was working, or waiting in a way that the clock cannot see. "
+        "Inside ``follow()``, the calls ``advance()``, ``run_until()`` and ``wait_all()`` give each hold of the "
+        "test's threads and programs two seconds, and all of them a quarter of the instance's timeout.",
     ),
     "output-omitted": Code(
         NOTICE,
@@ -111,6 +122,11 @@ CODES = {
         "A job could not enter its working directory, so Flux ran it in ``/tmp``, where it may have changed other "
         "files. On real brokers, only ``check()`` notices this.",
     ),
+    "internal-error": Code(
+        NOTICE,
+        "errors in pytest-flux",
+        "We could not watch or examine the test, so other findings may be missing. Please report this.",
+    ),
     # -- errors
     "job-limit": Code(
         ERROR,
@@ -124,13 +140,13 @@ CODES = {
         "An embedded broker or a stand-in ran out of file descriptors (``ulimit -n``) or processes (``ulimit -u``). "
         "Each running task needs about six descriptors.",
     ),
-    # -- causes
+    # -- causes; those that have no time are shown in this order
     "output-protected": Code(
         CAUSE,
         "problems in jobs",
         "A job's output file lies in a directory that the sandbox protects, such as the project.",
     ),
-    "job-failed": Code(CAUSE, "problems in jobs", "A job of the test has failed, timed out or been canceled."),
+    "job-failed": Code(CAUSE, "problems in jobs", "A job of the test has failed."),
     "rejected-submission": Code(CAUSE, "rejected submissions", "A submission was rejected, and so left no job."),
     "shell-error": Code(CAUSE, "problems in jobs", "A shell could not run a line of a job's script."),
     "missing-program": Code(CAUSE, "problems in jobs", "A job has failed because it lacks a program or stand-in."),
@@ -144,5 +160,84 @@ CODES = {
         CAUSE,
         "virtual time",
         "A ``timeout`` command has expired in virtual time. To guard against hangs, use ``/usr/bin/timeout``.",
+    ),
+    "unsatisfiable": Code(
+        CAUSE,
+        LIKELY_REMEDY,
+        "A job has requested more than the instance has. By default, there is one node per broker, with your "
+        "machine's cores and GPUs.",
+    ),
+    "time-limit": Code(CAUSE, LIKELY_REMEDY, "A job has exceeded its time limit."),
+    "dependency-failed": Code(
+        CAUSE, LIKELY_REMEDY, "A job cannot start, because the job that it depends on had another result."
+    ),
+    "mpi-mismatch": Code(CAUSE, LIKELY_REMEDY, "A job's Open MPI cannot use the PMI that the instance offers."),
+    "outside-environ": Code(
+        CAUSE, LIKELY_REMEDY, "The test has used ``flux`` or ``FLUX_URI`` outside ``run()`` and ``environ()``."
+    ),
+    "no-bindings": Code(CAUSE, LIKELY_REMEDY, "``import flux`` has failed. See `Python bindings <python.rst>`_."),
+    "blocked-bindings": Code(
+        CAUSE, "import flux", "A guest's program has imported the bindings of an installed Flux."
+    ),
+    "unsplit-command": Code(CAUSE, LIKELY_REMEDY, "A whole command line was taken as the name of a program."),
+    "thread-died": Code(
+        CAUSE,
+        LIKELY_REMEDY,
+        "A thread of the test, or of a Python program that it waits for, has raised an exception.",
+    ),
+    "future-failed": Code(
+        CAUSE, LIKELY_REMEDY, "A future or asyncio task that the waiting code refers to has an exception."
+    ),
+    "program-failed": Code(CAUSE, LIKELY_REMEDY, "A program of the test has exited with an error."),
+    "no-response": Code(CAUSE, LIKELY_REMEDY, "Rank 0 is suspended, or does not respond."),
+    "unread-pipe": Code(CAUSE, LIKELY_REMEDY, "A program cannot write, because its parent does not read the pipe."),
+    "awaiting-input": Code(CAUSE, LIKELY_REMEDY, "A job or program is reading its standard input, which stays open."),
+    "process-blocked": Code(
+        CAUSE, LIKELY_REMEDY, "A process is suspended, or is waiting for a file lock or the other end of a FIFO."
+    ),
+    "background-process": Code(
+        CAUSE,
+        LIKELY_REMEDY,
+        "A job's command has exited, but left a process running. As in flux-core, the job waits for that process.",
+    ),
+    "job-held": Code(CAUSE, LIKELY_REMEDY, "A job has the urgency or priority 0."),
+    "queue-stopped": Code(
+        CAUSE, LIKELY_REMEDY, "A job's queue is stopped. As in flux-core, named queues must be started."
+    ),
+    "nodes-unavailable": Code(CAUSE, LIKELY_REMEDY, "A job needs nodes that are drained or offline."),
+    "clock-stopped": Code(
+        CAUSE,
+        LIKELY_REMEDY,
+        "An event is due, but nothing moves the manual clock. ``run()``, ``job.wait()`` and subprocesses move it "
+        "only inside ``follow()``.",
+    ),
+    "clock-held": Code(CAUSE, LIKELY_REMEDY, "A process or thread keeps time from jumping."),
+    "real-time-wait": Code(
+        CAUSE,
+        LIKELY_REMEDY,
+        "A mock job, stand-in, ``sleep`` or begin time needs real time, because the instance has no virtual clock.",
+    ),
+    "resources-busy": Code(CAUSE, LIKELY_REMEDY, "A job is waiting for resources that other jobs use."),
+    "virtual-timeout": Code(CAUSE, LIKELY_REMEDY, "A timeout of the tested code has expired in virtual time."),
+    "job-canceled": Code(
+        CAUSE, LIKELY_REMEDY, "A job was canceled, and the code may still be waiting for its result."
+    ),
+    "job-running": Code(CAUSE, LIKELY_REMEDY, "A job is still running, and we see nothing that blocks it."),
+    "job-pending": Code(
+        CAUSE, LIKELY_REMEDY, "A job is waiting for a dependency, the scheduler, a prolog or an epilog."
+    ),
+    "thread-finished": Code(CAUSE, LIKELY_REMEDY, "A thread that the waiting code refers to has returned."),
+    "no-job-services": Code(CAUSE, LIKELY_REMEDY, "The instance's personality cannot run jobs."),
+    "no-jobs": Code(CAUSE, LIKELY_REMEDY, "No job has reached any of the test's instances."),
+    "all-jobs-completed": Code(
+        CAUSE, LIKELY_REMEDY, "Every job has succeeded, so the condition of the wait may be wrong."
+    ),
+    "python-off-clock": Code(
+        CAUSE, "virtual time", "A job runs Python outside ``follow(processes=True)``, so it sees real time."
+    ),
+    "stand-in-unused": Code(
+        CAUSE,
+        "stand-ins that were never called",
+        "A stand-in was never called. Make this an error to catch every stand-in that is bypassed entirely.",
     ),
 }

@@ -7,7 +7,6 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
-from pytest_flux.client.story import without_clock_advice
 from pytest_flux.instance.job import Job, JobTimeout
 from pytest_flux.instance.job_sync import GRACE, begin_cancel, time_left
 from pytest_flux.protocol.errors import FluxError
@@ -50,7 +49,7 @@ def wait_all(source: JobSource, list_jobs: ListJobs, timeout: float) -> None:
     except OutlivedError:
         raise
     except (TimeoutError, ClockError) as error:
-        reason = str(error).split(": ", 2)[-1] if str(error).startswith("run_until") else error
+        reason = getattr(error, "_reason", "") or error
         why = f"within {timeout:g} s" if isinstance(error, TimeoutError) else f"({reason})"
         try:
             with source.answering_within(0):
@@ -114,7 +113,7 @@ def _describe(jobs: list[Job], why: str) -> str:
     if not jobs:
         return f"wait_all(): the jobs have not finished {why}, but none is active at this moment"
     count = "1 job has" if len(jobs) == 1 else f"{len(jobs)} jobs have"
-    stories = [f"job {job}: {without_clock_advice(job.story())}" for job in jobs[:_MAX_STORIES]]
+    stories = [f"job {job}: {job._story('holds')}" for job in jobs[:_MAX_STORIES]]
     more = [f"and {len(jobs) - _MAX_STORIES} more"] if len(jobs) > _MAX_STORIES else []
     return "\n".join([f"wait_all(): {count} not finished {why}", *stories, *more])
 

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from pytest_flux.client.kvs import PRIMARY, TREEOBJ, Kvs
 from pytest_flux.client.timeouts import to_seconds
+from pytest_flux.findings import Finding
 from pytest_flux.protocol.errors import FluxError, PytestFluxError
 from pytest_flux.simtime.errors import ClockError
 from pytest_flux.system.unpatched import os, subprocess
@@ -17,6 +18,7 @@ if TYPE_CHECKING:
 
 _T = TypeVar("_T")
 _MOST_OUTPUT = 4000
+_MOST_IN_A_LINE = 200
 
 
 class InstanceError(PytestFluxError):
@@ -58,6 +60,15 @@ class ProgramStalled(ProgramTimeout, ClockError):
 
     def __str__(self) -> str:
         return f"{super().__str__()}\nClockError: {self.problem}"
+
+
+def of_failed_program(command: object, code: int, stderr: str | bytes | None) -> Finding:
+    """The finding about a program that has failed. The test may have expected that."""
+    words = " ".join(map(str, command)) if isinstance(command, (list, tuple)) else str(command)
+    text = stderr.decode(errors="replace") if isinstance(stderr, bytes) else stderr or ""
+    last_line = text.rstrip().rpartition("\n")[2][:_MOST_IN_A_LINE]
+    fact = f"`{' '.join(words.split())[:_MOST_IN_A_LINE]}` has exited with code {code}"
+    return Finding("program-failed", f"{fact}: {last_line}" if last_line else fact, is_guess=True)
 
 
 def _written(*streams: str | bytes | None) -> str:

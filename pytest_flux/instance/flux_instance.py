@@ -24,6 +24,7 @@ from pytest_flux.instance.errors import (
     ProgramFailed,
     ProgramTimeout,
     named,
+    of_failed_program,
     refuse_words,
 )
 from pytest_flux.instance.events import Events
@@ -451,6 +452,8 @@ class FluxInstance(Hinting):
             raise late from None
         if check and done.returncode:
             raise ProgramFailed(done.returncode, done.args, done.stdout, done.stderr)
+        if done.returncode:
+            findings.report(of_failed_program(done.args, done.returncode, done.stderr))
         return done
 
     def _run_program(self, argv: Sequence[str] | str, options: dict[str, Any]) -> subprocess.CompletedProcess[str]:

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from contextlib import nullcontext
+from contextlib import nullcontext, suppress
 from typing import TYPE_CHECKING, Any, ClassVar, Literal, SupportsIndex, TypeVar, overload
 
 from pytest_flux.client.handle import own_time
 from pytest_flux.client.job_follow import JobText
-from pytest_flux.client.story import STANDS_STILL
+from pytest_flux.client.story import ClockDetail, clock_state, tell
 from pytest_flux.client.timeouts import to_seconds
 from pytest_flux.instance import job_sync
 from pytest_flux.instance.errors import named
@@ -266,10 +266,17 @@ class Job(JobDetails):
 
     def story(self) -> str:
         """Return a readable summary of the job's state, command, exceptions, output and failed inner jobs."""
-        from pytest_flux.client.story import tell
+        return self._story("all")
 
+    def _story(self, clock: ClockDetail) -> str:
         flux = self._source.connection_for(self.id)
-        return "its instance does not respond" if flux is None else tell(flux, self.id)
+        return "its instance does not respond" if flux is None else tell(flux, self.id, clock=clock)
+
+    def _is_clock_stopped(self) -> bool:
+        """Whether the job is active on a manual clock that nothing is moving."""
+        with suppress(OSError):
+            return bool(clock_state(self._connect())["is_stopped"]) and self.state != "INACTIVE"
+        return False
 
     def _name(self, ask: Callable[[Flux], _T]) -> _T:
         """Call ``ask``, which sends a request about the job. If it raises an error, add the job id to the text."""
@@ -295,7 +302,7 @@ class Job(JobDetails):
                 return self._name(lambda flux: ask(flux, job_sync.time_left(deadline)))
         except TimeoutError:
             text = f"job {self.f58} has not {what} within {patience:g} s\n{self.story()}"
-            if STANDS_STILL in text:
+            if self._is_clock_stopped():
                 raise StalledJobTimeout(f"{text}\n{MOVE_THE_CLOCK}") from None
             raise JobTimeout(text) from None
         except LookupError as error:

@@ -336,7 +336,7 @@ def pytest_runtest_makereport(
         from pytest_flux.plugin import run
 
         run.complete_report(item, report)
-    if _is_loaded("findings", "report"):
+    if state.findings or _is_loaded("findings", "log"):
         from pytest_flux.plugin.findings import collection
 
         collection.complete(item, report)

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import inspect
+from collections import Counter
 from typing import TYPE_CHECKING, Any
 
 import pytest
 
 from pytest_flux import findings
-from pytest_flux.plugin import engines, hints, options, pytest_private, summary
+from pytest_flux.plugin import engines, options, pytest_private, summary
 from pytest_flux.plugin.cluster import skip_if_tasks_could_not_run
 from pytest_flux.plugin.current import is_subtest, is_teardown
 from pytest_flux.plugin.tracebacks import is_plain
@@ -17,12 +18,15 @@ from pytest_flux.system.unpatched import os, time
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
+    from pytest_flux.client.story import ClockDetail
     from pytest_flux.instance.flux_instance import FluxInstance
     from pytest_flux.plugin.sharing.pool import Held, Late, Pool
 
 __tracebackhide__ = is_plain
 STARTED = pytest.StashKey[float]()
 """When a test began, in seconds since the epoch."""
+WAS_MOVING_CLOCK = pytest.StashKey[bool]()
+"""Whether the test was moving a virtual clock when it failed."""
 
 _LEAKS = pytest.StashKey[list[str]]()
 _ENDED = pytest.StashKey["dict[Held, list[tuple[str, str]]]"]()
@@ -62,7 +66,7 @@ def note_end(item: pytest.Item | None, held: Held, *, failed: bool = False) -> N
     """
     if item is not None and is_teardown(item.config) and held not in item.stash[_ENDED]:
         is_asked = failed or held.scope != "function" or _is_cleaned_up(item, held.name)
-        item.stash[_ENDED][held] = list(_jobs_if_any(held, _start_of(item, held), failed=failed)) if is_asked else []
+        item.stash[_ENDED][held] = list(_jobs_if_any(item, held, failed=failed)) if is_asked else []
 
 
 def _is_cleaned_up(item: pytest.Item, name: str) -> bool:
@@ -80,8 +84,8 @@ def complete(pool: Pool, item: pytest.Item, report: pytest.TestReport) -> None:
     if report.when == "teardown" and item.stash.get(_LEAKS, None):
         leaks = item.stash[_LEAKS]
         report.sections.append(("flux: left behind", "\n".join(leaks)))
-        for leak in leaks:
-            findings.report(findings.Finding("leaked-state", leak))
+        for leak, count in Counter(leaks).items():
+            findings.report(findings.Finding("leaked-state", leak if count == 1 else f"{leak} ({count} times)"))
     ended = item.stash.get(_ENDED, {}) if report.when == "teardown" and report.failed else {}
     for held in pool.used_by(item):
         if report.when == "call" and held.instance.settings.cluster is not None:
@@ -91,19 +95,20 @@ def complete(pool: Pool, item: pytest.Item, report: pytest.TestReport) -> None:
             # Add properties to the test, not to this report: JUnit files use the properties of the test's last
             # report, which pytest copies from the test.
             item.user_properties.append((f"flux: {held.name}", facts(held.instance, failed=report.failed)))
-            if report.passed:
-                summary.add(report, "bypassed", hints.bypasses(held.instance))
         if report.failed:
             held.failed = True
-            stories += [*_faults(held), *_hints(held, _start_of(item, held), report)]
+            stories += _faults(held)
             if held not in ended:
-                stories += _jobs_if_any(held, _start_of(item, held), failed=True)
+                stories += _jobs_if_any(item, held, failed=True)
                 logs += _logs(held, _start_of(item, held))
     for held, jobs in ended.items():
         stories += jobs
         logs += _logs(held, _start_of(item, held))
     # A test with instances of its own has not run on the one that encloses the session.
     engines.record(item, report, [held.instance for held in list(pool.of_fixtures(item)) or pool.used_by(item)])
+    if stories:
+        # For the HTML page, which shows the logs separately.
+        vars(report)["flux_stories"] = [title for title, _ in stories]
     report.sections = [*stories, *report.sections, *logs]
     if report.when == "call" and not report.failed and options.value_of(item.config, "keep") == "all":
         # List the kept directories in the summary, because pytest does not show the sections of a passing test.
@@ -112,13 +117,6 @@ def complete(pool: Pool, item: pytest.Item, report: pytest.TestReport) -> None:
         from pytest_flux.plugin import dumping
 
         dumping.complete(item, report, [(held.name, held.instance) for held in pool.used_by(item)])
-
-
-def _hints(held: Held, since: float, report: pytest.TestReport) -> Iterator[tuple[str, str]]:
-    log = _quietly(lambda: held.instance.lifecycle.log_since(held.mark, since), "")
-    for title, lines in hints.of_failure(held.instance, log, report.longreprtext).items():
-        if lines:
-            yield f"flux: {title} ({held.name})", "\n".join(lines)
 
 
 def _newly_kept(pool: Pool, item: pytest.Item) -> Iterator[str]:
@@ -185,7 +183,7 @@ def _faults(held: Held) -> Iterator[tuple[str, str]]:
         yield f"flux: faults ({held.name})", tell(held.instance.lifecycle.fault_history)
 
 
-def _jobs_if_any(held: Held, since: float, *, failed: bool) -> Iterator[tuple[str, str]]:
+def _jobs_if_any(item: pytest.Item, held: Held, *, failed: bool) -> Iterator[tuple[str, str]]:
     """As _jobs, but empty if the instance is not responding.
 
     With ``failed``, also detect whether another program has suspended rank 0. That takes time.
@@ -193,7 +191,8 @@ def _jobs_if_any(held: Held, since: float, *, failed: bool) -> Iterator[tuple[st
     instance = held.instance
     is_suspended = instance.is_suspended if failed else bool(instance.lifecycle.suspended)
     if instance.is_running and not instance.lifecycle.dead_brokers() and not is_suspended:
-        yield from _quietly(lambda: list(_jobs(instance, held.name, since)), [])
+        clock: ClockDetail = "holds" if item.stash.get(WAS_MOVING_CLOCK, False) else "all"
+        yield from _quietly(lambda: list(_jobs(instance, held.name, _start_of(item, held), clock)), [])
 
 
 def _logs(held: Held, since: float) -> Iterator[tuple[str, str]]:
@@ -224,7 +223,7 @@ def _end_of(lines: list[str]) -> str:
     return f"[... {len(lines) - last.count(chr(10)) - 1} lines; --flux-keep=failed keeps them]\n{last}"
 
 
-def _jobs(instance: FluxInstance, name: str, since: float) -> Iterator[tuple[str, str]]:
+def _jobs(instance: FluxInstance, name: str, since: float, clock: ClockDetail) -> Iterator[tuple[str, str]]:
     """Descriptions of the jobs that have failed since the test began, and of those that have not ended."""
     from pytest_flux.client.story import tell
     from pytest_flux.protocol.fluid import f58
@@ -237,7 +236,8 @@ def _jobs(instance: FluxInstance, name: str, since: float) -> Iterator[tuple[str
     active = [job for job in listed if job["state"] & ACTIVE]
     for word, jobs in (("job", failed), ("active job", active)):
         for job in jobs[:_MAX_JOBS]:
-            yield f"flux: {word} {f58(job['id'])} ({name})", tell(instance.lifecycle.client, job["id"], job)
+            story = tell(instance.lifecycle.client, job["id"], job, clock=clock)
+            yield f"flux: {word} {f58(job['id'])} ({name})", story
         if len(jobs) > _MAX_JOBS:
             yield f"flux: more ({name})", f"{len(jobs) - _MAX_JOBS} more {word}s"
     others = [job["state"] for job in everybody if job.get("userid") in SIMULATED_USERIDS and job["state"] & ACTIVE]

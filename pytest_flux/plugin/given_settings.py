@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 
+from pytest_flux.plugin.findings import filters
 from pytest_flux.plugin.interface import PAIRS, RUN, SHAPE
 from pytest_flux.plugin.options import origin, path_of
 
@@ -34,6 +35,7 @@ def show(config: pytest.Config) -> str:
     """All settings with their origins, one on each line."""
     rows = [(f"flux_{setting.name}", *origin(config, setting)) for setting in (*SHAPE, *RUN)]
     rows += [(f"flux_{name}[{key}]", *given) for name in PAIRS for key, given in pairs(config, name).items()]
+    rows += [("flux_findings", *given) for given in filters.given(config)]
     width = max(len(f"{name} = {value}") for name, value, _ in rows)
     return "\n".join(f"{f'{name} = {value}':<{width}}  ({place})" for name, value, place in rows)
 

@@ -31,10 +31,11 @@ from urllib.parse import quote
 import pytest
 
 from pytest_flux._version import __version__
+from pytest_flux.findings import text as findings_text
 from pytest_flux.instance.attached import AttachedLifecycle
 from pytest_flux.instance.log import LAUNCHER, by_writer
 from pytest_flux.instance.settings import describe
-from pytest_flux.plugin import options
+from pytest_flux.plugin import options, summary
 from pytest_flux.plugin.bad_days import attempt
 from pytest_flux.plugin.current import is_subtest
 from pytest_flux.plugin.failure_report import STARTED, facts
@@ -227,6 +228,8 @@ class Recorder:
             test["outcome"] = "skipped"
         if report.failed:
             test["text"] += _text(report)
+        if found := summary.findings_of(report):
+            test["findings"] = findings_text.lines(found)
 
     def _add(self, collected: str) -> None:
         for instance in json.loads(collected):
@@ -268,7 +271,11 @@ class Recorder:
     def _write(self) -> None:
         """Write the page. Raises OSError."""
         numbers = {key: number for number, key in enumerate(self._instances)}
-        tests = [test for test in self._tests.values() if test["instances"] or test["outcome"] in ("failed", "error")]
+        tests = [
+            test
+            for test in self._tests.values()
+            if test["instances"] or "findings" in test or test["outcome"] in ("failed", "error")
+        ]
         for test in tests:
             test["seconds"] = test["ended"] - test["started"]
             # Skip instances whose worker crashed: they are unknown here.
@@ -311,7 +318,7 @@ def _check_place(given: str, directory: str) -> None:
 def _text(report: Any) -> str:  # noqa: ANN401 - of pytest
     """The text of a failure for the page: the traceback, faults and jobs. The page shows logs separately."""
     parts = [f"{report.when}: {str(report.longreprtext)[:_LONGEST_TEXT]}"]
-    told = [(title, text) for title, text in report.sections if re.match(r"flux: (faults|(active )?job) ", title)]
+    told = [(title, text) for title, text in report.sections if title in getattr(report, "flux_stories", ())]
     parts += [f"--- {title} ---\n{text}" for title, text in told]
     return "\n".join(parts)[: 2 * _LONGEST_TEXT] + "\n"
 

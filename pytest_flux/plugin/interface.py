@@ -89,6 +89,11 @@ PAIRS = {
 }
 """Settings of instances that can be given several times, each time with a name and a value."""
 
+REPEATABLE = {
+    **PAIRS,
+    "findings": ("ACTION[:CODE]", "error, ignore or default for the findings with a code, or for all notices"),
+}
+
 COMMANDS = {
     "show_config": "show each setting and its source, and exit",
 }
@@ -112,7 +117,7 @@ def add_options(parser: pytest.Parser) -> None:
         argument = {"action": "store_true"} if setting.default is False else {"metavar": setting.metavar}
         options[setting.name] = {"help": text, **argument}
         ini_settings[setting.name] = {"help": text, "type": types.get(type(setting.default)), "default": None}
-    for name, (metavar, text) in PAIRS.items():
+    for name, (metavar, text) in REPEATABLE.items():
         options[name] = {"help": f"{text}; repeatable", "action": "append", "metavar": metavar}
         ini_settings[name] = {"help": f"{text}, one per line", "type": "linelist"}
     for name, text in COMMANDS.items():
@@ -143,7 +148,7 @@ def is_given(config: pytest.Config, *names: str) -> bool:
 def is_any_given(config: pytest.Config) -> bool:
     """Whether the run has any of our settings, valid or not."""
     names = [setting.name for setting in (*SHAPE, *RUN)]
-    return config.getoption("flux_verify") is not None or is_given(config, *names, *PAIRS)
+    return config.getoption("flux_verify") is not None or is_given(config, *names, *REPEATABLE)
 
 
 def __getattr__(name: str) -> object:

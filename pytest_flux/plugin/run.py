@@ -11,6 +11,7 @@ import pytest
 from pytest_flux.plugin import current, engines, failure_report, given_settings, interface, options, rundirs, threads
 from pytest_flux.plugin.bad_days import attempt
 from pytest_flux.plugin.current import is_forked, surroundings
+from pytest_flux.plugin.findings import filters
 from pytest_flux.plugin.tracebacks import is_plain
 from pytest_flux.plugin.xdist import flux_workers, shared_instances
 from pytest_flux.system.unpatched import os
@@ -121,6 +122,7 @@ def _check(config: pytest.Config) -> None:
     """Raise UsageError for an invalid option or ini setting, before any test runs."""
     for setting in interface.RUN:
         options.origin(config, setting)
+    filters.kinds_of(config)
     threads.check_threads(config)
     flux_workers.check(config)
     if given_settings.shape_of(config):

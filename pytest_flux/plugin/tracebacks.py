@@ -71,12 +71,26 @@ def skip_without_bindings(call: pytest.CallInfo[None]) -> None:
         call.excinfo = pytest.CallInfo.from_call(lambda: engines.skip(reason, remedy), call.when).excinfo
 
 
-_NO_BINDINGS = ("No module named 'flux'", "libflux-core.so")
-"""Parts of the errors with which `import flux` fails if no Flux is installed."""
+def chain_of(error: BaseException | None) -> list[BaseException]:
+    """An error, followed by those that have led to it."""
+    chain: list[BaseException] = []
+    while error is not None and error not in chain:
+        chain.append(error)
+        error = error.__cause__ or error.__context__
+    return chain
+
+
+def lacks_bindings(error: BaseException) -> bool:
+    """Whether this is an error with which `import flux` fails if no Flux is installed."""
+    if isinstance(error, ModuleNotFoundError):
+        return error.name == "flux"
+    # This message comes from the dynamic loader.
+    return isinstance(error, (ImportError, OSError)) and "libflux-core.so" in str(error)
 
 
 def explain_import(report: pytest.CollectReport) -> None:
     """Add advice to the failed report of a test module, if the module could not import flux."""
-    if any(text in str(report.longrepr) for text in _NO_BINDINGS):
+    info = getattr(getattr(report, "call", None), "excinfo", None)
+    if info is not None and any(map(lacks_bindings, chain_of(info.value))):
         way = "--flux-bindings lets modules import it without an instance (pip install 'pytest-flux[bindings]')"
         report.sections.append(("flux: import flux", way))

@@ -1,7 +1,7 @@
 // The page of a run. Everything is drawn from the JSON in #data; one instance is shown at a time, so that pages of
 // many instances stay light. Texts enter the document by textContent only.
 //
-//   {title, about, others, tests: [{id, outcome, seconds, started, ended, instances: [index], text}],
+//   {title, about, others, tests: [{id, outcome, seconds, started, ended, instances: [index], text, findings?: [text]}],
 //    instances: [{name, what, started, ended, spans, facts, notes, size, hosts, nodes, overlay, jobs, stories, faults,
 //                 log}]}
 //
@@ -164,14 +164,15 @@ function testRow(test) {
   }
   const parts = [
     make("span", {class: `outcome ${test.outcome}`}, test.outcome),
-    make("span", {class: "name", title: test.id}, test.id),
+    make("span", {class: "name", title: test.id}, test.id + (test.findings ? " (has findings)" : "")),
     make("span", {class: "seconds"}, seconds(test.seconds)),
     cells,
   ];
-  if (!test.text) return make("div", {class: "row test", "data-test": test.id}, ...parts);
+  if (!test.text && !test.findings) return make("div", {class: "row test", "data-test": test.id}, ...parts);
   const links = test.instances.map(index => make("a", {href: hash({instance: index, test: test.id})},
     `instance ${index}, with the log of this test`));
-  const body = make("div", {}, ...links.flatMap(link => [link, make("br")]), make("pre", {}, test.text));
+  const text = [(test.findings || []).join("\n"), test.text].filter(Boolean).join("\n\n");
+  const body = make("div", {}, ...links.flatMap(link => [link, make("br")]), make("pre", {}, text));
   return make("details", {class: "test", "data-test": test.id}, make("summary", {}, ...parts), body);
 }
 
@@ -509,7 +510,7 @@ function showJobs(instance) {
       job.times[4] ? seconds((job.times[5] || until(job, instance)) - job.times[4]) : ""]
       .map(text => make("td", {}, String(text))),
     make("td", {class: "command", title: job.command}, job.command || "")));
-  const head = ["id", "name", "state", "exit code", "ranks", "hosts", "queue", "waited", "ran", "command"].map(text => make("th", {}, text));
+  const head = ["id", "name", "status", "exit code", "ranks", "hosts", "queue", "waited", "ran", "command"].map(text => make("th", {}, text));
   fill("job-table", make("table", {}, make("thead", {}, make("tr", {}, ...head)), make("tbody", {}, ...rows)));
 }
 

@@ -120,8 +120,10 @@ class InstanceClock:
                 reason = f"that takes longer than {limit}{_ONLY_EVENTS}" if reason == TOO_LATE else reason
                 if stepper.cause and "because" not in reason:
                     reason += f"; the clock runs in real time because {stepper.cause}"
+                error = ClockError(f"run_until: the condition is not met at {self.now()}: {reason}")
+                error._reason = reason
                 with MovingClock():
-                    raise ClockError(f"run_until: the condition is not met at {self.now()}: {reason}")
+                    raise error
         return self.now()
 
     @contextmanager

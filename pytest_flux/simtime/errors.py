@@ -17,6 +17,9 @@ class ClockError(PytestFluxError):
 
     __module__ = "pytest_flux"
 
+    # Why run_until() has given up, for callers that word their own message.
+    _reason = ""
+
 
 class OutlivedError(ClockError):
     """The clock must not move, because a job with a Python process has outlived ``follow(processes=True)``."""

@@ -38,13 +38,13 @@ def awaits_job_input(shell: int) -> bool:
     children_of = process_table.children_finder()
     pipes, below = _pipes_of(process_table.parent_of(shell)), children_of(shell)
     for pid in below:
-        if b"pipe_read" in process_table.read_file(pid, "wchan") and _file_in_use(pid) & pipes:
+        if b"pipe_read" in process_table.read_file(pid, "wchan") and file_in_use(pid) & pipes:
             return True
         below += children_of(pid)
     return False
 
 
-def _file_in_use(pid: int) -> set[str]:
+def file_in_use(pid: int) -> set[str]:
     """The file that a process is blocked on. We assume its standard input if we may not see the system call."""
     descriptor = process_table.read_file(pid, "syscall").split()[1:2] or [b"0"]
     return open_files(pid, [str(int(descriptor[0], 16))])

@@ -2,10 +2,23 @@
 
 from __future__ import annotations
 
+import re
 from contextlib import contextmanager
+from pathlib import Path
 
 from pytest_flux import findings
 from pytest_flux.findings import log
+
+MISTAKES = Path(__file__).with_name("mistakes.py")
+
+
+def mistakes():
+    """The names of the tests in MISTAKES, whose codes need no decorators."""
+    return re.findall(r"^def (test_\w+)", MISTAKES.read_text(), re.MULTILINE)
+
+
+def code_of(mistake):
+    return mistake.removeprefix("test_").partition("__")[0].replace("_", "-")
 
 
 def produces(*codes):

@@ -79,13 +79,17 @@ def test_the_summary_names_a_passing_test(run, apps):
     assert named == [f"test_it.py::test[{name}]" for name in ("absolute", "batch", "script", "inner")]
 
 
-def test_a_running_job_may_not_have_reached_the_stand_in(run):
-    source = """
-        def test(flux_instance):
+def test_a_running_job_is_reported_only_if_it_can_reach_the_real_program(run, apps):
+    source = f"""
+        import pytest
+
+        @pytest.mark.parametrize("command", ["solver", "{apps}/solver"], ids=["name", "path"])
+        def test(flux_instance, command):
             flux_instance.program("solver")
-            flux_instance.submit("sleep 1000; solver").wait("RUN")
+            flux_instance.submit("sleep 1000; " + command).wait("RUN")
         """
-    run(source).stdout.fnmatch_lines(["*solver was never called*the job (RUN) may just not have got that far*"])
+    (line,) = [line for line in run(source).outlines if "solver was never called" in line]
+    assert "test[path]" in line
 
 
 def test_a_direct_call_beside_a_task_is_reported(run, apps):

@@ -198,7 +198,9 @@ def test_endless_retries_are_explained(pytester, engine, command, explanations):
     result.assert_outcomes(passed=1)
     assert result.stderr.str().count("its last 5 jobs have failed") == explanations
     if explanations:
-        result.stderr.fnmatch_lines(["*jobs: *FAILED*", "*flux_instance.program(NAME)*", "*pytest-timeout*"])
+        result.stderr.fnmatch_lines(
+            ["*jobs: *FAILED*", "*flux_instance.program('missing-solver')*", "*pytest-timeout*"]
+        )
 
 
 @pytest.mark.slow

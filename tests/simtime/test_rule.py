@@ -14,6 +14,7 @@ import pytest
 
 from pytest_flux import AsyncFluxInstance, ClockError, InstanceClock, JobTimeout, findings, start
 from pytest_flux.system import unpatched
+from tests.findings.support import avoids, produces
 from tests.parity.instances import eventually
 from tests.simtime.test_members import python, sees_timeouts
 
@@ -80,6 +81,8 @@ def outcome(flux, command, mode, timeout=50):
 @pytest.mark.parametrize(
     "job", [each if each in ("sleep", "alarm") else pytest.param(each, marks=pytest.mark.slow) for each in JOBS]
 )
+@produces("clock-jumped")
+@avoids("clock-jumped")
 def test_matrix(flux, told, job, mode):
     command, status, blind, remedy = JOBS[job]
     if mode in blind:

@@ -3,22 +3,20 @@
 from __future__ import annotations
 
 import errno
-import sys
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import suppress
 from textwrap import indent
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, Any
 
-from pytest_flux.client.story import clock_state, tell, without_clock_advice
-from pytest_flux.plugin.stuck import remedies
+from pytest_flux.client.story import tell
+from pytest_flux.plugin.findings.causes.clock import state_of
 from pytest_flux.plugin.stuck.progress import open_connection, own_jobs
 from pytest_flux.protocol.duration import format_duration
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.fluid import f58
 from pytest_flux.protocol.job_state import INACTIVE, result_name, state_name
 from pytest_flux.protocol.simulated_users import SIMULATED_USERIDS
-from pytest_flux.simtime import descriptions
 
 if TYPE_CHECKING:
     from pytest_flux.client import Flux
@@ -30,31 +28,20 @@ _MOST_STORIES = 2
 _JOB_TIMES = ("t_submit", "t_run", "t_cleanup", "t_inactive")
 
 
-class Explanation(NamedTuple):
-    """Paragraphs about an instance, and what the user should probably do."""
-
-    facts: list[str]
-    remedies: list[str]
-
-
-def explain(instance: FluxInstance, *, was_moving: bool) -> Explanation:
-    """Explain a wait for an instance. ``was_moving`` says that the wait has moved the clock, or has tried to."""
-    clock: dict[str, Any] = {}
+def describe(instance: FluxInstance) -> list[str]:
+    """Return paragraphs about an instance."""
     try:
         with open_connection(instance) as flux:
-            with suppress(FluxError):
-                clock = _with_own_view(clock_state(flux), flux.uri)
             jobs = _list_jobs(instance, flux)
-            stories = [_story(flux, job, clock) for job in _examples(jobs)]
+            # The clock has its own paragraphs.
+            stories = [f"job {f58(job['id'])}: {tell(flux, job['id'], job, clock='none')}" for job in _examples(jobs)]
     except Exception as error:  # noqa: BLE001 - the test may have broken the instance in any way
         if isinstance(error, FluxError) and error.errnum == errno.ENOSYS:
-            return Explanation(["the instance has no job services"], [remedies.NO_JOB_SERVICES])
-        return Explanation([f"the instance does not respond: {error}"], [remedies.NO_RESPONSE])
-    counts = Counter(map(_status, jobs))
-    summary = ", ".join(f"{count} {status}" for status, count in counts.items()) or "none"
+            return ["the instance has no job services"]
+        return [f"the instance does not respond: {error}"]
+    summary = ", ".join(f"{count} {status}" for status, count in Counter(map(_status, jobs)).items()) or "none"
     facts = [f"jobs: {summary}" + ", and more" * (len(jobs) == _MOST_JOBS), *(indent(each, "  ") for each in stories)]
-    found = remedies.of_wait(counts, "\n".join(stories), clock, is_moved=was_moving or "is_followed" in clock)
-    return Explanation([*facts, *_describe_clock(clock, jobs)], list(found))
+    return [*facts, *_describe_clock(state_of(instance), jobs)]
 
 
 def keeps_failing(instance: FluxInstance, count: int) -> bool:
@@ -65,15 +52,6 @@ def keeps_failing(instance: FluxInstance, count: int) -> bool:
         latest = [_status(job) for job in _list_jobs(instance, flux) if job["state"] == INACTIVE][:count]
         return len(latest) == count and set(latest) <= {"FAILED", "TIMEOUT"}
     return False
-
-
-def _with_own_view(clock: dict[str, Any], uri: str) -> dict[str, Any]:
-    """Under ``follow()``, this process may be ahead of the instance, and knows the holds of its own threads."""
-    patches = sys.modules.get("pytest_flux.simtime.patches")
-    if patches is None or (driver := patches.driver_of(uri)) is None:
-        return clock
-    holds = [hold for mover in patches.movers[:] if mover.arbiter.is_running for hold in mover.arbiter.holds]
-    return {**clock, "is_followed": True, "now": driver.now / 1e6, "text": descriptions.explain(holds)}
 
 
 def _list_jobs(instance: FluxInstance, flux: Flux) -> list[dict[str, Any]]:
@@ -96,14 +74,6 @@ def _examples(jobs: list[dict[str, Any]]) -> Iterator[dict[str, Any]]:
         seen[_status(job)] += 1
         if seen[_status(job)] <= _MOST_STORIES:
             yield job
-
-
-def _story(flux: Flux, job: dict[str, Any], clock: dict[str, Any]) -> str:
-    """Describe a job without the clock, which has its own paragraphs."""
-    story = without_clock_advice(tell(flux, job["id"], job))
-    if holds := clock.get("text"):
-        story = story.replace(f"\n{holds}", "")
-    return f"job {f58(job['id'])}: {story}"
 
 
 def _describe_clock(clock: dict[str, Any], jobs: list[dict[str, Any]]) -> Iterator[str]:

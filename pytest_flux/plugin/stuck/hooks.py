@@ -1,29 +1,33 @@
-"""The plugin that watches each phase of a test, and adds remedies to failures. The first instance registers it."""
+"""The plugin that watches each phase of a test, and examines its failures. The first instance registers it."""
 
 from __future__ import annotations
 
 import threading
-from collections.abc import Generator, Iterator
+from collections.abc import Generator
 from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING
 
 import pytest
 
-from pytest_flux.client.story import without_clock_advice
-from pytest_flux.plugin import current, pytest_private, resolve_settings, run
-from pytest_flux.plugin.stuck import remedies
-from pytest_flux.plugin.stuck.explanation import explain
+from pytest_flux.client.job_follow import JobFailed
+from pytest_flux.findings import Finding
+from pytest_flux.findings.codes import CAUSE, CODES, LIKELY_REMEDY
+from pytest_flux.plugin import current, failure_report, pytest_private, resolve_settings, run
+from pytest_flux.plugin.bad_days import attempt
+from pytest_flux.plugin.findings import filters
+from pytest_flux.plugin.findings.causes.errors import has_ended_wait
+from pytest_flux.plugin.findings.causes.search import Scene, find_bypassed, find_causes
+from pytest_flux.plugin.findings.collection import register_of
+from pytest_flux.plugin.stuck import location
 from pytest_flux.plugin.stuck.ticker import ticker
 from pytest_flux.plugin.stuck.watch import Watch
-from pytest_flux.simtime.errors import ClockError, NothingDue, was_moving_clock
-from pytest_flux.system.unpatched import subprocess
+from pytest_flux.simtime.errors import was_moving_clock
 
 if TYPE_CHECKING:
     from pytest_flux.instance.flux_instance import FluxInstance
 
 _NAME = "flux-stuck"
-_ENDED_WAITS = (TimeoutError, subprocess.TimeoutExpired, ClockError, NothingDue)
 
 
 def note_start(config: pytest.Config, instance: FluxInstance) -> None:
@@ -98,19 +102,40 @@ class StuckTests:
         failure = "" if watch is None else watch.failure
         if failure:
             call.excinfo = pytest.CallInfo.from_call(lambda: pytest.fail(failure, pytrace=False), call.when).excinfo
-        report = yield
-        if report.failed and error is not None:
-            if was_moving_clock(error):
-                report.sections = [(title, without_clock_advice(text)) for title, text in report.sections]
-            if not failure and (found := dict.fromkeys(self._find_remedies(item, error, report))):
-                report.sections.insert(0, ("flux: likely remedy", "\n".join(found)))
-        return report
+        item.stash[failure_report.WAS_MOVING_CLOCK] = error is not None and was_moving_clock(error)
+        register_of(item).examine = partial(self._examine, item, watch, error)
+        return (yield)
 
-    def _find_remedies(self, item: pytest.Item, error: BaseException, report: pytest.TestReport) -> Iterator[str]:
-        for instance in self._instances_of(item):
-            yield from remedies.of_error(error, [report.longreprtext, *(text for _, text in report.sections)])
-            if isinstance(error, _ENDED_WAITS):
-                yield from explain(instance, was_moving=was_moving_clock(error)).remedies
+    def _examine(
+        self, item: pytest.Item, watch: Watch | None, error: BaseException | None, report: pytest.TestReport
+    ) -> list[Finding]:
+        """The findings for a report."""
+        register = register_of(item)
+        reported = register.reported()
+        if watch is not None and watch.failure:
+            # The interruption has destroyed the evidence, so repeat the causes that the watch has found.
+            register.listed = [each for each in watch.findings if CODES[each.code].title == LIKELY_REMEDY]
+            return [*(each for each in reported if CODES[each.code].kind != CAUSE), *watch.findings]
+        register.listed = getattr(error, "findings", ()) if isinstance(error, JobFailed) else ()
+        has_passed = report.passed and report.when == "call" and not current.is_subtest(self._config)
+        if not (report.failed or has_passed) or attempt.is_hidden(self._config):
+            return reported
+        instances = self._instances_of(item)
+        if has_passed and not filters.forbids_a_cause(self._config):
+            return [*reported, *find_bypassed(instances)]
+        if not instances:
+            return reported
+        scene = Scene(
+            instances,
+            started=0.0 if watch is None else watch.started,
+            frames=[frame for frame, _ in location.of_traceback(item, getattr(error, "__traceback__", None))],
+            programs=[] if watch is None else [each.pid for each in watch.programs.list_trees()],
+            moving=instances if item.stash[failure_report.WAS_MOVING_CLOCK] else (),
+            error=error,
+            stderr=report.capstderr,
+            is_waiting=has_passed or (error is not None and has_ended_wait(error)),
+        )
+        return find_causes(scene, reported)
 
     def pytest_keyboard_interrupt(self, excinfo: pytest.ExceptionInfo[BaseException]) -> None:
         """Explain what the test was waiting for. Its fixtures have not been torn down yet."""

@@ -5,8 +5,10 @@ from __future__ import annotations
 import gc
 import inspect
 import sys
+import threading
 from collections.abc import Iterator
 from contextlib import suppress
+from itertools import dropwhile
 from traceback import walk_stack, walk_tb
 from types import CoroutineType, FrameType, TracebackType
 
@@ -18,18 +20,31 @@ from pytest_flux.system.unpatched import open
 
 _NOT_THE_USERS = {*TOOLS, *sys.stdlib_module_names, "__main__", "__channelexec__", "anyio", "trio"}
 _FIRST, _LAST = 3, 2
+_MOST_THREADS = 5
+
+Calls = list[tuple[FrameType, int]]
+"""Frames with their line numbers, from the outermost one of the user's."""
 
 
-def of_thread(item: pytest.Item, thread: int) -> list[str]:
-    """Describe the present calls of a test that runs in another thread, the outermost first."""
+def of_thread(item: pytest.Item, thread: int) -> Calls:
+    """The present calls of a test that runs in another thread."""
     # simtime/debuggers.py explains why the collector must not run.
     with paused_collector:
-        return _describe(item, [*reversed(list(walk_stack(sys._current_frames()[thread]))), *_awaiting(item)])
+        return _from_user(item, [*reversed(list(walk_stack(sys._current_frames()[thread]))), *_awaiting(item)])
 
 
-def of_traceback(item: pytest.Item, traceback: TracebackType | None) -> list[str]:
-    """Describe the calls in which a test was interrupted."""
-    return _describe(item, list(walk_tb(traceback)))
+def of_traceback(item: pytest.Item, traceback: TracebackType | None) -> Calls:
+    """The calls in which a test was interrupted, or has failed."""
+    return _from_user(item, list(walk_tb(traceback)))
+
+
+def describe_other_threads(item: pytest.Item, thread: int) -> list[str]:
+    """The innermost line of the user's code in each thread except ``thread``, which may be waiting for them."""
+    with paused_collector:
+        frames = sys._current_frames()
+        others = [each for each in threading.enumerate() if each.ident != thread and each.ident in frames]
+        stacks = {each.name: list(walk_stack(frames[each.ident or 0])) for each in others}
+    return [f"{name}: {line}" for name, calls in stacks.items() for line in describe(item, calls)[:1]][:_MOST_THREADS]
 
 
 def _awaiting(item: pytest.Item) -> Iterator[tuple[FrameType, int]]:
@@ -44,11 +59,23 @@ def _awaiting(item: pytest.Item) -> Iterator[tuple[FrameType, int]]:
                     awaited = awaited.cr_await
 
 
-def _describe(item: pytest.Item, frames: list[tuple[FrameType, int]]) -> list[str]:
+def _from_user(item: pytest.Item, calls: Calls) -> Calls:
+    return list(dropwhile(lambda call: not _is_users(item, call[0]), calls))
+
+
+def _is_users(item: pytest.Item, frame: FrameType) -> bool:
+    package = str(frame.f_globals.get("__name__")).partition(".")[0]
+    return frame.f_code.co_filename == str(item.path) or not (
+        package in _NOT_THE_USERS or package.startswith("pytest_")
+    )
+
+
+def describe(item: pytest.Item, calls: Calls) -> list[str]:
+    """A line for each of the first and last calls in the user's code."""
     lines = []
-    for frame, number in frames:
-        path, package = frame.f_code.co_filename, str(frame.f_globals.get("__name__")).partition(".")[0]
-        if path == str(item.path) or not (package in _NOT_THE_USERS or package.startswith("pytest_")):
+    for frame, number in calls:
+        if _is_users(item, frame):
+            path = frame.f_code.co_filename
             place = path.removeprefix(f"{item.config.invocation_params.dir}/")
             lines.append(f"{place}:{number} in {frame.f_code.co_name}: {_source_line(path, number)}")
     return lines if len(lines) <= _FIRST + _LAST else [*lines[:_FIRST], "...", *lines[-_LAST:]]

@@ -33,7 +33,7 @@ class Ticker:
         self._native_id: int | None = 0
 
     def add(self, function: Callable[[], None]) -> None:
-        """Start calling a function."""
+        """Start calling a function, which must handle its own errors."""
         self._functions.append(function)
         self._start()
 
@@ -80,9 +80,7 @@ class Ticker:
                         self._running = None
                         return
                 for function in self._functions[:]:
-                    # The test changes its instances and patches meanwhile, so try again at the next tick.
-                    with suppress(Exception):
-                        function()
+                    function()
 
     def _start_after_fork(self) -> None:
         """Some versions of Python count the threads after this handler, so wait until ``fork()`` has returned."""

@@ -17,9 +17,15 @@ from typing import TYPE_CHECKING
 
 import pytest
 
+from pytest_flux.findings import Finding, report
+from pytest_flux.findings.text import is_notice, lines
 from pytest_flux.plugin.essentials import state_of
+from pytest_flux.plugin.failure_report import STARTED
+from pytest_flux.plugin.findings.causes import errors, threads
+from pytest_flux.plugin.findings.causes.search import Scene, find_causes
+from pytest_flux.plugin.findings.collection import register_of
 from pytest_flux.plugin.stuck import location, progress
-from pytest_flux.plugin.stuck.explanation import explain, keeps_failing
+from pytest_flux.plugin.stuck.explanation import describe, keeps_failing
 from pytest_flux.plugin.stuck.programs import Programs
 from pytest_flux.plugin.stuck.ticker import ticker
 from pytest_flux.simtime import interruption
@@ -35,6 +41,8 @@ _LOOKS, _LOOKS_AT_CLUSTER = 20, 4
 
 _RETRIES = 5
 """This many failures in a row, in a test that has outlasted the timeout, look like endless retries."""
+
+_MOST_ERRORS = 2
 
 _INTERRUPTION_PATIENCE = 1.0
 """Seconds for the error to reach the test. If it waits in C code, only the end of its programs may wake it."""
@@ -55,8 +63,14 @@ class Watch:
     ) -> None:
         self.failure = ""
         """The report, once the watch has failed the test."""
+        self.findings: list[Finding] = []
+        """Those of the latest explanation."""
+        self.started = item.stash.get(STARTED, time.time())
         self.programs = Programs(item.config)
         self._item = item
+        self._register = register_of(item)
+        self._are_retries_explained = False
+        self._errors = 0
         self._list_instances = list_instances
         self._stall_timeout = stall_timeout or math.inf
         self._thread = _thread.get_ident()
@@ -69,6 +83,7 @@ class Watch:
         self._lock = _thread.allocate_lock()
         self._is_closed = False
         self._cleanup = ExitStack()
+        self._cleanup.enter_context(threads.reporting_deaths())
         if stall_timeout:
             self._cleanup.enter_context(interruption.allow_interruption())
             self._cleanup.callback(interruption.withdraw)
@@ -92,6 +107,17 @@ class Watch:
     # -- in the ticker's thread
 
     def _tick(self) -> None:
+        try:
+            self._check()
+        except Exception as error:  # noqa: BLE001 - it is reported
+            # The test changes its instances and patches meanwhile, so one error may be a race. Try again.
+            self._errors += 1
+            with self._lock:
+                if self._errors == _MOST_ERRORS and not self._is_closed:
+                    report(finding := errors.of_our_own(error))
+                    self._print(f"{self._item.nodeid}: {finding}")
+
+    def _check(self) -> None:
         instances = self._list_instances()
         timeout = max((each.settings.timeout for each in instances), default=math.inf)
         if _IS_EXPLAINED in self._item.stash:
@@ -130,11 +156,13 @@ class Watch:
         fails_later = f"The test goes on, and fails after {self._stall_timeout:g} s without a change (stall_timeout)."
         with self._lock:
             if not self._is_closed:
+                self._item.stash[_IS_EXPLAINED] = True
                 self._print(f"{text}\n  {_GOES_ON if self._stall_timeout == math.inf else fails_later}")
 
     def _explain_retries(self, instances: dict[FluxInstance, str]) -> None:
-        if not any(keeps_failing(instance, _RETRIES) for instance in instances):
+        if self._are_retries_explained or not any(keeps_failing(instance, _RETRIES) for instance in instances):
             return
+        self._are_retries_explained = True
         problem = f"seems stuck: its last {_RETRIES} jobs have failed"
         text = self._describe(problem, location.of_thread(self._item, self._thread), instances)
         with self._lock:
@@ -148,6 +176,7 @@ class Watch:
             if self._is_closed:
                 return
             if self.failure and _IS_EXPLAINED not in self._item.stash:
+                self._item.stash[_IS_EXPLAINED] = True
                 self._print(f"{text}\n  The test has been interrupted, but has not stopped.")
             if interruption.is_pending():
                 # No signal handler runs while the test waits in C code, but libflux returns if its broker is gone.
@@ -165,20 +194,31 @@ class Watch:
         problem = f"seems stuck: no job has been submitted or changed state for {duration}"
         return self._describe(problem, location.of_thread(self._item, self._thread), instances)
 
-    def _describe(self, problem: str, calls: list[str], instances: dict[FluxInstance, str]) -> str:
-        sections = [("waiting at", calls), ("running programs", self.programs.describe())]
-        remedies: list[str] = []
-        for instance, name in instances.items():
-            explanation = explain(instance, was_moving=instance in self._moving)
-            sections.append((name, explanation.facts))
-            remedies += explanation.remedies
-        sections.append(("likely remedy", [f"- {each}" for each in dict.fromkeys(remedies)]))
-        body = [f"  {title}:\n" + indent("\n".join(lines), "    ") for title, lines in sections if lines]
+    def _describe(self, problem: str, calls: location.Calls, instances: dict[FluxInstance, str]) -> str:
+        programs = [each.pid for each in self.programs.list_trees()]
+        scene = Scene(instances, self.started, [frame for frame, _ in calls], programs, self._moving)
+        try:
+            self.findings = self._register.show(find_causes(scene, self._register.reported()))
+            sections = [
+                ("waiting at", location.describe(self._item, calls)),
+                ("other threads", location.describe_other_threads(self._item, self._thread)),
+                ("running programs", self.programs.describe()),
+                *((name, describe(instance)) for instance, name in instances.items()),
+                (
+                    "likely remedy",
+                    [f"- {line}" for line in lines([each for each in self.findings if not is_notice(each)])],
+                ),
+                ("notices", [f"- {line}" for line in lines(list(filter(is_notice, self.findings)))]),
+            ]
+        finally:
+            if _thread.get_ident() != self._thread:
+                for instance in instances:
+                    instance.lifecycle.close_connection()
+        body = [f"  {title}:\n" + indent("\n".join(texts), "    ") for title, texts in sections if texts]
         return "\n".join([f"pytest-flux: {self._item.nodeid} {problem}", *body])
 
     def _print(self, text: str) -> None:
         """Write past pytest's capture, because a test that hangs never gets a report."""
-        self._item.stash[_IS_EXPLAINED] = True
         terminal = state_of(self._item.config).terminal
         with suppress(OSError):
             os.write(2 if terminal is None else terminal, f"\n{text}\n".encode(errors="replace"))

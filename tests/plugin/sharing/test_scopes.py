@@ -741,7 +741,7 @@ def test_a_broker_that_is_killed_by_a_test_that_does_not_use_it(run: Run) -> Non
     )
     result.assert_outcomes(passed=5)
     told = "test_it.py::test_culprit: flux_instance: broker 0 exited with code 137"
-    assert result.outlines.count(told) == 2
+    assert f"{told} (2 times)" in result.outlines
 
 
 def test_what_fixtures_have_prepared_is_put_back(run: Run) -> None:

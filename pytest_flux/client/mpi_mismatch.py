@@ -2,31 +2,33 @@
 
 from __future__ import annotations
 
-from typing import Any
-
+from pytest_flux.findings import Finding
 from pytest_flux.protocol.job_request import command_of
 from pytest_flux.protocol.jobspec import Jobspec, system_attributes
 from pytest_flux.system import open_mpi
 from pytest_flux.system.unpatched import subprocess
 
-_NO_PMIX = (
-    "hint: Open MPI 5 needs PMIx; without it, each task is a world of size 1. Use MPICH or Open MPI 4, or a real "
-    "Flux with flux-pmix and `-o pmi=pmix`."
+_NO_PMIX = Finding(
+    "mpi-mismatch",
+    "Open MPI 5 needs PMIx; without it, each task is a world of size 1",
+    "use MPICH or Open MPI 4, or a real Flux with flux-pmix and `-o pmi=pmix`",
 )
-_NO_LIBPMI = (
-    "hint: Open MPI 4 could not use a PMI library. Embedded brokers compile one if `orted` is on the job's PATH or "
-    "the job has an OMPI_* variable. This needs a C compiler; `-o verbose` shows errors."
+_NO_LIBPMI = Finding(
+    "mpi-mismatch",
+    "Open MPI 4 could not use a PMI library",
+    "embedded brokers compile one if `orted` is on the job's PATH or the job has an OMPI_* variable. This needs a C "
+    "compiler; `-o verbose` shows errors",
 )
 _LDD_TIMEOUT = 5
 
 
-def mpi_hints(jobspec: Jobspec, job: dict[str, Any], output: str) -> list[str]:
-    """Return lines for the description of a job. ``job`` holds its attributes from `job-list`."""
+def find_mismatch(jobspec: Jobspec, tasks: int, output: str) -> Finding | None:
+    """Examine the program and the output of a job."""
     if "PMI_Init [pmix_flux.c" in output:
-        return [_NO_LIBPMI]
-    if "No PMIx server was reachable" in output or (job.get("ntasks", 1) > 1 and _lacks_pmix(jobspec)):
-        return [_NO_PMIX]
-    return []
+        return _NO_LIBPMI
+    if "No PMIx server was reachable" in output or (tasks > 1 and _lacks_pmix(jobspec)):
+        return _NO_PMIX
+    return None
 
 
 def _lacks_pmix(jobspec: Jobspec) -> bool:

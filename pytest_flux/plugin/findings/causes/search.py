@@ -1,0 +1,139 @@
+"""Combine the findings about a test's instances, processes and objects."""
+
+from __future__ import annotations
+
+import errno
+from collections.abc import Collection, Iterator, Sequence
+from types import FrameType
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from pytest_flux.findings import Finding
+from pytest_flux.findings.text import is_notice
+from pytest_flux.plugin.findings.causes import clock, errors, idle, jobs, objects, processes, stand_ins
+from pytest_flux.protocol.errors import FluxError
+from pytest_flux.system.login_node import instance_uri
+from pytest_flux.system.unpatched import os
+
+if TYPE_CHECKING:
+    from pytest_flux.instance.flux_instance import FluxInstance
+
+_TIMEOUT = 2.0
+_EARLIEST = 1e-9
+_WAITS_FOR_JOBS = ("pytest_flux.instance.job", "pytest_flux.instance.all_jobs")
+
+_ONLY_OF_WAITS = {
+    *("clock-held", "clock-stopped", "future-failed", "job-canceled", "job-pending", "job-running"),
+    *("no-job-services", "no-response", "program-failed", "real-time-wait", "resources-busy", "thread-finished"),
+}
+"""Codes that may explain why a wait does not end, but say nothing about any other failure."""
+
+
+class Scene(NamedTuple):
+    """A test at the moment at which it is stuck or has failed."""
+
+    instances: dict[FluxInstance, str]
+    """Its running instances, with their names."""
+    started: float
+    """The real time at which it began."""
+    frames: Sequence[FrameType] = ()
+    """Its calls, from the outermost one of the user's."""
+    programs: Sequence[int] = ()
+    """The processes that it has started outside its instances."""
+    moving: Collection[FluxInstance] = ()
+    """The instances whose clock it has moved, or has tried to move."""
+    error: BaseException | None = None
+    stderr: str = ""
+    """What pytest has captured."""
+    is_waiting: bool = True
+    """Whether it is in a wait, or has given up on one."""
+
+    def is_in(self, *modules: str) -> bool:
+        """Whether it is in a call of one of these modules."""
+        return any(frame.f_globals.get("__name__") in modules for frame in self.frames)
+
+
+def find_causes(scene: Scene, reported: list[Finding]) -> list[Finding]:
+    """Return the ``reported`` findings, and those that the scene shows."""
+    found = [
+        *reported,
+        *_guarded(errors.find(scene.error, scene.stderr)),
+        *_guarded(objects.find(scene.frames, scene.error, scene.stderr)),
+        *_guarded(processes.of_programs(scene.programs)),
+    ]
+    present = []
+    for instance, name in scene.instances.items():
+        state = clock.state_of(instance)
+        present += [state["now"]] if state else []
+        found += _ask(instance, name, _of_instance(scene, instance, state))
+        found += (each._replace(instance=name) for each in stand_ins.find_unused(instance))
+    if present:
+        # Real times cannot be compared with virtual ones. A dead thread or an invalid command is rarely an effect.
+        found = [each._replace(when=_EARLIEST) if each.when > max(present) + 1 else each for each in found]
+    if len(scene.instances) == 1:
+        found = [each._replace(instance=name) for each in found]
+    return _relevant(scene, found)
+
+
+def _of_instance(scene: Scene, instance: FluxInstance, clock_state: dict[str, Any]) -> Iterator[Finding]:
+    yield from jobs.find(instance, has_clock=bool(clock_state), is_thorough=scene.is_waiting)
+    yield from clock.find(instance, clock_state, is_moving=instance in scene.moving)
+    yield from stand_ins.find_bypassed(instance)
+    if scene.is_waiting:
+        has_environ = instance_uri(os.environ) == instance.uri or scene.is_in("pytest_flux.instance.flux_instance")
+        yield from idle.find(instance, scene.started, has_environ=has_environ)
+
+
+def find_bypassed(instances: dict[FluxInstance, str]) -> Iterator[Finding]:
+    """The findings that concern a passing test too."""
+    for instance, name in instances.items():
+        if instance.lifecycle.programs:
+            yield from filter(is_notice, _ask(instance, name, stand_ins.find_bypassed(instance)))
+
+
+def _relevant(scene: Scene, found: list[Finding]) -> list[Finding]:
+    if not scene.is_waiting:
+        found = [each for each in found if each.code not in _ONLY_OF_WAITS]
+        # The report describes each failed job anyway, so these matter only as the start of a chain of causes.
+        if all(each.code == "job-failed" or each.is_guess or is_notice(each) for each in found):
+            return [each for each in found if each.code != "job-failed"]
+        return found
+    if sum(each.code == "no-jobs" for each in found) < len(scene.instances):
+        found = [each for each in found if each.code != "no-jobs"]
+    if not any(each.code == "job-running" for each in found):
+        # A longer timeout helps only if a job is on its way.
+        found = [each for each in found if each.code != "virtual-timeout"]
+    if scene.is_in(*_WAITS_FOR_JOBS):
+        # Our own waits end when a job fails, so a job that has failed can only be an indirect cause.
+        return [each._replace(is_guess=True) if each.code in jobs.OF_RESULTS else each for each in found]
+    advice = "the code may be waiting for the result of a job that did not succeed; make it check the job's status"
+    return [each._replace(remedy=advice) if each.code == "job-failed" and not each.remedy else each for each in found]
+
+
+def _ask(instance: FluxInstance, name: str, search: Iterator[Finding]) -> Iterator[Finding]:
+    """Run a search that sends requests. The test may have broken the instance in any way."""
+
+    def run() -> Iterator[Finding]:
+        if instance.is_suspended:
+            yield Finding("no-response", "rank 0 is suspended", "resume it with flux_instance.brokers[0].cont()")
+            return
+        try:
+            with instance.lifecycle.history.answering_within(_TIMEOUT):
+                yield from search
+        except FluxError as error:
+            # Other errors come from jobs that have finished or been purged meanwhile.
+            if error.errnum == errno.ENOSYS:
+                remedy = "to run jobs, use personality='full' or 'job'"
+                yield Finding("no-job-services", "the instance has no job services", remedy, is_guess=True)
+        except OSError:
+            yield Finding("no-response", "the instance does not respond", "see flux_instance.log()")
+
+    # The test may stop the instance while it is being examined.
+    return (each._replace(instance=name) for each in _guarded(run()) if instance.is_running)
+
+
+def _guarded(search: Iterator[Finding]) -> Iterator[Finding]:
+    """An error in one search must neither hide the test's own, nor end the other searches."""
+    try:
+        yield from search
+    except Exception as error:  # noqa: BLE001 - it is reported
+        yield errors.of_our_own(error)

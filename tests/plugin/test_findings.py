@@ -1,0 +1,110 @@
+"""Where findings are shown, and how they are filtered."""
+
+import json
+import re
+
+import pytest
+
+from pytest_flux.findings import Finding, text
+
+SOURCE = """
+    def test_notice(flux_instance):
+        flux_instance.program("true")
+        flux_instance.submit(["/bin/true"]).check()
+
+    def test_cause(flux_instance):
+        flux_instance.run("flux submit -q absent false")
+"""
+
+
+@pytest.mark.parametrize(
+    ("arguments", "failed", "is_listed"),
+    [
+        (["-W", "error", "--flux-strict"], [], True),
+        (["--flux-findings=error"], ["notice"], True),
+        (["-o", "flux_findings=error", "--flux-findings=default:stand-in-bypassed"], [], True),
+        (["-o", "flux_findings=error:rejected-submission\nignore:stand-in-bypassed"], ["cause"], False),
+    ],
+)
+def test_filters(run, arguments, failed, is_listed):
+    result = run(SOURCE, *arguments)
+    result.assert_outcomes(passed=2 - len(failed), failed=len(failed))
+    assert re.findall(r"FAILED \S+::test_(\w+)", result.stdout.str()) == failed
+    assert ("may have been bypassed" in result.stdout.str()) == is_listed
+    assert ("was rejected" in result.stdout.str()) == ("cause" in failed)
+
+
+@pytest.mark.parametrize(
+    ("value", "message"),
+    [("error:job-hold", "did you mean 'job-held'?"), ("job-held", "valid actions"), ("error:", "unknown code ''")],
+)
+def test_an_invalid_filter(run, value, message):
+    result = run("def test(): pass", "-o", f"flux_findings={value}")
+    assert result.ret == pytest.ExitCode.USAGE_ERROR
+    assert message in result.stderr.str()
+
+
+def test_the_order():
+    ordered = [
+        Finding("system-limit", "", when=9),
+        Finding("thread-died", "", when=1),
+        Finding("job-failed", "", when=2),
+        Finding("job-held", ""),
+        Finding("resources-busy", ""),
+        Finding("stand-in-bypassed", "", when=1, is_guess=True),
+    ]
+    guess = Finding("no-jobs", "", is_guess=True)
+    assert text.arrange([guess, *reversed(ordered), *ordered]) == ordered
+    assert text.arrange([ordered[-1], guess]) == [guess, ordered[-1]]
+
+
+def test_many_findings_of_a_code_do_not_hide_the_others():
+    found = [*(Finding("job-failed", str(number)) for number in range(7)), Finding("job-held", "held")]
+    assert text.lines(found)[4:] == ["[job-failed] 4", "[job-held] held", "[job-failed] and 2 more"]
+
+
+STUCK = """
+import dataclasses, pathlib, time
+
+def wait_for(flux, words, meanwhile=lambda: None):
+    flux.settings = dataclasses.replace(flux.settings, timeout=3)
+    # pytester sends the stderr of this run to that file.
+    while words not in pathlib.Path("stderr").read_text():
+        meanwhile()
+        time.sleep(0.1)
+    flux.settings = dataclasses.replace(flux.settings, timeout=60)
+
+def test_stuck(flux_instance):
+    flux_instance.program("true")
+    flux_instance.run("flux run /bin/true; flux submit -q absent false")
+    wait_for(flux_instance, "test_stuck seems stuck")
+    raise TimeoutError
+
+def test_retries(flux_instance):
+    wait_for(flux_instance, "jobs have failed", lambda: flux_instance.submit(["false"]).wait(timeout=20))
+    wait_for(flux_instance, "test_retries seems stuck: no job")
+
+def test_broken_watch(flux_instance, monkeypatch):
+    monkeypatch.setattr("pytest_flux.plugin.stuck.progress.measure", None)
+    wait_for(flux_instance, "could not examine the test: TypeError")
+"""
+
+
+@pytest.mark.slow
+def test_all_reports_show_the_same_findings(pytester):
+    pytester.makepyfile(test_it=STUCK)
+    result = pytester.runpytest_subprocess("--flux-broker=embedded", "--flux-report=page.html", "-n1", timeout=90)
+    result.assert_outcomes(failed=1, passed=2)
+    report, _, summary = result.stdout.str().partition("= flux: ")
+    data = re.search(r'id="data">(.*?)</script>', (pytester.path / "page.html").read_text("utf-8"), re.DOTALL)[1]
+    [page] = [test["findings"] for test in json.loads(data)["tests"] if test["outcome"] == "failed"]
+    for place in (result.stderr.str(), report, summary, "\n".join(page)):
+        for words in (
+            "[rejected-submission]",
+            "`false` was rejected",
+            "[stand-in-bypassed]",
+            "true was never called",
+        ):
+            assert words in place
+        assert "a guess" not in place
+    assert "test_broken_watch: pytest-flux could not examine" in summary
