@@ -6,7 +6,6 @@ from typing import Any
 
 import pytest
 
-from pytest_flux.plugin.findings import filters
 from pytest_flux.plugin.interface import PAIRS, RUN, SHAPE
 from pytest_flux.plugin.options import origin, path_of
 
@@ -35,7 +34,7 @@ def show(config: pytest.Config) -> str:
     """All settings with their origins, one on each line."""
     rows = [(f"flux_{setting.name}", *origin(config, setting)) for setting in (*SHAPE, *RUN)]
     rows += [(f"flux_{name}[{key}]", *given) for name in PAIRS for key, given in pairs(config, name).items()]
-    rows += [("flux_findings", *given) for given in filters.given(config)]
+    rows += [("flux_findings", *given) for given in finding_filters(config)]
     width = max(len(f"{name} = {value}") for name, value, _ in rows)
     return "\n".join(f"{f'{name} = {value}':<{width}}  ({place})" for name, value, place in rows)
 
@@ -54,6 +53,12 @@ def pairs(config: pytest.Config, name: str) -> dict[str, tuple[str, str]]:
             raise pytest.UsageError(f"--flux-{name}, flux_{name}: {text!r}: expected NAME=VALUE")
         result[key.strip()] = value.strip(), place
     return result
+
+
+def finding_filters(config: pytest.Config) -> list[tuple[str, str]]:
+    """Each filter of ``flux_findings``, with its origin. Later ones override earlier ones."""
+    sources = {"ini": config.getini("flux_findings"), "command line": config.getoption("flux_findings") or ()}
+    return [(text.strip(), place) for place, lines in sources.items() for line in lines for text in line.split(",")]
 
 
 def conf_of(config: pytest.Config) -> dict[str, Any]:

@@ -5,22 +5,17 @@ from __future__ import annotations
 import pytest
 
 from pytest_flux.findings.codes import CAUSE, CODES, ERROR, NOTICE
+from pytest_flux.plugin.given_settings import finding_filters
 
 IGNORE = "ignore"
 _DEFAULT = "default"
 _ACTIONS = (ERROR, IGNORE, _DEFAULT)
 
 
-def given(config: pytest.Config) -> list[tuple[str, str]]:
-    """Each filter with its origin. Later ones override earlier ones."""
-    sources = {"ini": config.getini("flux_findings"), "command line": config.getoption("flux_findings") or ()}
-    return [(text.strip(), place) for place, lines in sources.items() for line in lines for text in line.split(",")]
-
-
 def kinds_of(config: pytest.Config) -> dict[str, str]:
     """The kind of each code in this run, or IGNORE. Raises UsageError."""
     kinds = {name: code.kind for name, code in CODES.items()}
-    for text, _ in given(config):
+    for text, _ in finding_filters(config):
         action, colon, name = (part.strip() for part in text.partition(":"))
         if action not in _ACTIONS:
             raise _invalid(text, f"expected ACTION or ACTION:CODE; valid actions: {', '.join(_ACTIONS)}")
