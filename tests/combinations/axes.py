@@ -76,6 +76,8 @@ RUNS = {
 }
 """The arguments of pytest."""
 
+ENVIRONS = {"outside": [], "entered": ["--flux-environ=test"], "enclosed": ["--flux-environ=session"]}
+
 AXES = {
     # The classes of clients.py.
     "client": ["fixture", "command", "batch", "login", "bindings", "child", "executor"],
@@ -83,6 +85,7 @@ AXES = {
     # The fixtures of suite.py.
     "fixture": ["marker", "custom", "factory", "call", "session", "module_factory"],
     **{axis: list(values) for axis, values in SETTINGS.items()},
+    "environ": list(ENVIRONS),
 }
 
 BYSTANDERS = ("fork", "spawn", "forkserver", "server", "on_demand", "instance", "enclosing", "neighbour")
@@ -113,25 +116,12 @@ def is_meaningful(row):
     return not has(row, scenario="task_limit", nodes="local job system")
 
 
-def _has_real_brokers(row):
-    return (
-        has(row, machine="flux-command flux-bindings", broker="auto", role="owner", clock="realtime")
-        and not has(row, run="verify bad_days")
-        and has(row, sandbox="unconfined")
-        and not has(row, nodes="site prolog", size="two")
-        and (row.get("has_fluxion") or has(row, scheduler="anysched simple"))
-    )
-
-
 UNSUPPORTED = {
     "--flux-verify": lambda row: has(row, run="verify", machine="no-flux"),
+    "each bad day needs a new instance": lambda row: has(row, environ="enclosed", run="bad_days"),
     "that personality needs its own rundir": lambda row: has(row, nodes="system", path="rundir"),
     "starts only rank 0": lambda row: has(row, nodes="system", scenario="recovery", size="two"),
     "the sandbox protects this path": lambda row: has(row, sandbox="sandbox", path="dump"),
-    # The jobs of other scenarios fit on the first node, which has a broker.
-    "real brokers run only mock jobs on the fake nodes": lambda row: (
-        _has_real_brokers(row) and has(row, scenario="task_limit")
-    ),
 }
 """The rows in which no test may pass, by a part of the reason that the user must get."""
 

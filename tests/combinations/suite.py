@@ -2,6 +2,7 @@
 
 import ast
 import contextlib
+import os
 from pathlib import Path
 
 import bystanders
@@ -10,6 +11,7 @@ import pytest
 import scenarios
 
 import pytest_flux
+from pytest_flux.system.login_node import instance_uri
 
 ROW, SETTINGS = ast.literal_eval(Path("row.txt").read_text())
 
@@ -54,5 +56,7 @@ def test_scenario(flux, client, tmp_path, request, turn):
     if ROW["scenario"] == "stall":
         # As a setting, a short timeout would also apply to the start of the bystander.
         request.config.pluginmanager.get_plugin("flux-stuck")._watch._stall_timeout = 0.3
+    if ROW["environ"] != "outside" and ROW["fixture"] != "call":
+        assert instance_uri(os.environ) == flux.uri
     with flux.clock.follow() if ROW["clock"] == "follow" else contextlib.nullcontext():
         getattr(scenarios, ROW["scenario"])(flux, client, tmp_path)

@@ -14,8 +14,6 @@ import pytest
 
 import pytest_flux
 from pytest_flux.instance.settings import MarkerKeywords
-from pytest_flux.launcher.engine import find_engine
-from pytest_flux.launcher.scheduler import has_fluxion
 from tests.capabilities import lacks
 from tests.combinations import axes, rows
 from tests.conftest import find_system_flux
@@ -31,8 +29,6 @@ FILES = {
 @functools.cache
 def rows_of(name):
     machine = {"machine": name}
-    if name != "no-flux":
-        machine["has_fluxion"] = has_fluxion(find_engine(find_system_flux().path, os.environ), os.environ)
     if count := os.environ.get("COMBINATIONS_RANDOM"):
         return rows.random_rows(machine, int(count), os.environ.get("COMBINATIONS_SEED", "1"), rows.ALL_AXES)
     return rows.with_bystanders(rows.all_pairs(machine))
@@ -123,6 +119,7 @@ def run_as_job(arguments):
 @pytest.mark.parametrize("row", list(parameters()))
 def test_row(row, pytester, run_pytest):
     arguments = ["suite.py", "-rs", "--tb=short", "--junitxml=results.xml", *axes.RUNS[row["run"]]]
+    arguments += axes.ENVIRONS[row["environ"]]
     if row["fixture"] == "session":
         arguments.append("--flux-scope=session")
     if row["bystander"] == "on_demand":
