@@ -74,6 +74,7 @@ class History(JobSource):
         """See JobSource."""
         if self._engine != "embedded" or self.spools is None:
             return None
+        self.require_records()
         # If pytest itself runs in a job, the test's submissions have the variables of that job.
         outside = rejection_log.job_of(self._environ)
         recorded = rejection_log.read(self.spools)[self._earlier_rejections :]

@@ -192,6 +192,7 @@ class Lifecycle:
     def record_jobs(self, *, skip_existing: bool = False) -> None:
         """Start a new history of jobs."""
         self.history.begin(self.uri, self.engine(), exclusive=self.can_be_restored)
+        self.history.sandbox = self.sandbox
         if self.engine() is not None:
             self.findings.open(self.uri, exclusive=self.can_be_restored)
         if self.engine() != "embedded":

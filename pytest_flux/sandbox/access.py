@@ -18,7 +18,11 @@ def path_for_test(sandbox: Sandbox | None, path: str) -> Path:
         raise ValueError(f"path({path!r}): this instance has no sandbox; use @pytest.mark.flux(sandbox=DIRECTORY)")
     absolute = _absolute(os.path.expanduser(path))
     place = sandbox.locate(absolute)
-    if not sandbox.is_writable(absolute):
+    if not (sandbox.is_private(absolute) or sandbox.is_writable(absolute)):
+        if sandbox.is_private(os.path.dirname(absolute)):
+            raise ValueError(
+                f"path({path!r}) leads to the real {place}; to replace a link, first unlink path(DIRECTORY) / NAME"
+            )
         raise ValueError(f"path({path!r}): {place} is not in a directory of the sandbox; add one to sandbox=")
     return Path(place)
 
@@ -66,6 +70,11 @@ def _check_program(sandbox: Sandbox, name: str, cwd: str, search_path: Sequence[
 def install_stand_in(sandbox: Sandbox, name: str, executable: str) -> None:
     """Copy the ``executable`` of a stand-in to the path ``name``, if that is in a private directory."""
     directory, file = os.path.split(_absolute(name))
+    if sandbox.is_private(_absolute(name)) and sandbox.has_directory(_absolute(name)):
+        raise ValueError(
+            f"program({name!r}): this is a directory in the sandbox; sandbox= takes the directory of a program, "
+            "not its own path"
+        )
     if sandbox.is_private(directory):
         path = os.path.join(sandbox.locate(directory), file)
         os.makedirs(os.path.dirname(path), exist_ok=True)

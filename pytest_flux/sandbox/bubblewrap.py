@@ -7,7 +7,7 @@ from collections.abc import Iterator, Mapping
 from contextlib import suppress
 
 from pytest_flux.sandbox import SandboxError
-from pytest_flux.sandbox.mounts import DEVICES, LINK, MASKED, PROCESSES, READABLE, REBUILT, Mounts
+from pytest_flux.sandbox.mounts import DEVICES, EXTENDED, LINK, MASKED, ORIGINAL, PROCESSES, READABLE, REBUILT, Mounts
 from pytest_flux.system.unpatched import open, os, shutil
 
 _FALLBACK = 'see "Without bubblewrap" in docs/scripts.rst'
@@ -61,6 +61,8 @@ def _option_for(mounts: Mounts, path: str) -> tuple[str, ...]:
     kind = mounts.kinds[path]
     if kind == LINK:
         return "--symlink", os.readlink(path)
+    if kind in (EXTENDED, ORIGINAL):
+        return "--ro-bind", mounts.outside(path)
     options = {
         # The file may be removed while the instance runs.
         READABLE: ("--ro-bind-try", path),

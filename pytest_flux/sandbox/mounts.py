@@ -2,6 +2,9 @@
 
 A mount point cannot be created in a read-only directory. So to add ``/usr/workspace``, ``/usr`` is *rebuilt*: it
 becomes an empty directory, in which each of its real entries is mounted. The root is always rebuilt.
+
+That would take seconds for ``/usr/bin``, so it is *extended* instead: it becomes a directory of links to the
+*original*, which is mounted beside it. There, programs still find their ``../lib``.
 """
 
 from __future__ import annotations
@@ -14,8 +17,10 @@ from pytest_flux.system.unpatched import os
 
 PRIVATE, WRITABLE, READABLE = "private", "writable", "readable"
 REBUILT, LINK, MASKED, DEVICES, PROCESSES = "rebuilt", "link", "masked", "devices", "processes"
+EXTENDED, ORIGINAL = "extended", "original"
 
 _MAX_LINKS = 40
+_ORIGINAL_SUFFIX = ".original"
 
 
 class Mounts:
@@ -33,7 +38,10 @@ class Mounts:
 
     def outside(self, path: str) -> str:
         """The place at which the processes outside find the file at a resolved path."""
-        return self.storage + path if self.kind_of(path) == PRIVATE else path
+        kind = self.kind_of(path)
+        if kind == ORIGINAL:
+            return path.replace(_ORIGINAL_SUFFIX, "", 1)
+        return self.storage + path if kind in (PRIVATE, EXTENDED) else path
 
     def resolve(self, path: str) -> str:
         """Return what ``os.path.realpath`` would in the sandbox. Raises OSError for a loop of links.
@@ -71,6 +79,8 @@ def plan_mounts(policy: Policy, storage: str) -> Mounts:
     """Return the mounts for a policy, and create the private directories. Raises OSError."""
     mounts = Mounts(storage, {"/dev": DEVICES, "/proc": PROCESSES})
     _rebuild(mounts, "/")
+    for directory in policy.extended:
+        _extend(mounts, directory)
     wanted = [
         (name, kind)
         for kind, paths in ((PRIVATE, policy.private), (WRITABLE, policy.writable), (READABLE, policy.readable))
@@ -101,6 +111,16 @@ def _add(mounts: Mounts, path: str, kind: str) -> None:
             _rebuild(mounts, existing)
     if kind != present:
         mounts.kinds[path] = kind
+
+
+def _extend(mounts: Mounts, directory: str) -> None:
+    original = directory + _ORIGINAL_SUFFIX
+    _rebuild(mounts, os.path.dirname(directory))
+    mounts.kinds.update({directory: EXTENDED, original: ORIGINAL})
+    os.makedirs(mounts.outside(directory))
+    # Outside, these links lead nowhere, so the test cannot write to a real program through them.
+    for name in os.listdir(directory):
+        os.symlink(f"{original}/{name}", f"{mounts.storage}{directory}/{name}")
 
 
 def _rebuild(mounts: Mounts, directory: str) -> None:

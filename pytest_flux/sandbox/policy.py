@@ -29,6 +29,13 @@ class Policy(NamedTuple):
     """Real files and directories that stay visible even below a private directory."""
     sockets: tuple[str, ...]
     """The sockets of other instances."""
+    extended: tuple[str, ...]
+    """Read-only directories that keep their real programs, and to which the test can add others."""
+
+
+def has_system_programs(directory: str) -> bool:
+    """Whether a directory is /bin or /usr/bin, without whose programs no script would run."""
+    return os.path.realpath(directory) in map(os.path.realpath, ("/bin", "/usr/bin"))
 
 
 def is_within(path: str, directory: str) -> bool:
@@ -65,6 +72,8 @@ def make_policy(
 
     The instance writes to its ``own`` directories, and reads its ``inputs``. ``sockets`` belong to other instances.
     """
+    extended = tuple({os.path.realpath(each) for each in directories if has_system_programs(each)})
+    directories = tuple(each for each in directories if not has_system_programs(each))
     project, of_pytest = _ask_pytest()
     needed = [sys.prefix, sys.base_prefix, sys.executable, _PACKAGE, *project]
     writable = [*of_pytest, *map(os.path.abspath, own)]
@@ -82,7 +91,7 @@ def make_policy(
     # The site's real programs may be on PATH, and must stay hidden.
     useful = [path for path in _surroundings(environ) if not any(_contains(each, path) for each in directories)]
     readable = [*needed, site.getusersitepackages(), *map(os.path.abspath, inputs), *useful]
-    return Policy(tuple(private), tuple(writable), tuple(readable), tuple(_with_other_ranks(sockets)))
+    return Policy(tuple(private), tuple(writable), tuple(readable), tuple(_with_other_ranks(sockets)), extended)
 
 
 def _ask_pytest() -> tuple[list[str], list[str]]:
@@ -96,12 +105,12 @@ def _ask_pytest() -> tuple[list[str], list[str]]:
 
 
 def _check_private(directory: str, needed: Iterable[str]) -> None:
+    if os.path.exists(directory) and not os.path.isdir(directory):
+        raise SandboxError(f"{directory} is a file: name its directory")
     hidden = [path for path in _OF_SYSTEM if _contains(directory, path)]
     hidden += [path for path in needed if os.path.realpath(path) == os.path.realpath(directory)]
     if hidden:
         raise SandboxError(f"an empty {directory} would hide {hidden[0]}, which tests need: name a subdirectory")
-    if os.path.exists(directory) and not os.path.isdir(directory):
-        raise SandboxError(f"{directory} is a file: name its directory")
 
 
 def _check_writable(directory: str, protected: Iterable[str]) -> None:

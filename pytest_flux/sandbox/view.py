@@ -12,7 +12,7 @@ from contextlib import contextmanager
 
 from pytest_flux.sandbox import MARKER
 from pytest_flux.sandbox.bubblewrap import find_bubblewrap, make_options
-from pytest_flux.sandbox.mounts import PRIVATE, REBUILT, WRITABLE, Mounts, plan_mounts
+from pytest_flux.sandbox.mounts import EXTENDED, PRIVATE, REBUILT, WRITABLE, Mounts, plan_mounts
 from pytest_flux.sandbox.policy import Policy
 from pytest_flux.system.unpatched import open, os
 
@@ -59,7 +59,7 @@ class Sandbox:
 
     def is_private(self, path: str) -> bool:
         """Whether a file exists only in the sandbox."""
-        return self._mounts.kind_of(self._mounts.resolve(path)) == PRIVATE
+        return self._mounts.kind_of(self._mounts.resolve(path)) in (PRIVATE, EXTENDED)
 
     def is_writable(self, path: str) -> bool:
         """Whether programs in the sandbox may change a file."""

@@ -24,6 +24,7 @@ def test_no_directories_is_still_a_sandbox():
         ({"sandbox": "/"}, "would hide /bin/sh"),
         ({"sandbox": "/usr"}, "name a subdirectory"),
         ({"sandbox": sys.prefix}, "name a subdirectory"),
+        ({"sandbox": "/bin/sh"}, "name its directory"),
         ({"sandbox": __file__}, "is a file"),
         ({"sandbox": True, "rundir": sys.prefix}, "unprotected"),
     ],

@@ -5,9 +5,15 @@ from __future__ import annotations
 import difflib
 import re
 from collections.abc import Collection
+from contextlib import suppress
+from typing import TYPE_CHECKING
 
 from pytest_flux.instance.history.shell_errors import ShellError
+from pytest_flux.sandbox.policy import has_system_programs
 from pytest_flux.system.unpatched import os
+
+if TYPE_CHECKING:
+    from pytest_flux.sandbox.view import Sandbox
 
 _BASH_WORDS = frozenset(
     {"[[", "alias", "declare", "disown", "export", "function", "let", "local", "mapfile", "popd", "pushd"}
@@ -20,8 +26,18 @@ _PROGRAM = re.compile(r"(?![A-Z\d_]+$)\w[\w.+-]*|(?!-)[^\s=]*/\S+")
 """A plausible program. An option, a number or a variable in that place comes from a mistake in the script."""
 
 
-def remedy_for(error: ShellError, stand_ins: Collection[str]) -> str:
+def remedy_for(error: ShellError, stand_ins: Collection[str], sandbox: Sandbox | None = None) -> str:
     """The remedy for an error of a shell; empty if we know none."""
+    if error.missing and "/" not in error.missing:
+        # Any path in the message is that of a sourced file.
+        return remedy_in_script(error.missing, stand_ins)
+    if sandbox is not None and _may_be_inside(error, sandbox):
+        remedy = "if the site has this file, create it by its full path with flux_instance.program() or path()"
+        return remedy if _PROGRAM.fullmatch(error.missing) else ""
+    directory = os.path.dirname(error.absolute_path)
+    if directory and has_system_programs(directory):
+        remedy = f"flux_instance.program({error.missing!r}) creates this file if sandbox= names {directory!r}"
+        return remedy if error.missing else ""
     if error.is_read_only:
         return "if this is a directory of the site, name it in sandbox="
     # A site's path starts with a directory that this machine lacks, such as /usr/workspace. "/out" is rather the
@@ -31,6 +47,16 @@ def remedy_for(error: ShellError, stand_ins: Collection[str]) -> str:
         how = "path() or program()" if error.missing else "path()"
         return f"a path of the site needs a directory in sandbox=, which the test fills with flux_instance.{how}"
     return remedy_in_script(error.missing, stand_ins)
+
+
+def _may_be_inside(error: ShellError, sandbox: Sandbox) -> bool:
+    """Whether an error may be about a path in the sandbox's directories, so that naming another would not help."""
+    if not error.absolute_path:
+        return "/" in error.missing
+    # The error may be about a loop of links.
+    with suppress(OSError, ValueError):
+        return sandbox.is_private(error.absolute_path) or sandbox.is_writable(error.absolute_path)
+    return True
 
 
 def remedy_in_script(name: str, stand_ins: Collection[str]) -> str:

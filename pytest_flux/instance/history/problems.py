@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import re
 import sys
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING
 
 from pytest_flux.client.job_follow import JobFailed, JobResult
@@ -103,7 +103,8 @@ class _Search:
             return Finding("shell-error", f"job {job} printed `{line}`")
         if (error := parse_shell_error(line)) is None:
             return None
-        return Finding("shell-error", f"job {job} printed `{error.line}`", remedy_for(error, self._stand_ins))
+        remedy = remedy_for(error, self._stand_ins, self._source.sandbox)
+        return Finding("shell-error", f"job {job} printed `{error.line}`", remedy)
 
     def _failure(self, job: JobDetails, result: JobResult) -> Finding:
         enclosing = job._enclosing
@@ -155,16 +156,19 @@ def _size(job: JobDetails) -> str:
     return ", ".join(counted(count, noun) for noun, count in counts.items() if count)
 
 
-def first_lines(texts: Iterable[str]) -> list[str]:
-    """Drop repetitions, and shorten a list that would hide the rest of a report."""
-    lines = list(dict.fromkeys(texts))
-    return lines if len(lines) <= _MAX_LINES else [*lines[:_MAX_LINES], f"and {len(lines) - _MAX_LINES} more"]
-
-
 def _describe(job: JobDetails, problems: Sequence[tuple[JobDetails, Finding]]) -> str:
-    """List the problems, followed by the stories of ``job`` and of the first steps that have any."""
-    lines = first_lines(str(finding) for _, finding in problems)
-    for each in list(dict.fromkeys([job, *dict(problems)]))[:_MAX_STORIES]:
+    """List each distinct problem once, followed by the stories of ``job`` and of the first steps that have any."""
+    alike: dict[str, dict[JobDetails, Finding]] = {}
+    for each, finding in problems:
+        alike.setdefault(str(finding).replace(f" {each} ", " "), {})[each] = finding
+    lines, examples = [], [job]
+    for group in alike.values():
+        first, *others = group
+        lines.append(str(group[first]) + (f" (likewise {counted(len(others), 'more step')})" if others else ""))
+        examples.append(first)
+    if len(lines) > _MAX_LINES:
+        lines[_MAX_LINES:] = [f"and {len(lines) - _MAX_LINES} more"]
+    for each in list(dict.fromkeys(examples))[:_MAX_STORIES]:
         if (flux := each._source.connection_for(each.id)) is not None:
             lines += ["", f"{'job' if each == job else 'step'} {each}: {tell(flux, each.id, with_steps=False)}"]
     return "\n".join(lines)

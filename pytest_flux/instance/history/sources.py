@@ -31,6 +31,7 @@ from pytest_flux.system.unpatched import open, os
 if TYPE_CHECKING:
     from pytest_flux.client import Flux
     from pytest_flux.protocol.eventlog import Event
+    from pytest_flux.sandbox.view import Sandbox
     from pytest_flux.system.rejection_log import Rejection
 
 _T = TypeVar("_T")
@@ -53,6 +54,7 @@ class JobSource:
         self._times: tuple[object, dict[int, float]] = (None, {})
         # The directory in which nested instances record their jobs, in case they are killed.
         self.spools: str | None = None
+        self.sandbox: Sandbox | None = None
         self._listed_by: Flux | None = None
 
     def connect(self) -> Flux:
@@ -118,6 +120,11 @@ class JobSource:
         """Return the test's rejected submissions, at any level; None if they are not recorded."""
         return None
 
+    def require_records(self) -> None:
+        """Raise FluxError if a program in the sandbox has removed the records of steps, rejections and stderr."""
+        if self.sandbox is not None and self.spools is not None and not os.path.isdir(self.spools):
+            raise FluxError(errno.ENOTRECOVERABLE, _REMOVED.format(os.path.dirname(self.spools)))
+
     def stand_ins(self) -> list[str]:
         """Return the names and paths that have a stand-in."""
         return []
@@ -164,6 +171,7 @@ class NestedJobs(JobSource):
         super().__init__(self._connect)
         self.is_foreign = parent.is_foreign
         self.spools = parent.spools
+        self.sandbox = parent.sandbox
         self._parent = parent
         self._jobid = jobid
         self._uri: str | None = None
@@ -231,6 +239,7 @@ class NestedJobs(JobSource):
         if self._archive is None:
             records = self._parent.ask(self._jobid, self._saved_jobs)
             if records is None:
+                self.require_records()
                 if not isinstance(self._parent, NestedJobs):
                     require_journal(self._parent.connect())
                 raise FluxError(errno.ENODATA, _NOT_ARCHIVED.format(f58(self._jobid)))
@@ -271,6 +280,10 @@ class NestedJobs(JobSource):
         self._disconnect()
 
 
+_REMOVED = (
+    "the instance's records of its jobs were removed from {}: look for a line that deletes too much, such as"
+    " `rm -rf /tmp/*`, or `rm -rf $DIR/*` with an unset variable"
+)
 _NOT_ARCHIVED = (
     "the jobs inside job {} were not archived: its instance was killed while pytest was only attached, or it is an"
     " installed Flux and the job was submitted without FLUX_RC_EXTRA from flux_instance.env"

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import shlex
 import sys
 from collections.abc import Iterable, MutableMapping
@@ -22,6 +23,16 @@ import posix, sys
 sys.path.append({directory!a})
 from stand_in import main
 posix._exit(main({address!a}, [{name!a}, *sys.argv[1:]]))
+"""
+
+# To Python, these lines are a string. A shell runs them, and reads no further. Only bash refuses to return from a
+# file that is not sourced.
+_FOR_SHELLS = """\
+''':'
+(return 0 2>/dev/null) || exec "$(printf '{path}')" "$@"
+"$(printf '{path}')" "$@"
+return
+'''
 """
 
 
@@ -50,14 +61,8 @@ def write_executable(path: str, address: str, special_ranks: Iterable[int]) -> N
     directory, name = os.path.split(path)
     os.mkdir(directory)
     main = _MAIN.format(directory=os.path.dirname(stand_in.__file__), address=address, name=name)
-    # Avoid sh if possible: it drops variables such as BASH_FUNC_module%%, and adds others.
-    script = f"#!{sys.executable} -IS\n"
-    if len(os.fsencode(script)) <= _MAX_FIRST_LINE and len(script.split()) == 2:
-        script += main
-    else:
-        script = f'#!/bin/sh\nexec {shlex.join([sys.executable, "-IS", "-c", main])} "$@"\n'
     with open(path, "wb") as file:
-        file.write(os.fsencode(script))
+        file.write(os.fsencode(_make_script(path, main)))
     with open(path + stand_in.RANKS_SUFFIX, "wb") as file:
         file.write(b" ".join(b"%d" % rank for rank in special_ranks))
     os.symlink(address, path + stand_in.LINK_SUFFIX)
@@ -65,6 +70,25 @@ def write_executable(path: str, address: str, special_ranks: Iterable[int]) -> N
     os.chmod(path, 0o700)
     if not os.access(path, os.X_OK):
         raise PermissionError(f"program({name!r}): {directory} does not allow executables; change TMPDIR")
+
+
+def _make_script(path: str, main: str) -> str:
+    """The text of the executable at ``path``, which runs the Python code ``main``."""
+    for_shells = ""
+    # Only a sandbox gets copies of these. Elsewhere, a `source` that succeeds but sets no variables endangers files.
+    if path.endswith(stand_in.BY_PATH_SUFFIX):
+        # Octal escapes are valid both in Python and for printf.
+        escaped = re.sub(rb"[^\w/.-]", lambda match: b"\\%03o" % ord(match[0]), os.fsencode(path))
+        for_shells = _FOR_SHELLS.format(path=escaped.decode())
+    # Avoid sh if possible: it drops variables such as BASH_FUNC_module%%, and adds others.
+    first_line = f"#!{sys.executable} -IS\n"
+    if len(os.fsencode(first_line)) <= _MAX_FIRST_LINE and len(first_line.split()) == 2:
+        return first_line + for_shells + main
+    start = f'exec {shlex.join([sys.executable, "-IS", "-c", main])} "$@"'
+    if for_shells:
+        # A script that sources a copy must not be replaced.
+        start = f'[ "$0" -ef {shlex.quote(path)} ] && {start}'
+    return f"#!/bin/sh\n{start}\n{for_shells}"
 
 
 def add_to_path(environ: MutableMapping[str, str], directory: str) -> None:

@@ -154,3 +154,11 @@ def test_missing_evidence_is_reported(engine, tmp_path):
         flux.run(["flux", "run", "--output=out", "sh", "-c", script], cwd=tmp_path, check=True)
         flux.jobs[0].check()
     assert [(each.code, f"{tmp_path}/out" in each.fact) for each in found] == [("stderr-unchecked", True)]
+
+
+def test_identical_failures_are_listed_once(site):
+    job = run_script(site, "flux submit --cc=1-3 --wait sh -c 'exit 3'; flux run sh -c 'exit 4'")
+    assert problems_of(job).lines == [
+        f"step {job.jobs[0]} (sh) failed with exit code 3 (likewise 2 more steps)",
+        f"step {job.jobs[3]} (sh) failed with exit code 4",
+    ]
