@@ -104,6 +104,7 @@ class Lifecycle:
         # Whether earlier tests may have used the instance.
         self.is_reused = False
         self.history = JobHistory(lambda: self.client, lambda: [program.name for program in self.programs])
+        self.history.find_sandbox = lambda: self.sandbox
         self.findings = FindingLog()
         self.programs: list[Program] = []
         # The plugin sets this. It arranges for a call at the end of the current test or fixture.
@@ -192,7 +193,6 @@ class Lifecycle:
     def record_jobs(self, *, skip_existing: bool = False) -> None:
         """Start a new history of jobs."""
         self.history.begin(self.uri, self.engine(), exclusive=self.can_be_restored)
-        self.history.sandbox = self.sandbox
         if self.engine() is not None:
             self.findings.open(self.uri, exclusive=self.can_be_restored)
         if self.engine() != "embedded":

@@ -103,7 +103,7 @@ class _Search:
             return Finding("shell-error", f"job {job} printed `{line}`")
         if (error := parse_shell_error(line)) is None:
             return None
-        remedy = remedy_for(error, self._stand_ins, self._source.sandbox)
+        remedy = remedy_for(error, self._stand_ins, self._source.find_sandbox())
         return Finding("shell-error", f"job {job} printed `{error.line}`", remedy)
 
     def _failure(self, job: JobDetails, result: JobResult) -> Finding:

@@ -54,7 +54,7 @@ class JobSource:
         self._times: tuple[object, dict[int, float]] = (None, {})
         # The directory in which nested instances record their jobs, in case they are killed.
         self.spools: str | None = None
-        self.sandbox: Sandbox | None = None
+        self.find_sandbox: Callable[[], Sandbox | None] = lambda: None
         self._listed_by: Flux | None = None
 
     def connect(self) -> Flux:
@@ -122,7 +122,7 @@ class JobSource:
 
     def require_records(self) -> None:
         """Raise FluxError if a program in the sandbox has removed the records of steps, rejections and stderr."""
-        if self.sandbox is not None and self.spools is not None and not os.path.isdir(self.spools):
+        if self.spools is not None and not os.path.isdir(self.spools) and self.find_sandbox() is not None:
             raise FluxError(errno.ENOTRECOVERABLE, _REMOVED.format(os.path.dirname(self.spools)))
 
     def stand_ins(self) -> list[str]:
@@ -171,7 +171,7 @@ class NestedJobs(JobSource):
         super().__init__(self._connect)
         self.is_foreign = parent.is_foreign
         self.spools = parent.spools
-        self.sandbox = parent.sandbox
+        self.find_sandbox = parent.find_sandbox
         self._parent = parent
         self._jobid = jobid
         self._uri: str | None = None
