@@ -5,6 +5,7 @@ The name of a test is its code, followed by ``__`` and a variant. TimeoutError s
 
 import concurrent.futures
 import os
+import signal
 import subprocess
 import sys
 import threading
@@ -184,6 +185,11 @@ def test_awaiting_input__in_a_step(flux, wrong):
     give_up_when("(tail) S")
 
 
+def test_awaiting_input__in_a_script(flux, wrong):
+    flux.run(["flux", "batch", "-n1", "--wrap", f"echo $$ >pid; exec tail {'' if wrong else '-f pid'}"], check=True)
+    give_up_when("(tail) S")
+
+
 def test_background_process(flux, wrong):
     orphan = "while kill -0 $$; do sleep 0.01; done; " * wrong
     flux.submit(f"({orphan}exec sleep 1h) & echo $! >pid; {'' if wrong else 'wait'}")
@@ -212,6 +218,12 @@ def test_program_failed(flux, spawn, wrong):
     give_up_when("(sh) Z")
 
 
+def test_program_failed__without_a_reference(flux, wrong):
+    subprocess.Popen(f"echo $$ >pid; until [ -f go ]; do sleep 0.01; done; exit {int(wrong)}", shell=True)
+    Path("go").touch()
+    give_up_when("(sh) Z")
+
+
 def test_program_failed__unchecked(flux, wrong):
     flux.run("false")
     raise TimeoutError if wrong else AssertionError
@@ -222,6 +234,24 @@ def test_thread_died(flux, wrong):
     monitor.start()
     monitor.join()
     give_up(flux.submit(["true"]))
+
+
+def test_thread_died__in_a_tool(flux, wrong):
+    def interrupt(*_):
+        raise TimeoutError
+
+    # Once the pipe has taken the padding, the test has read what came before it.
+    tool = f"""if True:
+        import os, signal, sys, threading
+        monitor = threading.Thread(target={"int" if wrong else "str"}, args=["RUN"])
+        monitor.start()
+        monitor.join()
+        print(" " * 2**21, file=sys.stderr)
+        os.kill({os.getpid()}, signal.SIGUSR1)
+        signal.pause()
+        """
+    signal.signal(signal.SIGUSR1, interrupt)
+    flux.run([sys.executable, "-c", tool])
 
 
 def test_thread_finished(flux, request, wrong):

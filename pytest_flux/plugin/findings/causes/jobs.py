@@ -22,6 +22,7 @@ if TYPE_CHECKING:
 
 _MOST_JOBS = 200
 _MOST_OF_A_STATE = 10
+_LONGEST_LINE = 200
 _TIMEOUT = 2.0
 _CANNOT_EXECUTE = (126, 127)
 
@@ -60,6 +61,12 @@ def started(jobs: Iterable[Job]) -> Iterator[Job]:
                 yield from started(job.jobs)
 
 
+def last_error_line(job: Job) -> str:
+    """The last line of a finished job's stderr, which is where most programs name their error."""
+    stderr = read_stderr(job, has_finished=True)[0] if job._current().t_run else ""
+    return stderr.rstrip().rpartition("\n")[2][:_LONGEST_LINE]
+
+
 def find(instance: FluxInstance, *, has_clock: bool, is_thorough: bool) -> Iterator[Finding]:
     """Examine the test's jobs. Unless the search ``is_thorough``, it skips the output of plain, successful jobs."""
     rejections = list(_rejections(instance))
@@ -96,6 +103,8 @@ def _problems(job: Job, later: list[Job]) -> Iterator[Finding]:
             code, remedy = _OF_EXCEPTIONS[exception]
             # Jobs are canceled on purpose.
             finding = finding._replace(code=code, remedy=remedy, is_guess=is_retried or exception == "cancel")
+        elif finding.code == "job-failed" and len(problems) == 1 and (line := last_error_line(job)):
+            finding = finding._replace(fact=f"{finding.fact}, after printing `{line}`")
         # A dependency fails after whatever has caused that.
         yield finding._replace(when=0.0) if exception == "dependency" else finding
 
@@ -139,6 +148,11 @@ def _reasons(instance: FluxInstance, job: Job, *, has_clock: bool) -> Iterator[F
     reason = why_active(job._source.connect(), info, job._current().jobspec, events, _TIMEOUT)
     if not has_clock and any(each.startswith("begin-time=") for each in info.get("dependencies", ())):
         yield Finding("real-time-wait", "waiting for its begin time", _USE_A_CLOCK)
+    elif reason.code == "resources-busy" and (submitter := _running_submitter(job)):
+        remedy = (
+            f"job {submitter} has submitted it, and keeps its own resources; to run jobs on those, use `flux batch`"
+        )
+        yield reason._replace(remedy=remedy)
     elif reason.code != "job-running":
         yield reason
     else:
@@ -147,6 +161,13 @@ def _reasons(instance: FluxInstance, job: Job, *, has_clock: bool) -> Iterator[F
         if not obstacles and not has_clock and (wait := _timed_wait(instance, job, pids)):
             obstacles = [Finding("real-time-wait", wait, _USE_A_CLOCK)]
         yield from obstacles or [reason._replace(fact=f"still {reason.fact}{processes.describe(pids)}")]
+
+
+def _running_submitter(job: Job) -> Job | None:
+    """The job of the same instance whose task has submitted ``job``, if it is still running."""
+    jobid = rejection_log.job_of({"FLUX_JOB_ID": job.env.get("FLUX_JOB_ID")})
+    submitter = job._sibling(jobid) if jobid is not None and jobid in job._source.ids() else None
+    return submitter if submitter is not None and submitter.state == "RUN" else None
 
 
 def _timed_wait(instance: FluxInstance, job: Job, pids: list[int]) -> str:

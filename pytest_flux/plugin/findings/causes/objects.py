@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import gc
 import logging
+import sys
 import threading
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
@@ -18,13 +19,14 @@ from typing import Any
 from pytest_flux.findings import Finding
 from pytest_flux.plugin.findings.causes import errors
 from pytest_flux.simtime.collector import paused_collector
-from pytest_flux.system import process_table
+from pytest_flux.system import process_table, unpatched
 from pytest_flux.system.unpatched import os, signal
 
 _DEPTH = 5
 _MOST_OBJECTS = 5000
 _OPAQUE = (type, ModuleType, FunctionType, CodeType, FrameType, logging.Logger, str, bytes, int, float)
 _NOT_THE_TESTS = ("pytest_flux", "_pytest", "pluggy")
+_START_PRECISION = 1.0
 _EXIT_STATUS = 49
 """The index of a zombie's wait status in ``process_table.read_status``."""
 
@@ -54,8 +56,15 @@ def find(frames: Sequence[FrameType], error: BaseException | None, stderr: str) 
                 yield Finding("thread-finished", f"thread {each.name!r} is no longer running", remedy, is_guess=True)
 
 
+def of_dropped_programs(since: float) -> Iterator[Finding]:
+    """Examine the programs that were started after ``since``, and whose Popen only ``subprocess`` still knows."""
+    for child in list(getattr(sys.modules.get("subprocess"), "_active", ())):
+        if (process_table.start_time(child.pid) or 0.0) >= since - _START_PRECISION:
+            yield from _of_child(child.args, child)
+
+
 def _reachable(frames: Sequence[FrameType]) -> list[Any]:
-    theirs = [frame for frame in frames if not str(frame.f_globals.get("__name__")).startswith(_NOT_THE_TESTS)]
+    theirs = [frame for frame in frames if _is_the_tests(frame.f_globals.get("__name__"))]
     level = [value for frame in theirs for value in list(frame.f_locals.values())]
     found: dict[int, object] = {}
     for _ in range(_DEPTH):
@@ -66,7 +75,12 @@ def _reachable(frames: Sequence[FrameType]) -> list[Any]:
 
 
 def _may_enter(kind: type) -> bool:
-    return not issubclass(kind, _OPAQUE) and not str(kind.__module__).startswith(_NOT_THE_TESTS)
+    return not issubclass(kind, _OPAQUE) and _is_the_tests(kind.__module__)
+
+
+def _is_the_tests(module: object) -> bool:
+    # run() starts the test's programs with our copy of subprocess.
+    return not str(module).startswith(_NOT_THE_TESTS) or str(module).startswith(unpatched.__name__)
 
 
 def _has_returned(thread: threading.Thread) -> bool:

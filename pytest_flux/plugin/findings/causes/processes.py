@@ -96,13 +96,13 @@ def list_of_job(job: Job) -> list[int]:
 
 def of_job(job: Job, pids: list[int]) -> Iterator[Finding]:
     """Examine the processes of a running job. Each fact completes the sentence "the job is ..."."""
-    tasks = [pid for pid in pids if is_shell(parent_of(pid))]
-    if pids and not tasks and process_table.has_proc() and not _has_broker(job):
+    has_task = any(is_shell(parent_of(pid)) for pid in pids)
+    if pids and not has_task and process_table.has_proc() and not _has_broker(job):
         fact = f"kept running by the background {name_process(pids[0])}, although its command has exited"
         remedy = "stop that process before the command exits, or redirect its output and pass -o pmi=off"
         yield Finding("background-process", fact, remedy)
         return
-    inputs = {file for task in tasks for file in open_files(task, "0")}
+    inputs = {file for pid in pids if parent_of(pid) not in pids for file in open_files(pid, "0")}
     if reader := next((pid for pid in pids if _reads_stdin(pid) and open_files(pid, "0") <= inputs), 0):
         remedy = "give it a file with input= or --input, such as /dev/null, or close the stdin of its `flux run`"
         yield Finding(

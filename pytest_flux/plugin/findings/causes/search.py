@@ -58,6 +58,7 @@ def find_causes(scene: Scene, reported: list[Finding]) -> list[Finding]:
         *reported,
         *_guarded(errors.find(scene.error, scene.stderr)),
         *_guarded(objects.find(scene.frames, scene.error, scene.stderr)),
+        *_guarded(objects.of_dropped_programs(scene.started)),
         *_guarded(processes.of_programs(scene.programs)),
     ]
     present = []
@@ -80,7 +81,7 @@ def _of_instance(scene: Scene, instance: FluxInstance, clock_state: dict[str, An
     yield from stand_ins.find_bypassed(instance)
     if scene.is_waiting:
         has_environ = instance_uri(os.environ) == instance.uri or scene.is_in("pytest_flux.instance.flux_instance")
-        yield from idle.find(instance, scene.started, has_environ=has_environ)
+        yield from idle.find(instance, scene.started, has_environ=has_environ, awaits_thread=scene.is_in("threading"))
 
 
 def find_bypassed(instances: dict[FluxInstance, str]) -> Iterator[Finding]:
@@ -124,6 +125,9 @@ def _ask(instance: FluxInstance, name: str, search: Iterator[Finding]) -> Iterat
             if error.errnum == errno.ENOSYS:
                 remedy = "to run jobs, use personality='full' or 'job'"
                 yield Finding("no-job-services", "the instance has no job services", remedy, is_guess=True)
+        except TimeoutError:
+            # It may just be busy.
+            yield Finding("no-response", f"the instance has not responded within {_TIMEOUT:g} s", is_guess=True)
         except OSError:
             yield Finding("no-response", "the instance does not respond", "see flux_instance.log()")
 
