@@ -17,6 +17,8 @@ SNIPPET = re.compile(r"^\.\. code-block:: python\n\n((?:    .*\n|\n)+)", re.MULT
 OTHER_FILE = re.compile(
     r"^\.\. code-block:: (?:ini|toml|sh)\n\n(    #!.*\n)?    # (\w+\.\w+)\n((?:    .*\n|\n)+)", re.MULTILINE
 )
+NOTICES = {"scopes": ["leaked-state"], "workers": ["leaked-state"]}
+"""The notices that the tests of a page cause on purpose."""
 
 
 def write_snippets(page: Path, directory: Path) -> dict[str, str]:
@@ -105,4 +107,7 @@ def test_snippets(
     if any(file.startswith("test_") for file in files):
         if "anyio" in page.read_text(encoding="utf-8"):
             monkeypatch.delenv("PYTEST_ADDOPTS")
-        assert run_pytest(f"--flux-broker={engine}").ret == 0
+        # Any other notice would be a false one. Whether the clock jumps over work depends on the machine's load.
+        allowed = ["clock-jumped", "needs-embedded", *NOTICES.get(page.stem, ())]
+        filters = ",".join(["error", *(f"default:{code}" for code in allowed)])
+        assert run_pytest(f"--flux-broker={engine}", f"--flux-findings={filters}").ret == 0
