@@ -131,7 +131,7 @@ def test_the_followed_release_is_named_in_one_place() -> None:
     package = ROOT / "pytest_flux"
     release = FOLLOWED.removesuffix(".0")
     naming = {str(path.relative_to(package)) for path in package.rglob("*.py") if release in path.read_text("utf-8")}
-    facts = {"embedded/broker/services/job_manager.py", "plugin/sharing/baseline.py"}
+    facts = {"embedded/broker/services/job_manager.py", "plugin/sharing/baseline.py", "protocol/release_features.py"}
     assert naming - facts == {"protocol/release.py"}
 
 

@@ -13,7 +13,7 @@ from pytest_flux.launcher.engine import Engine, find_engine, system_sockets
 from pytest_flux.launcher.requirements import falls_back
 from pytest_flux.launcher.spec import LaunchError, LaunchSpec
 from pytest_flux.protocol.record import NamedTuple
-from pytest_flux.protocol.release_features import CONF, MODPROBE
+from pytest_flux.protocol.release_features import CONF, HOST_NAMES, MODPROBE
 from pytest_flux.system import following
 from pytest_flux.system.directories import (
     KEPT_STATE,
@@ -100,6 +100,8 @@ def prepare(
     following.uninvite(environ)
     if site_has_guests:
         spec = spec._replace(admits_guests=True)
+    if spec.hosts is not None and find_engine(spec.broker, environ, dry_run=True).lacks(HOST_NAMES, environ):
+        spec = _with_attributes(spec, {"hostlist": spec.hosts})
     if trace:
         spec = spec._replace(verbose=2)
     if settings.rundir is None and (keep or parent or settings.personality in ("job", "system")):

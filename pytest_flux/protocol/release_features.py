@@ -22,8 +22,16 @@ class Feature(NamedTuple):
         return release >= parse_release(self.since)
 
 
-JOURNAL = Feature("0.61", "``flux_instance.jobs``, ``Job.jobs`` and faults", "The test needs the embedded broker")
+JOURNAL = Feature(
+    "0.61",
+    "``flux_instance.jobs``, ``Job.jobs``, ``wait_all()``, ``cancel_all()`` and faults of jobs",
+    "The test needs the embedded broker",
+)
 SUPPORT = Feature("0.63", "Support by pytest-flux", "Tests still run, with the finding ``unsupported-flux``")
+HOST_NAMES = Feature(
+    "0.68", "``--test-hosts`` sets the attribute ``hostlist``", "Add ``-Shostlist``, as ``hosts=`` does"
+)
+STDIN_CREDITS = Feature("0.68", "Flow control for the input of ``flux exec``", "Large input may overflow a buffer")
 VERIFY = Feature("0.69", "``--flux-verify``", "No request is checked")
 MODPROBE = Feature("0.77", "``flux modprobe``", "A script loads the modules of a personality")
 NEW_CHECKPOINTS = Feature("0.77", "Starting from a statedir of 0.77 or newer", "Needs the embedded broker, or a dump")

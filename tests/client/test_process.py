@@ -137,12 +137,13 @@ def test_stdin(broker: ScriptedBroker, flux: Flux) -> None:
     writes = [message for message in broker.received if message.topic == "rexec.write"]
     assert all(not message.wants_response and message.nodeid == 3 for message in writes)
     assert [message.json() for message in writes] == [
-        {"matchtag": process.rpc.matchtag, "io": {"stream": "stdin", "rank": "0", "data": "abc"}},
+        {"matchtag": process.rpc.matchtag, "pid": 7, "io": {"stream": "stdin", "rank": "0", "data": "abc"}},
         {
             "matchtag": process.rpc.matchtag,
+            "pid": 7,
             "io": {"stream": "stdin", "rank": "0", "encoding": "base64", "data": "/w=="},
         },
-        {"matchtag": process.rpc.matchtag, "io": {"stream": "stdin", "rank": "0", "eof": True}},
+        {"matchtag": process.rpc.matchtag, "pid": 7, "io": {"stream": "stdin", "rank": "0", "eof": True}},
     ]
     assert broker.received[-1].json() == {"pid": 7, "signum": signal.SIGTERM}
 

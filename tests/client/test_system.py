@@ -26,7 +26,7 @@ def uri(system_flux: str) -> Iterator[str]:
     process = subprocess.Popen(
         [
             *(system_flux, "start", "-s3", "--test-hosts=node[0-2]"),
-            *("-o,-Sbroker.rc1_path=", "-o,-Sbroker.rc3_path="),
+            *("-o,-Sbroker.rc1_path=", "-o,-Sbroker.rc3_path=", "-o,-Shostlist=node[0-2]"),
             *("sh", "-c", "echo $FLUX_URI; exec cat"),
         ],
         stdin=subprocess.PIPE,
@@ -122,6 +122,7 @@ def test_large_payload(flux: Flux) -> None:
     assert answer["rank"] == 2
 
 
+@pytest.mark.since("0.68", "it grants no credits")
 def test_process(flux: Flux) -> None:
     process = RemoteProcess.start(flux, 1, describe_command(["cat"], cwd="/"))
     output = b""

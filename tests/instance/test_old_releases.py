@@ -133,6 +133,13 @@ def test_the_spooler_keeps_no_descriptor_of_rc1(tmp_path):
     assert len(list(tmp_path.iterdir())) == 1
 
 
+def test_host_names_and_input_work_with_every_release(engine):
+    ours = [sys.executable, "-m", "pytest_flux.cli.flux"]
+    with pytest_flux.start(broker=engine, hosts="node[1-2]", personality="minimal") as flux:
+        assert flux.client.getattr("hostlist") == "node[1-2]"
+        assert flux.run([*ours, "exec", "-r1", "cat"], input="text", timeout=30).stdout == "text"
+
+
 def test_the_release_check_accepts_several_installations(install, monkeypatch):
     versions = {install(version): version for version in ("0.63.0", "0.88.0")}
     monkeypatch.setenv("PYTEST_FLUX_SYSTEM", ":".join(versions))

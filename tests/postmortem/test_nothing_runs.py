@@ -26,6 +26,7 @@ def dump(tmp_path):
 
 
 @pytest.mark.slow
+@pytest.mark.since("0.86", "fake nodes")
 def test_no_job_script_or_cron_entry_runs(engine, dump, tmp_path):
     (tmp_path / "cron").mkdir()
     (tmp_path / "cron" / "tab").write_text(f"* * * * * touch {tmp_path}/ran-cron\n")
@@ -39,7 +40,7 @@ def test_no_job_script_or_cron_entry_runs(engine, dump, tmp_path):
         assert len(old) == 4
         # Free all resources and end the prolog, so that nothing but recovery mode keeps a job from running.
         running, blocked, *pending = sorted(old, key=int)
-        flux.run(f"flux job post-event {blocked} prolog-finish description=job-manager.prolog status=0")
+        flux.run(f"flux post-job-event {blocked} prolog-finish description=job-manager.prolog status=0")
         flux.run(f"flux cancel {running}")
         new = flux.submit(["touch", tmp_path / "ran-new"])
         with pytest.raises(pytest_flux.JobTimeout):

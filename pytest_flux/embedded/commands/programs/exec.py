@@ -18,6 +18,7 @@ from pytest_flux.client.process import (
     RemoteProcess,
     describe_command,
 )
+from pytest_flux.client.releases import version_without
 from pytest_flux.embedded.commands.argument_values import integer, positional
 from pytest_flux.embedded.commands.arguments import ArgumentCommand, connect
 from pytest_flux.embedded.commands.command import Command, CommandError, Context, naming, reason
@@ -27,6 +28,7 @@ from pytest_flux.protocol.idset import decode_idset, encode_idset
 from pytest_flux.protocol.ioencode import decode_io
 from pytest_flux.protocol.message import NODEID_ANY
 from pytest_flux.protocol.options import Option, parse_integer
+from pytest_flux.protocol.release_features import STDIN_CREDITS
 from pytest_flux.protocol.rexec import FLAG_WAITABLE
 from pytest_flux.protocol.wait_status import exit_code, signal_text
 from pytest_flux.reactor.reactor import Reactor
@@ -68,7 +70,7 @@ class ExecSession:
         self._name = options.arguments[0]
         # Like flux-core, use flow control for stdin by default, except with the service sdexec.
         flow = options.get("stdin-flow", "off" if service == "sdexec" else "on")
-        self._flow_control = flow == "on"
+        self._flow_control = flow == "on" and not version_without(self._flux, STDIN_CREDITS)
         self._stdin: Stdin | None = None if options.has("noinput") else Stdin(self._reactor, self._forward)
 
     def start(self, ranks: list[int], command: dict[str, Any] | None, target: int | str | None) -> None:

@@ -41,7 +41,7 @@ def uri(request: pytest.FixtureRequest) -> Iterator[str]:
         yield from run_instance(_EMBEDDED)
     else:
         path: str = request.getfixturevalue("system_flux")
-        no_modules = ("-o,-Sbroker.rc1_path=", "-o,-Sbroker.rc3_path=")
+        no_modules = ("-o,-Sbroker.rc1_path=", "-o,-Sbroker.rc3_path=", "-o,-Shostlist=node[0-2]")
         yield from run_instance((path, "start", *no_modules))
 
 
