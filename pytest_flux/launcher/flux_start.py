@@ -17,11 +17,12 @@ if __name__ == "__main__" or os.path.basename(sys.argv[0]) == "flux-start":
     # Imports create many objects and no garbage. Supervisor and brokers enable the collector before their loops run.
     gc.disable()
 
-from pytest_flux.launcher.command import SYSTEM_STATEDIR, announcement, broker_argv, broker_environ, with_conf_file
+from pytest_flux.launcher.command import announcement, broker_argv, broker_environ, with_conf_file
 from pytest_flux.launcher.engine import EMBEDDED_BROKER, Engine, find_engine
 from pytest_flux.launcher.spec import LaunchError, LaunchSpec, validate
 from pytest_flux.launcher.stderr import report, write_error
 from pytest_flux.protocol.options import Option, OptionExit, OptionParser, Options
+from pytest_flux.system.directories import SYSTEM_STATEDIR
 from pytest_flux.system.program_exit import end_program
 
 TYPE_CHECKING = False
