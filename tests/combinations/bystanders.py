@@ -31,7 +31,8 @@ def _ping():
 def _pool(method):
     """A pool whose worker has a child."""
     with ProcessPoolExecutor(1, multiprocessing.get_context(method)) as pool:
-        yield lambda: pool.submit(_ping).result(60)
+        # A timeout would be virtual under --flux-bad-days, and could pass before the worker answers.
+        yield lambda: pool.submit(_ping).result()
         pool.submit(_ping).result(60)
 
 
