@@ -82,10 +82,9 @@ def chain_of(error: BaseException | None) -> list[BaseException]:
 
 def lacks_bindings(error: BaseException) -> bool:
     """Whether this is an error with which `import flux` fails if no Flux is installed."""
-    if isinstance(error, ModuleNotFoundError):
-        return error.name == "flux"
-    # This message comes from the dynamic loader.
-    return isinstance(error, (ImportError, OSError)) and "libflux-core.so" in str(error)
+    # Libraries raise these messages of Python and the dynamic loader again, without the attribute `name`.
+    messages = ("No module named 'flux'", "libflux-core.so")
+    return isinstance(error, (ImportError, OSError)) and any(message in str(error) for message in messages)
 
 
 def explain_import(report: pytest.CollectReport) -> None:

@@ -368,6 +368,11 @@ def test_stand_in_bypassed__beside_a_call(flux, real_solver, wrong):
     flux.submit("PATH=$PWD:$PATH; " + ("X=1 solver" if wrong else "echo 'done; solver'")).check()
 
 
+def test_stand_in_bypassed__by_a_setup_file(flux, real_solver, wrong):
+    Path("setup").write_text("PATH=$PWD:$PATH")
+    flux.submit(". ./setup; " + ("solver" if wrong else "true || solver")).check()
+
+
 def test_not_portable(flux, wrong):
     flux.run(f"flux {'job ' * wrong}cancel {flux.submit(['true'], urgency=0)}", check=True)
 

@@ -1,8 +1,9 @@
 """Findings about stand-ins that were not called.
 
 A shell that runs the real program leaves no trace in Flux, and "never called" is just as true of a stand-in that the
-test does not need. So this is the one place that looks at the words of a script. They only say where to look: a
-finding also needs a missing call, and an executable file of the same name in a place that the job names.
+test does not need. So this is the one place that looks at the words of a script. They are never enough: a
+finding also needs a missing call, and either the real program in a place that the job names, or a script without
+branches that has run to its end.
 """
 
 from __future__ import annotations
@@ -28,6 +29,7 @@ if TYPE_CHECKING:
 
 _MAX_SCRIPT = 2**16
 _BEFORE_COMMANDS = {";", "&", "&&", "|", "||", "(", "{", "exec", "time", "if", "then", "else", "do"}
+_BRANCHES = {"if", "case", "for", "while", "until", "&", "&&", "||", "{", "<<", "exit", "exec", "goto", "alias"}
 _ASSIGNMENT = re.compile(r"(\w+)=(.*)")
 
 
@@ -68,19 +70,37 @@ def _examine(job: Job, name: str, words: list[str], *, is_called: bool) -> Findi
             cause = f"the command of job {each} is {command}: to replace it, call flux_instance.program({command!r})"
             return Finding("stand-in-bypassed", never, cause, job.id)
     paths = (os.path.join(job.cwd or "", path) for path in _candidates(name, words, is_called=is_called))
-    if real := next(filter(_is_real_program, paths), None):
+    real = next(filter(_is_real_program, paths), None)
+    if real is None and not is_called and _must_have_run(job, name, words):
+        real = "the real program"
+    if real is not None:
         fact = f"job {job} may have run the real {name}" if is_called else f"{never}; it may have run {real}"
         remedy = "a direct call by path, or after a change of PATH, misses a stand-in: use its .path or `flux run`"
         return Finding("stand-in-bypassed", fact, only_tasks(name) if "/" in name else remedy, job.id, is_guess=True)
     return None
 
 
+def _commands(words: list[str]) -> set[str]:
+    plain = [word for word in words if not _ASSIGNMENT.match(word)]
+    return {word for before, word in pairwise([";", *plain]) if before in _BEFORE_COMMANDS}
+
+
+def _must_have_run(job: Job, name: str, words: list[str]) -> bool:
+    """Whether a shell has found some program of this name, as it does after `module load` or `cd`."""
+    interpreter = job.script.partition("\n")[0] if job.script else job.command[0]
+    return (
+        any(word.endswith("sh") for word in interpreter.split())
+        and _BRANCHES.isdisjoint(words)
+        and os.path.basename(name) in map(os.path.basename, _commands(words))
+        and job.status == "COMPLETED"
+        and not find_problems(job)
+    )
+
+
 def _candidates(name: str, words: list[str], *, is_called: bool) -> Iterator[str]:
     """The paths that a script may have run instead of the stand-in ``name``."""
-    plain = [word for word in words if not _ASSIGNMENT.match(word)]
-    commands = {word for before, word in pairwise([";", *plain]) if before in _BEFORE_COMMANDS}
     # If other jobs have called the stand-in, an argument is likely to be the command of a step.
-    used = commands if is_called else set(plain)
+    used = _commands(words) if is_called else {word for word in words if not _ASSIGNMENT.match(word)}
     yield from sorted(word for word in used if "/" in word and os.path.basename(word) == os.path.basename(name))
     for before, word in pairwise(words) if name in used and "/" not in name else ():
         if word.startswith("PATH="):
