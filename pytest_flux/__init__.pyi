@@ -25,7 +25,8 @@ from pytest_flux.plugin.declarations import define as flux_instance
 from pytest_flux.plugin.declarations import mark
 from pytest_flux.plugin.fixture_setup import FluxInstanceFactory
 from pytest_flux.postmortem.dump import Dump, DumpJob, DumpKvs, open_dump
-from pytest_flux.protocol.errors import FluxError, ProtocolError, PytestFluxError
+from pytest_flux.protocol.base_error import PytestFluxError
+from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.literals import JobState, JobStatus
 from pytest_flux.simtime.clock import ClockError, InstanceClock
 from pytest_flux.simtime.holds import Hold

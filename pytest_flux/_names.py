@@ -46,7 +46,7 @@ PLACES = {
     "ProgramFailed": "instance.errors",
     "ProgramTimeout": "instance.errors",
     "ProtocolError": "protocol.errors",
-    "PytestFluxError": "protocol.errors",
+    "PytestFluxError": "protocol.base_error",
     "Rejection": "system.rejection_log",
     "Replay": "traces.result",
     "ReplayedJob": "traces.job",

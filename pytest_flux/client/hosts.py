@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from pytest_flux.protocol.errors import PytestFluxError
+from pytest_flux.protocol.base_error import PytestFluxError
 from pytest_flux.protocol.hostlist import decode_hostlist, encode_hostlist
 from pytest_flux.protocol.idset import decode_idset, encode_idset
 

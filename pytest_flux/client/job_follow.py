@@ -5,7 +5,8 @@ from __future__ import annotations
 import errno
 
 from pytest_flux.client.hints import Hinting, nearest
-from pytest_flux.protocol.errors import FluxError, ProtocolError, PytestFluxError
+from pytest_flux.protocol.base_error import PytestFluxError
+from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.eventlog import decode_events
 from pytest_flux.protocol.job_state import (
     CANCELED,

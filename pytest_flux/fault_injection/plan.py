@@ -13,7 +13,8 @@ from typing import TYPE_CHECKING
 
 from pytest_flux.fault_injection.base import Fault, Lasting, OfJob, TooLate
 from pytest_flux.fault_injection.target import Condition, Instance, has_clock, time_of
-from pytest_flux.protocol.errors import FluxError, PytestFluxError
+from pytest_flux.protocol.base_error import PytestFluxError
+from pytest_flux.protocol.errors import FluxError
 from pytest_flux.simtime.clock import seconds_of
 from pytest_flux.simtime.patches import is_followed
 from pytest_flux.system.conditions import is_true

@@ -14,7 +14,8 @@ from pytest_flux.instance import job_sync
 from pytest_flux.instance.errors import named
 from pytest_flux.instance.history.details import JobDetails
 from pytest_flux.instance.history.sources import JobSource
-from pytest_flux.protocol.errors import FluxError, PytestFluxError
+from pytest_flux.protocol.base_error import PytestFluxError
+from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.fluid import f58
 from pytest_flux.simtime.debuggers import despite_pauses
 from pytest_flux.simtime.errors import MOVE_THE_CLOCK, ClockError

@@ -24,8 +24,8 @@ from pytest_flux.launcher.spec import (
     check_clique,
     hostnames,
 )
+from pytest_flux.protocol.base_error import PytestFluxError
 from pytest_flux.protocol.config_names import find_mistake
-from pytest_flux.protocol.errors import PytestFluxError
 from pytest_flux.protocol.literals import ClockMode, ExitMode, Personality, Role, Scheduler, StartMode
 from pytest_flux.protocol.schedulers import FLUXION_MODULES, SCHEDULERS
 from pytest_flux.system.unpatched import os

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from pytest_flux.protocol.errors import PytestFluxError
+from pytest_flux.protocol.base_error import PytestFluxError
 from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.protocol.schedulers import SCHEDULERS
 

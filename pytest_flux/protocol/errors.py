@@ -1,14 +1,10 @@
-"""The base class of our exceptions, and the errors that decoders and services raise."""
+"""The errors that decoders and services raise."""
 
 from __future__ import annotations
 
 import os
 
-
-class PytestFluxError(Exception):
-    """The base class of the exceptions that pytest-flux defines. Most also derive from a standard exception."""
-
-    __module__ = "pytest_flux"
+from pytest_flux.protocol.base_error import PytestFluxError
 
 
 class ProtocolError(ValueError, PytestFluxError):

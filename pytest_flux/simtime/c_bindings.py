@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any
 
-from pytest_flux.protocol.errors import PytestFluxError
+from pytest_flux.protocol.base_error import PytestFluxError
 from pytest_flux.simtime.replacements import Replacements
 from pytest_flux.system import bindings_choice
 

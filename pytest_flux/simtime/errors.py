@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import errno
 
-from pytest_flux.protocol.errors import PytestFluxError
+from pytest_flux.protocol.base_error import PytestFluxError
 
 MOVE_THE_CLOCK = (
     "jobs, sleep and slow() faults need virtual time to pass. Wait inside `with flux_instance.clock.follow():` (with "
