@@ -42,7 +42,7 @@ def run(pytester, run_pytest):
 
 def ended(result):
     """The test and the name of each program in the terminal summary."""
-    summary = result.stdout.str().rpartition("= flux: programs that were ended")[2]
+    summary = result.stdout.str().partition("= flux: programs that were ended")[2].partition("\n=")[0]
     return sorted(re.findall(r"^test_it.py::test_(\w+).*process \d+ \((\w+)", summary, re.MULTILINE))
 
 
