@@ -100,6 +100,9 @@ def test_a_stall_kills_the_programs_that_the_test_waits_for(run):
         def test_system(stall):
             stall(); os.system("exec sleep 100")
 
+        def test_run(flux_instance, stall):
+            stall(); flux_instance.run("sleep 100; true")
+
         def test_read(stall):
             start("other")
             with subprocess.Popen(["sleep", "100"], stdout=subprocess.PIPE) as process:
@@ -133,8 +136,8 @@ def test_a_stall_kills_the_programs_that_the_test_waits_for(run):
             assert running() == {"other"}
     """
     result = run(source, "--flux-keep-programs")
-    result.assert_outcomes(passed=1, failed=7)
-    assert [test for test, _ in ended(result)] == "asyncio future join read shutdown system thread".split()
+    result.assert_outcomes(passed=1, failed=8)
+    assert [test for test, _ in ended(result)] == "asyncio future join read run shutdown system thread".split()
 
 
 @pytest.mark.slow

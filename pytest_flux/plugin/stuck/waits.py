@@ -10,7 +10,7 @@ from traceback import walk_stack
 from types import CoroutineType, FrameType
 from typing import Any
 
-from pytest_flux.system import process_table
+from pytest_flux.system import process_table, unpatched
 
 # Not poll(): a test may merely check that a server is alive.
 _WAITS = ("wait", "communicate", "join")
@@ -73,6 +73,8 @@ def _frames_of(thread: int) -> list[FrameType]:
 def _objects(frames: list[FrameType], module: str, methods: Collection[str]) -> Iterator[Any]:
     """The objects on which one of these methods of a module is being called."""
     for frame in frames:
-        is_wanted = frame.f_globals.get("__name__") == module and frame.f_code.co_name in methods
+        # run() uses our copy of subprocess.
+        name = str(frame.f_globals.get("__name__")).removeprefix(f"{unpatched.__name__}.")
+        is_wanted = name == module and frame.f_code.co_name in methods
         if is_wanted and (found := frame.f_locals.get("self")) is not None:
             yield found
