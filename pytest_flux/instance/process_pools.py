@@ -14,6 +14,7 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from functools import wraps
 from importlib import import_module
+from types import FunctionType
 from typing import TYPE_CHECKING, Any, NamedTuple
 from weakref import WeakKeyDictionary
 
@@ -33,7 +34,8 @@ _LAUNCHER = "multiprocessing.popen_forkserver"
 # This is text because the child runs it before it has our sys.path. Our sitecustomize only ran in the fork server.
 _ENTER = f"""
 import os
-os.environ.clear()
+for name in removed:
+    os.environ.pop(name, None)
 os.environ.update(environ)
 if {HOSTS_FILE!r} in environ:
     from pytest_flux.pedantic import host_names
@@ -43,12 +45,16 @@ if {HOSTS_FILE!r} in environ:
 _NEW_POOL = "create the pool inside `with flux_instance.environ():`"
 _NEW_LOKY_POOL = "call {package}.get_reusable_executor(reuse=True).shutdown() inside the block, to get new workers"
 
+_known_variables: set[str] = set()
+"""The names that a fork server may have inherited from us. Its preloaded modules may have set others, which stay."""
+
 
 class _CurrentEnviron:
     """Gives the process that unpickles it the environment of this one."""
 
     def __reduce__(self) -> tuple[Any, ...]:
-        return exec, (_ENTER, {"environ": dict(os.environ)})
+        _known_variables.update(os.environ)
+        return exec, (_ENTER, {"environ": dict(os.environ), "removed": _known_variables.difference(os.environ)})
 
 
 class _SpawnWithEnviron:
@@ -92,7 +98,8 @@ class _Pools:
                 "concurrent.futures.process": self._executor_places,
                 "joblib.externals.loky.process_executor": self._executor_places,
                 "loky.process_executor": self._executor_places,
-            }
+            },
+            keeps_patches=True,
         )
 
     @contextmanager
@@ -103,6 +110,7 @@ class _Pools:
                 self._outer, self._outer_server = _setup_of(outer), _fork_server()
                 self._replacements.apply()
             self._blocks += 1
+            _known_variables.update(outer, os.environ)
         try:
             yield
         finally:
@@ -143,6 +151,9 @@ class _Pools:
         yield _call_first(check, module.ProcessPoolExecutor, "_start_executor_manager_thread")
 
     def _check(self, workers: list[object], pool: str, remedy: str) -> None:
+        # When a test's own patch ends after the block, it restores ours.
+        if not self._blocks:
+            return
         ours = _setup_of(os.environ)
         # The workers of a ThreadPool are not processes.
         for theirs in {self._started.get(worker, self._outer) for worker in workers if hasattr(worker, "_popen")}:
@@ -174,7 +185,8 @@ def _call_first(function: Callable[[Any], None], owner: type, name: str) -> Plac
         function(self)
         return original(self, *arguments, **keywords)
 
-    return owner, name, method
+    # A mock does not receive the object.
+    return owner, name, method if isinstance(original, FunctionType) else original
 
 
 def _fork_server() -> int | None:

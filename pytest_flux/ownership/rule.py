@@ -81,7 +81,9 @@ class Owner:
     def _job_of(self, pid: int) -> str:
         """The directory of the job in which a process runs, unless the starter itself runs in that job."""
         directory = variable_of(pid, "FLUX_JOB_TMPDIR")
-        return "" if directory == variable_of(self._starter, "FLUX_JOB_TMPDIR") else directory
+        # A test may set the variable itself, to imitate a job.
+        is_of_shell = os.path.basename(directory).startswith("jobtmp-")
+        return directory if is_of_shell and directory != variable_of(self._starter, "FLUX_JOB_TMPDIR") else ""
 
     def _names_own_instance(self, path: str) -> bool:
         return path.removeprefix("local://").startswith(tuple(f"{rundir}/" for rundir in self._rundirs))

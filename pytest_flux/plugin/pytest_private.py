@@ -70,12 +70,20 @@ def repeat_lookup(item: Any, request: pytest.FixtureRequest, name: str) -> None:
         own.getfixturevalue(name)
 
 
-def add_argument(definition: Any, name: str) -> None:  # noqa: ANN401
-    """Make pytest request ``name`` whenever it reuses a fixture that is being set up. Fallback: it does not."""
+def set_argument(definition: Any, name: str, *, is_requested: bool) -> None:  # noqa: ANN401
+    """Choose whether pytest requests ``name`` whenever it reuses a fixture. Fallback: it does not."""
     with suppress(AttributeError):
-        declared = definition.argnames
-        definition.argnames = (*declared, name)
-        definition.addfinalizer(lambda: setattr(definition, "argnames", declared))
+        others = tuple(each for each in definition.argnames if each != name)
+        definition.argnames = (*others, name) if is_requested else others
+
+
+def definition_of(item: Any, name: str) -> object:  # noqa: ANN401
+    """The fixture or parameter that a name means for a test, which need not request it. Fallback: None."""
+    with suppress(AttributeError, TypeError, IndexError):
+        node = item if pytest.version_tuple >= (8, 1) else item.nodeid
+        declared = item._fixtureinfo.name2fixturedefs.get(name)
+        return (declared or item.session._fixturemanager.getfixturedefs(name, node))[-1]
+    return None
 
 
 def set_nodeid(item: Any, nodeid: str) -> None:  # noqa: ANN401

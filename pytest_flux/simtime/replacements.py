@@ -19,11 +19,15 @@ if TYPE_CHECKING:
 
 
 class Replacements:
-    """Applies ``tables`` to the loaded modules. Until :meth:`undo`, it is also an import hook for the others."""
+    """Applies ``tables`` to the loaded modules. Until :meth:`undo`, it is also an import hook for the others.
 
-    def __init__(self, *tables: Places) -> None:
+    With ``keeps_patches``, an attribute that someone else has replaced in the meantime is not restored.
+    """
+
+    def __init__(self, *tables: Places, keeps_patches: bool = False) -> None:
         self._tables = tables
-        self._replaced: list[tuple[Any, str, object]] = []
+        self._keeps_patches = keeps_patches
+        self._replaced: list[tuple[Any, str, object, object]] = []
 
     def apply(self) -> None:
         """Replace the attributes."""
@@ -37,7 +41,9 @@ class Replacements:
         if self in sys.meta_path:
             sys.meta_path.remove(self)
         while self._replaced:
-            owner, name, value = self._replaced.pop()
+            owner, name, value, ours = self._replaced.pop()
+            if self._keeps_patches and vars(owner).get(name) is not ours:
+                continue
             if value is None:
                 # The owner had only inherited the original attribute, so remove the replacement.
                 delattr(owner, name)
@@ -52,7 +58,7 @@ class Replacements:
                 # The project has a module of the same name, or the test has replaced the module with a fake.
                 continue
             for owner, attribute, value in places:
-                self._replaced.append((owner, attribute, vars(owner).get(attribute)))
+                self._replaced.append((owner, attribute, vars(owner).get(attribute), value))
                 setattr(owner, attribute, value)
 
     def find_spec(

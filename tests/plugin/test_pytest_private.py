@@ -31,10 +31,11 @@ def test_the_fallbacks_for_missing_attributes():
     config = SimpleNamespace(getoption={}.get, pluginmanager=SimpleNamespace(get_plugin={}.get))
     pytest_private.renew(item)
     pytest_private.repeat_lookup(item, object(), "a")
-    pytest_private.add_argument(object(), "a")
+    pytest_private.set_argument(object(), "a", is_requested=True)
     pytest_private.set_nodeid(item, "other")
     assert pytest_private.requested_fixtures(item) == ["a"]
     assert pytest_private.fixture_definitions(item) == []
+    assert pytest_private.definition_of(item, "a") is None
     assert pytest_private.run_state(item) == [{}, []]
     assert pytest_private.raw_ini(config, "flux_size") is None
     assert pytest_private.tmp_path_factory(config) is None

@@ -16,7 +16,7 @@ from pytest_flux.client.job_follow import JobFailed, JobResult
 from pytest_flux.client.story import tell
 from pytest_flux.findings import Finding, log, report
 from pytest_flux.instance.history.missing_programs import remedy_for, remedy_for_task
-from pytest_flux.instance.history.shell_errors import parse_shell_error, unlabeled_lines
+from pytest_flux.instance.history.shell_errors import parse_shell_error, shell_of, unlabeled_lines
 from pytest_flux.instance.history.stderr import lineage, read_stderr
 from pytest_flux.protocol.job_request import counted
 
@@ -91,17 +91,18 @@ class _Search:
             fact = f"check() may have missed errors in the stderr of job {job} ({gap})"
             remedy = "send it to a file that stays in place, with --error=PATH"
             self.gaps.append(Finding("stderr-unchecked", fact, remedy, job.id))
+        shell = shell_of(job.command, job.script)
         for line in unlabeled_lines(text):
-            if line not in self._seen and (finding := self._error_in(job, line)):
+            if line not in self._seen and (finding := self._error_in(job, line, shell)):
                 self._seen.add(line)
                 yield finding
 
-    def _error_in(self, job: JobDetails, line: str) -> Finding | None:
+    def _error_in(self, job: JobDetails, line: str, shell: str) -> Finding | None:
         if self._rejections is None and _SUBMISSION_ERROR.fullmatch(line):
             return Finding("rejected-submission", f"job {job} printed `{line}`")
         if _UNKNOWN_SUBCOMMAND.fullmatch(line):
             return Finding("shell-error", f"job {job} printed `{line}`")
-        if (error := parse_shell_error(line)) is None:
+        if (error := parse_shell_error(line, shell)) is None:
             return None
         remedy = remedy_for(error, self._stand_ins, self._source.find_sandbox())
         return Finding("shell-error", f"job {job} printed `{error.line}`", remedy)

@@ -2,13 +2,13 @@
 
 No trap sees all such errors, so we read what the shell has printed. A file name and a line number prove nothing:
 compilers, applications, ``set -x`` and a script's own log lines have them too. So the message must also be one of the
-shells' own.
+shells' own. Many messages of csh and zsh are ordinary English, and count only if the job is known to run that shell.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 
 from pytest_flux.protocol.record import NamedTuple
 
@@ -34,10 +34,14 @@ _HARMLESS = re.compile(
     r"\d: (?:\S+: )?(?:warning|alias|bg|command|disown|fg|hash|jobs|kill|type|ulimit|unalias|wait): "
     r"(?!(?:command )?not found$|.*(?:invalid|Illegal) option)"
     r"|(?i:broken pipe|I/O error|interrupted system call)$"
+    r"|: (?:declare|typeset): \S+: not found$|: export: \S+: not a function$"
     r"|^rm: No match\.$"
     r"|^\++ "
 )
-"""Answers to questions, cleanups with nothing left to do, this machine's limits, closed pipes, and ``set -x``."""
+"""Answers to questions, cleanups with nothing left to do, this machine's limits, closed pipes, and ``set -x``.
+
+``export -f module`` fails only because a stand-in is a program.
+"""
 
 
 def _messages(prefix: str, *messages: str) -> list[re.Pattern[str]]:
@@ -57,47 +61,61 @@ _BASH_AND_DASH = _messages(
     r"(?:.+: )?[Bb]ad substitution.*|.+: (?:bad array subscript|invalid indirect expansion|invalid variable name)",
     r"\S+: (?:unbound variable|parameter (?:null or )?not set(?: or null)?|readonly variable|is read only)",
     r".+: (?:not a valid identifier|cannot assign .+|must use subscript when assigning associative array)",
-    r"syntax error(?: near| in conditional|: unexpected|: invalid).*|Syntax error: .+|unexpected EOF while .+",
+    r"syntax error(?: near unexpected| near `| in conditional|: unexpected|: invalid).*",
+    r"Syntax error: .+|unexpected EOF while .+",
     r"\w+: (?:-\S+: invalid option|Illegal option .+)|shift: (?:can't shift that many|.+ argument required)",
     r"conditional binary operator expected|unexpected (?:argument|token) .+ conditional .+|no match: .+|Cannot fork",
 )
-# Any text may follow a builtin, so the line must look more like a shell's than "rank: 3: test: passed" does.
+# Builtins have too many messages to list. But each is a complaint, unlike "mesh.in: line 3: read: 40 values".
 _OF_BUILTINS = _messages(
-    rf"(?:.+?: line \d+: |[^:]*(?:/[^:]+|sh): \d+: ){_STRICT_BUILTIN}: |[^:]+:{_STRICT_BUILTIN}:\d+: ", ".+"
+    rf"(?:.+?: line \d+: |[^:]*(?:/[^:]+|sh): \d+: ){_STRICT_BUILTIN}: ",
+    r".*\b(?i:ambiguous|bad|can't|cannot|empty|error|(?:un)?expected|illegal|invalid|missing|no|not|only|out of range"
+    r"|readonly|require[ds]|too many|usage)\b.*",
 )
 _ZSH = [
     *_messages(
-        r"[^:]+:\d+: |\S+: ",
-        r"command not found: (?P<program>.+)",
-        r"bad (?:substitution|math expression: .+)|no matches found: .+",
+        r"[^:]+:\d+: |\S+: ", r"command not found: (?P<program>.+)", r"bad (?:substitution|math expression: .+)"
     ),
     *_messages(
         r"[^:]+:\d+: ",
         r"no such file or directory: (?P<path>.*)",
+        r"\S+: parameter not set|read-only variable: .+|= not found|no matches found: .+",
+    ),
+    *_messages(rf"[^:]+:{_STRICT_BUILTIN}:\d+: ", rf"(?=[a-z]){_SYSTEM_ERROR}: .*"),
+]
+_PLAIN_ZSH = [
+    *_messages("", rf"[^:]+:{_STRICT_BUILTIN}:\d+: .+", r"\S+: no matches found: .+"),
+    *_messages(
+        r"[^:]+:\d+: ",
         rf"(?=[a-z]){_SYSTEM_ERROR}: .*|\d+: bad file descriptor|fork failed: .+",
-        r"bad assignment|bad pattern: .+|division by zero|\S+: parameter not set|read-only variable: .+|= not found",
+        r"bad assignment|bad pattern: .+|division by zero",
         r"parse error(?: near| in command|: condition).+|unmatched .|closing brace expected|unknown condition: .+",
     ),
 ]
 _CSH = _messages(
     "",
     r"(?P<program>\S+): Command not found\.",
-    rf"\S+: {_SYSTEM_ERROR}\.(?: Wrong Architecture\.| Binary file not executable\.)?",
-    r"\S+: (?:Undefined variable|No match|Ambiguous|Subscript out of range|Event not found|\S*end\w* not found)\.",
+    r"\S+: (?:Undefined variable|Subscript out of range|Event not found|\S*end\w* not found)\.",
     r"(?:@|cd|foreach|if|set|setenv|source|switch|while): (?:Expression Syntax|Syntax Error|Variable name must .+"
     r"|Too (?:few|many) arguments|Badly formed number|Improper then|Empty if|Words not parenthesized|Missing .+)\.",
     r"(?:Illegal variable name|Bad : modifier in .+|Badly placed \(.*|(?:Missing|Unmatched) '?\W'?|Too many [()]'s"
-    r"|Division by 0|Invalid null command|Ambiguous (?:in|out)put redirect|Missing name for redirect)\.",
+    r"|Invalid null command|Ambiguous (?:in|out)put redirect|Missing name for redirect)\.",
+)
+_PLAIN_CSH = _messages(
+    "",
+    rf"\S+: {_SYSTEM_ERROR}\.(?: Wrong Architecture\.| Binary file not executable\.)?",
+    r"(?:\S+: No match|\S+: Ambiguous|Division by 0)\.",
 )
 _WITHOUT_LINE_NUMBER = _messages(
     "",
     r"\S+: (?P<program>[^:]+): command not found",
-    r".+: bad interpreter: .+|\S+: fork: (?!retry).+",
+    r".+: bad interpreter: .+|\S+: fork: (?:Resource temporarily unavailable|Cannot allocate memory)",
     rf"(?:\S*/)?(?:ba|da|z)?sh: (?:[^:]+: {_SYSTEM_ERROR}|can't open input file: .+|0: Can't open .+)",
     # This is how `#!/usr/bin/env` reports a missing interpreter.
     r"(?:\S*/)?env: ['\u2018]?(?P<program>.+?)['\u2019]?: No such file or directory",
 )
 _MESSAGES = [*_BASH_AND_DASH, *_OF_BUILTINS, *_ZSH, *_CSH, *_WITHOUT_LINE_NUMBER]
+_PLAIN_MESSAGES = {"csh": _PLAIN_CSH, "zsh": _PLAIN_ZSH}
 
 _ABSOLUTE_PATH = re.compile(rf"(?:^|(?::|cd to|create|open) )(/[^\s:]+)(?=: (?:{_SYSTEM_ERROR}|.*not found)|$)")
 
@@ -129,22 +147,25 @@ def unlabeled_lines(text: str) -> Iterator[str]:
     return iter(dict.fromkeys(_LABEL.sub("", line.lstrip("\0")) for line in lines))
 
 
-def parse_shell_error(line: str) -> ShellError | None:
-    """Return the error that a line reports, or None if it is harmless or not a shell's."""
+def shell_of(command: Sequence[str], script: str | None = None) -> str:
+    """Return csh or zsh if a command or the first line of its script names that shell, and otherwise ''."""
+    words = " ".join(command) if script is None else script.partition("\n")[0]
+    match = re.search(r"\bt?([cz]sh)\b", words)
+    return match[1] if match else ""
+
+
+def parse_shell_error(line: str, shell: str) -> ShellError | None:
+    """Return the error that a line reports, or None if it is harmless or not a shell's. See :func:`shell_of`."""
     if not _ANY_MESSAGE.search(line) or _HARMLESS.search(line):
         return None
-    match = next(filter(None, (pattern.fullmatch(line) for pattern in _MESSAGES)), None)
+    patterns = [*_MESSAGES, *_PLAIN_MESSAGES.get(shell, ())]
+    match = next(filter(None, (pattern.fullmatch(line) for pattern in patterns)), None)
     if match is None:
         return None
     groups = match.groupdict("")
     # Without a slash, a command would have been searched in PATH, so the name is that of a file.
     missing = groups["path"] if "/" in groups.get("path", "") else groups.get("program", "")
     # The messages of csh begin with their subject instead of the script.
-    shown = line if match.re in _CSH else re.sub(r"^/[^ :]*/", "", line)
+    shown = line if match.re in _CSH + _PLAIN_CSH else re.sub(r"^/[^ :]*/", "", line)
     paths = _ABSOLUTE_PATH.findall(shown)
     return ShellError(shown.replace("\r", r"\r"), missing, paths[-1] if paths else "")
-
-
-def find_shell_errors(text: str) -> list[ShellError]:
-    """Return the errors in the output of a script."""
-    return list(filter(None, map(parse_shell_error, unlabeled_lines(text))))

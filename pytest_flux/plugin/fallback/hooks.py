@@ -6,6 +6,7 @@ reveal the others: a marked error (``system/embedded_need.py``), and real tasks 
 Invariants:
 
 * Nothing changes for a test without such a fact, or without a real instance that ``broker="auto"`` has chosen.
+* Nor does it for a test that has provided for the failure, with a skip or a specific ``xfail``.
 * A test is rerun at most once, and a failure that pytest has already received stays a failure.
 * Later tests get the installed Flux again (``plugin/sharing/places.py``).
 """
@@ -46,6 +47,24 @@ def note_start(config: pytest.Config, lifecycle: Lifecycle) -> None:
 
 def _is_replaceable(lifecycle: Lifecycle) -> bool:
     return lifecycle.settings.broker == "auto" and lifecycle.engine() == "system"
+
+
+def _is_expected(item: pytest.Item, error: BaseException | None) -> bool:
+    """Whether a test has provided for this error. A plain ``xfail`` is presumably about another one."""
+    if isinstance(error, (pytest.skip.Exception, pytest.xfail.Exception)):
+        return True
+    if error is None or item.config.getoption("runxfail", default=True):
+        return False
+    for marker in item.iter_markers("xfail"):
+        conditions = [marker.kwargs["condition"]] if "condition" in marker.kwargs else marker.args
+        # Only pytest can evaluate a condition that is a string.
+        is_met = any(each and not isinstance(each, str) for each in conditions)
+        raises = marker.kwargs.get("raises")
+        if raises is None and is_met:
+            return True
+        if isinstance(raises, (type, tuple)) and isinstance(error, raises) and (is_met or not conditions):
+            return True
+    return False
 
 
 class Fallback:
@@ -95,12 +114,13 @@ class Fallback:
         # Bad days rerun the test themselves, and a forked process ends with this run.
         if attempt.current(self._config) is not None or current.is_forked(self._config):
             return report
-        need = find_need(None if call.excinfo is None else call.excinfo.value)
+        error = None if call.excinfo is None else call.excinfo.value
+        need = find_need(error)
         if self._state.is_fallback:
             self._explain(report, is_unmet=need is not None)
         elif self._state.rerun is None and not (self._logged_call and self._logged_call.failed):
             self._add_held(item)
-            if self._instances and (need := need or self._need_of_tasks(report)):
+            if self._instances and (need := need or self._need_of_tasks(report)) and not _is_expected(item, error):
                 self._need = need
                 self._state.rerun = partial(self._run_again, item, AbandonedRun(item))
         if self._state.rerun is not None and not report.passed:

@@ -54,6 +54,8 @@ class Places:
         # The fixtures that have ever had a place, and those that have been checked for the current test.
         self._names: set[str] = set()
         self._checked: set[str] = set()
+        # The arguments that we have added to fixtures, each with the definition that the name meant at the time.
+        self._arguments: dict[tuple[object, str], object] = {}
 
     def add(self, place: Place) -> None:
         """Keep the place of a fixture that is being set up, until the fixture is torn down."""
@@ -73,6 +75,10 @@ class Places:
     def begin_test(self, item: pytest.Item) -> None:
         """Check the fixtures that a test declares."""
         self._checked.clear()
+        for (definition, name), meant in self._arguments.items():
+            # This test may override the name, even with a narrower scope.
+            is_same = pytest_private.definition_of(item, name) is meant
+            pytest_private.set_argument(definition, name, is_requested=is_same)
         self._check(item, set(getattr(item, "fixturenames", ())))
 
     def end_test(self) -> None:
@@ -107,5 +113,11 @@ class Places:
         for request in state.requests:
             definition = state.definitions[request]
             if request.scope != "function" and request is not place.request and place.name not in definition.argnames:
-                pytest_private.add_argument(definition, place.name)
+                self._arguments[definition, place.name] = pytest_private.definition_of(state.item, place.name)
+                pytest_private.set_argument(definition, place.name, is_requested=True)
+                request.addfinalizer(partial(self._remove_argument, definition, place.name))
                 place.request.addfinalizer(partial(current.tear_down, request))
+
+    def _remove_argument(self, definition: object, name: str) -> None:
+        del self._arguments[definition, name]
+        pytest_private.set_argument(definition, name, is_requested=False)

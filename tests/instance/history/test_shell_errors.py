@@ -6,7 +6,7 @@ import subprocess
 import pytest
 
 from pytest_flux.instance.history.missing_programs import remedy_for, remedy_for_task, remedy_in_script
-from pytest_flux.instance.history.shell_errors import find_shell_errors
+from pytest_flux.instance.history.shell_errors import parse_shell_error, shell_of, unlabeled_lines
 
 BROKEN_EVERYWHERE = """\
 absent
@@ -61,6 +61,12 @@ def shell(request):
 
 
 @pytest.fixture
+def find_errors(shell):
+    name = shell_of(["flux", "broker"], f"#!/usr/bin/env {shell}\n")
+    return lambda text: [error for line in unlabeled_lines(text) if (error := parse_shell_error(line, name))]
+
+
+@pytest.fixture
 def stderr_of(shell, tmp_path):
     for name, interpreter in ("no-interpreter", "/absent/sh"), ("no-env-interpreter", "/usr/bin/env absent"):
         (tmp_path / name).write_text(f"#!{interpreter}\n")
@@ -76,26 +82,26 @@ def stderr_of(shell, tmp_path):
     return run
 
 
-def test_a_line_that_cannot_run(shell, stderr_of):
+def test_a_line_that_cannot_run(shell, stderr_of, find_errors):
     printed = {line: stderr_of(line) for line in (BROKEN_EVERYWHERE + BROKEN[shell]).split("\n")}
-    assert {line: text for line, text in printed.items() if not find_shell_errors(text)} == {}
+    assert {line: text for line, text in printed.items() if not find_errors(text)} == {}
 
 
-def test_harmless_messages(shell, stderr_of):
+def test_harmless_messages(shell, stderr_of, find_errors):
     lines = "kill %3\nrm -f *.absent\nsh -c 'kill -9 $$'" if shell == "tcsh" else HARMLESS_IN_SH
     printed = "".join(map(stderr_of, lines.splitlines()))
     assert "kill" in printed
-    assert find_shell_errors(printed) == []
+    assert find_errors(printed) == []
 
 
-def test_the_missing_program_is_named(shell, stderr_of):
+def test_the_missing_program_is_named(shell, stderr_of, find_errors):
     source = "source" if shell == "tcsh" else "."
     for line in ("absent", f"{source} ./not-executable", "./no-env-interpreter"):
-        assert [error.missing for error in find_shell_errors(stderr_of(line))] == ["absent"]
-    assert [error.missing for error in find_shell_errors(stderr_of("cat < absent"))] == [""]
+        assert [error.missing for error in find_errors(stderr_of(line))] == ["absent"]
+    assert [error.missing for error in find_errors(stderr_of("cat < absent"))] == [""]
 
 
-def test_other_programs_also_print_line_numbers():
+def test_other_programs_also_print_line_numbers(find_errors):
     text = """\
 input.dat: line 3: unknown keyword ignored
 run.py:3: RuntimeWarning: divide by zero encountered in log
@@ -105,7 +111,7 @@ rank: 3: test: passed
 warning: cache: not found
 job.sh: fork: retry: Resource temporarily unavailable
 """
-    assert find_shell_errors(text) == []
+    assert find_errors(text) == []
 
 
 def test_only_a_program_gets_a_stand_in():
@@ -116,8 +122,8 @@ def test_only_a_program_gets_a_stand_in():
         assert f"program({name!r})" in remedy_in_script(name, ())
 
 
-def test_a_path_of_the_site_needs_the_sandbox(stderr_of, tmp_path):
+def test_a_path_of_the_site_needs_the_sandbox(stderr_of, find_errors, tmp_path):
     for line in ("cd {}/run", "echo > {}/run/out", "{}/bin/app"):
         for directory in ("/absent/scratch", tmp_path):
-            [error] = find_shell_errors(stderr_of(line.format(directory)))
+            [error] = find_errors(stderr_of(line.format(directory)))
             assert ("a path of the site" in remedy_for(error, ())) == (directory != tmp_path), error

@@ -12,7 +12,7 @@ from pytest_flux.plugin.findings.causes.errors import describe
 
 @contextmanager
 def reporting_deaths() -> Iterator[None]:
-    """Wrap ``threading.excepthook`` during a with statement."""
+    """Wrap ``threading.excepthook`` during a with statement, unless the tested code has installed its own."""
     previous = threading.excepthook
 
     def hook(arguments: threading.ExceptHookArgs) -> None:
@@ -21,7 +21,10 @@ def reporting_deaths() -> Iterator[None]:
             findings.report(findings.Finding("thread-died", fact))
         previous(arguments)
 
-    threading.excepthook = hook
+    # pytest's hook is a partial function.
+    module = str(getattr(getattr(previous, "func", previous), "__module__", ""))
+    if previous is threading.__excepthook__ or "pytest" in module:
+        threading.excepthook = hook
     try:
         yield
     finally:
