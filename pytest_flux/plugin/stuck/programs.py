@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
+from functools import partial
 from typing import TYPE_CHECKING
 
 from pytest_flux.instance.started_by import given_up, left_running, report_programs
+from pytest_flux.ownership.hung_exit import kill_if_exit_hangs
 from pytest_flux.ownership.process import Process, kill_each, with_descendants
 from pytest_flux.plugin import run
 from pytest_flux.plugin.stuck import waits
@@ -50,6 +53,7 @@ class Programs:
         left = [] if mark is None else [each for each in mark.find() if each in trees and each not in awaited]
         report_programs(awaited, given_up("by stall_timeout, because the test was waiting for it"))
         report_programs(left, left_running("by stall_timeout"))
+        self._config.add_cleanup(partial(_guard_exit, trees))
         yield
         kill_each([*awaited, *left])
 
@@ -64,3 +68,18 @@ class Programs:
         with paused_collector:
             spared = self._spared - waits.in_subprocess(self._thread)
         return with_descendants(sorted(process_table.children() - spared - process_table.own_servers))
+
+
+def _guard_exit(programs: list[Process]) -> None:
+    """A stall spares the programs that later tests may need. After the last test, they must not block the exit."""
+    if _find_joined(programs):
+        kill_if_exit_hangs(partial(_find_joined, programs), "of a stalled test")
+
+
+def _find_joined(programs: list[Process]) -> list[Process]:
+    """Those ``programs`` that multiprocessing or a thread will wait for, and their descendants."""
+    with paused_collector:
+        joined = {pid for thread in sys._current_frames() for pid in waits.in_subprocess(thread)}
+    if multiprocessing := sys.modules.get("multiprocessing"):
+        joined.update(child.pid for child in multiprocessing.active_children())
+    return with_descendants(each.pid for each in programs if each.pid in joined and each.is_running())
