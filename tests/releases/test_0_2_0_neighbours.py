@@ -81,6 +81,7 @@ def hook(flux, monkeypatch):
     monkeypatch.setattr(threading, "excepthook", mock.Mock())
 
 
+@pytest.mark.skipif(pytest.version_tuple < (8, 4), reason="pytest itself replaces the hook in each phase")
 def test_the_hook_for_threads_is_that_of_a_fixture(hook):
     threading.excepthook.assert_not_called()
 
