@@ -185,10 +185,18 @@ CODES = {
         LIKELY_REMEDY,
         "A thread of the test, or of a Python program that it waits for, has raised an exception.",
     ),
+    "program-crashed": Code(
+        CAUSE, LIKELY_REMEDY, "A Python program under ``follow(processes=True)`` has died of an exception."
+    ),
+    "exception-logged": Code(CAUSE, LIKELY_REMEDY, "Code in the test's process has caught and logged an exception."),
+    "step-starved": Code(
+        CAUSE, LIKELY_REMEDY, "A batch job timed out while a step was waiting for another one's resources."
+    ),
     "future-failed": Code(
         CAUSE, LIKELY_REMEDY, "A future or asyncio task that the waiting code refers to has an exception."
     ),
     "program-failed": Code(CAUSE, LIKELY_REMEDY, "A program of the test has exited with an error."),
+    "deadlock": Code(CAUSE, LIKELY_REMEDY, "Every thread of the test is waiting for another one, without a timeout."),
     "no-response": Code(CAUSE, LIKELY_REMEDY, "Rank 0 is suspended, or does not respond."),
     "unread-pipe": Code(CAUSE, LIKELY_REMEDY, "A program cannot write, because its parent does not read the pipe."),
     "awaiting-input": Code(CAUSE, LIKELY_REMEDY, "A job or program is reading its standard input, which stays open."),
@@ -239,5 +247,8 @@ CODES = {
         CAUSE,
         "stand-ins that were never called",
         "A stand-in was never called. Make this an error to catch every stand-in that is bypassed entirely.",
+    ),
+    "retried": Code(
+        CAUSE, "problems that were retried", "A job has failed or was rejected, and its command was submitted again."
     ),
 }

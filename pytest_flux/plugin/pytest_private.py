@@ -134,3 +134,9 @@ def renew(item: Any) -> None:  # noqa: ANN401
         if item.cls is not None and (item._obj is None or isinstance(item._obj.__self__, item.cls)):
             vars(item).pop("_instance", None)
             item._obj = None
+
+
+def log_records(config: pytest.Config) -> list[Any]:
+    """The log records of the current phase of a test. Fallback: none."""
+    handler = getattr(config.pluginmanager.get_plugin("logging-plugin"), "report_handler", None)
+    return list(getattr(handler, "records", ()))

@@ -11,6 +11,7 @@ import atexit
 import sys
 
 from pytest_flux.simtime.collector import paused_collector
+from pytest_flux.simtime.crashes import watch_crashes
 from pytest_flux.simtime.current import Builtin, active_follower, followers, here
 from pytest_flux.simtime.debuggers import DEBUGGER_PLACES
 from pytest_flux.simtime.file_patches import FILE_PLACES, note_file_change
@@ -55,6 +56,7 @@ def join(directory: str) -> None:
         replace_dates()
         sys.meta_path.insert(0, TimeMachineGuard())
         sys.addaudithook(note_file_change)
+        watch_crashes()
         _applied.append(Replacements(*WAIT_PLACES, *SHARING_PLACES, DATE_PLACES, SIGNAL_PLACES))
         _applied[0].apply()
 

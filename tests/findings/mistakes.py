@@ -4,6 +4,7 @@ The name of a test is its code, followed by ``__`` and a variant. TimeoutError s
 """
 
 import concurrent.futures
+import logging
 import os
 import signal
 import subprocess
@@ -268,6 +269,45 @@ def test_future_failed(flux, wrong):
     give_up(flux.submit(["true"]))
 
 
+def test_exception_logged(flux, wrong):
+    flux.submit(["false"]).wait()
+    logging.getLogger("tool").warning("in a callback: %s", KeyError("RUN") if wrong else OSError("retrying"))
+    raise TimeoutError
+
+
+@manual
+def test_program_crashed(flux, wrong):
+    with flux.clock.follow(processes=True):
+        flux.run([sys.executable, "-c", "raise " + ("KeyError" if wrong else "SystemExit(1)")])
+    raise TimeoutError
+
+
+@pytest.mark.flux(stall_timeout=1)
+def test_deadlock(flux, wrong):
+    with (lock := threading.Lock()):
+        lock.acquire(timeout=-1 if wrong else 60)
+
+
+def test_retried(flux, wrong):
+    flux.run(f"flux submit -q absent true || flux run {'true' if wrong else 'echo'}", check=True)
+    raise AssertionError
+
+
+@manual
+def test_step_starved(flux, wrong):
+    flux.program("solver", takes="2h")
+    script = f"flux submit {'sleep inf' if wrong else 'solver'}; flux run true"
+    flux.run(["flux", "batch", "-n1", "-t1h", "--wrap", script], check=True)
+    give_up(flux.wait_all()[0])
+
+
+def test_awaiting_input__of_a_stand_in(flux, wrong):
+    solver = flux.program("solver", reads_stdin=wrong, takes="1h")
+    flux.submit(["solver"])
+    until(lambda: any(each.is_awaited == wrong for each in solver._inputs))
+    raise TimeoutError
+
+
 def test_all_jobs_completed(flux, wrong):
     flux.submit(["true"]).wait()
     give_up(flux.submit(["true"])) if wrong else give_up(flux.submit(["sleep", "inf"]), "RUN")
@@ -306,6 +346,7 @@ def test_no_bindings(flux, wrong):
     flux.run([sys.executable, "-IS", "-c", "import flux" if wrong else "import fluxion"], check=True)
 
 
+@pytest.mark.flux(role="guest")
 def test_blocked_bindings(flux, wrong):
     raise (OSError if wrong else AssertionError)(22, "Unable to connect to Flux: Invalid argument")
 

@@ -77,7 +77,8 @@ def test_blocked_bindings_are_explained_to_a_guest(run):
         def test(flux_instance):
             raise OSError(22, "Unable to connect to Flux: Invalid argument")
         """
-    assert run(source).stdout.str().count("A guest cannot use the bindings") == 1
+    [line] = [line for line in run(source).outlines if "] A guest cannot use the bindings" in line]
+    assert "guest]" in line
 
 
 def test_auto_chooses_outside_pytest():

@@ -38,6 +38,6 @@ def test_reports(run):
             "*the function raised KeyboardInterrupt()",
             "flux: a limit of pytest-flux, not of Flux, ended job *at most 1024 real tasks*",
             "*flux: stand-ins that were never called (flux_instance)*",
-            "true",
+            "true was never called",
         ]
     )

@@ -35,7 +35,7 @@ class Input:
         self._lock = _thread.allocate_lock()
         self._pieces: list[bytes] = []
         self._size = 0
-        self.was_read = self._is_complete = self._is_abandoned = False
+        self.was_read = self.is_awaited = self._is_complete = self._is_abandoned = False
         mode = stat.S_IFCHR if descriptor is None else os.fstat(descriptor).st_mode
         self._is_file = stat.S_ISREG(mode)
         self._is_stream = stat.S_ISFIFO(mode) or stat.S_ISSOCK(mode)
@@ -69,7 +69,9 @@ class Input:
         with self._lock:
             while not self._read_to_end(time.monotonic() + _RECHECK_MS / 1000):
                 if self._is_abandoned or has_exited(self._pid):
-                    return
+                    break
+                self.is_awaited = True
+            self.is_awaited = False
 
     def release(self, *, is_recorded: bool) -> None:
         """Take what can be had without delaying the process or affecting others. Then close the descriptor."""

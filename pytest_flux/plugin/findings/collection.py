@@ -61,6 +61,8 @@ class Register:
             listed = set(map(str, self.listed))
             report.sections[:0] = text.report_sections([each for each in self.show(found) if str(each) not in listed])
             return
+        # These are certain to be the cause of the failure.
+        new = [each if text.is_notice(each) else each._replace(is_guess=False) for each in new]
         self.show([*new, *(each for each in found if CODES[each.code].kind != CAUSE)])
         if new:
             report.outcome, report.longrepr = "failed", _describe_errors(new)

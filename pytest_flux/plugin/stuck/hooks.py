@@ -17,7 +17,7 @@ from pytest_flux.plugin import current, failure_report, pytest_private, resolve_
 from pytest_flux.plugin.bad_days import attempt
 from pytest_flux.plugin.findings import filters
 from pytest_flux.plugin.findings.causes.errors import has_ended_wait
-from pytest_flux.plugin.findings.causes.search import Scene, find_bypassed, find_causes
+from pytest_flux.plugin.findings.causes.search import Scene, find_all, find_bypassed, find_causes
 from pytest_flux.plugin.findings.collection import register_of
 from pytest_flux.plugin.stuck import location
 from pytest_flux.plugin.stuck.ticker import ticker
@@ -133,9 +133,10 @@ class StuckTests:
             moving=instances if item.stash[failure_report.WAS_MOVING_CLOCK] else (),
             error=error,
             stderr=report.capstderr,
+            records=pytest_private.log_records(self._config),
             is_waiting=has_passed or (error is not None and has_ended_wait(error)),
         )
-        return find_causes(scene, reported)
+        return find_all(scene, reported) if has_passed else find_causes(scene, reported)
 
     def pytest_keyboard_interrupt(self, excinfo: pytest.ExceptionInfo[BaseException]) -> None:
         """Explain what the test was waiting for. Its fixtures have not been torn down yet."""

@@ -19,6 +19,7 @@ import pytest
 
 from pytest_flux.findings import Finding, report
 from pytest_flux.findings.text import is_notice, lines
+from pytest_flux.plugin import pytest_private
 from pytest_flux.plugin.essentials import state_of
 from pytest_flux.plugin.failure_report import STARTED
 from pytest_flux.plugin.findings.causes import errors, threads
@@ -196,7 +197,8 @@ class Watch:
 
     def _describe(self, problem: str, calls: location.Calls, instances: dict[FluxInstance, str]) -> str:
         programs = [each.pid for each in self.programs.list_trees()]
-        scene = Scene(instances, self.started, [frame for frame, _ in calls], programs, self._moving)
+        records = pytest_private.log_records(self._item.config)
+        scene = Scene(instances, self.started, [frame for frame, _ in calls], programs, self._moving, records=records)
         try:
             self.findings = self._register.show(find_causes(scene, self._register.reported()))
             sections = [

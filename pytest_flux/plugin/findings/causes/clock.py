@@ -12,14 +12,16 @@ from pytest_flux.client.story import clock_state
 from pytest_flux.findings import Finding
 from pytest_flux.instance.errors import InstanceError
 from pytest_flux.plugin.findings.causes.jobs import some_jobs, started
-from pytest_flux.simtime import descriptions
+from pytest_flux.simtime import descriptions, thread_states
 from pytest_flux.simtime.errors import MOVE_THE_CLOCK
+from pytest_flux.simtime.holds import WORKING
 from pytest_flux.system import following
 from pytest_flux.system.unpatched import os
 
 if TYPE_CHECKING:
     from pytest_flux.instance.flux_instance import FluxInstance
 
+_BLOCKED = (thread_states.PASSIVE, thread_states.POLLING)
 _PYTHON = re.compile(r"python[\d.]*")
 
 
@@ -38,6 +40,12 @@ def _with_own_view(state: dict[str, Any], uri: str) -> dict[str, Any]:
     if patches is None or (driver := patches.driver_of(uri)) is None:
         return state
     holds = [hold for mover in patches.movers[:] if mover.arbiter.is_running for hold in mover.arbiter.holds]
+    # The mover's last look may be older than the wait in which a thread is now.
+    holds = [
+        each
+        for each in holds
+        if each.kind != WORKING or not each.thread or thread_states.state_of(each.pid, each.thread) not in _BLOCKED
+    ]
     return {**state, "is_stopped": False, "now": driver.now / 1e6, "text": descriptions.explain(holds)}
 
 

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import logging
 import re
-from collections.abc import Iterator
-from traceback import format_exception_only, walk_tb
+from collections.abc import Iterable, Iterator
+from traceback import walk_tb
 
 from pytest_flux.client.story import suggest_words
 from pytest_flux.findings import Finding
+from pytest_flux.findings.exceptions import describe
 from pytest_flux.instance.errors import of_failed_program
 from pytest_flux.plugin.tracebacks import chain_of, lacks_bindings
 from pytest_flux.simtime.errors import ClockError, NothingDue, was_moving_clock
@@ -38,6 +40,8 @@ _OF_MESSAGES = {
     r"^(ModuleNotFoundError: No module named 'flux'|ImportError: libflux-core\.so)": _NO_BINDINGS,
 }
 _LONGEST = 300
+_BUGS = (ArithmeticError, AssertionError, AttributeError, LookupError, NameError, TypeError, ValueError)
+"""Exceptions that code rarely expects, unlike those of a command or connection that it retries."""
 
 
 def has_ended_wait(error: BaseException) -> bool:
@@ -70,6 +74,16 @@ def find(error: BaseException | None, stderr: str) -> Iterator[Finding]:
             yield known
 
 
+def of_log(records: Iterable[logging.LogRecord]) -> Iterator[Finding]:
+    """Libraries catch the exceptions of callbacks and tasks, and only log them."""
+    for record in records:
+        values = (*(record.exc_info or ()), record.msg, *(record.args or ()))
+        error = next((value for value in values if isinstance(value, BaseException)), None)
+        if error is not None and record.levelno >= logging.WARNING:
+            fact = f"logger {record.name!r} has recorded {describe(error)}"
+            yield Finding("exception-logged", fact, when=record.created, is_guess=not isinstance(error, _BUGS))
+
+
 def of_program(command: object, code: int, stderr: str | bytes) -> Finding:
     """The finding about a program that has failed."""
     text = stderr.decode(errors="replace") if isinstance(stderr, bytes) else str(stderr)
@@ -95,14 +109,6 @@ def find_thread_exception(stderr: str) -> str:
     """The exception of the first thread that has died, according to the stderr of a Python program."""
     found = re.search(r"^Exception in thread .*\nTraceback .*\n(?: .*\n)+(.+)", stderr, re.MULTILINE)
     return found[1][:_LONGEST] if found else ""
-
-
-def describe(error: BaseException) -> str:
-    """An exception and the place at which it was raised, in one line."""
-    text = " ".join("".join(format_exception_only(error)).split())[:_LONGEST]
-    for frame, number in list(walk_tb(error.__traceback__))[-1:]:
-        text += f" ({frame.f_code.co_filename}:{number} in {frame.f_code.co_name})"
-    return text
 
 
 def of_our_own(error: BaseException) -> Finding:

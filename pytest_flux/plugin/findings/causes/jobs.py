@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from typing import TYPE_CHECKING
@@ -69,44 +70,78 @@ def last_error_line(job: Job) -> str:
 
 def find(instance: FluxInstance, *, has_clock: bool, is_thorough: bool) -> Iterator[Finding]:
     """Examine the test's jobs. Unless the search ``is_thorough``, it skips the output of plain, successful jobs."""
-    rejections = list(_rejections(instance))
-    yield from rejections
     jobs = some_jobs(instance)
+    rejections = list(_rejections(instance, jobs))
+    yield from rejections
     for number, job in enumerate(jobs, 1):
         if is_thorough or job._current().is_instance or not job._so_far().succeeded:
             # The steps of a job are lost if its instance could not save them.
             with suppress(FluxError):
-                problems = _problems(job, jobs[number:])
+                problems = _problems(instance, job, jobs[number:])
                 yield from (each for each in problems if not (rejections and each.code == "rejected-submission"))
     yield from _of_mpi(jobs)
     yield from _of_active(instance, jobs, has_clock=has_clock)
 
 
-def _rejections(instance: FluxInstance) -> Iterator[Finding]:
+def _rejections(instance: FluxInstance, jobs: list[Job]) -> Iterator[Finding]:
+    """A rejection is only a guess at the cause if its command was accepted afterwards."""
     history = instance.lifecycle.history
     if rejections := history.rejections():
         times = rejection_log.read_times(history.spools or "")
+        accepted = {
+            shlex.join(["flux", "batch", job.name] if job.script else job.command): job._current().t_submit
+            for job in jobs
+        }
         for each in rejections:
             remedy = errors.remedy_for_rejection(each.reason)
-            yield Finding("rejected-submission", str(each), remedy, each.jobid, times.get(each.command, 0.0))
+            when = times.get(each.command, 0.0)
+            is_retried = accepted.get(each.command, -1.0) >= when
+            yield Finding("rejected-submission", str(each), remedy, each.jobid, when, is_guess=is_retried)
 
 
-def _problems(job: Job, later: list[Job]) -> Iterator[Finding]:
+def _problems(instance: FluxInstance, job: Job, later: list[Job]) -> Iterator[Finding]:
     """What has gone wrong in a job. It is only a guess at the cause if one of the ``later`` jobs is its retry."""
     problems, current = find_problems(job), job._current()
     when = current.t_cleanup or current.t_run or current.t_submit
     is_retried = bool(problems) and any(_is_retry(other, job, when) for other in later)
+    is_idle = job.status == "TIMEOUT" and not _was_working(instance, job)
+    starved = list(_starved_steps(job)) if is_idle else []
+    yield from starved
     for problem in problems:
         finding = problem._replace(is_guess=is_retried)
         exception = job._so_far().fatal_exception
         if finding.code == "job-failed" and exception in _OF_EXCEPTIONS:
             code, remedy = _OF_EXCEPTIONS[exception]
+            if is_idle:
+                remedy = (
+                    "" if starved else "before raising the limit, check whether the job was blocked or never exits"
+                )
             # Jobs are canceled on purpose.
             finding = finding._replace(code=code, remedy=remedy, is_guess=is_retried or exception == "cancel")
         elif finding.code == "job-failed" and len(problems) == 1 and (line := last_error_line(job)):
             finding = finding._replace(fact=f"{finding.fact}, after printing `{line}`")
         # A dependency fails after whatever has caused that.
         yield finding._replace(when=0.0) if exception == "dependency" else finding
+
+
+def _starved_steps(job: Job) -> Iterator[Finding]:
+    """The first step that was still waiting for the resources of other steps when a job timed out."""
+    steps = [step for step in job.jobs if step.status != "COMPLETED"]
+    holders = [f"{step} (`{shlex.join(step.command)}`)" for step in steps if step.ranks and step.status != "FAILED"]
+    waiting = next((step for step in steps if step.state == "SCHED"), None)
+    if waiting is not None and holders:
+        fact = f"step {waiting} ({waiting.name}) never got its resources, because step {holders[0]} kept its own"
+        yield Finding("step-starved", f"{fact} until job {job} timed out", "", job.id, job._current().t_submit)
+
+
+def _was_working(instance: FluxInstance, job: Job) -> bool:
+    """Whether a job that has timed out had a known run time: that of a mock job or a stand-in."""
+    callers = {call.job for program in instance.lifecycle.programs for call in program.calls}
+    return _is_mock(job) or any(each in callers and each.status != "COMPLETED" for each in (job, *job.jobs))
+
+
+def _is_mock(job: Job) -> bool:
+    return "run_duration" in job._system().get("exec", {}).get("test", {})
 
 
 def _is_retry(other: Job, job: Job, failed_at: float) -> bool:
@@ -172,7 +207,7 @@ def _running_submitter(job: Job) -> Job | None:
 
 def _timed_wait(instance: FluxInstance, job: Job, pids: list[int]) -> str:
     """Describe the wait of a running job that a virtual clock would skip; empty if it has none."""
-    if "run_duration" in job._system().get("exec", {}).get("test", {}):
+    if _is_mock(job):
         return "a mock job that runs in real time"
     for program in instance.lifecycle.programs:
         if any(processes.runs(pid, program.path) for pid in pids):

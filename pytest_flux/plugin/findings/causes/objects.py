@@ -17,15 +17,16 @@ from types import CodeType, FrameType, FunctionType, ModuleType
 from typing import Any
 
 from pytest_flux.findings import Finding
+from pytest_flux.findings.exceptions import describe
 from pytest_flux.plugin.findings.causes import errors
 from pytest_flux.simtime.collector import paused_collector
+from pytest_flux.simtime.current import TOOLS
 from pytest_flux.system import process_table, unpatched
 from pytest_flux.system.unpatched import os, signal
 
 _DEPTH = 5
 _MOST_OBJECTS = 5000
 _OPAQUE = (type, ModuleType, FunctionType, CodeType, FrameType, logging.Logger, str, bytes, int, float)
-_NOT_THE_TESTS = ("pytest_flux", "_pytest", "pluggy")
 _START_PRECISION = 1.0
 _EXIT_STATUS = 49
 """The index of a zombie's wait status in ``process_table.read_status``."""
@@ -43,7 +44,7 @@ def find(frames: Sequence[FrameType], error: BaseException | None, stderr: str) 
         with suppress(AttributeError):
             if kinds & {"concurrent.futures._base.Future", "_asyncio.Future"}:
                 if each._exception not in (None, error):
-                    yield Finding("future-failed", f"a future or task has raised {errors.describe(each._exception)}")
+                    yield Finding("future-failed", f"a future or task has raised {describe(each._exception)}")
             elif "subprocess.CompletedProcess" in kinds and each.returncode:
                 yield errors.of_program(each.args, each.returncode, stderr if each.stderr is None else each.stderr)
             elif "subprocess.Popen" in kinds:
@@ -80,7 +81,7 @@ def _may_enter(kind: type) -> bool:
 
 def _is_the_tests(module: object) -> bool:
     # run() starts the test's programs with our copy of subprocess.
-    return not str(module).startswith(_NOT_THE_TESTS) or str(module).startswith(unpatched.__name__)
+    return str(module).partition(".")[0] not in {*TOOLS, "pytest_flux"} or str(module).startswith(unpatched.__name__)
 
 
 def _has_returned(thread: threading.Thread) -> bool:

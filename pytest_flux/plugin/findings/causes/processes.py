@@ -21,6 +21,8 @@ from pytest_flux.system.unpatched import os
 if TYPE_CHECKING:
     from pytest_flux.instance.job import Job
 
+END_THE_INPUT = "close the stdin of its `flux run`, or give it a file with input= or --input, such as /dev/null"
+
 _MOST_NAMES = 4
 _MOST_PROCESSES = 100
 _LONG_SLEEP = 20.0
@@ -104,10 +106,8 @@ def of_job(job: Job, pids: list[int]) -> Iterator[Finding]:
         return
     inputs = {file for pid in pids if parent_of(pid) not in pids for file in open_files(pid, "0")}
     if reader := next((pid for pid in pids if _reads_stdin(pid) and open_files(pid, "0") <= inputs), 0):
-        remedy = "give it a file with input= or --input, such as /dev/null, or close the stdin of its `flux run`"
-        yield Finding(
-            "awaiting-input", f"waiting for input: {name_process(reader)} is reading the job's stdin", remedy
-        )
+        fact = f"waiting for input: {name_process(reader)} is reading the job's stdin"
+        yield Finding("awaiting-input", fact, END_THE_INPUT)
     yield from (each._replace(fact=f"blocked: {each.fact}") for each in of_programs(pids))
 
 

@@ -4,12 +4,23 @@ from __future__ import annotations
 
 import errno
 from collections.abc import Collection, Iterator, Sequence
+from logging import LogRecord
 from types import FrameType
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from pytest_flux.findings import Finding
 from pytest_flux.findings.text import is_notice
-from pytest_flux.plugin.findings.causes import clock, errors, idle, jobs, objects, processes, stand_ins
+from pytest_flux.plugin.findings.causes import (
+    clock,
+    errors,
+    idle,
+    jobs,
+    objects,
+    processes,
+    relevance,
+    stand_ins,
+    threads,
+)
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.system.login_node import instance_uri
 from pytest_flux.system.unpatched import os
@@ -20,12 +31,6 @@ if TYPE_CHECKING:
 _TIMEOUT = 2.0
 _EARLIEST = 1e-9
 _WAITS_FOR_JOBS = ("pytest_flux.instance.job", "pytest_flux.instance.all_jobs")
-
-_ONLY_OF_WAITS = {
-    *("clock-held", "clock-stopped", "future-failed", "job-canceled", "job-pending", "job-running"),
-    *("no-job-services", "no-response", "program-failed", "real-time-wait", "resources-busy", "thread-finished"),
-}
-"""Codes that may explain why a wait does not end, but say nothing about any other failure."""
 
 
 class Scene(NamedTuple):
@@ -43,7 +48,8 @@ class Scene(NamedTuple):
     """The instances whose clock it has moved, or has tried to move."""
     error: BaseException | None = None
     stderr: str = ""
-    """What pytest has captured."""
+    records: Sequence[LogRecord] = ()
+    """The stderr and the log that pytest has captured."""
     is_waiting: bool = True
     """Whether it is in a wait, or has given up on one."""
 
@@ -53,12 +59,24 @@ class Scene(NamedTuple):
 
 
 def find_causes(scene: Scene, reported: list[Finding]) -> list[Finding]:
+    """Return those of :func:`find_all` that may explain the stall or failure."""
+    found = find_all(scene, reported)
+    if not any(instance.settings.role == "guest" for instance in scene.instances):
+        found = [each for each in found if each.code != "blocked-bindings"]
+    if scene.is_waiting:
+        return relevance.of_wait(found, len(scene.instances), is_ours=scene.is_in(*_WAITS_FOR_JOBS))
+    return relevance.of_failure(found)
+
+
+def find_all(scene: Scene, reported: list[Finding]) -> list[Finding]:
     """Return the ``reported`` findings, and those that the scene shows."""
     found = [
         *reported,
         *_guarded(errors.find(scene.error, scene.stderr)),
         *_guarded(objects.find(scene.frames, scene.error, scene.stderr)),
         *_guarded(objects.of_dropped_programs(scene.started)),
+        *_guarded(errors.of_log(scene.records)),
+        *_guarded(threads.find_deadlock()),
         *_guarded(processes.of_programs(scene.programs)),
     ]
     present = []
@@ -72,12 +90,13 @@ def find_causes(scene: Scene, reported: list[Finding]) -> list[Finding]:
         found = [each._replace(when=_EARLIEST) if each.when > max(present) + 1 else each for each in found]
     if len(scene.instances) == 1:
         found = [each._replace(instance=name) for each in found]
-    return _relevant(scene, found)
+    return found
 
 
 def _of_instance(scene: Scene, instance: FluxInstance, clock_state: dict[str, Any]) -> Iterator[Finding]:
     yield from jobs.find(instance, has_clock=bool(clock_state), is_thorough=scene.is_waiting)
     yield from clock.find(instance, clock_state, is_moving=instance in scene.moving)
+    yield from stand_ins.find_blocked(instance)
     yield from stand_ins.find_bypassed(instance)
     if scene.is_waiting:
         has_environ = instance_uri(os.environ) == instance.uri or scene.is_in("pytest_flux.instance.flux_instance")
@@ -89,25 +108,6 @@ def find_bypassed(instances: dict[FluxInstance, str]) -> Iterator[Finding]:
     for instance, name in instances.items():
         if instance.lifecycle.programs:
             yield from filter(is_notice, _ask(instance, name, stand_ins.find_bypassed(instance)))
-
-
-def _relevant(scene: Scene, found: list[Finding]) -> list[Finding]:
-    if not scene.is_waiting:
-        found = [each for each in found if each.code not in _ONLY_OF_WAITS]
-        # The report describes each failed job anyway, so these matter only as the start of a chain of causes.
-        if all(each.code == "job-failed" or each.is_guess or is_notice(each) for each in found):
-            return [each for each in found if each.code != "job-failed"]
-        return found
-    if sum(each.code == "no-jobs" for each in found) < len(scene.instances):
-        found = [each for each in found if each.code != "no-jobs"]
-    if not any(each.code == "job-running" for each in found):
-        # A longer timeout helps only if a job is on its way.
-        found = [each for each in found if each.code != "virtual-timeout"]
-    if scene.is_in(*_WAITS_FOR_JOBS):
-        # Our own waits end when a job fails, so a job that has failed can only be an indirect cause.
-        return [each._replace(is_guess=True) if each.code in jobs.OF_RESULTS else each for each in found]
-    advice = "the code may be waiting for the result of a job that did not succeed; make it check the job's status"
-    return [each._replace(remedy=advice) if each.code == "job-failed" and not each.remedy else each for each in found]
 
 
 def _ask(instance: FluxInstance, name: str, search: Iterator[Finding]) -> Iterator[Finding]:

@@ -20,6 +20,7 @@ from pytest_flux.findings import Finding
 from pytest_flux.instance.history.missing_programs import only_tasks
 from pytest_flux.instance.history.problems import find_problems
 from pytest_flux.plugin.findings.causes.jobs import some_jobs, started
+from pytest_flux.plugin.findings.causes.processes import END_THE_INPUT
 from pytest_flux.system import stand_in
 from pytest_flux.system.unpatched import open, os
 
@@ -37,7 +38,15 @@ def find_unused(instance: FluxInstance) -> Iterator[Finding]:
     """Name the stand-ins that were never called."""
     for name, callers in _callers(instance).items():
         if not callers:
-            yield Finding("stand-in-unused", name, is_guess=True)
+            yield Finding("stand-in-unused", f"{name} was never called", is_guess=True)
+
+
+def find_blocked(instance: FluxInstance) -> Iterator[Finding]:
+    """Name the stand-ins that are reading an input which does not end."""
+    for program in instance.lifecycle.programs:
+        if any(each.is_awaited for each in program._inputs):
+            fact = f"the stand-in for {program.name} is waiting for the end of its stdin"
+            yield Finding("awaiting-input", fact, END_THE_INPUT)
 
 
 def find_bypassed(instance: FluxInstance) -> Iterator[Finding]:

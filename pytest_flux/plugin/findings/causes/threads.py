@@ -1,13 +1,22 @@
-"""Report the threads that die of an exception during a test. pytest warns about them only after the test."""
+"""Findings about the test's threads: those that die, of which pytest warns only afterwards, and deadlocks."""
 
 from __future__ import annotations
 
+import sys
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
+from traceback import walk_stack
+from types import FrameType
 
 from pytest_flux import findings
-from pytest_flux.plugin.findings.causes.errors import describe
+from pytest_flux.findings.exceptions import of_thread
+from pytest_flux.simtime.collector import paused_collector
+from pytest_flux.simtime.threads import belongs_to_tool
+from pytest_flux.system import process_table
+from pytest_flux.system.unpatched import _thread, os
+
+_MOST_THREADS = 4
 
 
 @contextmanager
@@ -16,9 +25,8 @@ def reporting_deaths() -> Iterator[None]:
     previous = threading.excepthook
 
     def hook(arguments: threading.ExceptHookArgs) -> None:
-        if arguments.exc_value is not None and arguments.thread is not None and arguments.exc_type is not SystemExit:
-            fact = f"thread {arguments.thread.name!r} has died of {describe(arguments.exc_value)}"
-            findings.report(findings.Finding("thread-died", fact))
+        if finding := of_thread(arguments):
+            findings.report(finding)
         previous(arguments)
 
     # pytest's hook is a partial function.
@@ -31,3 +39,43 @@ def reporting_deaths() -> Iterator[None]:
         # pytest or a fixture may have installed a hook of its own meanwhile.
         if threading.excepthook is hook:
             threading.excepthook = previous
+
+
+def find_deadlock() -> Iterator[findings.Finding]:
+    """Look, from a thread of ours, whether every thread of the test waits for another one without a timeout."""
+    threads = [
+        each for each in threading.enumerate() if each.ident != _thread.get_ident() and not belongs_to_tool(each)
+    ]
+    with paused_collector:
+        frames = sys._current_frames()
+        waits = [_endless_wait(each, frames[each.ident]) for each in threads if each.ident in frames]
+    if threading.main_thread() in threads and all(waits):
+        rest = "no thread is left that could continue" if waits[1:] else "there is no other thread to end the wait"
+        yield findings.Finding("deadlock", f"{', '.join(waits[:_MOST_THREADS])}, and {rest}")
+
+
+def _endless_wait(thread: threading.Thread, innermost: FrameType) -> str:
+    """Describe a thread's wait if only another thread can end it."""
+    stack = [(str(frame.f_globals.get("__name__")).partition(".")[0], frame) for frame, _ in walk_stack(innermost)]
+    calls = [frame for package, frame in stack if package == "threading" and frame.f_code.co_name in ("wait", "join")]
+    # After a fork, Python may still have the parent's id for the main thread.
+    task = f"self/task/{os.getpid() if thread is threading.main_thread() else thread.native_id}"
+    if calls:
+        what, is_endless = "an event, queue, future or thread", calls[-1].f_locals.get("timeout") is None
+    else:
+        # The fourth argument of futex() is its timeout. Our virtual waits have none either, and other processes
+        # share the locks of multiprocessing.
+        what, is_endless = (
+            "a lock that is already held",
+            (
+                stack[0][0] not in ("pytest_flux", "multiprocessing")
+                and b"futex" in process_table.read_file(task, "wchan")
+                and process_table.read_file(task, "syscall").split()[4:5] == [b"0x0"]
+            ),
+        )
+    theirs = (
+        frame for package, frame in stack if package not in sys.stdlib_module_names and package != "pytest_flux"
+    )
+    frame = next(theirs, None)
+    wait = "is idle" if frame is None else f"waits for {what} at {frame.f_code.co_filename}:{frame.f_lineno}"
+    return f"thread {thread.name!r} {wait}" if is_endless else ""
