@@ -122,6 +122,11 @@ CODES = {
         "A job could not enter its working directory, so Flux ran it in ``/tmp``, where it may have changed other "
         "files. On real brokers, only ``check()`` notices this.",
     ),
+    "write-refused": Code(
+        NOTICE,
+        "writes that the sandbox refused",
+        "``check()`` has passed, although the sandbox kept a command of the job from changing a file.",
+    ),
     "internal-error": Code(
         NOTICE,
         "errors in pytest-flux",

@@ -45,7 +45,7 @@ _TYPES: tuple[tuple[str, tuple[type, ...], str], ...] = (
     ("hosts", (str, type(None)), "a hostlist such as 'node[1-4]', or None"),
     ("wrap", (Iterable,), "a sequence of words or a comma-separated string"),
     ("statedir", (str, os.PathLike, type(None)), "a path or None"),
-    ("pmi_clique", (str,), "a string"),
+    ("pmi_clique", (str,), f"{', '.join(PMI_CLIQUES)} or a task map"),
     ("broker_opts", (Sequence,), "a sequence of options or a comma-separated string"),
 )
 _OF_USE = ("broker", "rundir", "exit_timeout", "exit_mode", "wrap", "timeout", "pedantic")
@@ -189,7 +189,8 @@ class Settings:
       for the personality ``system``.
     * ``pmi_clique``: which brokers appear to share a node: ``single`` (all), ``per-broker``, ``none`` (PMI does not
       say) or a task map (RFC 34).
-    * ``broker_opts``: options for ``flux-broker``, as a tuple or a comma-separated string.
+    * ``broker_opts``: options for ``flux-broker``, as a sequence or a comma-separated string. To parametrize a
+      test, pass a list of tuples.
     * ``wrap``: a command to wrap brokers in, as a sequence or a comma-separated string.
     * ``clock``: ``manual`` or ``auto`` for virtual time, controlled by ``flux_instance.clock`` (embedded brokers
       only); None for the system clock.

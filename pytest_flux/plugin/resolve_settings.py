@@ -65,7 +65,7 @@ def _update(settings: Settings, given: Given, where: str, others: tuple[str, ...
 
 def variants(given: Given) -> list[dict[str, Any]]:
     """Return the keywords for each combination of the values in lists."""
-    axes = {name: value for name, value in given.items() if isinstance(value, list)}
+    axes = {name: given[name] for name in axes_of(given)}
     return [{**given, **dict(zip(axes, values, strict=True))} for values in itertools.product(*axes.values())]
 
 
@@ -86,8 +86,12 @@ def identify_parameter(value: object) -> str | None:
 
 
 def axes_of(given: Given) -> list[str]:
-    """The keywords whose values are lists."""
-    return [name for name, value in given.items() if isinstance(value, list)]
+    """The keywords whose values are lists of alternatives."""
+    return [name for name, value in given.items() if isinstance(value, list) and not _is_command_line(name, value)]
+
+
+def _is_command_line(name: str, value: list[object]) -> bool:
+    return name == "broker_opts" and all(isinstance(word, str) for word in value)
 
 
 def marked(node: Node) -> dict[str, Any]:

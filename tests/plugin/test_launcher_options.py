@@ -71,6 +71,21 @@ def test_invalid_settings(given, message):
         Settings(**given)
 
 
+def test_list_of_broker_options_is_one_command_line(run):
+    source = """
+        import pytest
+
+        @pytest.mark.flux(broker_opts=["-Stbon.topo=kary:1", "-Slog-level=6"])
+        def test_both(flux_instance):
+            assert (flux_instance.getattr("tbon.topo"), flux_instance.getattr("log-level")) == ("kary:1", "6")
+
+        @pytest.mark.flux(broker_opts=[("-Slog-level=5",), ("-Slog-level=6",)])
+        def test_each(flux_instance, request):
+            assert f"level={flux_instance.getattr('log-level')}" in request.node.name
+    """
+    run(source).assert_outcomes(passed=3)
+
+
 IN_RUNDIR = """
 import os, pytest
 

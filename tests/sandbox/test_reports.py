@@ -27,3 +27,14 @@ def test_output_in_a_protected_directory():
             flux.submit(["true"], cwd="/p/scratch", output=path).wait()
     assert [each.code for each in found] == ["output-protected"]
     assert "output to /p, which" in found[0].fact
+
+
+@produces("write-refused")
+@avoids("write-refused")
+@pytest.mark.needs("bubblewrap")
+def test_check_names_a_write_that_the_sandbox_has_refused():
+    with recorded() as found, pytest_flux.start(broker="embedded", sandbox="/p/scratch") as flux:
+        for path in ("/p/scratch/out", "/p/scratch/missing/out", "/p/other"):
+            flux.submit(["sh", "-c", f"LC_ALL=C mkdir {path}; true"], cwd="/p/scratch").check()
+    assert [each.code for each in found] == ["write-refused"]
+    assert "/p/other" in found[0].fact

@@ -26,6 +26,7 @@ if TYPE_CHECKING:
 _MAX_LINES = 20
 _MAX_STORIES = 5
 _NOT_FOUND = 127
+_READ_ONLY = "Read-only file system"
 
 _CANNOT_START = re.compile(r"start failed: (.+): (?:No such file or directory|Permission denied)")
 """The note of the exception that a job shell raises for a missing program."""
@@ -43,19 +44,19 @@ def find_problems(job: JobDetails) -> list[Finding]:
 
 
 def check(job: JobDetails, result: JobResult) -> None:
-    """Raise JobFailed if a finished job has problems. Otherwise report the evidence that is missing, if any."""
+    """Raise JobFailed if a finished job has problems. Otherwise report any reasons to doubt its success."""
     search = _Search(job)
     if problems := list(search.of(job)):
         error = JobFailed(result, _describe(job, problems))
         error.findings = [finding for _, finding in problems]
         raise error
-    for gap in search.gaps:
-        if not report(gap):
-            print(f"pytest-flux: {gap}", file=sys.stderr)
+    for doubt in search.doubts:
+        if not report(doubt):
+            print(f"pytest-flux: {doubt}", file=sys.stderr)
 
 
 class _Search:
-    """One search of ``job``. ``gaps`` receives a finding for each job whose stderr is incomplete."""
+    """One search of ``job``. ``doubts`` receives the findings that do not fail a check."""
 
     def __init__(self, job: JobDetails) -> None:
         outermost = lineage(job)[0]
@@ -67,7 +68,7 @@ class _Search:
         self._stand_ins = set(self._source.stand_ins())
         # `flux run` copies the errors of a step to the script's output.
         self._seen: set[str] = set()
-        self.gaps: list[Finding] = []
+        self.doubts: list[Finding] = []
 
     def of(self, job: JobDetails, *, is_abandoned: bool = False) -> Iterator[tuple[JobDetails, Finding]]:
         """Yield each problem with the job that has it. A job ``is_abandoned`` if its instance has exited."""
@@ -90,12 +91,15 @@ class _Search:
         if gap:
             fact = f"check() may have missed errors in the stderr of job {job} ({gap})"
             remedy = "send it to a file that stays in place, with --error=PATH"
-            self.gaps.append(Finding("stderr-unchecked", fact, remedy, job.id))
+            self.doubts.append(Finding("stderr-unchecked", fact, remedy, job.id))
         shell = shell_of(job.command, job.script)
         for line in unlabeled_lines(text):
             if line not in self._seen and (finding := self._error_in(job, line, shell)):
                 self._seen.add(line)
                 yield finding
+            elif _READ_ONLY in line and self._source.find_sandbox() is not None:
+                remedy = "if this is a directory of the site, name it in sandbox="
+                self.doubts.append(Finding("write-refused", f"job {job} printed `{line}`", remedy, job.id))
 
     def _error_in(self, job: JobDetails, line: str, shell: str) -> Finding | None:
         if self._rejections is None and _SUBMISSION_ERROR.fullmatch(line):

@@ -41,7 +41,9 @@ class Programs:
 
     def describe(self) -> list[str]:
         """Name the first few programs."""
-        return [name_process(process.pid) for process in self.list_trees()[:_MOST_NAMES]]
+        programs = self.list_trees()
+        names = [name_process(process.pid) for process in programs[:_MOST_NAMES]]
+        return names if len(programs) <= _MOST_NAMES else [*names, f"and {len(programs) - _MOST_NAMES} more"]
 
     @contextmanager
     def ending(self) -> Iterator[None]:
