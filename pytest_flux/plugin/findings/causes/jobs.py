@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import shlex
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
@@ -126,18 +127,32 @@ def _problems(instance: FluxInstance, job: Job, later: list[Job]) -> Iterator[Fi
 
 def _starved_steps(job: Job) -> Iterator[Finding]:
     """The first step that was still waiting for the resources of other steps when a job timed out."""
-    steps = [step for step in job.jobs if step.status != "COMPLETED"]
-    holders = [f"{step} (`{shlex.join(step.command)}`)" for step in steps if step.ranks and step.status != "FAILED"]
-    waiting = next((step for step in steps if step.state == "SCHED"), None)
-    if waiting is not None and holders:
-        fact = f"step {waiting} ({waiting.name}) never got its resources, because step {holders[0]} kept its own"
+    running, pending = _steps_at_limit(job)
+    waiting = next(
+        (step for step in pending if not step.dependencies and step._current().submission["urgency"]), None
+    )
+    if waiting is not None and running:
+        holder = f"step {running[0]} (`{shlex.join(running[0].command)}`)"
+        fact = f"step {waiting} ({waiting.name}) never got its resources, because {holder} kept its own"
         yield Finding("step-starved", f"{fact} until job {job} timed out", "", job.id, job._current().t_submit)
+
+
+def _steps_at_limit(job: Job) -> tuple[list[Job], list[Job]]:
+    """The running and the pending steps just before a job timed out. Their final states depend on a race."""
+    moment = (job._current().t_run or 0.0) + job._system().get("duration", 0.0) - 1
+    running: list[Job] = []
+    pending: list[Job] = []
+    for step in job.jobs:
+        times = step._current()
+        if times.t_submit < moment < (times.t_cleanup or math.inf):
+            (running if (times.t_run or math.inf) < moment else pending).append(step)
+    return running, pending
 
 
 def _was_working(instance: FluxInstance, job: Job) -> bool:
     """Whether a job that has timed out had a known run time: that of a mock job or a stand-in."""
     callers = {call.job for program in instance.lifecycle.programs for call in program.calls}
-    return _is_mock(job) or any(each in callers and each.status != "COMPLETED" for each in (job, *job.jobs))
+    return _is_mock(job) or not callers.isdisjoint([job, *_steps_at_limit(job)[0]])
 
 
 def _is_mock(job: Job) -> bool:
