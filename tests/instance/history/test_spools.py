@@ -63,7 +63,7 @@ def flux(monkeypatch):
     monkeypatch.setattr(follower, "connect", lambda *_: flux)
     monkeypatch.setattr(follower, "Kvs", lambda *_: SimpleNamespace(get_text=lambda _: signed))
     monkeypatch.setattr(follower, "read_key", mock.Mock(side_effect=read_output))
-    monkeypatch.setattr(follower, "os", SimpleNamespace(fork=lambda: 0))
+    monkeypatch.setattr(follower, "os", SimpleNamespace(fork=lambda: 0, closerange=mock.Mock()))
     return flux
 
 

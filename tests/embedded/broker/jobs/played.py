@@ -231,5 +231,6 @@ def played_instance(
             broker._timekeeper.close()
         broker.subsystems.kvs.close()
         broker.subsystems.content.close()
+        broker._shortages.close()
         reactor.close()
         boot.close()
