@@ -172,4 +172,6 @@ def test_summary_names_only_the_tests_that_need_the_owner(pytester, run_pytest, 
     result = run_pytest("--flux-broker=embedded", *options)
     result.assert_outcomes(passed=2, failed=1)
     section = re.search(r"\(try --flux-role=guest\) =+\n([^=]*)", result.stdout.str())
-    assert (section and section[1]) == ("test_it.py::test_waits: waitable jobs\n" if admits_guests else None)
+    assert (section and section[1]) == (
+        "test_it.py::test_waits: waitable jobs\n[needs-owner]\n" if admits_guests else None
+    )

@@ -288,7 +288,9 @@ def _flux_start(*arguments, **variables):
 
 @pytest.mark.slow
 def test_flux_start_prints_each_report_once():
-    done = _flux_start("--conf=exec.service=sdexec", "flux", "submit", "--cc=1-3", "true", FLUX_SHELL_RC_PATH="/x")
+    done = _flux_start(
+        "--conf=exec.service=sdexec", "flux", "submit", "--wait", "--cc=1-3", "true", FLUX_SHELL_RC_PATH="/x"
+    )
     assert done.returncode == 0
     assert [line.split()[3] for line in done.stderr.splitlines()] == ["FLUX_SHELL_RC_PATH=/x", "exec.service=sdexec"]
 
