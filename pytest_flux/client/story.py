@@ -33,7 +33,7 @@ from pytest_flux.protocol.stdlog import LOG_WARNING
 from pytest_flux.protocol.wait_status import exit_code
 from pytest_flux.sandbox.output_files import locate_output
 from pytest_flux.system.sockets import is_served
-from pytest_flux.system.unpatched import open, os
+from pytest_flux.system.unpatched import _thread, open, os
 
 if TYPE_CHECKING:
     from pytest_flux.client.handle import Flux
@@ -220,9 +220,9 @@ def _state(flux: Flux, job: dict[str, Any], jobspec: Jobspec, events: list[Any],
 
 
 def clock_state(flux: Flux) -> dict[str, Any]:
-    """What holds the virtual clock. Raises FluxError if the instance has none."""
+    """What holds the virtual clock, apart from this thread. Raises FluxError if the instance has none."""
     flux.rpc("attr.get", {"name": "clock.mode"}).get(_TIMEOUT)
-    return flux.rpc("clock.holds", nodeid=0).get(_TIMEOUT)
+    return flux.rpc("clock.holds", {"thread": _thread.get_native_id()}, nodeid=0).get(_TIMEOUT)
 
 
 def _quietly(ask: Callable[[], Any], otherwise: Any) -> Any:  # noqa: ANN401

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import subprocess
 import sys
 import threading
@@ -13,6 +14,7 @@ from dataclasses import replace
 import pytest
 
 from pytest_flux import AsyncFluxInstance, ClockError, InstanceClock, JobTimeout, findings, start
+from pytest_flux.simtime.holds import WORKING, Hold
 from pytest_flux.system import unpatched
 from tests.findings.support import avoids, produces
 from tests.parity.instances import eventually
@@ -175,6 +177,16 @@ def test_the_table_has_the_threads_of_the_test(flux):
         time.sleep(0.3)
         assert [each.owner for each in flux.clock.holds] == ["thread 'idler'"]
     thread.join()
+
+
+def test_a_story_does_not_blame_the_thread_that_asks_for_it(flux):
+    job = flux.submit(["sleep", "inf"])
+    job.wait("RUN")
+    # This is what follow() tells the broker while the test computes.
+    holds = [Hold(WORKING, os.getpid(), threading.get_native_id(), owner="the test")]
+    flux.rpc("clock.look", {"driver": os.getpid(), "holds": holds})
+    assert "the test is computing" in flux.rpc("clock.holds")["text"]
+    assert "the test is computing" not in job.story()
 
 
 def test_python_joins_before_the_users_sitecustomize(flux, tmp_path):

@@ -84,7 +84,9 @@ class Inspections:
             *look.holds,
             *leader.guesses,
         ]
-        holds = [describe(each) for each in holds if each.kind != CHANGED]
+        # The thread that asks is busy only with asking.
+        asker = request.json().get("thread") if request.message.payload else None
+        holds = [describe(each) for each in holds if each.kind != CHANGED and each.thread != asker]
         of_programs.look(programs, (), ())
         is_in_grace = leader.graced is not None and holds and all(each.kind != FIRM for each in holds)
         state = {

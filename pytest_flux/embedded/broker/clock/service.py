@@ -83,7 +83,7 @@ class ClockService(Service):
 
     @method("holds", roles=ALL)
     def holds(self, request: Request) -> Later:
-        """``{programs?}`` → ``{holds, text, next, is_stopped, ...}``: the table of holds. This never moves time."""
+        """``{programs?, thread?}`` → ``{holds, text, next, ...}``: the table of holds. This never moves time."""
         self._keeper.inspections.add(request, _process_ids(request, "programs") if request.message.payload else [])
         return LATER
 
