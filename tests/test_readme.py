@@ -24,6 +24,7 @@ _VARIES = (
     (re.compile(r"pid \d+"), "pid PID"),
     (re.compile(r"\d+\.\d+s$", re.MULTILINE), "SECONDS"),
     (re.compile(r"/tmp/flux-\w+"), "/tmp/flux-XXXXXX"),
+    (re.compile(r"^E +$", re.MULTILINE), "E"),
     # pytest 7 writes these two differently.
     (re.compile(r", (?=configfile: )"), "\n"),
     (re.compile(r"<bound method \w+\.(\w+) of <.*?>>"), r"\1"),

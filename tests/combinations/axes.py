@@ -109,10 +109,10 @@ def is_meaningful(row):
     # These settings are mutually exclusive.
     if has(row, nodes="system", launch="clique") or has(row, path="saved", scenario="recovery"):
         return False
-    # Only a site has enough cores to exceed the limit on tasks.
     if has(row, scenario="leftovers", bystander="on_demand"):
         # The program would be kept, and so would its lock.
         return False
+    # Only a site has enough cores to exceed the limit on tasks.
     return not has(row, scenario="task_limit", nodes="local job system")
 
 

@@ -38,6 +38,20 @@ def all_pairs(machine):
     return [*rows, *{refusal(row): row for row in candidates if refusal(row)}.values()]
 
 
+def on_real_brokers(machine, count=10):
+    """Rows that the installed Flux runs. Almost every other row has a value that selects the embedded broker."""
+    served = {
+        "broker": "auto",
+        "role": "owner",
+        "clock": "realtime",
+        "sandbox": "unconfined",
+        "scheduler": "anysched",
+    }
+    axes = {**AXES, **{axis: [value] for axis, value in served.items()}}
+    axes["run"] = [run for run in AXES["run"] if run not in ("verify", "bad_days")]
+    return [] if machine["machine"] == "no-flux" else random_rows(machine, count, seed=0, axes=axes)
+
+
 def with_bystanders(rows):
     """Put each bystander into a row that passes and one that fails, and add a row in which the tests stall."""
     rows = [{**row, "bystander": "nobody"} for row in rows]

@@ -31,7 +31,7 @@ def rows_of(name):
     machine = {"machine": name}
     if count := os.environ.get("COMBINATIONS_RANDOM"):
         return rows.random_rows(machine, int(count), os.environ.get("COMBINATIONS_SEED", "1"), rows.ALL_AXES)
-    return rows.with_bystanders(rows.all_pairs(machine))
+    return rows.with_bystanders([*rows.on_real_brokers(machine), *rows.all_pairs(machine)])
 
 
 def parameters():

@@ -42,7 +42,11 @@ def endings(flux, rng, tmp_path):
         flux.client.jobs.urgency(job, 16)
         yield job
     yield flux.submit(["no-such-program"])
-    yield flux.submit(["true"], dependency=f"afterok:{flux.submit(['false'])}")
+    # A dependency on a job that has already failed would be rejected.
+    held = flux.submit(["false"], urgency=0)
+    dependent = flux.submit(["true"], dependency=f"afterok:{held}")
+    flux.client.jobs.urgency(held, 16)
+    yield dependent
     yield flux.submit(["sleep", "1000"], time_limit=0.1)
     yield flux.submit(OBLIGING.format(ready="/dev/null"), time_limit=0.3)
     early = {"exit-timeout": "0.1s"}
