@@ -191,6 +191,9 @@ def _with_services(settings: Settings, spec: LaunchSpec, rundir: str, environ: d
         return _with_fake_cores(settings, spec, rundir) if settings.personality == "job" else spec
     if settings.personality == "minimal":
         return _with_attributes(spec, {"broker.rc1_path": "", "broker.rc3_path": ""})
+    if os.path.isfile(spec.recovery_target or ""):
+        # Only Flux's own rc1 restores a dump.
+        return spec
     environ["PYTEST_FLUX_CORES"] = str(CORES_PER_RANK)
     if engine.lacks(MODPROBE, environ):
         script, what = f"{_SCRIPTS}/rc-without-modprobe", settings.personality

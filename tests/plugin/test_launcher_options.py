@@ -22,6 +22,14 @@ def test_options_reach_the_brokers_and_state_survives(engine, tmp_path):
         assert second.run("flux jobs -ano {status}").stdout == "COMPLETED\n"
 
 
+def test_dump_is_restored_whatever_the_personality(engine, tmp_path):
+    with pytest_flux.start(broker="embedded") as first:
+        first.kvs.put("key", "value")
+        first.dump(tmp_path / "dump.tar")
+    with pytest_flux.start(broker=engine, personality="kvs", recovery=tmp_path / "dump.tar") as second:
+        assert second.kvs.get("key") == b"value"
+
+
 def test_in_leader_mode_other_ranks_do_not_start_the_exit_timer():
     with pytest_flux.start(size=2, broker="embedded", exit_mode="leader", exit_timeout=0) as flux:
         flux.kill(rank=1)

@@ -20,6 +20,8 @@ _STATUSES = {"job-failed": "FAILED", "time-limit": "TIMEOUT", "job-canceled": "C
 def of_failure(found: list[Finding]) -> list[Finding]:
     """Select the findings for a test that has failed without waiting in vain."""
     found = [_mark_retry(each) for each in found if each.code not in _ONLY_OF_WAITS]
+    # An idle server also reads its stdin.
+    found = [each for each in found if not (each.code == "awaiting-input" and each.is_guess)]
     # The report describes each failed job anyway, so these matter only as the start of a chain of causes.
     if all(each.code == "job-failed" or each.is_guess or is_notice(each) for each in found):
         return [each for each in found if each.code != "job-failed"]
