@@ -83,7 +83,9 @@ def run_readme(wheel, directory, path):
 
 
 def run_tox(name, flux, *arguments):
-    argv = [sys.executable, "-m", "tox", "run", "--skip-missing-interpreters=false", "-e", name, "--", *arguments]
+    argv = [sys.executable, "-m", "tox", "run", "--skip-missing-interpreters=false", "-e", name]
+    # A bare `--` would replace the default arguments by none.
+    argv += ["--", *arguments] if arguments else []
     done = subprocess.run(argv, cwd=ROOT, env={**os.environ, VARIABLE: flux})
     require(done.returncode == 0, f"tox -e {name} failed with {flux}")
 

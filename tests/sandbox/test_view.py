@@ -154,8 +154,11 @@ def test_own_rundir_and_statedir(machine):
         assert site.kvs.get_json("key") == 42
 
 
-def test_interpreter_stays_visible_below_a_named_directory():
+def test_interpreter_stays_visible_below_a_named_directory(pytestconfig):
     parent = os.path.dirname(sys.prefix)
+    # The project itself cannot be named, and it often contains the environment.
+    if os.path.samefile(parent, pytestconfig.rootpath):
+        parent = os.path.dirname(parent)
     if parent in ("/", "/usr"):
         pytest.skip("this Python is part of the system")
     with pytest_flux.start(broker="embedded", sandbox=parent) as site:
