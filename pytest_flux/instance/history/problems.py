@@ -28,7 +28,7 @@ _MAX_STORIES = 5
 _NOT_FOUND = 127
 _READ_ONLY = "Read-only file system"
 
-_CANNOT_START = re.compile(r"start failed: (.+): (?:No such file or directory|Permission denied)")
+_CANNOT_START = re.compile(r"start failed: (.+): (?:No such file or directory|(Permission denied))")
 """The note of the exception that a job shell raises for a missing program."""
 
 _UNKNOWN_SUBCOMMAND = re.compile(r"flux: `.*' is not a flux command.*")
@@ -126,7 +126,8 @@ class _Search:
         """Name the stand-in that a failed job lacks; empty if it has failed for another reason."""
         program, *arguments = job.command
         if result.exception is not None and (missing := _CANNOT_START.search(result.exception[2] or "")):
-            return remedy_for_task(missing[1], self._stand_ins)
+            remedy = remedy_for_task(missing[1], self._stand_ins)
+            return f"to run it, make it executable; {remedy}" if missing[2] and remedy else remedy
         if program in self._stand_ins or program == "flux":
             return ""
         remedy = remedy_for_task(program, self._stand_ins)
