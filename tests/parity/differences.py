@@ -74,7 +74,8 @@ DIFFERENCES = {
     ),
     "a failed start is reported sooner": Difference(
         COSMETIC,
-        "If a job fails to start, flux-core's own `flux run` may print its exit code before the shell's messages.",
+        "If a job fails to start, `flux run` usually prints the exception before the shell's messages, instead of "
+        "after them. flux-core's own command may also print the exit code before them.",
     ),
     "losses are noticed at once": Difference(
         RACE,

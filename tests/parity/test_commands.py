@@ -121,9 +121,15 @@ def _mask(text: str, directory: str) -> str:
     text = text.replace(directory + "/", "")
     for pattern, replacement in _VARYING:
         text = pattern.sub(replacement, text)
-    # flux-core's command prints the events of two streams as they arrive ("a failed start is reported sooner").
-    lines = text.splitlines(keepends=True)
-    return "".join(sorted(lines, key=lambda line: line.startswith("flux-job: task(s) exited")))
+    return "".join(sorted(text.splitlines(keepends=True), key=_source_of))
+
+
+def _source_of(line: str) -> tuple[bool, bool]:
+    """Separate a job's exceptions and exit code from its output ("a failed start is reported sooner").
+
+    They come from different event logs, and are printed as they arrive. That order varies on real brokers too.
+    """
+    return line.startswith("flux-job: task(s) exited"), line.startswith(" N: job.exception ")
 
 
 @pytest.fixture(scope="module")
