@@ -149,7 +149,8 @@ def test_the_evidence_outlives_the_output_file(site):
 
 @produces("stderr-unchecked")
 def test_missing_evidence_is_reported(engine, tmp_path):
-    script = f"head -c {MAX_SIZE + 2**20} /dev/zero; rm out"
+    # The job shell of flux-core 0.63 blocks forever if this much output is a single line.
+    script = f"yes $(printf %04000d 0) | head -c {MAX_SIZE + 2**20}; rm out"
     with pytest_flux.start(broker=engine) as flux, recorded() as found:
         flux.run(["flux", "run", "--output=out", "sh", "-c", script], cwd=tmp_path, check=True)
         flux.jobs[0].check()
