@@ -208,6 +208,9 @@ class Judge:
 
     def _answer(self, submission: Submission, jobid: int) -> Answer:
         entry = self._wait(jobid, "alloc", "exception")
+        # Up to flux-core 0.87, the job manager learns that job-exec is gone only when a start request fails, and a
+        # job that is canceled before then never ends. After this round trip, that failure is ahead of our request.
+        self._flux.rpc("job-manager.getinfo").get()
         system = system_attributes(self._remove(jobid))
         defaults = {name: value for name, value in system.items() if submission.system.get(name) != value}
         if "R" in entry:

@@ -393,6 +393,27 @@ def test_the_timer_of_pytest_timeout_stands_still(verify):
     verify(source, "-p", "pytest_timeout", "--timeout=100").assert_outcomes(passed=1)
 
 
+@pytest.mark.system_flux
+def test_a_job_manager_that_has_missed_the_removal_of_job_exec(system_flux, run, monkeypatch):
+    """Before flux-core 0.88, only the first job meets this race. Here every job does, with every release."""
+    monkeypatch.setenv("PATH", str(Path(system_flux).parent), prepend=":")
+    source = """
+        from pytest_flux.verify.judge import Judge
+
+        def release(judge, *arguments, original=Judge._release):
+            if judge._broker != "embedded":
+                judge._flux.rpc("job-manager.exec-hello", {"service": "job-exec"}).get()
+            return original(judge, *arguments)
+
+        Judge._release = release
+
+        def test_it(flux_instance):
+            flux_instance.run("flux submit --cc=1-300 --urgency=0 --time-limit={cc}m true", check=True)
+    """
+    result = run(source, "--flux-verify")
+    result.stdout.fnmatch_lines(["300 requests of 1 test agree with *; 0 not checked"])
+
+
 def test_the_teardown_of_a_wide_fixture_is_checked(verify, tmp_path_factory):
     rundir = tmp_path_factory.mktemp("r")
     result = verify(f"""
