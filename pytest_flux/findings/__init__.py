@@ -27,7 +27,8 @@ class Finding(NamedTuple):
     ``code`` is a key of ``codes.CODES``. ``fact`` says what happened, and names the job if that helps. ``remedy`` is
     empty unless we know one. ``job`` is the id of the job concerned. ``when`` is a time since the epoch, or 0 for the
     present. A finding ``is_guess`` if its fact may be unrelated to the test's trouble. The plugin fills in ``test``,
-    and the name of the ``instance`` if it knows that.
+    and the name of the ``instance`` if it knows that. A finding ``is_urgent`` if it warns of harm that is about to
+    happen, so the plugin also prints it at once.
     """
 
     code: str
@@ -38,6 +39,7 @@ class Finding(NamedTuple):
     is_guess: bool = False
     test: str = ""
     instance: str = ""
+    is_urgent: bool = False
 
     def __str__(self) -> str:
         return f"{self.fact}; {self.remedy}" if self.remedy else self.fact

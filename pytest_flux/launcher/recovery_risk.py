@@ -37,6 +37,7 @@ def find_recovery_risk(spec: LaunchSpec, engine: Engine, environ: Mapping[str, s
         "recovery-runs-scripts",
         f"in recovery mode, flux-core {version} may run {', and '.join(risks.values())}",
         f"use the embedded broker, or flux-core {list(risks)[-1].since} or newer",
+        is_urgent=True,
     )
 
 

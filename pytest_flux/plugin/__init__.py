@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import sys
 import threading
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -23,6 +24,7 @@ from pytest_flux.plugin.essentials import state_of
 if TYPE_CHECKING:
     from collections.abc import Generator
 
+    from pytest_flux.findings import Finding
     from pytest_flux.instance.async_instance import AsyncFluxInstance
     from pytest_flux.instance.flux_instance import FluxInstance
     from pytest_flux.plugin.fixture_setup import FluxInstanceFactory
@@ -88,9 +90,9 @@ def pytest_configure(config: pytest.Config) -> None:
     state = state_of(config)
     _configs.append(config)
     state.keep_terminal(config)
-    _safeguards.listeners.append(state.receive_finding)
+    _safeguards.listeners.append(receive := partial(_receive_finding, config))
     config.add_cleanup(lambda: _configs.remove(config))
-    config.add_cleanup(lambda: _safeguards.listeners.remove(state.receive_finding))
+    config.add_cleanup(lambda: _safeguards.listeners.remove(receive))
     _safeguards.start_listeners.append(_note_start)
     config.add_cleanup(lambda: _safeguards.start_listeners.remove(_note_start))
     _safeguards.directory_sources.append(_list_directories)
@@ -105,6 +107,15 @@ def pytest_configure(config: pytest.Config) -> None:
         # A test module can load us with `pytest_plugins`.
         if pytest_private.has_session_started(config):
             run.register_plugins(config)
+
+
+def _receive_finding(config: pytest.Config, finding: Finding) -> None:
+    """Keep a finding for the reports of the current test, unless it is a repetition."""
+    state_of(config).findings.setdefault((finding.code, finding.fact), finding)
+    if finding.is_urgent:
+        from pytest_flux.plugin.findings import collection
+
+        collection.announce(config, finding)
 
 
 def _note_start(instance: FluxInstance) -> None:

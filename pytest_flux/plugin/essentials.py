@@ -57,9 +57,10 @@ class State:
                 self.terminal = terminal = posix.dup(2)
                 config.add_cleanup(lambda: posix.close(terminal))
 
-    def receive_finding(self, finding: Finding) -> None:
-        """Keep a finding for the reports of the current test, unless it is a repetition."""
-        self.findings.setdefault((finding.code, finding.fact), finding)
+    def print_now(self, text: str) -> None:
+        """Write past pytest's capture, for text that cannot wait for the test's report."""
+        with suppress(OSError):
+            posix.write(2 if self.terminal is None else self.terminal, f"\n{text}\n".encode(errors="replace"))
 
 
 _STATE: pytest.StashKey[State] = pytest.StashKey()

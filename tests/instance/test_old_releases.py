@@ -111,6 +111,25 @@ def test_the_warning_precedes_the_recovery(install, tmp_path):
 
 
 @pytest.mark.parametrize(
+    ("option", "count"), [("--capture=fd", 1), ("-s", 1), ("--flux-findings=ignore:recovery-runs-scripts", 0)]
+)
+def test_pytest_shows_the_warning_before_the_recovery(install, pytester, option, count):
+    install("0.78.0")
+    pytester.makepyfile("""
+        import os
+        from pytest_flux.instance import lifecycle
+
+        def test_it(flux_instance_factory, tmp_path):
+            lifecycle.DetachedSession = lambda *arguments, **keywords: os._exit(42)
+            (dump := tmp_path / "dump.tar").touch()
+            flux_instance_factory(recovery=dump, attrs={"cron.directory": str(tmp_path)})
+    """)
+    result = pytester.runpytest_subprocess(option)
+    assert result.ret == 42
+    assert result.stderr.str().count("[recovery-runs-scripts] in recovery mode, flux-core 0.78.0 may run") == count
+
+
+@pytest.mark.parametrize(
     ("version", "settings", "broker"),
     [
         ("0.83.0", {}, "auto"),

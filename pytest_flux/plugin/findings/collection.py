@@ -82,6 +82,12 @@ def complete(item: pytest.Item, report: pytest.TestReport) -> None:
     register_of(item).complete(report)
 
 
+def announce(config: pytest.Config, finding: Finding) -> None:
+    """Print an urgent finding at once, unless a filter ignores it."""
+    if filters.kinds_of(config)[finding.code] != filters.IGNORE:
+        state_of(config).print_now(f"pytest-flux: {text.line(finding)}")
+
+
 def _describe_errors(errors: list[Finding]) -> str:
     """Start with the fact, because pytest's list of failures shows only the first line."""
     first, *others = errors

@@ -32,7 +32,7 @@ from pytest_flux.plugin.stuck.ticker import ticker
 from pytest_flux.simtime import interruption
 from pytest_flux.simtime.debuggers import is_in_debugger
 from pytest_flux.simtime.errors import was_moving_clock
-from pytest_flux.system.unpatched import _thread, os, time
+from pytest_flux.system.unpatched import _thread, time
 
 if TYPE_CHECKING:
     from pytest_flux.instance.flux_instance import FluxInstance
@@ -221,9 +221,7 @@ class Watch:
 
     def _print(self, text: str) -> None:
         """Write past pytest's capture, because a test that hangs never gets a report."""
-        terminal = state_of(self._item.config).terminal
-        with suppress(OSError):
-            os.write(2 if terminal is None else terminal, f"\n{text}\n".encode(errors="replace"))
+        state_of(self._item.config).print_now(text)
 
 
 def _await_interruption() -> None:
