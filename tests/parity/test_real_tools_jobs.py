@@ -18,7 +18,8 @@ SCRIPTS = {
         flux run --requires=rank:1 flux getattr rank; flux run --requires=rank:7 true; echo $?
         flux submit --flags=debug,waitable true >/dev/null; flux job wait; echo $?; flux job wait; echo $?
         ID=$(flux submit sh -c 'kill -9 $$'); flux job attach $ID; echo $?; flux job status $ID; echo $?
-        ID=$(flux submit sleep 60); flux job raise -t foo -s 0 $ID bar; flux job attach $ID; echo $?
+        ID=$(flux submit sleep 60); flux job wait-event -q -W -p exec $ID shell.start
+        flux job raise -t foo -s 0 $ID bar; flux job attach $ID; echo $?
         flux job status -v $ID; echo $?; flux job last '[:]' | wc -l
         flux job id --to=dec f1; flux job id --to=words f1
         flux job taskmap $(flux job last); flux job hostpids $(flux job last)
@@ -94,7 +95,7 @@ SCRIPTS = {
         flux submit --wait sh -c 'exit 3'; echo $?
         flux run sh -c 'echo out; echo err >&2; exit 3' 2>&1 | sort; flux run sh -c 'exit 3'; echo $?
         flux run -t 0.2s sleep 60 2>/dev/null; echo $?
-        ID=$(flux submit sleep 60); flux job wait-event $ID start >/dev/null; flux cancel $ID
+        ID=$(flux submit sleep 60); flux job wait-event -q -W -p exec $ID shell.start; flux cancel $ID
         flux job attach $ID 2>/dev/null; echo $?
         flux jobs -a -no '{name} {ntasks} {ncores} {nnodes} {result} {returncode} {exception.type} {state} {priority}'
         flux jobs -a -no '{name} {annotations.sched.resource_summary} {duration} {inactive_reason}'
