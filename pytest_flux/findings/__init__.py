@@ -28,7 +28,7 @@ class Finding(NamedTuple):
     empty unless we know one. ``job`` is the id of the job concerned. ``when`` is a time since the epoch, or 0 for the
     present. A finding ``is_guess`` if its fact may be unrelated to the test's trouble. The plugin fills in ``test``,
     and the name of the ``instance`` if it knows that. A finding ``is_urgent`` if it warns of harm that is about to
-    happen, so the plugin also prints it at once.
+    happen, so the plugin also prints it immediately.
     """
 
     code: str

@@ -83,7 +83,7 @@ def complete(item: pytest.Item, report: pytest.TestReport) -> None:
 
 
 def announce(config: pytest.Config, finding: Finding) -> None:
-    """Print an urgent finding at once, unless a filter ignores it."""
+    """Print an urgent finding immediately, unless a filter ignores it."""
     if filters.kinds_of(config)[finding.code] != filters.IGNORE:
         state_of(config).print_now(f"pytest-flux: {text.line(finding)}")
 
