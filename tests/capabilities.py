@@ -78,6 +78,11 @@ from pytest_flux.system.optional_features import become_subreaper
 subprocess.run("bwrap --unshare-user-try --ro-bind / / --dev /dev --proc /proc true".split(), check=True)
 sys.exit(not become_subreaper())
 """,
+    # A machine may grant them to bubblewrap alone.
+    "user namespaces": """
+import subprocess
+subprocess.run(["unshare", "-Urm", "true"], check=True)
+""",
     # Containers may have version 1, or none.
     "cgroup version 2": """
 sys.exit(" cgroup2 " not in open("/proc/mounts").read())

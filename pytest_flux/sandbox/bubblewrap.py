@@ -17,6 +17,7 @@ _RESTRICTIONS = {
     ("user.max_user_namespaces", "0"): "10000",
 }
 """The kernel settings that forbid user namespaces, each with a value that allows them."""
+_SIGNS_OF_RESTRICTION = ("namespace", "Permission denied", "Operation not permitted")
 
 
 def find_bubblewrap(environ: Mapping[str, str]) -> str:
@@ -32,12 +33,19 @@ def find_bubblewrap(environ: Mapping[str, str]) -> str:
 def explain_failure(stderr: str) -> str:
     """Describe a failure to start a program in a sandbox, with the remedy."""
     cause = "bubblewrap failed: " + (stderr.strip().rpartition("\n")[2] or "it has not run its command")
+    if any(sign in cause for sign in _SIGNS_OF_RESTRICTION):
+        return f"{cause}; {remedy_for_namespaces()}"
+    return cause
+
+
+def remedy_for_namespaces() -> str:
+    """Say how to allow user namespaces on this machine."""
     for (name, forbidding), allowing in _RESTRICTIONS.items():
         with suppress(OSError), open(f"/proc/sys/{name.replace('.', '/')}", encoding="ascii") as file:
             if file.read().strip() == forbidding:
-                return f"{cause}; allow user namespaces with `sudo sysctl {name}={allowing}`, or {_FALLBACK}"
+                return f"allow user namespaces with `sudo sysctl {name}={allowing}`, or {_FALLBACK}"
     return (
-        f"{cause}; if this is a container, allow user namespaces (Docker: --security-opt seccomp=unconfined "
+        "if this is a container, allow user namespaces (Docker: --security-opt seccomp=unconfined "
         f"--security-opt apparmor=unconfined), or {_FALLBACK}"
     )
 

@@ -16,6 +16,7 @@ _PACKAGE = os.path.dirname(os.path.dirname(os.path.abspath(__file__)))
 _TEMPORARY = ("/tmp", "/dev/shm")
 _OF_SYSTEM = ("/bin/sh", "/usr/bin/env", "/lib", "/lib64", "/etc/passwd", "/dev/null", "/proc", "/sys")
 _PATH_VARIABLES = ("PATH", "PYTHONPATH", "LD_LIBRARY_PATH", "VIRTUAL_ENV", "CONDA_PREFIX", "HOME")
+_MODULE_VARIABLES = ("MODULEPATH", "MODULESHOME")
 
 
 class Policy(NamedTuple):
@@ -127,7 +128,7 @@ def _surroundings(environ: Mapping[str, str]) -> Iterator[str]:
     with suppress(FileNotFoundError):
         yield os.getcwd()
     yield from filter(os.path.isabs, sys.path)
-    for name in _PATH_VARIABLES:
+    for name in (*_PATH_VARIABLES, *_MODULE_VARIABLES):
         yield from filter(os.path.isabs, environ.get(name, "").split(os.pathsep))
 
 

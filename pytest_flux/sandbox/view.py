@@ -12,6 +12,7 @@ from contextlib import contextmanager
 
 from pytest_flux.sandbox import MARKER
 from pytest_flux.sandbox.bubblewrap import find_bubblewrap, make_options
+from pytest_flux.sandbox.later_mounts import isolating_command, keep_mounted
 from pytest_flux.sandbox.mounts import EXTENDED, PRIVATE, REBUILT, WRITABLE, Mounts, plan_mounts
 from pytest_flux.sandbox.policy import Policy
 from pytest_flux.system.unpatched import open, os
@@ -25,18 +26,22 @@ def directory_in(rundir: str) -> str:
 
 
 def create_sandbox(rundir: str, policy: Policy) -> Sandbox:
-    """Fill the empty directory of a new sandbox. Raises SandboxError and OSError."""
-    bubblewrap = find_bubblewrap(os.environ)
+    """Fill the empty directory of a new sandbox. Raises SandboxError and OSError.
+
+    The automounted directories that it needs stay mounted until this process, the supervisor, exits.
+    """
+    command = isolating_command(find_bubblewrap(os.environ))
     directory, rundir = directory_in(rundir), os.path.abspath(rundir)
     mounts = plan_mounts(policy._replace(writable=(*policy.writable, rundir)), f"{directory}/{_STORAGE}")
     mounts.kinds.update(dict.fromkeys([directory, mounts.resolve(f"{rundir}/sandbox")], REBUILT))
     # The user's pytest may itself run in a sandbox.
     mounts.kinds.pop(MARKER, None)
+    keep_mounted([*policy.readable, *map(mounts.outside, mounts.kinds)])
     options = make_options(mounts, {MARKER: directory, mounts.storage: "/"})
     with open(f"{directory}/{_OPTIONS}", "wb") as binary:
         binary.write(b"".join(os.fsencode(word) + b"\0" for word in options))
     with open(f"{directory}/{_DESCRIPTION}", "w", encoding="ascii") as file:
-        json.dump({"bubblewrap": bubblewrap, "mounts": mounts.kinds}, file)
+        json.dump({"bubblewrap": command, "mounts": mounts.kinds}, file)
     return Sandbox(directory)
 
 
@@ -50,7 +55,7 @@ class Sandbox:
         self._directory = directory
         with open(f"{directory}/{_DESCRIPTION}", encoding="ascii") as file:
             description = json.load(file)
-        self._bubblewrap: str = description["bubblewrap"]
+        self._bubblewrap: list[str] = description["bubblewrap"]
         self._mounts = Mounts(f"{directory}/{_STORAGE}", description["mounts"])
 
     def locate(self, path: str) -> str:
@@ -75,5 +80,5 @@ class Sandbox:
         """Yield the words that run a command in the sandbox, and a descriptor that the process must inherit."""
         # On the command line, the mounts would fill every report that shows the process.
         with open(f"{self._directory}/{_OPTIONS}", "rb") as file:
-            words = [self._bubblewrap, "--args", str(file.fileno()), "--chdir", self._mounts.resolve(cwd)]
+            words = [*self._bubblewrap, "--args", str(file.fileno()), "--chdir", self._mounts.resolve(cwd)]
             yield [*words, *options, "--"], file.fileno()

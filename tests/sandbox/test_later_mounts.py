@@ -1,0 +1,61 @@
+"""File systems that are mounted while a sandbox exists."""
+
+import os
+import subprocess
+import sys
+import tempfile
+from pathlib import Path
+
+import pytest
+
+from pytest_flux.sandbox import SandboxError, later_mounts
+
+MOUNT_AND_DELETE = """
+import os, subprocess, pytest_flux
+
+subprocess.run("mount --bind --make-shared auto auto".split(), check=True)
+with pytest_flux.start(broker="embedded", sandbox=True) as site:
+    subprocess.run("mount --bind server auto/group".split(), check=True)
+    assert os.listdir("auto/group") == ["result"]
+    site.submit("cd auto/group && rm -f result").check()
+    assert site.run("cat auto/group/result; rm -f auto/group/result").stdout == "precious"
+"""
+
+
+@pytest.mark.needs("bubblewrap")
+@pytest.mark.needs("user namespaces")
+def test_job_cannot_delete_from_a_later_mount():
+    with tempfile.TemporaryDirectory(dir="/var/tmp") as name:
+        Path(name, "auto/group").mkdir(parents=True)
+        Path(name, "server").mkdir()
+        Path(name, "server/result").write_text("precious")
+        subprocess.run(["unshare", "-Urm", sys.executable, "-c", MOUNT_AND_DELETE], cwd=name, check=True)
+        assert Path(name, "server/result").exists()
+
+
+@pytest.fixture
+def mount_table(tmp_path, monkeypatch):
+    """A fake table, because only the machine's root can mount autofs."""
+    monkeypatch.setattr(later_mounts, "_MOUNT_TABLE", str(tmp_path / "mounts"))
+    return tmp_path / "mounts"
+
+
+def test_without_protection_only_an_automounter_is_an_error(mount_table, tmp_path, monkeypatch):
+    (tmp_path / "unshare").write_text("#!/bin/sh\necho 'unshare failed' >&2; exit 1")
+    (tmp_path / "unshare").chmod(0o700)
+    monkeypatch.setenv("PATH", str(tmp_path))
+    mount_table.write_text("systemd-1 /proc/sys/fs/binfmt_misc autofs rw 0 0\nserver:/ /home nfs rw 0 0\n")
+    assert later_mounts.isolating_command("bwrap") == ["bwrap"]
+    mount_table.write_text("auto.group /our\\040groups autofs rw 0 0\n")
+    with pytest.raises(SandboxError, match=r"real files in /our groups.*unshare failed.*allow user namespaces"):
+        later_mounts.isolating_command("bwrap")
+
+
+def test_automounted_directories_are_held_open(mount_table, tmp_path):
+    (tmp_path / "auto/me").mkdir(parents=True)
+    (tmp_path / "home").symlink_to("auto/me")
+    mount_table.write_text(f"auto.home {tmp_path}/auto autofs rw 0 0\n")
+    [descriptor] = later_mounts.keep_mounted(["/usr", f"{tmp_path}/home", f"{tmp_path}/auto/absent"])
+    status = os.fstat(descriptor)
+    os.close(descriptor)
+    assert os.path.samestat(status, (tmp_path / "auto/me").stat())
