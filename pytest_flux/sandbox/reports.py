@@ -6,6 +6,11 @@ from pytest_flux.findings import Finding, report
 from pytest_flux.protocol.fluid import f58
 from pytest_flux.system.unpatched import os
 
+READ_ONLY_REMEDY = (
+    "if this is a directory of the site, name it in sandbox=; to keep its content, or if it is a large part of a "
+    "copied directory, name it in sandbox_copy="
+)
+
 
 def report_lost_directory(jobid: int, cwd: str) -> None:
     """Report that a job shell has fallen back to /tmp."""
@@ -17,5 +22,5 @@ def report_lost_directory(jobid: int, cwd: str) -> None:
 def report_protected_output(path: str) -> None:
     """Report that the sandbox has kept a job shell from opening an output file."""
     fact = f"a job could not write its output to {os.path.dirname(path)}, which is read-only in the sandbox"
-    remedy = "submit it from tmp_path or from a directory that sandbox= names, with cwd= or monkeypatch.chdir()"
+    remedy = "name that directory in sandbox_copy=, or submit the job from tmp_path or a directory of sandbox="
     report(Finding("output-protected", fact, remedy))
