@@ -191,7 +191,7 @@ DIFFERENCES = {
     ),
     "no plugins of shells and brokers": Difference(
         STRICT,
-        "The shell options `initrc`, `userrc`, `hwloc.xmlfile` and `mpi=spectrum` fail the job.",
+        "The shell options `initrc`, `userrc` and `hwloc.xmlfile` fail the job.",
         lost="t2406 25-26,28; t2603 1-5,7-13,15-27; t2606 51; t2608 "
         "2-45,48-52,55-59,62-66,69-73,76-80,83-87,92,94-97; t2609 3; t2614 13-14; t2616 25; t2624 2-25,27-30;"
         " t3001 1-3,5-7",
@@ -241,6 +241,9 @@ DIFFERENCES = {
     "units of cron": Difference(STRICT, "`flux cron` rejects malformed arguments."),
     "files are read as people save them": Difference(
         LENIENT, "Files may have a byte order mark or be UTF-16.", "Such files are rejected or misread."
+    ),
+    "Spectrum MPI is not preloaded": Difference(
+        COSMETIC, "`-o mpi=spectrum` adds IBM's library to `LD_PRELOAD` only if the library is installed."
     ),
     "crontabs are read from files": Difference(
         LENIENT, "`flux cron tab` reads a file and allows comments.", "It reads stdin and rejects comments."

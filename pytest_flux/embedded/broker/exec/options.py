@@ -121,8 +121,6 @@ def check_options(options: dict[str, Any], size: int, shell: int = 0) -> list[Me
             raise ShellFailure(f"{name}: this option needs flux-core: embedded brokers have no job shell to extend")
     if value_at(options, "hwloc", "xmlfile") not in (None, 0):
         raise ShellFailure("hwloc.xmlfile: this option needs flux-core: embedded brokers do not have hwloc")
-    if options.get("mpi") == "spectrum":
-        raise ShellFailure("mpi=spectrum: this option needs flux-core: embedded brokers do not have its MPI plugins")
     _check_input(options)
     output_limit(options)
     seconds = value_at(options, "output", "batch-timeout")

@@ -11,7 +11,7 @@ from collections.abc import Callable
 from functools import cached_property
 
 from pytest_flux import pedantic
-from pytest_flux.embedded.broker.exec import libpmi, options
+from pytest_flux.embedded.broker.exec import libpmi, options, spectrum
 from pytest_flux.embedded.broker.exec.affinity import (
     Cpus,
     affinity_choice,
@@ -149,6 +149,8 @@ class TaskSetup:
         write_files(self._jobspec, self._tmpdir)
         self._bind()
         self._limits, complaints = limits(self._options)
+        if spectrum.is_selected(self._options):
+            self._limits = spectrum.with_stack_limit(self._limits)
         self._messages += [(WARNING, complaint, "rlimit") for complaint in complaints]
         self.input_path = self._find_input()
 
@@ -250,6 +252,8 @@ class TaskSetup:
         }
         if self._options.get("gpu-affinity") != "off":
             environ.setdefault("CUDA_DEVICE_ORDER", "PCI_BUS_ID")
+        if spectrum.is_selected(self._options):
+            environ["OMPI_COMM_WORLD_RANK"] = str(rank)
         expanded = self._options.get("env-expand")
         for name, value in expanded.items() if isinstance(expanded, dict) else ():
             environ[name] = self._tags.render(str(value), node=self._shell, task=task)
@@ -318,6 +322,8 @@ def job_environ(
         following.invite(environ, directory)
     if "HOSTNAME" in environ:
         environ["HOSTNAME"] = attributes.get("hostname") or ""
+    if spectrum.is_selected(options.shell_options(jobspec)):
+        environ = spectrum.with_variables(environ)
     if value_at(jobspec, "attributes", "system", "shell", "options", "mpi") != "none":
         # Use a separate directory for Open MPI's shared memory, because several jobs may run on a node.
         environ["OMPI_MCA_btl_vader_backing_directory"] = tmpdir

@@ -174,7 +174,7 @@ def test_what_makes_no_sense(runner: Runner, options: dict[str, Any], messages: 
     assert ended.status == 1 << 8
 
 
-@pytest.mark.parametrize("options", [{"hwloc": {"xmlfile": 1}}, {"mpi": "spectrum"}])
+@pytest.mark.parametrize("options", [{"hwloc": {"xmlfile": 1}}, {"userrc": "rc.lua"}])
 def test_what_only_flux_core_can_do(options: dict[str, Any]) -> None:
     with pytest.raises(ShellFailure, match="needs flux-core"):
         check_options(options, 1)
