@@ -43,8 +43,10 @@ def is_enabled() -> bool:
 
 def check(name: str, **values: object) -> None:
     """Report the leniency ``name``, whose message contains ``values``. In pedantic mode, raise FluxError instead."""
-    from pytest_flux.pedantic.leniencies import LENIENCIES
+    from pytest_flux.pedantic.leniencies import LENIENCIES, is_adopted
 
+    if is_adopted(name):
+        return
     errnum, template = LENIENCIES[name]
     text = template.format(**values)
     if not allows(text):

@@ -7,6 +7,9 @@ from __future__ import annotations
 
 from errno import EBUSY, EEXIST, EINVAL, ENOENT, ENOSPC, ENOTSUP, EPIPE
 
+from pytest_flux.protocol.release import parse_release
+from pytest_flux.system import site_environ
+
 LENIENCIES = {
     "Fluxion reads jobspecs strictly": (EINVAL, "a jobspec has {what}, for which Fluxion denies the job"),
     "ISO dates": (EINVAL, "flux-core misreads the date {date}; use a space instead of the T"),
@@ -119,5 +122,13 @@ LENIENCIES = {
         ENOSPC,
         "the KVS was synced after its disk had been full; flux-core hangs there until it is restarted",
     ),
-    "virtual queues": (EINVAL, "queues.{queue}.parent defines a virtual queue, which flux-core rejects"),
+    "virtual queues": (EINVAL, "queues.{queue}.parent defines a virtual queue, which flux-core rejects before 0.89"),
 }
+
+ADOPTED = {"logs are followed to their end": "0.89", "virtual queues": "0.89"}
+"""The leniencies that flux-core has adopted, with the first release that behaves as embedded brokers do."""
+
+
+def is_adopted(name: str) -> bool:
+    """Whether the release that the site declares has this leniency too, so that there is nothing to report."""
+    return name in ADOPTED and parse_release(site_environ.version()) >= parse_release(ADOPTED[name])
