@@ -13,7 +13,7 @@ from pytest_flux.fault_injection.base import Fault, ImpossibleFault
 from pytest_flux.fault_injection.days import Day, check_settings
 from pytest_flux.fault_injection.injector import Broken, Faults
 from pytest_flux.fault_injection.kinds import KINDS
-from pytest_flux.fault_injection.kinds.instance import disconnect, expire, fill_disk, slow
+from pytest_flux.fault_injection.kinds.instance import disconnect, expire, fill_disk, outage, slow
 from pytest_flux.fault_injection.kinds.jobs import hold, kill, preempt, time_out
 from pytest_flux.fault_injection.kinds.nodes import drain, lose
 from pytest_flux.fault_injection.kinds.queues import refuse, stop_queue
@@ -46,6 +46,7 @@ __all__ = [
     "hold",
     "kill",
     "lose",
+    "outage",
     "preempt",
     "refuse",
     "slow",
@@ -101,8 +102,8 @@ def bad_days(
 
     A fault begins at the start, when one of the first ``jobs`` jobs starts, or at a time up to ``within``. Lasting
     faults, such as ``drain``, end after at most three hours. ``faults`` selects the kinds: ``faults=[drain, kill]``.
-    By default there is no ``disconnect`` or ``expire``, which few tools survive, and no ``fill_disk``, which few
-    tools notice. The other keywords are those of ``bad_day``.
+    By default there is no ``disconnect``, ``outage`` or ``expire``, which few tools survive, and no ``fill_disk``,
+    which few tools notice. The other keywords are those of ``bad_day``.
     """
     from pytest_flux.fault_injection.strategies import random_days
 

@@ -22,11 +22,11 @@ def connect(uri: str, timeout: float | None = None, *, as_owner: bool = True) ->
     from pytest_flux.client import Flux
 
     # Connect to `uri` first: that waits for a broker that is starting, which has opened both sockets by then.
-    flux = Flux(uri, timeout=timeout)
+    flux = Flux(find_spared_uri(uri), timeout=timeout)
     if as_owner and (owner_uri := find_owner_uri(uri)) != uri:
         flux.close()
         flux = Flux(owner_uri, timeout=timeout)
-        flux.uri = uri
+    flux.uri = uri
     try:
         with waiting.real_time:
             flux.post(SPARE)
@@ -38,6 +38,21 @@ def connect(uri: str, timeout: float | None = None, *, as_owner: bool = True) ->
 
 def find_owner_uri(uri: str) -> str:
     """The URI of the owner's socket of the broker at ``uri``. That is ``uri`` itself unless the site has guests."""
-    owner_uri = login_node.owner_uri(uri)
-    path = owner_uri.removeprefix("local://")
-    return owner_uri if uri.startswith("local://") and os.path.exists(path) and is_served(path) else uri
+    return _if_served(login_node.owner_uri(uri)) or uri
+
+
+def find_spared_uri(uri: str) -> str:
+    """The URI that reaches the broker at ``uri`` even during an outage. That is ``uri`` unless one was planned."""
+    return _if_served(spared_socket(uri)) or uri
+
+
+def spared_socket(address: str) -> str:
+    """The path or URI of the socket that an outage does not affect: ``spare-0`` beside ``local-0``."""
+    directory, name = os.path.split(address)
+    # Keep the length if possible, because the path of a socket is limited.
+    return f"{directory}/spare{name.removeprefix('local')}"
+
+
+def _if_served(uri: str) -> str | None:
+    path = uri.removeprefix("local://")
+    return uri if uri.startswith("local://") and os.path.exists(path) and is_served(path) else None

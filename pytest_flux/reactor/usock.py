@@ -194,6 +194,8 @@ class UsockServer:
         self.connections: dict[str, Connection] = {}
         self._behind: deque[Connection] = deque()
         self._authorize = authorize
+        # Whether to refuse the process with this id as if no server were listening.
+        self.is_down_for: Callable[[int], bool] = lambda _: False
         self._listener = listen(path) if listener is None else listener
         reactor.on_readable(self._listener.fileno(), self._accept)
 
@@ -256,6 +258,8 @@ class UsockServer:
             userid, pid = peer_credentials(sock)
             rolemask = self._authorize(userid)
             refusal = errno.EPERM if rolemask == ROLE_NONE else errno.EMFILE if self._is_crowded(sock) else 0
+            if self.is_down_for(pid):
+                refusal = errno.ECONNREFUSED
             if refusal:
                 self.reactor.note_errno(refusal)
                 sock.send(bytes([refusal]))

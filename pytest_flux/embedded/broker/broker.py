@@ -223,12 +223,16 @@ class Broker:
             job_events=subsystems.count_job_events,
             has_jobs=subsystems.has_active_jobs,
             live_jobs=subsystems.live_jobs,
-            initial_program=lambda: next((pid for phase, _, pid in self.runat.running() if phase == "rc2"), 0),
+            initial_program=self._initial_program,
         )
         self._timekeeper, services = make_timekeeper(
             self.reactor, self.router, self.overlay, self.attributes, self.log, workload
         )
         self._services += services
+
+    def _initial_program(self) -> int:
+        """The process id of the initial program; 0 if it is not running."""
+        return next((pid for phase, _, pid in self.runat.running() if phase == "rc2"), 0)
 
     def _configured_topology(self) -> Topology:
         tbon.configure(self.attributes, self.config)
@@ -303,6 +307,7 @@ class Broker:
             self.config,
             self._connector,
             lambda: self.state_machine.is_online,
+            self._initial_program,
             self._role,
             self._make_node_socket(uri.removeprefix("local://")),
         )

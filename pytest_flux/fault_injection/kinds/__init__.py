@@ -6,13 +6,13 @@ Each begins and ends its fault with the requests that an administrator, or Flux 
 from __future__ import annotations
 
 from pytest_flux.fault_injection.base import Fault
-from pytest_flux.fault_injection.kinds.instance import disconnect, expire, fill_disk, slow
+from pytest_flux.fault_injection.kinds.instance import disconnect, expire, fill_disk, outage, slow
 from pytest_flux.fault_injection.kinds.jobs import hold, kill, preempt, time_out
 from pytest_flux.fault_injection.kinds.nodes import drain, lose
 from pytest_flux.fault_injection.kinds.queues import refuse, stop_queue
 
 KINDS: tuple[type[Fault], ...] = (
     *(kill, preempt, time_out, drain, hold, lose, stop_queue, refuse, slow),
-    *(disconnect, expire, fill_disk),
+    *(disconnect, expire, fill_disk, outage),
 )
 """All kinds. If several of them make a test fail, Hypothesis shows the first."""

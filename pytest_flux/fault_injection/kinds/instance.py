@@ -28,6 +28,31 @@ class disconnect(Fault):  # noqa: N801
 
 
 @dataclass(frozen=True, kw_only=True, repr=False)
+class outage(Lasting):  # noqa: N801
+    """Flux is unreachable: the tested code loses its connections to rank 0, and new connections are refused.
+
+    Jobs and the plugin's own connections are not affected. This needs embedded brokers.
+    """
+
+    needs_embedded = True
+    needs_jobs = False
+    is_default = False
+
+    def validate(self, flux: Instance) -> None:
+        """Have rank 0 open the plugin's socket now, so that the outage cannot catch the plugin while it connects."""
+        self.ask_embedded(flux, "connector-local.prepare-outage")
+
+    def begin(self, flux: Instance) -> None:
+        """Make rank 0 disconnect and refuse the tested code."""
+        self.ask_embedded(flux, "connector-local.outage", {"down": True})
+
+    def end(self, flux: Instance, others: Sequence[outage]) -> None:
+        """Make rank 0 accept connections again, unless another outage still lasts."""
+        if not others:
+            self.ask_embedded(flux, "connector-local.outage", {"down": False})
+
+
+@dataclass(frozen=True, kw_only=True, repr=False)
 class slow(Lasting):  # noqa: N801
     """Rank 0 delays each response to a client. ``by`` is the delay, in the time of the instance.
 

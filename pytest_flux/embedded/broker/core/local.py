@@ -147,6 +147,7 @@ class LocalConnector:
         config: dict[str, Any],
         connector: Admission,
         is_online: Callable[[], bool],
+        initial_program: Callable[[], int],
         role: Role | None = None,
         node_socket: NodeSocket | None = None,
     ) -> None:
@@ -157,6 +158,7 @@ class LocalConnector:
         self._config = config
         self._connector = connector
         self._is_online = is_online
+        self._initial_program = initial_program
         self._clients: dict[str, Client] = {}
         self._is_paused = False
         self._open_requests = Total()
@@ -165,7 +167,9 @@ class LocalConnector:
             "connector-local.disconnect-all": self._disconnect_all,
             reporter.TOPIC: self._report_leniency,
             "connector-local.node": self._set_origin,
+            "connector-local.outage": self._set_outage,
             "connector-local.pid": self._set_pid,
+            "connector-local.prepare-outage": self._prepare_outage,
             "connector-local.slow": self._slow,
             "connector-local.spare": self._spare,
             "event.subscribe": self._subscribe,
@@ -183,17 +187,17 @@ class LocalConnector:
         )
         # Open the owner's socket first: the fixture looks for it as soon as it has reached the other one.
         self._owner_server = None if role is None else serve(role.owner_uri.removeprefix("local://"))
-        self._server = serve(path, authorize=self._authorize, on_connect=self._connected)
+        self._serve_users = partial(serve, authorize=self._authorize, on_connect=self._connected)
+        self._server = self._serve_users(path)
+        self._spared_server: UsockServer | None = None
         router.on_event.append(self._deliver_event)
         overlay.on_congestion.append(self._pause)
 
     def close(self) -> None:
         """Disconnect all clients and remove the socket."""
-        self._server.close()
-        if self._owner_server is not None:
-            self._owner_server.close()
-        if self._node_socket is not None:
-            self._node_socket.close()
+        for server in (self._server, self._owner_server, self._spared_server, self._node_socket):
+            if server is not None:
+                server.close()
 
     def waiting_pids(self) -> list[int]:
         """The process ids of the clients that have unanswered requests."""
@@ -378,10 +382,45 @@ class LocalConnector:
     def _disconnect_all(self, _: Client, request: Request) -> None:
         """``connector-local.disconnect-all``: disconnect clients, like a reload of connector-local in flux-core."""
         _check_owner(request)
-        for connection in list(self._server.connections.values()):
-            client = self._clients.get(connection.uuid)
-            if client is None or not client.is_spared:
+        for connection in self._exposed_connections():
+            connection.close()
+
+    def _exposed_connections(self) -> list[Connection]:
+        """The connections that faults may close."""
+        spared = {uuid for uuid, client in self._clients.items() if client.is_spared}
+        return [connection for uuid, connection in self._server.connections.items() if uuid not in spared]
+
+    def _prepare_outage(self, _: Client, request: Request) -> None:
+        """``connector-local.prepare-outage``: open a second socket, which stays reachable during an outage.
+
+        A client is refused before it can ask to be spared, and the plugin shares its process with the tested code. So
+        only the socket can tell the two apart.
+        """
+        from pytest_flux.client.control_connection import spared_socket
+
+        _check_owner(request)
+        if self._spared_server is None:
+            path = spared_socket(self._server.path)
+            try:
+                self._spared_server = self._serve_users(path)
+            except OSError as error:
+                raise FluxError(error.errno or errno.EINVAL, f"outage: cannot listen on {path}: {error}") from None
+
+    def _set_outage(self, _: Client, request: Request) -> None:
+        """``connector-local.outage {down}``: disconnect and refuse the tested code, or admit it again."""
+        _check_owner(request)
+        is_down = request.field("down", bool)
+        self._server.is_down_for = lambda pid: is_down and not self._is_own_process(pid)
+        for connection in self._exposed_connections():
+            if self._server.is_down_for(connection.pid):
                 connection.close()
+
+    def _is_own_process(self, pid: int) -> bool:
+        """Whether a process works for the instance, as jobs and prologs do. The initial program is the user's."""
+        from pytest_flux.system.process_table import ancestors_of
+
+        lineage = {pid, *ancestors_of(pid)}
+        return os.getpid() in lineage and self._initial_program() not in lineage
 
     def _slow(self, _: Client, request: Request) -> None:
         """``connector-local.slow {seconds}``: delay all answers to clients by this time; 0 ends the delay."""
