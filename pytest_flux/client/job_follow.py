@@ -70,7 +70,7 @@ class JobResult(Hinting):
     Members that are not known yet are absent.
     """
 
-    __slots__ = ("_exception", "_has_succeeded", "_state", "values")
+    __slots__ = ("_exception", "_f58", "_has_succeeded", "_state", "values")
     _others = _OTHER_NAMES
 
     def __init__(self, jobid: int, events: Iterable[Event] = ()) -> None:
@@ -78,6 +78,8 @@ class JobResult(Hinting):
         self._state = NEW
         self._exception: tuple[str, int, str] | None = None
         self._has_succeeded = False
+        # A Job sets this, because only it knows how its site writes ids.
+        self._f58 = ""
         for event in events:
             self.add(event)
 
@@ -143,7 +145,7 @@ class JobResult(Hinting):
         """The job id in F58, as `flux jobs` shows it."""
         from pytest_flux.protocol.fluid import f58
 
-        return f58(self.id)
+        return self._f58 or f58(self.id)
 
     @property
     def state(self) -> JobState:

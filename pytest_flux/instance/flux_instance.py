@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Literal, NoReturn, Protocol, TypeVar, get
 
 from pytest_flux import bindings, findings
 from pytest_flux._moved import MOVED_TO_LIFECYCLE
-from pytest_flux.client.control_connection import connect
+from pytest_flux.client.control_connection import connect, find_spared_uri
 from pytest_flux.client.hints import Hinting, nearest
 from pytest_flux.client.kvs import PRIMARY
 from pytest_flux.client.timeouts import optional_seconds
@@ -297,7 +297,7 @@ class FluxInstance(Hinting):
     @property
     def _endpoint(self) -> str:
         """The URI for programs and connections that have the rights of this object."""
-        return self.lifecycle.owner_uri if self._is_owner else self.uri
+        return find_spared_uri(self.lifecycle.owner_uri) if self._is_owner else self.uri
 
     @property
     def log(self) -> LogText:
@@ -606,8 +606,10 @@ class FluxInstance(Hinting):
 
         if isinstance(jobid, Job):
             return jobid
-        if self._endpoint != self.lifecycle.owner_uri and self._is_of_other_user(job_id(jobid)):
-            return Job(job_id(jobid), lambda: self.client, self.settings.timeout)
+        if not self._is_owner and self.uri != self.lifecycle.owner_uri and self._is_of_other_user(job_id(jobid)):
+            job = Job(job_id(jobid), lambda: self.client, self.settings.timeout)
+            job._source.has_ascii_ids = self.lifecycle.history.has_ascii_ids
+            return job
         return self._own_job(job_id(jobid))
 
     def _is_of_other_user(self, jobid: int) -> bool:

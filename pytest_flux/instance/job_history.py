@@ -17,6 +17,7 @@ from pytest_flux.instance.history.sources import JobSource, in_order
 from pytest_flux.launcher.engine import EMBEDDED_BROKER
 from pytest_flux.protocol import job_spool
 from pytest_flux.system import rejection_log
+from pytest_flux.system.site_environ import ASCII_ONLY_MARK
 from pytest_flux.system.unpatched import os, shutil, time
 
 if TYPE_CHECKING:
@@ -50,9 +51,10 @@ class History(JobSource):
         self._environ = dict(os.environ)
         if self.is_foreign and self._own is None and is_guest(self.connect()):
             self._own = OwnJobs()
+        rundir = os.path.dirname(uri.removeprefix("local://"))
+        self.has_ascii_ids = engine != "system" and os.path.exists(f"{rundir}/{ASCII_ONLY_MARK}")
         if engine is None:
             return
-        rundir = os.path.dirname(uri.removeprefix("local://"))
         # Tests that break the instance or fill its disk must still be able to run.
         with suppress(OSError):
             if engine == "embedded":

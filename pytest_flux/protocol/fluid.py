@@ -93,10 +93,11 @@ def wants_ascii(environ: Mapping[str, str]) -> bool:
 
     flux-core asks the C library for the locale (src/common/libutil/fluid.c). The C library uses the first of LC_ALL,
     LC_CTYPE and LANG that is not empty. A locale whose name has no character set is not UTF-8 (setlocale(3)).
+    A modelled site may have a Flux that was built never to write ``ƒ`` (``system/site_environ.py``).
     """
     locale = next(filter(None, (environ.get(name) for name in ("LC_ALL", "LC_CTYPE", "LANG"))), "C")
     has_utf8 = locale.upper().partition(".")[2].partition("@")[0] in ("UTF-8", "UTF8")
-    return not has_utf8 or "FLUX_F58_FORCE_ASCII" in environ
+    return not has_utf8 or "FLUX_F58_FORCE_ASCII" in environ or "PYTEST_FLUX_SITE_ASCII" in environ
 
 
 def _encode_digits(fluid: int, alphabet: str) -> str:

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 TABLE = "pytest-flux"
 SCRIPTS = ("prolog", "epilog", "housekeeping")
-SETTINGS = ("flux-version", "host-names", *SCRIPTS)
+SETTINGS = ("flux-version", "ascii-only", "host-names", *SCRIPTS)
 DERIVED = ("dropped", "dropped-plugins", "changes")
 
 IDLE = "pytest-flux-idle"
@@ -40,7 +40,7 @@ def check_model(table: object, extra: tuple[str, ...] = ()) -> None:
 def _unmet_expectation(key: str, value: object) -> str:
     if key == "flux-version" and not re.fullmatch(r"\d{1,3}\.\d{1,3}\.\d{1,3}[!-~]{0,60}", str(value), re.ASCII):
         return 'a version such as "0.75.0"'
-    if key == "host-names" and not isinstance(value, bool):
+    if key in ("ascii-only", "host-names") and not isinstance(value, bool):
         return "true or false"
     return 'a finite duration such as "30s"' if key in SCRIPTS and not _is_finite_duration(value) else ""
 

@@ -36,7 +36,13 @@ setting = f"set {VARIABLE}=replacement"
 declined: list[ModuleType] = []
 """The C module, if this process has loaded it but chosen the replacement, which may then borrow from it."""
 
-_SIMULATED = (clock_socket.VARIABLE, fake_node.HOST, site_environ.HOSTS_FILE, site_environ.VERSION)
+_SIMULATED = (
+    clock_socket.VARIABLE,
+    fake_node.HOST,
+    site_environ.HOSTS_FILE,
+    site_environ.VERSION,
+    site_environ.ASCII_ONLY,
+)
 
 
 def keeps_c_module() -> bool:

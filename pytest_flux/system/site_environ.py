@@ -13,6 +13,12 @@ if TYPE_CHECKING:
 VERSION = "PYTEST_FLUX_SITE_VERSION"
 """The version of flux-core that commands, bindings and brokers report."""
 
+ASCII_ONLY = "PYTEST_FLUX_SITE_ASCII"
+"""Set if the site's Flux always writes job ids with ``f``. Unlike FLUX_F58_FORCE_ASCII, it is ours to unset."""
+
+ASCII_ONLY_MARK = ".pytest-flux-ascii-only"
+"""An empty file in the rundir that tells the same to the fixture, which runs outside the instance's environment."""
+
 HOSTS_FILE = "PYTEST_FLUX_HOSTS_FILE"
 """A file with the names of all fake nodes. It turns on ``pedantic/host_names.py``."""
 
@@ -42,7 +48,7 @@ def names_fake_node(uri: str) -> bool:
 
 def inherit(environ: MutableMapping[str, str], broker: Mapping[str, str]) -> None:
     """Give ``environ`` the site, if any, of the broker whose environment is ``broker``."""
-    for name in (VERSION, HOSTS_FILE):
+    for name in (VERSION, ASCII_ONLY, HOSTS_FILE):
         environ.pop(name, None)
         if name in broker:
             environ[name] = broker[name]

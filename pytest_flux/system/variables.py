@@ -39,6 +39,7 @@ INTERNAL = {
         "PYTEST_FLUX_ENVIRON": "The exact environment with which our ``timeout`` was called, for its command.",
     },
     "Sites and fake nodes": {
+        "PYTEST_FLUX_SITE_ASCII": "Set if the site's Flux writes job ids in ASCII.",
         "PYTEST_FLUX_SITE_VERSION": "The version of flux-core that the site declares.",
         "PYTEST_FLUX_HOSTS_FILE": "A file with the names of all fake nodes, which Python then resolves.",
         "PYTEST_FLUX_FAKE_HOST": "The host name of this fake node.",

@@ -33,7 +33,7 @@ from pytest_flux.embedded.broker.lazy_services import preload
 from pytest_flux.embedded.broker.lifecycle.runat import extra_scripts, load_crontabs
 from pytest_flux.embedded.broker.modules.table import Modules
 from pytest_flux.embedded.broker.pedantic_setup import attach
-from pytest_flux.embedded.broker.site_setup import apply_model, publish_hosts
+from pytest_flux.embedded.broker.site_setup import apply_model, publish_hosts, publish_id_style
 from pytest_flux.protocol import schedulers
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.options import Option, OptionExit, OptionParser, Options
@@ -254,6 +254,7 @@ def _make(
             _check_tables(config, boot.size, log, is_new=_is_new(attributes))
         create_directories(attributes, boot.rank, log, cleanup)
         publish_hosts(attributes, config)
+        publish_id_style(attributes)
         broker = Broker(reactor, attributes, config, log, boot, modules)
         attach(broker)
     except FluxError as error:

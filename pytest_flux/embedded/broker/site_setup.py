@@ -29,6 +29,8 @@ def apply_model(attributes: Attributes, config: dict[str, Any]) -> None:
         _replace_scripts(config, config[_TABLE])
         if version := config[_TABLE].get("flux-version"):
             os.environ[site_environ.VERSION] = version
+        if config[_TABLE].get("ascii-only"):
+            os.environ[site_environ.ASCII_ONLY] = "1"
     attributes.correct("version", site_environ.version())
 
 
@@ -49,6 +51,17 @@ def _replace_scripts(config: dict[str, Any], model: dict[str, Any]) -> None:
     if dropped:
         idle = {name: {**table, "command": [IDLE, str(model.get(name, "1s"))]} for name, table in dropped.items()}
         config["job-manager"] = manager | idle
+
+
+def publish_id_style(attributes: Attributes) -> None:
+    """Tell the fixture whether the site writes job ids in ASCII. An earlier instance may have left its mark."""
+    if attributes.get("rank") != "0":
+        return
+    path = f"{attributes.get('rundir')}/{site_environ.ASCII_ONLY_MARK}"
+    if site_environ.ASCII_ONLY in os.environ:
+        open(path, "wb").close()
+    elif os.path.exists(path):
+        os.unlink(path)
 
 
 def publish_hosts(attributes: Attributes, config: dict[str, Any]) -> None:

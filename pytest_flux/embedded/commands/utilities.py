@@ -54,7 +54,8 @@ def version(options: Options, context: Context) -> int:
         with context.open() as flux, naming("flux_attr_get"):
             print(f"broker:  \t\t{flux.getattr('version')}")
         print(f"FLUX_URI:\t\t{uri}")
-    print(f"build-options:\t\tembedded (pytest-flux {__version__})")
+    of_site = " +ascii-only" if site_environ.ASCII_ONLY in os.environ else ""
+    print(f"build-options:\t\tembedded (pytest-flux {__version__}){of_site}")
     return 0
 
 

@@ -15,7 +15,7 @@ from pytest_flux.client.job_follow import JobResult
 from pytest_flux.protocol import job_request
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.eventlog import decode_eventlog
-from pytest_flux.protocol.fluid import f58, parse_fluid
+from pytest_flux.protocol.fluid import parse_fluid
 from pytest_flux.protocol.jobspec import Jobspec, jobspec_counts, set_path, system_attributes
 from pytest_flux.protocol.record import NamedTuple
 
@@ -232,7 +232,7 @@ class JobDetails(Hinting):
         if scheme.startswith("after"):
             with suppress(ProtocolError):
                 job = self._sibling(parse_fluid(value))
-                value = f58(job.id)
+                value = str(job)
         dependency: Dependency[Self] = Dependency(f"{scheme}:{value}" if value else scheme)
         dependency.scheme, dependency.job = scheme, job
         return dependency

@@ -21,7 +21,7 @@ from pytest_flux.instance.history.purged import PurgedFile, PurgedJobs
 from pytest_flux.protocol import job_archive
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.eventlog import decode_event, decode_eventlog
-from pytest_flux.protocol.fluid import f58
+from pytest_flux.protocol.fluid import f58, f58plain
 from pytest_flux.protocol.job_spool import decode_spool, spool_path
 from pytest_flux.protocol.simulated_users import SIMULATED_USERIDS
 from pytest_flux.system import waiting
@@ -47,6 +47,7 @@ class JobSource:
         self._timeouts: dict[int, float | None] = {}
         # Whether the instance was not started for tests. It may then have other users, and span several hosts.
         self.is_foreign = False
+        self.has_ascii_ids = False
         self._purged = PurgedJobs()
         # The jobs that had been purged at the last listing. Asking the instance for them would be in vain.
         self._gone: dict[int, job_archive.Record] = {}
@@ -68,6 +69,10 @@ class JobSource:
     def timeout(self) -> float | None:
         """The time to wait for a response, in seconds."""
         return self.connect().timeout
+
+    def f58(self, jobid: int) -> str:
+        """Write a job id as the instance's commands do."""
+        return f58plain(jobid) if self.has_ascii_ids else f58(jobid)
 
     def ask(self, jobid: int, question: Callable[[Flux], _T]) -> _T:
         """Call ``question`` with a connection that can answer for the job."""
@@ -170,6 +175,7 @@ class NestedJobs(JobSource):
     def __init__(self, parent: JobSource, jobid: int) -> None:
         super().__init__(self._connect)
         self.is_foreign = parent.is_foreign
+        self.has_ascii_ids = parent.has_ascii_ids
         self.spools = parent.spools
         self.find_sandbox = parent.find_sandbox
         self._parent = parent

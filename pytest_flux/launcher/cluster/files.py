@@ -190,7 +190,8 @@ def _json_documents(path: str, text: str) -> Iterator[Document]:
     while (following := _skip_gap(text, end)) < len(text):
         start, line = following, line + text.count("\n", start, following)
         if found := _VERSION.match(text, start):
-            value, end = {TABLE: {"flux-version": found[1]}}, found.end()
+            build = {"ascii-only": True} if "+ascii-only" in found[0] else {}
+            value, end = {TABLE: {"flux-version": found[1], **build}}, found.end()
             yield Document(path, line, json.dumps(value), True, value)
         else:
             document = _json_document(path, text, start, line)
