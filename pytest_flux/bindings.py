@@ -76,7 +76,7 @@ def importable(environ: Mapping[str, str]) -> Iterator[list[str]]:
         if added:
             forget_failed_import()
         if login_node.is_blocked(environ):
-            from pytest_flux.simtime.c_bindings import CONNECTING, refusing
+            from pytest_flux.simtime.patching.c_bindings import CONNECTING, refusing
 
             stack.enter_context(refusing(CONNECTING, "connect as a guest", lambda: login_node.is_blocked(os.environ)))
         yield places

@@ -20,8 +20,8 @@ from pytest_flux.fault_injection.kinds.queues import refuse, stop_queue
 from pytest_flux.instance.settings import Settings
 from pytest_flux.instance.standalone import start
 from pytest_flux.simtime.clock import Delay
+from pytest_flux.simtime.driving.patches import find_time_machine
 from pytest_flux.simtime.errors import NothingDue
-from pytest_flux.simtime.patches import find_time_machine
 
 if TYPE_CHECKING:
     from hypothesis.strategies import SearchStrategy

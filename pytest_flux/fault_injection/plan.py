@@ -16,7 +16,7 @@ from pytest_flux.fault_injection.target import Condition, Instance, has_clock, t
 from pytest_flux.protocol.base_error import PytestFluxError
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.simtime.clock import seconds_of
-from pytest_flux.simtime.patches import is_followed
+from pytest_flux.simtime.driving.patches import is_followed
 from pytest_flux.system.conditions import is_true
 
 if TYPE_CHECKING:

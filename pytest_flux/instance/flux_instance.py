@@ -36,8 +36,8 @@ from pytest_flux.pedantic import host_names
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.literals import OverlayStatus
 from pytest_flux.protocol.message import NODEID_ANY
-from pytest_flux.simtime.debuggers import despite_pauses
 from pytest_flux.simtime.errors import MovingClock
+from pytest_flux.simtime.patching.debuggers import despite_pauses
 from pytest_flux.system.embedded_need import needs_embedded
 from pytest_flux.system.login_node import SYSTEM_URI
 from pytest_flux.system.unpatched import os, subprocess, time
@@ -62,7 +62,7 @@ if TYPE_CHECKING:
     from pytest_flux.instance.settings import SettingsKeywords
     from pytest_flux.instance.submission import Command, SubmitKeywords
     from pytest_flux.simtime.clock import InstanceClock
-    from pytest_flux.simtime.stalls import StallWatch
+    from pytest_flux.simtime.driving.stalls import StallWatch
     from pytest_flux.system.rejection_log import Rejection
 
 OVERLAY_STATUS = get_args(OverlayStatus)
@@ -445,7 +445,7 @@ class FluxInstance(Hinting):
         except ProgramTimeout:
             raise
         except subprocess.TimeoutExpired as error:
-            from pytest_flux.simtime.current import current
+            from pytest_flux.simtime.following.current import current
 
             late = ProgramTimeout(error.cmd, error.timeout, error.stdout, error.stderr)
             late.is_virtual = current() is not None
@@ -471,7 +471,7 @@ class FluxInstance(Hinting):
         has_clock = self.settings.clock is not None or "clock.mode" in self.settings.attrs
         if not has_clock or not self.lifecycle.is_running:
             return None
-        from pytest_flux.simtime.stalls import StallWatch
+        from pytest_flux.simtime.driving.stalls import StallWatch
 
         return None if self.clock._driver() else StallWatch(self.uri, self.settings.timeout)
 

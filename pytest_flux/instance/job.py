@@ -17,8 +17,8 @@ from pytest_flux.instance.history.sources import JobSource
 from pytest_flux.protocol.base_error import PytestFluxError
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.fluid import f58
-from pytest_flux.simtime.debuggers import despite_pauses
 from pytest_flux.simtime.errors import MOVE_THE_CLOCK, ClockError
+from pytest_flux.simtime.patching.debuggers import despite_pauses
 from pytest_flux.system import waiting
 from pytest_flux.system.unpatched import time
 
@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from pytest_flux.client.timeouts import Timeout
     from pytest_flux.instance.history.summary import Summary
     from pytest_flux.protocol.literals import AwaitedState, JobState, JobStatus
-    from pytest_flux.simtime.stalls import StallWatch
+    from pytest_flux.simtime.driving.stalls import StallWatch
 
 
 _T = TypeVar("_T")

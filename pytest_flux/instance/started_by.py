@@ -69,7 +69,7 @@ def report_daemons(rundir: str) -> None:
     """Report the daemons of ``follow(processes=True)`` that an instance kills when it stops."""
     directory = following.directory_of(f"{rundir}/clock")
     if os.path.exists(following.job_list(directory)):
-        from pytest_flux.simtime.orphans import find_daemons
+        from pytest_flux.simtime.inspection.orphans import find_daemons
 
         report_programs(find_daemons(directory), given_up("together with its instance"))
 
@@ -83,7 +83,7 @@ def end_and_report(find: Callable[[], dict[Process, str]], reason: Finding, grac
 
 def report_programs(processes: Collection[Process], reason: Finding) -> None:
     """Report ``reason`` for each tree among ``processes``. Call this first: a dead process has no command."""
-    from pytest_flux.simtime.descriptions import name_process
+    from pytest_flux.simtime.inspection.descriptions import name_process
 
     ancestors = {each.pid: process_table.ancestors_of(each.pid) for each in processes if each.is_running()}
     for pid, own in ancestors.items():

@@ -14,10 +14,11 @@ import math
 import sys
 from collections.abc import Callable, Sequence
 
-from pytest_flux.simtime import real_sleep, reports, thresholds
-from pytest_flux.simtime.descriptions import describe, explain
+from pytest_flux.simtime import reports, thresholds
 from pytest_flux.simtime.holds import CHANGED, FIRM, WAITING, WORKING, Hold
-from pytest_flux.simtime.thread_states import read_thread
+from pytest_flux.simtime.inspection import real_sleep
+from pytest_flux.simtime.inspection.descriptions import describe, explain
+from pytest_flux.simtime.inspection.thread_states import read_thread
 from pytest_flux.system import process_table
 from pytest_flux.system.unpatched import time
 

@@ -14,10 +14,10 @@ from typing import TYPE_CHECKING, Any
 from pytest_flux.client.timeouts import suggest_duration, to_seconds
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.simtime import thresholds
-from pytest_flux.simtime.debuggers import despite_pauses
+from pytest_flux.simtime.driving.stepping import TOO_LATE, Stepper
 from pytest_flux.simtime.errors import ClockError, MovingClock, clock_error
 from pytest_flux.simtime.holds import Hold
-from pytest_flux.simtime.stepping import TOO_LATE, Stepper
+from pytest_flux.simtime.patching.debuggers import despite_pauses
 from pytest_flux.system import following, waiting
 from pytest_flux.system.conditions import is_true
 from pytest_flux.system.unpatched import os
@@ -25,8 +25,8 @@ from pytest_flux.system.unpatched import os
 if TYPE_CHECKING:
     from pytest_flux.client import Flux, Rpc
     from pytest_flux.protocol.literals import ClockMode
-    from pytest_flux.simtime.driver import Driver
-    from pytest_flux.simtime.mover import Mover
+    from pytest_flux.simtime.driving.driver import Driver
+    from pytest_flux.simtime.driving.mover import Mover
 
 __all__ = ["ClockError", "Delay", "InstanceClock", "cause_of_delay", "follow_waits", "seconds_of"]
 
@@ -141,22 +141,22 @@ class InstanceClock:
         With ``stretch``, waits shorter than a second grow while nothing happens. That speeds up tools that poll many
         times a second, but makes their sleeps inexact.
         """
-        from pytest_flux.simtime.patches import follow_dates
+        from pytest_flux.simtime.driving.patches import follow_dates
 
         with follow_dates(), follow_waits(self._connect().uri, self._timeout, stretch=stretch, processes=processes):
             yield
 
     def _driver(self) -> Driver | None:
         """The driver of this clock, if this process follows it."""
-        patches = sys.modules.get("pytest_flux.simtime.patches")
+        patches = sys.modules.get("pytest_flux.simtime.driving.patches")
         return None if patches is None or patches.driver_of() is None else patches.driver_of(self._connect().uri)
 
     def _mover(self) -> Mover | None:
         """The mover of this clock, if this thread follows it."""
         if self._driver() is None:
             return None
-        from pytest_flux.simtime.current import current
-        from pytest_flux.simtime.patches import movers
+        from pytest_flux.simtime.driving.patches import movers
+        from pytest_flux.simtime.following.current import current
 
         return None if current() is None else movers[0]
 
@@ -203,9 +203,9 @@ class InstanceClock:
 def follow_waits(uri: str, timeout: float, *, stretch: bool, processes: bool) -> Iterator[None]:
     """Move the clock of the instance at ``uri`` as the waits of this process need it: see ``follow()``."""
     from pytest_flux.client.control_connection import connect
-    from pytest_flux.simtime.c_bindings import WAITING, refusing
-    from pytest_flux.simtime.current import current
-    from pytest_flux.simtime.patches import driver_of, follow, invite_processes
+    from pytest_flux.simtime.driving.patches import driver_of, follow, invite_processes
+    from pytest_flux.simtime.following.current import current
+    from pytest_flux.simtime.patching.c_bindings import WAITING, refusing
 
     with MovingClock(), ExitStack() as stack:
         # Blocks may be nested, for example inside the one of a bad day.

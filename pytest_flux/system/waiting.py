@@ -1,6 +1,6 @@
 """The functions with which clients wait for a broker.
 
-A process can follow the time of an instance (``simtime/follower.py``). Such a process replaces the functions of
+A process can follow the time of an instance (``simtime/following/follower.py``). Such a process replaces the functions of
 this module, so that time can move while its threads wait for a broker.
 """
 

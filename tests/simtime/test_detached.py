@@ -10,7 +10,7 @@ import time
 import pytest
 
 from pytest_flux import flux_instance
-from pytest_flux.simtime import job_pipes
+from pytest_flux.simtime.inspection import job_pipes
 
 pytest.importorskip("time_machine")
 

@@ -12,7 +12,7 @@ from contextlib import contextmanager, nullcontext
 import pytest
 
 from pytest_flux import ClockError, findings, flux_instance
-from pytest_flux.simtime.thread_states import PASSIVE, state_of
+from pytest_flux.simtime.inspection.thread_states import PASSIVE, state_of
 from pytest_flux.system import waiting
 from tests.parity.instances import eventually
 from tests.simtime.test_members import sees_timeouts

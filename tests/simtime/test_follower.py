@@ -21,8 +21,8 @@ from pytest_flux import flux_instance, start
 from pytest_flux.faults import NothingDue
 from pytest_flux.instance import job_sync
 from pytest_flux.instance.flux_instance import FluxInstance
-from pytest_flux.simtime.patches import interrupt
-from pytest_flux.simtime.threads import has_unfollowed_thread
+from pytest_flux.simtime.driving.patches import interrupt
+from pytest_flux.simtime.following.threads import has_unfollowed_thread
 
 pytest.importorskip("time_machine")
 

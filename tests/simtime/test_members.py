@@ -14,8 +14,8 @@ import pytest
 
 from pytest_flux import ClockError, flux_instance, start
 from pytest_flux.faults import kill
-from pytest_flux.simtime import real_sleep
 from pytest_flux.simtime.commands.date import at_time
+from pytest_flux.simtime.inspection import real_sleep
 from pytest_flux.system import following, process_table, unpatched
 
 pytest.importorskip("time_machine")
@@ -76,7 +76,7 @@ def test_the_waits_of_a_child_are_virtual(flux):
 
 def test_polling_does_not_involve_the_instance(flux, monkeypatch):
     """A child moves time by itself, and the instance has caught up when the child acts."""
-    from pytest_flux.simtime.members import Members
+    from pytest_flux.simtime.driving.members import Members
 
     if not os.path.exists("/proc/self/io"):
         pytest.skip("needs /proc/self/io")

@@ -13,7 +13,7 @@ import pytest
 from pytest_flux import flux_instance, start
 from pytest_flux.faults import NothingDue
 from pytest_flux.simtime import thresholds
-from pytest_flux.simtime.link import Link
+from pytest_flux.simtime.driving.link import Link
 
 pytest.importorskip("time_machine")
 

@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 
 import pytest
 
-from pytest_flux.simtime.saved_clocks import find_holders, replace_saved
+from pytest_flux.simtime.patching.saved_clocks import find_holders, replace_saved
 from pytest_flux.system import unpatched
 
 

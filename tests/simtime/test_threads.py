@@ -7,7 +7,7 @@ import sys
 
 SCRIPT = """
 import gc, random, threading, time
-from pytest_flux.simtime.debuggers import is_in_debugger
+from pytest_flux.simtime.patching.debuggers import is_in_debugger
 
 def small(depth):
     return random.choice([small, large])(depth - 1) if depth else time.sleep(1e-5)

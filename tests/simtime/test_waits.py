@@ -21,7 +21,7 @@ import pytest
 
 from pytest_flux import flux_instance, start
 from pytest_flux.simtime import thresholds
-from pytest_flux.simtime.monotonic import MonotonicClocks
+from pytest_flux.simtime.following.monotonic import MonotonicClocks
 
 pytest.importorskip("time_machine")
 

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from pytest_flux.fault_injection.base import Fault, Lasting
 from pytest_flux.fault_injection.target import Instance
 from pytest_flux.simtime.clock import Delay, seconds_of
-from pytest_flux.simtime.patches import expect_late_answers, outlive
+from pytest_flux.simtime.driving.patches import expect_late_answers, outlive
 from pytest_flux.system.unpatched import signal
 
 

@@ -28,7 +28,7 @@ from pytest_flux.instance.programs.server import Request, Server
 from pytest_flux.instance.programs.stdin import Input
 from pytest_flux.instance.programs.waits import sharing_waits
 from pytest_flux.sandbox.access import install_stand_in
-from pytest_flux.simtime.job_pipes import is_shell
+from pytest_flux.simtime.inspection.job_pipes import is_shell
 from pytest_flux.simtime.thresholds import LONGEST_KILL
 from pytest_flux.system import clock_socket, stand_in
 from pytest_flux.system.directories import make_socket_directory

@@ -30,7 +30,7 @@ from pytest_flux.plugin import given_settings, options
 from pytest_flux.plugin.bad_days import attempt
 from pytest_flux.plugin.bad_days.attempt import Attempt
 from pytest_flux.plugin.rerun import Recording, Rerunner
-from pytest_flux.simtime.patches import find_time_machine, leave
+from pytest_flux.simtime.driving.patches import find_time_machine, leave
 from pytest_flux.system.unpatched import time
 
 if TYPE_CHECKING:

@@ -13,8 +13,8 @@ from pytest_flux.ownership.hung_exit import kill_if_exit_hangs
 from pytest_flux.ownership.process import Process, kill_each, with_descendants
 from pytest_flux.plugin import run
 from pytest_flux.plugin.stuck import waits
-from pytest_flux.simtime.collector import paused_collector
-from pytest_flux.simtime.descriptions import name_process
+from pytest_flux.simtime.following.collector import paused_collector
+from pytest_flux.simtime.inspection.descriptions import name_process
 from pytest_flux.system import process_table
 from pytest_flux.system.unpatched import _thread
 
@@ -66,7 +66,7 @@ class Programs:
 
     def list_trees(self) -> list[Process]:
         """Return the running programs and their descendants."""
-        # simtime/debuggers.py explains why the collector must not run.
+        # simtime/patching/debuggers.py explains why the collector must not run.
         with paused_collector:
             spared = self._spared - waits.in_subprocess(self._thread)
         return with_descendants(sorted(process_table.children() - spared - process_table.own_servers))

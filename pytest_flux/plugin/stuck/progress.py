@@ -48,7 +48,7 @@ def measure(instance: FluxInstance) -> Progress | None:
     # The test may break or stop the instance at any moment.
     with suppress(Exception), open_connection(instance) as flux:
         with suppress(FluxError):
-            # Do not ask job-list here: simtime/stalls.py would take that for the polls of a stuck program.
+            # Do not ask job-list here: simtime/driving/stalls.py would take that for the polls of a stuck program.
             clock = clock_state(flux)
             return Progress(clock["job_events"], clock["now"])
         return Progress(list(_latest_changes(flux, own_jobs(instance))), None)

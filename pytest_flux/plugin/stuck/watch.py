@@ -29,9 +29,9 @@ from pytest_flux.plugin.stuck import location, progress
 from pytest_flux.plugin.stuck.explanation import describe, keeps_failing
 from pytest_flux.plugin.stuck.programs import Programs
 from pytest_flux.plugin.stuck.ticker import ticker
-from pytest_flux.simtime import interruption
-from pytest_flux.simtime.debuggers import is_in_debugger
 from pytest_flux.simtime.errors import was_moving_clock
+from pytest_flux.simtime.following import interruption
+from pytest_flux.simtime.patching.debuggers import is_in_debugger
 from pytest_flux.system.unpatched import _thread, time
 
 if TYPE_CHECKING:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from pytest_flux.simtime.file_times import FileTimes
+from pytest_flux.simtime.following.file_times import FileTimes
 from pytest_flux.system import following
 from pytest_flux.system.clock_socket import read_clock
 from pytest_flux.system.unpatched import os, time

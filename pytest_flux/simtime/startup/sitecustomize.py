@@ -53,7 +53,7 @@ def _join(directory):
 
         join = report_off_clock
         if os.path.isdir(directory):
-            from pytest_flux.simtime.joining import join
+            from pytest_flux.simtime.patching.joining import join
     finally:
         sys.path[:] = path
     join(directory)

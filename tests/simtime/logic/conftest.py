@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import pytest
 
-from pytest_flux.simtime import arbiter, members, mover, slow_time, stepping, threads
-from pytest_flux.simtime.driver import Driver
-from pytest_flux.simtime.link import Link
-from pytest_flux.simtime.members import Members
-from pytest_flux.simtime.monotonic import CLOCKS, continued
+from pytest_flux.simtime import arbiter
+from pytest_flux.simtime.driving import members, mover, slow_time, stepping
+from pytest_flux.simtime.driving.driver import Driver
+from pytest_flux.simtime.driving.link import Link
+from pytest_flux.simtime.driving.members import Members
+from pytest_flux.simtime.following import threads
+from pytest_flux.simtime.following.monotonic import CLOCKS, continued
 from tests.simtime.logic.fakes import Instance, RealTime
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 from types import SimpleNamespace
 
-from pytest_flux.simtime.wait import Wait
+from pytest_flux.simtime.following.wait import Wait
 
 S = 1_000_000
 """A second, in microseconds."""

@@ -12,8 +12,8 @@ import time
 import psutil
 import pytest
 
-from pytest_flux.simtime.activity import ProcessWatch, blocked_cpu
 from pytest_flux.simtime.holds import CHANGED, WAITING, WORKING
+from pytest_flux.simtime.inspection.activity import ProcessWatch, blocked_cpu
 from pytest_flux.system import process_table
 from tests.simtime.logic.fakes import kind_of
 

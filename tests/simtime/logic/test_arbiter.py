@@ -10,11 +10,12 @@ import pytest
 
 from pytest_flux import ClockError
 from pytest_flux.faults import NothingDue
-from pytest_flux.simtime import real_sleep, reports
-from pytest_flux.simtime import slow_time as slow_time_module
+from pytest_flux.simtime import reports
 from pytest_flux.simtime.arbiter import JUMP, RUN, STAND, Arbiter, over_all, over_none
+from pytest_flux.simtime.driving import slow_time as slow_time_module
+from pytest_flux.simtime.driving.slow_time import SlowTime
 from pytest_flux.simtime.holds import CHANGED, FIRM, WAITING, WORKING, Hold
-from pytest_flux.simtime.slow_time import SlowTime
+from pytest_flux.simtime.inspection import real_sleep
 from pytest_flux.system import process_table
 from tests.simtime.logic.fakes import S, begin
 

@@ -11,10 +11,10 @@ import pytest
 
 from pytest_flux import ClockError
 from pytest_flux.protocol.errors import FluxError
-from pytest_flux.simtime import patches
 from pytest_flux.simtime.clock import InstanceClock, _find_directory, cause_of_delay, seconds_of
-from pytest_flux.simtime.current import followers, here
+from pytest_flux.simtime.driving import patches
 from pytest_flux.simtime.errors import OutlivedError
+from pytest_flux.simtime.following.current import followers, here
 from tests.simtime.logic.fakes import Instance, S
 
 

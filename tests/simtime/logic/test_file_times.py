@@ -7,8 +7,8 @@ from unittest import mock
 
 import pytest
 
-from pytest_flux.simtime import file_times
-from pytest_flux.simtime.file_times import FileTimes
+from pytest_flux.simtime.following import file_times
+from pytest_flux.simtime.following.file_times import FileTimes
 
 MS, SECOND, HOUR = 10**6, 10**9, 3600 * 10**9
 YEAR = 365 * 24 * HOUR

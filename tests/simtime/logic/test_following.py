@@ -7,7 +7,7 @@ from unittest import mock
 
 import pytest
 
-from pytest_flux.simtime import real_sleep
+from pytest_flux.simtime.inspection import real_sleep
 from pytest_flux.system import following
 
 

@@ -17,24 +17,24 @@ from unittest import mock
 import pytest
 
 import pytest_flux
-from pytest_flux.simtime import (
+from pytest_flux.simtime.driving import patches
+from pytest_flux.simtime.driving.mover import Mover
+from pytest_flux.simtime.following import threads
+from pytest_flux.simtime.following.current import active_follower, followers, here
+from pytest_flux.simtime.following.member import Member
+from pytest_flux.simtime.following.wait import FollowedThread
+from pytest_flux.simtime.holds import WAITING
+from pytest_flux.simtime.inspection.thread_states import BLOCKED, PASSIVE
+from pytest_flux.simtime.patching import (
     date_patches,
     debuggers,
     file_patches,
     io_patches,
     joining,
-    patches,
     thread_patches,
-    threads,
     time_patches,
     trio_patches,
 )
-from pytest_flux.simtime.current import active_follower, followers, here
-from pytest_flux.simtime.holds import WAITING
-from pytest_flux.simtime.member import Member
-from pytest_flux.simtime.mover import Mover
-from pytest_flux.simtime.thread_states import BLOCKED, PASSIVE
-from pytest_flux.simtime.wait import FollowedThread
 from pytest_flux.system import following, waiting
 from tests.simtime.logic.fakes import S, begin
 
@@ -310,9 +310,9 @@ def test_what_threads_are_doing(driver, monkeypatch):
     others = [SimpleNamespace(ident=1, native_id=1, _target=target) for target in (begin, threads.hold_of)]
     monkeypatch.setattr(threads, "threading", SimpleNamespace(enumerate=lambda: others))
     for found, expected in ((None, True), ((BLOCKED, 0), True), ((PASSIVE, 0), False)):
-        monkeypatch.setattr("pytest_flux.simtime.thread_states.read_thread", lambda *_, found=found: found)
+        monkeypatch.setattr("pytest_flux.simtime.inspection.thread_states.read_thread", lambda *_, found=found: found)
         assert threads.has_unfollowed_thread([]) == expected
-    monkeypatch.setattr("pytest_flux.simtime.thread_states.read_thread", lambda *_: None)
+    monkeypatch.setattr("pytest_flux.simtime.inspection.thread_states.read_thread", lambda *_: None)
     assert not threads.has_unfollowed_thread([SimpleNamespace(ident=1)])
     del others[0]
     assert not threads.has_unfollowed_thread([])

@@ -10,14 +10,15 @@ from unittest import mock
 import pytest
 
 from pytest_flux import ClockError
-from pytest_flux.simtime import activity, real_sleep, threads
-from pytest_flux.simtime import board as shared
-from pytest_flux.simtime import member as member_module
+from pytest_flux.simtime.driving.members import Members
+from pytest_flux.simtime.following import board as shared
+from pytest_flux.simtime.following import member as member_module
+from pytest_flux.simtime.following import threads
+from pytest_flux.simtime.following.member import CHECK, WAKE_ALL, WAKE_FIRST, Member
+from pytest_flux.simtime.following.monotonic import continued
 from pytest_flux.simtime.holds import CHANGED, WAITING, WORKING
-from pytest_flux.simtime.member import CHECK, WAKE_ALL, WAKE_FIRST, Member
-from pytest_flux.simtime.members import Members
-from pytest_flux.simtime.monotonic import continued
-from pytest_flux.simtime.thread_states import BLOCKED, NETWORK, PASSIVE, RUNNING, SOCKET, UNKNOWN
+from pytest_flux.simtime.inspection import activity, real_sleep
+from pytest_flux.simtime.inspection.thread_states import BLOCKED, NETWORK, PASSIVE, RUNNING, SOCKET, UNKNOWN
 from pytest_flux.system import following, process_table
 from tests.simtime.logic.fakes import S, begin, kind_of
 
@@ -118,7 +119,7 @@ def test_the_agent_obeys(member, message, is_done, expected):
     ids=["holder", "withdrawn", "other"],
 )
 def test_only_the_holder_jumps_locally(member, monkeypatch, holder, is_idle, now):
-    monkeypatch.setattr("pytest_flux.simtime.member.state_of", lambda *_: SOCKET if is_idle else RUNNING)
+    monkeypatch.setattr("pytest_flux.simtime.following.member.state_of", lambda *_: SOCKET if is_idle else RUNNING)
     monkeypatch.setattr(following, "move_instance", move := mock.Mock())
     fields, member._effects = member.board.fields, None
     fields[shared.LESSEE], fields[shared.LIMIT] = holder, 9 * S

@@ -9,17 +9,19 @@ import pytest
 
 from pytest_flux import ClockError
 from pytest_flux.faults import NothingDue
-from pytest_flux.simtime import mover as mover_module
-from pytest_flux.simtime import real_sleep, slow_time, threads
 from pytest_flux.simtime.arbiter import over_none
+from pytest_flux.simtime.driving import mover as mover_module
+from pytest_flux.simtime.driving import slow_time
+from pytest_flux.simtime.driving.members import Members
+from pytest_flux.simtime.driving.mover import Mover
+from pytest_flux.simtime.driving.stepping import NOTHING_DUE, TOO_LATE, Stepper
+from pytest_flux.simtime.following import threads
+from pytest_flux.simtime.following.threads import ThreadWatch
+from pytest_flux.simtime.following.wait import Step
 from pytest_flux.simtime.holds import CHANGED, WAITING, WORKING, Hold
-from pytest_flux.simtime.members import Members
-from pytest_flux.simtime.mover import Mover
-from pytest_flux.simtime.stepping import NOTHING_DUE, TOO_LATE, Stepper
-from pytest_flux.simtime.thread_states import BLOCKED, PASSIVE, RUNNING, UNKNOWN
-from pytest_flux.simtime.threads import ThreadWatch
+from pytest_flux.simtime.inspection import real_sleep
+from pytest_flux.simtime.inspection.thread_states import BLOCKED, PASSIVE, RUNNING, UNKNOWN
 from pytest_flux.simtime.thresholds import LONGEST_PAUSE, SHORTEST_PAUSE
-from pytest_flux.simtime.wait import Step
 from tests.simtime.logic.fakes import S, begin
 
 STEP = 1 / 32

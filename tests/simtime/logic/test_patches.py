@@ -21,13 +21,13 @@ from unittest import mock
 
 import pytest
 
-from pytest_flux.simtime import date_patches, io_patches, joining, signal_patches
-from pytest_flux.simtime.current import Builtin, before_effect, current, followers, here, is_real
-from pytest_flux.simtime.file_patches import _absolute_path, note_file_change
-from pytest_flux.simtime.member import Member
-from pytest_flux.simtime.monotonic import continued
-from pytest_flux.simtime.replacements import Replacements
-from pytest_flux.simtime.time_patches import replace_clocks, restore_clocks
+from pytest_flux.simtime.following.current import Builtin, before_effect, current, followers, here, is_real
+from pytest_flux.simtime.following.member import Member
+from pytest_flux.simtime.following.monotonic import continued
+from pytest_flux.simtime.patching import date_patches, io_patches, joining, signal_patches
+from pytest_flux.simtime.patching.file_patches import _absolute_path, note_file_change
+from pytest_flux.simtime.patching.replacements import Replacements
+from pytest_flux.simtime.patching.time_patches import replace_clocks, restore_clocks
 from pytest_flux.system import following, waiting
 from tests.simtime.logic.fakes import S
 
@@ -303,7 +303,7 @@ def test_a_zmq_message_is_delivered_before_time_may_move(followed, monkeypatch):
     zmq = pytest.importorskip("zmq")
     looks = mock.Mock(side_effect=[True, False, True, False, False])
     with zmq.Context() as context, context.socket(zmq.PUB) as socket:
-        monkeypatch.setattr("pytest_flux.simtime.zmq_patches.is_runnable", looks)
+        monkeypatch.setattr("pytest_flux.simtime.patching.zmq_patches.is_runnable", looks)
         monkeypatch.setattr("pytest_flux.simtime.thresholds.ZMQ_DELIVERY", 60)
         socket.send(b"news")
     assert looks.call_count == 5

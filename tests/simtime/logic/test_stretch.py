@@ -6,8 +6,8 @@ import math
 
 import pytest
 
-from pytest_flux.simtime.stretch import Stretcher
-from pytest_flux.simtime.wait import FollowedThread, Wait
+from pytest_flux.simtime.following.stretch import Stretcher
+from pytest_flux.simtime.following.wait import FollowedThread, Wait
 from tests.simtime.logic.fakes import S
 
 START = 1000 * S

@@ -10,9 +10,9 @@ from pytest_flux.embedded.broker.clock.sleepers import Sleepers
 from pytest_flux.embedded.broker.clock.table import HoldTable, Look
 from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.simtime import thresholds
-from pytest_flux.simtime.activity import ProcessWatch
-from pytest_flux.simtime.descriptions import describe, explain
 from pytest_flux.simtime.holds import CHANGED, FIRM, Hold
+from pytest_flux.simtime.inspection.activity import ProcessWatch
+from pytest_flux.simtime.inspection.descriptions import describe, explain
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

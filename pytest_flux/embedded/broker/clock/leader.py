@@ -29,9 +29,9 @@ from pytest_flux.protocol.errors import FluxError
 from pytest_flux.reactor.virtual_clock import VirtualClock
 from pytest_flux.simtime import reports, thresholds
 from pytest_flux.simtime.arbiter import JUMP, RUN, Arbiter, Force, over_all, over_none
-from pytest_flux.simtime.descriptions import explain
-from pytest_flux.simtime.file_ages import FileAges
+from pytest_flux.simtime.following.file_ages import FileAges
 from pytest_flux.simtime.holds import Hold
+from pytest_flux.simtime.inspection.descriptions import explain
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

@@ -7,10 +7,10 @@ from collections.abc import Callable, Sequence
 from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.reactor.virtual_clock import MICROSECONDS
 from pytest_flux.simtime import reports, thresholds
-from pytest_flux.simtime.activity import ProcessWatch
-from pytest_flux.simtime.descriptions import describe, find_real_timer
 from pytest_flux.simtime.holds import FIRM, WAITING, WORKING, Hold
-from pytest_flux.simtime.thread_states import LOCK, PASSIVE, POLLING, UNKNOWN, read_thread, state_of
+from pytest_flux.simtime.inspection.activity import ProcessWatch
+from pytest_flux.simtime.inspection.descriptions import describe, find_real_timer
+from pytest_flux.simtime.inspection.thread_states import LOCK, PASSIVE, POLLING, UNKNOWN, read_thread, state_of
 from pytest_flux.system.process_table import (
     ancestors_of,
     has_exited,

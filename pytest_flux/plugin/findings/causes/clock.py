@@ -12,9 +12,9 @@ from pytest_flux.client.story import clock_state
 from pytest_flux.findings import Finding
 from pytest_flux.instance.errors import InstanceError
 from pytest_flux.plugin.findings.causes.jobs import some_jobs, started
-from pytest_flux.simtime import descriptions, thread_states
 from pytest_flux.simtime.errors import MOVE_THE_CLOCK
 from pytest_flux.simtime.holds import WORKING
+from pytest_flux.simtime.inspection import descriptions, thread_states
 from pytest_flux.system import following
 from pytest_flux.system.unpatched import os
 
@@ -36,7 +36,7 @@ def state_of(instance: FluxInstance) -> dict[str, Any]:
 
 def _with_own_view(state: dict[str, Any], uri: str) -> dict[str, Any]:
     """Under ``follow()``, this process may be ahead of the instance, and knows the holds of its own threads."""
-    patches = sys.modules.get("pytest_flux.simtime.patches")
+    patches = sys.modules.get("pytest_flux.simtime.driving.patches")
     if patches is None or (driver := patches.driver_of(uri)) is None:
         return state
     holds = [hold for mover in patches.movers[:] if mover.arbiter.is_running for hold in mover.arbiter.holds]

@@ -19,8 +19,8 @@ from typing import Any
 from pytest_flux.findings import Finding
 from pytest_flux.findings.exceptions import describe
 from pytest_flux.plugin.findings.causes import errors
-from pytest_flux.simtime.collector import paused_collector
-from pytest_flux.simtime.current import TOOLS
+from pytest_flux.simtime.following.collector import paused_collector
+from pytest_flux.simtime.following.current import TOOLS
 from pytest_flux.system import process_table, unpatched
 from pytest_flux.system.unpatched import os, signal
 
@@ -34,7 +34,7 @@ _EXIT_STATUS = 49
 
 def find(frames: Sequence[FrameType], error: BaseException | None, stderr: str) -> Iterator[Finding]:
     """Examine the objects. ``error`` is the test's own, and ``stderr`` is what pytest has captured."""
-    # simtime/debuggers.py explains why the collector must not run.
+    # simtime/patching/debuggers.py explains why the collector must not run.
     with paused_collector:
         reachable = _reachable(frames)
     for each in reachable:

@@ -27,7 +27,8 @@ from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.message import CONTROL
 from pytest_flux.reactor.reactor import Reactor
 from pytest_flux.reactor.virtual_clock import VirtualClock
-from pytest_flux.simtime import file_ages, thresholds
+from pytest_flux.simtime import thresholds
+from pytest_flux.simtime.following import file_ages
 from pytest_flux.simtime.holds import WORKING, Hold
 from pytest_flux.system import clock_socket, following
 

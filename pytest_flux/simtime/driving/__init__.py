@@ -1,0 +1,1 @@
+"""Move the clock of an instance from the process of the test."""

@@ -1,0 +1,126 @@
+"""Move the clock from deadline to deadline, for ``run_until()``, ``wait_all()`` and ``advance()``.
+
+Inside ``follow()``, the mover takes the steps, because the instance knows nothing about a watchdog thread that is due
+in ten minutes. If there is no such thread or program, asking the instance directly is faster.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any
+
+from pytest_flux.findings import Finding
+from pytest_flux.simtime import reports, thresholds
+from pytest_flux.simtime.arbiter import JUMP, RUN, Arbiter, Force, over_all, over_none
+from pytest_flux.simtime.errors import NothingDue
+from pytest_flux.simtime.following.wait import MICROSECONDS, Step
+from pytest_flux.simtime.holds import Hold
+from pytest_flux.simtime.inspection.activity import find_passive
+from pytest_flux.simtime.inspection.descriptions import explain
+from pytest_flux.simtime.patching.debuggers import is_in_debugger
+from pytest_flux.system import waiting
+from pytest_flux.system.unpatched import time
+
+if TYPE_CHECKING:
+    from pytest_flux.simtime.driving.mover import Mover
+
+NOTHING_DUE, TOO_LATE = "nothing more is due", "the limit has passed"
+
+
+_SKIPPED = Finding(
+    "clock-jumped",
+    "the clock jumped over the waits of the test's threads and programs, which had delayed advance(), run_until() "
+    "or wait_all() for too long",
+    "wait with time.sleep() or job.wait() instead, or raise the timeout",
+)
+
+
+class Stepper:
+    """Moves the clock by at most ``seconds`` in all. ``look`` sends ``clock.look``."""
+
+    def __init__(
+        self, look: Callable[[dict[str, Any]], dict[str, Any]], mover: Mover | None, seconds: float, timeout: float
+    ) -> None:
+        self._look = look
+        self._mover = mover
+        self._timeout = timeout
+        self._state = None if mover else look({})
+        now = mover.driver.now if mover else round((self._state or {})["now"] * MICROSECONDS)
+        self._last = seconds if seconds == math.inf else now + round(seconds * MICROSECONDS)
+        self._own = self._arbiter = Arbiter()
+        self._passive: list[int] = []
+        self._steps = 0
+        self._budget = timeout * thresholds.SHARE_OF_THREADS
+
+    @property
+    def cause(self) -> str:
+        """The holds for which the clock runs in real time; empty if it does not."""
+        return explain(self._arbiter.holds) if self._arbiter.is_running else ""
+
+    def step(self) -> str:
+        """Move to the next deadline, or as far as the holds allow. Return the reason if that is the end."""
+        if (mover := self._needed_mover()) is None:
+            reason = self._step_directly()
+        else:
+            # Outside follow(), the test's own threads and programs hold nothing, so here they cannot hold forever.
+            reason = self._step_with(mover, over_none if mover.driver.members else lambda hold: not hold.in_job)
+        if not reason and self._arbiter.duration > self._timeout:
+            return f"the clock has run in real time for {self._timeout:g} s because {explain(self._arbiter.holds)}"
+        return reason
+
+    def advance(self) -> float:
+        """Take the steps of ``advance()`` that need the mover. Return the seconds that are left."""
+        assert self._mover is not None
+        driver = self._mover.driver
+        while (mover := self._needed_mover()) is not None and not self._step_with(mover, over_all):
+            pass
+        return max(self._last - driver.now, 0) / MICROSECONDS
+
+    def _needed_mover(self) -> Mover | None:
+        if self._mover is None or (driver := self._mover.driver).is_over:
+            return None
+        return self._mover if driver.members or len(driver.threads) > 1 or driver.programs.pids() else None
+
+    def _step_with(self, mover: Mover, force: Force) -> str:
+        driver, step = mover.driver, Step(self._last, force)
+        self._state, self._arbiter = None, mover.arbiter
+        self._steps += 1
+        started = time.monotonic()
+        if driver.members is None:
+            step.stops_short = force is not over_all
+            step.reach = thresholds.STEP_REACH * MICROSECONDS if self._steps > thresholds.EXACT_STEPS else 0
+            step.gives_up_at = started + self._budget
+        elif force is over_all:
+            step.gives_up_at = started + max(self._timeout, thresholds.LONGEST_GRACE + thresholds.FORCED_GRACE)
+        try:
+            mover.step(step)
+        except NothingDue:
+            return NOTHING_DUE
+        if not mover.arbiter.is_running and step.gives_up_at != math.inf:
+            self._budget -= time.monotonic() - started
+        if time.monotonic() > step.gives_up_at:
+            self._mover = None
+            reports.report(_SKIPPED)
+        elif driver.now >= self._last or (step.stops_short and not step.has_moved and step.next):
+            return NOTHING_DUE if step.next == math.inf and driver.now < self._last else TOO_LATE
+        return ""
+
+    def _step_directly(self) -> str:
+        state, arbiter = self._state or self._look({}), self._own
+        self._arbiter = arbiter
+        now, holds = round(state["now"] * MICROSECONDS), [Hold(*each) for each in state["holds"]]
+        due = math.inf if state["next"] is None else round(state["next"] * MICROSECONDS)
+        if holds and is_in_debugger():
+            arbiter.skip()
+        how, goal = arbiter.move(holds, now, min(due, self._last), due)
+        reason = TOO_LATE if how == RUN and goal >= self._last else ""
+        if how != JUMP:
+            arbiter.explain_delay()
+            with waiting.real_time:
+                time.sleep(arbiter.pause)
+        elif due == math.inf or due > self._last:
+            goal, reason = now, NOTHING_DUE if due == math.inf else TOO_LATE
+        self._passive = find_passive(self._passive, holds, sees_input=False)
+        self._state = self._look({"to": goal / MICROSECONDS, "passive": self._passive})
+        return reason

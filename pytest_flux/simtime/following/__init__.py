@@ -1,0 +1,1 @@
+"""The time and the waits of one process that follows the clock."""

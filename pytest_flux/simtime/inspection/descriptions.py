@@ -1,0 +1,109 @@
+"""Describe holds for messages, and recognize the processes whose timers we cannot see."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from pytest_flux.simtime.holds import CHANGED, WAITING, Hold
+from pytest_flux.simtime.inspection import real_sleep
+from pytest_flux.simtime.inspection.job_pipes import is_shell
+from pytest_flux.simtime.inspection.thread_states import state_of
+from pytest_flux.system import process_table
+from pytest_flux.system.unpatched import os
+
+_MOST_HOLDS = 5
+_COMMANDS = {"flux", "flux-start", "flux-broker", "flux-shell", "job-worker"}
+
+USE_THE_CLOCK = "give it a wait that follows the clock (see docs/clock-limits.rst)"
+_JOIN = (
+    "it has not joined the clock, so use `with clock.follow(processes=True)`, and start it and wait for it inside "
+    "this block (CPython 3.10 or later, without -S, with the environment that it inherits)"
+)
+
+
+def describe(hold: Hold) -> Hold:
+    """Fill in the missing owner, reason and remedy of a hold."""
+    pid = hold.pid
+    if hold.reason:
+        return hold._replace(owner=hold.owner or name_process(pid))
+    if hold.kind != WAITING:
+        remedy = "let it finish, as wait_all() does for jobs, or replace it with a stand-in"
+        if not hold.thread and _runs_python(pid) and b"PYTEST_FLUX_FOLLOW=" not in process_table.environment_of(pid):
+            remedy += "; if it polls, use clock.follow(processes=True)"
+        return hold._replace(owner=hold.owner or name_process(pid), reason="is computing", remedy=remedy)
+    if is_shell(pid):
+        # The user knows the task, not its shell.
+        pid = next(iter(process_table.children_finder()(pid)), pid)
+    reason = f"is waiting for {state_of(pid, hold.thread or pid)}"
+    remedy = hold.remedy or (USE_THE_CLOCK if hold.thread else _suggest_remedy(pid))
+    return hold._replace(owner=name_process(pid), reason=reason, remedy=remedy)
+
+
+def explain(holds: Iterable[Hold]) -> str:
+    """The table of holds, for a message that continues "because ..."."""
+    holds = list(holds)
+    holds = [each for each in holds if each.kind != CHANGED] or holds
+    more = [f"{len(holds) - _MOST_HOLDS} more (see `flux clock holds`)"] if holds[_MOST_HOLDS:] else []
+    return "\n  and ".join([*(str(describe(each)) for each in holds[:_MOST_HOLDS]), *more])
+
+
+def _suggest_remedy(pid: int) -> str:
+    if _arguments_of(pid)[1:2] == ["-IS"] and not _has_clock(pid):
+        return "it cannot find the clock, so keep PYTEST_FLUX_CLOCK in its environment"
+    if _runs_python(pid) and not is_own_program(pid):
+        return _JOIN
+    return "use the `sleep` on PATH or a stand-in instead, and start servers outside jobs and follow()"
+
+
+def find_real_timer(pid: int, test: int) -> Hold | None:
+    """Say why a blocked process that is off the clock may notice a jump. The system does not show pending alarms."""
+    if real_sleep.expects_alarm(pid):
+        if process_table.name_of(pid) == "timeout" and process_table.parent_of(pid) == test:
+            # A test that runs /usr/bin/timeout itself wants a guard against hangs.
+            return None
+        reason, remedy = "has a handler for SIGALRM", "use the `timeout` on PATH, with the instance's environment"
+    elif _runs_python(pid) and b"multiprocessing." not in process_table.read_file(pid, "cmdline"):
+        # The helpers of multiprocessing may be older than the block, and never look at the time.
+        reason, remedy = "sees the real time", _JOIN
+    else:
+        return None
+    hold = Hold(WAITING, pid, reason=f"{reason}, and may miss a timeout", remedy=remedy)
+    return None if is_own_program(pid) else describe(hold)
+
+
+def is_own_program(pid: int) -> bool:
+    """Whether a process is a command, a broker or a stand-in of ours. Their real timers only guard against hangs."""
+    arguments = process_table.read_file(pid, "cmdline").partition(b"\0")[2]
+    option, _, rest = arguments.removeprefix(b"-S\0").partition(b"\0")
+    if not _COMMANDS.isdisjoint((process_table.name_of(pid), os.path.basename(os.fsdecode(option)))):
+        return True
+    if option == b"-IS":
+        # Without the clock, the timers of commands such as `timeout` are the user's, and real.
+        return b"/libexec/clock/" not in rest or _has_clock(pid)
+    return option in (b"-c", b"-I", b"-m") and b"pytest_flux." in rest
+
+
+def name_process(pid: int) -> str:
+    """The id and the command of a process, which may be unknown or gone."""
+    words = [os.path.basename(word) if word.startswith("/") else word for word in _arguments_of(pid)] if pid else []
+    command = " ".join(" ".join(words).split())
+    command = command if len(command) <= 60 else f"{command[:57]}..."
+    return f"process {pid} ({command})" if command else "a thread or process"
+
+
+def _has_clock(pid: int) -> bool:
+    return b"PYTEST_FLUX_CLOCK=" in process_table.environment_of(pid)
+
+
+def _runs_python(pid: int) -> bool:
+    try:
+        return os.path.basename(os.readlink(f"/proc/{pid}/exe")).startswith("python")
+    except OSError:
+        return "python" in process_table.name_of(pid).lower()
+
+
+def _arguments_of(pid: int) -> list[str]:
+    arguments = os.fsdecode(process_table.read_file(pid, "cmdline")).rstrip("\0").split("\0")
+    # Brokers, shells and stand-ins that our fork server has started still have its arguments.
+    is_forked = any('sys.modules["pytest_flux"]' in argument for argument in arguments[2:3])
+    return arguments if arguments[0] and not is_forked else [process_table.name_of(pid)]

@@ -1,0 +1,191 @@
+"""Replacements for starting and joining threads, and for the waits of `threading` and `queue`."""
+
+from __future__ import annotations
+
+import math
+import threading
+from _thread import allocate_lock
+
+from pytest_flux.simtime.following.current import DEBUGGERS, TOOLS, caller, current, here
+from pytest_flux.simtime.following.stretch import EXECUTOR
+from pytest_flux.simtime.following.wait import FollowedThread, Wait
+from pytest_flux.simtime.patching.executor_threads import stop_if_finished
+from pytest_flux.simtime.thresholds import SHORTEST_PAUSE
+from pytest_flux.system import waiting
+from pytest_flux.system.unpatched import time
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator
+    from typing import Any
+
+    from pytest_flux.simtime.following.follower import Follower
+    from pytest_flux.simtime.patching.replacements import Place, Places
+
+_start, _join = threading.Thread.start, threading.Thread.join
+
+
+def _threading_places(module: Any) -> Iterator[Place]:  # noqa: ANN401
+    yield module, "_allocate_lock", _allocate_lock
+    yield module.Thread, "start", _start_thread
+    yield module.Thread, "join", _join_thread
+
+
+def _pool_places(module: Any) -> Iterator[Place]:  # noqa: ANN401
+    pool = module.ThreadPoolExecutor
+    yield pool, "_adjust_thread_count", _see_idle_threads(pool._adjust_thread_count)
+
+
+THREAD_PLACES: Places = {
+    "threading": _threading_places,
+    "queue": lambda module: [(module, "SimpleQueue", module._PySimpleQueue)],
+    "concurrent.futures.thread": _pool_places,
+}
+
+
+class _Waiter:
+    """A lock for one call of `Condition.wait`, on which all waits of `threading` and `queue` are based."""
+
+    def __init__(self, follower: Follower, thread: FollowedThread) -> None:
+        self._follower = follower
+        self._thread = thread
+        self._is_locked = False
+        self._wait: Wait | None = None
+
+    def acquire(self, blocking: bool = True, timeout: float = -1) -> bool:
+        """See threading.Lock."""
+        if timeout > threading.TIMEOUT_MAX:
+            raise OverflowError("timeout value is too large")
+        if self._is_locked and blocking:
+            self._wait = Wait(self._follower.after(None if timeout < 0 else timeout))
+            # Another thread may have released the lock before it could see the wait.
+            if self._is_locked:
+                self._follower.wait(self._thread, self._wait)
+        was_free, self._is_locked = not self._is_locked, True
+        return was_free
+
+    def release(self) -> None:
+        """See threading.Lock."""
+        if not self._is_locked:
+            raise RuntimeError("release unlocked lock")
+        self._is_locked = False
+        follower, wait, followed = self._follower, self._wait, current()
+        if wait is None:
+            return
+        if followed is not None and followed[1].is_executor:
+            # Wake the thread once the executor has handled all events of this moment. Otherwise it would depend on
+            # the OS which futures the thread sees as done.
+            follower.wake_next(wait)
+        else:
+            follower.wake(wait)
+        follower.note_event()
+
+
+def _allocate_lock() -> Any:  # noqa: ANN401 - a lock of one kind or the other
+    followed = current()
+    # The callers are Condition.wait(), Event.wait(), and then the code that waits.
+    return allocate_lock() if followed is None or caller(3).startswith(DEBUGGERS) else _Waiter(*followed)
+
+
+def _has_begun(thread: threading.Thread) -> bool:
+    # The property `ident` fails if a subclass has not called Thread.__init__().
+    return getattr(thread, "_ident", None) is not None
+
+
+def _start_thread(self: threading.Thread) -> None:
+    parent = current()
+    if parent is None or _has_begun(self) or _is_tool(caller(1)):
+        # In the second case the original raises an error: a thread can only be started once.
+        with waiting.real_time:
+            _start(self)
+        return
+    follower, run = parent[0], self.run
+    # The thread counts as running from now on, so that time cannot move before it has started.
+    thread = follower.add()
+    thread.is_executor = type(self).__module__ == EXECUTOR
+
+    def run_followed() -> None:
+        here.followed = follower, thread
+        thread.attach()
+        follower.note_change()
+        try:
+            if thread.is_executor and not follower.is_over:
+                # Let the other threads go first, so that its first poll does not race with their submissions.
+                follower.sleep(thread, 0)
+            run()
+        finally:
+            thread.done.set()
+            here.followed = None
+            follower.remove(thread)
+
+    self.run = run_followed  # type: ignore[method-assign]
+    self._flux_thread = thread  # type: ignore[attr-defined]
+    try:
+        _start(self)
+    except BaseException:
+        # If only the wait for the start of the thread was interrupted, the thread runs and cleans up itself.
+        if self not in threading._limbo and not _has_begun(self):  # type: ignore[attr-defined]
+            follower.remove(thread)
+        raise
+
+
+def _join_thread(self: threading.Thread, timeout: float | None = None) -> None:
+    if _is_tool(caller(1)):
+        with waiting.real_time:
+            _join(self, timeout)
+        return
+    other = None if getattr(self, "_ident", None) == threading.get_ident() else getattr(self, "_flux_thread", None)
+    if other is not None and other.is_adopted:
+        _join_adopted(self, other, timeout)
+    elif other is not None and current() is not None:
+        # Wait in virtual time until the thread is about to exit, and then in real time for the exit itself.
+        if not other.done.wait(timeout):
+            return
+        with waiting.real_time:
+            _join(self)
+    else:
+        _join(self, timeout)
+
+
+def _join_adopted(thread: threading.Thread, other: FollowedThread, timeout: float | None) -> None:
+    """Join the thread of a FluxExecutor that is older than the block.
+
+    The garbage collector does this for an executor of an earlier test, at any moment, also while time cannot move. So
+    a thread without jobs must exit without the clock.
+    """
+    end = math.inf if timeout is None else time.monotonic() + timeout
+    while thread.is_alive() and time.monotonic() < end:
+        if stop_if_finished(thread):
+            if (wait := other.open_wait) is not None:
+                wait.end()
+        elif (followed := current()) is not None:
+            # None of our code runs when an adopted thread exits.
+            followed[0].sleep(followed[1], timeout, lambda: not thread.is_alive())
+            if timeout is not None:
+                return
+        with waiting.real_time:
+            _join(thread, SHORTEST_PAUSE)
+
+
+def _is_tool(module: str) -> bool:
+    return module.partition(".")[0] in TOOLS
+
+
+def _see_idle_threads(add_thread: Callable[..., None]) -> Callable[..., None]:
+    """Return a replacement for the method with which a ThreadPoolExecutor adds a thread if none is idle.
+
+    Idle threads wait for the pool's queue. A pool that was created before ``with follow()`` has a queue written in C,
+    whose waits we cannot see. So replace this queue by one written in Python, unless the pool already has threads.
+    """
+
+    def add_followed_thread(pool: Any) -> None:  # noqa: ANN401
+        import queue
+
+        before = pool._work_queue
+        if current() is not None and not pool._threads and not isinstance(before, queue.SimpleQueue):
+            pool._work_queue = queue.SimpleQueue()
+            while not before.empty():
+                pool._work_queue.put(before.get())
+        add_thread(pool)
+
+    return add_followed_thread
