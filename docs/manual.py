@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest_flux
 from pytest_flux import plugin
 from pytest_flux.embedded.commands import completion, manual
-from pytest_flux.plugin import interface
+from pytest_flux.plugin.settings import interface
 
 ABOUT = """\
 The plugin provides Flux instances to tests. A test that requests the flux_instance fixture gets its own instance,

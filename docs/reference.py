@@ -23,7 +23,9 @@ from pytest_flux.embedded.commands.jobs import account
 from pytest_flux.embedded.commands.manual import ONLY_ERRORS, flux_topic
 from pytest_flux.findings import codes
 from pytest_flux.pedantic import ignored
-from pytest_flux.plugin import essentials, hooks, interface
+from pytest_flux.plugin import hooks
+from pytest_flux.plugin.session import essentials
+from pytest_flux.plugin.settings import interface
 from pytest_flux.protocol import release_features
 from pytest_flux.protocol.release import parse_release
 from pytest_flux.system import variables

@@ -23,7 +23,7 @@ from pytest_flux.instance.standalone import start
 from pytest_flux.instance.submission import SubmitKeywords
 from pytest_flux.plugin.declarations import define as flux_instance
 from pytest_flux.plugin.declarations import mark
-from pytest_flux.plugin.fixture_setup import FluxInstanceFactory
+from pytest_flux.plugin.instances.fixture_setup import FluxInstanceFactory
 from pytest_flux.postmortem.dump import Dump, DumpJob, DumpKvs, open_dump
 from pytest_flux.protocol.base_error import PytestFluxError
 from pytest_flux.protocol.errors import FluxError, ProtocolError

@@ -24,7 +24,7 @@ PLACES = {
     "Flux": "client.handle",
     "FluxError": "protocol.errors",
     "FluxInstance": "instance.flux_instance",
-    "FluxInstanceFactory": "plugin.fixture_setup",
+    "FluxInstanceFactory": "plugin.instances.fixture_setup",
     "Hold": "simtime.holds",
     "ImpossibleFault": "faults",
     "InstanceClock": "simtime.clock",

@@ -22,8 +22,8 @@ from pytest_flux import faults
 from pytest_flux.instance.settings import NAMES
 from pytest_flux.instance.submission import _OTHER, _SAME
 from pytest_flux.launcher.flux_start import OPTIONS
-from pytest_flux.plugin.essentials import MARKER
-from pytest_flux.plugin.resolve_settings import FRESH
+from pytest_flux.plugin.session.essentials import MARKER
+from pytest_flux.plugin.settings.resolve_settings import FRESH
 from pytest_flux.protocol.release import FOLLOWED
 from tests.releases.versions import released
 
@@ -131,7 +131,11 @@ def test_the_followed_release_is_named_in_one_place() -> None:
     package = ROOT / "pytest_flux"
     release = FOLLOWED.removesuffix(".0")
     naming = {str(path.relative_to(package)) for path in package.rglob("*.py") if release in path.read_text("utf-8")}
-    facts = {"embedded/broker/services/job_manager.py", "plugin/sharing/baseline.py", "protocol/release_features.py"}
+    facts = {
+        "embedded/broker/services/job_manager.py",
+        "plugin/instances/sharing/baseline.py",
+        "protocol/release_features.py",
+    }
     assert naming - facts == {"protocol/release.py"}
 
 

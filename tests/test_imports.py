@@ -40,7 +40,7 @@ UNUSED_BY_BROKERS = {
         # Whatever a session may need, services of jobs included.
         ("from pytest_flux.launcher import forkserver; forkserver.warm_python.preload()", UNUSED_ANYWHERE),
         ("from pytest_flux.instance import attached, flux_instance", {"pytest", "_pytest", "pluggy"}),
-        ("import pytest_flux.plugin", {"pytest_flux.instance.settings", "pytest_flux.plugin.sharing.pool"}),
+        ("import pytest_flux.plugin", {"pytest_flux.instance.settings", "pytest_flux.plugin.instances.sharing.pool"}),
     ],
 )
 def test_entry_points_import_nothing_unused(statement: str, unused: set[str]) -> None:

@@ -17,9 +17,11 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from pytest_flux import _safeguards
-from pytest_flux.plugin import essentials, hooks, interface
-from pytest_flux.plugin.essentials import state_of
+from pytest_flux import _moved, _safeguards  # noqa: F401 - _moved installs the earlier names of modules
+from pytest_flux.plugin import hooks
+from pytest_flux.plugin.session import essentials
+from pytest_flux.plugin.session.essentials import state_of
+from pytest_flux.plugin.settings import interface
 
 if TYPE_CHECKING:
     from collections.abc import Generator
@@ -27,7 +29,7 @@ if TYPE_CHECKING:
     from pytest_flux.findings import Finding
     from pytest_flux.instance.async_instance import AsyncFluxInstance
     from pytest_flux.instance.flux_instance import FluxInstance
-    from pytest_flux.plugin.fixture_setup import FluxInstanceFactory
+    from pytest_flux.plugin.instances.fixture_setup import FluxInstanceFactory
 
 __all__ = ["flux_executor", "flux_instance", "flux_instance_async", "flux_instance_factory"]
 
@@ -53,23 +55,24 @@ def pytest_addhooks(pluginmanager: pytest.PytestPluginManager) -> None:
 def pytest_load_initial_conftests(early_config: pytest.Config, args: list[str]) -> None:
     """Make our imports, `import flux` and ``--flux-environ=session`` work before the first conftest is imported."""
     if shadowed := _safeguards.shadowed_names():
-        from pytest_flux.plugin import preload
+        from pytest_flux.plugin.session import preload
 
         preload.import_ours(shadowed)
     if early_config.known_args_namespace.flux_bindings or interface.is_given(early_config, "bindings"):
-        from pytest_flux.plugin import options, run
+        from pytest_flux.plugin.instances import run
+        from pytest_flux.plugin.settings import options
 
         if options.wants_bindings(early_config):
             run.enable_bindings(early_config)
     if "--flux-verify" in args:
-        from pytest_flux.plugin import verify
+        from pytest_flux.plugin.features import verify
 
         verify.keep_paths(early_config, args)
     if early_config.known_args_namespace.flux_environ or interface.is_given(early_config, "environ"):
-        from pytest_flux.plugin import options
+        from pytest_flux.plugin.settings import options
 
         if options.early_value(early_config, "environ") == "session":
-            from pytest_flux.plugin.environ import of_session
+            from pytest_flux.plugin.features.environ import of_session
 
             of_session.start_early(early_config)
 
@@ -79,7 +82,7 @@ def pytest_cmdline_main(config: pytest.Config) -> int | None:
     """Carry out ``--flux-show-config`` and ``--flux-sweep``, which run no tests."""
     if not (config.option.flux_show_config or config.option.flux_sweep):
         return None
-    from pytest_flux.plugin import run
+    from pytest_flux.plugin.instances import run
 
     return run.command(config)
 
@@ -100,7 +103,8 @@ def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line("markers", essentials.MARKER)
     config.addinivalue_line("markers", essentials.FAULTS_MARKER)
     if _must_activate(config):
-        from pytest_flux.plugin import current, pytest_private, run
+        from pytest_flux.plugin.instances import run
+        from pytest_flux.plugin.session import current, pytest_private
 
         current.activate(config)
         run.configure(config)
@@ -113,21 +117,21 @@ def _receive_finding(config: pytest.Config, finding: Finding) -> None:
     """Keep a finding for the reports of the current test, unless it is a repetition."""
     state_of(config).findings.setdefault((finding.code, finding.fact), finding)
     if finding.is_urgent:
-        from pytest_flux.plugin.findings import collection
+        from pytest_flux.plugin.verdict import collection
 
         collection.announce(config, finding)
 
 
 def _note_start(instance: FluxInstance) -> None:
-    from pytest_flux.plugin.fallback import hooks as fallback
-    from pytest_flux.plugin.stuck.hooks import note_start
+    from pytest_flux.plugin.features.fallback import hooks as fallback
+    from pytest_flux.plugin.features.stuck.hooks import note_start
 
     note_start(_configs[-1], instance)
     fallback.note_start(_configs[-1], instance.lifecycle)
 
 
 def _list_directories() -> tuple[list[str], list[str]]:
-    from pytest_flux.plugin.sandbox import directories_of
+    from pytest_flux.plugin.instances.sandbox import directories_of
 
     return directories_of(_configs[-1])
 
@@ -143,7 +147,7 @@ def _must_activate(config: pytest.Config) -> bool:
 def pytest_internalerror(excinfo: pytest.ExceptionInfo[BaseException]) -> None:
     """Explain the error of a plugin that cannot start a thread."""
     if isinstance(excinfo.value, RuntimeError) and _configs:
-        from pytest_flux.plugin import threads
+        from pytest_flux.plugin.features import threads
 
         threads.check_threads(_configs[-1])
 
@@ -153,11 +157,12 @@ def pytest_sessionstart(session: pytest.Session) -> None:
     """Act on the options, now that conftests and other plugins have had their chance to change them."""
     config = session.config
     if config.getoption("xmlpath", None):
-        from pytest_flux.plugin import junit
+        from pytest_flux.plugin.reports import junit
 
         config.pluginmanager.register(junit.JUnitSections(config), "flux-junit")
     if _must_activate(config):
-        from pytest_flux.plugin import current, run
+        from pytest_flux.plugin.instances import run
+        from pytest_flux.plugin.session import current
 
         current.activate(config)
         run.configure(config)
@@ -167,7 +172,7 @@ def pytest_sessionstart(session: pytest.Session) -> None:
 
 def pytest_report_header(config: pytest.Config) -> str | None:
     """Name the engine in the header."""
-    from pytest_flux.plugin import header
+    from pytest_flux.plugin.reports import header
 
     return header.describe_engine(config)
 
@@ -182,8 +187,8 @@ def pytest_collection() -> None:
 @pytest.hookimpl(tryfirst=True)
 def pytest_pycollect_makeitem(collector: pytest.Module | pytest.Class, name: str, obj: object) -> None:
     """Reject a test that was decorated with ``pytest_flux.flux_instance``."""
-    if _is_loaded("plugin", "wrong_forms"):
-        from pytest_flux.plugin import wrong_forms
+    if "pytest_flux.plugin.reports.wrong_forms" in sys.modules:
+        from pytest_flux.plugin.reports import wrong_forms
 
         wrong_forms.check_collected(collector, name, obj)
 
@@ -191,7 +196,7 @@ def pytest_pycollect_makeitem(collector: pytest.Module | pytest.Class, name: str
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
     """Run a test once for each value in the lists of its markers."""
     if "flux_instance" in metafunc.fixturenames:
-        from pytest_flux.plugin import run
+        from pytest_flux.plugin.instances import run
 
         run.generate(metafunc)
 
@@ -200,7 +205,7 @@ def pytest_make_parametrize_id(val: object, argname: str) -> str | None:
     """Give the parameters of ``flux_instance`` readable ids."""
     if argname != "flux_instance":
         return None
-    from pytest_flux.plugin import resolve_settings
+    from pytest_flux.plugin.settings import resolve_settings
 
     return resolve_settings.identify_parameter(val)
 
@@ -212,7 +217,7 @@ def pytest_runtestloop(session: pytest.Session) -> Generator[None, object, objec
         return (yield)
     finally:
         if state_of(session.config).is_active:
-            from pytest_flux.plugin import run
+            from pytest_flux.plugin.instances import run
 
             run.finish_loop(session.config)
 
@@ -238,7 +243,7 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
     # Plugins may run a test several times.
     state.item, state.is_teardown = item, False
     if state.is_active:
-        from pytest_flux.plugin import run
+        from pytest_flux.plugin.instances import run
 
         run.before(item)
 
@@ -250,7 +255,7 @@ def pytest_fixture_setup(
     """If a fixture of wide scope changes a shared instance, keep the changes for all tests that use the fixture."""
     state = state_of(request.config)
     if request.scope != "function" and state.is_active:
-        from pytest_flux.plugin import run
+        from pytest_flux.plugin.instances import run
 
         run.clear(request)
     state.definitions[request] = fixturedef
@@ -260,7 +265,7 @@ def pytest_fixture_setup(
     finally:
         state.requests.remove(request)
     if request.scope != "function" and state.is_active:
-        from pytest_flux.plugin import run
+        from pytest_flux.plugin.instances import run
 
         # The fixture's changes become the baseline for its tests.
         run.adopt(request)
@@ -272,7 +277,8 @@ def pytest_runtest_call(item: pytest.Item) -> Generator[None, object, object]:
     """While the test runs, start instances for the next tests, and cause the faults of its marker."""
     state = state_of(item.config)
     if state.is_active or item.get_closest_marker("flux_faults"):
-        from pytest_flux.plugin import planned_faults, run
+        from pytest_flux.plugin.features import planned_faults
+        from pytest_flux.plugin.instances import run
 
         run.prestart(item)
         planned_faults.plan(item, run.instances_of(item))
@@ -282,7 +288,8 @@ def pytest_runtest_call(item: pytest.Item) -> Generator[None, object, object]:
     finally:
         state.is_called = False
     if state.is_active:
-        from pytest_flux.plugin import planned_faults, run
+        from pytest_flux.plugin.features import planned_faults
+        from pytest_flux.plugin.instances import run
 
         planned_faults.check(item, run.instances_of(item))
     return result
@@ -297,12 +304,12 @@ def pytest_runtest_teardown(item: pytest.Item) -> Generator[None, object, object
         result = yield
     except BaseException:
         if state.is_active:
-            from pytest_flux.plugin import run
+            from pytest_flux.plugin.instances import run
 
             run.after_failure(item)
         raise
     if state.is_active:
-        from pytest_flux.plugin import run
+        from pytest_flux.plugin.instances import run
 
         run.after(item, failed=False)
     return result
@@ -313,7 +320,8 @@ def pytest_make_collect_report() -> Generator[None, pytest.CollectReport, pytest
     """Add advice to the error of a test module that cannot import flux, or misuses a custom fixture."""
     report = yield
     if report.failed:
-        from pytest_flux.plugin import tracebacks, wrong_forms
+        from pytest_flux.plugin.reports import wrong_forms
+        from pytest_flux.plugin.session import tracebacks
 
         tracebacks.explain_import(report)
         wrong_forms.explain(report, getattr(report, "call", None))
@@ -327,11 +335,11 @@ def pytest_runtest_makereport(
     """Add logs and facts to a report."""
     state = state_of(item.config)
     if call.excinfo is not None and isinstance(call.excinfo.value, pytest.fail.Exception):
-        from pytest_flux.plugin import scope_mismatch
+        from pytest_flux.plugin.reports import scope_mismatch
 
         scope_mismatch.explain(call.excinfo.value)
     if call.excinfo is not None and (state.is_active or _is_loaded("protocol", "errors")):
-        from pytest_flux.plugin import tracebacks
+        from pytest_flux.plugin.session import tracebacks
 
         tracebacks.skip_without_bindings(call)
         tracebacks.hide(call.excinfo)
@@ -339,16 +347,16 @@ def pytest_runtest_makereport(
         tracebacks.simplify(report, call.excinfo)
     else:
         report = yield
-    if report.failed and _is_loaded("plugin", "wrong_forms"):
-        from pytest_flux.plugin import wrong_forms
+    if report.failed and "pytest_flux.plugin.reports.wrong_forms" in sys.modules:
+        from pytest_flux.plugin.reports import wrong_forms
 
         wrong_forms.explain(report, call)
     if state.is_active:
-        from pytest_flux.plugin import run
+        from pytest_flux.plugin.instances import run
 
         run.complete_report(item, report)
     if state.findings or _is_loaded("findings", "log"):
-        from pytest_flux.plugin.findings import collection
+        from pytest_flux.plugin.verdict import collection
 
         collection.complete(item, report)
     return report
@@ -363,7 +371,7 @@ def _is_loaded(package: str, module: str) -> bool:
 def pytest_runtest_logreport(report: pytest.TestReport) -> None:
     """Collect the entries for the terminal summary. The report may come from another process."""
     if "has_flux_entries" in vars(report) and _configs:
-        from pytest_flux.plugin import summary
+        from pytest_flux.plugin.reports import summary
 
         summary.collect(_configs[-1], report)
 
@@ -371,7 +379,7 @@ def pytest_runtest_logreport(report: pytest.TestReport) -> None:
 @pytest.hookimpl(optionalhook=True, tryfirst=True)
 def pytest_xdist_auto_num_workers(config: pytest.Config) -> int | None:
     """With ``--flux-workers``, ``-n auto`` means the number of cores in the instance."""
-    from pytest_flux.plugin.xdist import flux_workers
+    from pytest_flux.plugin.features.xdist import flux_workers
 
     return flux_workers.count(config)
 
@@ -381,7 +389,7 @@ def pytest_assertrepr_compare(op: str, left: object, right: object) -> list[str]
     # If the module was never imported, no summary exists.
     if "pytest_flux.instance.history.summary" not in sys.modules:
         return None
-    from pytest_flux.plugin import summary_diff
+    from pytest_flux.plugin.reports import summary_diff
 
     return summary_diff.explain(op, left, right)
 
@@ -389,7 +397,7 @@ def pytest_assertrepr_compare(op: str, left: object, right: object) -> list[str]
 def pytest_unconfigure(config: pytest.Config) -> None:
     """Stop everything that is still running. Tests that call ``pytest_flux.start()`` may have a fork server."""
     if state_of(config).is_active or "pytest_flux.launcher.forkserver" in sys.modules:
-        from pytest_flux.plugin import run
+        from pytest_flux.plugin.instances import run
 
         run.close(config)
 
@@ -397,7 +405,7 @@ def pytest_unconfigure(config: pytest.Config) -> None:
 def _configured_scope(fixture_name: str, config: pytest.Config) -> Any:  # noqa: ANN401 - a literal of pytest's
     if not interface.is_given(config, "shared", "scope"):
         return "function"
-    from pytest_flux.plugin import options
+    from pytest_flux.plugin.settings import options
 
     shared = options.value_of(config, "shared")
     return "session" if shared else options.value_of(config, "scope")
@@ -411,7 +419,8 @@ def flux_instance(request: pytest.FixtureRequest) -> Generator[FluxInstance, Non
     ``--flux-size``. Passing a list parametrizes the test. With ``--flux-scope``, tests reuse the instance, and its
     state is restored after each one.
     """
-    from pytest_flux.plugin import options, run
+    from pytest_flux.plugin.instances import run
+    from pytest_flux.plugin.settings import options
 
     yield from run.provide_instance(request, {}, shared=options.value_of(request.config, "shared"))
 
@@ -444,10 +453,10 @@ def flux_instance_factory(request: pytest.FixtureRequest) -> FluxInstanceFactory
 
     It can be used in tests and in fixtures of any scope. Each instance is stopped when its caller is torn down.
     """
-    from pytest_flux.plugin import run
+    from pytest_flux.plugin.instances import run
 
     pool = run.pool_of(request.config)
-    from pytest_flux.plugin.fixture_setup import FluxInstanceFactory
+    from pytest_flux.plugin.instances.fixture_setup import FluxInstanceFactory
 
     return FluxInstanceFactory(pool, request.config)
 

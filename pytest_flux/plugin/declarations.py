@@ -8,9 +8,9 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from pytest_flux.plugin import wrong_forms
-from pytest_flux.plugin.interface import SCOPES
-from pytest_flux.plugin.tracebacks import is_plain
+from pytest_flux.plugin.reports import wrong_forms
+from pytest_flux.plugin.session.tracebacks import is_plain
+from pytest_flux.plugin.settings.interface import SCOPES
 
 if TYPE_CHECKING:
     from typing_extensions import Unpack
@@ -38,7 +38,7 @@ def define(
     pytest's ``request`` to compute the value. With ``shared=True``, the scope is ``session`` and all pytest-xdist
     workers use the same instance. Raises UsageError for an invalid keyword.
     """
-    from pytest_flux.plugin import resolve_settings
+    from pytest_flux.plugin.settings import resolve_settings
 
     keywords = resolve_settings.with_size(size, given)
     resolve_settings.check(keywords, "pytest_flux.flux_instance()", ("scope", "shared", "autouse", "name"))
@@ -52,7 +52,7 @@ def define(
     # In a test class, pytest warns about fixtures that are not static methods, and does not recognize a static method
     # as a generator. So this function is not a generator.
     def provide(*_: object, request: pytest.FixtureRequest) -> FluxInstance:
-        from pytest_flux.plugin import run
+        from pytest_flux.plugin.instances import run
 
         steps = run.provide_instance(request, {} if axes else dict(keywords), shared=shared)
         instance = next(steps)

@@ -10,8 +10,10 @@ from typing import Any
 
 import pytest
 
-from pytest_flux.plugin import options, run, terminal
-from pytest_flux.plugin.xdist import flux_workers, groups, shared_instances
+from pytest_flux.plugin.features.xdist import flux_workers, groups, shared_instances
+from pytest_flux.plugin.instances import run
+from pytest_flux.plugin.session import terminal
+from pytest_flux.plugin.settings import options
 
 
 @pytest.hookimpl(optionalhook=True)
@@ -55,6 +57,6 @@ def pytest_enter_pdb(config: pytest.Config) -> None:
 def pytest_terminal_summary(terminalreporter: Any, config: pytest.Config) -> None:  # noqa: ANN401
     """List the instances that were kept alive."""
     if options.value_of(config, "keep_alive"):
-        from pytest_flux.plugin.sharing import kept_summary
+        from pytest_flux.plugin.instances.sharing import kept_summary
 
         kept_summary.list_kept(terminalreporter)

@@ -14,7 +14,7 @@ from typing import Any, NoReturn
 
 import pytest
 
-from pytest_flux.plugin import essentials
+from pytest_flux.plugin.session import essentials
 
 REASON = f"Flux needs Linux, and this platform is {sys.platform}"
 

@@ -1,7 +1,8 @@
 """Mark the error of a call that an installed Flux cannot serve, but the embedded broker can.
 
-If such an error ends a test with ``broker="auto"``, ``plugin/fallback/`` runs the test again. The error carries the
-fact, rather than the instance, so that it has no effect if the test or our own code has dealt with the error.
+If such an error ends a test with ``broker="auto"``, ``plugin/features/fallback/`` runs the test again. The error
+carries the fact, rather than the instance, so that it has no effect if the test or our own code has dealt with the
+error.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """The environment in which Python processes join the virtual clock (``clock.follow(processes=True)``).
 
-During the block there is a directory beside the clock socket (``simtime/following/board.py``). ``PYTEST_FLUX_FOLLOW`` names it,
-and PYTHONPATH has a ``sitecustomize`` that joins there. Brokers add both to a job's environment if the directory
-exists, so it does not matter when or how the job was submitted.
+During the block there is a directory beside the clock socket (``simtime/following/board.py``). ``PYTEST_FLUX_FOLLOW``
+names it, and PYTHONPATH has a ``sitecustomize`` that joins there. Brokers add both to a job's environment if the
+directory exists, so it does not matter when or how the job was submitted.
 """
 
 from __future__ import annotations

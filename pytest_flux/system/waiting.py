@@ -1,7 +1,7 @@
 """The functions with which clients wait for a broker.
 
-A process can follow the time of an instance (``simtime/following/follower.py``). Such a process replaces the functions of
-this module, so that time can move while its threads wait for a broker.
+A process can follow the time of an instance (``simtime/following/follower.py``). Such a process replaces the
+functions of this module, so that time can move while its threads wait for a broker.
 """
 
 from __future__ import annotations

@@ -456,5 +456,5 @@ def test_output_omitted(flux, wrong):
 
 def test_internal_error(flux, monkeypatch, wrong):
     if wrong:
-        monkeypatch.setattr("pytest_flux.plugin.findings.causes.jobs.some_jobs", None)
+        monkeypatch.setattr("pytest_flux.plugin.features.causes.jobs.some_jobs", None)
     raise AssertionError

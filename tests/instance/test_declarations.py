@@ -10,7 +10,8 @@ from pytest_flux.instance import PERSONALITIES
 from pytest_flux.instance.settings import NAMES, FixtureKeywords, MarkerKeywords, Settings, SettingsKeywords
 from pytest_flux.launcher import flux_start
 from pytest_flux.launcher.spec import LaunchSpec
-from pytest_flux.plugin import essentials, interface
+from pytest_flux.plugin.session import essentials
+from pytest_flux.plugin.settings import interface
 from pytest_flux.protocol.options import OptionParser
 from pytest_flux.protocol.schedulers import SCHEDULERS
 
@@ -32,8 +33,8 @@ PLACES = {
     "instance/settings.py:MarkerKeywords": MarkerKeywords.__annotations__,
     "instance/settings.py:FixtureKeywords": FixtureKeywords.__annotations__,
     "the docstring of instance/settings.py:Settings": quoted(Settings.__doc__ or ""),
-    "plugin/essentials.py:MARKER": re.findall(r"(\w+)=", essentials.MARKER),
-    "plugin/interface.py:SHAPE": {*(each.name for each in interface.SHAPE), *WITHOUT_A_ROW},
+    "plugin/session/essentials.py:MARKER": re.findall(r"(\w+)=", essentials.MARKER),
+    "plugin/settings/interface.py:SHAPE": {*(each.name for each in interface.SHAPE), *WITHOUT_A_ROW},
     "docs/reference.rst (run python docs/reference.py)": quoted((DOCS / "reference.rst").read_text(encoding="utf-8")),
     "launcher/spec.py:LaunchSpec": {*LaunchSpec._fields, *NOT_FOR_THE_LAUNCHER},
     "launcher/flux_start.py:OPTIONS": {*OPTIONS, *NOT_FOR_THE_LAUNCHER},

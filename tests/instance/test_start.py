@@ -250,7 +250,7 @@ def test_interrupted_start_for_later_runs_leaves_nothing(tmp_path: Path, place: 
 import sys
 from pytest_flux.instance.ownership import identify
 from pytest_flux.instance.settings import Settings
-from pytest_flux.plugin.sharing.registry import Store
+from pytest_flux.plugin.instances.sharing.registry import Store
 
 fronts = []
 

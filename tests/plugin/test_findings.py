@@ -85,7 +85,7 @@ def test_retries(flux_instance):
     wait_for(flux_instance, "test_retries seems stuck: no job")
 
 def test_broken_watch(flux_instance, monkeypatch):
-    monkeypatch.setattr("pytest_flux.plugin.stuck.progress.measure", None)
+    monkeypatch.setattr("pytest_flux.plugin.features.stuck.progress.measure", None)
     wait_for(flux_instance, "could not examine the test: TypeError")
 """
 

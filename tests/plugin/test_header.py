@@ -6,7 +6,8 @@ from unittest import mock
 
 import pytest
 
-from pytest_flux.plugin import header, late_hooks
+from pytest_flux.plugin import late_hooks
+from pytest_flux.plugin.reports import header
 
 INSTALLED = "flux: flux-core 1.2 (or the embedded broker, if a test needs it)"
 
@@ -16,7 +17,7 @@ def describe(monkeypatch, tmp_path):
     """Return the header. A search for the engine finds a flux-core in ``tmp_path``."""
     engine = mock.Mock(kind="system", broker="/flux-broker", prefix=lambda _: str(tmp_path))
     monkeypatch.setattr("pytest_flux.launcher.engine.find_engine", lambda *_, **__: engine)
-    monkeypatch.setattr("pytest_flux.plugin.given_settings.shape_of", lambda _: {})
+    monkeypatch.setattr("pytest_flux.plugin.settings.given_settings.shape_of", lambda _: {})
     (tmp_path / "lib64/pkgconfig").mkdir(parents=True)
     (tmp_path / "lib64/pkgconfig/flux-core.pc").write_text("Name: flux-core\nVersion: 1.2\n")
 
@@ -25,7 +26,7 @@ def describe(monkeypatch, tmp_path):
             header, "posix", mock.Mock(environ=environ or {b"PATH": b"/a"}, access=lambda path, _: path == b"/b/flux")
         )
         monkeypatch.setattr(header, "state_of", lambda _: mock.Mock(is_active=is_active))
-        monkeypatch.setattr("pytest_flux.plugin.options.value_of", lambda _, name: values.get(name))
+        monkeypatch.setattr("pytest_flux.plugin.settings.options.value_of", lambda _, name: values.get(name))
         return header.describe_engine(mock.Mock(getoption=lambda _: verbose))
 
     return describe

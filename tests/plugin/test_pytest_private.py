@@ -5,7 +5,7 @@ import sys
 from pathlib import Path
 from types import SimpleNamespace
 
-from pytest_flux.plugin import pytest_private
+from pytest_flux.plugin.session import pytest_private
 
 PRIVATE = re.compile(r"""\b_pytest\b|(?<!self)(?<!pytest_flux)(?<!super\(\))\._[a-z]\w*|(?<!self, )"_[a-z]\w*""")
 OF_OTHERS = {

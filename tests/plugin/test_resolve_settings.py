@@ -365,7 +365,7 @@ def test_toml_with_types(run: Run, pytester: pytest.Pytester) -> None:
 
 def test_values_of_any_type_are_converted() -> None:
     """What TOML files have, and what ini files of older versions of pytest have."""
-    from pytest_flux.plugin import interface, options
+    from pytest_flux.plugin.settings import interface, options
 
     settings = {setting.name: setting for setting in (*interface.SHAPE, *interface.RUN)}
     for name, values, expected in (

@@ -12,7 +12,7 @@ def test_the_next_one_boots_meanwhile(run: Run) -> None:
     result = run(
         """
         import pytest
-        from pytest_flux.plugin.run import pool_of
+        from pytest_flux.plugin.instances.run import pool_of
 
         def ready(request):
             return [instance.size for instance in pool_of(request.config)._ready]
@@ -62,7 +62,7 @@ def test_the_next_shape_of_a_wide_scope_boots_meanwhile(run: Run, scope: str) ->
     result = run(
         """
         import pytest
-        from pytest_flux.plugin.run import pool_of
+        from pytest_flux.plugin.instances.run import pool_of
 
         def ready(request):
             return [instance.size for instance in pool_of(request.config)._ready]
@@ -93,7 +93,7 @@ def test_an_attached_run_starts_nothing_ahead(run: Run) -> None:
     with pytest_flux.start(broker="embedded") as flux:
         result = run(
             """
-            from pytest_flux.plugin.run import pool_of
+            from pytest_flux.plugin.instances.run import pool_of
 
             def test_one(flux_instance, request):
                 assert pool_of(request.config)._ready == []
@@ -111,7 +111,7 @@ def test_what_a_test_has_changed_is_not_for_the_next(run: Run) -> None:
     result = run(
         """
         import psutil, pytest, tempfile
-        from pytest_flux.plugin.run import pool_of
+        from pytest_flux.plugin.instances.run import pool_of
 
         @pytest.fixture
         def elsewhere(monkeypatch):

@@ -205,7 +205,7 @@ def test_endless_retries_are_explained(pytester, engine, command, explanations):
 
 @pytest.mark.slow
 def test_the_jobs_of_a_nested_instance_are_progress(flux_instance_factory, engine, monkeypatch):
-    from pytest_flux.plugin.stuck.progress import measure
+    from pytest_flux.plugin.features.stuck.progress import measure
 
     monkeypatch.setenv("FLUX_URI_RESOLVE_LOCAL", "t")
     flux = flux_instance_factory(broker=engine)

@@ -13,9 +13,9 @@ import pytest
 import pytest_flux
 from pytest_flux.instance.ownership import MARKER, decode_owner, identify
 from pytest_flux.instance.settings import Settings
-from pytest_flux.plugin import sweep
-from pytest_flux.plugin.sharing.registry import Store
-from pytest_flux.plugin.sweep import _kill_processes
+from pytest_flux.plugin.features import sweep
+from pytest_flux.plugin.features.sweep import _kill_processes
+from pytest_flux.plugin.instances.sharing.registry import Store
 
 RELEASED = {"ticks": None, "host": None, "boot": None, "namespaces": None}
 """The facts that marks up to 0.2.0 lack."""

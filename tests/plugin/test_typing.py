@@ -20,7 +20,7 @@ from pytest_flux.client.job_follow import reaching
 from pytest_flux.instance import PERSONALITIES
 from pytest_flux.instance.run_keywords import RunKeywords
 from pytest_flux.launcher import spec
-from pytest_flux.plugin.interface import SCOPES
+from pytest_flux.plugin.settings.interface import SCOPES
 from pytest_flux.protocol import job_state, literals
 from pytest_flux.protocol.schedulers import SCHEDULERS
 from tests.plugin.test_examples import ROOT, SNIPPET, write_snippets

@@ -6,7 +6,7 @@ import re
 
 import pytest
 
-from pytest_flux.plugin.xdist.groups import has_groups_in_ids
+from pytest_flux.plugin.features.xdist.groups import has_groups_in_ids
 from tests.plugin.conftest import Run
 
 pytest.importorskip("xdist", reason="pytest-xdist is not installed")

@@ -18,8 +18,8 @@ from pytest_flux.instance.errors import InstanceError
 from pytest_flux.instance.settings import Settings
 from pytest_flux.launcher.rundir import prepare_rundir
 from pytest_flux.launcher.spec import LaunchError, LaunchSpec
-from pytest_flux.plugin.sharing.registry import Store
-from pytest_flux.plugin.sweep import sweep
+from pytest_flux.plugin.features.sweep import sweep
+from pytest_flux.plugin.instances.sharing.registry import Store
 from pytest_flux.system.directories import check_private, remove_tree
 
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="only root can act as a second user")

@@ -16,7 +16,7 @@ import pytest
 
 from pytest_flux.embedded.commands import TABLE, manual
 from pytest_flux.embedded.commands.manual import flux_topic
-from pytest_flux.plugin import interface
+from pytest_flux.plugin.settings import interface
 from tests.capabilities import read_terminal
 
 ROOT = Path(__file__).parents[3]

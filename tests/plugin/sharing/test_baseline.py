@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from pytest_flux.plugin.sharing.baseline import Facts, State
+from pytest_flux.plugin.instances.sharing.baseline import Facts, State
 
 
 def state(jobs: dict[int, int], inactive: tuple[int, ...] = ()) -> State:

@@ -382,7 +382,7 @@ def test_keys_of_a_restored_instance_stay(run: Run) -> None:
     result = run(
         """
         import pytest, pytest_flux
-        from pytest_flux.plugin.sharing.baseline import Baseline
+        from pytest_flux.plugin.instances.sharing.baseline import Baseline
 
         def test(flux_instance_factory):
             flux = flux_instance_factory()

@@ -75,7 +75,7 @@ def test_programs_of_wider_fixtures_and_of_the_interpreter_survive_a_test(run):
 @pytest.mark.since("0.68", "its `flux exec` waits for daemons, which inherit stray descriptors")
 def test_only_idle_instances_stop_in_the_background(run, engine):
     source = """
-        from pytest_flux.plugin.sharing.idleness import is_idle
+        from pytest_flux.plugin.instances.sharing.idleness import is_idle
 
         def test_it(flux_instance):
             assert is_idle(flux_instance.lifecycle)
@@ -93,7 +93,7 @@ def test_only_idle_instances_stop_in_the_background(run, engine):
 def test_the_check_for_idleness_creates_no_job_services(run):
     """Creating them for every instance would make a short test a fifth slower."""
     source = """
-        from pytest_flux.plugin.sharing.idleness import is_idle
+        from pytest_flux.plugin.instances.sharing.idleness import is_idle
 
         def test_it(flux_instance):
             assert is_idle(flux_instance.lifecycle)

@@ -12,7 +12,8 @@ The client side is ``system/clock_socket.py``. Each message is a line of JSON, a
 ``{"alarm": SECONDS, "pid": PID}``
     The process gets SIGALRM when the time has passed; 0 cancels that. The answer is sent immediately.
 ``{"reach": MICROSECONDS}``
-    A process has moved time by itself (``simtime/following/timeline.py``). The answer is sent when the instance has caught up.
+    A process has moved time by itself (``simtime/following/timeline.py``). The answer is sent when the instance has
+    caught up.
 ``{"off_clock": PID}``
     A Python process of a job runs in real time: see ``outliving.py``. The answer is sent immediately.
 ``{"join": true}``

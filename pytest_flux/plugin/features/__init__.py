@@ -1,0 +1,1 @@
+"""Optional features. Each is a plugin of its own, which ``plugin/activation.py`` registers."""

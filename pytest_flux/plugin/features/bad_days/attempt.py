@@ -1,0 +1,166 @@
+"""One run of a test on a day with faults. ``search.py`` makes many such runs of each test.
+
+The faults happen in one instance: the first to which the test submits jobs, or else its first. While a fixture holds
+this instance, the whole process uses the instance's virtual clock instead of real time. The clock must apply to more
+than the test function, because other fixtures may start threads of the code under test, which need the same time as
+the test.
+"""
+
+from __future__ import annotations
+
+import math
+import time  # noqa: TID251 - measures the followed clock
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, contextmanager, suppress
+from dataclasses import replace
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+import pytest
+
+from pytest_flux.plugin.session.essentials import state_of
+from pytest_flux.plugin.session.tracebacks import is_plain
+from pytest_flux.protocol.simulated_users import SIMULATED_USERIDS
+
+if TYPE_CHECKING:
+    from pytest_flux.fault_injection.base import Fault
+    from pytest_flux.faults import BadDay
+    from pytest_flux.instance.flux_instance import FluxInstance
+    from pytest_flux.instance.settings import Settings
+
+__tracebackhide__ = is_plain
+_ATTEMPT = pytest.StashKey["Attempt | None"]()
+EMBEDDED = ("auto", "embedded")
+"""The values of ``broker`` that allow an embedded instance. Only its clock can be moved."""
+
+_OF_THE_DAY = ("broker", "clock", "exit_timeout")
+"""Settings that are the same on all days with faults, whatever the test requests."""
+
+_PATIENCE = 2.0
+"""Seconds to wait for the list of jobs."""
+
+
+class Marked(NamedTuple):
+    """The arguments of a test's ``flux_faults`` marker.
+
+    ``faults`` always happen. ``kinds`` are the kinds of faults that ``--flux-bad-days`` may cause.
+    """
+
+    faults: Sequence[Fault]
+    kinds: Sequence[type[Fault]]
+
+
+def marked(item: pytest.Item) -> Marked | None:
+    """Parse the closest ``flux_faults`` marker; return None if there is none. Raises UsageError."""
+    marker = item.get_closest_marker("flux_faults")
+    if marker is None:
+        return None
+    from pytest_flux.fault_injection.base import Fault
+
+    text = ""
+    kinds = marker.kwargs.get("kinds", ())
+    wrong = [*(value for value in marker.args if not isinstance(value, Fault)), *(marker.kwargs.keys() - {"kinds"})]
+    if wrong:
+        text = f"expected a fault such as drain(rank=2, at='3m'), got {wrong[0]!r}"
+    elif not isinstance(kinds, (list, tuple)) or not all(
+        isinstance(kind, type) and issubclass(kind, Fault) for kind in kinds
+    ):
+        text = f"expected a list such as kinds=[drain, kill], got kinds={kinds!r}"
+    if text:
+        raise pytest.UsageError(f"flux: {item.nodeid}: pytest.mark.flux_faults: {text}")
+    return Marked(marker.args, kinds)
+
+
+class Attempt:
+    """One run of a test, with the faults of ``day``. If ``is_hidden`` is set, the user sees no reports of the run.
+
+    The faults happen in the instance with the index ``target``, among the embedded ones in the order of their start.
+    ``has_more`` tells whether the test has started another one after it.
+
+    After the run, ``length`` is the time for which the test had its instance, in seconds by the instance's clock.
+    ``jobs`` is the number of jobs in the instance. ``is_hit`` tells whether a fault has happened.
+    """
+
+    def __init__(self, day: BadDay, target: int = 0, *, is_hidden: bool = False) -> None:
+        self.day = day
+        self.target = target
+        self.has_more = False
+        self._started = 0
+        self.is_hidden = is_hidden
+        self.length = 0
+        self.jobs = 0
+        self.is_hit = False
+        self._wanted: Settings | None = None
+        self._changed: Settings | None = None
+
+    @property
+    def has_instance(self) -> bool:
+        """Whether the test has used an instance in which faults can happen."""
+        return self._wanted is not None
+
+    def settings(self) -> dict[str, Any]:
+        """The settings that the test wants, as keywords for ``bad_days``."""
+        from pytest_flux.instance.settings import non_defaults
+
+        assert self._wanted is not None
+        given = {name: value for name, value in non_defaults(self._wanted).items() if name not in _OF_THE_DAY}
+        # Pass the size even if it is the default of the fixture, because ``bad_days`` has another default.
+        return {"size": self._wanted.size, **given}
+
+    def prepare(self, settings: Settings) -> Settings:
+        """Change the settings of the target, so that faults can happen in it."""
+        if settings.broker not in EMBEDDED:
+            return settings
+        index, self._started = self._started, self._started + 1
+        self.has_more = index > self.target
+        if index != self.target:
+            return settings
+        from pytest_flux.fault_injection.days import settings_for_faults
+
+        self._wanted = settings
+        self._changed = replace(settings, **settings_for_faults(settings.attrs))
+        return self._changed
+
+    @contextmanager
+    def live(self, flux: FluxInstance) -> Iterator[None]:
+        """Cause the faults of the day while a fixture holds the target. Ignore other instances."""
+        if flux.settings != self._changed or self.has_more:
+            yield
+            return
+        try:
+            with ExitStack() as stack:
+                stack.enter_context(self._happening(flux))
+                # A test that stops the instance itself must not go on with a clock that no longer exists.
+                flux.lifecycle.before_stop = stack.close
+                yield
+        finally:
+            # A plugin that reruns the test gets the same day again.
+            self._started = 0
+
+    @contextmanager
+    def _happening(self, flux: FluxInstance) -> Iterator[None]:
+        with self.day.happen(flux):
+            start = time.time()
+            yield
+            self.length = math.ceil(time.time() - start)
+            with suppress(Exception):
+                # Ignore errors, because the test may have ended the instance.
+                stats = flux.owner.rpc("job-list.job-stats", {}, timeout=_PATIENCE)
+                listed = flux.lifecycle.client.jobs.list(["userid"], timeout=_PATIENCE)
+                self.jobs = sum(job["userid"] not in SIMULATED_USERIDS for job in listed) + stats["inactive_purged"]
+            self.is_hit = bool(flux.lifecycle.fault_history)
+
+
+def begin(config: pytest.Config, attempt: Attempt | None) -> None:
+    """Record that an attempt begins. Call this with None when the attempt has ended."""
+    config.stash[_ATTEMPT] = attempt
+
+
+def current(config: pytest.Config) -> Attempt | None:
+    """The attempt that is running; None without ``--flux-bad-days``."""
+    return config.stash.get(_ATTEMPT, None)
+
+
+def is_hidden(config: pytest.Config) -> bool:
+    """Whether nobody will see the reports of the running test, because another run replaces them."""
+    attempt = current(config)
+    return (attempt is not None and attempt.is_hidden) or state_of(config).rerun is not None

@@ -1,0 +1,58 @@
+"""What the options and the selected tests of a run contribute to ``system/bindings_choice.py``."""
+
+from __future__ import annotations
+
+from functools import partial
+
+import pytest
+
+from pytest_flux.plugin.session.current import current_item
+from pytest_flux.plugin.settings import options
+from pytest_flux.system import bindings_choice
+
+_IS_REGISTERED = pytest.StashKey[bool]()
+_ANY_MACHINE = ("auto", "embedded")
+"""The values of ``broker`` that do not ask for an installed Flux."""
+
+
+def register(config: pytest.Config) -> None:
+    """Let this run have its say when the process first imports `flux`."""
+    if _IS_REGISTERED in config.stash:
+        return
+    config.stash[_IS_REGISTERED] = True
+    adviser = partial(_needs_replacement, config)
+    bindings_choice.advisers.append(adviser)
+    config.add_cleanup(partial(bindings_choice.advisers.remove, adviser))
+    if not options.wants_bindings(config) and not _asks_for_real_flux(config):
+        config.add_cleanup(partial(setattr, bindings_choice, "setting", bindings_choice.setting))
+        bindings_choice.setting = "run pytest with --flux-bindings"
+
+
+def _asks_for_real_flux(config: pytest.Config) -> bool:
+    is_attached = options.early_value(config, "uri") or options.early_value(config, "attach")
+    return bool(is_attached) or options.early_value(config, "broker") not in _ANY_MACHINE
+
+
+def _needs_replacement(config: pytest.Config) -> bool:
+    if _asks_for_real_flux(config):
+        return False
+    has_option, current = options.wants_bindings(config), current_item(config)
+    if current is None:
+        # A conftest or a test module imports `flux`, so the tests are not known yet.
+        return has_option
+    from pytest_flux.plugin.settings.resolve_settings import of_item
+
+    tests = {item: wanted.settings for item in current.session.items if (wanted := of_item(item)) is not None}
+    # Bad days give every test a clock.
+    has_days = options.value_of(config, "bad_days")
+    simulated = [item for item, settings in tests.items() if has_days or settings.clock or settings.role == "guest"]
+    if not has_option:
+        return any(map(_uses_bindings, simulated))
+    return bool(simulated) or all(settings.broker in _ANY_MACHINE for settings in tests.values())
+
+
+def _uses_bindings(item: pytest.Item) -> bool:
+    """Whether the test itself requests ``flux_executor``, calls ``handle()`` or imports `flux`."""
+    code = getattr(getattr(item, "function", None), "__code__", None)
+    names = [*getattr(item, "fixturenames", ()), *getattr(code, "co_names", ())]
+    return any(name.partition(".")[0] in ("flux_executor", "handle", "flux") for name in names)

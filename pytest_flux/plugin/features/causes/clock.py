@@ -1,0 +1,68 @@
+"""Findings about a virtual clock that does not move, or that a job cannot see."""
+
+from __future__ import annotations
+
+import re
+import sys
+from collections.abc import Iterator
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any
+
+from pytest_flux.client.story import clock_state
+from pytest_flux.findings import Finding
+from pytest_flux.instance.errors import InstanceError
+from pytest_flux.plugin.features.causes.jobs import some_jobs, started
+from pytest_flux.simtime.errors import MOVE_THE_CLOCK
+from pytest_flux.simtime.holds import WORKING
+from pytest_flux.simtime.inspection import descriptions, thread_states
+from pytest_flux.system import following
+from pytest_flux.system.unpatched import os
+
+if TYPE_CHECKING:
+    from pytest_flux.instance.flux_instance import FluxInstance
+
+_BLOCKED = (thread_states.PASSIVE, thread_states.POLLING)
+_PYTHON = re.compile(r"python[\d.]*")
+
+
+def state_of(instance: FluxInstance) -> dict[str, Any]:
+    """The response to ``clock.holds``; empty if the instance has no virtual clock, or does not respond."""
+    with suppress(OSError, InstanceError):
+        if not instance.is_suspended:
+            flux = instance.lifecycle.client
+            return _with_own_view(clock_state(flux), flux.uri)
+    return {}
+
+
+def _with_own_view(state: dict[str, Any], uri: str) -> dict[str, Any]:
+    """Under ``follow()``, this process may be ahead of the instance, and knows the holds of its own threads."""
+    patches = sys.modules.get("pytest_flux.simtime.driving.patches")
+    if patches is None or (driver := patches.driver_of(uri)) is None:
+        return state
+    holds = [hold for mover in patches.movers[:] if mover.arbiter.is_running for hold in mover.arbiter.holds]
+    # The mover's last look may be older than the wait in which a thread is now.
+    holds = [
+        each
+        for each in holds
+        if each.kind != WORKING or not each.thread or thread_states.state_of(each.pid, each.thread) not in _BLOCKED
+    ]
+    return {**state, "is_stopped": False, "now": driver.now / 1e6, "text": descriptions.explain(holds)}
+
+
+def find(instance: FluxInstance, state: dict[str, Any], *, is_moving: bool) -> Iterator[Finding]:
+    """Examine the clock, given its :func:`state_of`. ``is_moving`` says that the test drives it."""
+    if not state:
+        return
+    is_due = state["next"] is not None
+    if is_due and state["is_stopped"] and not is_moving:
+        yield Finding("clock-stopped", "nothing has moved the manual clock", MOVE_THE_CLOCK)
+    elif state["text"]:
+        yield Finding("clock-held", f"time cannot jump because {state['text']}", is_guess=not is_due)
+    stand_ins = {program.name for program in instance.lifecycle.programs}
+    for job in started(some_jobs(instance)):
+        program = os.path.basename(job.command[0])
+        if _PYTHON.fullmatch(program) and program not in stand_ins and following.VARIABLE not in job.env:
+            fact = f"Python in job {job} sees the real date and sleeps in real time"
+            remedy = "to change that, submit the job and wait for it inside `with clock.follow(processes=True)`"
+            yield Finding("python-off-clock", fact, remedy, job.id, is_guess=True)
+            return

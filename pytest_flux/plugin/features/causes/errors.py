@@ -1,0 +1,116 @@
+"""Findings from the attributes of exceptions, and from the messages of Flux's commands and of Python."""
+
+from __future__ import annotations
+
+import logging
+import re
+from collections.abc import Iterable, Iterator
+from traceback import walk_tb
+
+from pytest_flux.client.story import suggest_words
+from pytest_flux.findings import Finding
+from pytest_flux.findings.exceptions import describe
+from pytest_flux.instance.errors import of_failed_program
+from pytest_flux.plugin.session.tracebacks import chain_of, lacks_bindings
+from pytest_flux.simtime.errors import ClockError, NothingDue, was_moving_clock
+from pytest_flux.system.unpatched import subprocess
+
+USE_ENVIRON = "run the code inside `with flux_instance.environ():`, or pass env=flux_instance.env to its process"
+
+_OUTSIDE = Finding(
+    "outside-environ", "`flux` and FLUX_URI lead to the test's instance only in its environment", USE_ENVIRON
+)
+_NO_BINDINGS = Finding(
+    "no-bindings",
+    "Flux's Python bindings cannot be imported",
+    "import flux inside `with flux_instance.environ():`, or pass --flux-bindings; without an installed Flux, both "
+    "need pip install 'pytest-flux[bindings]'",
+)
+_BLOCKED_BINDINGS = Finding(
+    "blocked-bindings",
+    "A guest cannot use the bindings of an installed Flux, which would connect to the real cluster",
+    "if a program has found them before ours, keep the first entries of the PYTHONPATH that the instance has set",
+    is_guess=True,
+)
+_OF_MESSAGES = {
+    r"Unable to connect to Flux: (broker socket|No such file)": _OUTSIDE,
+    # Our guard in system/login_node.py makes libflux fail in this way.
+    r"Unable to connect to Flux: Invalid argument": _BLOCKED_BINDINGS,
+    r"^(FileNotFoundError: .*: 'flux'|KeyError: 'FLUX_URI')$|\bflux: (command )?not found$": _OUTSIDE,
+    r"^(ModuleNotFoundError: No module named 'flux'|ImportError: libflux-core\.so)": _NO_BINDINGS,
+}
+_LONGEST = 300
+_BUGS = (ArithmeticError, AssertionError, AttributeError, LookupError, NameError, TypeError, ValueError)
+"""Exceptions that code rarely expects, unlike those of a command or connection that it retries."""
+
+
+def has_ended_wait(error: BaseException) -> bool:
+    """Whether an error says that something has not happened in time. Many libraries have their own class for it."""
+    names = [kind.__name__ for each in chain_of(error) for kind in type(each).__mro__]
+    modules = [frame.f_globals.get("__name__") for frame, _ in walk_tb(error.__traceback__)]
+    is_timeout = any("Timeout" in name or name == "Empty" for name in names) or modules[-3:].count("pytest_timeout")
+    return bool(is_timeout) or isinstance(error, (ClockError, NothingDue))
+
+
+def find(error: BaseException | None, stderr: str) -> Iterator[Finding]:
+    """Examine the error of a test, and its causes. ``stderr`` is what pytest has captured."""
+    for each in chain_of(error):
+        is_of_program = any(frame.f_code.co_name == "_execute_child" for frame, _ in walk_tb(each.__traceback__))
+        if isinstance(each, FileNotFoundError) and is_of_program:
+            if each.filename == "flux":
+                yield _OUTSIDE
+            elif advice := suggest_words(str(each.filename)):
+                yield Finding("unsplit-command", advice)
+        elif isinstance(each, KeyError) and each.args == ("FLUX_URI",):
+            yield _OUTSIDE
+        elif lacks_bindings(each):
+            yield _NO_BINDINGS
+        elif isinstance(each, subprocess.CalledProcessError):
+            yield of_program(each.cmd, each.returncode, each.stderr or stderr or each.stdout or "")
+        elif type(each) in (TimeoutError, subprocess.TimeoutExpired) and was_moving_clock(each):
+            fact = "inside follow(), the timeouts of the tested code are virtual"
+            yield Finding("virtual-timeout", fact, "they must cover the jobs' run time", is_guess=True)
+        elif isinstance(each, OSError) and (known := _recognize(str(each.strerror))):
+            yield known
+
+
+def of_log(records: Iterable[logging.LogRecord]) -> Iterator[Finding]:
+    """Libraries catch the exceptions of callbacks and tasks, and only log them."""
+    for record in records:
+        values = (*(record.exc_info or ()), record.msg, *(record.args or ()))
+        error = next((value for value in values if isinstance(value, BaseException)), None)
+        if error is not None and record.levelno >= logging.WARNING:
+            fact = f"logger {record.name!r} has recorded {describe(error)}"
+            yield Finding("exception-logged", fact, when=record.created, is_guess=not isinstance(error, _BUGS))
+
+
+def of_program(command: object, code: int, stderr: str | bytes) -> Finding:
+    """The finding about a program that has failed."""
+    text = stderr.decode(errors="replace") if isinstance(stderr, bytes) else str(stderr)
+    failure = of_failed_program(command, code, text)
+    # Real brokers do not record their rejections.
+    if remedy := remedy_for_rejection(text):
+        return failure._replace(code="rejected-submission", remedy=remedy)
+    return _recognize(text) or failure
+
+
+def _recognize(text: str) -> Finding | None:
+    return next((each for pattern, each in _OF_MESSAGES.items() if re.search(pattern, text, re.MULTILINE)), None)
+
+
+def remedy_for_rejection(message: str) -> str:
+    """The remedy for a submission that Flux has rejected with ``message``; empty if the message says it all."""
+    if "invalid Flux standard duration" in message:
+        return "write a duration as one number with a unit, such as 3h or 90m, not 03:00:00"
+    return ""
+
+
+def find_thread_exception(stderr: str) -> str:
+    """The exception of the first thread that has died, according to the stderr of a Python program."""
+    found = re.search(r"^Exception in thread .*\nTraceback .*\n(?: .*\n)+(.+)", stderr, re.MULTILINE)
+    return found[1][:_LONGEST] if found else ""
+
+
+def of_our_own(error: BaseException) -> Finding:
+    """The trace of an error in our watch or search."""
+    return Finding("internal-error", f"pytest-flux could not examine the test: {describe(error)}")

@@ -1,0 +1,230 @@
+"""Findings about the jobs of an instance: those that were rejected, have failed, or do not finish."""
+
+from __future__ import annotations
+
+import math
+import shlex
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from typing import TYPE_CHECKING
+
+from pytest_flux.client.mpi_mismatch import find_mismatch
+from pytest_flux.client.pending_reason import why_active
+from pytest_flux.findings import Finding
+from pytest_flux.instance.history.problems import find_problems
+from pytest_flux.instance.history.stderr import read_stderr
+from pytest_flux.plugin.features.causes import errors, processes
+from pytest_flux.protocol.errors import FluxError
+from pytest_flux.protocol.eventlog import decode_eventlog
+from pytest_flux.system import rejection_log
+
+if TYPE_CHECKING:
+    from pytest_flux.instance.flux_instance import FluxInstance
+    from pytest_flux.instance.job import Job
+
+_MOST_JOBS = 200
+_MOST_OF_A_STATE = 10
+_LONGEST_LINE = 200
+_TIMEOUT = 2.0
+_CANNOT_EXECUTE = (126, 127)
+
+_USE_A_CLOCK = (
+    "this instance has no virtual clock, so takes=, mock jobs, sleep and begin times need real time; use "
+    "@pytest.mark.flux(clock='manual'), and wait with wait_all() or inside `with flux_instance.clock.follow():`"
+)
+_OF_EXCEPTIONS = {
+    "alloc": ("unsatisfiable", "request less, or get more nodes, cores or GPUs with size= or cluster= in the marker"),
+    "timeout": ("time-limit", "raise the job's time limit (time_limit=, -t), unless it is meant to time out"),
+    "dependency": ("dependency-failed", ""),
+    "cancel": ("job-canceled", ""),
+}
+"""The code and remedy for each type of fatal exception (RFC 21)."""
+
+OF_RESULTS = {"job-failed", *(code for code, _ in _OF_EXCEPTIONS.values())}
+"""The codes that describe the result of a top-level job."""
+
+
+def some_jobs(instance: FluxInstance) -> list[Job]:
+    """The test's jobs; of very many, the first and the last ones."""
+    jobs = list(instance.jobs)
+    if len(jobs) > _MOST_JOBS:
+        del jobs[_MOST_JOBS // 2 : -_MOST_JOBS // 2]
+    return jobs
+
+
+def started(jobs: Iterable[Job]) -> Iterator[Job]:
+    """The jobs whose shells got as far as starting tasks, including those in nested instances."""
+    for job in jobs:
+        result = job._so_far()
+        has_shell_failed = result.values.get("exception_type") == "exec" and result.returncode not in _CANNOT_EXECUTE
+        if job.runtime is not None and not has_shell_failed:
+            yield job
+            with suppress(OSError):
+                yield from started(job.jobs)
+
+
+def last_error_line(job: Job) -> str:
+    """The last line of a finished job's stderr, which is where most programs name their error."""
+    stderr = read_stderr(job, has_finished=True)[0] if job._current().t_run else ""
+    return stderr.rstrip().rpartition("\n")[2][:_LONGEST_LINE]
+
+
+def find(instance: FluxInstance, *, has_clock: bool, is_thorough: bool) -> Iterator[Finding]:
+    """Examine the test's jobs. Unless the search ``is_thorough``, it skips the output of plain, successful jobs."""
+    jobs = some_jobs(instance)
+    rejections = list(_rejections(instance, jobs))
+    yield from rejections
+    for number, job in enumerate(jobs, 1):
+        if is_thorough or job._current().is_instance or not job._so_far().succeeded:
+            # The steps of a job are lost if its instance could not save them.
+            with suppress(FluxError):
+                problems = _problems(instance, job, jobs[number:])
+                yield from (each for each in problems if not (rejections and each.code == "rejected-submission"))
+    yield from _of_mpi(jobs)
+    yield from _of_active(instance, jobs, has_clock=has_clock)
+
+
+def _rejections(instance: FluxInstance, jobs: list[Job]) -> Iterator[Finding]:
+    """A rejection is only a guess at the cause if its command was accepted afterwards."""
+    history = instance.lifecycle.history
+    if rejections := history.rejections():
+        times = rejection_log.read_times(history.spools or "")
+        accepted = {
+            shlex.join(["flux", "batch", job.name] if job.script else job.command): job._current().t_submit
+            for job in jobs
+        }
+        for each in rejections:
+            remedy = errors.remedy_for_rejection(each.reason)
+            when = times.get(each.command, 0.0)
+            is_retried = accepted.get(each.command, -1.0) >= when
+            yield Finding("rejected-submission", str(each), remedy, each.jobid, when, is_guess=is_retried)
+
+
+def _problems(instance: FluxInstance, job: Job, later: list[Job]) -> Iterator[Finding]:
+    """What has gone wrong in a job. It is only a guess at the cause if one of the ``later`` jobs is its retry."""
+    problems, current = find_problems(job), job._current()
+    when = current.t_cleanup or current.t_run or current.t_submit
+    is_retried = bool(problems) and any(_is_retry(other, job, when) for other in later)
+    is_idle = job.status == "TIMEOUT" and not _was_working(instance, job)
+    starved = list(_starved_steps(job)) if is_idle else []
+    yield from starved
+    for problem in problems:
+        finding = problem._replace(is_guess=is_retried)
+        exception = job._so_far().fatal_exception
+        if finding.code == "job-failed" and exception in _OF_EXCEPTIONS:
+            code, remedy = _OF_EXCEPTIONS[exception]
+            if is_idle:
+                remedy = (
+                    "" if starved else "before raising the limit, check whether the job was blocked or never exits"
+                )
+            # Jobs are canceled on purpose.
+            finding = finding._replace(code=code, remedy=remedy, is_guess=is_retried or exception == "cancel")
+        elif finding.code == "job-failed" and len(problems) == 1 and (line := last_error_line(job)):
+            finding = finding._replace(fact=f"{finding.fact}, after printing `{line}`")
+        # A dependency fails after whatever has caused that.
+        yield finding._replace(when=0.0) if exception == "dependency" else finding
+
+
+def _starved_steps(job: Job) -> Iterator[Finding]:
+    """The first step that was still waiting for the resources of other steps when a job timed out."""
+    running, pending = _steps_at_limit(job)
+    waiting = next(
+        (step for step in pending if not step.dependencies and step._current().submission["urgency"]), None
+    )
+    if waiting is not None and running:
+        holder = f"step {running[0]} (`{shlex.join(running[0].command)}`)"
+        fact = f"step {waiting} ({waiting.name}) never got its resources, because {holder} kept its own"
+        yield Finding("step-starved", f"{fact} until job {job} timed out", "", job.id, job._current().t_submit)
+
+
+def _steps_at_limit(job: Job) -> tuple[list[Job], list[Job]]:
+    """The running and the pending steps just before a job timed out. Their final states depend on a race."""
+    moment = (job._current().t_run or 0.0) + job._system().get("duration", 0.0) - 1
+    running: list[Job] = []
+    pending: list[Job] = []
+    for step in job.jobs:
+        times = step._current()
+        if times.t_submit < moment < (times.t_cleanup or math.inf):
+            (running if (times.t_run or math.inf) < moment else pending).append(step)
+    return running, pending
+
+
+def _was_working(instance: FluxInstance, job: Job) -> bool:
+    """Whether a job that has timed out had a known run time: that of a mock job or a stand-in."""
+    callers = {call.job for program in instance.lifecycle.programs for call in program.calls}
+    return _is_mock(job) or not callers.isdisjoint([job, *_steps_at_limit(job)[0]])
+
+
+def _is_mock(job: Job) -> bool:
+    return "run_duration" in job._system().get("exec", {}).get("test", {})
+
+
+def _is_retry(other: Job, job: Job, failed_at: float) -> bool:
+    """Whether ``other`` was submitted after ``job`` had failed, runs the same command, and has not failed itself."""
+    return (
+        other._current().t_submit >= failed_at
+        and (other.command, other.script, other.cwd) == (job.command, job.script, job.cwd)
+        and job.status in ("FAILED", "TIMEOUT")
+        and other.status not in ("FAILED", "TIMEOUT", "CANCELED")
+    )
+
+
+def _of_mpi(jobs: list[Job]) -> Iterator[Finding]:
+    """Examine only the first job that has failed while running, because this may run `ldd`."""
+    job = next((job for job in jobs if job.status == "FAILED" and job._current().t_run), None)
+    if job is not None:
+        current, (stderr, _) = job._current(), read_stderr(job, has_finished=True)
+        if mismatch := find_mismatch(current.jobspec, job.tasks or 1, stderr):
+            yield mismatch._replace(job=job.id, when=current.t_submit)
+
+
+def _of_active(instance: FluxInstance, jobs: Iterable[Job], *, has_clock: bool) -> Iterator[Finding]:
+    states: list[str] = []
+    for job in jobs:
+        states.append(state := job.state)
+        if state == "INACTIVE" or states.count(state) > _MOST_OF_A_STATE:
+            continue
+        # The job may finish, and its instance may exit, at any moment.
+        with suppress(FluxError, ConnectionError):
+            yield from _of_active(instance, job.jobs, has_clock=has_clock)
+            for each in _reasons(instance, job, has_clock=has_clock):
+                kind = "job" if job._enclosing is None else "step"
+                yield each._replace(fact=f"{kind} {job} ({job.name}) is {each.fact}", job=job.id)
+
+
+def _reasons(instance: FluxInstance, job: Job, *, has_clock: bool) -> Iterator[Finding]:
+    """Why a job has not finished. Each fact completes the sentence "the job is ..."."""
+    info, events = job.info(), decode_eventlog(job._lookup("eventlog")["eventlog"])
+    reason = why_active(job._source.connect(), info, job._current().jobspec, events, _TIMEOUT)
+    if not has_clock and any(each.startswith("begin-time=") for each in info.get("dependencies", ())):
+        yield Finding("real-time-wait", "waiting for its begin time", _USE_A_CLOCK)
+    elif reason.code == "resources-busy" and (submitter := _running_submitter(job)):
+        remedy = (
+            f"job {submitter} has submitted it, and keeps its own resources; to run jobs on those, use `flux batch`"
+        )
+        yield reason._replace(remedy=remedy)
+    elif reason.code != "job-running":
+        yield reason
+    else:
+        pids = processes.list_of_job(job)
+        obstacles = list(processes.of_job(job, pids))
+        if not obstacles and not has_clock and (wait := _timed_wait(instance, job, pids)):
+            obstacles = [Finding("real-time-wait", wait, _USE_A_CLOCK)]
+        yield from obstacles or [reason._replace(fact=f"still {reason.fact}{processes.describe(pids)}")]
+
+
+def _running_submitter(job: Job) -> Job | None:
+    """The job of the same instance whose task has submitted ``job``, if it is still running."""
+    jobid = rejection_log.job_of({"FLUX_JOB_ID": job.env.get("FLUX_JOB_ID")})
+    submitter = job._sibling(jobid) if jobid is not None and jobid in job._source.ids() else None
+    return submitter if submitter is not None and submitter.state == "RUN" else None
+
+
+def _timed_wait(instance: FluxInstance, job: Job, pids: list[int]) -> str:
+    """Describe the wait of a running job that a virtual clock would skip; empty if it has none."""
+    if _is_mock(job):
+        return "a mock job that runs in real time"
+    for program in instance.lifecycle.programs:
+        if any(processes.runs(pid, program.path) for pid in pids):
+            return f"running the stand-in for {program.name} in real time"
+    return "sleeping in real time" if any(map(processes.is_long_sleep, pids)) else ""

@@ -1,0 +1,143 @@
+"""Combine the findings about a test's instances, processes and objects."""
+
+from __future__ import annotations
+
+import errno
+from collections.abc import Collection, Iterator, Sequence
+from logging import LogRecord
+from types import FrameType
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from pytest_flux.findings import Finding
+from pytest_flux.findings.text import is_notice
+from pytest_flux.plugin.features.causes import (
+    clock,
+    errors,
+    idle,
+    jobs,
+    objects,
+    processes,
+    relevance,
+    stand_ins,
+    threads,
+)
+from pytest_flux.protocol.errors import FluxError
+from pytest_flux.system.login_node import instance_uri
+from pytest_flux.system.unpatched import os
+
+if TYPE_CHECKING:
+    from pytest_flux.instance.flux_instance import FluxInstance
+
+_TIMEOUT = 2.0
+_EARLIEST = 1e-9
+_WAITS_FOR_JOBS = ("pytest_flux.instance.job", "pytest_flux.instance.all_jobs")
+
+
+class Scene(NamedTuple):
+    """A test at the moment at which it is stuck or has failed."""
+
+    instances: dict[FluxInstance, str]
+    """Its running instances, with their names."""
+    started: float
+    """The real time at which it began."""
+    frames: Sequence[FrameType] = ()
+    """Its calls, from the outermost one of the user's."""
+    programs: Sequence[int] = ()
+    """The processes that it has started outside its instances."""
+    moving: Collection[FluxInstance] = ()
+    """The instances whose clock it has moved, or has tried to move."""
+    error: BaseException | None = None
+    stderr: str = ""
+    records: Sequence[LogRecord] = ()
+    """The stderr and the log that pytest has captured."""
+    is_waiting: bool = True
+    """Whether it is in a wait, or has given up on one."""
+
+    def is_in(self, *modules: str) -> bool:
+        """Whether it is in a call of one of these modules."""
+        return any(frame.f_globals.get("__name__") in modules for frame in self.frames)
+
+
+def find_causes(scene: Scene, reported: list[Finding]) -> list[Finding]:
+    """Return those of :func:`find_all` that may explain the stall or failure."""
+    found = find_all(scene, reported)
+    if not any(instance.settings.role == "guest" for instance in scene.instances):
+        found = [each for each in found if each.code != "blocked-bindings"]
+    if scene.is_waiting:
+        return relevance.of_wait(found, len(scene.instances), is_ours=scene.is_in(*_WAITS_FOR_JOBS))
+    return relevance.of_failure(found)
+
+
+def find_all(scene: Scene, reported: list[Finding]) -> list[Finding]:
+    """Return the ``reported`` findings, and those that the scene shows."""
+    found = [
+        *reported,
+        *_guarded(errors.find(scene.error, scene.stderr)),
+        *_guarded(objects.find(scene.frames, scene.error, scene.stderr)),
+        *_guarded(objects.of_dropped_programs(scene.started)),
+        *_guarded(errors.of_log(scene.records)),
+        *_guarded(threads.find_deadlock()),
+        *_guarded(processes.of_programs(scene.programs)),
+    ]
+    present = []
+    for instance, name in scene.instances.items():
+        state = clock.state_of(instance)
+        present += [state["now"]] if state else []
+        found += _ask(instance, name, _of_instance(scene, instance, state))
+        found += (each._replace(instance=name) for each in stand_ins.find_unused(instance))
+    if present:
+        # Real times cannot be compared with virtual ones. A dead thread or an invalid command is rarely an effect.
+        found = [each._replace(when=_EARLIEST) if each.when > max(present) + 1 else each for each in found]
+    if len(scene.instances) == 1:
+        found = [each._replace(instance=name) for each in found]
+    return found
+
+
+def _of_instance(scene: Scene, instance: FluxInstance, clock_state: dict[str, Any]) -> Iterator[Finding]:
+    yield from jobs.find(instance, has_clock=bool(clock_state), is_thorough=scene.is_waiting)
+    yield from clock.find(instance, clock_state, is_moving=instance in scene.moving)
+    yield from stand_ins.find_blocked(instance)
+    yield from stand_ins.find_bypassed(instance)
+    if scene.is_waiting:
+        has_environ = instance_uri(os.environ) == instance.uri or scene.is_in("pytest_flux.instance.flux_instance")
+        yield from idle.find(instance, scene.started, has_environ=has_environ, awaits_thread=scene.is_in("threading"))
+
+
+def find_bypassed(instances: dict[FluxInstance, str]) -> Iterator[Finding]:
+    """The findings that concern a passing test too."""
+    for instance, name in instances.items():
+        if instance.lifecycle.programs:
+            yield from filter(is_notice, _ask(instance, name, stand_ins.find_bypassed(instance)))
+
+
+def _ask(instance: FluxInstance, name: str, search: Iterator[Finding]) -> Iterator[Finding]:
+    """Run a search that sends requests. The test may have broken the instance in any way."""
+
+    def run() -> Iterator[Finding]:
+        if instance.is_suspended:
+            yield Finding("no-response", "rank 0 is suspended", "resume it with flux_instance.brokers[0].cont()")
+            return
+        try:
+            with instance.lifecycle.history.answering_within(_TIMEOUT):
+                yield from search
+        except FluxError as error:
+            # Other errors come from jobs that have finished or been purged meanwhile.
+            if error.errnum == errno.ENOSYS:
+                remedy = "to run jobs, use personality='full' or 'job'"
+                yield Finding("no-job-services", "the instance has no job services", remedy, is_guess=True)
+        except TimeoutError:
+            # It may just be busy.
+            yield Finding("no-response", f"the instance has not responded within {_TIMEOUT:g} s", is_guess=True)
+        except OSError:
+            yield Finding("no-response", "the instance does not respond", "see flux_instance.log()")
+
+    # The test may stop the instance while it is being examined.
+    return (each._replace(instance=name) for each in _guarded(run()) if instance.is_running)
+
+
+def _guarded(search: Iterator[Finding]) -> Iterator[Finding]:
+    """An error in one search must neither hide the test's own, nor end the other searches."""
+    try:
+        yield from search
+    except Exception as error:  # noqa: BLE001 - it is reported
+        yield errors.of_our_own(error)

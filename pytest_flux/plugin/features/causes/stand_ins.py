@@ -1,0 +1,153 @@
+"""Findings about stand-ins that were not called.
+
+A shell that runs the real program leaves no trace in Flux, and "never called" is just as true of a stand-in that the
+test does not need. So this is the one place that looks at the words of a script. They are never enough: a
+finding also needs a missing call, and either the real program in a place that the job names, or a script without
+branches that has run to its end.
+"""
+
+from __future__ import annotations
+
+import re
+import shlex
+from collections.abc import Iterator
+from contextlib import suppress
+from itertools import pairwise
+from string import Template
+from typing import TYPE_CHECKING
+
+from pytest_flux.findings import Finding
+from pytest_flux.instance.history.missing_programs import only_tasks
+from pytest_flux.instance.history.problems import find_problems
+from pytest_flux.plugin.features.causes.jobs import some_jobs, started
+from pytest_flux.plugin.features.causes.processes import END_THE_INPUT
+from pytest_flux.system import stand_in
+from pytest_flux.system.unpatched import open, os
+
+if TYPE_CHECKING:
+    from pytest_flux.instance.flux_instance import FluxInstance
+    from pytest_flux.instance.job import Job
+
+_MAX_SCRIPT = 2**16
+_BEFORE_COMMANDS = {";", "&", "&&", "|", "||", "(", "{", "exec", "time", "if", "then", "else", "do"}
+_BRANCHES = {"if", "case", "for", "while", "until", "&", "&&", "||", "{", "<<", "exit", "exec", "goto", "alias"}
+_ASSIGNMENT = re.compile(r"(\w+)=(.*)")
+
+
+def find_unused(instance: FluxInstance) -> Iterator[Finding]:
+    """Name the stand-ins that were never called."""
+    for name, callers in _callers(instance).items():
+        if not callers:
+            yield Finding("stand-in-unused", f"{name} was never called", is_guess=True)
+
+
+def find_blocked(instance: FluxInstance) -> Iterator[Finding]:
+    """Name the stand-ins that are reading an input which does not end."""
+    for program in instance.lifecycle.programs:
+        if any(each.is_awaited for each in program._inputs):
+            fact = f"the stand-in for {program.name} is waiting for the end of its stdin"
+            yield Finding("awaiting-input", fact, END_THE_INPUT)
+
+
+def find_bypassed(instance: FluxInstance) -> Iterator[Finding]:
+    """For each stand-in, find the first job that was meant to call it, but has not."""
+    callers = _callers(instance)
+    for job in started(some_jobs(instance)) if callers else ():
+        silent = [name for name, jobs in callers.items() if job not in jobs and job.command[0] != name]
+        words = _words_of(job) if silent else []
+        for name in silent:
+            if finding := _examine(job, name, words, is_called=bool(callers[name])):
+                del callers[name]
+                yield finding
+
+
+def _callers(instance: FluxInstance) -> dict[str, set[Job | None]]:
+    callers: dict[str, set[Job | None]] = {}
+    # A later stand-in hides an earlier one of the same name.
+    for program in instance.lifecycle.programs:
+        callers.setdefault(program.name, set()).update(call.job for call in program.calls)
+    return dict(sorted(callers.items()))
+
+
+def _examine(job: Job, name: str, words: list[str], *, is_called: bool) -> Finding | None:
+    never = f"{name} was never called, although job {job} names it"
+    for each in () if is_called else (job, *job.jobs):
+        command = each.command[0]
+        if command == name and each.status == "FAILED":
+            return Finding("stand-in-bypassed", f"{never}; {find_problems(each)[0].fact}", job=job.id)
+        if command != name and os.path.basename(command) == os.path.basename(name) and each.runtime is not None:
+            cause = f"the command of job {each} is {command}: to replace it, call flux_instance.program({command!r})"
+            return Finding("stand-in-bypassed", never, cause, job.id)
+    paths = (os.path.join(job.cwd or "", path) for path in _candidates(name, words, is_called=is_called))
+    real = next(filter(_is_real_program, paths), None)
+    if real is None and not is_called and _must_have_run(job, name, words):
+        real = "the real program"
+    if real is not None:
+        fact = f"job {job} may have run the real {name}" if is_called else f"{never}; it may have run {real}"
+        remedy = "a direct call by path, or after a change of PATH, misses a stand-in: use its .path or `flux run`"
+        return Finding("stand-in-bypassed", fact, only_tasks(name) if "/" in name else remedy, job.id, is_guess=True)
+    return None
+
+
+def _commands(words: list[str]) -> set[str]:
+    plain = [word for word in words if not _ASSIGNMENT.match(word)]
+    return {word for before, word in pairwise([";", *plain]) if before in _BEFORE_COMMANDS}
+
+
+def _must_have_run(job: Job, name: str, words: list[str]) -> bool:
+    """Whether a shell has found some program of this name, as it does after `module load` or `cd`."""
+    interpreter = job.script.partition("\n")[0] if job.script else job.command[0]
+    return (
+        any(word.endswith("sh") for word in interpreter.split())
+        and _BRANCHES.isdisjoint(words)
+        and os.path.basename(name) in map(os.path.basename, _commands(words))
+        and job.status == "COMPLETED"
+        and not find_problems(job)
+    )
+
+
+def _candidates(name: str, words: list[str], *, is_called: bool) -> Iterator[str]:
+    """The paths that a script may have run instead of the stand-in ``name``."""
+    # If other jobs have called the stand-in, an argument is likely to be the command of a step.
+    used = _commands(words) if is_called else {word for word in words if not _ASSIGNMENT.match(word)}
+    yield from sorted(word for word in used if "/" in word and os.path.basename(word) == os.path.basename(name))
+    for before, word in pairwise(words) if name in used and "/" not in name else ():
+        if word.startswith("PATH="):
+            # The stand-ins are at the front of the previous value.
+            added = re.split(r"\$\{?PATH", word.removeprefix("PATH="))[0]
+            yield from (os.path.join(place, name) for place in added.split(":") if place)
+        elif before in (".", "source") and os.path.basename(word) == "activate":
+            yield os.path.join(os.path.dirname(word), name)
+
+
+def _is_real_program(path: str) -> bool:
+    is_stand_in = os.path.islink(os.path.realpath(path) + stand_in.LINK_SUFFIX)
+    return os.path.isfile(path) and os.access(path, os.X_OK) and not is_stand_in
+
+
+def _words_of(job: Job) -> list[str]:
+    """The words of a job's script with their variables expanded, and ``;`` before each line."""
+    variables, words = {**job.env, "PWD": job.cwd or ""}, []
+    for line in _script_of(job).replace("\\\n", "").splitlines():
+        lexer = shlex.shlex(f"; {line}", posix=True, punctuation_chars=True)
+        lexer.whitespace_split = True
+        # A quotation may continue on the next line.
+        with suppress(ValueError):
+            for word in lexer:
+                words.append(Template(word).safe_substitute(variables, PATH="$PATH"))
+                if assignment := _ASSIGNMENT.match(words[-1]):
+                    variables[assignment[1]] = assignment[2]
+    return words
+
+
+def _script_of(job: Job) -> str:
+    """A batch script, the argument of ``sh -c``, or a command and its script (``./run.sh``, ``sh run.sh``)."""
+    command = job.command
+    if job.script or (command[0].endswith("sh") and command[1:2] in (["-c"], ["-lc"])):
+        return job.script or "".join(command[2:3])
+    texts = [shlex.join(command)]
+    for path in filter(os.path.isfile, (os.path.join(job.cwd or "", word) for word in command[:2])):
+        with suppress(OSError), open(path, "rb") as file:
+            if b"\0" not in (data := file.read(_MAX_SCRIPT)):
+                texts.append(data.decode(errors="replace"))
+    return "\n".join(texts)

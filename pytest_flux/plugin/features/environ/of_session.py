@@ -1,0 +1,177 @@
+"""Run a whole pytest process inside one instance, as ``flux start pytest`` would.
+
+Conftests may use Flux when they are imported, so the instance starts before them. But they may also change options
+and implement our hooks. So the choice is made again when the session starts, and may replace the instance.
+
+The tests know nothing of the plugin, and may depend on each other's jobs and servers. So nothing is restored or ended
+between them.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Generator, Iterator
+from contextlib import ExitStack, contextmanager
+from dataclasses import replace
+from typing import TYPE_CHECKING
+
+import pytest
+
+from pytest_flux.instance import preparation
+from pytest_flux.instance.errors import InstanceError
+from pytest_flux.plugin.instances import fixture_setup, rundirs
+from pytest_flux.plugin.instances.creation import is_engine_of_hook, make_instance, settle, with_broker_path
+from pytest_flux.plugin.session import pytest_private
+from pytest_flux.plugin.session.tracebacks import is_plain
+from pytest_flux.plugin.settings import options, resolve_settings
+
+if TYPE_CHECKING:
+    from pytest_flux.instance.flux_instance import FluxInstance
+    from pytest_flux.instance.settings import Settings
+    from pytest_flux.plugin.instances.sharing.pool import Pool
+
+__tracebackhide__ = is_plain
+_OPTION = "--flux-environ=session"
+_PLUGIN = "flux-session-environ"
+_NAME = "session"
+"""The name of the instance in reports, and its node id in hooks."""
+
+_EXCLUDED = {
+    "bad_days": "each bad day needs a new instance",
+    "shared": "each worker needs its instance before it can ask the controller",
+    "keep_alive": "the instance is not restored for another run",
+    "workers": "the workers already run inside an instance",
+}
+_OF_START = ("keep", "dump", "pmi_trace", "rundir", "uri", "attach")
+"""The options that affect a start, apart from the settings."""
+
+
+def start_early(config: pytest.Config) -> None:
+    """Start and enter the instance before the first conftest is imported. Raises UsageError."""
+    parsed = config.known_args_namespace
+    if parsed.help or parsed.version:
+        return
+    plugin = plugin_of(config)
+    with _early_options(config):
+        if not is_engine_of_hook(resolve_settings.of_run(config).broker):
+            rundirs.make_parent(config)
+            plugin.provide()
+
+
+@contextmanager
+def _early_options(config: pytest.Config) -> Iterator[None]:
+    """Put our options into effect for a moment. pytest stores them only after it has imported the conftests."""
+    with pytest.MonkeyPatch.context() as patch:
+        for name, value in vars(config.known_args_namespace).items():
+            if name.startswith("flux_"):
+                patch.setattr(config.option, name, value, raising=False)
+        if (site := config.option.flux_verify) is not None:
+            patch.setattr(preparation, "prefers_embedded", True)
+            patch.setattr(preparation, "site_has_guests", "://" in site)
+        try:
+            yield
+        finally:
+            resolve_settings.forget_run(config)
+
+
+def plugin_of(config: pytest.Config) -> EnvironOfSession:
+    """The plugin of a run. It is registered on first use."""
+    plugin: EnvironOfSession | None = config.pluginmanager.get_plugin(_PLUGIN)
+    if plugin is None:
+        config.pluginmanager.register(plugin := EnvironOfSession(config), _PLUGIN)
+    return plugin
+
+
+class EnvironOfSession:
+    """The plugin that owns the instance, and the block of its ``environ()``."""
+
+    def __init__(self, config: pytest.Config) -> None:
+        self._config = config
+        self._instance: FluxInstance | None = None
+        self._choice: object = None
+        self._pool: Pool | None = None
+        self._has_died = False
+        self._blocks = ExitStack()
+        # If a conftest cannot be imported, pytest calls no further hook.
+        config.add_cleanup(self._close)
+
+    def provide(self) -> FluxInstance:
+        """Start and enter an instance, unless the present one obeys the options. Raises UsageError."""
+        config = self._config
+        for name, reason in _EXCLUDED.items():
+            if options.value_of(config, name):
+                other = f"--flux-{name.replace('_', '-')}"
+                raise pytest.UsageError(f"{_OPTION}, {other}: {reason}; use --flux-environ=test")
+        settings = settle(resolve_settings.of_run(config), _NAME, config)
+        if settings.sandbox:
+            raise pytest.UsageError(
+                f"{_OPTION}, --flux-sandbox: each test needs a new sandbox; use --flux-environ=test"
+            )
+        if settings.cluster and settings.broker == "auto":
+            # Real brokers run no tasks on fake nodes, and a test cannot be repeated in another instance.
+            settings = replace(settings, broker="embedded")
+        choice = (with_broker_path(settings), [options.value_of(config, name) for name in _OF_START])
+        if self._instance is None or choice != self._choice:
+            self._stop()
+            self._instance, self._choice = self._start(settings), choice
+            # Stay in the earlier block, whose end would undo the changes of conftests to PATH.
+            self._blocks.enter_context(self._instance.environ())
+        return self._instance
+
+    def _start(self, settings: Settings) -> FluxInstance:
+        try:
+            if uri := fixture_setup.attached_uri(self._config):
+                instance = fixture_setup.attach_to(uri, settings)
+            else:
+                fixture_setup.require_engine(self._config, settings)
+                instance = make_instance(settings, self._config)
+            instance.lifecycle.start()
+        except (InstanceError, ValueError, pytest.skip.Exception, pytest.fail.Exception) as error:
+            raise pytest.UsageError(f"{_OPTION}: {error}") from None
+        return instance
+
+    def join(self, pool: Pool) -> None:
+        """When the session starts, make the instance one that all tests use. Raises UsageError."""
+        self._pool = pool
+        resolve_settings.forget_run(self._config)
+        pool.enclose(_NAME, self.provide())
+
+    @pytest.fixture(autouse=True)
+    def _flux_instance_of_marker(self, request: pytest.FixtureRequest) -> None:
+        """Give a test whose marker has settings its own instance, if it has none of our other fixtures."""
+        if resolve_settings.marked(request.node).keys() - {resolve_settings.STALL_TIMEOUT}:
+            modules = {str(each.func.__module__) for each in pytest_private.fixture_definitions(request.node)}
+            if not any(module.startswith("pytest_flux.") for module in modules - {__name__}):
+                request.getfixturevalue(resolve_settings.FIXTURE)
+
+    @pytest.hookimpl(wrapper=True)
+    def pytest_runtest_teardown(self) -> Generator[None, object, object]:
+        """Report the test during which brokers have died."""
+        __tracebackhide__ = True
+        result = yield
+        codes = {} if self._instance is None or self._has_died else self._instance.lifecycle.failed_brokers()
+        if died := ", ".join(f"rank {rank} with exit code {code}" for rank, code in codes.items() if code):
+            self._has_died = True
+            pytest.fail(f"flux: brokers of {_OPTION} have exited, and are not restarted: {died}", pytrace=False)
+        return result
+
+    def pytest_unconfigure(self) -> None:
+        """Shut the instance down, after the last hook of the conftests, and before the fork server ends."""
+        try:
+            if self._pool is not None:
+                self._pool.stop_enclosing()
+        except InstanceError as error:
+            print(f"flux: {_OPTION}: {error}", file=sys.stderr)
+        finally:
+            self._close()
+
+    def _stop(self) -> None:
+        instance, self._instance = self._instance, None
+        if instance is not None and instance.is_running:
+            # No test has used it, or else the pool would have stopped it.
+            instance.keep = False
+            instance.kill()
+
+    def _close(self) -> None:
+        with self._blocks:
+            self._stop()

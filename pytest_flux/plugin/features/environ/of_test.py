@@ -1,0 +1,87 @@
+"""Enter ``environ()`` for each test that has an instance.
+
+The block begins as soon as the test has the instance, and ends in step with its fixtures, so that it nests with their
+changes to ``os.environ``. Fixtures of wide scope stay outside: the end of the block would undo their changes to PATH.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Generator
+from contextlib import ExitStack
+from itertools import takewhile
+from typing import TYPE_CHECKING
+
+import pytest
+
+from pytest_flux.plugin.session import current
+from pytest_flux.plugin.session.essentials import state_of
+from pytest_flux.plugin.settings import resolve_settings
+from pytest_flux.system.unpatched import os
+
+if TYPE_CHECKING:
+    from pytest_flux.instance.flux_instance import FluxInstance
+    from pytest_flux.plugin.instances.sharing.pool import Held, Pool
+
+__tracebackhide__ = True
+
+
+class EnvironOfTests:
+    """The plugin that enters the instance of ``flux_instance``, or else the test's first instance."""
+
+    def __init__(self, pool: Pool) -> None:
+        self._pool = pool
+        self._config = pool.config
+        self._entered: list[Held] = []
+        # The variables that the blocks of this test have changed, each with its values inside and outside.
+        self._changes: list[tuple[str, str, str | None]] = []
+        pool.on_provided = self._offer
+
+    @pytest.hookimpl(wrapper=True, trylast=True)
+    def pytest_fixture_setup(self) -> Generator[None, object, object]:
+        """Enter an instance of wide scope before the first fixture of the test itself."""
+        self._offer_all()
+        return (yield)
+
+    @pytest.hookimpl(tryfirst=True)
+    def pytest_runtest_call(self) -> None:
+        """Do the same for a test that has no such fixture."""
+        self._offer_all()
+
+    def _offer_all(self) -> None:
+        item = current.current_item(self._config)
+        for held in () if item is None else self._pool.of_fixtures(item):
+            self._offer(held)
+
+    def _offer(self, held: Held) -> None:
+        """Enter an instance, unless the test is inside a better one, or this is not the test's own code."""
+        state = state_of(self._config)
+        is_better = not self._entered or (held.name == resolve_settings.FIXTURE and held not in self._entered)
+        if not is_better or not held.instance.is_running or state.is_teardown:
+            return
+        # A test may request a wide fixture while it runs. The block then belongs to the caller.
+        requests = list(takewhile(lambda request: request.scope == "function", state.requests))
+        owner = requests[-1] if requests else state.item if state.is_called else None
+        if owner is not None:
+            block = self._enter(held.instance)
+            self._entered.append(held)
+            block.callback(self._entered.remove, held)
+            owner.addfinalizer(block.close)
+
+    def _enter(self, instance: FluxInstance) -> ExitStack:
+        outside, block = dict(os.environ), ExitStack()
+        block.enter_context(instance.environ())
+        self._changes += [(name, value, outside.get(name)) for name, value in os.environ.items() - outside.items()]
+        return block
+
+    @pytest.hookimpl(wrapper=True, trylast=True)
+    def pytest_runtest_teardown(self) -> Generator[None, object, object]:
+        """Remove the instance's values again if ``monkeypatch`` has restored them after the end of the block."""
+        try:
+            return (yield)
+        finally:
+            while self._changes:
+                name, inside, outside = self._changes.pop()
+                if os.environ.get(name) == inside:
+                    del os.environ[name]
+                    if outside is not None:
+                        os.environ[name] = outside

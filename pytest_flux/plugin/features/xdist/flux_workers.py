@@ -1,0 +1,100 @@
+"""``--flux-workers``: the pytest-xdist hooks that run workers as tasks of a Flux job (see worker_job.py)."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+import pytest
+
+from pytest_flux.plugin.settings import options
+from pytest_flux.system.unpatched import os
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from pytest_flux.plugin.features.xdist.worker_job import FluxWorkers
+
+ADDRESS = "flux_workers"
+"""The key in ``workerinput`` for the address of the controller."""
+
+_WORKERS = pytest.StashKey["FluxWorkers"]()
+
+
+# -- in the controller
+
+
+def check(config: pytest.Config) -> None:
+    """Raise UsageError if ``--flux-workers`` is used wrongly."""
+    if hasattr(config, "workerinput") or not options.value_of(config, "workers"):
+        if options.value_of(config, "workers_args") and not options.value_of(config, "workers"):
+            raise pytest.UsageError("--flux-workers-args requires --flux-workers")
+        return
+    if not config.pluginmanager.hasplugin("xdist"):
+        raise pytest.UsageError("--flux-workers: pytest-xdist is not installed")
+    # `-n0` is valid: it turns workers off.
+    if config.getoption("numprocesses", None) is None and not config.getoption("tx", None):
+        raise pytest.UsageError("--flux-workers: missing number of workers; add -n N, or -n auto to use all cores")
+
+
+def _workers_of(config: pytest.Config) -> FluxWorkers | None:
+    """The workers that are tasks of a job; None if workers are local processes. Raises UsageError."""
+    if hasattr(config, "workerinput") or not options.value_of(config, "workers"):
+        return None
+    workers = config.stash.get(_WORKERS, None)
+    if workers is None:
+        from pytest_flux.plugin.features.xdist.worker_job import FluxWorkers, uri_of
+
+        workers = config.stash[_WORKERS] = FluxWorkers(config, uri_of(config))
+    return workers
+
+
+def count(config: pytest.Config) -> int | None:
+    """The number of workers for ``-n auto``; None without ``--flux-workers``."""
+    workers = _workers_of(config)
+    return None if workers is None else workers.count_cores()
+
+
+def start(config: pytest.Config, specs: Sequence[Any]) -> None:
+    """Start a worker for each of these specs."""
+    workers = _workers_of(config)
+    if workers is not None:
+        session: Any = config.pluginmanager.get_plugin("dsession")
+        workers.start(session.nodemanager.group, specs)
+
+
+def explain(report: Any) -> None:  # noqa: ANN401 - with what pytest-xdist adds
+    """Add what we know about the worker to the report of its crash."""
+    node: Any = getattr(report, "node", None)
+    workers: Any = None if node is None else node.config.stash.get(_WORKERS, None)
+    if workers is not None:
+        workers.explain(node.gateway.id, report)
+
+
+def invite(config: pytest.Config, workerinput: dict[str, Any]) -> bool:
+    """If workers are tasks of a job, give one of them the controller's address and return True."""
+    workers = config.stash.get(_WORKERS, None)
+    if workers is not None:
+        workerinput[ADDRESS] = workers.address
+    return workers is not None
+
+
+def close(config: pytest.Config) -> None:
+    """Stop the job in which the workers run, if there is one."""
+    workers = config.stash.get(_WORKERS, None)
+    if workers is not None:
+        workers.close()
+
+
+# -- in a worker
+
+
+def is_task(config: pytest.Config) -> bool:
+    """Whether this process is a worker that is a task of a job."""
+    return ADDRESS in getattr(config, "workerinput", {})
+
+
+def fix_basetemp(config: pytest.Config) -> None:
+    """In a worker on another host, ignore ``--basetemp`` if its parent directory does not exist on that host."""
+    option: Any = config.option
+    if is_task(config) and option.basetemp and not os.path.isdir(os.path.dirname(option.basetemp)):
+        option.basetemp = None

@@ -1,1 +1,0 @@
-"""Collect the findings of each test (``findings/``), and show them."""

@@ -1,0 +1,1 @@
+"""Get an instance for a test or fixture, and release it afterwards."""

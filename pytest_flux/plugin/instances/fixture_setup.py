@@ -1,0 +1,345 @@
+"""Provide the instance for a fixture: start one, attach to one, or skip the test with a reason.
+
+Every kind of fixture works out what it wants, and then gets and releases its instance through `_holding`.
+
+``flux_instance_factory`` starts instances on request, in a test or in a fixture of any scope. The problem: an
+instance must end with the test or fixture that requested it. But pytest gives the factory one scope, and does not
+tell it who calls it. So we record which fixtures are being set up (`current_request`). A call belongs to the
+innermost of them, or if there is none, to the running test.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+from collections.abc import Callable, Generator, Iterator
+from dataclasses import replace
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+import pytest
+
+from pytest_flux.client.releases import ask
+from pytest_flux.instance.attached import attached_instance
+from pytest_flux.instance.errors import InstanceError
+from pytest_flux.instance.flux_instance import FluxInstance
+from pytest_flux.instance.settings import DEFINING, SettingsError, describe, non_defaults
+from pytest_flux.launcher.engine import find_engine
+from pytest_flux.launcher.requirements import unmet_requirement
+from pytest_flux.launcher.role import BESIDE_SYSTEM
+from pytest_flux.launcher.spec import LaunchError
+from pytest_flux.plugin.features.bad_days import attempt
+from pytest_flux.plugin.features.unused_instance import UseWatch
+from pytest_flux.plugin.features.xdist.flux_workers import is_task
+from pytest_flux.plugin.features.xdist.shared_instances import shared_maker
+from pytest_flux.plugin.instances import rundirs
+from pytest_flux.plugin.instances.creation import settle, with_engine
+from pytest_flux.plugin.instances.sharing.leased import KeptLifecycle
+from pytest_flux.plugin.instances.sharing.places import Place
+from pytest_flux.plugin.instances.sharing.registry import Store, kept_directory
+from pytest_flux.plugin.reports import failure_report
+from pytest_flux.plugin.reports.engines import USE_EMBEDDED, skip
+from pytest_flux.plugin.session.current import current_item, current_request, is_teardown
+from pytest_flux.plugin.session.tracebacks import is_plain
+from pytest_flux.plugin.settings import options, resolve_settings
+from pytest_flux.plugin.settings.resolve_settings import Wanted
+from pytest_flux.protocol.schedulers import QMANAGER
+from pytest_flux.system import login_node
+from pytest_flux.system.unpatched import os, shutil
+
+if TYPE_CHECKING:
+    from typing_extensions import Unpack
+
+    from pytest_flux.instance.settings import Settings, SettingsKeywords
+    from pytest_flux.launcher.spec import LaunchSpec
+    from pytest_flux.plugin.instances.sharing.pool import Held, Maker, Pool
+
+__tracebackhide__ = is_plain
+_DETACH = "leave out --flux-uri and --flux-attach"
+
+
+def provide(
+    pool: Pool, request: pytest.FixtureRequest, given: resolve_settings.Given, *, shared: bool
+) -> Generator[FluxInstance, None, None]:
+    """The body of every fixture whose value is an instance."""
+    item, name = current_item(request.config), request.fixturename or resolve_settings.FIXTURE
+    given = {key: value(request) if callable(value) else value for key, value in given.items()}
+    with _placing(pool, request, lambda test: resolve_settings.of_item(test, name, given)):
+        wanted = resolve_settings.of_request(request, given, item)
+        steps = _holding(pool, name, request, _node_of(request), wanted, shared=shared)
+        instance = next(steps)
+    yield instance
+    _finish(steps)
+
+
+def _finish(steps: Iterator[FluxInstance]) -> None:
+    next(steps, None)
+
+
+def _holding(
+    pool: Pool,
+    name: str,
+    request: pytest.FixtureRequest | None,
+    node: resolve_settings.Node,
+    wanted: Wanted,
+    *,
+    shared: bool = False,
+) -> Iterator[FluxInstance]:
+    """Yield an instance for the fixture of ``request``, or for the test itself if that is None. Then release it.
+
+    This is not a context manager, because the frames of contextlib would appear in the report of a failed start.
+    """
+    config, item = pool.config, current_item(pool.config)
+    settings = resolve_settings.with_fallback(settle(wanted.settings, node.nodeid, config), config)
+    run = None if is_teardown(config) else attempt.current(config)
+    if run is not None:
+        settings = run.prepare(settings)
+    if settings.sandbox:
+        # Each test gets empty directories. A hook may have added the setting, so the place does not know that yet.
+        wanted = wanted._replace(is_fresh=True)
+        if request is not None and request.scope != "function" and item is not None:
+            pool.places.latest.wanted = wanted
+    # The factory promises a new instance. And never share an instance whose clock can be moved.
+    may_reuse, may_share = name != NAME, shared and not wanted.is_fresh and settings.clock is None
+    make = _maker(config, settings, shared=may_share) if may_reuse else None
+    if make is None:
+        require_engine(config, settings)
+    scope = "function" if request is None or wanted.is_fresh else request.scope
+    if scope != "function" and may_reuse:
+        held = pool.take(name, settings, scope, node, item, make)
+    else:
+        nodeid = node.nodeid or (item.nodeid if item is not None and scope == "function" else name)
+        held = pool.acquire(name, settings, scope, nodeid, item, make)
+    held.request = request
+    held.instance.lifecycle.factory = partial(_start_another, pool)
+    try:
+        with contextlib.nullcontext() if run is None else run.live(held.instance):
+            pool.on_provided(held)
+            yield held.instance
+    finally:
+        _release(pool, held)
+
+
+def _start_another(pool: Pool, size: int | None, /, **given: Unpack[SettingsKeywords]) -> FluxInstance:
+    """Serve a call of a fixture's instance, such as ``flux_instance(size=4)``."""
+    instance = FluxInstanceFactory(pool, pool.config)(size, **given)
+    pool.add_finalizer(UseWatch(pool.config, instance).close)
+    return instance
+
+
+def _release(pool: Pool, held: Held) -> None:
+    # After a second ^C has interrupted the teardown, the pool has already stopped the instance.
+    if held in pool.held:
+        last = current_item(pool.config)
+        failure_report.note_end(last, held)
+        failure_report.add_leaks(last, pool.release(held, last), strict=pool.strict)
+
+
+@contextlib.contextmanager
+def _placing(
+    pool: Pool, request: pytest.FixtureRequest | None, wanted_by: Callable[[pytest.Item], Wanted | None]
+) -> Iterator[None]:
+    """Surround the set-up of a fixture, so that the pool can repeat it for a test that wants something else."""
+    item = current_item(pool.config)
+    if request is None or request.scope == "function" or item is None:
+        yield
+        return
+    # Register the fixture before its set-up. If the set-up fails, pytest caches the error, and the pool can discard
+    # only what pytest has cached for registered fixtures.
+    place = Place(request, wanted_by, item)
+    pool.places.add(place)
+    try:
+        yield
+    except InstanceError:
+        # Let pytest cache this error: another start would probably fail in the same way, and take as long.
+        raise
+    except BaseException:
+        # Do not let pytest cache other errors, such as a timeout of this test: the next test must try again.
+        place.wanted = None
+        raise
+
+
+def _node_of(request: pytest.FixtureRequest) -> resolve_settings.Node:
+    """The collection node with which an instance ends.
+
+    pytest treats a function outside of classes as a class of its own. The instance of such a function belongs to the
+    module, so that other tests of the module can use it.
+    """
+    node: resolve_settings.Node = request.node
+    if request.scope == "class" and isinstance(node, pytest.Item):
+        return node.getparent(pytest.Module) or node
+    return node
+
+
+def _maker(config: pytest.Config, settings: Settings, *, shared: bool) -> Maker | None:
+    """A function that attaches to the instance of another process; None if this process starts its own instances."""
+    uri = attached_uri(config)
+    if settings.sandbox:
+        if uri is not None:
+            skip(f"sandbox={settings.sandbox!r} was requested, but the instance at {uri} has none", _DETACH)
+        # Another process or run has other temporary directories.
+        return None
+    if uri is not None:
+        return lambda settings: attach_to(uri, settings)
+    if shared and (attach := shared_maker(config)) is not None:
+        require_engine(config, settings)
+        return attach
+    if options.value_of(config, "keep_alive"):
+        require_engine(config, settings)
+        store = Store(kept_directory(), options.value_of(config, "max_instances"), rundirs.parent_of(config))
+        take = partial(store.lease, lifeline=-1, alone=True)
+        return lambda settings: FluxInstance(lifecycle=KeptLifecycle(settings, take))
+    return None
+
+
+def attached_uri(config: pytest.Config) -> str | None:
+    """The URI of the instance that the whole run must use; None if there is none. Raises UsageError."""
+    uri: str = options.value_of(config, "uri")
+    if uri:
+        # A worker may run on another host. There, FLUX_URI names the socket of the local broker.
+        return os.environ.get("FLUX_URI", uri) if is_task(config) else uri
+    if not options.value_of(config, "attach"):
+        return None
+    uri = login_node.instance_uri(os.environ)
+    if not uri:
+        raise pytest.UsageError("--flux-attach: FLUX_URI is not set: run pytest inside an instance")
+    return uri
+
+
+def check_run(config: pytest.Config) -> None:
+    """Raise UsageError if the options of the run make it impossible to start an instance, or to attach to one."""
+    uri, settings = attached_uri(config), resolve_settings.of_run(config)
+    if uri is None:
+        _check_start(with_engine(settings, config))
+        return
+    if options.value_of(config, "workers"):
+        # Do not try to attach here: each worker attaches on its own host.
+        return
+    instance = attached_instance(uri, settings)
+    try:
+        instance.start()
+    except (InstanceError, ValueError) as error:
+        option = "--flux-uri" if options.value_of(config, "uri") else "--flux-attach"
+        raise pytest.UsageError(f"{option}: {str(error).rstrip()}") from None
+    finally:
+        instance.kill()
+
+
+def _spec_of(settings: Settings) -> LaunchSpec:
+    """The launch spec. A mistake in the files of ``cluster`` is a usage error."""
+    try:
+        return settings.spec()
+    except SettingsError as error:
+        raise resolve_settings.usage(error) from None
+
+
+def _check_start(settings: Settings) -> None:
+    spec = _spec_of(settings)
+    try:
+        find_engine(spec.broker, os.environ, dry_run=True)
+        if spec.wrap and shutil.which(spec.wrap[0]) is None:
+            raise LaunchError(f"{spec.wrap[0]}: {os.strerror(errno.ENOENT)}")
+    except LaunchError as error:
+        # If no Flux is installed, tests are skipped. Everything else is a usage error.
+        if spec.broker != "system":
+            raise pytest.UsageError(f"flux: {describe(settings)}: {error}") from None
+
+
+def attach_to(uri: str, settings: Settings) -> FluxInstance:
+    """Return an object for the instance at ``uri``. Skip the test if that instance has other settings."""
+    instance = attached_instance(uri, settings)
+    wanted = [name for name in non_defaults(settings) if name in DEFINING]
+    if wanted:
+        try:
+            mode = instance.getattr("clock.mode") if "clock.mode" in instance.client.lsattr() else None
+            modules = {module["name"] for module in ask(instance.client, "module.list")["mods"]}
+            scheduler = "fluxion" if QMANAGER in modules else "simple" if "sched-simple" in modules else None
+            role = "owner" if instance.getattr("security.owner") == str(os.getuid()) else "guest"
+            found = {"size": instance.lifecycle.client.size, "clock": mode, "scheduler": scheduler, "role": role}
+        except OSError as error:
+            raise InstanceError(f"instance at {uri}: {error}") from None
+        if any(name not in found or getattr(settings, name) != found[name] for name in wanted):
+            instance.kill()
+            values = ", ".join(f"{name}={getattr(settings, name)!r}" for name in wanted)
+            has = f"size {found['size']}, {found['clock'] or 'no'} clock" + f", role {role}" * ("role" in wanted)
+            skip(f"{values} was requested, but the instance at {uri} differs ({has})", _DETACH)
+    if settings.pedantic:
+        from pytest_flux.pedantic.reporter import is_lenient
+
+        if is_lenient(uri):
+            instance.kill()
+            skip(f"pedantic=True, but the instance at {uri} was started without --pedantic", _DETACH)
+    return instance
+
+
+def require_engine(config: pytest.Config, settings: Settings) -> None:
+    """Skip a test whose engine is missing, and name the searched places. Fail it if the run requires the engine."""
+    required = options.value_of(config, "require")
+    if (
+        settings.cluster
+        or settings.conf
+        or settings.scheduler
+        or settings.clock
+        or settings.sandbox
+        or settings.role != "owner"
+    ):
+        _require_support(_spec_of(settings))
+    if settings.broker != "system" and not (required and settings.broker == "auto"):
+        return
+    try:
+        find_engine("system", os.environ, dry_run=True)
+        return
+    except LaunchError as error:
+        reason = f"no real Flux: {error}"
+    if required:
+        pytest.fail(f"{reason} (--flux-require={required})", pytrace=False)
+    skip(reason, "put flux-core on PATH")
+
+
+def _require_support(spec: LaunchSpec) -> None:
+    """Skip a test whose settings the brokers would not honor."""
+    # If there is no such broker, starting the instance reports it.
+    with contextlib.suppress(LaunchError):
+        engine = find_engine(spec.broker, os.environ, dry_run=True)
+        if reason := unmet_requirement(spec, engine, os.environ):
+            if BESIDE_SYSTEM in reason:
+                skip(reason, f"use a machine without a system instance, or accept the risk with {BESIDE_SYSTEM}=1")
+            skip(reason, "choose the other scheduler" if engine.kind == "embedded" else USE_EMBEDDED)
+
+
+NAME = "flux_instance_factory"
+
+
+class FluxInstanceFactory:
+    """The type of the ``flux_instance_factory`` fixture."""
+
+    def __init__(self, pool: Pool, config: pytest.Config) -> None:
+        self._pool = pool
+        self._config = config
+
+    def __repr__(self) -> str:
+        running = [f"({describe(held.instance.settings)})" for held in self._pool.held if held.name == NAME]
+        return f"<FluxInstanceFactory, running: {', '.join(running) or 'none'}>"
+
+    def __call__(self, size: int | None = None, /, **given: Unpack[SettingsKeywords]) -> FluxInstance:
+        """Start an instance and wait until it is running. See :class:`Settings` for the keywords."""
+        request = current_request(self._config)
+        item = current_item(self._config)
+        node: Any = item if request is None or request.scope == "function" else request.node
+        if uri := attached_uri(self._config):
+            skip(f"{NAME} cannot start instances, because this run uses the one at {uri}", _DETACH)
+        settings = resolve_settings.of_node(node, self._config, resolve_settings.with_size(size, given))
+
+        def wanted_by(test: pytest.Item | None) -> Wanted:
+            # A test's markers do not apply to a caller of wider scope, but each bad day needs a new instance.
+            # Nor may a test that asks for a sandbox run without one.
+            marked = None if test is None or "sandbox" in given else resolve_settings.of_item(test)
+            sandbox = (marked is not None and marked.settings.sandbox) or settings.sandbox
+            return Wanted(replace(settings, sandbox=sandbox), is_fresh=attempt.current(self._config) is not None)
+
+        steps = _holding(self._pool, NAME, request, node, wanted_by(item))
+        with _placing(self._pool, request, wanted_by):
+            instance = next(steps)
+        # Finalizers run in reverse order, so the teardown of earlier fixtures can check what the instance has left.
+        self._pool.add_finalizer(partial(_finish, steps))
+        return instance

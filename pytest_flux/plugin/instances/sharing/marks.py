@@ -1,0 +1,84 @@
+"""Which test or fixture a new program belongs to, and when the program must end (``instance/started_by.py``)."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import TYPE_CHECKING
+
+from pytest_flux.instance.started_by import Mark
+from pytest_flux.ownership.rule import STARTED_BY
+from pytest_flux.plugin.session.current import current_request
+from pytest_flux.plugin.settings import options
+from pytest_flux.system.login_node import instance_uri
+from pytest_flux.system.unpatched import os
+
+if TYPE_CHECKING:
+    import pytest
+
+    from pytest_flux.instance.lifecycle import Lifecycle
+
+
+class Marks:
+    """A mark for each fixture of wide scope, and one for the current test together with its other fixtures."""
+
+    def __init__(self, config: pytest.Config) -> None:
+        self._config = config
+        # The key None stands for the test.
+        self._marks: dict[pytest.FixtureRequest | None, Mark] = {}
+        self._expired: list[Mark] = []
+        self._instances: set[Lifecycle] = set()
+        self._keeps_programs: bool = options.value_of(config, "keep_programs")
+
+    def add_instance(self, lifecycle: Lifecycle) -> None:
+        """Mark the programs and jobs that are started through an instance from now on."""
+        self._instances = {lifecycle, *(each for each in self._instances if each.is_running)}
+        lifecycle.started_by = partial(self._hand_out, lifecycle)
+
+    def current(self) -> Mark | None:
+        """The mark of the current test or fixture, if it has needed one."""
+        return self._marks.get(_owner_of(current_request(self._config)))
+
+    def _hand_out(self, lifecycle: Lifecycle) -> Mark:
+        return self._mark_for(current_request(self._config), [lifecycle])
+
+    def _mark_for(self, request: pytest.FixtureRequest | None, instances: list[Lifecycle]) -> Mark:
+        owner = _owner_of(request)
+        if owner not in self._marks:
+            name = "the test" if owner is None else f"the fixture {owner.fixturename}"
+            # Several threads of a test may start their first program together.
+            self._marks.setdefault(owner, Mark(name, keeps_programs=self._keeps_programs))
+            if owner is not None:
+                owner.addfinalizer(lambda: self.expire(owner))
+        for lifecycle in instances:
+            if lifecycle.is_running and lifecycle.pid is not None:
+                self._marks[owner].owner.add_instance(lifecycle.rundir, lifecycle.pid)
+        return self._marks[owner]
+
+    def switch_to(self, request: pytest.FixtureRequest | None) -> None:
+        """Update ``os.environ`` inside a block of ``environ()`` that spans several fixtures or tests."""
+        # Leave the mark of another pytest, whose test has started this one.
+        if os.environ.get(STARTED_BY, "").startswith(f"{os.getpid()}-"):
+            uri = instance_uri(os.environ)
+            entered = [each for each in self._instances if each.is_running and f"{each.rundir}/" in uri]
+            os.environ[STARTED_BY] = self._mark_for(request, entered).value
+
+    def expire(self, owner: pytest.FixtureRequest | None) -> None:
+        """Record that a fixture, or the test, has been torn down."""
+        if owner in self._marks:
+            self._expired.append(self._marks.pop(owner))
+
+    def end_expired(self) -> None:
+        """End the programs of expired marks. Stop or restore instances first, so that Flux itself ends its jobs."""
+        while self._expired:
+            self._expired[-1].end_processes()
+            self._expired.pop()
+
+    def close(self) -> None:
+        """End all programs."""
+        for owner in list(self._marks):
+            self.expire(owner)
+        self.end_expired()
+
+
+def _owner_of(request: pytest.FixtureRequest | None) -> pytest.FixtureRequest | None:
+    return None if request is None or request.scope == "function" else request

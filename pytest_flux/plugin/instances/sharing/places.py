@@ -1,0 +1,124 @@
+"""The fixtures of wide scope that hold instances, and whether they suit the current test. See ``pool.py``.
+
+A fixture is checked once per test: before the set-up if the test declares it, and otherwise at the moment when
+something calls ``getfixturevalue()`` for it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from functools import partial
+
+import pytest
+
+from pytest_flux.plugin.session import current, pytest_private
+from pytest_flux.plugin.session.essentials import state_of
+from pytest_flux.plugin.session.tracebacks import is_plain
+from pytest_flux.plugin.settings import resolve_settings
+from pytest_flux.plugin.settings.resolve_settings import Wanted
+
+__tracebackhide__ = is_plain
+
+
+class Place:
+    """A fixture of wide scope that is set up, or whose set-up has failed.
+
+    ``wanted_by`` tells what a test needs from the fixture. ``wanted`` is the answer for the test ``item``;
+    None if no further test may use the result.
+    """
+
+    def __init__(
+        self, request: pytest.FixtureRequest, wanted_by: Callable[[pytest.Item], Wanted | None], item: pytest.Item
+    ) -> None:
+        self.name = request.fixturename or resolve_settings.FIXTURE
+        self.request = request
+        self._wanted_by = wanted_by
+        self.wanted = self._wanted_now(item)
+
+    def _wanted_now(self, item: pytest.Item) -> Wanted | None:
+        wanted = self._wanted_by(item)
+        return wanted and wanted._replace(settings=resolve_settings.with_fallback(wanted.settings, item.config))
+
+    def suits(self, item: pytest.Item) -> bool:
+        """Whether a test can use the fixture as it is set up now."""
+        wanted = self._wanted_now(item)
+        return wanted is not None and not wanted.is_fresh and wanted == self.wanted
+
+
+class Places:
+    """All places of a process. ``prepare`` makes the instances of the named fixtures ready for a test."""
+
+    def __init__(self, config: pytest.Config, prepare: Callable[[pytest.Item, set[str]], None]) -> None:
+        self._config = config
+        self._prepare = prepare
+        self._places: list[Place] = []
+        # The fixtures that have ever had a place, and those that have been checked for the current test.
+        self._names: set[str] = set()
+        self._checked: set[str] = set()
+        # The arguments that we have added to fixtures, each with the definition that the name meant at the time.
+        self._arguments: dict[tuple[object, str], object] = {}
+
+    def add(self, place: Place) -> None:
+        """Keep the place of a fixture that is being set up, until the fixture is torn down."""
+        if not self._names:
+            pytest_private.watch_lookups(self._config, self._before_lookup)
+        self._names.add(place.name)
+        self._checked.add(place.name)
+        self._places.append(place)
+        place.request.addfinalizer(partial(self._places.remove, place))
+        self._add_dependents(place)
+
+    @property
+    def latest(self) -> Place:
+        """The place that was added last."""
+        return self._places[-1]
+
+    def begin_test(self, item: pytest.Item) -> None:
+        """Check the fixtures that a test declares."""
+        self._checked.clear()
+        for (definition, name), meant in self._arguments.items():
+            # This test may override the name, even with a narrower scope.
+            is_same = pytest_private.definition_of(item, name) is meant
+            pytest_private.set_argument(definition, name, is_requested=is_same)
+        self._check(item, set(getattr(item, "fixturenames", ())))
+
+    def end_test(self) -> None:
+        """Tear down the fixtures whose instance was for one test only."""
+        self._tear_down([place for place in self._places if place.wanted is not None and place.wanted.is_fresh])
+
+    def _check(self, item: pytest.Item, names: set[str]) -> None:
+        self._checked |= names
+        self._tear_down([place for place in self._places if place.name in names and not place.suits(item)])
+        self._prepare(item, names)
+
+    def _tear_down(self, places: Iterable[Place]) -> None:
+        for place in places:
+            # A fixture has a place for each of its instances, and all of them go with it.
+            if place in self._places:
+                current.tear_down(place.request)
+
+    def _before_lookup(self, request: pytest.FixtureRequest, name: str) -> None:
+        item = current.current_item(self._config)
+        if name not in self._names or item is None or current.is_teardown(self._config):
+            return
+        if name not in self._checked:
+            self._check(item, {name})
+            pytest_private.repeat_lookup(item, request, name)
+        for place in self._places:
+            if place.name == name:
+                self._add_dependents(place)
+
+    def _add_dependents(self, place: Place) -> None:
+        """Let the wide fixtures that are being set up depend on a place. pytest only does so for their arguments."""
+        state = state_of(self._config)
+        for request in state.requests:
+            definition = state.definitions[request]
+            if request.scope != "function" and request is not place.request and place.name not in definition.argnames:
+                self._arguments[definition, place.name] = pytest_private.definition_of(state.item, place.name)
+                pytest_private.set_argument(definition, place.name, is_requested=True)
+                request.addfinalizer(partial(self._remove_argument, definition, place.name))
+                place.request.addfinalizer(partial(current.tear_down, request))
+
+    def _remove_argument(self, definition: object, name: str) -> None:
+        del self._arguments[definition, name]
+        pytest_private.set_argument(definition, name, is_requested=False)

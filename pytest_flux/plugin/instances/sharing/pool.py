@@ -1,0 +1,616 @@
+"""The instances of one pytest process, and the fixtures that hold them.
+
+The problem: users want one instance for many tests (``--flux-scope=session``), but single tests have markers with
+other settings, and a fixture of wide scope has only one value. If such markers were errors, a single one would force
+a test suite to start a new instance for each test.
+
+Three ways were open. A fixture of scope ``function`` with a cache of instances is simplest, but then users' own
+fixtures of wide scope could not use it. Parametrizing every test by the settings of its instance lets pytest do the
+work, but changes the ids of tests. So we do what pytest does when a parameter changes. A `Place` is a fixture of wide
+scope that is set up. Before a test that needs other settings, the fixture is torn down, together with the fixtures
+that depend on it. Its instance is not stopped: it stays *warm* in the pool. When the fixture is set up again, it
+takes a warm instance with the right settings, if there is one.
+
+What must stay true:
+
+* When a teardown returns, nothing that the test or fixture started is running, and every path that it named is free.
+  Only idle instances in our own directories stop in the background (``idleness.py``).
+* An instance is in one list: `held` by a fixture, warm in `_idle`, or stopping. Only one fixture holds it.
+* A warm instance belongs to the node (module, session, ...) that it was started for, and is stopped with that node.
+* After a test, its instance is compared with its baseline, before another test gets the instance.
+* A test that harms its instance on purpose (``recovery=``, ``fresh=True``) gets an instance that never becomes warm.
+* A fixture whose set-up has failed is a place as well: pytest caches the error, but the next test may need other
+  settings.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import dataclasses
+from collections.abc import Callable, Iterable, Iterator
+from functools import partial
+from typing import Any, NamedTuple, Protocol
+
+import pytest
+
+from pytest_flux.instance.errors import InstanceError
+from pytest_flux.instance.flux_instance import FluxInstance
+from pytest_flux.instance.job import JobList
+from pytest_flux.instance.settings import Settings
+from pytest_flux.plugin.instances.creation import make_instance, with_broker_path
+from pytest_flux.plugin.instances.sharing.baseline import Baseline, Verdict
+from pytest_flux.plugin.instances.sharing.idleness import is_idle, names_paths
+from pytest_flux.plugin.instances.sharing.leased import KeptLifecycle, SharedLifecycle
+from pytest_flux.plugin.instances.sharing.marks import Marks
+from pytest_flux.plugin.instances.sharing.places import Places
+from pytest_flux.plugin.reports import dumping
+from pytest_flux.plugin.session import pytest_private
+from pytest_flux.plugin.session.current import (
+    add_finalizer,
+    current_item,
+    current_request,
+    is_subtest,
+    is_teardown,
+    surroundings,
+    tear_down,
+)
+from pytest_flux.plugin.session.tracebacks import is_plain
+from pytest_flux.plugin.settings import options, resolve_settings
+from pytest_flux.protocol.errors import FluxError
+from pytest_flux.simtime.clock import ClockError
+from pytest_flux.system.unpatched import os
+
+__tracebackhide__ = is_plain
+# The maximum number of instances that stop in the background at a time. More would slow down the running tests.
+_MAX_STOPPING = 4
+
+OBSERVER = "flux-recorder"
+"""The name of the plugin that is the pool's Observer, if there is one."""
+
+Maker = Callable[[Settings], FluxInstance]
+
+
+class Held:
+    """An instance that a fixture holds, or that is warm.
+
+    ``mark`` is the position in the log at which the current test began. If the instance has a virtual clock,
+    ``since`` is the time at which the test began. ``user`` is the current test if it uses the instance. ``last`` is
+    the previous test that used the instance; ``is_new`` says that there was none. ``request`` belongs to the fixture
+    that holds the instance. A warm instance stops at the end of the collection node ``node``; None means that the
+    instance never becomes warm. ``shape`` are the settings by which a warm instance is found.
+    """
+
+    def __init__(self, name: str, instance: FluxInstance, scope: str, nodeid: str) -> None:
+        self.name = name
+        self.instance = instance
+        self.scope = scope
+        self.nodeid = nodeid
+        self.mark = 0
+        self.since = None if instance.settings.clock is None else 0.0
+        self.broken = ""
+        self.failed = False
+        self.baseline: Baseline | None = None
+        self.user: pytest.Item | None = None
+        self.last: pytest.Item | None = None
+        self.is_new = True
+        self.request: pytest.FixtureRequest | None = None
+        self.node: resolve_settings.Node | None = None
+        self.shape: Settings | None = None
+
+    def is_used_by(self, item: pytest.Item) -> bool:
+        """Whether a test uses the instance, through its fixtures or with ``getfixturevalue``."""
+        if self.scope == "function" and self.user is item:
+            return True
+        return self.fixture in pytest_private.requested_fixtures(item)
+
+    @property
+    def fixture(self) -> str | None:
+        """The fixture through which tests get the instance. For ``flux_instance_factory``, that is its caller."""
+        return self.name if self.request is None else self.request.fixturename
+
+    def begin_records(self) -> None:
+        """Leave the log and the jobs so far out of the reports of the test that begins."""
+        self.mark = self.instance.lifecycle.output.position()
+        self.instance.lifecycle.record_jobs(skip_existing=True)
+        if self.since is not None:
+            with contextlib.suppress(OSError, ClockError):
+                self.since = self.instance.clock.now().timestamp()
+
+    def end_use(self) -> None:
+        """Record that the current test has ended."""
+        self.last, self.user, self.is_new = self.user, None, False
+
+
+class Late(NamedTuple):
+    """An error that was found only after its test had ended."""
+
+    item: pytest.Item | None
+    nodeid: str
+    text: str
+
+
+class Observer(Protocol):
+    """Collects data from instances before the data is lost."""
+
+    def before_check(self, held: Held) -> None:
+        """Called after a test, before its instance is restored."""
+
+    def before_end(self, held: Held) -> None:
+        """Called before an instance ends, or is returned to its owner."""
+
+
+class Pool:
+    """All instances of a pytest process. There is one pool, made on first use."""
+
+    def __init__(self, config: pytest.Config, note_end: Callable[[pytest.Item, Held], None]) -> None:
+        self.config = config
+        self._note_end = note_end
+        JobList.base_directory = _base_directory(config)
+        self.held: list[Held] = []
+        # The instance that all tests run inside. No fixture holds it, and it is neither restored nor replaced.
+        self.enclosing: Held | None = None
+        # Called when a fixture has an instance ready for the current test.
+        self.on_provided: Callable[[Held], None] = lambda _: None
+        self.places = Places(config, self._prepare_fixtures)
+        self.strict: bool = options.value_of(config, "strict")
+        self._kept = options.value_of(config, "keep")
+        self._stopping: list[tuple[FluxInstance, str, pytest.Item | None]] = []
+        self._late: list[Late] = []
+        self.marks = Marks(config)
+        self._after_teardown = contextlib.ExitStack()
+        # The leaks of the current test that were found while its fixtures were torn down.
+        self._leaks: list[str] = []
+        # Instances that were started before their test, and the environment and working directory that all of them
+        # have.
+        self._ready: list[FluxInstance] = []
+        self._surroundings = surroundings()
+        # Warm instances, least recently used first, and the collection nodes at whose end they are stopped.
+        self._idle: list[Held] = []
+        self._nodes: set[resolve_settings.Node] = set()
+        self._observer: Observer | None = config.pluginmanager.get_plugin(OBSERVER)
+        self._limit: int = max(options.value_of(config, "max_instances"), 1)
+        # Whether an instance of wide scope was started since the last call of start_next().
+        self._has_grown = False
+
+    # -- starting
+
+    def enclose(self, name: str, instance: FluxInstance) -> None:
+        """Take over the running instance of ``--flux-environ=session``."""
+        self.enclosing = Held(name, instance, "session", name)
+        # This only tells the plugins that were registered after the start.
+        instance.start()
+        self.config.hook.pytest_flux_instance_started(config=self.config, instance=instance, nodeid=name)
+
+    def acquire(
+        self, name: str, settings: Settings, scope: str, nodeid: str, item: pytest.Item | None, make: Maker | None
+    ) -> Held:
+        """Start an instance, or take one that was started in advance. Raises InstanceError."""
+        instance = self._take_ready(settings) if make is None else make(settings)
+        held = Held(name, instance, scope, nodeid)
+        held.user = item
+        instance.lifecycle.add_finalizer = partial(add_finalizer, self.config)
+        if isinstance(instance.lifecycle, KeptLifecycle):
+            held.baseline = self._restore_kept(instance, instance.lifecycle, nodeid)
+        else:
+            self._start(instance, nodeid)
+        if isinstance(instance.lifecycle, SharedLifecycle) and not instance.lifecycle.lease.is_new:
+            held.mark = instance.lifecycle.output.position()
+        self.held.append(held)
+        if scope != "function":
+            self._remember(held)
+        return held
+
+    def add_finalizer(self, finalizer: Callable[[], None]) -> None:
+        """Call ``finalizer`` at the teardown of the current fixture or test, even if that has already begun."""
+        if is_teardown(self.config) and current_request(self.config) is None:
+            self._after_teardown.callback(finalizer)
+        else:
+            add_finalizer(self.config, finalizer)
+
+    def _restore_kept(self, instance: FluxInstance, kept: KeptLifecycle, nodeid: str) -> Baseline:
+        """Restore an instance that was used before. If that fails, start another. Raises InstanceError."""
+        if not kept.is_new:
+            try:
+                if instance.is_suspended:
+                    raise InstanceError("rank 0 is suspended")
+                instance.start()
+                baseline = Baseline(instance, kept.baseline)
+                if not baseline.check().broken:
+                    self._greet(instance, nodeid)
+                    return baseline
+            except (InstanceError, FluxError, OSError, ValueError):
+                # The instance was killed, or its baseline is missing: start it again.
+                pass
+            instance.lifecycle.renew()
+        self._start(instance, nodeid)
+        baseline = Baseline(instance)
+        baseline.save(kept.baseline)
+        return baseline
+
+    def take(
+        self,
+        name: str,
+        settings: Settings,
+        scope: str,
+        node: resolve_settings.Node,
+        item: pytest.Item | None,
+        make: Maker | None,
+    ) -> Held:
+        """Restore and return a warm instance with these settings, or start a new one. Raises InstanceError."""
+        shape = _shape_of(settings)
+        held = _find(self._idle, shape, node)
+        if held is None:
+            self._make_room()
+            held = self.acquire(name, settings, scope, node.nodeid or name, item, make)
+            # A shared instance belongs to other processes too, and a named path must be free after the teardown.
+            held.node = node if held.instance.lifecycle.can_be_restored and not names_paths(settings) else None
+            held.shape = shape
+            self._has_grown = make is None
+            if node not in self._nodes:
+                self._nodes.add(node)
+                node.addfinalizer(lambda: self._cool(node))
+        else:
+            self._idle.remove(held)
+            held.name = name
+            held.instance.settings = settings
+            self.held.append(held)
+            self.prepare(held, item)
+        return held
+
+    def _make_room(self) -> None:
+        """Stop warm instances until there is room for one more."""
+        while self._idle and not self._has_room():
+            self._stop(self._idle.pop(0), None)
+
+    def _has_room(self) -> bool:
+        """Whether the limit allows another instance of wide scope."""
+        return len(self._idle) + sum(held.scope != "function" for held in self.held) < self._limit
+
+    def _cool(self, node: resolve_settings.Node) -> None:
+        """Stop the warm instances of a collection node that is being torn down."""
+        self._nodes.discard(node)
+        for held in [held for held in self._idle if held.node is node]:
+            self._idle.remove(held)
+            self._stop(held, current_item(self.config))
+
+    def _start(self, instance: FluxInstance, nodeid: str) -> None:
+        hook = self.config.hook
+        try:
+            instance.start()
+        except InstanceError as error:
+            hook.pytest_flux_instance_failed(
+                config=self.config, settings=instance.settings, error=error, nodeid=nodeid
+            )
+            raise
+        self._greet(instance, nodeid)
+
+    def _greet(self, instance: FluxInstance, nodeid: str) -> None:
+        """Call the hook for a new instance."""
+        hook = self.config.hook
+        # What the hook starts belongs to the instance, which may outlive the current test or fixture.
+        instance.lifecycle.started_by = None
+        try:
+            hook.pytest_flux_instance_started(config=self.config, instance=instance, nodeid=nodeid)
+        except BaseException:
+            # Kill the instance: after this error, no fixture will hold it.
+            instance.kill()
+            raise
+        if instance.lifecycle.pid is not None:
+            self.marks.add_instance(instance.lifecycle)
+
+    def _take_ready(self, settings: Settings) -> FluxInstance:
+        for instance in self._ready if surroundings() == self._surroundings else ():
+            if instance.settings == settings:
+                self._ready.remove(instance)
+                return instance
+        return make_instance(settings, self.config)
+
+    def prestart(self, wanted: list[Settings]) -> None:
+        """Start instances with these settings in advance. Kill unused instances that have other settings."""
+        spare, here = self._ready, surroundings()
+        usable = list(spare) if here == self._surroundings else []
+        self._ready, self._surroundings = [], here
+        for settings in wanted:
+            match = next((instance for instance in usable if instance.settings == settings), None)
+            if match is not None:
+                usable.remove(match)
+                spare.remove(match)
+            else:
+                match = make_instance(settings, self.config)
+                try:
+                    match.lifecycle.begin()
+                except InstanceError:
+                    # Ignore the error: the test that needs the instance will try again, and report it.
+                    continue
+            self._ready.append(match)
+        for instance in spare:
+            instance.keep = False
+            instance.kill()
+
+    def start_next(self, upcoming: Callable[[], Iterable[tuple[Settings, resolve_settings.Node]]]) -> None:
+        """If an instance of wide scope has been started, start the next one in advance, if there is room."""
+        if not self._has_grown:
+            return
+        self._has_grown = False
+        if not self._has_room():
+            return
+        for settings, node in upcoming():
+            if _find(self.everything(), _shape_of(settings), node) is None:
+                self.prestart([settings])
+                return
+
+    # -- between tests
+
+    def used_by(self, item: pytest.Item) -> Iterator[Held]:
+        """The instances that a test uses."""
+        yield from self.of_fixtures(item)
+        if self.enclosing is not None:
+            yield self.enclosing
+
+    def of_fixtures(self, item: pytest.Item) -> Iterator[Held]:
+        """The instances that a test has from its fixtures."""
+        return (held for held in list(self.held) if held.is_used_by(item))
+
+    def before(self, item: pytest.Item) -> None:
+        """Prepare instances of wide scope for a test: tear down unsuitable ones, and replace broken ones."""
+        self.marks.switch_to(None)
+        if self.enclosing is not None:
+            # An earlier test may have shut it down.
+            with contextlib.suppress(OSError, InstanceError):
+                self.enclosing.begin_records()
+        self.places.begin_test(item)
+
+    def _prepare_fixtures(self, item: pytest.Item, names: set[str]) -> None:
+        for held in self._wide_of(names):
+            if (held.broken or held.instance.lifecycle.has_ended) and held in self.held:
+                self._replace(held, item.nodeid)
+                self._set_up_again(held)
+        for held in self._wide_of(names):
+            self.prepare(held, item)
+            self.on_provided(held)
+
+    def _wide_of(self, names: set[str]) -> list[Held]:
+        """The instances of wide scope that these fixtures hold."""
+        return [held for held in self.held if held.scope != "function" and held.fixture in names]
+
+    def prepare(self, held: Held, item: pytest.Item | None) -> None:
+        """Replace an instance that an earlier test has broken. Record where the log of this test begins."""
+        held.user = item
+        if held.broken:
+            self._replace(held, held.nodeid if item is None else item.nodeid)
+        elif not held.is_new:
+            held.begin_records()
+        self._remember(held)
+
+    def _replace(self, held: Held, nodeid: str) -> None:
+        """Start a new instance in place of a broken one. Raises InstanceError."""
+        self._observe_end(held)
+        held.baseline = None
+        held.instance.keep = self._is_kept(held)
+        held.instance.lifecycle.renew()
+        held.failed = False
+        self._start(held.instance, nodeid)
+        held.broken = ""
+        # Reset the marks: the next test sees the log and the jobs from the start of the instance.
+        held.is_new, held.mark = True, 0
+        held.since = None if held.since is None else 0.0
+        self._remember(held)
+
+    def _set_up_again(self, held: Held) -> None:
+        """Tear down the fixture of a replaced instance, and the fixtures that depend on it.
+
+        pytest then sets them up again, so that they prepare the new instance as they had prepared the old one. If a
+        fixture cannot clean up in the new instance, the test that broke the old instance gets the error.
+        """
+        assert held.request is not None
+        if held.baseline is not None:
+            held.baseline.is_due = True
+        try:
+            tear_down(held.request)
+        except Exception as error:  # noqa: BLE001 - of any fixture
+            culprit = held.last or current_item(self.config)
+            text = f"fixture teardown failed because this test broke the instance: {type(error).__name__}: {error}"
+            self._late.append(Late(culprit, held.nodeid, text))
+
+    @staticmethod
+    def _remember(held: Held) -> None:
+        """Record the state to which the instance is restored after each test."""
+        if held.baseline is None and held.instance.lifecycle.can_be_restored:
+            held.baseline = Baseline(held.instance)
+
+    def adopt(self, request: pytest.FixtureRequest) -> None:
+        """After the set-up of a fixture of wide scope, make the present state the baseline."""
+        self.marks.switch_to(current_request(self.config))
+        for held in self.held:
+            # Skip the fixture that provides the instance: the baseline already includes its work.
+            if held.scope == "function" or (held.request is request and held.name == request.fixturename):
+                continue
+            if held.instance.is_running and not is_subtest(self.config):
+                # The fixture's jobs are not the test's. But if the test is already running, keep its jobs.
+                held.instance.lifecycle.record_jobs(skip_existing=True)
+            if held.baseline is not None:
+                with contextlib.suppress(FluxError, OSError):
+                    request.addfinalizer(partial(self._go_back, held, held.baseline.adopt()))
+
+    def _go_back(self, held: Held, go_back: Callable[[], None]) -> None:
+        """When a fixture of wide scope ends, report leftovers, and return to the baseline from before its set-up."""
+        if held.user is not None and is_teardown(self.config):
+            self._note_end(held.user, held)
+            self._leaks += self._check(held)
+            held.end_use()
+        go_back()
+
+    def clear(self, request: pytest.FixtureRequest) -> None:
+        """Restore instances after one fixture of wide scope has ended, before another one is set up in its place."""
+        for held in [held for held in self.held if held.scope != "function"]:
+            self._check_after_fixtures(held)
+        self.marks.end_expired()
+        self.marks.switch_to(request)
+
+    def after(self, item: pytest.Item) -> list[str]:
+        """After a test, check the instances of wide scope. Tear down fixtures whose instance was for this test only.
+
+        Return what the test has left behind.
+        """
+        try:
+            return self._check_and_release(item)
+        finally:
+            self.marks.expire(None)
+            self.marks.end_expired()
+
+    def _check_and_release(self, item: pytest.Item) -> list[str]:
+        leaks, self._leaks = self._leaks, []
+        for held in [held for held in self.everything() if held.scope != "function" and not held.broken]:
+            if held.instance.lifecycle.failed_brokers():
+                # Blame this test even if it does not use the instance: the brokers died while the test was running.
+                held.user = item
+            if held.user is item:
+                leaks += self._check(held)
+                held.end_use()
+            else:
+                self._check_after_fixtures(held)
+        self.places.end_test()
+        self._after_teardown.close()
+        return leaks
+
+    def _check_after_fixtures(self, held: Held) -> None:
+        """Remove what fixtures of wide scope have left behind since the last test. No test is to blame for that."""
+        if held.baseline is not None and held.baseline.is_due:
+            self._check(held)
+
+    def _check(self, held: Held) -> list[str]:
+        if held.baseline is None:
+            return []
+        if self._observer is not None:
+            self._observer.before_check(held)
+        # Do not archive the jobs that the restoration purges.
+        held.instance.lifecycle.history.close()
+        verdict: Verdict = held.baseline.check()
+        held.broken = verdict.broken
+        return [f"{held.name}: {leak}" for leak in verdict.leaks]
+
+    # -- stopping
+
+    def release(self, held: Held, item: pytest.Item | None) -> list[str]:
+        """Keep an instance warm, or stop it. Return what the last test has left behind in it.
+
+        Raises InstanceError if brokers have died.
+        """
+        leaks: list[str] = []
+        if held.user is not None and held.scope != "function":
+            leaks = self._check(held)
+            held.end_use()
+        else:
+            self._check_after_fixtures(held)
+        self.held.remove(held)
+        if held.node in self._nodes and not held.broken and not held.instance.lifecycle.failed_brokers():
+            self._idle.append(held)
+        else:
+            self._stop(held, item, is_reported=bool(leaks))
+        return leaks
+
+    def _stop(self, held: Held, item: pytest.Item | None, *, is_reported: bool = False) -> None:
+        instance = held.instance
+        if is_teardown(self.config):
+            # Dump only during teardown. At other times the instance is stopped to make room, and the current test has
+            # not used it.
+            dumping.before_end(item, held.name, instance)
+        self._observe_end(held)
+        instance.keep = self._is_kept(held)
+        died = instance.lifecycle.failed_brokers()
+        if held.broken or (died and is_reported):
+            # Do not report the failure again: it was reported for the test that caused it.
+            self._kill(instance, held.nodeid)
+        elif died:
+            instance.lifecycle.begin_stop()
+            self._finish(instance, held.nodeid)
+        else:
+            # Record the instance first, so that it is killed at the end of the run if we are interrupted here.
+            self._stopping.append((instance, held.nodeid, held.last or item))
+            try:
+                must_wait = not is_idle(instance.lifecycle)
+            finally:
+                instance.lifecycle.begin_stop()
+            if must_wait:
+                instance.lifecycle.await_stop()
+
+    def _is_kept(self, held: Held) -> bool:
+        """Whether the directory of an instance is kept."""
+        return self._kept == "all" or (self._kept == "failed" and held.failed)
+
+    def _observe_end(self, held: Held) -> None:
+        if self._observer is not None:
+            self._observer.before_end(held)
+
+    def _kill(self, instance: FluxInstance, nodeid: str) -> None:
+        instance.kill()
+        self._call_stopped(instance, nodeid, None)
+
+    def _finish(self, instance: FluxInstance, nodeid: str) -> None:
+        try:
+            instance.lifecycle.finish_stop()
+        except InstanceError as error:
+            self._call_stopped(instance, nodeid, error)
+            raise
+        self._call_stopped(instance, nodeid, None)
+
+    def _call_stopped(self, instance: FluxInstance, nodeid: str, error: Exception | None) -> None:
+        hook: Any = self.config.hook
+        hook.pytest_flux_instance_stopped(config=self.config, instance=instance, error=error, nodeid=nodeid)
+
+    def collect(self, *, everything: bool = False) -> list[Late]:
+        """Finish the stops that have completed, or all stops, and return their errors."""
+        late, self._late = self._late, []
+        everything = everything or len(self._stopping) > _MAX_STOPPING
+        for entry in list(self._stopping):
+            instance, nodeid, item = entry
+            if not everything and instance.lifecycle.is_stopping:
+                continue
+            # Remove the entry first, so that it is finished only once even if a hook raises an error.
+            self._stopping.remove(entry)
+            try:
+                self._finish(instance, nodeid)
+            except (Exception, pytest.fail.Exception) as error:  # noqa: BLE001 - of hooks as well
+                late.append(Late(item, nodeid, f"{type(error).__name__}: {error}"))
+        return late
+
+    def stop_enclosing(self) -> None:
+        """Shut down the instance that the tests ran inside, if there is one. Raises InstanceError."""
+        held, self.enclosing = self.enclosing, None
+        if held is not None:
+            held.instance.keep = self._is_kept(held)
+            held.instance.lifecycle.begin_stop()
+            self._finish(held.instance, held.nodeid)
+
+    def everything(self) -> list[Held]:
+        """The running instances: those that fixtures hold, and warm ones."""
+        return [*self.held, *self._idle]
+
+    def close(self) -> None:
+        """Kill all remaining instances: unused ones and, after ^C, those of tests."""
+        self.prestart([])
+        for held in self.everything():
+            held.instance.keep = self._is_kept(held)
+            held.instance.kill()
+        self.held.clear()
+        self._idle.clear()
+        for instance, _, _ in self._stopping:
+            instance.kill()
+        self._stopping.clear()
+        self.marks.close()
+
+
+def _base_directory(config: pytest.Config) -> str | None:
+    """The value of ``--basetemp``, resolved as pytest resolves it."""
+    given = getattr(config.option, "basetemp", None)
+    return os.path.realpath(os.path.join(config.invocation_params.dir, given)) if given else None
+
+
+def _find(among: Iterable[Held], shape: Settings, node: resolve_settings.Node) -> Held | None:
+    """Find an instance that has these settings and belongs to this collection node."""
+    return next((held for held in among if held.node is node and held.shape == shape), None)
+
+
+def _shape_of(settings: Settings) -> Settings:
+    """The settings that distinguish instances: without the time limit, and with the path of the broker."""
+    return dataclasses.replace(with_broker_path(settings), timeout=0.0)

@@ -1,0 +1,231 @@
+"""``--flux-dump``: write the key-value store of a failed test's instance to an archive."""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import re
+import shlex
+from typing import TYPE_CHECKING
+
+import pytest
+
+from pytest_flux.plugin.reports import summary
+from pytest_flux.plugin.session.current import is_subtest
+from pytest_flux.plugin.session.terminal import program
+from pytest_flux.plugin.settings import options
+from pytest_flux.protocol.blobref import decode_blobref
+from pytest_flux.protocol.errors import FluxError, ProtocolError
+from pytest_flux.system.unpatched import os, tempfile, time
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Iterator
+
+    from pytest_flux.instance.flux_instance import FluxInstance
+
+_FIRST_PATIENCE, _PATIENCE = 5.0, 20.0
+# The time, in seconds, within which a killed broker must exit.
+_DYING = 2.0
+_NAME_MAX = 120
+
+
+class _Made:
+    """A dump of a fixture's instance, or the reason why there is none.
+
+    It is written to ``draft``, and moved to ``path`` when a report wants it. So a test that passes leaves the dump of
+    an earlier failure alone.
+    """
+
+    def __init__(self, name: str, instance: FluxInstance) -> None:
+        self.name = name
+        self.instance = instance
+        self.path = self.draft = ""
+        self.problem = ""
+        self.notes: list[str] = []
+
+    def keep(self) -> None:
+        """Give the dump its final name."""
+        if self.draft and not self.problem:
+            try:
+                os.replace(self.draft, self.path)
+                self.draft = ""
+            except OSError as error:
+                self.problem = str(error)
+
+    @property
+    def text(self) -> str:
+        """The command that opens the dump, or the reason why there is none."""
+        if self.problem:
+            return f"none: {self.problem}"
+        notes = "".join(f"\n{note}" for note in self.notes)
+        return f"{program()} --test-size=1 --recovery={shlex.quote(self.path)} flux jobs -a{notes}"
+
+
+_MADE = pytest.StashKey[list[_Made]]()
+
+
+def is_on(config: pytest.Config) -> bool:
+    """Whether dumps are written."""
+    return bool(options.value_of(config, "dump") != "no")
+
+
+def before_end(item: pytest.Item | None, name: str, instance: FluxInstance) -> None:
+    """Dump an instance that is about to end with its test, because a later teardown may still make the test fail."""
+    if item is not None and is_on(item.config):
+        _dump_once(item, [(name, instance)])
+
+
+def complete(item: pytest.Item, report: pytest.TestReport, used: Iterable[tuple[str, FluxInstance]]) -> None:
+    """Add to a report the commands that open the dumps. ``used`` has the test's instances by fixture name."""
+    is_of_test = report.when == "call" and not is_subtest(item.config)
+    is_all = options.value_of(item.config, "dump") == "all" and is_of_test
+    if report.failed or is_all:
+        if report.when == "call":
+            # Dump again: the test has continued since the dump for a failed subtest.
+            for made in item.stash.get(_MADE, []):
+                _discard(item.config, made.draft)
+            item.stash[_MADE] = []
+        _dump_once(item, used)
+    for made in item.stash.get(_MADE, []):
+        if report.failed or is_all:
+            made.keep()
+            report.sections.append((f"flux: dump ({made.name})", made.text))
+        if report.when == "teardown":
+            _discard(item.config, made.draft)
+    if is_all and not report.failed:
+        # pytest does not show report sections of passed tests, so hand the paths to the summary.
+        summary.add(report, "dumps", [made.text for made in item.stash.get(_MADE, [])])
+    if report.when == "teardown":
+        # Reset the list, because plugins may run a test several times.
+        item.stash[_MADE] = []
+
+
+def _discard(config: pytest.Config, path: str) -> None:
+    """Remove a draft, if there is one. Also remove its directory if we created it and it is empty."""
+    if not path:
+        return
+    with contextlib.suppress(OSError):
+        os.unlink(path)
+    if not options.value_of(config, "dump_dir"):
+        with contextlib.suppress(OSError):
+            os.rmdir(os.path.dirname(path))
+
+
+def _dump_once(item: pytest.Item, used: Iterable[tuple[str, FluxInstance]]) -> None:
+    all_made = item.stash.setdefault(_MADE, [])
+    for name, instance in used:
+        if all(made.instance is not instance for made in all_made):
+            made = _Made(name, instance)
+            all_made.append(made)
+            try:
+                made.path = os.path.join(_directory(item.config), _file_name(item, name, len(all_made)))
+                made.draft = os.path.join(os.path.dirname(made.path), f".draft-{os.urandom(8).hex()}.tar.gz")
+                made.notes = _write(instance, made.draft)
+            except (OSError, ProtocolError, FluxError) as error:
+                made.problem = getattr(error, "text", None) or str(error)
+
+
+def _write(instance: FluxInstance, path: str) -> list[str]:
+    """Dump an instance, or its statedir if rank 0 is dead. Return a line for each problem.
+
+    Raises FluxError, ProtocolError, OSError.
+    """
+    if instance.is_running and 0 not in instance.lifecycle.dead_brokers():
+        try:
+            if instance.is_suspended:
+                raise FluxError(errno.ETIMEDOUT, "it is suspended")
+            return dump(instance, path)
+        except (OSError, ProtocolError) as error:
+            # Rank 0 may just be dying. In that case, dump its statedir instead.
+            if instance.statedir is None or not _is_of_rank_0(error, instance.uri):
+                raise
+            problem = str(error)
+        try:
+            return _dump_remains(instance.statedir, path)
+        except FluxError:
+            raise FluxError(errno.ETIMEDOUT, f"rank 0 is not responding: {problem}") from None
+    return _dump_remains(instance.statedir, path)
+
+
+def _is_of_rank_0(error: Exception, uri: str) -> bool:
+    """Whether an error came from rank 0, and not from writing the dump, for example to a full disk."""
+    kinds = (FluxError, ProtocolError, ConnectionError, TimeoutError)
+    return isinstance(error, kinds) or getattr(error, "filename", None) == uri
+
+
+def dump(instance: FluxInstance, path: str) -> list[str]:
+    """Write the primary namespace to an archive. Return a line for each entry that is lost.
+
+    Raises FluxError or ProtocolError if the root cannot be read, and OSError.
+    """
+    from pytest_flux.client.handle import own_time
+    from pytest_flux.storage.dump_archive import write_archive
+
+    flux, deadline = instance.lifecycle.client, time.monotonic() + _PATIENCE
+
+    def load(ref: str) -> bytes:
+        left = max(deadline - time.monotonic(), 0.0)
+        return flux.rpc("content.load", decode_blobref(ref)).get_bytes(left)
+
+    root = flux.rpc("kvs.getroot", {"namespace": "primary", "flags": 0}).get(_FIRST_PATIENCE)["rootref"]
+    now = own_time(flux, _FIRST_PATIENCE)
+    return write_archive(path, load, root, time.time() if now is None else now)
+
+
+def _dump_remains(statedir: str | None, path: str) -> list[str]:
+    """Dump the statedir of an instance whose rank 0 is dead."""
+    from pytest_flux.postmortem.dump import open_dump
+    from pytest_flux.storage.dump_archive import write_archive
+
+    if statedir is None or not os.path.exists(f"{statedir}/content.sqlite"):
+        raise FluxError(errno.ENOENT, "rank 0 is not running and left no data on disk")
+    deadline = time.monotonic() + _DYING
+    while True:
+        try:
+            with open_dump(statedir) as found:
+                lost = write_archive(path, found.kvs.load, found.kvs.root, found.timestamp)
+                return ["rank 0 is not running; this is the data it left on disk", *found.problems, *lost]
+        except FluxError as error:
+            if error.errnum != errno.EBUSY or time.monotonic() > deadline:
+                raise
+            time.sleep(0.01)
+
+
+def _directory(config: pytest.Config) -> str:
+    """The directory for dumps: the chosen one, else one in pytest's cache or root directory, else a temporary one."""
+    chosen: str = options.value_of(config, "dump_dir")
+    for directory in _places(config, chosen):
+        try:
+            os.makedirs(directory, exist_ok=True)
+        except OSError:
+            if chosen:
+                raise
+            continue
+        if chosen or os.access(directory, os.W_OK):
+            return directory
+    return tempfile.mkdtemp(prefix="flux-dump-")
+
+
+def _places(config: pytest.Config, chosen: str) -> Iterator[str]:
+    if chosen:
+        yield os.path.join(config.invocation_params.dir, chosen)
+        return
+    if config.pluginmanager.hasplugin("cacheprovider") and config.cache is not None:
+        try:
+            yield str(config.cache.mkdir("flux-dump"))
+        except OSError:
+            pass
+    yield str(config.rootpath / ".flux-dump")
+
+
+def _file_name(item: pytest.Item, name: str, number: int) -> str:
+    """The file name for a test's dump, which is the same in each run.
+
+    It ends with a hash, because names that were shortened or simplified could otherwise be equal.
+    """
+    import hashlib
+
+    text = item.nodeid if name == "flux_instance" else f"{item.nodeid}-{name}-{number}"
+    words = re.sub(r"[^\w.-]+", "-", text, flags=re.ASCII).strip("-.")[-_NAME_MAX:]
+    mark = hashlib.sha256(item.nodeid.encode("utf-8", "surrogateescape")).hexdigest()[:6]
+    return f"{words}-{mark}.tar.gz"

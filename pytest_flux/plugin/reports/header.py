@@ -1,0 +1,68 @@
+"""Our line in the header of pytest's output."""
+
+from __future__ import annotations
+
+import posix
+
+import pytest
+
+from pytest_flux.plugin.session.essentials import state_of
+
+_PC_FILES = ("lib/pkgconfig", "lib64/pkgconfig", "share/pkgconfig")
+
+
+def describe_engine(config: pytest.Config) -> str:
+    """Return the header line that names the default engine. With ``-v``, it includes the broker's path."""
+    is_verbose = config.getoption("verbose") > 0
+    if not state_of(config).is_active:
+        return _describe("auto", is_verbose=is_verbose) if is_verbose or _may_have_flux() else "flux: embedded broker"
+    from pytest_flux.plugin.settings import given_settings, options
+    from pytest_flux.system.unpatched import os
+
+    uri = options.value_of(config, "uri")
+    if uri or options.value_of(config, "attach"):
+        return f"flux: the instance at {uri or os.environ.get('FLUX_URI', '(FLUX_URI is not set)')}"
+    return _describe(given_settings.shape_of(config).get("broker", "auto"), is_verbose=is_verbose)
+
+
+def is_system_default(config: pytest.Config) -> bool:
+    """Whether the header names an installed Flux."""
+    return describe_engine(config).startswith("flux: flux-core")
+
+
+def _may_have_flux() -> bool:
+    """Whether ``find_engine`` has anything to examine. This saves importing the launcher in most runs."""
+    # os.environ stores its data in posix.environ. Using unpatched.os would make every run build the copies.
+    environ = posix.environ
+    if b"PATH" not in environ or b"FLUX_EXEC_PATH" in environ or b"FLUX_EXEC_PATH_PREPEND" in environ:
+        return True
+    return any(posix.access(directory + b"/flux", posix.X_OK) for directory in environ[b"PATH"].split(b":"))
+
+
+def _describe(broker: str, *, is_verbose: bool) -> str:
+    from pytest_flux.launcher.engine import find_engine
+    from pytest_flux.launcher.spec import LaunchError
+    from pytest_flux.system.unpatched import os
+
+    try:
+        engine = find_engine(broker, os.environ, dry_run=True)
+    except LaunchError as error:
+        return f"flux: broker={broker}: {error}"
+    name = "embedded broker" if engine.kind == "embedded" else f"flux-core {_version(engine.prefix(os.environ))}"
+    if engine.kind != "embedded" and broker == "auto":
+        name += " (or the embedded broker, if a test needs it)"
+    return f"flux: {name}, {engine.broker}" if is_verbose else f"flux: {name}"
+
+
+def _version(prefix: str) -> str:
+    """Read the version of an installed Flux from its pkg-config file, without running Flux."""
+    from pytest_flux.system.unpatched import open
+
+    for directory in _PC_FILES if prefix else ():
+        try:
+            with open(f"{prefix}/{directory}/flux-core.pc", encoding="utf-8") as file:
+                lines = dict(line.split(":", 1) for line in file if line.startswith("Version:"))
+        except OSError:
+            continue
+        return lines.get("Version", "?").strip()
+    return "of unknown version"

@@ -1,0 +1,43 @@
+"""Copy our sections of failure reports into JUnit files."""
+
+from __future__ import annotations
+
+from collections.abc import Generator
+
+import pytest
+
+
+class JUnitSections:
+    """A plugin that adds our report sections to the test's ``system-out``, where JUnit viewers show them.
+
+    pytest itself writes only captured output there, and only if ``junit_logging`` is set.
+    """
+
+    def __init__(self, config: pytest.Config) -> None:
+        self._config = config
+
+    @pytest.hookimpl(wrapper=True, tryfirst=True)
+    def pytest_runtest_logreport(self, report: pytest.TestReport) -> Generator[None, None, None]:
+        """Add the sections. With the last report of a test, pytest completes the XML element at the ``yield``."""
+        sections = [f"{title}\n{text}" for title, text in report.sections if title.startswith("flux: ")]
+        if not sections:
+            return (yield)
+
+        from xml.etree import ElementTree as ET
+
+        from pytest_flux.plugin.session import pytest_private
+
+        writer = pytest_private.junit_writer(self._config)
+        if writer is None:
+            return (yield)
+        xml, escape = writer
+        element = ET.Element("system-out")
+        element.text = escape("\n\n".join(sections) + "\n")
+        reporter, count = xml.node_reporter(report), len(xml.node_reporters_ordered)
+        if report.when != "teardown":
+            reporter.append(element)
+        yield
+        if report.when == "teardown":
+            others = xml.node_reporters_ordered[count:]
+            (others or [reporter])[-1].to_xml().append(element)
+        return None

@@ -1,0 +1,95 @@
+"""Present errors in pytest's reports and debugger. Our own frames are hidden if the error's text is sufficient."""
+
+from __future__ import annotations
+
+import sys
+from dis import opmap
+from traceback import walk_tb
+
+import pytest
+
+from pytest_flux.plugin.reports import engines
+
+
+def is_plain(info: pytest.ExceptionInfo[BaseException]) -> bool:
+    """Whether an error is made for users of the plugin, who do not need to see our frames.
+
+    Modules assign this function to ``__tracebackhide__``. Any other error is a mistake of ours, and is shown with
+    frames.
+    """
+    made_for_people = (pytest.UsageError, pytest.fail.Exception, pytest.skip.Exception, ConnectionError, TimeoutError)
+    is_ours = type(info.value).__module__.partition(".")[0] == "pytest_flux"
+    return is_ours or isinstance(info.value, made_for_people) or _is_about_a_call(info)
+
+
+def _is_about_a_call(info: pytest.ExceptionInfo[BaseException]) -> bool:
+    """Whether our code raised the error itself, to refuse a wrong call. Errors from Python are our mistakes."""
+    if not isinstance(info.value, (AttributeError, LookupError, TypeError, ValueError)) or info.tb is None:
+        return False
+    last = info.tb
+    while last.tb_next is not None:
+        last = last.tb_next
+    is_ours = str(last.tb_frame.f_globals.get("__name__")).startswith("pytest_flux.")
+    return is_ours and last.tb_frame.f_code.co_code[last.tb_lasti] == opmap["RAISE_VARARGS"]
+
+
+def hide(info: pytest.ExceptionInfo[BaseException]) -> None:
+    """Hide the frames of all our modules if the error is made for users.
+
+    Most of our modules do not set ``__tracebackhide__`` themselves, because they do not depend on pytest.
+    """
+    for name, module in list(sys.modules.items()):
+        if name.startswith("pytest_flux."):
+            vars(module).setdefault("__tracebackhide__", is_plain)
+    if is_plain(info):
+        for frame, _ in walk_tb(info.tb):
+            if str(frame.f_globals.get("__name__")).startswith("pytest_flux."):
+                # Set a local variable, because pytest's debugger looks for this name only among locals.
+                frame.f_locals["__tracebackhide__"] = True
+
+
+def simplify(report: pytest.TestReport, info: pytest.ExceptionInfo[BaseException]) -> None:
+    """Shorten the report of an error whose text is written for users.
+
+    If the environment variable CI is set, pytest's list of failures shows complete texts. Our texts contain logs, so
+    only their first line, which says what failed, is used there, and as the message in JUnit files. If all frames are
+    hidden, pytest adds a line that advises users to show them. We remove that line.
+    """
+    crash, trace = (getattr(report.longrepr, name, None) for name in ("reprcrash", "reprtraceback"))
+    if crash is not None and type(info.value).__module__.partition(".")[0] == "pytest_flux":
+        crash.message = crash.message.partition("\n")[0]
+    if trace is not None and is_plain(info):
+        trace.extraline = None
+
+
+def skip_without_bindings(call: pytest.CallInfo[None]) -> None:
+    """Skip a test that needs Flux's own Python bindings if they cannot be imported."""
+    # Do not import the module of BindingsError: if it is not loaded, nobody can have raised that error.
+    errors = sys.modules.get("pytest_flux.instance.errors")
+    if call.excinfo is not None and errors is not None and isinstance(call.excinfo.value, errors.BindingsError):
+        reason, remedy = str(call.excinfo.value), "install Flux's Python bindings, or 'pytest-flux[bindings]'"
+        call.excinfo = pytest.CallInfo.from_call(lambda: engines.skip(reason, remedy), call.when).excinfo
+
+
+def chain_of(error: BaseException | None) -> list[BaseException]:
+    """An error, followed by those that have led to it."""
+    chain: list[BaseException] = []
+    while error is not None and error not in chain:
+        chain.append(error)
+        error = error.__cause__ or error.__context__
+    return chain
+
+
+def lacks_bindings(error: BaseException) -> bool:
+    """Whether this is an error with which `import flux` fails if no Flux is installed."""
+    # Libraries raise these messages of Python and the dynamic loader again, without the attribute `name`.
+    messages = ("No module named 'flux'", "libflux-core.so")
+    return isinstance(error, (ImportError, OSError)) and any(message in str(error) for message in messages)
+
+
+def explain_import(report: pytest.CollectReport) -> None:
+    """Add advice to the failed report of a test module, if the module could not import flux."""
+    info = getattr(getattr(report, "call", None), "excinfo", None)
+    if info is not None and any(map(lacks_bindings, chain_of(info.value))):
+        way = "--flux-bindings lets modules import it without an instance (pip install 'pytest-flux[bindings]')"
+        report.sections.append(("flux: import flux", way))

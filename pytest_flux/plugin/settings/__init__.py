@@ -1,0 +1,1 @@
+"""The settings of a run and of a test: their declaration, their sources and their precedence."""
