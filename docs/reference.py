@@ -108,6 +108,9 @@ filters in the ini file:
 The actions are ``error``, ``ignore`` and ``default``. Without a code, a filter applies to all notices. The last
 filter for a code wins, and the command line comes after the ini file.
 
+So that an upgrade cannot fail your suite, ``error`` without a code skips the notices that were added after version
+0.3.1. They are marked below. To make one of them an error, name it: ``error:table-replaced``.
+
 Notices
 -------
 
@@ -215,7 +218,9 @@ def render() -> dict[str, str]:
 def _findings() -> str:
     entries = dict.fromkeys((codes.NOTICE, codes.ERROR, codes.CAUSE), "")
     for name, code in sorted(codes.CODES.items()):
-        meaning = textwrap.fill(code.meaning, 114, break_on_hyphens=False)
+        is_newer = code.kind == codes.NOTICE and name not in codes.COVERED_BY_BARE_ERROR
+        note = " (Not covered by ``error`` without a code.)" if is_newer else ""
+        meaning = textwrap.fill(code.meaning + note, 114, break_on_hyphens=False)
         entries[code.kind] += f"``{name}``\n{textwrap.indent(meaning, '    ')}\n"
     return FINDINGS.format(**entries)
 

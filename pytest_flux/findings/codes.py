@@ -18,6 +18,15 @@ ERROR = "error"
 LIKELY_REMEDY = "likely remedy"
 """The title of the causes that have no section of their own."""
 
+COVERED_BY_BARE_ERROR = frozenset(
+    """
+    not-portable site-setting needs-owner stand-in-bypassed leaked-state missed-fault clock-jumped output-omitted
+    program-ended program-killed stale-worker stderr-unchecked unsupported-flux recovery-runs-scripts needs-embedded
+    unused-instance ran-in-tmp write-refused internal-error
+    """.split()
+)
+"""The notices of 0.3.1. Never add one: an upgrade would fail the suites that have the filter ``error``."""
+
 
 class Code(NamedTuple):
     """``title`` heads a section of a report, which codes may share. ``meaning`` is for the manual."""
@@ -126,6 +135,12 @@ CODES = {
         NOTICE,
         "writes that the sandbox refused",
         "``check()`` has passed, although the sandbox kept a command of the job from changing a file.",
+    ),
+    "table-replaced": Code(
+        NOTICE,
+        "settings of the run that tests have dropped",
+        "The keyword ``conf=`` or ``attrs=`` replaces the whole table of ``flux_conf`` or ``flux_attr``, so the "
+        "instance lacks some keys that the run sets. Repeat the keys that the test needs.",
     ),
     "internal-error": Code(
         NOTICE,

@@ -227,6 +227,7 @@ class Settings:
     pmi_clique: str = "single"
     broker_opts: str | Sequence[str] = ()
     sandbox: SandboxPaths = False
+    sandbox_copy: Path | tuple[Path, ...] = ()
 
     def __post_init__(self) -> None:
         if type(self.size) is not int or self.size < 1:
@@ -271,6 +272,10 @@ class Settings:
             self._check_clique()
         if self.broker_opts:
             self._check_broker_options()
+        given = self.sandbox_copy if isinstance(self.sandbox_copy, tuple) else (self.sandbox_copy,)
+        object.__setattr__(self, "sandbox_copy", tuple(os.path.abspath(os.path.expanduser(each)) for each in given))
+        if self.sandbox_copy and self.sandbox is False:
+            object.__setattr__(self, "sandbox", True)
         if self.sandbox is not False:
             self._check_sandbox()
 

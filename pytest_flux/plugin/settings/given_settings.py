@@ -23,6 +23,19 @@ def shape_of(config: pytest.Config) -> dict[str, Any]:
     return {**shape, **{name: table for name, table in tables.items() if table}}
 
 
+def check(config: pytest.Config) -> None:
+    """Raise UsageError for an invalid option or ini value."""
+    for setting in RUN:
+        origin(config, setting)
+    if shape := shape_of(config):
+        from pytest_flux.instance.settings import Settings, SettingsError, update
+
+        try:
+            update(Settings(), shape, "settings")
+        except SettingsError as error:
+            raise pytest.UsageError(f"flux: {error}") from None
+
+
 def _parse_sandbox(text: str) -> bool | tuple[str, ...]:
     """Convert true, false, or paths that are separated by commas or on separate lines."""
     if text.lower() in ("true", "false"):

@@ -15,6 +15,17 @@ SCHEDULERS = ("simple", "fluxion")
 KEPT = ("no", "failed", "all")
 UNSET: tuple[Any, ...] = (None, "", [])
 
+MARKER = (
+    "flux(size=, broker=, personality=, scheduler=, pedantic=, role=, cluster=, recovery=, start_mode=,"
+    " exit_timeout=, exit_mode=, pmi_clique=, broker_opts=, wrap=, timeout=, rundir=, statedir=, attrs=, conf=,"
+    " hosts=, clock=, sandbox=, fresh=, stall_timeout=):"
+    " configure flux_instance; a list parametrizes the test"
+)
+FAULTS_MARKER = (
+    "flux_faults(drain(rank=1, at='3m'), ..., kinds=[]): faults to inject while the test runs, and the kinds of"
+    " faults that --flux-bad-days may inject"
+)
+
 
 class Setting(NamedTuple):
     """An option ``--flux-NAME`` together with its ini setting ``flux_NAME``."""

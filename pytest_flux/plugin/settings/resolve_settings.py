@@ -107,6 +107,11 @@ def marked(node: Node) -> dict[str, Any]:
     return given
 
 
+def has_instance_settings(node: Node) -> bool:
+    """Whether the markers of a node ask for a particular instance. Raises UsageError."""
+    return bool(marked(node).keys() - {STALL_TIMEOUT})
+
+
 def check(given: Given, where: str, others: tuple[str, ...] = ()) -> None:
     """Raise UsageError for invalid keywords. Check each value in a list. Do not check functions.
 
