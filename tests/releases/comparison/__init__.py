@@ -1,0 +1,1 @@
+"""Compare the plugin with an earlier release on generated projects. ``__main__.py`` describes the command."""
