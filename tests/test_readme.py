@@ -96,9 +96,11 @@ def test_command_prints_what_it_says(command: str, output: str) -> None:
 
 
 @pytest.mark.slow
-def test_first_screen_shows_the_fixture_and_it_works(pytester: pytest.Pytester) -> None:
+def test_first_screen_shows_the_fixture_and_it_works(pytester, tmp_path_factory):
     first_screen = "\n".join(README.read_text(encoding="utf-8").splitlines()[:27])
     (code,) = (block for block in _blocks(first_screen + "\n\n") if "def test" in block)
     assert "flux_instance" in code
     pytester.makepyfile(code)
-    pytester.runpytest_subprocess("--flux-broker=embedded").assert_outcomes(passed=code.count("def test"))
+    # Below pytester's own directory, tmp_path would be too long for a run directory.
+    basetemp = f"--basetemp={tmp_path_factory.mktemp('t')}"
+    pytester.runpytest_subprocess("--flux-broker=embedded", basetemp).assert_outcomes(passed=code.count("def test"))

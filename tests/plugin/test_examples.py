@@ -89,9 +89,7 @@ def _pages():
 
 @pytest.mark.parametrize("page", list(_pages()))
 @pytest.mark.slow
-def test_snippets(
-    pytester: pytest.Pytester, run_pytest: Run, page: Path, engine: str, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_snippets(pytester, run_pytest, page, engine, monkeypatch, tmp_path_factory):
     """The snippets of a page make up a project, whose tests pass on every engine or are skipped with a reason."""
     files = write_snippets(page, pytester.path)
     if not files:
@@ -110,4 +108,6 @@ def test_snippets(
         # Any other notice would be a false one. Whether the clock jumps over work depends on the machine's load.
         allowed = ["clock-jumped", "needs-embedded", *NOTICES.get(page.stem, ())]
         filters = ",".join(["error", *(f"default:{code}" for code in allowed)])
-        assert run_pytest(f"--flux-broker={engine}", f"--flux-findings={filters}").ret == 0
+        # Below pytester's own directory, tmp_path could be too long for a run directory.
+        basetemp = f"--basetemp={tmp_path_factory.mktemp('t')}"
+        assert run_pytest(f"--flux-broker={engine}", f"--flux-findings={filters}", basetemp).ret == 0
