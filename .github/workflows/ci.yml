@@ -14,41 +14,43 @@ jobs:
       fail-fast: false
       matrix:
         python: ["3.10", "3.11", "3.12", "3.13", "3.14", "3.15"]
-    runs-on: ubuntu-latest
+    runs-on: ubuntu-24.04
     timeout-minutes: 40
     steps:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
       - uses: actions/setup-python@5fda3b95a4ea91299a34e894583c3862153e4b97 # v7.0.0
         with:
           python-version: ${{ matrix.python }}
-      - name: Hydra 4 and Slurm
-        run: |
-          sudo apt-get -qq update
-          sudo apt-get -qq install -y --no-install-recommends mpich munge slurm-client slurmctld slurmd
+      - name: Packages and user namespaces
+        run: sudo bash .ci/prepare-runner
       - name: All gates
         run: bash .ci/run
 
   coverage:
-    runs-on: ubuntu-latest
+    runs-on: ubuntu-24.04
     timeout-minutes: 60
     steps:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
       - uses: actions/setup-python@5fda3b95a4ea91299a34e894583c3862153e4b97 # v7.0.0
         with:
           python-version: "3.13"
+      - name: Packages and user namespaces
+        run: sudo bash .ci/prepare-runner
       - name: Tests, measured
         run: |
           python3 -m pip install tox
           tox -e coverage
 
   oldest-versions:
-    runs-on: ubuntu-latest
+    runs-on: ubuntu-24.04
     timeout-minutes: 40
     steps:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
       - uses: actions/setup-python@5fda3b95a4ea91299a34e894583c3862153e4b97 # v7.0.0
         with:
           python-version: "3.10"
+      - name: Packages and user namespaces
+        run: sudo bash .ci/prepare-runner
       - name: pytest 7.0, pluggy 1.2, pytest-xdist 2.5
         run: |
           python3 -m pip install tox
@@ -59,15 +61,18 @@ jobs:
       fail-fast: false
       matrix:
         image: ["flux-core:bookworm-v0.88.0", "flux-sched:bookworm-v0.54.0"]
-    runs-on: ubuntu-latest
+    runs-on: ubuntu-24.04
     container:
       image: fluxrm/${{ matrix.image }}
-      options: --user root --init
+      # Without --privileged, Docker denies bubblewrap its namespaces and mounts.
+      options: --user root --init --privileged
     timeout-minutes: 60
     env:
       PYTEST_FLUX_SYSTEM: /usr/bin/flux
     steps:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
+      - name: Packages and user namespaces
+        run: bash .ci/prepare-runner
       - name: Python
         run: |
           apt-get -qq update

@@ -71,6 +71,10 @@ def test_a_world_of_four(flux, tmp_path, monkeypatch, wrapper):
         pytest.skip(f"no {wrapper} on PATH")
     (tmp_path / "hello.c").write_text(HELLO)
     subprocess.run([wrapper, "hello.c", "-o", "hello"], cwd=tmp_path, env={**os.environ, "OMPI_CC": "cc"}, check=True)
+    libraries = subprocess.run(["ldd", tmp_path / "hello"], capture_output=True, text=True).stdout
+    if "libmpich" in libraries and "libpmix" in libraries:
+        # Ubuntu 24.04's package fails even under its own mpiexec: https://github.com/pmodels/mpich/issues/7064
+        pytest.skip("this MPICH was built for PMIx only, so each task would run alone")
     version = subprocess.run([wrapper, "--showme:version"], capture_output=True, text=True)
     monkeypatch.setenv("OMPI_MCA_btl_tcp_if_include", "lo")
     monkeypatch.setenv("OMPI_MCA_mpi_yield_when_idle", "1")
