@@ -16,6 +16,8 @@ from collections.abc import Callable, Iterator
 from contextlib import suppress
 from pathlib import Path
 
+import pytest
+
 QUESTIONS = {
     # Processes whose parent has ended become ours. gVisor and macOS lack them.
     "subreapers": """
@@ -96,6 +98,17 @@ def lacks(what: str) -> bool:
     """Whether the system does not have ``what``."""
     program = f"import sys\n{QUESTIONS[what]}"
     return subprocess.run([sys.executable, "-c", program], stderr=subprocess.DEVNULL, check=False).returncode != 0
+
+
+def require(what: str) -> None:
+    """Skip the test if the system lacks ``what``. In CI, a skip would leave the sandbox untested without notice."""
+    if not lacks(what):
+        return
+    if os.environ.get("CI") and what in ("bubblewrap", "user namespaces") and not lacks("subreapers"):
+        pytest.fail(
+            f"CI is set, but the system has no {what}: install bubblewrap, and allow user namespaces", pytrace=False
+        )
+    pytest.skip(f"the system has no {what}")
 
 
 def peak_memory(pid: int) -> int:

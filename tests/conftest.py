@@ -16,7 +16,7 @@ import pytest
 
 import pytest_flux.bindings
 from pytest_flux.protocol.release import parse_release
-from tests.capabilities import lacks
+from tests.capabilities import require
 from tests.warm import Template
 
 # How long an example takes says something about the machine; time is looked at in benchmarks/. Each run tries others.
@@ -97,8 +97,7 @@ def pytest_configure() -> None:
 
 def pytest_runtest_setup(item: pytest.Item) -> None:
     for marker in item.iter_markers("needs"):
-        if lacks(marker.args[0]):
-            pytest.skip(f"the system has no {marker.args[0]}")
+        require(marker.args[0])
     flux = find_system_flux()
     if flux.path is None and item.get_closest_marker("system_flux") is not None:
         pytest.skip(flux.reason)

@@ -162,12 +162,14 @@ def _with_sandbox(settings: Settings, spec: LaunchSpec, environ: Mapping[str, st
         policy = make_policy(
             parse_directories(settings.sandbox),
             environ,
+            copied=settings.sandbox_copy,
             own=filter(None, (spec.rundir, attributes.get("statedir"))),
             inputs=filter(None, (spec.recovery_target, attributes.get("content.restore"))),
             sockets=[*system_sockets(environ), *enclosing],
         )
     except SandboxError as error:
-        raise LaunchError(f"sandbox={settings.sandbox!r}: {error}") from None
+        copies = f", sandbox_copy={settings.sandbox_copy!r}" if settings.sandbox_copy else ""
+        raise LaunchError(f"sandbox={settings.sandbox!r}{copies}: {error}") from None
     return spec._replace(sandbox=tuple(policy))
 
 

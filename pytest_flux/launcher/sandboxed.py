@@ -74,6 +74,8 @@ class SandboxSpawner(Spawner):
         from pytest_flux.system.unpatched import subprocess
 
         cwd = os.getcwd() if self._sandbox.has_directory(os.getcwd()) else "/"
+        python = self._sandbox.python
+        _, *arguments = warm_python.command(__name__, "run_starter")
         with self._sandbox.command(cwd) as (prefix, options), open(os.dup(2), "wb") as log:
             request = {
                 "spec": tuple(self._spec),
@@ -83,10 +85,13 @@ class SandboxSpawner(Spawner):
                 "rundir": tuple(self._lifeline.rundir),
                 "open_files": self._limits.original,
                 "log": log.fileno(),
-                "launches": [(each.rank, each.argv, each.environ, each.channel) for each in launches],
+                "launches": [
+                    (each.rank, each.argv, {**each.environ, "PYTEST_FLUX_PYTHON": python}, each.channel)
+                    for each in launches
+                ],
             }
             done = subprocess.run(
-                [*prefix, *warm_python.command(__name__, "run_starter")],
+                [*prefix, python, *arguments],
                 input=marshal.dumps(request),
                 capture_output=True,
                 env=warm_python.environ(),

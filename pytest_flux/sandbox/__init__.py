@@ -2,12 +2,19 @@
 
 ``policy.py`` decides what the view contains, ``mounts.py`` turns that into a table of mounts, and ``bubblewrap.py``
 into a command. ``view.py`` stores the result in the rundir, and translates paths for the processes outside.
+``copies.py`` fills the directories of ``sandbox_copy=``.
 """
 
 from pytest_flux.system.unpatched import os
 
 MARKER = "/.pytest-flux-sandbox"
 """In a sandbox, this is a link to its directory. Unlike a variable, it reaches every nested instance."""
+
+STORAGE = "root"
+"""The subdirectory of a sandbox's directory that holds the private files. Inside, it is a link to the root."""
+
+MIRROR = "/.pytest-flux-original"
+"""A read-only view of the real machine, in sandboxes that replace real files with links."""
 
 
 def is_inside() -> bool:

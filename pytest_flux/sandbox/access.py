@@ -17,13 +17,23 @@ def path_for_test(sandbox: Sandbox | None, path: str) -> Path:
     if sandbox is None:
         raise ValueError(f"path({path!r}): this instance has no sandbox; use @pytest.mark.flux(sandbox=DIRECTORY)")
     absolute = _absolute(os.path.expanduser(path))
+    # The file may be a link that leads out of its directory.
+    sandbox.make_private(os.path.dirname(absolute))
+    sandbox.make_private(absolute)
     place = sandbox.locate(absolute)
+    if sandbox.is_in_large_part(absolute):
+        raise ValueError(
+            f"path({path!r}): sandbox_copy= has not copied {place}, because it is large or unreadable; "
+            "to replace it, first unlink path(DIRECTORY) / NAME"
+        )
     if not (sandbox.is_private(absolute) or sandbox.is_writable(absolute)):
         if sandbox.is_private(os.path.dirname(absolute)):
             raise ValueError(
                 f"path({path!r}) leads to the real {place}; to replace a link, first unlink path(DIRECTORY) / NAME"
             )
-        raise ValueError(f"path({path!r}): {place} is not in a directory of the sandbox; add one to sandbox=")
+        raise ValueError(
+            f"path({path!r}): {place} is not in a directory of the sandbox; add one to sandbox= or sandbox_copy="
+        )
     return Path(place)
 
 
@@ -70,7 +80,9 @@ def _check_program(sandbox: Sandbox, name: str, cwd: str, search_path: Sequence[
 def install_stand_in(sandbox: Sandbox, name: str, executable: str) -> None:
     """Copy the ``executable`` of a stand-in to the path ``name``, if that is in a private directory."""
     directory, file = os.path.split(_absolute(name))
-    if sandbox.is_private(_absolute(name)) and sandbox.has_directory(_absolute(name)):
+    sandbox.make_private(directory)
+    is_ours = sandbox.is_private(_absolute(name)) or sandbox.is_in_large_part(_absolute(name))
+    if is_ours and sandbox.has_directory(_absolute(name)):
         raise ValueError(
             f"program({name!r}): this is a directory in the sandbox; sandbox= takes the directory of a program, "
             "not its own path"

@@ -7,10 +7,23 @@ from collections.abc import Iterator, Mapping
 from contextlib import suppress
 
 from pytest_flux.sandbox import SandboxError
-from pytest_flux.sandbox.mounts import DEVICES, EXTENDED, LINK, MASKED, ORIGINAL, PROCESSES, READABLE, REBUILT, Mounts
+from pytest_flux.sandbox.mounts import (
+    CROWDED,
+    DEVICES,
+    EXTENDED,
+    LARGE,
+    LINK,
+    MASKED,
+    MIRRORED,
+    ORIGINAL,
+    PROCESSES,
+    READABLE,
+    REBUILT,
+    Mounts,
+)
 from pytest_flux.system.unpatched import open, os, shutil
 
-_FALLBACK = 'see "Without bubblewrap" in docs/scripts.rst'
+_FALLBACK = 'see "Without bubblewrap" in docs/sandbox.rst'
 _RESTRICTIONS = {
     ("kernel.apparmor_restrict_unprivileged_userns", "1"): "0",
     ("kernel.unprivileged_userns_clone", "0"): "1",
@@ -51,25 +64,33 @@ def remedy_for_namespaces() -> str:
 
 
 def make_options(mounts: Mounts, links: Mapping[str, str]) -> Iterator[str]:
-    """The options that create ``mounts``, and further ``links`` by their paths."""
+    """The options that create ``mounts``, and further ``links`` by their paths. Large parts are left out."""
     # Root gets the same treatment as other users, and so cannot change the mounts. Process ids are not private,
     # because the clock, stand-ins and the cleanup exchange them with the processes outside.
     yield from ("--unshare-user-try", "--cap-drop", "ALL")
     # The root starts as an empty directory.
     for path in sorted(mounts.kinds.keys() - {"/"}):
-        yield from (*_option_for(mounts, path), path)
+        if mounts.kinds[path] != LARGE:
+            yield from (*_option_for(mounts, path), path)
     for path, target in links.items():
         yield from ("--symlink", target, path)
     for path, kind in mounts.kinds.items():
-        if kind in (REBUILT, DEVICES):
+        if kind in (REBUILT, CROWDED, DEVICES):
             yield from ("--remount-ro", path)
+
+
+def options_for_large_parts(mounts: Mounts) -> Iterator[str]:
+    """The options that mount those large parts of copies that have not been replaced so far."""
+    for path, kind in mounts.kinds.items():
+        if kind == LARGE and mounts.is_mount_point(path):
+            yield from ("--ro-bind-try", path, path)
 
 
 def _option_for(mounts: Mounts, path: str) -> tuple[str, ...]:
     kind = mounts.kinds[path]
     if kind == LINK:
         return "--symlink", os.readlink(path)
-    if kind in (EXTENDED, ORIGINAL):
+    if kind in (EXTENDED, ORIGINAL, MIRRORED):
         return "--ro-bind", mounts.outside(path)
     options = {
         # The file may be removed while the instance runs.

@@ -5,6 +5,9 @@ becomes an empty directory, in which each of its real entries is mounted. The ro
 
 That would take seconds for ``/usr/bin``, so it is *extended* instead: it becomes a directory of links to the
 *original*, which is mounted beside it. There, programs still find their ``../lib``.
+
+A *crowded* directory, such as a site's scratch root, also has too many entries to mount. Those that the policy does
+not mention become links into the *mirror*, a single mount of the whole machine.
 """
 
 from __future__ import annotations
@@ -12,14 +15,19 @@ from __future__ import annotations
 import errno
 from contextlib import suppress
 
-from pytest_flux.sandbox.policy import Policy
+from pytest_flux.sandbox import MARKER, MIRROR
+from pytest_flux.sandbox.copies import copy_directory, copy_link, is_placeholder
+from pytest_flux.sandbox.policy import Policy, is_within
 from pytest_flux.system.unpatched import os
 
 PRIVATE, WRITABLE, READABLE = "private", "writable", "readable"
 REBUILT, LINK, MASKED, DEVICES, PROCESSES = "rebuilt", "link", "masked", "devices", "processes"
 EXTENDED, ORIGINAL = "extended", "original"
+COPIED, LARGE, CROWDED, MIRRORED = "copied", "large", "crowded", "mirrored"
 
 _MAX_LINKS = 40
+_MAX_MOUNTS = 500
+"""bubblewrap takes quadratic time for mounts, and rejects more than about 3,000."""
 _ORIGINAL_SUFFIX = ".original"
 
 
@@ -32,16 +40,22 @@ class Mounts:
 
     def kind_of(self, path: str) -> str:
         """The kind of the mount that contains a resolved path."""
-        while path not in self.kinds:
+        while not self.is_mount_point(path):
             path = os.path.dirname(path)
         return self.kinds[path]
+
+    def is_mount_point(self, path: str) -> bool:
+        """Whether a resolved path has an entry that still applies. The test may replace a large part of a copy."""
+        return path in self.kinds and (self.kinds[path] != LARGE or is_placeholder(self.storage + path))
 
     def outside(self, path: str) -> str:
         """The place at which the processes outside find the file at a resolved path."""
         kind = self.kind_of(path)
         if kind == ORIGINAL:
             return path.replace(_ORIGINAL_SUFFIX, "", 1)
-        return self.storage + path if kind in (PRIVATE, EXTENDED) else path
+        if kind == MIRRORED:
+            return path.removeprefix(MIRROR) or "/"
+        return self.storage + path if kind in (PRIVATE, EXTENDED, COPIED, CROWDED) else path
 
     def resolve(self, path: str) -> str:
         """Return what ``os.path.realpath`` would in the sandbox. Raises OSError for a loop of links.
@@ -64,7 +78,9 @@ class Mounts:
         return resolved
 
     def _read_link(self, path: str) -> str | None:
-        if self.kinds.get(path, LINK) != LINK:
+        if path == MARKER:
+            return os.path.dirname(self.storage)
+        if self.is_mount_point(path) and self.kinds[path] != LINK:
             return None
         # In the sandbox, the storage is a link to the root, so that both names of a private file work there.
         if os.path.basename(path) == os.path.basename(self.storage) and os.path.realpath(path) == self.storage:
@@ -76,14 +92,16 @@ class Mounts:
 
 
 def plan_mounts(policy: Policy, storage: str) -> Mounts:
-    """Return the mounts for a policy, and create the private directories. Raises OSError."""
-    mounts = Mounts(storage, {"/dev": DEVICES, "/proc": PROCESSES})
+    """Return the mounts for a policy, and create the private directories. Raises SandboxError and OSError."""
+    mounts = Mounts(storage, {"/dev": DEVICES, "/proc": PROCESSES, MIRROR: MIRRORED})
     _rebuild(mounts, "/")
     for directory in policy.extended:
         _extend(mounts, directory)
+    _copy(mounts, policy)
+    groups = {PRIVATE: policy.private, COPIED: policy.copied, WRITABLE: policy.writable, READABLE: policy.readable}
     wanted = [
         (name, kind)
-        for kind, paths in ((PRIVATE, policy.private), (WRITABLE, policy.writable), (READABLE, policy.readable))
+        for kind, paths in groups.items()
         for path in paths
         if kind == PRIVATE or os.path.exists(path)
         # A link may lead into a private directory, or out of one.
@@ -91,11 +109,63 @@ def plan_mounts(policy: Policy, storage: str) -> Mounts:
     ]
     # Outer directories come first, because they decide what is visible further down.
     for path, kind in sorted(dict.fromkeys(wanted), key=lambda each: each[0].count("/")):
-        _add(mounts, mounts.resolve(path), kind)
+        if kind == COPIED:
+            _connect_copy(mounts, path)
+        else:
+            _add(mounts, mounts.resolve(path), kind)
     for path in map(mounts.resolve, policy.sockets):
         if mounts.kind_of(path) in (READABLE, WRITABLE):
             mounts.kinds[path] = MASKED
+    _limit_mounts(mounts, [mounts.resolve(path) for path in (*policy.sockets, *(path for path, _ in wanted))])
+    if policy.copied or CROWDED in mounts.kinds.values():
+        mounts.kinds.update({MIRROR + os.path.realpath(path): MASKED for path in policy.sockets})
+    else:
+        del mounts.kinds[MIRROR]
     return mounts
+
+
+def _copy(mounts: Mounts, policy: Policy) -> None:
+    excluded = {
+        os.path.realpath(path) for path in (*policy.private, *policy.copied, *policy.writable, *policy.sockets)
+    }
+    for directory in sorted({os.path.realpath(path) for path in policy.copied}):
+        mounts.kinds[directory] = COPIED
+        mounts.kinds.update(dict.fromkeys(copy_directory(directory, mounts.storage, excluded), LARGE))
+
+
+def _connect_copy(mounts: Mounts, name: str) -> None:
+    """Fit a copy into the directories around it, once their kinds are known."""
+    real, path = os.path.realpath(name), mounts.resolve(name)
+    if name == real and mounts.kind_of(os.path.dirname(real)) == COPIED:
+        # A job could not remove or rename a mount point.
+        del mounts.kinds[real]
+    elif path != real and mounts.kind_of(path) == PRIVATE:
+        # A private directory hides the link by which the user has named the copy.
+        os.makedirs(os.path.dirname(mounts.storage + path), exist_ok=True)
+        os.symlink(os.path.relpath(real, os.path.dirname(path)), mounts.storage + path)
+
+
+def _limit_mounts(mounts: Mounts, needed: list[str]) -> None:
+    """Turn the largest rebuilt directories into crowded ones. The ``needed`` paths keep their real names."""
+    entries: dict[str, list[str]] = {
+        path: [] for path, kind in mounts.kinds.items() if kind == REBUILT and path != "/"
+    }
+    for path, kind in mounts.kinds.items():
+        if kind in (READABLE, LINK) and os.path.dirname(path) in entries:
+            entries[os.path.dirname(path)].append(path)
+    for directory in sorted(entries, key=lambda each: len(entries[each]), reverse=True):
+        if len(mounts.kinds) <= _MAX_MOUNTS:
+            return
+        mounts.kinds[directory] = CROWDED
+        os.makedirs(mounts.storage + directory, exist_ok=True)
+        needed_here = [path for path in needed if is_within(path, directory)]
+        for path in entries[directory]:
+            if any(is_within(each, path) for each in needed_here):
+                continue
+            if mounts.kinds.pop(path) == LINK:
+                copy_link(path, mounts.storage + path)
+            else:
+                os.symlink(MIRROR + path, mounts.storage + path)
 
 
 def _add(mounts: Mounts, path: str, kind: str) -> None:

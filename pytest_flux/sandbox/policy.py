@@ -32,6 +32,8 @@ class Policy(NamedTuple):
     """The sockets of other instances."""
     extended: tuple[str, ...]
     """Read-only directories that keep their real programs, and to which the test can add others."""
+    copied: tuple[str, ...]
+    """Directories that start as copies of the real ones."""
 
 
 def has_system_programs(directory: str) -> bool:
@@ -65,11 +67,12 @@ def make_policy(
     directories: tuple[str, ...],
     environ: Mapping[str, str],
     *,
+    copied: tuple[str, ...] = (),
     own: Iterable[str] = (),
     inputs: Iterable[str] = (),
     sockets: Iterable[str] = (),
 ) -> Policy:
-    """Return the policy for the site's ``directories``. Raises SandboxError.
+    """Return the policy for the site's ``directories`` and the ``copied`` ones. Raises SandboxError.
 
     The instance writes to its ``own`` directories, and reads its ``inputs``. ``sockets`` belong to other instances.
     """
@@ -83,16 +86,20 @@ def make_policy(
     for directory in writable:
         _check_writable(directory, [*needed, *_TEMPORARY])
     private = [*_TEMPORARY, *directories]
+    for directory in copied:
+        _check_copied(directory, private, writable)
     tmpdir = environ.get("TMPDIR", "")
     if os.path.isabs(tmpdir) and not any(_contains(each, tmpdir) for each in writable):
         # A TMPDIR that cannot be replaced stays read-only.
         with suppress(SandboxError):
-            _check_private(tmpdir, needed)
+            _check_private(tmpdir, [*needed, *copied])
             private.append(tmpdir)
     # The site's real programs may be on PATH, and must stay hidden.
     useful = [path for path in _surroundings(environ) if not any(_contains(each, path) for each in directories)]
     readable = [*needed, site.getusersitepackages(), *map(os.path.abspath, inputs), *useful]
-    return Policy(tuple(private), tuple(writable), tuple(readable), tuple(_with_other_ranks(sockets)), extended)
+    return Policy(
+        tuple(private), tuple(writable), tuple(readable), tuple(_with_other_ranks(sockets)), extended, copied
+    )
 
 
 def _ask_pytest() -> tuple[list[str], list[str]]:
@@ -112,6 +119,21 @@ def _check_private(directory: str, needed: Iterable[str]) -> None:
     hidden += [path for path in needed if os.path.realpath(path) == os.path.realpath(directory)]
     if hidden:
         raise SandboxError(f"an empty {directory} would hide {hidden[0]}, which tests need: name a subdirectory")
+
+
+def _check_copied(directory: str, private: Iterable[str], writable: Iterable[str]) -> None:
+    if not os.path.exists(directory):
+        raise SandboxError(f"cannot copy {directory}, which does not exist: for an empty directory, use sandbox=")
+    if not os.path.isdir(directory):
+        raise SandboxError(f"cannot copy {directory}, which is a file: name its directory")
+    if not os.access(directory, os.R_OK | os.X_OK):
+        raise SandboxError(f"cannot copy {directory}, which you may not read: for an empty directory, use sandbox=")
+    if any(_contains(directory, path) for path in _OF_SYSTEM):
+        raise SandboxError(f"cannot copy {directory}, which is part of the system: name a subdirectory")
+    if os.path.realpath(directory) in map(os.path.realpath, private):
+        raise SandboxError(f"{directory} cannot be both empty and a copy: name it once, or copy a subdirectory")
+    if os.path.realpath(directory) in map(os.path.realpath, writable):
+        raise SandboxError(f"cannot copy {directory}, because the instance writes to it: name a subdirectory")
 
 
 def _check_writable(directory: str, protected: Iterable[str]) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from pytest_flux.findings import Finding, report
 from pytest_flux.protocol.fluid import f58
+from pytest_flux.sandbox import MIRROR
 from pytest_flux.system.unpatched import os
 
 READ_ONLY_REMEDY = (
@@ -21,6 +22,7 @@ def report_lost_directory(jobid: int, cwd: str) -> None:
 
 def report_protected_output(path: str) -> None:
     """Report that the sandbox has kept a job shell from opening an output file."""
-    fact = f"a job could not write its output to {os.path.dirname(path)}, which is read-only in the sandbox"
+    directory = os.path.dirname(path.removeprefix(MIRROR))
+    fact = f"a job could not write its output to {directory}, which is read-only in the sandbox"
     remedy = "name that directory in sandbox_copy=, or submit the job from tmp_path or a directory of sandbox="
     report(Finding("output-protected", fact, remedy))

@@ -7,17 +7,22 @@ description from which each call of bubblewrap builds the same view. It is itsel
 from __future__ import annotations
 
 import json
-from collections.abc import Iterator
+import sys
+from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 
-from pytest_flux.sandbox import MARKER
-from pytest_flux.sandbox.bubblewrap import find_bubblewrap, make_options
+from pytest_flux.sandbox import MARKER, MIRROR, STORAGE
+from pytest_flux.sandbox.bubblewrap import find_bubblewrap, make_options, options_for_large_parts
+from pytest_flux.sandbox.copies import make_private
 from pytest_flux.sandbox.later_mounts import isolating_command, keep_mounted
-from pytest_flux.sandbox.mounts import EXTENDED, PRIVATE, REBUILT, WRITABLE, Mounts, plan_mounts
+from pytest_flux.sandbox.mounts import COPIED, EXTENDED, LARGE, PRIVATE, REBUILT, WRITABLE, Mounts, plan_mounts
 from pytest_flux.sandbox.policy import Policy
-from pytest_flux.system.unpatched import open, os
+from pytest_flux.system.unpatched import _thread, open, os, tempfile
 
-_STORAGE, _DESCRIPTION, _OPTIONS = "root", "mounts.json", "options"
+_DESCRIPTION, _OPTIONS, _PYTHON = "mounts.json", "options", "python"
+
+_copying = _thread.allocate_lock()
+"""The functions of stand-ins call path() from several threads."""
 
 
 def directory_in(rundir: str) -> str:
@@ -32,17 +37,28 @@ def create_sandbox(rundir: str, policy: Policy) -> Sandbox:
     """
     command = isolating_command(find_bubblewrap(os.environ))
     directory, rundir = directory_in(rundir), os.path.abspath(rundir)
-    mounts = plan_mounts(policy._replace(writable=(*policy.writable, rundir)), f"{directory}/{_STORAGE}")
+    mounts = plan_mounts(policy._replace(writable=(*policy.writable, rundir)), f"{directory}/{STORAGE}")
     mounts.kinds.update(dict.fromkeys([directory, mounts.resolve(f"{rundir}/sandbox")], REBUILT))
     # The user's pytest may itself run in a sandbox.
     mounts.kinds.pop(MARKER, None)
-    keep_mounted([*policy.readable, *map(mounts.outside, mounts.kinds)])
-    options = make_options(mounts, {MARKER: directory, mounts.storage: "/"})
+    keep_mounted([*policy.readable, *policy.copied, *map(mounts.outside, mounts.kinds)])
+    links, python = {MARKER: directory, mounts.storage: "/"}, None
+    programs = mounts.resolve(os.path.dirname(sys.executable))
+    if mounts.kind_of(programs.removeprefix(MIRROR)) in (COPIED, LARGE):
+        # A stand-in may replace our interpreter in the copy. This name leads to the original, inside and outside.
+        prefix = os.path.dirname(os.path.dirname(sys.executable))
+        os.symlink(prefix, f"{directory}/{_PYTHON}")
+        links[f"{directory}/{_PYTHON}"] = MIRROR + os.path.realpath(prefix)
+        python = f"{directory}/{_PYTHON}/{os.path.relpath(sys.executable, prefix)}"
     with open(f"{directory}/{_OPTIONS}", "wb") as binary:
-        binary.write(b"".join(os.fsencode(word) + b"\0" for word in options))
+        binary.write(_encode(make_options(mounts, links)))
     with open(f"{directory}/{_DESCRIPTION}", "w", encoding="ascii") as file:
-        json.dump({"bubblewrap": command, "mounts": mounts.kinds}, file)
+        json.dump({"bubblewrap": command, "mounts": mounts.kinds, "python": python}, file)
     return Sandbox(directory)
+
+
+def _encode(options: Iterable[str]) -> bytes:
+    return b"".join(os.fsencode(word) + b"\0" for word in options)
 
 
 class Sandbox:
@@ -56,19 +72,32 @@ class Sandbox:
         with open(f"{directory}/{_DESCRIPTION}", encoding="ascii") as file:
             description = json.load(file)
         self._bubblewrap: list[str] = description["bubblewrap"]
-        self._mounts = Mounts(f"{directory}/{_STORAGE}", description["mounts"])
+        self._mounts = Mounts(f"{directory}/{STORAGE}", description["mounts"])
+        self.python: str = description.get("python") or sys.executable
+        """The interpreter for our own programs, such as `flux` and stand-ins."""
 
     def locate(self, path: str) -> str:
         """The place at which the processes outside find a file of the sandbox."""
         return self._mounts.outside(self._mounts.resolve(path))
 
+    def make_private(self, path: str) -> None:
+        """Copy a file that lies in a large part of a copy, unless it is large itself. Raises SandboxError."""
+        with _copying:
+            if self.is_in_large_part(path):
+                make_private(self.locate(path), self._mounts.storage)
+
+    def is_in_large_part(self, path: str) -> bool:
+        """Whether a file belongs to a directory of ``sandbox_copy=``, but has not been copied."""
+        real = self._mounts.resolve(path).removeprefix(f"{MIRROR}/")
+        return not self.is_private(path) and self._mounts.kind_of(os.path.join("/", real)) in (COPIED, LARGE)
+
     def is_private(self, path: str) -> bool:
         """Whether a file exists only in the sandbox."""
-        return self._mounts.kind_of(self._mounts.resolve(path)) in (PRIVATE, EXTENDED)
+        return self._mounts.kind_of(self._mounts.resolve(path)) in (PRIVATE, EXTENDED, COPIED)
 
     def is_writable(self, path: str) -> bool:
         """Whether programs in the sandbox may change a file."""
-        return self._mounts.kind_of(self._mounts.resolve(path)) in (PRIVATE, WRITABLE)
+        return self._mounts.kind_of(self._mounts.resolve(path)) in (PRIVATE, WRITABLE, COPIED)
 
     def has_directory(self, path: str) -> bool:
         """Whether a directory exists in the sandbox, if only as the parent of a mount point."""
@@ -79,6 +108,12 @@ class Sandbox:
     def command(self, cwd: str, *options: str) -> Iterator[tuple[list[str], int]]:
         """Yield the words that run a command in the sandbox, and a descriptor that the process must inherit."""
         # On the command line, the mounts would fill every report that shows the process.
-        with open(f"{self._directory}/{_OPTIONS}", "rb") as file:
+        with (
+            open(f"{self._directory}/{_OPTIONS}", "rb") as fixed,
+            tempfile.TemporaryFile(dir=self._directory) as file,
+        ):
+            file.write(fixed.read() + _encode(options_for_large_parts(self._mounts)))
+            file.flush()
+            file.seek(0)
             words = [*self._bubblewrap, "--args", str(file.fileno()), "--chdir", self._mounts.resolve(cwd)]
             yield [*words, *options, "--"], file.fileno()

@@ -13,6 +13,7 @@ import pytest
 
 import pytest_flux
 from pytest_flux import InstanceError, JobFailed
+from pytest_flux.sandbox.inside import is_concealed
 
 pytestmark = pytest.mark.needs("bubblewrap")
 
@@ -168,3 +169,39 @@ def test_interpreter_stays_visible_below_a_named_directory(pytestconfig):
 def test_protected_output_of_brokers_is_rejected(machine):
     with pytest.raises(InstanceError, match=r"content\.dump=.*the sandbox protects this path"):
         pytest_flux.start(broker="embedded", sandbox=True, attrs={"content.dump": machine / "late.tar"})
+
+
+def test_tmpdir_is_private(machine, monkeypatch):
+    monkeypatch.setenv("TMPDIR", str(machine / "target"))
+    with pytest_flux.start(broker="embedded", sandbox=True) as site:
+        site.run('test ! -e "$TMPDIR/file" && echo mine >"$TMPDIR/file"', check=True)
+    assert (machine / "target/file").read_text() == "precious"
+
+
+def test_only_processes_outside_are_concealed(site):
+    program = (
+        f"from pytest_flux.sandbox.inside import *; print(is_concealed({os.getpid()}), is_concealed(os.getpid()))"
+    )
+    assert site.run([sys.executable, "-c", program]).stdout == "True False\n"
+    # No process has this id, so /proc has no details.
+    assert not is_concealed(2**30)
+
+
+def test_jobs_keep_the_users_identity(site):
+    assert in_job(site, "id -u; id -g").split() == [str(os.getuid()), str(os.getgid())]
+
+
+def test_new_directory_among_thousands(machine, monkeypatch):
+    root = machine / "crowded"
+    for number in range(3200):
+        (root / f"user{number}").mkdir(parents=True)
+    (root / "user1/file").write_text("precious")
+    (root / "link").symlink_to(root / "new")
+    monkeypatch.chdir(root / "user2")
+    with pytest_flux.start(broker="embedded", sandbox=(root / "new", root / "user3/new")) as site:
+        script = "pwd -P; cd ..; ls | wc -l; for d in . user1 user2 link user3/new; do touch $d/x && echo $d; done"
+        assert in_job(site, script).split() == [str(root / "user2"), "3202", "link", "user3/new"]
+        assert site.run("rm file; cat file", cwd=root / "user1").stdout == "precious"
+        assert site.path(root / "link/x").exists()
+        with pytest.raises(ValueError, match="not in a directory of the sandbox"):
+            site.path(root / "user1/file")

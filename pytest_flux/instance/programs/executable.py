@@ -56,13 +56,13 @@ def file_name(name: str) -> str:
     return os.path.basename(name) + stand_in.BY_PATH_SUFFIX if "/" in name else name
 
 
-def write_executable(path: str, address: str, special_ranks: Iterable[int]) -> None:
+def write_executable(path: str, address: str, special_ranks: Iterable[int], python: str | None = None) -> None:
     """Write the script that reports to the socket ``address``, and the files that job shells look for."""
     directory, name = os.path.split(path)
     os.mkdir(directory)
     main = _MAIN.format(directory=os.path.dirname(stand_in.__file__), address=address, name=name)
     with open(path, "wb") as file:
-        file.write(os.fsencode(_make_script(path, main)))
+        file.write(os.fsencode(_make_script(path, main, python or sys.executable)))
     with open(path + stand_in.RANKS_SUFFIX, "wb") as file:
         file.write(b" ".join(b"%d" % rank for rank in special_ranks))
     os.symlink(address, path + stand_in.LINK_SUFFIX)
@@ -72,7 +72,7 @@ def write_executable(path: str, address: str, special_ranks: Iterable[int]) -> N
         raise PermissionError(f"program({name!r}): {directory} does not allow executables; change TMPDIR")
 
 
-def _make_script(path: str, main: str) -> str:
+def _make_script(path: str, main: str, python: str) -> str:
     """The text of the executable at ``path``, which runs the Python code ``main``."""
     for_shells = ""
     # Only a sandbox gets copies of these. Elsewhere, a `source` that succeeds but sets no variables endangers files.
@@ -81,10 +81,10 @@ def _make_script(path: str, main: str) -> str:
         escaped = re.sub(rb"[^\w/.-]", lambda match: b"\\%03o" % ord(match[0]), os.fsencode(path))
         for_shells = _FOR_SHELLS.format(path=escaped.decode())
     # Avoid sh if possible: it drops variables such as BASH_FUNC_module%%, and adds others.
-    first_line = f"#!{sys.executable} -IS\n"
+    first_line = f"#!{python} -IS\n"
     if len(os.fsencode(first_line)) <= _MAX_FIRST_LINE and len(first_line.split()) == 2:
         return first_line + for_shells + main
-    start = f'exec {shlex.join([sys.executable, "-IS", "-c", main])} "$@"'
+    start = f'exec {shlex.join([python, "-IS", "-c", main])} "$@"'
     if for_shells:
         # A script that sources a copy must not be replaced.
         start = f'[ "$0" -ef {shlex.quote(path)} ] && {start}'

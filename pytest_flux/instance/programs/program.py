@@ -129,10 +129,11 @@ class Program(Hinting):
             address = f"{lifecycle.rundir}/p{self._directory[-8:]}"
         self.path = os.path.join(self._directory, "bin", file_name(self.name))
         try:
-            write_executable(self.path, address, self._behaviour.special_ranks)
+            sandbox = lifecycle.sandbox
+            write_executable(self.path, address, self._behaviour.special_ranks, sandbox.python if sandbox else None)
             if "/" in self.name:
                 os.symlink(self.name, self.path + stand_in.REPLACES_SUFFIX)
-                if (sandbox := lifecycle.sandbox) is not None:
+                if sandbox is not None:
                     install_stand_in(sandbox, self.name, self.path)
             self._server = Server(address, self._answer_request, lifecycle.findings.add)
             self.add_to(os.environ)

@@ -1,0 +1,172 @@
+"""``sandbox_copy=``: jobs change their project, and the real one stays as it is."""
+
+import os
+import subprocess
+import sys
+import tempfile
+import venv
+from pathlib import Path
+
+import pytest
+
+import pytest_flux
+from pytest_flux import InstanceError
+from pytest_flux.sandbox import MIRROR, SandboxError, copies
+
+needs_bubblewrap = pytest.mark.needs("bubblewrap")
+
+TEXTS = ("input", "src/main.c", "out/old", ".git/HEAD", ".git/hooks/hook", "data/deep/small", "../shared/file")
+HUGE = 10 * 2**30
+
+
+def make_sparse(path, size):
+    path.touch()
+    os.truncate(path, size)
+
+
+def times_of_change(directory):
+    return {path: path.lstat().st_ctime_ns for path in directory.rglob("*")}
+
+
+@pytest.fixture(scope="module")
+def project():
+    """A project with each kind of large part and of link. No test may change it."""
+    with tempfile.TemporaryDirectory(dir="/var/tmp") as name:
+        project = Path(name, "project")
+        venv.create(project / "env", symlinks=True)
+        for path in TEXTS:
+            (project / path).parent.mkdir(parents=True, exist_ok=True)
+            (project / path).write_text("precious\n")
+        for path in ("huge", "solver", "restart"):
+            make_sparse(project / path, HUGE)
+        for number in range(5):
+            make_sparse(project / f"data/{number}", copies.LARGE_FILE_BYTES)
+        os.utime(project / "src/main.c", (1000, 1000))
+        (project / "src/main.c").chmod(0o751)
+        (project / "inward").symlink_to(project / "input")
+        (project / "absolute").symlink_to(f"{name}/shared")
+        (project / "relative").symlink_to("../shared")
+        (project / "climbing").symlink_to("../" * 30 + f"{name}/shared")
+        before = times_of_change(Path(name))
+        yield project
+        assert times_of_change(Path(name)) == before
+
+
+@pytest.fixture
+def site(project, monkeypatch):
+    monkeypatch.chdir(project)
+    with pytest_flux.start(broker="embedded", sandbox_copy=project) as instance:
+        yield instance
+
+
+def words(site, script):
+    """The output of a script, on which jobs and run() must agree although each has its own mounts."""
+    output = site.submit(script).output(text=True).stdout
+    assert site.run(script).stdout == output
+    return output.split()
+
+
+@needs_bubblewrap
+def test_jobs_change_the_copy_and_read_the_large_parts(site, project):
+    assert words(site, "stat -c '%Y %a' src/main.c; stat -c %s huge") == ["1000", "751", str(HUGE)]
+    assert words(site, "find data -name small; cat .git/HEAD") == ["data/deep/small", "precious"]
+    assert words(site, "for f in src huge data .git env; do touch $f && echo $f; done") == ["src"]
+    script = f"#!/bin/sh -e\ncd {project}; echo changed >inward; flux run cat input >log; rm -r src"
+    site.run("flux batch -n1", input=script, check=True)
+    site.wait_all()[-1].check()
+    assert site.path("log").read_text() == "changed\n"
+    assert not site.path("src").exists()
+
+
+@needs_bubblewrap
+def test_nobody_writes_through_a_link(site):
+    for link in ("absolute", "relative", "climbing"):
+        site.program(f"{link}/file")
+        assert words(site, f"echo lost >{link}/file; cat {link}/file") == ["precious"]
+        with pytest.raises(ValueError, match="not in a directory of the sandbox"):
+            site.path(f"{link}/file")
+        assert not (site.path(".") / link).exists()
+    with pytest.raises(ValueError, match="leads to the real"):
+        site.path("env/bin/python")
+    assert not (site.path("env/bin") / "python").exists()
+
+
+@needs_bubblewrap
+def test_the_test_replaces_files_in_large_parts(site, project):
+    assert site.path("data/deep/small").read_text() == "precious\n"
+    site.path("data/deep/small").write_text("one\n")
+    site.path("data/0").write_text("two\n")
+    with pytest.raises(ValueError, match=r"has not copied .*restart, because it is large"):
+        site.path("restart")
+    (site.path(".") / "restart").unlink()
+    site.path("restart").write_text("three\n")
+    site.program("./solver", stdout="four\n")
+    assert words(site, "cat data/deep/small data/0 restart; ./solver") == ["one", "two", "three", "four"]
+    assert words(site, "echo lost >data/1; wc -c <data/1") == [str(copies.LARGE_FILE_BYTES)]
+    site.program("env/bin/pip")
+    assert words(site, "env/bin/python -c 'import sys; print(sys.prefix)'") == [f"{project}/env"]
+
+
+@needs_bubblewrap
+def test_stand_in_replaces_the_interpreter_of_the_test(project):
+    program = """
+import pytest_flux
+
+with pytest_flux.start(broker="embedded", sandbox_copy=".", clock="manual") as site:
+    python = site.program("env/bin/python")
+    script = "#!/bin/sh\\n. env/bin/activate; sleep 3600; python prepare.py; flux run env/bin/python train.py"
+    site.run("flux batch -n1", input=script, check=True, timeout=30)
+    site.wait_all()[0].check()
+    assert [call.argv[1] for call in python.calls] == ["prepare.py", "train.py"]
+"""
+    places = [str(Path(pytest_flux.__file__).parent.parent), *sys.path]
+    environ = {**os.environ, "PYTHONPATH": os.pathsep.join(places)}
+    subprocess.run([project / "env/bin/python", "-c", program], cwd=project, env=environ, check=True)
+
+
+@needs_bubblewrap
+def test_nested_directories_and_a_hidden_link(project):
+    with tempfile.TemporaryDirectory(dir="/tmp") as name:
+        link = Path(name, "link")
+        link.symlink_to(project)
+        copied = (link, project / ".git/hooks")
+        with pytest_flux.start(broker="embedded", sandbox=project / "out", sandbox_copy=copied) as site:
+            done = site.run("ls out; mv .git/hooks moved && ls moved", cwd=link, check=True)
+            assert done.stdout == "hook\n"
+            assert site.path(project / "moved/hook").exists()
+
+
+@needs_bubblewrap
+def test_too_much_is_refused(tmp_path):
+    for number in range(33):
+        make_sparse(tmp_path / str(number), copies.LARGE_FILE_BYTES)
+    with pytest.raises(InstanceError, match="more than 512 MiB of small files: in sandbox_copy=, name only"):
+        pytest_flux.start(broker="embedded", sandbox_copy=tmp_path)
+
+
+def test_limits_on_entries_and_mounts(project, tmp_path, monkeypatch):
+    with monkeypatch.context() as patch:
+        patch.setattr(copies, "MAX_ENTRIES", 5)
+        with pytest.raises(SandboxError, match="more than 5 files"):
+            copies.copy_directory(str(project), str(tmp_path), ())
+    assert not os.listdir(tmp_path)
+    monkeypatch.setattr(copies, "LARGE_DIRECTORY_ENTRIES", 0)
+    monkeypatch.setattr(copies, "MAX_PLACEHOLDERS", 5)
+    mounted = copies.copy_directory(str(project), str(tmp_path), ())
+    assert [os.path.basename(path) for path in mounted] == [".git", "data", "env", "out", "src"]
+    assert os.readlink(f"{tmp_path}{project}/huge") == f"{MIRROR}{project}/huge"
+
+
+@pytest.mark.parametrize(
+    ("directory", "message"),
+    [
+        ("/only-at-the-site", "does not exist"),
+        (__file__, "is a file"),
+        ("/usr", "part of the system"),
+        ("/tmp", "both empty and a copy"),
+    ],
+    ids=["missing", "file", "system", "private"],
+)
+def test_impossible_directory(directory, message):
+    with pytest.raises(InstanceError, match=f"sandbox_copy=.*{message}"):
+        pytest_flux.start(broker="embedded", sandbox_copy=directory)
