@@ -6,6 +6,7 @@ import re
 import shlex
 import sys
 from collections.abc import Iterable, MutableMapping
+from contextlib import suppress
 
 from pytest_flux.launcher.engine import EMBEDDED_BROKER
 from pytest_flux.system import stand_in
@@ -65,6 +66,9 @@ def write_executable(path: str, address: str, special_ranks: Iterable[int], pyth
         file.write(os.fsencode(_make_script(path, main, python or sys.executable)))
     with open(path + stand_in.RANKS_SUFFIX, "wb") as file:
         file.write(b" ".join(b"%d" % rank for rank in special_ranks))
+    # For login.bash, which removes a function of this name.
+    with open(f"{directory}/.stand-in", "wb") as file:
+        file.write(os.fsencode(name) + b"\n")
     os.symlink(address, path + stand_in.LINK_SUFFIX)
     os.symlink(_SHELL_RC, f"{path}.lua")
     os.chmod(path, 0o700)
@@ -97,6 +101,19 @@ def add_to_path(environ: MutableMapping[str, str], directory: str) -> None:
     contribute(environ, "stand-in", directory)
     environ[SHELL_RC_PATH] = os.pathsep.join(filter(None, [directory, environ.get(SHELL_RC_PATH)]))
     keep_directories(environ, [directory, *kept_directories(environ)])
+
+
+def replace_function(environ: MutableMapping[str, str], path: str) -> None:
+    """Keep an exported bash function, such as Lmod's ``module``, from hiding the stand-in at ``path``."""
+    directory, name = os.path.split(path)
+    variable = f"BASH_FUNC_{name}%%"
+    if variable in environ:
+        # Later tests need the function, so it stays in our own environment, and login.bash removes it in children.
+        with suppress(OSError):
+            open(f"{directory}/.inherited", "wb").close()
+        # A bash that runs as `sh` imports functions, but does not read login.bash.
+        if environ is not os.environ:
+            del environ[variable]
 
 
 def remove_from_path(environ: MutableMapping[str, str], directory: str) -> None:

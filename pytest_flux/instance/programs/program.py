@@ -19,6 +19,7 @@ from pytest_flux.instance.programs.executable import (
     check_name,
     file_name,
     remove_from_path,
+    replace_function,
     write_executable,
 )
 from pytest_flux.instance.programs.launches import Launch, Launches
@@ -150,6 +151,7 @@ class Program(Hinting):
     def add_to(self, environ: MutableMapping[str, str]) -> None:
         """Internal: put the program at the front of PATH in ``environ``."""
         add_to_path(environ, os.path.dirname(self.path))
+        replace_function(environ, self.path)
 
     def remove_from(self, environ: MutableMapping[str, str]) -> None:
         """Internal: undo :meth:`add_to`."""
