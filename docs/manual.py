@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest_flux
 from pytest_flux import plugin
 from pytest_flux.embedded.commands import completion, manual
-from pytest_flux.plugin.settings import interface
+from pytest_flux.settings.table import OPTIONS
 
 ABOUT = """\
 The plugin provides Flux instances to tests. A test that requests the flux_instance fixture gets its own instance,
@@ -51,8 +51,8 @@ def plugin_page() -> str:
         lines += manual.entry(_bold(name), _plain(getattr(fixture, "__wrapped__", fixture)))
     lines += [".SH SETTINGS", *_settings()]
     lines += [".SH OPTIONS", "Each option can also be set in the ini file as \\fBflux_NAME\\fR."]
-    for option, text in _options():
-        lines += manual.entry(_bold(option), text)
+    for setting in OPTIONS.values():
+        lines += manual.entry(_bold(setting.usage), f"{setting.help}.")
     return manual.finish([*lines, *manual.see_also("pytest-flux-start(1)", "pytest-flux-commands(1)", "pytest(1)")])
 
 
@@ -63,19 +63,6 @@ def _settings() -> list[str]:
     for item in rest.split("\n* "):
         lines += [".IP \\(bu 2", manual.escaped(" ".join(item.split()))]
     return lines
-
-
-def _options() -> list[tuple[str, str]]:
-    found = []
-    for setting in (*interface.SHAPE, *interface.RUN):
-        option = f"--flux-{setting.name.replace('_', '-')}"
-        default = f" (default: {setting.default})" if setting.default else ""
-        found.append((f"{option}={setting.metavar}" if setting.metavar else option, f"{setting.text}{default}."))
-    found += [
-        (f"--flux-{name}={metavar}", f"{text}; repeatable.") for name, (metavar, text) in interface.REPEATABLE.items()
-    ]
-    found += [(f"--flux-{name.replace('_', '-')}", f"{text}.") for name, text in interface.COMMANDS.items()]
-    return [*found, ("--flux-sweep[=all]", f"{interface.SWEEP}."), ("--flux-verify[=URI]", f"{interface.VERIFY}.")]
 
 
 def _bold(text: str) -> str:

@@ -24,20 +24,36 @@ from pytest_flux.embedded.commands.manual import ONLY_ERRORS, flux_topic
 from pytest_flux.findings import codes
 from pytest_flux.pedantic import ignored
 from pytest_flux.plugin import hooks
-from pytest_flux.plugin.session import essentials
 from pytest_flux.plugin.settings import interface
 from pytest_flux.protocol import release_features
 from pytest_flux.protocol.release import parse_release
+from pytest_flux.settings.table import GROUPS, OF_INSTANCE, OF_TEST, OPTIONS
 from pytest_flux.system import variables
 
 DOCS = Path(__file__).parent
 DIFFERENCES = DOCS.parent / "tests/parity/differences.py"
+TYPED_SETTINGS = runpy.run_path(str(DOCS / "typed_settings.py"))
 REFERENCE = """\
 Fixtures, settings, options and hooks
 =====================================
 
 This page lists the plugin's fixtures, settings, options and hooks. For classes and functions, see the `API reference
 <api.rst>`_.
+"""
+SETTINGS = """\
+These keywords configure an instance in a marker, a custom fixture, ``flux_instance_factory`` or ``start()``.
+
+{keywords}
+
+A relative path starts at the working directory, with these exceptions for fixtures and markers:
+
+* {source}: the path is looked up next to the test's file, then in the directories above it up to
+  pytest's rootdir, and then in the directory where pytest was started. In an ini file, it starts at that file.
+* {both}: the same places are tried if the path does not exist in the working directory.
+
+A marker applies to every instance that the test gets from a fixture. But only one instance at a time can use a
+directory ({exclusive}). An instance therefore does not inherit the marker's directory while another
+instance is running in it, or if its own keywords exclude it, as ``recovery=`` excludes ``statedir=``.
 """
 ENVIRONMENT = """\
 The environment of programs and jobs
@@ -107,6 +123,10 @@ filters in the ini file:
 
 The actions are ``error``, ``ignore`` and ``default``. Without a code, a filter applies to all notices. The last
 filter for a code wins, and the command line comes after the ini file.
+
+To filter for one test, class or module, use the marker, as in
+``@pytest.mark.flux(findings="default:rejected-submission")``. It takes one filter or a list of them. The filters of the
+run apply first, then those of the module, the class and the test.
 
 So that an upgrade cannot fail your suite, ``error`` without a code skips the notices that were added after version
 0.3.1. They are marked below. To make one of them an error, name it: ``error:table-replaced``.
@@ -204,8 +224,9 @@ A test that runs into one of these differences fails on the embedded broker, alt
 
 
 def render() -> dict[str, str]:
-    """The pages, by file."""
+    """The pages and the typed settings, by file."""
     return {
+        "../pytest_flux/settings/generated.py": TYPED_SETTINGS["render"](),
         "reference.rst": _reference(),
         "findings.rst": _findings(),
         "supported.rst": _supported(),
@@ -357,27 +378,27 @@ def _fixtures() -> Iterator[str]:
 
 def _settings() -> Iterator[str]:
     yield _heading("Settings", "-")
-    yield f"{_text(pytest_flux.Settings)}\n"
+    yield SETTINGS.format(
+        keywords=TYPED_SETTINGS["describe"](OF_INSTANCE),
+        source=_names(each.name for each in OF_INSTANCE if each.relative_to == "source"),
+        both=_names(each.name for each in OF_INSTANCE if each.relative_to == "cwd, then source"),
+        exclusive=_names(each.name for each in OF_INSTANCE if each.is_exclusive),
+    )
     yield _heading("Markers", "-")
     yield "``pytest.mark.flux(size=4, ...)``"
-    yield "    Configure the ``flux_instance`` of a test, class or module.\n"
+    yield "    Configure the ``flux_instance`` of a test, class or module. Besides the settings above, it accepts:\n"
+    yield textwrap.indent(TYPED_SETTINGS["describe"](OF_TEST), "    ") + "\n"
     yield _entry("pytest_flux.mark(size=4, ...)", pytest_flux.mark)
-    marker, text = essentials.FAULTS_MARKER.split(": ", 1)
+    marker, text = interface.FAULTS_MARKER.split(": ", 1)
     yield f"``pytest.mark.{marker}``\n    The {text}.\n"
     yield _heading("Options", "-")
     yield "Each option ``--flux-NAME`` can also be set as ``flux_NAME`` in the ini file. The exceptions are"
-    yield "``--flux-show-config``, ``--flux-sweep`` and ``--flux-verify``.\n"
-    for setting in (*interface.SHAPE, *interface.RUN):
-        option = f"--flux-{setting.name.replace('_', '-')}"
-        default = f" (default: {setting.default})" if setting.default else ""
-        yield f"``{option}={setting.metavar}``" if setting.metavar else f"``{option}``"
-        yield f"    {setting.text}{default}\n"
-    for name, (metavar, text) in interface.REPEATABLE.items():
-        yield f"``--flux-{name}={metavar}``\n    {text}; repeatable (one per line in the ini file)\n"
-    for name, text in interface.COMMANDS.items():
-        yield f"``--flux-{name.replace('_', '-')}``\n    {text}\n"
-    yield f"``--flux-sweep[=all]``\n    {interface.SWEEP}\n"
-    yield f"``--flux-verify[=URI]``\n    {interface.VERIFY}\n"
+    yield f"{_names(each.option for each in OPTIONS.values() if not each.has_ini)}.\n"
+    yield "In a TOML file, a setting that takes several words or paths can also be an array, with one in each element:"
+    yield '``flux_wrap = ["env", "A=1"]``. An array never parametrizes tests.\n'
+    for group, title in GROUPS.items():
+        yield _heading(title[0].upper() + title[1:], "~")
+        yield from (f"``{each.usage}``\n    {each.help}\n" for each in OPTIONS.values() if each.group == group)
 
 
 def _hooks() -> Iterator[str]:

@@ -10,7 +10,7 @@ import pytest
 
 from pytest_flux.plugin.reports import wrong_forms
 from pytest_flux.plugin.session.tracebacks import is_plain
-from pytest_flux.plugin.settings.interface import SCOPES
+from pytest_flux.settings.table import SCOPES
 
 if TYPE_CHECKING:
     from typing_extensions import Unpack
@@ -70,8 +70,7 @@ def define(
 def mark(size: int | list[int] | None = None, /, **given: Unpack[MarkerKeywords]) -> pytest.MarkDecorator:
     """A typed equivalent of ``pytest.mark.flux``, as in ``@pytest_flux.mark(size=4)``.
 
-    The keywords are the instance settings. Passing a list parametrizes the test. With ``fresh=True``, the test gets a
-    private instance regardless of ``--flux-scope``. ``stall_timeout`` fails the test if no job is submitted or
-    changes state for that much real time; None turns this off.
+    The keywords are the settings of the instance (see :class:`Settings`) and those of the test, such as ``fresh``.
+    Passing a list parametrizes the test.
     """
     return pytest.mark.flux(**given) if size is None else pytest.mark.flux(size, **given)

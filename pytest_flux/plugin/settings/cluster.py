@@ -1,4 +1,4 @@
-"""pytest's side of ``cluster=``: find the site's files, and skip tests whose tasks real brokers cannot run."""
+"""pytest's side of ``cluster=``: skip tests whose tasks real brokers cannot run."""
 
 from __future__ import annotations
 
@@ -6,7 +6,6 @@ import re
 from typing import TYPE_CHECKING
 
 from pytest_flux.plugin.reports.engines import USE_EMBEDDED, skip_message
-from pytest_flux.system.unpatched import os
 
 if TYPE_CHECKING:
     import pytest
@@ -15,18 +14,6 @@ if TYPE_CHECKING:
 
 _NO_BROKER = re.compile(r"job-exception: id=\S+ node failure on \S+ \(rank (\d+)\)")
 """What flux-core logs when a job needs a shell on a rank that has no broker. Embedded brokers never log it."""
-
-
-def find_cluster(cluster: object, node: pytest.Item | pytest.Collector) -> object:
-    """Look for a relative path next to the test's file, in the directories above it, and in the working directory."""
-    if isinstance(cluster, tuple):
-        return tuple(find_cluster(path, node) for path in cluster)
-    if not isinstance(cluster, (str, os.PathLike)):
-        return cluster
-    root = node.config.rootpath
-    above = [place for place in node.path.parents if place.is_relative_to(root)]
-    places = (*above, root, node.config.invocation_params.dir)
-    return next(filter(os.path.exists, (os.path.join(place, cluster) for place in places)), cluster)
 
 
 def has_lost_tasks(log: str, size: int) -> bool:

@@ -1,101 +1,37 @@
-"""The values of the command line options and ini settings for a run. ``interface.py`` declares them."""
+"""The value of one setting for the whole run: that of the command line, else of the ini file, else the default."""
+
+# ruff: noqa: ANN401 - the type of a value depends on its setting
 
 from __future__ import annotations
 
-from importlib import import_module
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import pytest
 
-from pytest_flux._moved import MOVED_FROM_OPTIONS
 from pytest_flux.plugin.session import pytest_private
-from pytest_flux.plugin.settings.interface import RUN, SHAPE, UNSET, Setting
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-_TRUE = ("1", "true", "yes", "on")
-_FALSE = ("0", "false", "no", "off")
+from pytest_flux.plugin.settings import paths
+from pytest_flux.plugin.settings.interface import UNSET
+from pytest_flux.settings.row import Setting
+from pytest_flux.settings.table import OPTIONS
 
 
-def convert(setting: Setting, value: Any) -> Any:  # noqa: ANN401 - what pytest has
-    """Convert the value of an option or ini setting to the type of its default. Raises UsageError."""
-    kind: Callable[[Any], Any] = type(setting.default)
-    if setting.metavar == "SECONDS":
-        kind = _seconds
-    try:
-        converted = _truth(value) if kind is bool else kind(value)
-    except (TypeError, ValueError):
-        what = _EXPECTED.get(kind, "expected a number")
-    else:
-        if setting.choices and converted not in setting.choices:
-            what = f"valid values: {', '.join(filter(None, setting.choices))}"
-        elif kind is int and converted < 0:
-            what = "expected a number >= 0"
-        else:
-            return converted
-    option = setting.name.replace("_", "-")
-    raise pytest.UsageError(f"--flux-{option}, flux_{setting.name}: {value!r}: {what}")
-
-
-def _truth(value: bool | str) -> bool:
-    """Convert a word in an ini file to bool. Raises ValueError."""
-    if isinstance(value, bool):
-        return value
-    word = str(value).lower()
-    if word not in _TRUE + _FALSE:
-        raise ValueError(value)
-    return word in _TRUE
-
-
-def _seconds(value: float | str) -> float:
-    from pytest_flux.client.timeouts import to_seconds
-
-    return float(to_seconds(value))
-
-
-_EXPECTED: dict[object, str] = {
-    bool: "expected true or false",
-    _seconds: "expected seconds, or a duration such as 90s",
-}
-
-
-def origin(config: pytest.Config, setting: Setting) -> tuple[Any, str]:
-    """The value of a setting, and its source: the command line, else an ini setting, else the default."""
-    value = config.getoption(f"flux_{setting.name}")
-    if value is not None:
-        return convert(setting, value), "command line"
-    value = _ini(config, setting)
-    return (setting.default, "default") if value in UNSET else (convert(setting, value), "ini")
-
-
-def _ini(config: pytest.Config, setting: Setting) -> Any:  # noqa: ANN401 - str, or what TOML has
-    name = f"flux_{setting.name}"
-    try:
-        return config.getini(name)
-    except (TypeError, ValueError, pytest.UsageError) as error:
-        raw = pytest_private.raw_ini(config, name)
-        if raw is None:
-            raise pytest.UsageError(f"{name}: {error}") from None
-        return raw
-
-
-def value_of(config: pytest.Config, name: str) -> Any:  # noqa: ANN401 - by the setting's type
-    """The value of the setting ``name``, which must be one of those in the table RUN."""
-    return next(origin(config, setting)[0] for setting in RUN if setting.name == name)
+def value_of(config: pytest.Config, name: str) -> Any:
+    """The value of the setting ``name``, with relative paths resolved as its row says. Raises UsageError."""
+    setting = OPTIONS[name]
+    value, source = origin(config, setting)
+    base = config.inipath.parent if source == "ini" and config.inipath else config.invocation_params.dir
+    return paths.of_option(setting, value, base)
 
 
 def path_of(config: pytest.Config, name: str) -> str | None:
-    """The absolute path that a setting names, if any. A relative path in an ini file starts at that file."""
-    value, place = next(origin(config, setting) for setting in (*RUN, *SHAPE) if setting.name == name)
-    base = config.inipath.parent if place == "ini" and config.inipath else config.invocation_params.dir
-    return str(base / value) if value else None
+    """The path that a setting names; None if it names none."""
+    return value_of(config, name) or None
 
 
-def early_value(config: pytest.Config, name: str) -> Any:  # noqa: ANN401 - by the setting's type
-    """The value of any setting. This works before pytest has parsed all options."""
-    setting = next(setting for setting in (*RUN, *SHAPE) if setting.name == name)
-    given = (getattr(parsed, f"flux_{name}", None) for parsed in (config.option, config.known_args_namespace))
+def early_value(config: pytest.Config, name: str) -> Any:
+    """The value of a setting that is not repeatable. This works before pytest has parsed all options."""
+    setting = OPTIONS[name]
+    given = (getattr(parsed, setting.key, None) for parsed in (config.option, config.known_args_namespace))
     value = next((value for value in given if value is not None), _ini(config, setting))
     return setting.default if value in UNSET else convert(setting, value)
 
@@ -105,7 +41,55 @@ def wants_bindings(config: pytest.Config) -> bool:
     return bool(early_value(config, "bindings"))
 
 
-def __getattr__(name: str) -> object:
-    if name not in MOVED_FROM_OPTIONS:
-        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    return getattr(import_module(f"pytest_flux.plugin.settings.{MOVED_FROM_OPTIONS[name]}"), name)
+def origin(config: pytest.Config, setting: Setting) -> tuple[Any, str]:
+    """The value of a setting, and its source. Raises UsageError."""
+    if setting.kind.is_repeatable:
+        given = entries(config, setting)
+        try:
+            return setting.kind.parse_array([text for text, _ in given]), given[-1][1] if given else "default"
+        except ValueError as error:
+            raise _invalid(setting, str(error)) from None
+    value = config.getoption(setting.key)
+    if value is not None:
+        return convert(setting, value), "command line"
+    value = _ini(config, setting)
+    return (setting.default, "default") if value in UNSET else (convert(setting, value), "ini")
+
+
+def entries(config: pytest.Config, setting: Setting) -> list[tuple[str, str]]:
+    """Each entry of a repeatable setting, with its source. Later ones override earlier ones. Raises UsageError."""
+    found = []
+    for source, lines in (("ini", _ini(config, setting)), ("command line", config.getoption(setting.key) or [])):
+        if not isinstance(lines, (list, tuple)) or not all(isinstance(line, str) for line in lines):
+            raise _invalid(setting, f"{lines!r}: expected an array of strings, each {setting.kind.metavar}")
+        for line in lines:
+            convert(setting, line)
+            found.append((line, source))
+    return found
+
+
+def convert(setting: Setting, value: object) -> Any:
+    """Parse the value of an option or ini key. Raises UsageError."""
+    is_array = isinstance(value, (list, tuple))
+    words = value if isinstance(value, (list, tuple)) else [value]
+    if any(isinstance(word, (list, dict)) for word in words):
+        raise _invalid(setting, f"{value!r}: expected the value of {setting.usage}, not a table or nested array")
+    try:
+        return setting.kind.parse_array(list(map(str, words))) if is_array else setting.kind.parse(value)
+    except ValueError as error:
+        raise _invalid(setting, f"{value!r}: {error}") from None
+
+
+def _ini(config: pytest.Config, setting: Setting) -> Any:
+    try:
+        return config.getini(setting.key) if setting.has_ini else None
+    except (TypeError, ValueError, pytest.UsageError) as error:
+        # pytest allows one type for each key. We accept more, such as a duration for seconds, or an array for words.
+        raw = pytest_private.raw_ini(config, setting.key)
+        if raw is None:
+            raise pytest.UsageError(f"{setting.key}: {error}") from None
+        return raw
+
+
+def _invalid(setting: Setting, reason: str) -> pytest.UsageError:
+    return pytest.UsageError(f"{setting.option}, {setting.key}: {reason}")

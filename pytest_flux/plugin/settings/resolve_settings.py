@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import dataclasses
 import itertools
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from typing import Any, NamedTuple
 
 import pytest
@@ -16,20 +16,20 @@ from pytest_flux.instance import settings as instance_settings
 from pytest_flux.instance.settings import NAMES, Settings, SettingsError
 from pytest_flux.plugin.session.essentials import state_of
 from pytest_flux.plugin.session.tracebacks import is_plain
-from pytest_flux.plugin.settings import given_settings, options
-from pytest_flux.plugin.settings.cluster import find_cluster
+from pytest_flux.plugin.settings import given_settings, markers, options, paths, replaced_tables
+from pytest_flux.settings.conflicts import Conflict
+from pytest_flux.settings.table import KEYWORDS, OF_INSTANCE, OF_TEST
+from pytest_flux.system.unpatched import os
 
 __tracebackhide__ = is_plain
 
-FIXTURE = "flux_instance"
+FIXTURE = markers.FIXTURE
 
 FRESH = "fresh"
 """The keyword of a marker that requests an instance for one test alone."""
 
 STALL_TIMEOUT = "stall_timeout"
-_OF_TEST = (FRESH, STALL_TIMEOUT)
-"""The keywords of a marker that are not settings of the instance."""
-
+_OF_TEST = tuple(setting.name for setting in OF_TEST)
 _RUN = pytest.StashKey[Settings]()
 
 Given = Mapping[str, Any]
@@ -87,11 +87,7 @@ def identify_parameter(value: object) -> str | None:
 
 def axes_of(given: Given) -> list[str]:
     """The keywords whose values are lists of alternatives."""
-    return [name for name, value in given.items() if isinstance(value, list) and not _is_command_line(name, value)]
-
-
-def _is_command_line(name: str, value: list[object]) -> bool:
-    return name == "broker_opts" and all(isinstance(word, str) for word in value)
+    return [name for name, value in given.items() if name in KEYWORDS and KEYWORDS[name].kind.parametrizes(value)]
 
 
 def marked(node: Node) -> dict[str, Any]:
@@ -109,107 +105,152 @@ def marked(node: Node) -> dict[str, Any]:
 
 def has_instance_settings(node: Node) -> bool:
     """Whether the markers of a node ask for a particular instance. Raises UsageError."""
-    return bool(marked(node).keys() - {STALL_TIMEOUT})
+    return any(name == FRESH or name not in _OF_TEST for name in marked(node))
 
 
-def check(given: Given, where: str, others: tuple[str, ...] = ()) -> None:
-    """Raise UsageError for invalid keywords. Check each value in a list. Do not check functions.
+def check(given: Given, where: str, others: tuple[str, ...], elsewhere: Collection[str] = NAMES) -> None:
+    """Raise UsageError for keywords that will be invalid whatever they are merged with. Do not check functions.
 
-    ``others`` are further keywords that are valid at this place.
+    ``others`` are further keywords that are valid at this place. The settings that other sources may give are
+    ``elsewhere``; a conflict that depends on one of them is judged only after merging.
     """
     for name in axes_of(given):
         if not given[name]:
             raise pytest.UsageError(f"flux: {where}: {name}=[]: the list must not be empty")
     for variant in variants(given):
         known = {name: value for name, value in variant.items() if not callable(value) or name not in NAMES}
-        _update(Settings(), known, where, others)
+        for names, message in _conflicts_of(known, where, others):
+            if names.difference(known).isdisjoint(elsewhere):
+                raise pytest.UsageError(f"flux: {where}: {message}")
+
+
+def _conflicts_of(given: Given, where: str, others: tuple[str, ...]) -> list[Conflict]:
+    try:
+        return instance_settings.conflicts_of(given, where, others)
+    except SettingsError as error:
+        raise usage(error) from None
 
 
 def generate(metafunc: pytest.Metafunc) -> None:
-    """Run a test once for each combination of the values in its marker's lists."""
-    given = marked(metafunc.definition)
-    axes = axes_of(given)
-    check({name: given[name] for name in given if name not in _OF_TEST}, metafunc.definition.nodeid, _OF_TEST)
-    stall_timeout_of(metafunc.definition)
+    """Check the markers of a test, and run it once for each combination of the values in their lists."""
+    test = metafunc.definition
+    given = marked(test)
+    if not given:
+        return
+    axes, has_parameter = axes_of(given), _parametrizes_fixture(test)
+    elsewhere = NAMES if has_parameter else instance_settings.non_defaults(of_run(test.config))
+    check({name: given[name] for name in given if name not in _OF_TEST}, test.nodeid, _OF_TEST, elsewhere)
+    for name in given:
+        if name in _OF_TEST and name not in axes:
+            markers.value_for(test, name)
     if not axes:
         return
-    for marker in metafunc.definition.iter_markers("parametrize"):
-        names = marker.args[0] if marker.args else marker.kwargs.get("argnames", ())
-        names = names.split(",") if isinstance(names, str) else names
-        if FIXTURE in [name.strip() for name in names]:
-            text = f"{axes[0]}={given[axes[0]]} and parametrize({FIXTURE!r}): these are mutually exclusive"
-            raise pytest.UsageError(f"flux: {metafunc.definition.nodeid}: {text}")
+    if has_parameter:
+        text = f"{axes[0]}={given[axes[0]]} and parametrize({FIXTURE!r}): these are mutually exclusive"
+        raise pytest.UsageError(f"flux: {test.nodeid}: {text}")
     params = [{name: variant[name] for name in axes} for variant in variants(given)]
     ids = [identify(param, axes) for param in params]
     metafunc.parametrize(FIXTURE, params, indirect=True, ids=ids)
 
 
-def of_request(request: pytest.FixtureRequest, given: Given, item: pytest.Item | None = None) -> Wanted:
+def _parametrizes_fixture(node: Node) -> bool:
+    for marker in node.iter_markers("parametrize"):
+        names = marker.args[0] if marker.args else marker.kwargs.get("argnames", ())
+        names = names.split(",") if isinstance(names, str) else names
+        if FIXTURE in [name.strip() for name in names]:
+            return True
+    return False
+
+
+def of_request(
+    request: pytest.FixtureRequest, given: Given, item: pytest.Item | None = None, running: Collection[Settings] = ()
+) -> Wanted:
     """What a fixture must provide. The first source that has a setting wins: definition, parameter, markers, run.
 
     ``given`` are the keywords of the definition. The markers are those of the test ``item``, or of the node that the
-    fixture belongs to. Raises UsageError.
+    fixture belongs to. ``running`` are the settings of the other instances. Raises UsageError.
     """
     node = item or request.node
     where = node.nodeid or request.fixturename or "session"
-    return _merge(request.config, node, _parameter(request), given, where)
+    parameter = _decode(getattr(request, "param", None), request.fixturename or FIXTURE)
+    wanted = _merge(node, parameter, given, where, running)
+    replaced_tables.report(of_run(request.config), wanted.settings)
+    return wanted
 
 
-def of_node(node: Node, config: pytest.Config, given: Given) -> Settings:
-    """The settings for a call of ``flux_instance_factory``. Raises UsageError.
-
-    ``given`` overrides markers, and markers override the settings of the run.
-    """
-    return _merge(config, node, {}, given, node.nodeid).settings
+def of_node(node: Node, config: pytest.Config, given: Given, running: Collection[Settings] = ()) -> Settings:
+    """Like :func:`of_request`, for a call of ``flux_instance_factory`` with the keywords ``given``."""
+    settings = _merge(node, {}, given, node.nodeid, running).settings
+    replaced_tables.report(of_run(config), settings)
+    return settings
 
 
 def of_item(item: pytest.Item, fixture: str = FIXTURE, given: Given | None = None) -> Wanted | None:
     """What a fixture must provide for a test; None if that is not known yet."""
     try:
-        # Get the parameters from pytest, because the test may use the fixture indirectly.
-        parameter = _decode(_parameters(item).get(fixture), fixture)
-        return _merge(item.config, item, parameter, given or {}, item.nodeid)
+        # Get the parameter from pytest, because the test may use the fixture indirectly.
+        return _merge(item, _decode(markers.parameter_of(item, fixture), fixture), given or {}, item.nodeid, ())
     except pytest.UsageError:
         return None
 
 
-def _merge(config: pytest.Config, node: Node, parameter: Given, given: Given, where: str) -> Wanted:
-    keywords = marked(node)
-    if keywords.pop(STALL_TIMEOUT, None) is not None:
-        # Reject an invalid value before an instance starts.
-        stall_timeout_of(node)
+def _merge(node: Node, parameter: Given, given: Given, where: str, running: Collection[Settings]) -> Wanted:
+    inherited = _select_variant(node, {*parameter, *given}, where)
+    keywords = {**inherited, **parameter}
+    is_fresh = bool(keywords.pop(FRESH, False)) or _is_harmful(keywords)
+    for name in _OF_TEST:
+        if name in inherited:
+            # Reject an invalid value before an instance starts.
+            markers.value_for(node, name)
+            keywords.pop(name, None)
+    keywords.update(given)
+    own = {name: keywords[name] for name in (*parameter, *given) if name in keywords}
+    of_the_run = of_run(node.config)
+    for setting in OF_INSTANCE:
+        name = setting.name
+        if name in keywords:
+            keywords[name] = paths.of_keyword(setting, keywords[name], node)
+            if (
+                setting.is_exclusive
+                and name not in own
+                and not _can_inherit(name, keywords[name], own, running, where)
+            ):
+                del keywords[name]
+        elif setting.relative_to == "cwd, then source" and getattr(of_the_run, name):
+            # Look again, because the working directory may have changed since the run started.
+            keywords[name] = options.value_of(node.config, name)
+    return Wanted(_update(of_the_run, keywords, where, _OF_TEST), is_fresh)
+
+
+def _select_variant(node: Node, overridden: Collection[str], where: str) -> dict[str, Any]:
+    """The keywords of the markers, in which each list is replaced by its value for this run of the test."""
+    keywords, variant = marked(node), markers.variant_of(node)
     for name in axes_of(keywords):
-        variant = _parameters(node).get(FIXTURE)
-        if isinstance(variant, Mapping) and name in variant:
+        if name in variant:
             keywords[name] = variant[name]
-        elif name not in parameter and name not in given:
+        elif name not in overridden:
             text = (
                 f"a list can parametrize only test functions that request {FIXTURE}, and not in a TestCase or "
                 "in a marker that a hook adds after the collection"
             )
             raise pytest.UsageError(f"flux: {where}: {name}={keywords[name]}: {text}")
-    keywords.update(parameter)
-    is_fresh = bool(keywords.pop(FRESH, False)) or _is_harmful(keywords)
-    keywords.update(given)
-    if keywords.get("cluster"):
-        keywords["cluster"] = find_cluster(keywords["cluster"], node)
-    settings = _update(of_run(config), keywords, where, _OF_TEST)
-    return Wanted(settings, is_fresh)
+    return keywords
 
 
-def _parameters(node: Node) -> Mapping[str, Any]:
-    """The parameters of a test, by the names of arguments and fixtures."""
-    parameters: Mapping[str, Any] = getattr(getattr(node, "callspec", None), "params", {})
-    return parameters
+def _can_inherit(name: str, path: Any, own: Given, running: Collection[Settings], where: str) -> bool:  # noqa: ANN401
+    """Whether an instance gets a marker's directory: not if its ``own`` keywords exclude that, or another one has it.
+
+    Once the other instance has stopped, the directory is inherited again, which is how a test restarts an instance.
+    """
+    if any(name in names for names, _ in _conflicts_of({**own, name: path}, where, _OF_TEST)):
+        return False
+    taken = [os.path.abspath(used) for settings in running if (used := getattr(settings, name))]
+    return not path or os.path.abspath(path) not in taken
 
 
 def _is_harmful(given: Given) -> bool:
     """Whether a test with these keywords makes its instance useless for other tests."""
     return bool(given.get("recovery") or given.get("statedir")) or given.get("start_mode") == "leader"
-
-
-def _parameter(request: pytest.FixtureRequest) -> dict[str, Any]:
-    return _decode(getattr(request, "param", None), request.fixturename or FIXTURE)
 
 
 def _decode(value: object, fixture: str) -> dict[str, Any]:
@@ -229,11 +270,7 @@ def with_fallback(settings: Settings, config: pytest.Config) -> Settings:
 
 def stall_timeout_of(node: Node) -> float:
     """The seconds without progress after which a test fails; 0 if there is no limit. Raises UsageError."""
-    value = marked(node).get(STALL_TIMEOUT, options.value_of(node.config, STALL_TIMEOUT))
-    try:
-        return 0.0 if value is None else instance_settings.parse_seconds(STALL_TIMEOUT, value)
-    except SettingsError as error:
-        raise pytest.UsageError(f"flux: {node.nodeid}: {error}") from None
+    return float(markers.value_for(node, STALL_TIMEOUT))
 
 
 def of_run(config: pytest.Config) -> Settings:

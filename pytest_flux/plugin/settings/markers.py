@@ -1,0 +1,46 @@
+"""The settings of a test itself, such as ``stall_timeout``. They need no instance."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+import pytest
+
+from pytest_flux.plugin.session.tracebacks import is_plain
+from pytest_flux.plugin.settings import options, paths
+from pytest_flux.settings.table import KEYWORDS
+
+__tracebackhide__ = is_plain
+
+FIXTURE = "flux_instance"
+
+
+def value_for(node: pytest.Item | pytest.Collector, name: str) -> Any:  # noqa: ANN401 - depends on the setting
+    """The value in the nearest marker, else that of the run. Raises UsageError.
+
+    The values of a repeatable setting accumulate instead: those of the run come first, and the nearest last.
+    """
+    setting = KEYWORDS[name]
+    of_run = options.value_of(node.config, name) if setting.group else setting.default
+    values = [marker.kwargs[name] for marker in node.iter_markers("flux") if name in marker.kwargs]
+    if not values:
+        return of_run
+    try:
+        if setting.kind.is_repeatable:
+            return (*of_run, *(each for value in reversed(values) for each in setting.check(value)))
+        value = variant_of(node).get(name, values[0]) if setting.kind.parametrizes(values[0]) else values[0]
+        return setting.check(paths.of_keyword(setting, value, node))
+    except ValueError as error:
+        raise pytest.UsageError(f"flux: {node.nodeid}: {error}") from None
+
+
+def parameter_of(node: pytest.Item | pytest.Collector, fixture: str) -> object:
+    """The parameter that a test has for a fixture; None if it has none."""
+    return getattr(getattr(node, "callspec", None), "params", {}).get(fixture)
+
+
+def variant_of(node: pytest.Item | pytest.Collector) -> Mapping[str, Any]:
+    """The values that this run of a test has for the lists in its markers."""
+    variant = parameter_of(node, FIXTURE)
+    return variant if isinstance(variant, Mapping) else {}

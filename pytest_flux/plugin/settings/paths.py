@@ -1,0 +1,42 @@
+"""Resolve the relative paths in a value, as the column ``relative_to`` of its setting says."""
+
+# ruff: noqa: ANN401 - the type of a value depends on its setting
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+import pytest
+
+from pytest_flux.settings.path_kinds import is_path
+from pytest_flux.settings.row import Setting
+from pytest_flux.system.unpatched import os
+
+
+def of_option(setting: Setting, value: Any, base: Any) -> Any:
+    """Resolve the value of an option or ini key. ``base`` is the ``pathlib.Path`` of its source's directory."""
+    if setting.relative_to != "source":
+        return _find(setting, value, [base])
+    if isinstance(value, tuple):
+        return tuple(path and str(base / path) for path in value)
+    return str(base / value) if value else setting.default
+
+
+def of_keyword(setting: Setting, value: Any, node: pytest.Item | pytest.Collector) -> Any:
+    """Look next to the test's file, in the directories above it, and in the one where pytest was started."""
+    if setting.relative_to == "cwd":
+        return value
+    root = node.config.rootpath
+    above = [place for place in node.path.parents if place.is_relative_to(root)]
+    return _find(setting, value, [*above, root, node.config.invocation_params.dir])
+
+
+def _find(setting: Setting, value: Any, places: Sequence[os.PathLike[str]]) -> Any:
+    """The first candidate that exists. Otherwise the value stays as it is, for the error of the code that uses it."""
+    if isinstance(value, tuple):
+        return tuple(_find(setting, path, places) for path in value)
+    if setting.relative_to == "cwd" or not is_path(value) or not value:
+        return value
+    first = [value] if setting.relative_to == "cwd, then source" else []
+    return next(filter(os.path.exists, [*first, *(os.path.join(place, value) for place in places)]), value)
