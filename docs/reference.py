@@ -125,8 +125,8 @@ The actions are ``error``, ``ignore`` and ``default``. Without a code, a filter 
 filter for a code wins, and the command line comes after the ini file.
 
 To filter for one test, class or module, use the marker, as in
-``@pytest.mark.flux(findings="default:rejected-submission")``. It takes one filter or a list of them. The filters of the
-run apply first, then those of the module, the class and the test.
+``@pytest.mark.flux(findings="default:rejected-submission")``. It takes one filter or a list of them. The filters of
+the run apply first, then those of the module, the class and the test.
 
 So that an upgrade cannot fail your suite, ``error`` without a code skips the notices that were added after version
 0.3.1. They are marked below. To make one of them an error, name it: ``error:table-replaced``.
@@ -394,7 +394,7 @@ def _settings() -> Iterator[str]:
     yield _heading("Options", "-")
     yield "Each option ``--flux-NAME`` can also be set as ``flux_NAME`` in the ini file. The exceptions are"
     yield f"{_names(each.option for each in OPTIONS.values() if not each.has_ini)}.\n"
-    yield "In a TOML file, a setting that takes several words or paths can also be an array, with one in each element:"
+    yield "In a TOML file, a setting that takes several words or paths can also be an array of them:"
     yield '``flux_wrap = ["env", "A=1"]``. An array never parametrizes tests.\n'
     for group, title in GROUPS.items():
         yield _heading(title[0].upper() + title[1:], "~")

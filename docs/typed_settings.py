@@ -10,7 +10,7 @@ from pytest_flux.settings.row import Setting
 from pytest_flux.settings.table import OF_INSTANCE, OF_TEST
 
 MODULE = '''\
-"""The settings as type checkers need them. Do not edit: ``python docs/reference.py`` writes this from ``table.py``."""
+"""The settings for type checkers. Do not edit: ``python docs/reference.py`` writes this from ``table.py``."""
 
 # ruff: noqa: E501, RUF036
 # fmt: off
@@ -52,7 +52,7 @@ class MarkerKeywords(TypedDict, total=False):
 
 
 class FixtureKeywords(TypedDict, total=False):
-    """The keywords of a custom fixture. A function is called with the fixture's ``request``, and returns the value."""
+    """The keywords of a custom fixture. A function is called with its ``request``, and returns the value."""
 
 {of_fixture}
 '''

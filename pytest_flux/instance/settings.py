@@ -57,15 +57,16 @@ class Settings(SettingsFields):  # noqa: D101 - the docstring is generated too
     __doc__ = SettingsFields.__doc__
 
     def __post_init__(self) -> None:
-        for setting in OF_INSTANCE:
-            try:
-                object.__setattr__(self, setting.name, setting.check(getattr(self, setting.name)))
-            except ValueError as error:
-                raise SettingsError(str(error)) from None
-        if self.sandbox_copy and not self.sandbox:
-            object.__setattr__(self, "sandbox", True)
+        try:
+            values = {setting.name: setting.check(getattr(self, setting.name)) for setting in OF_INSTANCE}
+        except ValueError as error:
+            raise SettingsError(str(error)) from None
+        # Store the normal forms last, so that an error shows the values as the user wrote them.
         for _, message in find_conflicts(self):
             raise SettingsError(message)
+        values["sandbox"] = values["sandbox"] or bool(values["sandbox_copy"])
+        for name, value in values.items():
+            object.__setattr__(self, name, value)
 
     def _with_cluster(self, spec: LaunchSpec) -> LaunchSpec:
         if self.cluster is None:
@@ -181,12 +182,13 @@ def _checked(given: Mapping[str, Any], size: int, where: str, others: tuple[str,
     """Check each keyword by itself. Unless a size was chosen, there is one broker for each of the ``hosts``."""
     _check_names(given, where, others)
     try:
-        values = {name: KEYWORDS[name].check(value) for name, value in given.items()}
+        for name, value in given.items():
+            KEYWORDS[name].check(value)
     except ValueError as error:
         raise SettingsError(f"{where}: {error}") from None
-    if values.get("hosts") is not None and size == 1:
-        values.setdefault("size", len(hostnames(values["hosts"])))
-    return values
+    if given.get("hosts") is not None and size == 1:
+        return {"size": len(hostnames(given["hosts"])), **given}
+    return dict(given)
 
 
 def non_defaults(settings: Settings) -> dict[str, Any]:

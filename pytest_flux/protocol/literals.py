@@ -1,7 +1,7 @@
 """The valid values of settings, states and statuses, for type checkers. At run time, they are plain strings.
 
-The code that validates them has its own tables, because it must start without importing ``typing``.
-``tests/plugin/test_typing.py`` compares the two.
+The table of settings takes its choices from here. The launcher and the broker have their own tables, because they
+must start without importing ``typing``. ``tests/plugin/test_typing.py`` compares the two.
 """
 
 from typing import Literal

@@ -13,7 +13,8 @@ Conflict = tuple[set[str], str]
 
 def find_conflicts(settings: SettingsFields) -> Iterator[Conflict]:
     """The rules that these settings break. Each value must be valid by itself."""
-    size, personality, statedir = settings.size, settings.personality, settings.statedir
+    size, personality = settings.size, settings.personality
+    statedir = settings.statedir and str(settings.statedir)
     exclusive = "these are mutually exclusive"
     if settings.clock is not None and "clock.mode" in settings.attrs:
         yield {"clock", "attrs"}, f"clock={settings.clock!r}, attrs={{'clock.mode': ...}}: {exclusive}"

@@ -1,4 +1,4 @@
-"""The settings as type checkers need them. Do not edit: ``python docs/reference.py`` writes this from ``table.py``."""
+"""The settings for type checkers. Do not edit: ``python docs/reference.py`` writes this from ``table.py``."""
 
 # ruff: noqa: E501, RUF036
 # fmt: off
@@ -144,7 +144,7 @@ class MarkerKeywords(TypedDict, total=False):
 
 
 class FixtureKeywords(TypedDict, total=False):
-    """The keywords of a custom fixture. A function is called with the fixture's ``request``, and returns the value."""
+    """The keywords of a custom fixture. A function is called with its ``request``, and returns the value."""
 
     size: int | list[int] | Callable[[Any], int]
     broker: str | list[str] | Callable[[Any], str]

@@ -23,7 +23,11 @@ class Setting(NamedTuple):
     """The NAME in ``--flux-NAME`` and ``flux_NAME``, if it differs from the keyword."""
     has_ini: bool = True
     relative_to: Literal["cwd", "source", "cwd, then source"] = "cwd"
-    """The base of a relative path. The *source* is the ini file, pytest's initial directory, or the test's file."""
+    """The base of a relative path.
+
+    With ``cwd``, the code that uses the path gets it as it was given. The *source* is the ini file for an ini key,
+    pytest's initial directory for an option, and the test's file for a keyword.
+    """
     is_exclusive: bool = False
     """Whether only one instance at a time can use the value, so that a second one does not inherit it."""
     is_defining: bool = True

@@ -1,51 +1,32 @@
-"""A setting is declared in ``Settings``. These tests name each other place that lacks it."""
+"""The table of settings agrees with the file that is generated from it, and with ``flux-start``."""
 
-import re
-from collections.abc import Collection
+import dataclasses
+import runpy
 from pathlib import Path
 
 import pytest
 
-from pytest_flux.instance import PERSONALITIES
-from pytest_flux.instance.settings import NAMES, FixtureKeywords, MarkerKeywords, Settings, SettingsKeywords
+from pytest_flux.instance.settings import NAMES, Settings
 from pytest_flux.launcher import flux_start
 from pytest_flux.launcher.spec import LaunchSpec
-from pytest_flux.plugin.session import essentials
-from pytest_flux.plugin.settings import interface
 from pytest_flux.protocol.options import OptionParser
-from pytest_flux.protocol.schedulers import SCHEDULERS
+from pytest_flux.settings import generated, table
 
 DOCS = Path(__file__).parents[2] / "docs"
-NOT_FOR_THE_LAUNCHER = {"personality", "attrs", "timeout", "cluster", "sandbox", "statedir"}
-"""Settings that the test's process uses itself, or converts to other fields of the spec."""
-
-FOR_THE_LAUNCHER = [name for name in NAMES if name not in NOT_FOR_THE_LAUNCHER]
+FOR_THE_LAUNCHER = [name for name in NAMES if name in LaunchSpec._fields and name != "sandbox"]
 OPTIONS = {option.name.removeprefix("test-").replace("-", "_"): option for option in flux_start.OPTIONS}
 
 
-def quoted(text: str) -> list[str]:
-    return re.findall(r"``(\w+)", text)
+def test_the_generated_file_is_current() -> None:
+    expected = runpy.run_path(str(DOCS / "typed_settings.py"))["render"]()
+    assert Path(generated.__file__).read_text(encoding="utf-8") == expected, "run: python docs/reference.py"
+    assert dataclasses.asdict(Settings()) == {each.name: each.default for each in table.OF_INSTANCE}
 
 
-WITHOUT_A_ROW = ("rundir", "statedir", "attrs", "conf", "hosts", "clock")
-PLACES = {
-    "instance/settings.py:SettingsKeywords": SettingsKeywords.__annotations__,
-    "instance/settings.py:MarkerKeywords": MarkerKeywords.__annotations__,
-    "instance/settings.py:FixtureKeywords": FixtureKeywords.__annotations__,
-    "the docstring of instance/settings.py:Settings": quoted(Settings.__doc__ or ""),
-    "plugin/session/essentials.py:MARKER": re.findall(r"(\w+)=", essentials.MARKER),
-    "plugin/settings/interface.py:SHAPE": {*(each.name for each in interface.SHAPE), *WITHOUT_A_ROW},
-    "docs/reference.rst (run python docs/reference.py)": quoted((DOCS / "reference.rst").read_text(encoding="utf-8")),
-    "launcher/spec.py:LaunchSpec": {*LaunchSpec._fields, *NOT_FOR_THE_LAUNCHER},
-    "launcher/flux_start.py:OPTIONS": {*OPTIONS, *NOT_FOR_THE_LAUNCHER},
-}
-
-
-@pytest.mark.parametrize("place", PLACES)
-def test_every_setting_is_declared(place: str) -> None:
-    declared: Collection[str] = PLACES[place]
-    missing = [name for name in NAMES if name not in declared]
-    assert not missing, f"add {', '.join(missing)} to {place}"
+def test_no_row_hides_another() -> None:
+    assert len(table.KEYWORDS) == len(table.OF_INSTANCE) + len(table.OF_TEST)
+    rows = (*table.OF_INSTANCE, *table.OF_TEST, *table.OF_RUN)
+    assert len({each.key for each in table.OPTIONS.values()}) == sum(bool(each.group) for each in rows)
 
 
 NO_SETTING = {
@@ -65,15 +46,6 @@ NO_SETTING = {
 
 def test_every_option_of_flux_start_is_a_setting_or_exempt() -> None:
     assert {name for name in OPTIONS if name and name not in NAMES} == set(NO_SETTING)
-
-
-def test_options_have_the_defaults_of_the_settings() -> None:
-    for option in interface.SHAPE:
-        assert (getattr(Settings(), option.name) or None) == (option.default or None), option.name
-
-
-def test_options_have_the_choices_of_the_settings() -> None:
-    assert (interface.PERSONALITIES, interface.SCHEDULERS) == (PERSONALITIES, SCHEDULERS)
 
 
 @pytest.mark.parametrize("name", FOR_THE_LAUNCHER)

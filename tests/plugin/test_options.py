@@ -50,6 +50,10 @@ def test_the_help_lists_the_options(run_pytest, argument):
 
 
 def test_help_starts_with_the_most_used_options(run_pytest):
-    options = [line.split()[0].partition("=")[0] for line in run_pytest("--help").outlines if line[:9] == "  --flux-"]
-    assert options[:3] == ["--flux-size", "--flux-broker", "--flux-cluster"]
-    assert options.index("--flux-verify") < options.index("--flux-personality")
+    run_pytest("--help").stdout.fnmatch_lines(
+        [
+            *("Flux: common options:", "  --flux-size=*", "  --flux-recovery=*", "  --flux-rundir=*"),
+            *("Flux: starting brokers:", "  --flux-personality=*"),
+            *("Flux: testing tools and scripts for a site:", "  --flux-cluster=*"),
+        ]
+    )

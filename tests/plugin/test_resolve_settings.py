@@ -365,9 +365,9 @@ def test_toml_with_types(run: Run, pytester: pytest.Pytester) -> None:
 
 def test_values_of_any_type_are_converted() -> None:
     """What TOML files have, and what ini files of older versions of pytest have."""
-    from pytest_flux.plugin.settings import interface, options
+    from pytest_flux.plugin.settings import options
+    from pytest_flux.settings.table import OPTIONS
 
-    settings = {setting.name: setting for setting in (*interface.SHAPE, *interface.RUN)}
     for name, values, expected in (
         ("size", (2, "2"), 2),
         ("strict", (True, "true", "1", "on"), True),
@@ -376,11 +376,11 @@ def test_values_of_any_type_are_converted() -> None:
         ("broker", ("embedded",), "embedded"),
     ):
         for value in values:
-            converted = options.convert(settings[name], value)
+            converted = options.convert(OPTIONS[name], value)
             assert (converted, type(converted)) == (expected, type(expected))
     for name, wrong in (("size", [1]), ("strict", 3), ("timeout", {})):
         with pytest.raises(pytest.UsageError, match=f"flux_{name}: "):
-            options.convert(settings[name], wrong)
+            options.convert(OPTIONS[name], wrong)
 
 
 def test_attributes_and_configuration_of_the_run(run: Run, pytester: pytest.Pytester) -> None:

@@ -17,10 +17,8 @@ import pytest
 
 import pytest_flux
 from pytest_flux.client.job_follow import reaching
-from pytest_flux.instance import PERSONALITIES
 from pytest_flux.instance.run_keywords import RunKeywords
 from pytest_flux.launcher import spec
-from pytest_flux.plugin.settings.interface import SCOPES
 from pytest_flux.protocol import job_state, literals
 from pytest_flux.protocol.schedulers import SCHEDULERS
 from tests.plugin.test_examples import ROOT, SNIPPET, write_snippets
@@ -200,11 +198,9 @@ CHOICES = {
     "ClockMode": spec.CLOCK_MODES,
     "ExitMode": spec.EXIT_MODES,
     "JobState": job_state.STATES,
-    "Personality": PERSONALITIES,
     "ResultName": job_state.RESULTS,
     "Role": spec.ROLES,
     "Scheduler": SCHEDULERS,
-    "Scope": SCOPES,
     "StartMode": spec.START_MODES,
 }
 

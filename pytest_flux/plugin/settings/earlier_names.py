@@ -1,4 +1,4 @@
-"""The names that ``plugin.options`` and ``plugin.interface`` had in earlier releases. Only ``_moved.py`` uses this."""
+"""The names that ``plugin.options`` and ``plugin.interface`` had in earlier releases, for ``_moved.py``."""
 
 # ruff: noqa: F401 - the imports are the purpose
 

@@ -30,6 +30,7 @@ FRESH = "fresh"
 
 STALL_TIMEOUT = "stall_timeout"
 _OF_TEST = tuple(setting.name for setting in OF_TEST)
+_TEST_AXES = tuple(setting.name for setting in OF_TEST if setting.kind.can_parametrize)
 _RUN = pytest.StashKey[Settings]()
 
 Given = Mapping[str, Any]
@@ -138,8 +139,8 @@ def generate(metafunc: pytest.Metafunc) -> None:
     if not given:
         return
     axes, has_parameter = axes_of(given), _parametrizes_fixture(test)
-    elsewhere = NAMES if has_parameter else instance_settings.non_defaults(of_run(test.config))
-    check({name: given[name] for name in given if name not in _OF_TEST}, test.nodeid, _OF_TEST, elsewhere)
+    elsewhere = NAMES if has_parameter else given_settings.shape_of(test.config)
+    check(_without(given, _OF_TEST), test.nodeid, _OF_TEST, elsewhere)
     for name in given:
         if name in _OF_TEST and name not in axes:
             markers.value_for(test, name)
@@ -196,15 +197,13 @@ def of_item(item: pytest.Item, fixture: str = FIXTURE, given: Given | None = Non
 
 def _merge(node: Node, parameter: Given, given: Given, where: str, running: Collection[Settings]) -> Wanted:
     inherited = _select_variant(node, {*parameter, *given}, where)
-    keywords = {**inherited, **parameter}
-    is_fresh = bool(keywords.pop(FRESH, False)) or _is_harmful(keywords)
-    for name in _OF_TEST:
-        if name in inherited:
-            # Reject an invalid value before an instance starts.
-            markers.value_for(node, name)
-            keywords.pop(name, None)
-    keywords.update(given)
-    own = {name: keywords[name] for name in (*parameter, *given) if name in keywords}
+    for name in inherited.keys() & _OF_TEST:
+        # Reject an invalid value before an instance starts.
+        markers.value_for(node, name)
+    of_test = {**inherited, **parameter}
+    is_fresh = bool(of_test.get(FRESH)) or _is_harmful(of_test)
+    own = {**_without(parameter, _TEST_AXES), **given}
+    keywords = {**_without(inherited, _OF_TEST), **own}
     of_the_run = of_run(node.config)
     for setting in OF_INSTANCE:
         name = setting.name
@@ -220,6 +219,10 @@ def _merge(node: Node, parameter: Given, given: Given, where: str, running: Coll
             # Look again, because the working directory may have changed since the run started.
             keywords[name] = options.value_of(node.config, name)
     return Wanted(_update(of_the_run, keywords, where, _OF_TEST), is_fresh)
+
+
+def _without(given: Given, names: Collection[str]) -> dict[str, Any]:
+    return {name: value for name, value in given.items() if name not in names}
 
 
 def _select_variant(node: Node, overridden: Collection[str], where: str) -> dict[str, Any]:

@@ -16,7 +16,7 @@ import pytest
 
 from pytest_flux.embedded.commands import TABLE, manual
 from pytest_flux.embedded.commands.manual import flux_topic
-from pytest_flux.plugin.settings import interface
+from pytest_flux.settings import table
 from tests.capabilities import read_terminal
 
 ROOT = Path(__file__).parents[3]
@@ -72,8 +72,8 @@ def test_pages_are_written_before_our_dependencies_are_installed(tmp_path: Path)
 
 def test_page_of_the_plugin_has_every_option(installed: Path) -> None:
     text = unescaped((installed / "man/man7/pytest-flux.7").read_text(encoding="utf-8"))
-    for setting in (*interface.SHAPE, *interface.RUN):
-        assert f"--flux-{setting.name.replace('_', '-')}" in text
+    for setting in table.OPTIONS.values():
+        assert setting.option in text
     assert "flux_instance_factory" in text
 
 

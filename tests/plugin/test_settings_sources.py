@@ -1,0 +1,193 @@
+"""The rules for each source of settings: relative paths, TOML arrays, inheritance, and validation after merging."""
+
+import pytest
+
+from pytest_flux import Settings, SettingsError
+from tests.findings.support import avoids, produces
+
+PRINT_AND_SKIP = """
+import pytest
+
+def pytest_flux_settings(settings, nodeid):
+    print(f"\\n{nodeid.partition('::')[2]}: {settings}")
+    pytest.skip()
+"""
+
+
+@pytest.fixture
+def dry(pytester):
+    """Print the settings of each instance instead of starting it."""
+    pytester.makeconftest(PRINT_AND_SKIP)
+
+
+def settings_of(result, test):
+    return next(line for line in result.outlines if line.startswith(f"{test}: Settings("))
+
+
+def test_relative_paths(pytester, run_pytest, monkeypatch, dry):
+    source = """
+        import pytest
+
+        @pytest.fixture
+        def moved(tmp_path, monkeypatch):
+            (tmp_path / "ini.tar").touch()
+            monkeypatch.chdir(tmp_path)
+
+        def test_ini(flux_instance): pass
+        def test_moved(moved, flux_instance): pass
+
+        @pytest.mark.flux(recovery="beside.tar", sandbox_copy="data")
+        def test_beside(flux_instance): pass
+
+        def test_both(flux_instance_factory): flux_instance_factory(recovery="both.tar")
+    """
+    root = pytester.path
+    pytester.makeini("[pytest]\nflux_recovery = ini.tar\nflux_sandbox_copy = a, ~/b")
+    pytester.makepyfile(**{"tests/test_it": source})
+    pytester.makefile(".tar", **dict.fromkeys(["ini", "tests/beside", "tests/both", "cwd/both"], ""))
+    pytester.mkdir("tests/data")
+    monkeypatch.setenv("HOME", f"{root}/home")
+    monkeypatch.chdir("cwd")
+    result = run_pytest("-s", "../tests")
+    assert f"recovery='{root}/ini.tar'" in settings_of(result, "test_ini")
+    assert f"sandbox=True, sandbox_copy=('{root}/a', '{root}/home/b')" in settings_of(result, "test_ini")
+    assert "recovery='ini.tar'" in settings_of(result, "test_moved")
+    assert f"recovery='{root}/tests/beside.tar'" in settings_of(result, "test_beside")
+    assert f"sandbox_copy=('{root}/tests/data',)" in settings_of(result, "test_beside")
+    assert "recovery='both.tar'" in settings_of(result, "test_both")
+
+
+@pytest.mark.parametrize("value", ["", 3, True, ["a"], ("a", None), "a\0"])
+def test_sandbox_copy_takes_only_paths(value):
+    with pytest.raises(SettingsError, match=r"sandbox_copy=.*: expected the path of a directory"):
+        Settings(sandbox_copy=value)
+
+
+@pytest.mark.parametrize("table", ["tool.pytest.ini_options", *["tool.pytest"] * (pytest.version_tuple >= (9,))])
+def test_toml_arrays(pytester, run, dry, table):
+    pytester.makefile(".toml", a='[[resource.config]]\nhosts = "n1"\ncores = "0"', b="")
+    pytester.makepyprojecttoml(f"""
+        [{table}]
+        flux_wrap = ["env", "A=1,2"]
+        flux_broker_opts = ["-v", "-Sa=b"]
+        flux_cluster = ["a.toml", "b.toml"]
+        flux_sandbox = ["/p/a", "/p/b"]
+    """)
+    found = settings_of(run("def test(flux_instance): pass", "-s"), "test")
+    assert "wrap=('env', 'A=1,2')" in found
+    assert "broker_opts=('-v', '-Sa=b'), sandbox=('/p/a', '/p/b')" in found
+    assert f"cluster=('{pytester.path}/a.toml', '{pytester.path}/b.toml')" in found
+
+    pytester.makepyprojecttoml(f'[{table}]\nflux_faults = ["drain", "kill"]\nflux_workers_args = ["-q", "a b"]')
+    shown = run("", "--flux-show-config").stdout
+    shown.fnmatch_lines(["flux_faults = drain,kill *", "flux_workers_args = -q 'a b' *"])
+
+
+@pytest.mark.parametrize(
+    ("line", "error"),
+    [
+        ('flux_report = ["a.html"]', "expected a single value, not an array"),
+        ('flux_wrap = [["env"]]', "not a table or nested array"),
+        ("flux_attr = [1]", "expected an array of strings, each NAME=VALUE"),
+    ],
+)
+def test_toml_arrays_that_mean_nothing(pytester, run, line, error):
+    pytester.makepyprojecttoml(f"[tool.pytest.ini_options]\n{line}")
+    result = run("")
+    assert result.ret == pytest.ExitCode.USAGE_ERROR
+    result.stderr.fnmatch_lines([f"ERROR: *{line.split()[0]}: *{error}"])
+
+
+def test_combinations_are_judged_after_merging(run, dry):
+    source = """
+        import pytest, pytest_flux
+
+        late = pytest_flux.flux_instance(size=2, start_mode="leader")
+        def test_fixture(late): pass
+
+        @pytest.mark.flux(size=2, start_mode="leader")
+        def test_marker(flux_instance): pass
+
+        @pytest.mark.flux(size=2, start_mode="leader")
+        @pytest.mark.parametrize("flux_instance", [{"personality": "system"}], indirect=True)
+        def test_parameter(flux_instance): pass
+    """
+    run(source, "--flux-personality=system").assert_outcomes(skipped=3)
+    result = run(source, "--flux-personality=job")
+    result.assert_outcomes(skipped=1, errors=2)
+    result.stdout.fnmatch_lines(["*::test_marker: start_mode='leader', personality='job': *"])
+    # No other source gives test_marker a personality.
+    assert run(source).ret == pytest.ExitCode.INTERRUPTED
+
+
+@pytest.mark.slow
+def test_one_instance_at_a_time_gets_the_directories_of_a_marker(run):
+    source = """
+        import pytest, pytest_flux
+
+        other = pytest_flux.flux_instance()
+
+        @pytest.mark.flux(statedir="state", rundir="run", timeout=77)
+        def test(flux_instance, other):
+            flux_instance.kvs.put("key", "1")
+            for second in (other, flux_instance(size=2)):
+                assert (second.settings.statedir, second.settings.rundir, second.settings.timeout) == (None, None, 77)
+            flux_instance.stop()
+            with flux_instance(recovery="state") as recovered:
+                assert recovered.kvs.get("key") == b"1"
+            restarted = flux_instance()
+            assert restarted.kvs.get("key") == b"1"
+    """
+    run(source).assert_outcomes(passed=1)
+
+
+@produces("table-replaced")
+@avoids("table-replaced")
+def test_a_notice_names_the_dropped_keys(run):
+    source = """
+        import pytest
+
+        @pytest.mark.flux(conf={"a": {"b": 2}}, attrs={})
+        def test_drops(flux_instance): pass
+
+        @pytest.mark.flux(conf={"a": {"b": 2, "c": 2}}, findings="error:table-replaced")
+        def test_overrides(flux_instance): pass
+    """
+    # A bare error filter does not cover this notice.
+    result = run(source, "--flux-conf=a.b=1", "--flux-conf=a.c=1", "--flux-attr=log-level=6", "--flux-findings=error")
+    result.assert_outcomes(passed=2)
+    result.stdout.fnmatch_lines_random(["*flux_conf*drops a.c;*", "*flux_attr*drops log-level;*"])
+    result.stdout.no_fnmatch_line("*test_overrides*")
+
+
+def test_filters_accumulate_with_the_nearest_last(run):
+    source = """
+        import pytest
+        from pytest_flux.findings import Finding, report
+
+        pytestmark = pytest.mark.flux(findings=["ignore:missed-fault", "error:table-replaced"])
+
+        def test_module_overrides_run(): report(Finding("missed-fault", "a"))
+
+        @pytest.mark.flux(findings="error:missed-fault")
+        class TestClass:
+            def test_fails_by_run(self): report(Finding("leaked-state", "b"))
+            def test_fails_by_module(self): report(Finding("table-replaced", "c"))
+            def test_fails_by_class(self): report(Finding("missed-fault", "d"))
+
+            @pytest.mark.flux(findings=("default",))
+            def test_own(self): report(Finding("table-replaced", "e"))
+    """
+    result = run(source, "--flux-findings=error")
+    result.assert_outcomes(passed=2, failed=3)
+    assert all("test_fails" in line for line in result.outlines if line.startswith("FAILED"))
+
+
+@pytest.mark.parametrize(
+    ("value", "fixture", "error"),
+    [("'error:leaked'", "", "did you mean 'leaked-state'?"), ("[1]", "flux_instance", "or a list of filters")],
+)
+def test_wrong_filters_are_collection_errors(run, value, fixture, error):
+    result = run(f"import pytest\n@pytest.mark.flux(findings={value})\ndef test({fixture}): pass")
+    assert result.ret == pytest.ExitCode.INTERRUPTED
+    result.stdout.fnmatch_lines([f"flux: test_it.py::test: findings=*{error}"])
