@@ -24,7 +24,7 @@ def settings_of(result, test):
     return next(line for line in result.outlines if line.startswith(f"{test}: Settings("))
 
 
-def test_relative_paths(pytester, run_pytest, monkeypatch, dry):
+def test_relative_paths(pytester, run_pytest, monkeypatch):
     source = """
         import pytest
 
@@ -41,14 +41,15 @@ def test_relative_paths(pytester, run_pytest, monkeypatch, dry):
 
         def test_both(flux_instance_factory): flux_instance_factory(recovery="both.tar")
     """
-    root = pytester.path
-    pytester.makeini("[pytest]\nflux_recovery = ini.tar\nflux_sandbox_copy = a, ~/b")
-    pytester.makepyfile(**{"tests/test_it": source})
-    pytester.makefile(".tar", **dict.fromkeys(["ini", "tests/beside", "tests/both", "cwd/both"], ""))
-    pytester.mkdir("tests/data")
+    # pytest runs in the directory above the project.
+    root = pytester.path / "project"
+    pytester.makefile(".ini", **{"project/pytest": "[pytest]\nflux_recovery = ini.tar\nflux_sandbox_copy = a, ~/b"})
+    pytester.makepyfile(**{"project/tests/test_it": source, "project/conftest": PRINT_AND_SKIP})
+    for name in ("ini.tar", "tests/beside.tar", "tests/both.tar", "../both.tar"):
+        (root / name).touch()
+    (root / "tests/data").mkdir()
     monkeypatch.setenv("HOME", f"{root}/home")
-    monkeypatch.chdir("cwd")
-    result = run_pytest("-s", "../tests")
+    result = run_pytest("-s", "project")
     assert f"recovery='{root}/ini.tar'" in settings_of(result, "test_ini")
     assert f"sandbox=True, sandbox_copy=('{root}/a', '{root}/home/b')" in settings_of(result, "test_ini")
     assert "recovery='ini.tar'" in settings_of(result, "test_moved")
