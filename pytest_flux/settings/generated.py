@@ -81,7 +81,7 @@ class SettingsFields:
     pmi_clique: str = "single"
     broker_opts: str | Sequence[str] = ()
     sandbox: bool | Path | tuple[Path, ...] = False
-    sandbox_copy: Path | tuple[Path, ...] = ()
+    sandbox_copy: tuple[str, ...] = ()
 
 
 class SettingsKeywords(TypedDict, total=False):

@@ -59,6 +59,7 @@ class Paths(Path):
 class Directories(Paths):
     """Any number of directories, which may start with ``~``. In text, commas or line breaks separate them."""
 
+    checked_annotation = "tuple[str, ...]"
     metavar = "DIR,..."
 
     def parse(self, text: Any) -> Any:
@@ -76,7 +77,7 @@ class Directories(Paths):
 class Sandbox(Directories):
     """Absolute directories, True for a sandbox without any, or False for no sandbox."""
 
-    annotation = "bool | Path | tuple[Path, ...]"
+    annotation = checked_annotation = "bool | Path | tuple[Path, ...]"
     metavar = "DIR,...|true|false"
 
     def parse(self, text: Any) -> Any:
