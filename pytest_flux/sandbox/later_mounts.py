@@ -8,6 +8,7 @@ nothing. In return, the automounted directories that the sandbox needs must be m
 from __future__ import annotations
 
 import re
+import sys
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 
@@ -17,6 +18,7 @@ from pytest_flux.sandbox.policy import is_within
 from pytest_flux.system.optional_features import O_PATH
 from pytest_flux.system.unpatched import open, os, shutil, subprocess
 
+_OUR_UNSHARE = os.path.join(os.path.dirname(os.path.abspath(__file__)), "unshare.py")
 _MOUNT_TABLE = "/proc/self/mounts"
 _WITHOUT_USER_FILES = ("/proc", "/sys", "/boot", "/efi")
 """systemd has automounts here on most machines."""
@@ -28,31 +30,25 @@ def isolating_command(bubblewrap: str) -> list[str]:
     A machine may grant namespaces to bubblewrap alone, through its set-uid bit or an AppArmor profile. There, return
     the plain command, or raise SandboxError if the machine has an automounter.
     """
-    problem = "unshare is not on PATH: install the package util-linux"
     for command in _candidates(bubblewrap):
         trial = [*command, "--ro-bind", "/", "/", "--dev", "/dev", "--", "/bin/sh", "-c", ":"]
         done = subprocess.run(trial, stdin=subprocess.DEVNULL, capture_output=True, cwd="/", check=False)
         if done.returncode == 0:
             return command
-        problem = f"{os.fsdecode(done.stderr).strip()}; {remedy_for_namespaces()}"
     if points := _automount_points():
         raise SandboxError(
-            f"jobs could change real files in {points[0]}, which is automounted, because the command that protects "
-            f"such directories does not work here: {problem}"
+            f"jobs could change real files in {points[0]}, which is automounted, because the sandbox cannot protect "
+            f"later mounts on this machine ({os.fsdecode(done.stderr).strip()}); {remedy_for_namespaces()}"
         )
     return [bubblewrap]
 
 
 def _candidates(bubblewrap: str) -> Iterator[list[str]]:
-    unshare = shutil.which("unshare") or shutil.which("unshare", path=os.defpath)
-    if unshare is None:
-        return
-    private = [os.path.abspath(unshare), "--mount", "--propagation", "private"]
-    if os.getuid() == 0:
-        yield [*private, bubblewrap]
-    # RHEL 8 has util-linux 2.32, which predates --map-current-user. So bubblewrap maps root back to the user.
-    identity = ["--unshare-user", "--uid", str(os.getuid()), "--gid", str(os.getgid())]
-    yield [*private, "--user", "--map-root-user", bubblewrap, *identity]
+    if unshare := shutil.which("unshare"):
+        identity = [] if os.getuid() == 0 else ["--map-current-user"]
+        yield [os.path.abspath(unshare), *identity, "--mount", "--propagation", "private", bubblewrap]
+    # This is slower, because each run() has to start Python.
+    yield [sys.executable, "-IS", _OUR_UNSHARE, bubblewrap]
 
 
 def keep_mounted(paths: Iterable[str]) -> list[int]:

@@ -115,11 +115,12 @@ def plan_mounts(policy: Policy, storage: str) -> Mounts:
             _add(mounts, mounts.resolve(path), kind)
     for path in map(mounts.resolve, policy.sockets):
         if mounts.kind_of(path) in (READABLE, WRITABLE):
+            if mounts.kind_of(os.path.dirname(path)) == READABLE:
+                # bubblewrap 0.4 cannot mount anything on a socket.
+                _rebuild(mounts, os.path.dirname(path))
             mounts.kinds[path] = MASKED
     _limit_mounts(mounts, [mounts.resolve(path) for path in (*policy.sockets, *(path for path, _ in wanted))])
-    if policy.copied or CROWDED in mounts.kinds.values():
-        mounts.kinds.update({MIRROR + os.path.realpath(path): MASKED for path in policy.sockets})
-    else:
+    if not policy.copied and CROWDED not in mounts.kinds.values():
         del mounts.kinds[MIRROR]
     return mounts
 

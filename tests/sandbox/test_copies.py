@@ -108,6 +108,7 @@ def test_the_test_replaces_files_in_large_parts(site, project):
 
 
 @needs_bubblewrap
+@pytest.mark.slow
 def test_stand_in_replaces_the_interpreter_of_the_test(project):
     program = """
 import pytest_flux

@@ -1,6 +1,7 @@
 """File systems that are mounted while a sandbox exists."""
 
 import os
+import shutil
 import subprocess
 import sys
 import tempfile
@@ -22,14 +23,39 @@ with pytest_flux.start(broker="embedded", sandbox=True) as site:
 """
 
 
+@pytest.fixture(params=["installed", "old"])
+def unshare(request, tmp_path, monkeypatch):
+    """The path of the real unshare. The one on PATH may reject our options, as that of RHEL 8 does."""
+    real = shutil.which("unshare")
+    if request.param == "old":
+        (tmp_path / "unshare").write_text("#!/bin/sh\nexit 1")
+        (tmp_path / "unshare").chmod(0o700)
+        monkeypatch.setenv("PATH", str(tmp_path), prepend=os.pathsep)
+    return real
+
+
 @pytest.mark.needs("bubblewrap")
 @pytest.mark.needs("user namespaces")
-def test_job_cannot_delete_from_a_later_mount():
+@pytest.mark.usefixtures("unshare")
+def test_programs_keep_their_identity_signals_and_variables():
+    def observe(*command):
+        script = "id -u; id -g; grep SigIgn /proc/self/status; env"
+        return subprocess.check_output([*command, "--ro-bind", "/", "/", "/bin/sh", "-c", script], env={"A": "b=c"})
+
+    bubblewrap = shutil.which("bwrap")
+    command = later_mounts.isolating_command(bubblewrap)
+    assert command != [bubblewrap]
+    assert observe(*command) == observe(bubblewrap)
+
+
+@pytest.mark.needs("bubblewrap")
+@pytest.mark.needs("user namespaces")
+def test_job_cannot_delete_from_a_later_mount(unshare):
     with tempfile.TemporaryDirectory(dir="/var/tmp") as name:
         Path(name, "auto/group").mkdir(parents=True)
         Path(name, "server").mkdir()
         Path(name, "server/result").write_text("precious")
-        subprocess.run(["unshare", "-Urm", sys.executable, "-c", MOUNT_AND_DELETE], cwd=name, check=True)
+        subprocess.run([unshare, "-Urm", sys.executable, "-c", MOUNT_AND_DELETE], cwd=name, check=True)
         assert Path(name, "server/result").exists()
 
 
@@ -41,8 +67,8 @@ def mount_table(tmp_path, monkeypatch):
 
 
 def test_without_protection_only_an_automounter_is_an_error(mount_table, tmp_path, monkeypatch):
-    (tmp_path / "unshare").write_text("#!/bin/sh\necho 'unshare failed' >&2; exit 1")
-    (tmp_path / "unshare").chmod(0o700)
+    (tmp_path / "denied.py").write_text("raise SystemExit('unshare failed')")
+    monkeypatch.setattr(later_mounts, "_OUR_UNSHARE", str(tmp_path / "denied.py"))
     monkeypatch.setenv("PATH", str(tmp_path))
     mount_table.write_text("systemd-1 /proc/sys/fs/binfmt_misc autofs rw 0 0\nserver:/ /home nfs rw 0 0\n")
     assert later_mounts.isolating_command("bwrap") == ["bwrap"]

@@ -187,10 +187,6 @@ def test_only_processes_outside_are_concealed(site):
     assert not is_concealed(2**30)
 
 
-def test_jobs_keep_the_users_identity(site):
-    assert in_job(site, "id -u; id -g").split() == [str(os.getuid()), str(os.getgid())]
-
-
 def test_new_directory_among_thousands(machine, monkeypatch):
     root = machine / "crowded"
     for number in range(3200):
