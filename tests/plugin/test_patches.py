@@ -12,7 +12,13 @@ from unittest import mock
 import pytest
 
 PACKAGE = Path(__file__).parents[2] / "pytest_flux"
-OTHER_PROCESSES = ("embedded/broker/", "embedded/commands/", "embedded/libexec/", "system/stand_in.py")
+OTHER_PROCESSES = (
+    "sandbox/unshare.py",
+    "embedded/broker/",
+    "embedded/commands/",
+    "embedded/libexec/",
+    "system/stand_in.py",
+)
 
 PATCHES = {
     "freezegun": """
