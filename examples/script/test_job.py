@@ -11,7 +11,6 @@ def site(flux_instance, monkeypatch):
     """Scripts start in an empty home directory, without the site's modules."""
     monkeypatch.chdir(flux_instance.path("/g/home"))
     monkeypatch.setenv("HOME", "/g/home")
-    monkeypatch.delenv("BASH_FUNC_module%%", raising=False)
     flux_instance.program("module")
     return flux_instance
 

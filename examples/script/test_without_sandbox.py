@@ -6,7 +6,6 @@ import pytest
 @pytest.mark.flux(cluster="site.toml", role="guest", clock="manual")
 def test_job(flux_instance, tmp_path, monkeypatch):
     monkeypatch.setenv("HOME", str(tmp_path))
-    monkeypatch.delenv("BASH_FUNC_module%%", raising=False)
     scratch = tmp_path / "scratch"
     scratch.mkdir()
     text = Path(__file__).with_name("job.sh").read_text().replace("/p/scratch", str(scratch))

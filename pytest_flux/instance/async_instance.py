@@ -11,7 +11,7 @@ from contextlib import aclosing, suppress
 from typing import TYPE_CHECKING, Any, Literal, TypeVar, overload
 
 from pytest_flux.client.aio import AsyncFlux, running_loop
-from pytest_flux.client.control_connection import SPARE
+from pytest_flux.client.control_connection import SPARE, find_spared_uri
 from pytest_flux.client.hints import Hinting
 from pytest_flux.client.job_follow import JobText, check_event
 from pytest_flux.client.jobs import job_id
@@ -20,14 +20,14 @@ from pytest_flux.instance import job_sync
 from pytest_flux.instance.job import OTHER_NAMES, Job, JobLookupError, JobTimeout, StalledJobTimeout
 from pytest_flux.instance.submission import Submission
 from pytest_flux.protocol.errors import FluxError
-from pytest_flux.protocol.fluid import f58
 from pytest_flux.protocol.message import NODEID_ANY
 from pytest_flux.simtime import thresholds
 from pytest_flux.simtime.errors import ClockError
 from pytest_flux.system.unpatched import os
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    import re
+    from collections.abc import Iterable, Mapping
 
     from typing_extensions import Unpack
 
@@ -62,7 +62,7 @@ class AsyncJob(Hinting):
     @property
     def f58(self) -> str:
         """The job id in F58, as `flux jobs` shows it."""
-        return f58(self.id)
+        return self._instance.instance.lifecycle.history.f58(self.id)
 
     @property
     async def state(self) -> JobState:
@@ -116,12 +116,20 @@ class AsyncJob(Hinting):
         """An alias of :meth:`wait` without a state."""
         if timeout is not None:
             return await self._within(timeout, self.result, lambda job: job.result(0))
-        return await self._unless_stalled(lambda client: client.result(self.id))
+        result = await self._unless_stalled(lambda client: client.result(self.id))
+        result._f58 = self.f58
+        return result
 
-    async def check(self, timeout: Timeout | None = None) -> None:
+    async def check(
+        self,
+        timeout: Timeout | None = None,
+        *,
+        strict: bool = False,
+        ignore: str | re.Pattern[str] | Iterable[str | re.Pattern[str]] = (),
+    ) -> None:
         """Wait for the job to finish, and raise JobFailed unless it and everything inside it have succeeded."""
         await self.result(timeout)
-        await self._instance.call(lambda flux: flux.job(self.id).check())
+        await self._instance.call(lambda flux: flux.job(self.id).check(strict=strict, ignore=ignore))
 
     async def _unless_stalled(self, wait: Callable[[AsyncFlux], Awaitable[_T]]) -> _T:
         """Await ``wait``, which may be repeated. Raise ClockError if it waits for a stopped clock."""
@@ -247,7 +255,7 @@ class AsyncFluxInstance(Hinting):
     async def client(self) -> AsyncFlux:
         """The connection to rank 0: requests, streams, events and jobs."""
         if self._client is None:
-            client = AsyncFlux(self.uri)
+            client = AsyncFlux(find_spared_uri(self.uri))
             await client.open()
             await client.post(SPARE)
             if self._client is not None:

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+import re
+from collections.abc import Callable, Iterable
 from contextlib import nullcontext, suppress
 from typing import TYPE_CHECKING, Any, ClassVar, Literal, SupportsIndex, TypeVar, overload
 
@@ -16,7 +17,6 @@ from pytest_flux.instance.history.details import JobDetails
 from pytest_flux.instance.history.sources import JobSource
 from pytest_flux.protocol.base_error import PytestFluxError
 from pytest_flux.protocol.errors import FluxError
-from pytest_flux.protocol.fluid import f58
 from pytest_flux.simtime.errors import MOVE_THE_CLOCK, ClockError
 from pytest_flux.simtime.patching.debuggers import despite_pauses
 from pytest_flux.system import waiting
@@ -111,7 +111,7 @@ class Job(JobDetails):
     @property
     def f58(self) -> str:
         """The job id in F58, as `flux jobs` shows it."""
-        return f58(self.id)
+        return self._source.f58(self.id)
 
     @property
     def state(self) -> JobState:
@@ -189,18 +189,33 @@ class Job(JobDetails):
 
     def result(self, timeout: Timeout | None = None) -> JobResult:
         """An alias of :meth:`wait` without a state."""
-        return self._wait("finished", timeout, lambda flux, patience: flux.jobs.result(self.id, patience))
+        result = self._wait("finished", timeout, lambda flux, patience: flux.jobs.result(self.id, patience))
+        result._f58 = self.f58
+        return result
 
-    def check(self, timeout: Timeout | None = None) -> None:
+    def check(
+        self,
+        timeout: Timeout | None = None,
+        *,
+        strict: bool = False,
+        ignore: str | re.Pattern[str] | Iterable[str | re.Pattern[str]] = (),
+    ) -> None:
         """Wait for the job to finish, and raise JobFailed unless it and everything inside it have succeeded.
 
         A batch job is COMPLETED if the last line of its script succeeds. Unlike ``job.wait().check()``, this call
         also fails if, at any depth, a step did not complete, a submission was rejected, or a shell could not run a
         line. The message lists these problems, with the script's stderr and the stories of the steps.
-        """
-        from pytest_flux.instance.history.problems import check
 
-        check(self, self.result(timeout))
+        With ``strict``, it also fails for a command of a bash script whose failure nothing has handled, and raises
+        RuntimeError if it could not watch a script. ``ignore`` has regular expressions for expected problems, which
+        are searched in each line of the list.
+        """
+        from pytest_flux.instance.history.problems import check, compile_patterns
+
+        if not isinstance(strict, bool):
+            raise TypeError(f"check(): invalid strict={strict!r}: expected True or False")
+        patterns = compile_patterns(ignore)
+        check(self, self.result(timeout), strict=strict, ignore=patterns)
 
     @overload
     def output(

@@ -35,8 +35,37 @@ case $_flux_file in
     *) _flux_file=./$_flux_file ;;
 esac
 
+# A stand-in replaces a function of the user's login, such as Lmod's `module`, which the user's file defines again in
+# every script. A function that a script has exported itself stays. See instance/programs/executable.py for the files.
+_flux_find_functions() {
+    local place name places=${PYTEST_FLUX_PATH-}:
+    _flux_functions=()
+    while [[ $places ]]; do
+        place=${places%%:*} places=${places#*:}
+        if [[ $place && -r $place/.stand-in ]] && IFS= builtin read -r name < "$place/.stand-in"; then
+            if [[ -e $place/.inherited ]] || shopt -q login_shell || ! declare -F -- "$name" >/dev/null; then
+                _flux_functions+=("$name")
+            fi
+        fi
+    done
+}
+_flux_find_functions 2>/dev/null
+unset -f _flux_find_functions
+
 # The user's file may start a trace, too.
 {
     if [[ -e $_flux_file ]]; then . "$_flux_file"; fi
-    { eval "unset _flux_file _flux_flags; ${_flux_flags:+set -$_flux_flags}"; } 2>/dev/null
+    {
+        _flux_flags=${_flux_flags-}${-//[!vx]}
+        set +vx
+        unset -f -- ${_flux_functions+"${_flux_functions[@]}"} || :
+        unset _flux_functions
+        # Watch the script files of jobs. With a trap, `bash -c` would no longer replace itself with its last command.
+        # A task has a job id, and a batch script has an instance of its own.
+        if [[ -d ${PYTEST_FLUX_SPOOL-} && $- != *[cs]* &&
+            (${FLUX_JOB_ID-} || ${FLUX_URI-} == ?* && $FLUX_URI != "local://${PYTEST_FLUX_SPOOL%/*}"/local-*) ]]; then
+            eval "$(. "${BASH_SOURCE%/*}/watch.bash" "$-$_flux_flags" "$(trap -p ERR DEBUG RETURN CHLD)" || :)"
+        fi
+        eval "unset _flux_file _flux_flags; ${_flux_flags:+set -$_flux_flags}"
+    } 2>/dev/null
 }

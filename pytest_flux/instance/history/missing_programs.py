@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 
 from pytest_flux.instance.history.shell_errors import ShellError
 from pytest_flux.sandbox.policy import has_system_programs
+from pytest_flux.sandbox.reports import READ_ONLY_REMEDY
 from pytest_flux.system.unpatched import os
 
 if TYPE_CHECKING:
@@ -39,7 +40,7 @@ def remedy_for(error: ShellError, stand_ins: Collection[str], sandbox: Sandbox |
         remedy = f"flux_instance.program({error.missing!r}) creates this file if sandbox= names {directory!r}"
         return remedy if error.missing else ""
     if error.is_read_only:
-        return "if this is a directory of the site, name it in sandbox="
+        return READ_ONLY_REMEDY
     # A site's path starts with a directory that this machine lacks, such as /usr/workspace. "/out" is rather the
     # result of an unset variable.
     names = error.absolute_path.split("/")

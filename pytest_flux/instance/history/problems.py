@@ -1,24 +1,36 @@
 """Everything that went wrong in a job and inside it, for ``Job.check()`` and the reports.
 
 Flux gives a batch job the exit code of its script's last line, so a COMPLETED job may never have started its
-application. The evidence is in three places: the results of its steps, the rejected submissions, and the errors that
-a shell printed for lines that never reached Flux. The text of the script is not evidence, and is not read.
+application. The evidence is in four places: the results of its steps, the rejected submissions, the errors that a
+shell printed for lines that never reached Flux, and the failed commands that bash has recorded (``scripts/``).
 """
 
 from __future__ import annotations
 
 import re
 import sys
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
+from functools import cache
 from typing import TYPE_CHECKING
 
 from pytest_flux.client.job_follow import JobFailed, JobResult
 from pytest_flux.client.story import tell
 from pytest_flux.findings import Finding, log, report
 from pytest_flux.instance.history.missing_programs import remedy_for, remedy_for_task
-from pytest_flux.instance.history.shell_errors import parse_shell_error, shell_of, unlabeled_lines
-from pytest_flux.instance.history.stderr import lineage, read_stderr
+from pytest_flux.instance.history.scripts.job_scripts import JobScripts
+from pytest_flux.instance.history.scripts.languages import languages_of, translate
+from pytest_flux.instance.history.scripts.records import Records
+from pytest_flux.instance.history.shared_files import SharedFiles
+from pytest_flux.instance.history.shell_errors import (
+    ShellError,
+    parse_shell_error,
+    possible_errors,
+    shell_of,
+    unlabeled_lines,
+)
+from pytest_flux.instance.history.stderr import lineage, read_stderr, unopened_files
 from pytest_flux.protocol.job_request import counted
+from pytest_flux.sandbox.reports import READ_ONLY_REMEDY
 
 if TYPE_CHECKING:
     from pytest_flux.instance.history.details import JobDetails
@@ -27,6 +39,7 @@ _MAX_LINES = 20
 _MAX_STORIES = 5
 _NOT_FOUND = 127
 _READ_ONLY = "Read-only file system"
+_KEEP_FILE = "send it to a file that stays in place, with --error=PATH"
 
 _CANNOT_START = re.compile(r"start failed: (.+): (?:No such file or directory|(Permission denied))")
 """The note of the exception that a job shell raises for a missing program."""
@@ -37,28 +50,54 @@ _SUBMISSION_ERROR = re.compile(
 )
 """The messages of flux-core's commands. They are the only trace of a rejection on real brokers."""
 
+_FLUX_ERROR = re.compile(f"{_UNKNOWN_SUBCOMMAND.pattern}|{_SUBMISSION_ERROR.pattern}")
+
 
 def find_problems(job: JobDetails) -> list[Finding]:
     """Return the problems of a job and of everything inside it so far, causes before effects."""
     return [finding for _, finding in _Search(job).of(job)]
 
 
-def check(job: JobDetails, result: JobResult) -> None:
+def compile_patterns(ignore: object) -> list[re.Pattern[str]]:
+    """Return the regular expressions of ``check(ignore=...)``. Raises TypeError and ValueError."""
+    patterns = []
+    for each in ignore if isinstance(ignore, Iterable) and not isinstance(ignore, (str, bytes)) else [ignore]:
+        if not isinstance(each, (str, re.Pattern)) or not isinstance(getattr(each, "pattern", each), str):
+            raise TypeError(f"check(): invalid ignore={each!r}: expected a regular expression or a list of them")
+        try:
+            patterns.append(re.compile(each))
+        except re.error as error:
+            raise ValueError(f"check(): invalid ignore={each!r}: {error}; use re.escape() for plain text") from None
+        if patterns[-1].search(""):
+            raise ValueError(f"check(): ignore={each!r} matches every problem; use re.escape() for plain text")
+    return patterns
+
+
+def check(job: JobDetails, result: JobResult, *, strict: bool, ignore: Sequence[re.Pattern[str]]) -> None:
     """Raise JobFailed if a finished job has problems. Otherwise report any reasons to doubt its success."""
-    search = _Search(job)
+    search = _Search(job, is_strict=strict, ignore=ignore)
     if problems := list(search.of(job)):
         error = JobFailed(result, _describe(job, problems))
         error.findings = [finding for _, finding in problems]
         raise error
+    if gaps := [gap for gap in dict.fromkeys(search.gaps) if not search.ignores(gap)]:
+        advice = "To accept this, match it with ignore=, or call check() without strict=True."
+        lines = ["check(strict=True) cannot tell whether a command has failed:", *gaps[:_MAX_LINES], advice]
+        raise RuntimeError("\n".join(lines))
     for doubt in search.doubts:
-        if not report(doubt):
+        if not search.ignores(doubt.fact) and not report(doubt):
             print(f"pytest-flux: {doubt}", file=sys.stderr)
 
 
 class _Search:
-    """One search of ``job``. ``doubts`` receives the findings that do not fail a check."""
+    """One search of ``job``. ``doubts`` receives the findings that do not fail a check.
 
-    def __init__(self, job: JobDetails) -> None:
+    If the search ``is_strict``, ``gaps`` receives the reasons why it may have missed a failed command.
+    """
+
+    def __init__(self, job: JobDetails, *, is_strict: bool = False, ignore: Sequence[re.Pattern[str]] = ()) -> None:
+        self._is_strict = is_strict
+        self._ignore = ignore
         outermost = lineage(job)[0]
         self._source = outermost._source
         self._rejections = self._source.rejections()
@@ -68,7 +107,17 @@ class _Search:
         self._stand_ins = set(self._source.stand_ins())
         # `flux run` copies the errors of a step to the script's output.
         self._seen: set[str] = set()
+        # The lines of scripts that have a message, and need no second report as a failed command.
+        self._reported: set[tuple[str, int]] = set()
+        records = Records(self._source.spools)
+        self._scripts_of = cache(lambda each: JobScripts(each, records))
+        self._files = SharedFiles(job)
         self.doubts: list[Finding] = []
+        self.gaps: list[str] = []
+
+    def ignores(self, fact: str, before: int = sys.maxsize) -> bool:
+        """Whether the test expects a problem. The match must start ``before`` this index."""
+        return any((match := pattern.search(fact)) and match.start() < before for pattern in self._ignore)
 
     def of(self, job: JobDetails, *, is_abandoned: bool = False) -> Iterator[tuple[JobDetails, Finding]]:
         """Yield each problem with the job that has it. A job ``is_abandoned`` if its instance has exited."""
@@ -76,44 +125,89 @@ class _Search:
         has_finished = result.state == "INACTIVE"
         started = times.t_run or times.t_submit
         for rejection in self._rejections or ():
-            if rejection.jobid == job.id:
+            if rejection.jobid == job.id and not self.ignores(str(rejection)):
                 yield job, Finding("rejected-submission", str(rejection), job=job.id, when=started)
         if times.t_run is not None:
-            for finding in self._printed_errors(job, has_finished=has_finished):
-                yield job, finding._replace(job=job.id, when=started)
+            for finding in (*self._printed_errors(job, has_finished=has_finished), *self._failed_commands(job)):
+                if not self.ignores(finding.fact):
+                    yield job, finding._replace(job=job.id, when=started)
         for step in job.jobs:
             yield from self.of(step, is_abandoned=has_finished or is_abandoned)
         if not result.succeeded and (has_finished or is_abandoned):
-            yield job, self._failure(job, result)._replace(job=job.id, when=times.t_cleanup or started)
+            failure = self._failure(job, result)
+            has_exited = result.status == "FAILED" and result.fatal_exception is None
+            place = self._scripts_of(job).place_of_exit(result.exit_code) if has_exited else ""
+            fact = f"{failure.fact} {place}" if place else failure.fact
+            # A pattern for a command that may fail must not hide that the script has stopped there.
+            if not self.ignores(fact, before=len(failure.fact)):
+                yield job, failure._replace(fact=fact, job=job.id, when=times.t_cleanup or started)
 
     def _printed_errors(self, job: JobDetails, *, has_finished: bool) -> Iterator[Finding]:
         text, gap = read_stderr(job, has_finished=has_finished)
-        if gap:
-            fact = f"check() may have missed errors in the stderr of job {job} ({gap})"
-            remedy = "send it to a file that stays in place, with --error=PATH"
-            self.doubts.append(Finding("stderr-unchecked", fact, remedy, job.id))
-        shell = shell_of(job.command, job.script)
-        for line in unlabeled_lines(text):
-            if line not in self._seen and (finding := self._error_in(job, line, shell)):
-                self._seen.add(line)
-                yield finding
+        if gap or (self._is_strict and self._files.was_overwritten(job)):
+            self._doubt(job, gap or "another job has overwritten the file", _KEEP_FILE)
+        if not text.strip():
+            return
+        shell, lines, environ = shell_of(job.command, job.script), unlabeled_lines(text), job.env
+        if shell and languages_of(environ):
+            self._doubt(job, f"{shell} may have translated its messages", "submit it with LC_ALL=C.UTF-8")
+        english = translate(text, lines, environ)
+        suspects = possible_errors(lines, shell) | english.keys()
+        suspects.update(filter(_FLUX_ERROR.match, lines), (line for line in lines if _READ_ONLY in line))
+        for line in dict.fromkeys(filter(suspects.__contains__, lines)) if suspects else ():
+            error = next(filter(None, (parse_shell_error(each, shell) for each in english.get(line, [line]))), None)
+            is_new = line not in self._seen and not (error and self._is_handled(job, error))
+            if is_new and (finding := self._error_in(job, line, error)):
+                if self._has_printed(job, line, error):
+                    self._seen.add(line)
+                    self._reported.update([(error.script, error.number)] if error else [])
+                    yield finding
             elif _READ_ONLY in line and self._source.find_sandbox() is not None:
-                remedy = "if this is a directory of the site, name it in sandbox="
-                self.doubts.append(Finding("write-refused", f"job {job} printed `{line}`", remedy, job.id))
+                self.doubts.append(Finding("write-refused", f"job {job} printed `{line}`", READ_ONLY_REMEDY, job.id))
 
-    def _error_in(self, job: JobDetails, line: str, shell: str) -> Finding | None:
+    def _doubt(self, job: JobDetails, reason: str, remedy: str) -> None:
+        fact = f"check() may have missed errors in the stderr of job {job} ({reason})"
+        self.doubts.append(Finding("stderr-unchecked", fact, remedy, job.id))
+        if self._is_strict:
+            self.gaps.append(f"{fact}; {remedy}")
+
+    def _is_handled(self, job: JobDetails, error: ShellError) -> bool:
+        """Whether the job handles an error, or one of its steps, whose errors `flux run` copies."""
+        return error.can_be_handled and (
+            self._scripts_of(job).handles(error) or any(self._is_handled(step, error) for step in job.jobs)
+        )
+
+    def _has_printed(self, job: JobDetails, line: str, error: ShellError | None) -> bool:
+        if error and self._scripts_of(job).has_failed_at(error.script, error.number):
+            return True
+        is_own = self._files.has_printed(job, line, error.missing if error else "")
+        if is_own is None:
+            self._doubt(job, f"one of the jobs that share its file printed `{line}`", "put {{id}} in its name")
+        return bool(is_own)
+
+    def _error_in(self, job: JobDetails, line: str, error: ShellError | None) -> Finding | None:
         if self._rejections is None and _SUBMISSION_ERROR.fullmatch(line):
             return Finding("rejected-submission", f"job {job} printed `{line}`")
         if _UNKNOWN_SUBCOMMAND.fullmatch(line):
             return Finding("shell-error", f"job {job} printed `{line}`")
-        if (error := parse_shell_error(line, shell)) is None:
+        if error is None:
             return None
         remedy = remedy_for(error, self._stand_ins, self._source.find_sandbox())
         return Finding("shell-error", f"job {job} printed `{error.line}`", remedy)
 
+    def _failed_commands(self, job: JobDetails) -> Iterator[Finding]:
+        if self._is_strict:
+            scripts = self._scripts_of(job)
+            self.gaps += [f"in job {job}, {gap}" for gap in scripts.gaps()]
+            for failure, place in scripts.unhandled():
+                if (failure.path, failure.line) not in self._reported:
+                    yield Finding("shell-error", f"job {job} got exit code {failure.status} from {place}")
+
     def _failure(self, job: JobDetails, result: JobResult) -> Finding:
         enclosing = job._enclosing
         fact = f"{'job' if enclosing is None else 'step'} {job} ({job.name}) {_outcome(job, result)}"
+        if result.fatal_exception == "exec" and (messages := unopened_files(job)):
+            fact += "" if messages[0] in fact else f" ({messages[0]})"
         if remedy := self._missing_stand_in(job, result):
             return Finding("missing-program", fact, remedy)
         if enclosing is None:

@@ -8,14 +8,15 @@ shells' own. Many messages of csh and zsh are ordinary English, and count only i
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Sequence
+from functools import cache
 
 from pytest_flux.protocol.record import NamedTuple
 
 _MAX_LINE = 4096
 
-_LABEL = re.compile(r"^(?: *\d+: )+")
-"""The task ranks that ``--label-io`` puts before each line."""
+_LABEL = re.compile(r"\n(?=[\0 \d])\0*(?: *\d+: )*")
+"""The task ranks that ``--label-io`` puts before each line, and the hole in a file that was truncated."""
 
 _SYSTEM_ERROR = (
     "(?i:no such file(?: or directory)?|directory nonexistent|permission denied|read-only file system"
@@ -44,8 +45,8 @@ _HARMLESS = re.compile(
 """
 
 
-def _messages(prefix: str, *messages: str) -> list[re.Pattern[str]]:
-    return [re.compile(f"(?:{prefix})(?:{message})") for message in messages]
+def _messages(prefix: str, *messages: str) -> list[tuple[str, str]]:
+    return [(prefix, message) for message in messages]
 
 
 # The first match counts. The group `program` is a command that does not exist. The group `path` may also be the file
@@ -68,7 +69,7 @@ _BASH_AND_DASH = _messages(
 )
 # Builtins have too many messages to list. But each is a complaint, unlike "mesh.in: line 3: read: 40 values".
 _OF_BUILTINS = _messages(
-    rf"(?:.+?: line \d+: |[^:]*(?:/[^:]+|sh): \d+: ){_STRICT_BUILTIN}: ",
+    rf"(?:.+?: line \d+: |(?=[^:]*: \d)[^:]*(?:/[^:]+|sh): \d+: ){_STRICT_BUILTIN}: ",
     r".*\b(?i:ambiguous|bad|can't|cannot|empty|error|(?:un)?expected|illegal|invalid|missing|no|not|only|out of range"
     r"|readonly|require[ds]|too many|usage)\b.*",
 )
@@ -119,8 +120,14 @@ _PLAIN_MESSAGES = {"csh": _PLAIN_CSH, "zsh": _PLAIN_ZSH}
 
 _ABSOLUTE_PATH = re.compile(rf"(?:^|(?::|cd to|create|open) )(/[^\s:]+)(?=: (?:{_SYSTEM_ERROR}|.*not found)|$)")
 
-_ANY_MESSAGE = re.compile(r"\d: |\.$|sh: |env: |fork: |bad |found")
-"""Every message contains this. Testing it first saves most of the time for an application's output."""
+_PLACE = re.compile(rf"(.+?)(?:: line |: |:({_STRICT_BUILTIN}):|:)(\d+): (?:({_STRICT_BUILTIN}|shift): )?")
+_REFUSED_REDIRECTION = re.compile(f"cannot overwrite existing file|{_SYSTEM_ERROR}")
+_NEVER_HANDLED = re.compile(
+    r"(?i)\bcd:|not found|no such file|directory nonexistent|permission denied|error token|missing `?\]"
+)
+"""A missing command or file means that the test's site is incomplete, whatever the script does about it."""
+
+_MALFORMED_TEST = re.compile("operator expected|unexpected operator|too many arguments|argument expected")
 
 
 class ShellError(NamedTuple):
@@ -128,11 +135,25 @@ class ShellError(NamedTuple):
 
     ``missing`` is the name of a command that does not exist, or the path of a command or file that does not.
     ``absolute_path`` is the file or directory that the message is about, if its path is absolute.
+    ``script``, ``number`` and ``builtin`` are the file, line and builtin command that the message names, if any.
     """
 
     line: str
     missing: str
     absolute_path: str
+    script: str = ""
+    number: int = 0
+    builtin: str = ""
+
+    @property
+    def can_be_handled(self) -> bool:
+        """Whether a builtin or a redirection has merely failed, which a script may expect."""
+        return bool(self.builtin or _REFUSED_REDIRECTION.search(self.line)) and not _NEVER_HANDLED.search(self.line)
+
+    @property
+    def is_malformed_test(self) -> bool:
+        """Whether ``[`` has got too few or too many words."""
+        return bool(_MALFORMED_TEST.search(self.line))
 
     @property
     def is_read_only(self) -> bool:
@@ -140,11 +161,11 @@ class ShellError(NamedTuple):
         return "read-only file system" in self.line.lower()
 
 
-def unlabeled_lines(text: str) -> Iterator[str]:
-    """Yield the lines of a job's output without their labels and repetitions."""
+def unlabeled_lines(text: str) -> list[str]:
+    """Return the lines of a job's output without their labels."""
     # A message may quote a carriage return, so this is not splitlines().
-    lines = (line.removesuffix("\r")[-_MAX_LINE:] for line in text.split("\n"))
-    return iter(dict.fromkeys(_LABEL.sub("", line.lstrip("\0")) for line in lines))
+    lines = _LABEL.sub("\n", f"\n{text}\n").replace("\r\n", "\n").split("\n")
+    return [line[-_MAX_LINE:] for line in lines if line]
 
 
 def shell_of(command: Sequence[str], script: str | None = None) -> str:
@@ -154,18 +175,37 @@ def shell_of(command: Sequence[str], script: str | None = None) -> str:
     return match[1] if match else ""
 
 
+@cache
+def _any_message(shell: str) -> re.Pattern[str]:
+    """One pattern for all messages, which tests each prefix only once. It captures nothing, so it can be greedy."""
+    by_prefix: dict[str, list[str]] = {}
+    for prefix, message in (*_MESSAGES, *_PLAIN_MESSAGES.get(shell, ())):
+        by_prefix.setdefault(prefix, []).append(message)
+    pattern = "|".join(f"(?:{prefix})(?:{'|'.join(messages)})" for prefix, messages in by_prefix.items())
+    return re.compile(re.sub(r"\?P<\w+>", "?:", pattern).replace(".+?", ".+"))
+
+
+def possible_errors(lines: Iterable[str], shell: str) -> set[str]:
+    """Quickly select the lines of a long log for which :func:`parse_shell_error` may find an error."""
+    return set(filter(_any_message(shell).fullmatch, lines))
+
+
 def parse_shell_error(line: str, shell: str) -> ShellError | None:
     """Return the error that a line reports, or None if it is harmless or not a shell's. See :func:`shell_of`."""
-    if not _ANY_MESSAGE.search(line) or _HARMLESS.search(line):
+    if _HARMLESS.search(line):
         return None
-    patterns = [*_MESSAGES, *_PLAIN_MESSAGES.get(shell, ())]
-    match = next(filter(None, (pattern.fullmatch(line) for pattern in patterns)), None)
-    if match is None:
+    for prefix, message in (*_MESSAGES, *_PLAIN_MESSAGES.get(shell, ())):
+        if match := re.fullmatch(f"(?:{prefix})(?:{message})", line):
+            break
+    else:
         return None
     groups = match.groupdict("")
     # Without a slash, a command would have been searched in PATH, so the name is that of a file.
     missing = groups["path"] if "/" in groups.get("path", "") else groups.get("program", "")
     # The messages of csh begin with their subject instead of the script.
-    shown = line if match.re in _CSH + _PLAIN_CSH else re.sub(r"^/[^ :]*/", "", line)
+    shown = line if (prefix, message) in _CSH + _PLAIN_CSH else re.sub(r"^/[^ :]*/", "", line)
     paths = _ABSOLUTE_PATH.findall(shown)
-    return ShellError(shown.replace("\r", r"\r"), missing, paths[-1] if paths else "")
+    error = ShellError(shown.replace("\r", r"\r"), missing, paths[-1] if paths else "")
+    if place := _PLACE.match(line):
+        return error._replace(script=place[1], number=int(place[3]), builtin=place[2] or place[4] or "")
+    return error

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from pytest_flux.client.job_archive import read_key
@@ -35,11 +36,25 @@ def lineage(job: JobDetails) -> list[JobDetails]:
     return [job] if job._enclosing is None else [*lineage(job._enclosing), job]
 
 
-def read_stderr(job: JobDetails, *, has_finished: bool) -> Stderr:
-    """Return the stderr of a job so far, and report it if the job ran in /tmp."""
+def read_copy(job: JobDetails) -> tuple[bytes, bool]:
+    """Return the copy of a job's stderr that embedded job shells keep, and whether it is complete."""
     jobs = lineage(job)
     spools = jobs[0]._source.spools
-    copy, is_complete = StderrCopy(spools, (each.id for each in jobs)).read() if spools else (b"", False)
+    return StderrCopy(spools, (each.id for each in jobs)).read() if spools else (b"", False)
+
+
+def unopened_files(job: JobDetails) -> list[str]:
+    """The messages of a finished job's shells about output files that they could not open."""
+    with suppress(OSError):
+        output, _ = job._source.ask(job.id, lambda flux: _read_log(flux, job.id, has_finished=True))
+        messages = dict.fromkeys(str(each.get("message")) for each in output.log)
+        return [each for each in messages if each.startswith(("open: ", "error opening"))]
+    return []
+
+
+def read_stderr(job: JobDetails, *, has_finished: bool) -> Stderr:
+    """Return the stderr of a job so far, and report it if the job ran in /tmp."""
+    copy, is_complete = read_copy(job)
     output = JobOutput()
     try:
         output, gap = job._source.ask(job.id, lambda flux: _read_log(flux, job.id, has_finished=has_finished))
@@ -49,7 +64,8 @@ def read_stderr(job: JobDetails, *, has_finished: bool) -> Stderr:
         gap = _add_stderr_files(output, job) or gap
     except OSError as error:
         gap = f"{error.filename}: {os.strerror(error.errno)}" if error.filename and error.errno else str(error)
-    return Stderr((copy + b"\n" + output.stderr).decode(errors="replace"), "" if is_complete else gap)
+    data = output.stderr if output.stderr.startswith(copy) else copy + b"\n" + output.stderr
+    return Stderr(data.decode(errors="replace"), "" if is_complete else gap)
 
 
 def _read_log(flux: Flux, jobid: int, *, has_finished: bool) -> tuple[JobOutput, str]:

@@ -1,0 +1,223 @@
+"""Combine the records of a job's scripts with their outlines, to say which failures were handled."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from contextlib import suppress
+from functools import cache, cached_property
+from itertools import pairwise
+from typing import TYPE_CHECKING
+
+from pytest_flux.instance.history.scripts.outline import Command, Outline
+from pytest_flux.instance.history.stderr import lineage
+from pytest_flux.system.login_shell import keep_directories
+from pytest_flux.system.unpatched import open, os
+
+if TYPE_CHECKING:
+    from pytest_flux.instance.history.details import JobDetails
+    from pytest_flux.instance.history.scripts.records import Failure, Records, Run
+    from pytest_flux.instance.history.shell_errors import ShellError
+
+_MAX_SCRIPT = 256 << 10
+_MAX_QUOTE = 200
+_MAX_EXITS = 3
+
+_SHELL = r"(?:ba|da|z|k|t?c)?sh"
+_BATCH_SCRIPT = re.compile(r".*/jobtmp-[^/]+/script")
+_SUBSTITUTION = re.compile(r"[$<>]\((?!\()|`")
+_ARITHMETIC = re.compile(r"\(\(|let ")
+"""These commands have status 1 if their result is 0, as in ``((count++))``."""
+
+_SAFE = frozenset(
+    {"", ":", "break", "cd", "continue", "declare", "echo", "exit", "export", "local", "popd", "printf", "pushd"}
+    | {"readonly", "return", "set", "shift", "trap", "true", "unset"}
+)
+"""Assignments and builtins that need no watching, because the shell prints a message if they fail."""
+
+
+class JobScripts:
+    """The shell scripts that a job has run, without those of its steps."""
+
+    def __init__(self, job: JobDetails, records: Records) -> None:
+        self._job = job
+        self._records = records
+        self._parse = cache(Outline)
+
+    @cached_property
+    def _runs(self) -> list[Run]:
+        return self._records.of(self._job)
+
+    @cached_property
+    def _main(self) -> tuple[str, str] | None:
+        """The name and text of the job's batch script, or of the shell script that is its command."""
+        if self._job.script is not None:
+            return "script", self._job.script
+        command = self._job.command
+        for index, word in enumerate(command):
+            if re.fullmatch(_SHELL, os.path.basename(word)):
+                arguments = command[index + 1 :]
+                for option, text in pairwise(arguments):
+                    if re.fullmatch(r"-[a-z]*c[a-z]*", option):
+                        return f"{word} -c", text
+                path = next((each for each in arguments if self._text_of(each)), word)
+                return path, self._text_of(path)
+        if command[:2] == ["flux", "broker"]:
+            command = [word for word in command[2:] if not word.startswith("-")] or command
+        # Stand-ins may be shell scripts too.
+        if command[0] in lineage(self._job)[0]._source.stand_ins() or "/" not in command[0]:
+            return None
+        text = self._text_of(command[0])
+        return (command[0], text) if re.match(rf"#!.*\b{_SHELL}\b", text) else None
+
+    @cached_property
+    def _main_runs(self) -> list[Run]:
+        return [run for run in self._runs if self._main is not None and run.text == self._main[1]]
+
+    def _text_of(self, path: str) -> str:
+        """The text of a script as a shell names it; empty if we cannot find it."""
+        for run in self._runs:
+            if run.path == path:
+                return run.text
+        if _BATCH_SCRIPT.fullmatch(path):
+            return self._job.script or ""
+        path = os.path.join(self._job.cwd or "", path)
+        with suppress(OSError, ValueError):
+            if (sandbox := self._job._source.find_sandbox()) is not None:
+                path = sandbox.locate(path)
+            if os.path.isfile(path) and 0 < os.path.getsize(path) <= _MAX_SCRIPT and not path.startswith("/dev/"):
+                with open(path, "rb") as file:
+                    return file.read().decode(errors="replace")
+        return ""
+
+    def has_failed_at(self, path: str, line: int) -> bool:
+        """Whether bash has recorded a failure on this line."""
+        return any((each.path, each.line) == (path, line) for run in self._runs for each in run.failures)
+
+    def handles(self, error: ShellError) -> bool:
+        """Whether the script tests the status of the command that printed an error."""
+        if not error.can_be_handled:
+            return False
+        is_inline = re.fullmatch(rf"{_SHELL}|environment", os.path.basename(error.script))
+        if is_inline and self._main is not None and self._main[0].endswith(" -c"):
+            outline = self._parse(self._main[1])
+        else:
+            outline = self._parse(self._text_of(error.script))
+        # Before 5.1, bash numbers the first line of a command string 0.
+        commands = outline.at(max(error.number, 1))
+        sign = rf"(?:^|[ (`]){re.escape(error.builtin)}(?!\w)" if error.builtin else "[<>]"
+        suspects = [each for each in commands if re.search(sign, each.text)]
+        if error.is_malformed_test:
+            # In `if [ $TYPO = 1 ]`, the script expects the answer "no", not an error.
+            return bool(suspects) and all(each.end_of_chain().operator == "||" for each in suspects)
+        return bool(suspects) and all(map(outline.is_handled, suspects))
+
+    def unhandled(self) -> Iterator[tuple[Failure, str]]:
+        """Yield each failure that nothing has handled, with a description of its place."""
+        for failure in dict.fromkeys(each for run in self._runs for each in run.failures):
+            if self._is_inherited(failure):
+                continue
+            outline = self._parse(self._text_of(failure.path))
+            commands = outline.at(failure.line)
+            if failure.is_in_subshell and _is_in_substitution(commands):
+                continue
+            # A line may have several commands, and bash does not say which of them has failed.
+            excused = [each for each in commands if outline.is_status_read(each) or _ARITHMETIC.match(each.text)]
+            if not excused or any(_may_fail_unnoticed(outline, each) for each in commands):
+                yield failure, _place(failure.path, outline, failure.line)
+
+    def _is_inherited(self, failure: Failure) -> bool:
+        """Whether a failure is inside a function of the user's environment, such as ``module``. Its call counts."""
+        return failure.path in ("", "environment", self._users_file)
+
+    @cached_property
+    def _users_file(self) -> str | None:
+        environ = self._job.env
+        keep_directories(environ, [])
+        return environ.get("BASH_ENV")
+
+    def gaps(self) -> Iterator[str]:
+        """Yield the reasons why a command may have failed without a record."""
+        if self._main is not None and not self._main_runs:
+            name, text = self._main
+            is_shell = name.endswith(" -c") or re.match(rf"#!.*\b{_SHELL}\b", text)
+            # The status of a single command, as with `flux batch --wrap`, is that of the job.
+            if not is_shell or len(self._parse(text).commands) > 1:
+                need = "it must be a file that bash 4.4 or later runs with the test's environment"
+                yield f"{name} was not watched: {need}"
+        for run in self._runs:
+            outline = self._parse(run.text)
+            if run.gap:
+                yield f"{_short(run.path)} was not watched: {run.gap}"
+            elif not run.is_deep:
+                for command in _hidden_commands(outline):
+                    place = _place(run.path, outline, command.first)
+                    yield f"{place} is in a function or subshell, which this script shows only under `set -E`"
+
+    def place_of_exit(self, status: int) -> str:
+        """Say where the job's script has exited with ``status``; empty if we do not know."""
+        if self._main is None or self._main[0].endswith(" -c"):
+            return ""
+        name, outline = self._main[0], self._parse(self._main[1])
+        exits = [each for each in outline.commands if re.fullmatch(rf"exit(?: {status}| \D.*)?", each.text)]
+        ends = [each for each in outline.commands if each.parent is None][-1:]
+        for run in self._main_runs:
+            if run.failures and (last := run.failures[-1]).status == status and not last.is_in_subshell:
+                is_at_end = last.path == run.path and any(each.first <= last.line for each in ends)
+                if last.has_errexit or (is_at_end and not any(each.first > last.line for each in exits)):
+                    return f"at {_place(last.path, self._parse(self._text_of(last.path)), last.line)}"
+        # No trap sees `exit`. Unless the script was watched, any line may have ended it under `set -e`.
+        if any(not run.gap for run in self._main_runs):
+            exits += [each for each in ends if each.previous is not None and each.previous.operator == "&&"]
+            places = list(dict.fromkeys(_place(name, outline, each.first) for each in exits))
+            if 0 < len(places) <= _MAX_EXITS:
+                return f"probably at {' or '.join(places)}"
+        return ""
+
+
+def _is_in_substitution(commands: list[Command]) -> bool:
+    """Whether the only subshells on a line are substitutions. Only the command around them counts."""
+    is_forked = any(block.is_scope and not block.function for each in commands for block in each.lineage())
+    return not is_forked and any(_SUBSTITUTION.search(each.text) for each in commands)
+
+
+def _may_fail_unnoticed(outline: Outline, command: Command) -> bool:
+    """Whether a failure of this simple command would trigger an ERR trap, and have no other effect."""
+    is_safe = command.name in _SAFE and (command.name or not _SUBSTITUTION.search(command.text))
+    if command.keyword or is_safe or _ARITHMETIC.match(command.text) or command.operator in ("&&", "&", "|", "|&"):
+        return False
+    return not outline.is_handled(command)
+
+
+def _hidden_commands(outline: Outline) -> Iterator[Command]:
+    """The commands in functions and subshells whose failure would not show in the status of those."""
+    for command in outline.commands:
+        is_last = command.name not in ("source", ".")
+        for each in command.lineage():
+            is_last = is_last and each.keyword not in ("for", "while", "until")
+            if each.is_scope:
+                break
+            is_last = is_last and each.following is None
+        else:
+            continue
+        # Nothing sees the status of a block in the background or before a pipe.
+        is_returned = each.operator not in ("&", "|", "|&")
+        if (
+            _may_fail_unnoticed(outline, command)
+            and not (is_returned and (is_last or outline.has_option("e", "errexit", command.first)))
+            and not outline.has_option("E", "errtrace", command.first)
+        ):
+            yield command
+
+
+def _short(path: str) -> str:
+    return "script" if _BATCH_SCRIPT.fullmatch(path) else path
+
+
+def _place(path: str, outline: Outline, line: int) -> str:
+    """Name a line and quote it. A command that spans lines is named by its first."""
+    commands = [each for each in outline.at(line) if not each.keyword]
+    first = min((each.first for each in commands), default=line)
+    last = max((each.last for each in commands), default=line)
+    text = " ".join(each.strip().removesuffix("\\").strip() for each in outline.lines[first - 1 : last])
+    return f"line {first} of {_short(path)}" + (f" (`{text[:_MAX_QUOTE]}`)" if text else "")

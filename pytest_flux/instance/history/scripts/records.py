@@ -1,0 +1,98 @@
+"""Read the records that ``embedded/libexec/watch.bash`` writes for each run of a bash script in a job.
+
+They lie with the spools of nested instances, in files named ``bash-OWNER-PID``. The owner is the id of a task's job,
+or the socket of a batch script's instance. A record has six fields, each of which ends with a null byte.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import suppress
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING
+
+from pytest_flux.client.job_archive import nested_uri
+from pytest_flux.client.uri import local_uri
+from pytest_flux.instance.history.stderr import lineage
+from pytest_flux.protocol.eventlog import decode_eventlog
+from pytest_flux.protocol.fluid import f58, f58plain
+from pytest_flux.protocol.record import NamedTuple
+from pytest_flux.system.unpatched import open, os
+
+if TYPE_CHECKING:
+    from pytest_flux.instance.history.details import JobDetails
+
+_PREFIX = "bash-"
+_FIELDS = 6
+
+
+class Failure(NamedTuple):
+    """A command at which ``set -e`` stops, or would have stopped."""
+
+    path: str
+    line: int
+    status: int
+    has_errexit: bool
+    is_in_subshell: bool
+
+
+@dataclass
+class Run:
+    """One run of a script. If it ``is_deep``, its functions and subshells were watched too.
+
+    ``gap`` says why the script was not watched to its end, and is empty if it was.
+    """
+
+    path: str
+    job_path: str
+    is_deep: bool
+    gap: str
+    text: str
+    failures: list[Failure] = field(default_factory=list)
+
+
+class Records:
+    """The records that are in ``directory`` now."""
+
+    def __init__(self, directory: str | None) -> None:
+        self._files: dict[str, list[str]] = {}
+        with suppress(OSError):
+            for name in sorted(os.listdir(directory)) if directory else ():
+                if name.startswith(_PREFIX):
+                    owner = name.removeprefix(_PREFIX).rpartition("-")[0]
+                    self._files.setdefault(owner, []).append(f"{directory}/{name}")
+
+    def of(self, job: JobDetails) -> list[Run]:
+        """The runs in a job, without those in its steps."""
+        if not self._files:
+            return []
+        owners = {f58(job.id), f58plain(job.id)}
+        if job._current().is_instance and (uri := nested_uri(decode_eventlog(job._lookup("eventlog")["eventlog"]))):
+            owners = {local_uri(uri).removeprefix("local://").replace("/", "%")}
+        runs = [run for owner in owners for path in self._files.get(owner, ()) for run in _read(path)]
+        # Nested instances may use the same ids.
+        job_path = "".join(f"/{f58plain(each.id)}" for each in lineage(job))
+        return [run for run in runs if not run.job_path or run.job_path.replace("ƒ", "f").endswith(job_path)]
+
+
+def _read(path: str) -> list[Run]:
+    runs: list[Run] = []
+    for kind, script, *values in _records(path):
+        if kind == "script":
+            job_path, depth, gap, text = values
+            runs.append(Run(script, job_path, depth == "deep", gap, text))
+        elif runs and kind == "replaced":
+            runs[-1].gap = "a file that it sources may set its own ERR trap"
+        elif runs and kind == "failure":
+            line, status, options, level = values
+            if line.isdecimal():
+                # The trap has a subshell of its own.
+                runs[-1].failures.append(Failure(script, int(line), int(status), "e" in options, level != "1"))
+    return runs
+
+
+def _records(path: str) -> Iterator[list[str]]:
+    with suppress(OSError), open(path, "rb") as file:
+        fields = file.read().decode(errors="replace").split("\0")
+        for start in range(0, len(fields) - _FIELDS, _FIELDS):
+            yield fields[start : start + _FIELDS]

@@ -1,0 +1,90 @@
+"""The verdicts of Job.check() about scripts, on both engines."""
+
+import os
+import re
+import shutil
+import subprocess
+
+import pytest
+
+import pytest_flux
+from tests.findings.support import recorded
+
+pytestmark = [pytest.mark.slow, pytest.mark.skipif(not shutil.which("bash"), reason="needs bash")]
+
+
+@pytest.fixture
+def site(engine, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    with pytest_flux.start(broker=engine) as flux:
+        yield flux
+
+
+def run_script(site, text, options="", shell="bash"):
+    site.run(f"flux batch -n1 {options}", input=f"#!/usr/bin/env {shell}\n{text}\n", check=True)
+    return site.wait_all()[-1]
+
+
+def problems_of(job, **keywords):
+    with pytest.raises(pytest_flux.JobFailed) as caught:
+        job.check(**keywords)
+    return [finding.fact for finding in caught.value.findings]
+
+
+def test_strict_and_ignore(site, tmp_path):
+    (tmp_path / "task").write_text("popd || true\nfalse\ntrue\n")
+    job = run_script(site, 'cp absent b\n[ "$n" -ge 1 ] || n=1\nflux run bash task')
+    job.check()
+    assert problems_of(job, strict=True) == [
+        f"job {job} got exit code 1 from line 2 of script (`cp absent b`)",
+        f"job {job.jobs[0]} got exit code 1 from line 2 of task (`false`)",
+    ]
+    assert len(problems_of(job, strict=True, ignore="cp absent")) == 1
+    job.check(strict=True, ignore=["cp absent", re.compile("of task")])
+    for keywords in ({"ignore": "("}, {"ignore": "a || b"}, {"ignore": [1]}, {"ignore": b"a"}, {"strict": "no"}):
+        with pytest.raises((TypeError, ValueError), match=f"{next(iter(keywords))}="):
+            job.check(**keywords)
+
+    site.submit(["true"]).check(strict=True)
+    unwatched = site.submit(["sh", "-c", "false; true"])
+    with pytest.raises(RuntimeError, match="sh -c was not watched"):
+        unwatched.check(strict=True)
+    unwatched.check(strict=True, ignore="not watched")
+
+
+def test_a_failed_job_names_its_line_or_file(site):
+    job = run_script(site, "set -e\nx=$(command -v absent)\ntrue")
+    [problem] = problems_of(job, ignore="command -v")
+    assert problem.endswith("failed with exit code 1 at line 3 of script (`x=$(command -v absent)`)")
+    job.check(ignore="exit code 1 at line 3")
+    [problem] = problems_of(run_script(site, "true", "--output=absent/out"))
+    assert "absent/out" in problem
+
+
+def test_a_shared_output_file(site, engine):
+    options = "--output=log -o output.mode=append"
+    bad, good = (run_script(site, "set -u\necho $N", f"{options} {more}") for more in ("", "--env=N=1"))
+    good.check(strict=True)
+    assert "unbound variable" in problems_of(bad)[0]
+    for text in ("true", "absent; true", "cd /nowhere; true"):
+        site.run(f"flux run {options} sh -c '{text}'", check=True)
+    innocent, guilty, _ = site.jobs[2:]
+    assert ["absent" in each for each in problems_of(guilty)] == [True]
+    with recorded() as found:
+        innocent.check()
+    # Real brokers keep no copy that would tell whose `cd` has failed.
+    assert ["/nowhere" in each.fact for each in found] == [True] * (engine == "system")
+
+
+def test_a_stand_in_replaces_a_function_of_the_login(site, tmp_path, monkeypatch):
+    (tmp_path / "init").write_text("module() { echo real; }; export -f module; ml() { echo real; }\n")
+    monkeypatch.setenv("BASH_ENV", str(tmp_path / "init"))
+    monkeypatch.setenv("BASH_FUNC_module%%", "() { echo real; }")
+    text = "module; ml; bash -c module; app() { echo own; }; export -f app; bash -c app"
+    assert site.submit(["bash", "-c", text]).output(text=True).stdout == "real\nreal\nreal\nown\n"
+    for name in ("module", "ml", "app"):
+        site.program(name, stdout="ours\n")
+    assert run_script(site, text).output(text=True, files=True).stdout == "ours\nours\nours\nown\n"
+    assert site.run(["bash", "--posix", "-c", "module"]).stdout == "ours\n"
+    assert subprocess.check_output(["bash", "-c", "module"], stdin=subprocess.DEVNULL) == b"ours\n"
+    assert "BASH_FUNC_module%%" in os.environ

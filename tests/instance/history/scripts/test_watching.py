@@ -1,0 +1,198 @@
+"""Real shells with our BASH_ENV, but without a broker: what is recorded, and that the script cannot tell."""
+
+import os
+import shutil
+import subprocess
+from types import SimpleNamespace
+
+import pytest
+
+from pytest_flux.instance.history.scripts.job_scripts import JobScripts
+from pytest_flux.instance.history.scripts.languages import translate
+from pytest_flux.instance.history.scripts.records import Records
+from pytest_flux.instance.history.shell_errors import parse_shell_error, possible_errors, unlabeled_lines
+from pytest_flux.system.login_shell import keep_directories
+from tests.instance.history.test_shell_errors import BROKEN, BROKEN_EVERYWHERE
+
+pytestmark = pytest.mark.skipif(not shutil.which("bash"), reason="needs bash")
+
+
+@pytest.fixture
+def run(tmp_path):
+    """Run a script as the task of a job, with a file `lib` beside it. Return its results and its JobScripts."""
+
+    def run(text, lib="", shell="bash", is_watched=True, **variables):
+        spools = tmp_path / "the spool's $name"
+        shutil.rmtree(spools, ignore_errors=True)
+        if is_watched:
+            spools.mkdir()
+        (tmp_path / "job").write_text(text + "\n")
+        (tmp_path / "lib").write_text(lib + "\n")
+        environ = {"PATH": os.environ["PATH"], "FLUX_JOB_ID": "ƒ2", "PYTEST_FLUX_SPOOL": str(spools), **variables}
+        keep_directories(environ, ["/absent"])
+        command = [*shell.split(), "./job"]
+        done = subprocess.run(command, env=environ, cwd=tmp_path, input=b"", capture_output=True, timeout=60)
+        job = SimpleNamespace(id=1, script=None, command=command, cwd=str(tmp_path), env=environ, _enclosing=None)
+        job._current, job._source = (
+            lambda: SimpleNamespace(is_instance=False),
+            SimpleNamespace(find_sandbox=lambda: None),
+        )
+        results = done.returncode, done.stdout.decode(), done.stderr.decode(errors="replace")
+        return results, JobScripts(job, Records(str(spools)))
+
+    return run
+
+
+FAILURES = (
+    "f() { false; echo $?; }; f; (false; echo $?); false | false; echo $? ${PIPESTATUS[*]} $LINENO\nfalse y; echo $_"
+)
+OBSERVERS = [
+    "echo $-",
+    "set -o",
+    "set +o | cat",
+    "set | grep ^SHELLO",
+    "shopt -po",
+    "trap",
+    'echo "$(trap -p)"',
+    "trap 'echo own $LINENO' ERR",
+    "trap '\necho own' ERR INT",
+    "for s in ERR; do trap 'echo own' $s; done",
+    "trap 'echo $? $BASH_COMMAND' EXIT; set -e; false",
+    "trap 'echo $BASH_COMMAND' DEBUG",
+    "trap 'echo child' CHLD",
+    "trap 'false; echo $?' USR1; kill -USR1 $$",
+    "set -ux",
+    "set -xv",
+    "exec 7>&1; BASH_XTRACEFD=7; set -x",
+    "set -aCf; IFS=1; false; env; declare -F; compgen -v; ls /dev/fd",
+    "printf() { echo mine; }; exit() { echo mine; }",
+    "[[ a =~ a ]]; false; echo $BASH_REMATCH",
+    "(true && sh -c 'echo $$ >pid') & wait; echo $(($! == $(<pid)))",
+    "set -E; (true && sh -c 'echo $$ >pid') & wait; echo $(($! == $(<pid)))",
+    "set -o posix -x",
+    "rm -rf ./the*",
+    "kill $$",
+    "x=$(sh -c 'kill -9 $$'); echo $?",
+    "echo $(printenv SHLVL); (printenv SHLVL); (true; printenv SHLVL)",
+]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("observer", OBSERVERS)
+def test_a_script_cannot_tell_that_it_is_watched(run, observer):
+    for first in (observer, ". ./lib"):
+        text = f"{first}\n{FAILURES}"
+        assert run(text, observer)[0] == run(text, observer, is_watched=False)[0]
+
+
+def test_options_and_traps_from_outside_the_script(run):
+    for how in (
+        *({"shell": f"bash -{flags}"} for flags in ("x", "v", "eu", "f", "C")),
+        {"SHELLOPTS": "nounset"},
+        {"BASH_ENV": "lib", "lib": "trap 'echo own' ERR"},
+    ):
+        assert run(f"env; {FAILURES}", **how)[0] == run(f"env; {FAILURES}", is_watched=False, **how)[0], how
+
+
+@pytest.mark.parametrize(
+    ("text", "lines"),
+    [
+        ("true\ncp absent b\nx=$(false)", [2, 3]),
+        ("f() {\nfalse\ntrue\n}\nf; exit $?", [2]),
+        ("(\nfalse\ntrue\n)\necho a | while read x; do\nfalse\ntrue; done", [2, 6]),
+        ("{\nfalse\ntrue\n} 2>&1 | cat", [2]),
+        ("trap 'echo bye' EXIT\nexec 2>/dev/null\nabsent\necho $?", [3]),
+        ("set -o pipefail\nfalse | cat", [2]),
+        (". ./lib\nbash lib\nlog() { echo a; date; }", [3, 3]),
+        ("false || true\nif false; then :; fi\n! true\nfalse && true\n((i++))\nf() { :; }\necho $(false)", []),
+        ("false\nif [ $? != 0 ]; then :; fi\nfalse; status=$?", []),
+        ("module load a\nf() { :; }", []),
+    ],
+)
+def test_unhandled_failures(run, text, lines):
+    scripts = run(f"{text}\ntrue", "\n\nfalse\ntrue", **{"BASH_FUNC_module%%": "() { false; true; }"})[1]
+    assert ([failure.line for failure, _ in scripts.unhandled()], list(scripts.gaps())) == (lines, [])
+
+
+@pytest.mark.parametrize(
+    ("text", "lib", "shell", "reason"),
+    [
+        ("false", "", "sh", "must be a file that bash"),
+        ("trap - ERR; false", "", "bash", "its own ERR"),
+        ("x=lib; . ./$x; false", "trap : ERR", "bash", "a file that it sources"),
+        ("x=lib; . ./$x; f; false", "f() { trap : ERR; }", "bash", "a file that it sources"),
+        (". ./lib\nf() {\nfalse\ntrue; }; f", "", "bash", "line 3 of ./job (`false`) is in a function"),
+        ("(false; true) & wait", "", "bash", "function or subshell"),
+    ],
+)
+def test_a_failure_that_cannot_be_seen_is_a_gap(run, text, lib, shell, reason):
+    [gap] = run(f"{text}\ntrue", lib, shell)[1].gaps()
+    assert reason in gap
+
+
+@pytest.mark.parametrize(
+    ("text", "place"),
+    [
+        ("set -e\nx=$(command -v absent)\ntrue", "at line 2 of ./job (`x=$(command -v absent)`)"),
+        ("set -e\nf() {\nfalse \\\n  a\n}\nf", "at line 3 of ./job (`false a`)"),
+        ("false\nfalse b", "at line 2 of ./job (`false b`)"),
+        ("false\n[ -f a ] || exit 1\nexit 2", "probably at line 2 of ./job (`[ -f a ] || exit 1`)"),
+    ],
+)
+def test_the_place_of_an_exit(run, text, place):
+    (status, _, _), scripts = run(text)
+    assert scripts.place_of_exit(status) == place
+
+
+# Each construct would confuse a reader that only counts brackets and quotes.
+PREAMBLE = """\
+cat <<'END' >/dev/null # it's (
+if don't
+END
+case $(echo ")") in (a|b) : ;; *) x="${y:-"a"} it's $((1 << 2))"; esac
+"""
+HANDLED = [
+    '[ "$n" -ge 1 ] || n=4',
+    "[ $n -ge 1 ] ||\nn=4",
+    '[ "$n" -ge 1 ] && echo many',
+    "if (set -C; : >job); then :; fi",
+    "lock() {\n(set -C; : >job)\n}\nif ! lock; then :; fi",
+    "printf %d a\nif [ $? != 0 ]; then :; fi",
+]
+UNHANDLED = [
+    '[ "$n" -ge 1 ]; true || true',
+    'if true; then [ "$n" -ge 1 ]; fi',
+    "if [ $TYPO -eq 1 ]; then :; fi",
+    "cd /absent && true",
+    "absent | cat",
+    "absent || true",
+    "echo $((1 / 0)) || true",
+    "echo >/ && true",
+]
+
+
+@pytest.mark.parametrize("shell", ["bash", "sh"])
+def test_handled_errors(run, shell):
+    handled = [*HANDLED, *(["popd || true"] if shell == "bash" else [])]
+    for text in (*handled, *UNHANDLED):
+        (_, _, stderr), scripts = run(f"{PREAMBLE}{text}\ntrue", shell=shell)
+        [line] = possible_errors(unlabeled_lines(stderr), "")
+        assert scripts.handles(parse_shell_error(line, "")) == (text in handled), text
+
+
+@pytest.mark.parametrize(
+    "language", ["de", pytest.param("fr", marks=pytest.mark.slow), pytest.param("ja", marks=pytest.mark.slow)]
+)
+def test_translated_messages(run, language):
+    environ = {"PATH": os.environ["PATH"], "LC_ALL": "C.UTF-8", "LANGUAGE": language}
+    if "not found" in run("absent", **environ)[0][2]:
+        pytest.skip("bash does not translate its messages here")
+    missed = []
+    for text in (BROKEN_EVERYWHERE + BROKEN["bash"]).split("\n"):
+        stderr = run(text, is_watched=False, **environ)[0][2]
+        lines = unlabeled_lines(stderr)
+        english = translate(stderr, lines, environ)
+        # Bash 4.4 accepts ${!TYPO}.
+        if stderr and not any(parse_shell_error(each, "") for line in lines for each in english.get(line, [line])):
+            missed.append((stderr, english))
+    assert not missed, str(missed)
