@@ -20,9 +20,9 @@ MOVED = {
     "pytest_flux.instance.history.job_list": "pytest_flux.instance.job",
     "pytest_flux.plugin.bad_days": "pytest_flux.plugin.features.bad_days",
     "pytest_flux.plugin.bad_days.rerun": "pytest_flux.plugin.session.rerun",
-    "pytest_flux.plugin.essentials": "pytest_flux.plugin.session.essentials",
-    "pytest_flux.plugin.interface": "pytest_flux.plugin.settings.interface",
-    "pytest_flux.plugin.options": "pytest_flux.plugin.settings.options",
+    "pytest_flux.plugin.essentials": "pytest_flux.plugin.earlier_names",
+    "pytest_flux.plugin.interface": "pytest_flux.plugin.earlier_names",
+    "pytest_flux.plugin.options": "pytest_flux.plugin.earlier_names",
     "pytest_flux.protocol.lz4": "pytest_flux.storage.lz4",
     "pytest_flux.protocol.trace": "pytest_flux.traces.formats",
     "pytest_flux.reactor.processes": "pytest_flux.system.process_table",
@@ -40,12 +40,6 @@ MOVED_TO_LIFECYCLE = frozenset(
     }
 )
 """Earlier attributes of FluxInstance, which it forwards to its Lifecycle."""
-
-MOVED_FROM_OPTIONS = {
-    **dict.fromkeys(("conf_of", "pairs", "shape_of", "show"), "given_settings"),
-    **dict.fromkeys("COMMANDS FAULTS_MARKER KEPT MARKER PAIRS SCOPES SHAPE SWEEP add_options".split(), "interface"),
-}
-"""Earlier names of ``plugin/settings/options.py``, each with the module of ``plugin/`` that has it now."""
 
 
 class MovedModules:

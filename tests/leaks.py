@@ -21,8 +21,8 @@ import psutil
 import pytest
 
 from pytest_flux.launcher import forkserver
-from pytest_flux.plugin.features.stuck.ticker import ticker
 from pytest_flux.plugin.instances.run import finish_loop
+from pytest_flux.plugin.session.ticker import ticker
 from pytest_flux.system.process_table import environment_of
 
 TOKEN = f"PYTEST_FLUX_TEST_PROCESS_{os.getpid()}"

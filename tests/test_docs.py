@@ -22,7 +22,7 @@ from pytest_flux import faults
 from pytest_flux.instance.settings import NAMES
 from pytest_flux.instance.submission import _OTHER, _SAME
 from pytest_flux.launcher.flux_start import OPTIONS
-from pytest_flux.plugin.session.essentials import MARKER
+from pytest_flux.plugin.settings.interface import MARKER
 from pytest_flux.plugin.settings.resolve_settings import FRESH
 from pytest_flux.protocol.release import FOLLOWED
 from tests.releases.versions import released

@@ -29,9 +29,6 @@ from pytest_flux.system.unpatched import open, os, shutil, subprocess
 CORES_PER_RANK = 2
 """Number of fake cores of each rank in the personality ``job``."""
 
-prefers_embedded = False
-"""Set by ``--flux-verify``, because only embedded brokers record their submissions."""
-
 site_has_guests = False
 """Set by ``--flux-verify=URI``, for which brokers must tell the tested code from ``flux_instance.owner``."""
 
@@ -71,8 +68,6 @@ class Preparation(NamedTuple):
 def with_capable_broker(settings: Settings) -> Settings:
     """Replace ``broker="auto"`` by the embedded broker if the installed Flux cannot provide the settings."""
     if settings.broker == "auto":
-        if prefers_embedded:
-            return dataclasses.replace(settings, broker="embedded")
         # The start reports these errors.
         with contextlib.suppress(LaunchError, SettingsError):
             engine = find_engine("auto", os.environ, dry_run=True)

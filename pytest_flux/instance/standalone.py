@@ -26,7 +26,7 @@ _REMEDIES = {
 }
 
 adjusters: list[Callable[[Settings], Settings]] = []
-"""Through these, the plugin chooses the embedded broker for a test that has turned out to need it."""
+"""Through these, the plugin applies its preference for the embedded broker."""
 
 
 class StandaloneLifecycle(Lifecycle):

@@ -14,7 +14,7 @@ from typing import Any, NoReturn
 
 import pytest
 
-from pytest_flux.plugin.session import essentials
+from pytest_flux.plugin.settings import interface
 
 REASON = f"Flux needs Linux, and this platform is {sys.platform}"
 
@@ -43,8 +43,8 @@ def pytest_cmdline_main(config: pytest.Config) -> None:
 
 def pytest_configure(config: pytest.Config) -> None:
     """Add the markers."""
-    config.addinivalue_line("markers", essentials.MARKER)
-    config.addinivalue_line("markers", essentials.FAULTS_MARKER)
+    config.addinivalue_line("markers", interface.MARKER)
+    config.addinivalue_line("markers", interface.FAULTS_MARKER)
 
 
 def pytest_report_header() -> str:

@@ -6,7 +6,7 @@ from unittest import mock
 
 import pytest
 
-from pytest_flux.plugin import late_hooks
+from pytest_flux.plugin.features.xdist import groups as xdist_groups
 from pytest_flux.plugin.reports import header
 
 INSTALLED = "flux: flux-core 1.2 (or the embedded broker, if a test needs it)"
@@ -54,22 +54,10 @@ def test_what_the_header_names(describe, monkeypatch):
 
 @pytest.mark.parametrize("is_grouped", [False, True])
 def test_groups_are_made_before_other_plugins_and_named_after_them(monkeypatch, is_grouped):
-    monkeypatch.setattr(late_hooks, "groups", groups := mock.Mock())
-    for _ in late_hooks.pytest_collection_modifyitems(mock.Mock(**{"option.loadgroup": is_grouped}), []):
+    groups = mock.Mock()
+    for name in ("group", "name_groups"):
+        monkeypatch.setattr(xdist_groups, name, getattr(groups, name))
+    for _ in xdist_groups.pytest_collection_modifyitems(mock.Mock(**{"option.loadgroup": is_grouped}), []):
         groups.other_plugins()
     expected = ["group", "other_plugins", "name_groups"] if is_grouped else ["other_plugins"]
     assert [call[0] for call in groups.mock_calls] == expected
-
-
-def test_the_hooks_of_xdist_and_pdb_reach_their_features(monkeypatch):
-    features, config = mock.Mock(**{"run.pool_if_any.return_value.held": []}), mock.Mock()
-    for name in ("flux_workers", "shared_instances", "run", "terminal"):
-        monkeypatch.setattr(late_hooks, name, getattr(features, name))
-    late_hooks.pytest_xdist_setupnodes(config, [])
-    late_hooks.pytest_handlecrashitem(mock.Mock())
-    late_hooks.pytest_configure_node(mock.Mock())
-    late_hooks.pytest_enter_pdb(config)
-    assert [call[0] for call in features.mock_calls] == [
-        *("flux_workers.start", "flux_workers.explain", "shared_instances.invite"),
-        *("run.pool_if_any", "terminal.show_in_debugger"),
-    ]

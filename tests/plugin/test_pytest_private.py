@@ -7,7 +7,10 @@ from types import SimpleNamespace
 
 from pytest_flux.plugin.session import pytest_private
 
-PRIVATE = re.compile(r"""\b_pytest\b|(?<!self)(?<!pytest_flux)(?<!super\(\))\._[a-z]\w*|(?<!self, )"_[a-z]\w*""")
+UNDOCUMENTED = r"\.finish\(|gethookproxy|item_index|"
+PRIVATE = re.compile(
+    UNDOCUMENTED + r"""\b_pytest\b|(?<!self)(?<!pytest_flux)(?<!super\(\))\._[a-z]\w*|(?<!self, )"_[a-z]\w*"""
+)
 OF_OTHERS = {
     *("._asdict", "._replace", "._getframe", "._current_frames", '"_execute_child'),  # the standard library
     '"_processes',  # ProcessPoolExecutor
@@ -24,7 +27,7 @@ OF_OTHERS = {
 
 def test_no_other_module_uses_private_names():
     own = Path(pytest_private.__file__)
-    found = {(path.name, name) for path in own.parent.rglob("*.py") for name in PRIVATE.findall(path.read_text())}
+    found = {(path.name, name) for path in own.parents[1].rglob("*.py") for name in PRIVATE.findall(path.read_text())}
     assert {file for file, name in found if name not in OF_OTHERS} == {own.name}
 
 

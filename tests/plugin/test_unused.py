@@ -12,8 +12,16 @@ import pytest
 
 import pytest_flux
 
-LOADED = {"_safeguards", "plugin", "plugin.essentials", "plugin.header", "plugin.hooks", "plugin.interface"}
-"""Every pytest run pays for these modules. The bound is 5 % of an empty run (``python -m benchmarks.unused``)."""
+LOADED = {
+    *("_moved", "_safeguards", "protocol", "protocol.literals"),
+    *("plugin", "plugin.activation", "plugin.events", "plugin.hooks", "plugin.reports", "plugin.reports.header"),
+    *("plugin.session", "plugin.session.essentials", "plugin.settings", "plugin.settings.interface"),
+    *("settings", "settings.kinds", "settings.path_kinds", "settings.row", "settings.table"),
+}
+"""Every pytest run pays for these modules. The aim is 10 % of an empty run (``python -m benchmarks.unused``)."""
+
+# The process that inner sessions are forked from has imported the whole package, which counts as a use.
+NOT_PRELOADED = "from pytest_flux.plugin import activation; activation._SIGNS_OF_USE = ()\n"
 
 UNRELATED = """
 import pytest
@@ -93,10 +101,10 @@ def test_the_header_names_an_installed_flux(run, pytester, monkeypatch, variable
 )
 def test_a_setting_from_anywhere_activates_the_plugin(run, pytester, arguments, ini, conftest, is_active):
     pytester.makeini(f"[pytest]\n{ini}")
-    pytester.makeconftest(f"def pytest_configure(config): {conftest or 'pass'}")
+    pytester.makeconftest(f"{NOT_PRELOADED}def pytest_configure(config): {conftest or 'pass'}")
     source = f"""
         def test_it(pytestconfig):
-            assert pytestconfig.pluginmanager.has_plugin("pytest_flux.plugin.late_hooks") is {is_active}
+            assert pytestconfig.pluginmanager.has_plugin("pytest_flux.plugin.instances.run") is {is_active}
     """
     run(source, *arguments).assert_outcomes(passed=1)
 
@@ -111,7 +119,7 @@ def test_a_setting_from_anywhere_activates_the_plugin(run, pytester, arguments, 
     ],
 )
 def test_unregistering_the_plugin_removes_its_hooks(run, pytester, hook, has_header):
-    pytester.makeconftest(f"def {hook}.unregister(name='flux')")
+    pytester.makeconftest(f"{NOT_PRELOADED}def {hook}.unregister(name='flux')")
     result = run("""
         def test_it(pytestconfig):
             callers = vars(pytestconfig.pluginmanager.hook).values()

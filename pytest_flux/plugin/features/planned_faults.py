@@ -2,27 +2,58 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-from typing import TYPE_CHECKING
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, NamedTuple
 
 import pytest
 
 from pytest_flux import findings
-from pytest_flux.plugin.features.bad_days import attempt
+from pytest_flux.plugin.instances import run
 from pytest_flux.plugin.session.tracebacks import is_plain
 
 if TYPE_CHECKING:
-    from pytest_flux.instance.flux_instance import FluxInstance
+    from pytest_flux.fault_injection.base import Fault
 
 __tracebackhide__ = is_plain
 
 
-def plan(item: pytest.Item, instances: Iterable[FluxInstance]) -> None:
+class Marked(NamedTuple):
+    """The arguments of a test's ``flux_faults`` marker.
+
+    ``faults`` always happen. ``kinds`` are the kinds of faults that ``--flux-bad-days`` may cause.
+    """
+
+    faults: Sequence[Fault]
+    kinds: Sequence[type[Fault]]
+
+
+def read_marker(item: pytest.Item) -> Marked | None:
+    """Parse the closest ``flux_faults`` marker; return None if there is none. Raises UsageError."""
+    marker = item.get_closest_marker("flux_faults")
+    if marker is None:
+        return None
+    from pytest_flux.fault_injection.base import Fault
+
+    text = ""
+    kinds = marker.kwargs.get("kinds", ())
+    wrong = [*(value for value in marker.args if not isinstance(value, Fault)), *(marker.kwargs.keys() - {"kinds"})]
+    if wrong:
+        text = f"expected a fault such as drain(rank=2, at='3m'), got {wrong[0]!r}"
+    elif not isinstance(kinds, (list, tuple)) or not all(
+        isinstance(kind, type) and issubclass(kind, Fault) for kind in kinds
+    ):
+        text = f"expected a list such as kinds=[drain, kill], got kinds={kinds!r}"
+    if text:
+        raise pytest.UsageError(f"flux: {item.nodeid}: pytest.mark.flux_faults: {text}")
+    return Marked(marker.args, kinds)
+
+
+def pytest_flux_before_call(item: pytest.Item) -> None:
     """Plan the faults of the test's marker in each of its instances."""
-    marked = attempt.marked(item)
+    marked = read_marker(item)
     if marked is None or not marked.faults:
         return
-    instances = list(instances)
+    instances = [held.instance for held in run.of_fixtures(item)]
     for instance in instances:
         instance.faults.add(*marked.faults)
     if not instances:
@@ -31,9 +62,9 @@ def plan(item: pytest.Item, instances: Iterable[FluxInstance]) -> None:
             findings.report(findings.Finding("missed-fault", fact))
 
 
-def check(item: pytest.Item, instances: Iterable[FluxInstance]) -> None:
+def pytest_flux_after_call(item: pytest.Item) -> None:
     """After the test function has passed, raise the error of a fault or condition, unless the test has caught it."""
     code = getattr(getattr(item, "function", None), "__code__", None)
-    for instance in instances:
-        if instance.lifecycle.faults is not None:
-            instance.lifecycle.faults.check(caught_in=code)
+    for held in run.of_fixtures(item):
+        if (faults := held.instance.lifecycle.faults) is not None:
+            faults.check(caught_in=code)

@@ -22,6 +22,19 @@ from pytest_flux.system.directories import check_private, remove_tree
 from pytest_flux.system.unpatched import open, os, tempfile
 
 
+def pytest_flux_command(config: pytest.Config) -> int | None:
+    """Sweep, and print what was found."""
+    extent = config.getoption("flux_sweep")
+    if not extent:
+        return None
+    # argparse takes a path that follows --flux-sweep as the option's argument.
+    if extent not in ("leftovers", "all") and not os.path.exists(extent):
+        raise pytest.UsageError(f"--flux-sweep={extent}: did you mean --flux-sweep=all?")
+    for line in sweep(kept=extent == "all"):
+        print(line)
+    return 0
+
+
 def sweep(*, kept: bool = False) -> Iterator[str]:
     """Remove all leftovers, and yield a line about each. With ``kept``, also remove what ``--flux-keep`` has kept.
 

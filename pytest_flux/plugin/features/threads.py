@@ -30,3 +30,6 @@ def check_threads(config: pytest.Config) -> None:
             f"cannot start threads, but {' and '.join(users)} need threads: add {' '.join(users.values())}, or"
             " raise `ulimit -u`, or use a newer container runtime (older ones forbid clone3)"
         ) from None
+
+
+pytest_flux_configure = check_threads

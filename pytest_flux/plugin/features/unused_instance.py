@@ -6,7 +6,6 @@ The call looks as if it changed the fixture, but starts another instance.
 from __future__ import annotations
 
 import sys
-from collections.abc import Generator
 from traceback import walk_stack
 from typing import TYPE_CHECKING
 
@@ -14,9 +13,16 @@ import pytest
 
 from pytest_flux import findings
 from pytest_flux.instance.settings import describe
+from pytest_flux.plugin.instances import run
+from pytest_flux.plugin.verdict.phase import Phase
 
 if TYPE_CHECKING:
     from pytest_flux.instance.flux_instance import FluxInstance
+
+
+def pytest_flux_started_another(config: pytest.Config, instance: FluxInstance) -> None:
+    """Watch the instance until the caller is torn down."""
+    run.pool_of(config).add_finalizer(UseWatch(config, instance).close)
 
 
 class UseWatch:
@@ -37,15 +43,12 @@ class UseWatch:
                 break
         self._instance.on_use = None
 
-    @pytest.hookimpl(wrapper=True, trylast=True)
-    def pytest_runtest_makereport(self) -> Generator[None, pytest.TestReport, pytest.TestReport]:
+    def pytest_flux_add_facts(self, phase: Phase) -> None:
         """A test that has ended early may have been about to use the instance."""
-        report = yield
-        if report.failed:
+        if phase.failed:
             self._report(is_guess=True)
-        elif report.skipped:
+        elif phase.outcome == "skipped":
             self._instance.on_use = None
-        return report
 
     def close(self) -> None:
         """Report the instance if it is still unused."""

@@ -11,7 +11,6 @@ innermost of them, or if there is none, to the running test.
 from __future__ import annotations
 
 import contextlib
-import errno
 from collections.abc import Callable, Generator, Iterator
 from dataclasses import replace
 from functools import partial
@@ -23,36 +22,27 @@ from pytest_flux.client.releases import ask
 from pytest_flux.instance.attached import attached_instance
 from pytest_flux.instance.errors import InstanceError
 from pytest_flux.instance.flux_instance import FluxInstance
-from pytest_flux.instance.settings import DEFINING, SettingsError, describe, non_defaults
-from pytest_flux.launcher.engine import find_engine
-from pytest_flux.launcher.requirements import unmet_requirement
-from pytest_flux.launcher.role import BESIDE_SYSTEM
-from pytest_flux.launcher.spec import LaunchError
-from pytest_flux.plugin.features.bad_days import attempt
-from pytest_flux.plugin.features.unused_instance import UseWatch
-from pytest_flux.plugin.features.xdist.flux_workers import is_task
-from pytest_flux.plugin.features.xdist.shared_instances import shared_maker
+from pytest_flux.instance.settings import DEFINING, describe, non_defaults
 from pytest_flux.plugin.instances import rundirs
-from pytest_flux.plugin.instances.creation import settle, with_engine
+from pytest_flux.plugin.instances.broker_choice import check_start, require_engine, settle
 from pytest_flux.plugin.instances.sharing.leased import KeptLifecycle
 from pytest_flux.plugin.instances.sharing.places import Place
 from pytest_flux.plugin.instances.sharing.registry import Store, kept_directory
-from pytest_flux.plugin.reports import failure_report
-from pytest_flux.plugin.reports.engines import USE_EMBEDDED, skip
-from pytest_flux.plugin.session.current import current_item, current_request, is_teardown
+from pytest_flux.plugin.session.current import current_item, current_request
+from pytest_flux.plugin.session.essentials import state_of
+from pytest_flux.plugin.session.skips import skip
 from pytest_flux.plugin.session.tracebacks import is_plain
 from pytest_flux.plugin.settings import options, resolve_settings
 from pytest_flux.plugin.settings.resolve_settings import Wanted
 from pytest_flux.protocol.schedulers import QMANAGER
 from pytest_flux.system import login_node
-from pytest_flux.system.unpatched import os, shutil
+from pytest_flux.system.unpatched import os
 
 if TYPE_CHECKING:
     from typing_extensions import Unpack
 
     from pytest_flux.instance.settings import Settings, SettingsKeywords
-    from pytest_flux.launcher.spec import LaunchSpec
-    from pytest_flux.plugin.instances.sharing.pool import Held, Maker, Pool
+    from pytest_flux.plugin.instances.sharing.pool import Maker, Pool
 
 __tracebackhide__ = is_plain
 _DETACH = "leave out --flux-uri and --flux-attach"
@@ -65,11 +55,16 @@ def provide(
     item, name = current_item(request.config), request.fixturename or resolve_settings.FIXTURE
     given = {key: value(request) if callable(value) else value for key, value in given.items()}
     with _placing(pool, request, lambda test: resolve_settings.of_item(test, name, given)):
-        wanted = resolve_settings.of_request(request, given, item)
+        wanted = resolve_settings.of_request(request, given, item, running=_running(pool))
         steps = _holding(pool, name, request, _node_of(request), wanted, shared=shared)
         instance = next(steps)
     yield instance
     _finish(steps)
+
+
+def _running(pool: Pool) -> list[Settings]:
+    """The settings of the instances whose processes may still use their directories."""
+    return [held.instance.settings for held in pool.held if held.instance.lifecycle.is_stopping]
 
 
 def _finish(steps: Iterator[FluxInstance]) -> None:
@@ -90,10 +85,8 @@ def _holding(
     This is not a context manager, because the frames of contextlib would appear in the report of a failed start.
     """
     config, item = pool.config, current_item(pool.config)
-    settings = resolve_settings.with_fallback(settle(wanted.settings, node.nodeid, config), config)
-    run = None if is_teardown(config) else attempt.current(config)
-    if run is not None:
-        settings = run.prepare(settings)
+    settings = settle(wanted.settings, node.nodeid, config)
+    settings = config.hook.pytest_flux_adjust_settings(config=config, settings=settings) or settings
     if settings.sandbox:
         # Each test gets empty directories. A hook may have added the setting, so the place does not know that yet.
         wanted = wanted._replace(is_fresh=True)
@@ -113,26 +106,18 @@ def _holding(
     held.request = request
     held.instance.lifecycle.factory = partial(_start_another, pool)
     try:
-        with contextlib.nullcontext() if run is None else run.live(held.instance):
-            pool.on_provided(held)
+        with config.hook.pytest_flux_holding(config=config, held=held) or contextlib.nullcontext():
+            config.hook.pytest_flux_provided(held=held)
             yield held.instance
     finally:
-        _release(pool, held)
+        pool.release(held)
 
 
 def _start_another(pool: Pool, size: int | None, /, **given: Unpack[SettingsKeywords]) -> FluxInstance:
     """Serve a call of a fixture's instance, such as ``flux_instance(size=4)``."""
     instance = FluxInstanceFactory(pool, pool.config)(size, **given)
-    pool.add_finalizer(UseWatch(pool.config, instance).close)
+    pool.config.hook.pytest_flux_started_another(config=pool.config, instance=instance)
     return instance
-
-
-def _release(pool: Pool, held: Held) -> None:
-    # After a second ^C has interrupted the teardown, the pool has already stopped the instance.
-    if held in pool.held:
-        last = current_item(pool.config)
-        failure_report.note_end(last, held)
-        failure_report.add_leaks(last, pool.release(held, last), strict=pool.strict)
 
 
 @contextlib.contextmanager
@@ -181,7 +166,8 @@ def _maker(config: pytest.Config, settings: Settings, *, shared: bool) -> Maker 
         return None
     if uri is not None:
         return lambda settings: attach_to(uri, settings)
-    if shared and (attach := shared_maker(config)) is not None:
+    attach: Maker | None = config.hook.pytest_flux_shared_maker(config=config) if shared else None
+    if attach is not None:
         require_engine(config, settings)
         return attach
     if options.value_of(config, "keep_alive"):
@@ -196,8 +182,7 @@ def attached_uri(config: pytest.Config) -> str | None:
     """The URI of the instance that the whole run must use; None if there is none. Raises UsageError."""
     uri: str = options.value_of(config, "uri")
     if uri:
-        # A worker may run on another host. There, FLUX_URI names the socket of the local broker.
-        return os.environ.get("FLUX_URI", uri) if is_task(config) else uri
+        return uri
     if not options.value_of(config, "attach"):
         return None
     uri = login_node.instance_uri(os.environ)
@@ -210,7 +195,7 @@ def check_run(config: pytest.Config) -> None:
     """Raise UsageError if the options of the run make it impossible to start an instance, or to attach to one."""
     uri, settings = attached_uri(config), resolve_settings.of_run(config)
     if uri is None:
-        _check_start(with_engine(settings, config))
+        check_start(settings, config)
         return
     if options.value_of(config, "workers"):
         # Do not try to attach here: each worker attaches on its own host.
@@ -223,26 +208,6 @@ def check_run(config: pytest.Config) -> None:
         raise pytest.UsageError(f"{option}: {str(error).rstrip()}") from None
     finally:
         instance.kill()
-
-
-def _spec_of(settings: Settings) -> LaunchSpec:
-    """The launch spec. A mistake in the files of ``cluster`` is a usage error."""
-    try:
-        return settings.spec()
-    except SettingsError as error:
-        raise resolve_settings.usage(error) from None
-
-
-def _check_start(settings: Settings) -> None:
-    spec = _spec_of(settings)
-    try:
-        find_engine(spec.broker, os.environ, dry_run=True)
-        if spec.wrap and shutil.which(spec.wrap[0]) is None:
-            raise LaunchError(f"{spec.wrap[0]}: {os.strerror(errno.ENOENT)}")
-    except LaunchError as error:
-        # If no Flux is installed, tests are skipped. Everything else is a usage error.
-        if spec.broker != "system":
-            raise pytest.UsageError(f"flux: {describe(settings)}: {error}") from None
 
 
 def attach_to(uri: str, settings: Settings) -> FluxInstance:
@@ -272,41 +237,6 @@ def attach_to(uri: str, settings: Settings) -> FluxInstance:
     return instance
 
 
-def require_engine(config: pytest.Config, settings: Settings) -> None:
-    """Skip a test whose engine is missing, and name the searched places. Fail it if the run requires the engine."""
-    required = options.value_of(config, "require")
-    if (
-        settings.cluster
-        or settings.conf
-        or settings.scheduler
-        or settings.clock
-        or settings.sandbox
-        or settings.role != "owner"
-    ):
-        _require_support(_spec_of(settings))
-    if settings.broker != "system" and not (required and settings.broker == "auto"):
-        return
-    try:
-        find_engine("system", os.environ, dry_run=True)
-        return
-    except LaunchError as error:
-        reason = f"no real Flux: {error}"
-    if required:
-        pytest.fail(f"{reason} (--flux-require={required})", pytrace=False)
-    skip(reason, "put flux-core on PATH")
-
-
-def _require_support(spec: LaunchSpec) -> None:
-    """Skip a test whose settings the brokers would not honor."""
-    # If there is no such broker, starting the instance reports it.
-    with contextlib.suppress(LaunchError):
-        engine = find_engine(spec.broker, os.environ, dry_run=True)
-        if reason := unmet_requirement(spec, engine, os.environ):
-            if BESIDE_SYSTEM in reason:
-                skip(reason, f"use a machine without a system instance, or accept the risk with {BESIDE_SYSTEM}=1")
-            skip(reason, "choose the other scheduler" if engine.kind == "embedded" else USE_EMBEDDED)
-
-
 NAME = "flux_instance_factory"
 
 
@@ -328,14 +258,16 @@ class FluxInstanceFactory:
         node: Any = item if request is None or request.scope == "function" else request.node
         if uri := attached_uri(self._config):
             skip(f"{NAME} cannot start instances, because this run uses the one at {uri}", _DETACH)
-        settings = resolve_settings.of_node(node, self._config, resolve_settings.with_size(size, given))
+        keywords = resolve_settings.with_size(size, given)
+        settings = resolve_settings.of_node(node, self._config, keywords, running=_running(self._pool))
 
         def wanted_by(test: pytest.Item | None) -> Wanted:
             # A test's markers do not apply to a caller of wider scope, but each bad day needs a new instance.
             # Nor may a test that asks for a sandbox run without one.
             marked = None if test is None or "sandbox" in given else resolve_settings.of_item(test)
-            sandbox = (marked is not None and marked.settings.sandbox) or settings.sandbox
-            return Wanted(replace(settings, sandbox=sandbox), is_fresh=attempt.current(self._config) is not None)
+            names = [name for name in ("sandbox", "sandbox_copy") if name not in given]
+            sandbox = {name: value for name in names if marked and (value := getattr(marked.settings, name))}
+            return Wanted(replace(settings, **sandbox), is_fresh=state_of(self._config).is_repeated)
 
         steps = _holding(self._pool, NAME, request, node, wanted_by(item))
         with _placing(self._pool, request, wanted_by):

@@ -10,10 +10,12 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from pytest_flux.plugin.reports import summary
-from pytest_flux.plugin.session.current import is_subtest
+from pytest_flux.plugin.instances import run
+from pytest_flux.plugin.session.essentials import state_of
 from pytest_flux.plugin.session.terminal import program
 from pytest_flux.plugin.settings import options
+from pytest_flux.plugin.verdict.evidence import Evidence, Position
+from pytest_flux.plugin.verdict.phase import Phase
 from pytest_flux.protocol.blobref import decode_blobref
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.system.unpatched import os, tempfile, time
@@ -22,6 +24,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
 
     from pytest_flux.instance.flux_instance import FluxInstance
+    from pytest_flux.plugin.instances.sharing.pool import Held
 
 _FIRST_PATIENCE, _PATIENCE = 5.0, 20.0
 # The time, in seconds, within which a killed broker must exit.
@@ -64,40 +67,37 @@ class _Made:
 _MADE = pytest.StashKey[list[_Made]]()
 
 
-def is_on(config: pytest.Config) -> bool:
-    """Whether dumps are written."""
-    return bool(options.value_of(config, "dump") != "no")
+def pytest_flux_before_stop(config: pytest.Config, held: Held) -> None:
+    """Dump an instance that is about to end with its test, because the teardown may still fail.
+
+    Outside a teardown, an instance is stopped only to make room, and the current test has not used it.
+    """
+    state = state_of(config)
+    if state.item is not None and state.is_teardown and not state.is_hidden:
+        _dump_once(state.item, [held])
 
 
-def before_end(item: pytest.Item | None, name: str, instance: FluxInstance) -> None:
-    """Dump an instance that is about to end with its test, because a later teardown may still make the test fail."""
-    if item is not None and is_on(item.config):
-        _dump_once(item, [(name, instance)])
-
-
-def complete(item: pytest.Item, report: pytest.TestReport, used: Iterable[tuple[str, FluxInstance]]) -> None:
-    """Add to a report the commands that open the dumps. ``used`` has the test's instances by fixture name."""
-    is_of_test = report.when == "call" and not is_subtest(item.config)
-    is_all = options.value_of(item.config, "dump") == "all" and is_of_test
-    if report.failed or is_all:
-        if report.when == "call":
+def pytest_flux_add_evidence(phase: Phase, evidence: Evidence) -> None:
+    """Write the dumps that a report needs, and add the commands that open them."""
+    item = phase.item
+    if phase.failed or (phase.is_test_call and options.value_of(item.config, "dump") == "all"):
+        if phase.when == "call":
             # Dump again: the test has continued since the dump for a failed subtest.
-            for made in item.stash.get(_MADE, []):
-                _discard(item.config, made.draft)
-            item.stash[_MADE] = []
-        _dump_once(item, used)
-    for made in item.stash.get(_MADE, []):
-        if report.failed or is_all:
+            _forget(item)
+        _dump_once(item, run.concerned_by(phase))
+        for made in item.stash.get(_MADE, []):
             made.keep()
-            report.sections.append((f"flux: dump ({made.name})", made.text))
-        if report.when == "teardown":
-            _discard(item.config, made.draft)
-    if is_all and not report.failed:
-        # pytest does not show report sections of passed tests, so hand the paths to the summary.
-        summary.add(report, "dumps", [made.text for made in item.stash.get(_MADE, [])])
-    if report.when == "teardown":
-        # Reset the list, because plugins may run a test several times.
-        item.stash[_MADE] = []
+            evidence.add_section(Position.FILES, f"flux: dump ({made.name})", made.text)
+            if not phase.failed:
+                evidence.add_to_summary("flux: dumps", f"{item.nodeid}:\n  {made.text}")
+    if phase.when == "teardown":
+        _forget(item)
+
+
+def _forget(item: pytest.Item) -> None:
+    for made in item.stash.get(_MADE, []):
+        _discard(item.config, made.draft)
+    item.stash[_MADE] = []
 
 
 def _discard(config: pytest.Config, path: str) -> None:
@@ -111,9 +111,12 @@ def _discard(config: pytest.Config, path: str) -> None:
             os.rmdir(os.path.dirname(path))
 
 
-def _dump_once(item: pytest.Item, used: Iterable[tuple[str, FluxInstance]]) -> None:
+def _dump_once(item: pytest.Item, used: Iterable[Held]) -> None:
+    if options.value_of(item.config, "dump") == "no":
+        return
     all_made = item.stash.setdefault(_MADE, [])
-    for name, instance in used:
+    for held in used:
+        name, instance = held.name, held.instance
         if all(made.instance is not instance for made in all_made):
             made = _Made(name, instance)
             all_made.append(made)

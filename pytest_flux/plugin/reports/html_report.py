@@ -12,7 +12,7 @@ of the teardown after that. Instances that end after the last report (with ``-x`
 What must stay true:
 
 * An instance is collected once, before it ends, is replaced, or is returned to its owner: the pool calls
-  `before_end`.
+  ``pytest_flux_before_stop``.
 * Each instance has a key that is unique in the run. If several workers share an instance, the key is its URI, and
   their data is merged, in whatever order it arrives.
 * Nothing here makes a test fail: if an instance does not answer a request, the page has a note about that.
@@ -35,18 +35,20 @@ from pytest_flux.findings import text as findings_text
 from pytest_flux.instance.attached import AttachedLifecycle
 from pytest_flux.instance.log import LAUNCHER, by_writer
 from pytest_flux.instance.settings import describe
-from pytest_flux.plugin.features.bad_days import attempt
-from pytest_flux.plugin.instances.sharing.pool import OBSERVER, Held, Pool
+from pytest_flux.plugin.instances import run
+from pytest_flux.plugin.instances.sharing.pool import Held
 from pytest_flux.plugin.reports import summary
-from pytest_flux.plugin.reports.failure_report import STARTED, facts
-from pytest_flux.plugin.session.current import is_subtest
+from pytest_flux.plugin.reports.failure_report import facts
+from pytest_flux.plugin.session.essentials import state_of
 from pytest_flux.plugin.settings import options
+from pytest_flux.plugin.verdict.evidence import Evidence, Position
+from pytest_flux.plugin.verdict.phase import Phase
 from pytest_flux.protocol.stdlog import LOG_INFO, SEVERITY_NAMES
 from pytest_flux.report import collect, page
 from pytest_flux.system.unpatched import os, time
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Generator, Iterator
+    from collections.abc import Iterator
 
     from pytest_flux.instance.flux_instance import FluxInstance
 
@@ -104,14 +106,10 @@ class _Use:
 
 
 class Recorder:
-    """The plugin that records a run for the page at ``path``.
+    """The plugin that records a run for the page at ``path``."""
 
-    ``pool`` returns the pool of instances of this process, or None if there is none yet.
-    """
-
-    def __init__(self, config: pytest.Config, path: str, pool: Callable[[], Pool | None]) -> None:
+    def __init__(self, config: pytest.Config, path: str) -> None:
         self._config = config
-        self._pool = pool
         self._path = path
         self._began = time.time()
         self._is_worker = hasattr(config, "workerinput")
@@ -132,13 +130,13 @@ class Recorder:
             # Use a random key: plugins may fork a process for each test, and counters would then repeat.
             key = held.instance.uri if is_shared else os.urandom(8).hex()
             use = _Use(key, held.name, held.instance, item.nodeid)
-            use.started = item.stash.get(STARTED, use.started)
+            use.started = state_of(self._config).started
             self._uses.append(use)
         if not use.marks or use.marks[-1][1] != item.nodeid:
             use.marks.append((held.mark, item.nodeid))
         return use.key
 
-    def before_check(self, held: Held) -> None:
+    def pytest_flux_before_restore(self, held: Held) -> None:
         """Collect the jobs of a test before its instance is restored, because restoring purges the jobs."""
         use = self._find(held)
         if use is not None and use.is_answering():
@@ -149,7 +147,7 @@ class Recorder:
     def _find(self, held: Held) -> _Use | None:
         return next((use for use in self._uses if use.instance is held.instance), None)
 
-    def before_end(self, held: Held) -> None:
+    def pytest_flux_before_stop(self, held: Held) -> None:
         """Collect the data of an instance that is about to end."""
         use = self._find(held)
         if use is None:
@@ -164,36 +162,27 @@ class Recorder:
 
     # -- hooks
 
-    @pytest.hookimpl(wrapper=True)
-    def pytest_runtest_makereport(self, item: pytest.Item) -> Generator[None, Any, Any]:
+    @pytest.hookimpl(trylast=True)
+    def pytest_flux_add_evidence(self, phase: Phase, evidence: Evidence) -> None:
         """Add data about a test, and about instances that have ended, to the test's reports."""
-        report = yield
-        if attempt.is_hidden(item.config):
-            return report
-        pool = self._pool()
-        used: list[str] = []
-        if pool is not None and not (report.skipped and report.when == "setup"):
-            used = [self.use(held, item) for held in pool.used_by(item) if held.instance.is_running]
-        if report.when == "teardown":
+        item, used = phase.item, []
+        if (phase.when, phase.outcome) != ("setup", "skipped"):
+            used = [self.use(held, item) for held in run.used_by(item) if held.instance.is_running]
+        if phase.when == "teardown":
             for use in self._uses:
                 if use.key in used:
                     use.note_time()
-        now = time.time()
-        report.flux_test = {
-            "started": item.stash.get(STARTED, now),
-            "ended": now,
-            "instances": used,
-            "is_subtest": is_subtest(self._config),
-        }
+        times = {"started": state_of(self._config).started, "ended": time.time()}
+        evidence.attach("flux_test", {**times, "instances": used, "is_subtest": phase.is_subtest})
         if self._collected:
-            report.flux_instances = self._take_collected()
-        if report.failed:
+            evidence.attach("flux_instances", self._take_collected())
+        if phase.failed:
             link = f"{self._path}#test={quote(item.nodeid, safe='')}"
-            report.sections.append(("flux: report", link))
-            self._link_html(report, link)
-        return report
+            evidence.attach("flux_stories", *evidence.titles_at(Position.JOBS))
+            evidence.add_section(Position.FILES, "flux: report", link)
+            self._link_html(evidence, link)
 
-    def _link_html(self, report: Any, link: str) -> None:  # noqa: ANN401 - with attributes of pytest-html
+    def _link_html(self, evidence: Evidence, link: str) -> None:
         path = getattr(self._config.option, "htmlpath", None)
         if path and self._config.pluginmanager.hasplugin("html"):
             from pytest_html import extras
@@ -201,14 +190,15 @@ class Recorder:
             place = os.path.dirname(os.path.abspath(os.path.expandvars(os.path.expanduser(path))))
             relative = os.path.relpath(self._path, place)
             link = quote(relative) + link[len(self._path) :]
-            report.extras = [*getattr(report, "extras", ()), extras.url(link, name="Flux report")]
+            evidence.attach("extras", extras.url(link, name="Flux report"))
 
     @pytest.hookimpl(tryfirst=True)
     def pytest_runtest_logreport(self, report: Any) -> None:  # noqa: ANN401 - with attributes of ours
         """Collect the data in a report. In the controller, this includes the reports of workers."""
         if self._is_worker:
             return
-        self._add(getattr(report, "flux_instances", "[]"))
+        for collected in getattr(report, "flux_instances", ()):
+            self._add(collected)
         now = time.time()
         test = self._tests.setdefault(
             report.nodeid,
@@ -216,7 +206,7 @@ class Recorder:
         )
         # A report has no data about its test if a worker crashed, or if an instance ended with an error after the
         # test.
-        known = getattr(report, "flux_test", None)
+        [known] = getattr(report, "flux_test", [None])
         if known is not None:
             test["started"] = min(test["started"], known["started"])
             test["ended"] = known["ended"]
@@ -240,10 +230,10 @@ class Recorder:
     @pytest.hookimpl(trylast=True)
     def pytest_sessionfinish(self, session: pytest.Session) -> None:
         """Collect running instances. Then write the page or, in a worker, pass the data to the controller."""
-        pool = self._pool()
+        pool = run.pool_if_any(self._config)
         if pool is not None:
             for held in filter(None, [*pool.everything(), pool.enclosing]):
-                self.before_end(held)
+                self.pytest_flux_before_stop(held)
         if self._is_worker:
             self._config.workeroutput["flux_instances"] = self._take_collected()  # type: ignore[attr-defined]
             return
@@ -293,17 +283,17 @@ class Recorder:
         page.write(self._path, data)
 
 
-def register(config: pytest.Config, pool: Callable[[], Pool | None]) -> Recorder:
+def pytest_flux_sessionstart(config: pytest.Config) -> None:
     """Register a Recorder for this run. Raises UsageError if the path is not usable."""
     given: str = options.value_of(config, "report")
+    if not given:
+        return
     path = os.path.abspath(os.path.join(config.invocation_params.dir, os.path.expanduser(given)))
     if os.path.isdir(path):
         raise pytest.UsageError(f"--flux-report={given}: is a directory; expected a file name")
     if not hasattr(config, "workerinput"):
         _check_place(given, os.path.dirname(path))
-    recorder = Recorder(config, path, pool)
-    config.pluginmanager.register(recorder, OBSERVER)
-    return recorder
+    config.pluginmanager.register(Recorder(config, path), "flux-recorder")
 
 
 def _check_place(given: str, directory: str) -> None:

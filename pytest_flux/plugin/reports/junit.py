@@ -7,6 +7,11 @@ from collections.abc import Generator
 import pytest
 
 
+def pytest_configure(config: pytest.Config) -> None:
+    """Register the plugin."""
+    config.pluginmanager.register(JUnitSections(config), "flux-junit")
+
+
 class JUnitSections:
     """A plugin that adds our report sections to the test's ``system-out``, where JUnit viewers show them.
 

@@ -1,15 +1,22 @@
-"""Explain the use of ``pytest_flux.flux_instance()`` as a decorator or a context manager.
+"""Explain the errors of pytest and Python that come from a wrong use of our fixtures.
 
-Its result cannot object by itself, because pytest recognizes a fixture by its exact type. So we record each call, and
-compare it with what pytest later collects or reports.
+The result of ``pytest_flux.flux_instance()`` cannot object to its use as a decorator or context manager, because
+pytest recognizes a fixture by its exact type. So we record each call, and compare it with what pytest later collects
+or reports.
 """
 
 from __future__ import annotations
 
+import re
+from collections.abc import Iterator
 from traceback import walk_tb
 from typing import TYPE_CHECKING
 
 import pytest
+
+from pytest_flux.plugin.session.tracebacks import chain_of, lacks_bindings
+from pytest_flux.plugin.verdict.evidence import Evidence, Position
+from pytest_flux.plugin.verdict.phase import Phase
 
 if TYPE_CHECKING:
     from types import CodeType, FrameType
@@ -20,6 +27,18 @@ _ADVICE = (
 )
 _DECORATOR = _ADVICE.format("decorator: use @pytest.mark.flux(size=2) above `def test_it(flux_instance):`")
 _CONTEXT_MANAGER = _ADVICE.format("context manager: use `with pytest_flux.start(size=2) as flux:`")
+
+# pytest has no exception class or hook for this error.
+_MISMATCH = re.compile(
+    r"ScopeMismatch: .* fixture (?:flux_instance|flux_instance_async|flux_executor) with a (\w+) scoped request"
+)
+_WIDE_FIXTURE = """flux: a {scope}-scoped fixture can start an instance of its own:
+
+    @pytest.fixture(scope="{scope}")
+    def cluster(flux_instance_factory):
+        return flux_instance_factory(size=2)
+
+Or give flux_instance that scope with --flux-scope={scope}."""
 
 _calls: set[tuple[CodeType, int]] = set()
 """The code and line of each call."""
@@ -34,21 +53,39 @@ def note_definition(caller: FrameType, argument: object, fixture: object) -> Non
         _by_argument.setdefault(argument.__name__, []).append(fixture)
 
 
-def check_collected(collector: pytest.Module | pytest.Class, name: str, value: object) -> None:
+def pytest_flux_collect_name(collector: pytest.Module | pytest.Class, name: str, value: object) -> None:
     """Fail the collection if a bare decorator has turned a test into a fixture, so that it would never run."""
     has_replaced_argument = any(value is fixture for fixture in _by_argument.get(name, ()))
     if has_replaced_argument and (collector.funcnamefilter(name) or collector.classnamefilter(name)):
         pytest.fail(f"flux: {collector.nodeid}::{name}: {_DECORATOR}", pytrace=False)
 
 
-def explain(report: pytest.TestReport | pytest.CollectReport, call: pytest.CallInfo[None] | None) -> None:
-    """Add the right form to a report, if pytest or Python has rejected a new fixture where it was created."""
-    if call is None or call.excinfo is None:
+def pytest_flux_add_evidence(phase: Phase, evidence: Evidence) -> None:
+    """Add the right form to the report of a test."""
+    if phase.failed and phase.error is not None:
+        for text in _right_forms(phase.error):
+            evidence.add_section(Position.FINDINGS, "flux: likely remedy", text)
+
+
+def explain_collection(report: pytest.CollectReport) -> None:
+    """Add the right form to the failed report of a test module, or the way to import flux there."""
+    info = getattr(getattr(report, "call", None), "excinfo", None)
+    if info is None:
         return
-    error = call.excinfo.value
+    if any(map(lacks_bindings, chain_of(info.value))):
+        way = "--flux-bindings lets modules import it without an instance (pip install 'pytest-flux[bindings]')"
+        report.sections.append(("flux: import flux", way))
+    report.sections += [("flux: likely remedy", text) for text in _right_forms(info.value)]
+
+
+def _right_forms(error: BaseException) -> Iterator[str]:
     places = [(frame.f_code, line) for frame, line in walk_tb(error.__traceback__)]
-    # Python 3.10 raises AttributeError for `with`. pytest names the function in declarations.py.
-    if isinstance(error, (TypeError, AttributeError)) and places[-1] in _calls:
-        report.sections.append(("flux: likely remedy", _CONTEXT_MANAGER))
-    elif isinstance(error, pytest.fail.Exception) and str(error).startswith('Fixture "provide" called directly'):
-        report.sections.append(("flux: likely remedy", _DECORATOR))
+    # Python 3.10 raises AttributeError for `with`.
+    if isinstance(error, (TypeError, AttributeError)) and _calls.intersection(places[-1:]):
+        yield _CONTEXT_MANAGER
+    elif isinstance(error, pytest.fail.Exception):
+        # pytest names the function in declarations.py.
+        if str(error).startswith('Fixture "provide" called directly'):
+            yield _DECORATOR
+        if match := _MISMATCH.match(str(error)):
+            yield _WIDE_FIXTURE.format(scope=match[1])

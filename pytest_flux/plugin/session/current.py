@@ -2,37 +2,21 @@
 
 from __future__ import annotations
 
-import posix
 from collections.abc import Callable
 
 import pytest
 
+from pytest_flux.plugin.session import pytest_private
 from pytest_flux.plugin.session.essentials import state_of
+from pytest_flux.system.unpatched import os
 
 _OF_EACH_TEST = ("PYTEST_CURRENT_TEST", "PYTEST_FLUX_STARTED_BY")
 """Variables that change for each test, and mean nothing to brokers."""
 
 
-def activate(config: pytest.Config) -> None:
-    """Load the rest of the plugin."""
-    if not is_active(config):
-        state_of(config).is_active = True
-        config.pluginmanager.import_plugin("pytest_flux.plugin.late_hooks")
-
-
-def is_active(config: pytest.Config) -> bool:
-    """Whether the run has one of our settings or workers of pytest-xdist, or a test has requested an instance."""
-    return state_of(config).is_active
-
-
 def is_forked(config: pytest.Config) -> bool:
     """Whether this process was forked for a single test, for example by pytest-forked, and ends with the test."""
-    return state_of(config).process != posix.getpid()
-
-
-def next_item(item: pytest.Item) -> pytest.Item | None:
-    """The successor of the current test, if it is known."""
-    return state_of(item.config).next_item
+    return state_of(config).process != os.getpid()
 
 
 def is_teardown(config: pytest.Config) -> bool:
@@ -58,7 +42,7 @@ def tear_down(request: pytest.FixtureRequest) -> None:
 
     pytest does the same when the parameter of a fixture changes.
     """
-    state_of(request.config).definitions[request].finish(request)  # type: ignore[arg-type]
+    pytest_private.finish_fixture(state_of(request.config).definitions[request], request)
 
 
 def current_request(config: pytest.Config) -> pytest.FixtureRequest | None:
@@ -80,8 +64,6 @@ def add_finalizer(config: pytest.Config, finalizer: Callable[[], None]) -> None:
 
 def surroundings() -> tuple[dict[str, str], str]:
     """What an instance inherits from the process that starts it: the environment and the working directory."""
-    from pytest_flux.system.unpatched import os
-
     environ = {name: value for name, value in os.environ.items() if name not in _OF_EACH_TEST}
     try:
         return environ, os.getcwd()

@@ -1,4 +1,4 @@
-"""The markers, and the state that every session records. ``current.py`` reads that state."""
+"""The state that every session records. ``current.py`` reads that state."""
 
 from __future__ import annotations
 
@@ -9,35 +9,26 @@ from weakref import WeakKeyDictionary
 import pytest
 
 from pytest_flux._safeguards import IS_SUPPORTED
-from pytest_flux.plugin.hooks import *  # noqa: F403 - earlier releases defined them here
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
-
     from pytest_flux.findings import Finding
 
 if IS_SUPPORTED:
     import posix
-
-MARKER = (
-    "flux(size=, broker=, personality=, scheduler=, pedantic=, role=, cluster=, recovery=, start_mode=,"
-    " exit_timeout=, exit_mode=, pmi_clique=, broker_opts=, wrap=, timeout=, rundir=, statedir=, attrs=, conf=,"
-    " hosts=, clock=, sandbox=, fresh=, stall_timeout=):"
-    " configure flux_instance; a list parametrizes the test"
-)
-FAULTS_MARKER = (
-    "flux_faults(drain(rank=1, at='3m'), ..., kinds=[]): faults to inject while the test runs, and the kinds of"
-    " faults that --flux-bad-days may inject"
-)
 
 
 class State:
     """What our hooks record in every session, because a test may need Flux at any moment."""
 
     is_active = is_called = is_teardown = False
-    # plugin/features/fallback/ sets these: the function that replaces the current run, and whether that is running.
-    rerun: Callable[[pytest.Item | None], None] | None = None
-    is_fallback = False
+    is_repeated = False
+    """Whether a feature runs the current test many times, each time with new instances."""
+    is_hidden = False
+    """Whether the reports of the current run will be dropped, because another run replaces it."""
+    started = 0.0
+    """When the current run of a test started, in seconds since the epoch."""
+    surroundings: object = None
+    """The environment and the working directory at that moment."""
     item: pytest.Item | None = None
     next_item: pytest.Item | None = None
     terminal: int | None = None

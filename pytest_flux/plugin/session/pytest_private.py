@@ -1,13 +1,12 @@
 """Every use of pytest's private names, each with its reason, and a fallback for a pytest that lacks the name.
 
-They are used only while the plugin is active (``current.py:is_active``), or to add our sections to a JUnit file.
-``tests/plugin/test_pytest_private.py`` rejects uses in other modules.
+An unused plugin does not import this module. ``tests/plugin/test_pytest_private.py`` rejects uses in other modules.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
 from typing import Any
 
 import pytest
@@ -140,3 +139,28 @@ def log_records(config: pytest.Config) -> list[Any]:
     """The log records of the current phase of a test. Fallback: none."""
     handler = getattr(config.pluginmanager.get_plugin("logging-plugin"), "report_handler", None)
     return list(getattr(handler, "records", ()))
+
+
+def finish_fixture(definition: Any, request: pytest.FixtureRequest) -> None:  # noqa: ANN401
+    """Tear a fixture down before its scope ends. No fallback: the next test would get the wrong instance."""
+    definition.finish(request)
+
+
+@contextmanager
+def wrapping_hooks(session: pytest.Session, wrap: Callable[[Any], object]) -> Iterator[None]:
+    """Wrap the ``ihook`` of all nodes, to record a rerun. No fallback: its reports would be counted twice."""
+    original = session.gethookproxy
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setitem(vars(session), "gethookproxy", lambda path: wrap(original(path)))
+        yield
+
+
+@contextmanager
+def reporting_for(item: pytest.Item | None) -> Iterator[None]:
+    """Let a worker of pytest-xdist accept a report about an earlier test. Fallback: nothing."""
+    with pytest.MonkeyPatch.context() as patch:
+        if item is not None and hasattr(item.config, "workerinput"):
+            for plugin in item.config.pluginmanager.get_plugins():
+                if hasattr(plugin, "item_index"):
+                    patch.setattr(plugin, "item_index", item.session.items.index(item))
+        yield

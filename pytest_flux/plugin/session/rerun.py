@@ -104,14 +104,9 @@ class Rerunner:
         if self._has_run:
             self.reset()
         self._has_run = True
-        session, recording = self._item.session, Recording()
-        original = session.gethookproxy
-        with pytest.MonkeyPatch.context() as patch:
-            patch.setitem(
-                vars(session),
-                "gethookproxy",
-                lambda path: _RecordingHooks(original(path), recording, is_hidden=is_hidden),
-            )
+        recording = Recording()
+        record = partial(_RecordingHooks, recording=recording, is_hidden=is_hidden)
+        with pytest_private.wrapping_hooks(self._item.session, record):
             self._protocol(item=self._item, nextitem=nextitem)
         # pytest fails a test for its subtests only when it logs the test's report.
         failed = pytest_private.failed_subtests(self._item.config)

@@ -4,16 +4,8 @@ from __future__ import annotations
 
 import shlex
 import sys
-from typing import TYPE_CHECKING, Any
 
 from pytest_flux.system.unpatched import os, shutil
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable
-
-    import pytest
-
-    from pytest_flux.instance.flux_instance import FluxInstance
 
 
 def program() -> str:
@@ -28,11 +20,3 @@ def program() -> str:
 def attach_command(uri: str) -> str:
     """The command that opens a shell inside an instance."""
     return f"{program()} --attach {shlex.quote(uri)}"
-
-
-def show_in_debugger(config: pytest.Config, used: Iterable[tuple[str, FluxInstance]]) -> None:
-    """When a test stops in a debugger, show how to attach to its instances. ``used`` has them by fixture name."""
-    terminal: Any = config.pluginmanager.get_plugin("terminalreporter")
-    for name, instance in used:
-        if terminal is not None and instance.is_running:
-            terminal.write_line(f"flux: {name}: {attach_command(instance.uri)}")

@@ -8,8 +8,6 @@ from traceback import walk_tb
 
 import pytest
 
-from pytest_flux.plugin.reports import engines
-
 
 def is_plain(info: pytest.ExceptionInfo[BaseException]) -> bool:
     """Whether an error is made for users of the plugin, who do not need to see our frames.
@@ -62,15 +60,6 @@ def simplify(report: pytest.TestReport, info: pytest.ExceptionInfo[BaseException
         trace.extraline = None
 
 
-def skip_without_bindings(call: pytest.CallInfo[None]) -> None:
-    """Skip a test that needs Flux's own Python bindings if they cannot be imported."""
-    # Do not import the module of BindingsError: if it is not loaded, nobody can have raised that error.
-    errors = sys.modules.get("pytest_flux.instance.errors")
-    if call.excinfo is not None and errors is not None and isinstance(call.excinfo.value, errors.BindingsError):
-        reason, remedy = str(call.excinfo.value), "install Flux's Python bindings, or 'pytest-flux[bindings]'"
-        call.excinfo = pytest.CallInfo.from_call(lambda: engines.skip(reason, remedy), call.when).excinfo
-
-
 def chain_of(error: BaseException | None) -> list[BaseException]:
     """An error, followed by those that have led to it."""
     chain: list[BaseException] = []
@@ -85,11 +74,3 @@ def lacks_bindings(error: BaseException) -> bool:
     # Libraries raise these messages of Python and the dynamic loader again, without the attribute `name`.
     messages = ("No module named 'flux'", "libflux-core.so")
     return isinstance(error, (ImportError, OSError)) and any(message in str(error) for message in messages)
-
-
-def explain_import(report: pytest.CollectReport) -> None:
-    """Add advice to the failed report of a test module, if the module could not import flux."""
-    info = getattr(getattr(report, "call", None), "excinfo", None)
-    if info is not None and any(map(lacks_bindings, chain_of(info.value))):
-        way = "--flux-bindings lets modules import it without an instance (pip install 'pytest-flux[bindings]')"
-        report.sections.append(("flux: import flux", way))

@@ -10,25 +10,20 @@ from __future__ import annotations
 
 import math
 import time  # noqa: TID251 - measures the followed clock
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, Any
 
-import pytest
-
-from pytest_flux.plugin.session.essentials import state_of
 from pytest_flux.plugin.session.tracebacks import is_plain
 from pytest_flux.protocol.simulated_users import SIMULATED_USERIDS
 
 if TYPE_CHECKING:
-    from pytest_flux.fault_injection.base import Fault
     from pytest_flux.faults import BadDay
     from pytest_flux.instance.flux_instance import FluxInstance
     from pytest_flux.instance.settings import Settings
 
 __tracebackhide__ = is_plain
-_ATTEMPT = pytest.StashKey["Attempt | None"]()
 EMBEDDED = ("auto", "embedded")
 """The values of ``broker`` that allow an embedded instance. Only its clock can be moved."""
 
@@ -37,37 +32,6 @@ _OF_THE_DAY = ("broker", "clock", "exit_timeout")
 
 _PATIENCE = 2.0
 """Seconds to wait for the list of jobs."""
-
-
-class Marked(NamedTuple):
-    """The arguments of a test's ``flux_faults`` marker.
-
-    ``faults`` always happen. ``kinds`` are the kinds of faults that ``--flux-bad-days`` may cause.
-    """
-
-    faults: Sequence[Fault]
-    kinds: Sequence[type[Fault]]
-
-
-def marked(item: pytest.Item) -> Marked | None:
-    """Parse the closest ``flux_faults`` marker; return None if there is none. Raises UsageError."""
-    marker = item.get_closest_marker("flux_faults")
-    if marker is None:
-        return None
-    from pytest_flux.fault_injection.base import Fault
-
-    text = ""
-    kinds = marker.kwargs.get("kinds", ())
-    wrong = [*(value for value in marker.args if not isinstance(value, Fault)), *(marker.kwargs.keys() - {"kinds"})]
-    if wrong:
-        text = f"expected a fault such as drain(rank=2, at='3m'), got {wrong[0]!r}"
-    elif not isinstance(kinds, (list, tuple)) or not all(
-        isinstance(kind, type) and issubclass(kind, Fault) for kind in kinds
-    ):
-        text = f"expected a list such as kinds=[drain, kill], got kinds={kinds!r}"
-    if text:
-        raise pytest.UsageError(f"flux: {item.nodeid}: pytest.mark.flux_faults: {text}")
-    return Marked(marker.args, kinds)
 
 
 class Attempt:
@@ -148,19 +112,3 @@ class Attempt:
                 listed = flux.lifecycle.client.jobs.list(["userid"], timeout=_PATIENCE)
                 self.jobs = sum(job["userid"] not in SIMULATED_USERIDS for job in listed) + stats["inactive_purged"]
             self.is_hit = bool(flux.lifecycle.fault_history)
-
-
-def begin(config: pytest.Config, attempt: Attempt | None) -> None:
-    """Record that an attempt begins. Call this with None when the attempt has ended."""
-    config.stash[_ATTEMPT] = attempt
-
-
-def current(config: pytest.Config) -> Attempt | None:
-    """The attempt that is running; None without ``--flux-bad-days``."""
-    return config.stash.get(_ATTEMPT, None)
-
-
-def is_hidden(config: pytest.Config) -> bool:
-    """Whether nobody will see the reports of the running test, because another run replaces them."""
-    attempt = current(config)
-    return (attempt is not None and attempt.is_hidden) or state_of(config).rerun is not None

@@ -28,14 +28,22 @@ import pytest
 
 from pytest_flux.plugin.features.bad_days import attempt
 from pytest_flux.plugin.features.bad_days.attempt import Attempt
+from pytest_flux.plugin.features.planned_faults import read_marker
+from pytest_flux.plugin.session.essentials import state_of
 from pytest_flux.plugin.session.rerun import Recording, Rerunner
 from pytest_flux.plugin.settings import given_settings, options
+from pytest_flux.plugin.verdict.evidence import Evidence, Position
+from pytest_flux.plugin.verdict.phase import Phase
 from pytest_flux.simtime.driving.patches import find_time_machine, leave
 from pytest_flux.system.unpatched import time
 
 if TYPE_CHECKING:
+    from contextlib import AbstractContextManager
+
     from pytest_flux.fault_injection.base import Fault
     from pytest_flux.faults import BadDay
+    from pytest_flux.instance.settings import Settings
+    from pytest_flux.plugin.instances.sharing.pool import Held
 
 _ALONE = ("uri", "attach", "shared", "keep_alive")
 """Options with which a test would not have an instance of its own."""
@@ -47,8 +55,12 @@ _MOST_STEPS = 200
 """The maximum number of additional runs to find the smallest day on which a test fails."""
 
 
-def register(config: pytest.Config) -> BadDays:
+def pytest_flux_sessionstart(config: pytest.Config) -> None:
     """Check the options, and add the plugin that runs tests on days with faults. Raises UsageError."""
+    if not options.value_of(config, "bad_days"):
+        if config.getoption("flux_faults") is not None:
+            raise pytest.UsageError("--flux-faults requires --flux-bad-days=N")
+        return
     broker = given_settings.shape_of(config).get("broker", "auto")
     if broker not in attempt.EMBEDDED:
         text = "a real Flux has no virtual clock; use --flux-broker=embedded"
@@ -64,7 +76,6 @@ def register(config: pytest.Config) -> BadDays:
         raise pytest.UsageError(f"--flux-bad-days: {error}") from None
     days = BadDays(options.value_of(config, "bad_days"), _kinds(options.value_of(config, "faults")))
     config.pluginmanager.register(days, "flux-bad-days")
-    return days
 
 
 def _kinds(names: str) -> list[type[Fault]]:
@@ -87,6 +98,7 @@ class BadDays:
     def __init__(self, count: int, kinds: Sequence[type[Fault]]) -> None:
         self._count = count
         self._kinds = kinds
+        self._attempt: Attempt | None = None
         self._finished: pytest.Item | None = None
         # For each test that has passed on all days: the number of days on which a fault has happened.
         self._survived: dict[str, int] = {}
@@ -120,7 +132,7 @@ class BadDays:
             # Hypothesis would run the function many times in the same damaged instance.
             return ()
         try:
-            marked = attempt.marked(item)
+            marked = read_marker(item)
         except pytest.UsageError:
             # The invalid marker is reported when the test runs.
             return ()
@@ -130,15 +142,15 @@ class BadDays:
         """Run a test without faults, then on days with faults. Return the run that the user should see."""
         from pytest_flux.faults import bad_day
 
-        rerunner = Rerunner(item, self)
+        rerunner, state = Rerunner(item, self), state_of(item.config)
 
         def run(this: Attempt) -> Recording:
-            attempt.begin(item.config, this)
+            self._attempt, state.is_repeated, state.is_hidden = this, True, this.is_hidden
             try:
                 # With the parent as the next node, pytest keeps the fixtures of wide scope.
                 return rerunner.run(item.parent if this.is_hidden else nextitem, is_hidden=this.is_hidden)
             finally:
-                attempt.begin(item.config, None)
+                self._attempt, state.is_repeated, state.is_hidden = None, False, False
 
         first, recording = _find_target(run)
         if not first.has_instance or not recording.has_passed:
@@ -154,23 +166,33 @@ class BadDays:
             next(report for report in recording.reports if report.failed).sections.insert(0, section)
         return recording
 
+    def pytest_flux_adjust_settings(self, config: pytest.Config, settings: Settings) -> Settings | None:
+        """Prepare the instance in which the faults happen."""
+        return None if self._attempt is None or state_of(config).is_teardown else self._attempt.prepare(settings)
+
+    def pytest_flux_holding(self, config: pytest.Config, held: Held) -> AbstractContextManager[None] | None:
+        """Cause the faults while a fixture holds that instance."""
+        return None if self._attempt is None or state_of(config).is_teardown else self._attempt.live(held.instance)
+
     # -- reports
 
     @pytest.hookimpl(wrapper=True, tryfirst=True)
-    def pytest_runtest_makereport(
-        self, item: pytest.Item, call: pytest.CallInfo[None]
-    ) -> Generator[None, pytest.TestReport, pytest.TestReport]:
-        """Use real time in reports, not the time of the instance. Add the day to the report of a failure."""
-        run = attempt.current(item.config)
-        if run is None:
+    def pytest_runtest_makereport(self, call: pytest.CallInfo[None]) -> Generator[None, object, object]:
+        """Let all plugins make their reports in real time, not in that of the instance."""
+        if self._attempt is None:
             return (yield)
         with leave():
             call.stop = time.time()
             call.start = call.stop - call.duration
-            report = yield
-        if report.failed and run.has_instance and not run.is_hidden:
-            report.sections.insert(0, ("flux: bad day", repr(run.day) if run.day.faults else _WITHOUT_FAULTS))
-        return report
+            return (yield)
+
+    def pytest_flux_add_evidence(self, phase: Phase, evidence: Evidence) -> None:
+        """Add the day to the report of a failure."""
+        if phase.failed and self._attempt is not None and self._attempt.has_instance:
+            day = self._attempt.day
+            evidence.add_section(
+                Position.CIRCUMSTANCES, "flux: bad day", repr(day) if day.faults else _WITHOUT_FAULTS
+            )
 
     def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
         """Count the days that tests have survived. With pytest-xdist, this also gets the reports of workers."""

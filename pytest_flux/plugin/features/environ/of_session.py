@@ -12,15 +12,14 @@ from __future__ import annotations
 import sys
 from collections.abc import Generator, Iterator
 from contextlib import ExitStack, contextmanager
-from dataclasses import replace
 from typing import TYPE_CHECKING
 
 import pytest
 
-from pytest_flux.instance import preparation
 from pytest_flux.instance.errors import InstanceError
-from pytest_flux.plugin.instances import fixture_setup, rundirs
-from pytest_flux.plugin.instances.creation import is_engine_of_hook, make_instance, settle, with_broker_path
+from pytest_flux.plugin.instances import fixture_setup, run, rundirs
+from pytest_flux.plugin.instances.broker_choice import is_engine_of_hook, require_engine, settle, with_broker_path
+from pytest_flux.plugin.instances.sharing.pool import make_instance
 from pytest_flux.plugin.session import pytest_private
 from pytest_flux.plugin.session.tracebacks import is_plain
 from pytest_flux.plugin.settings import options, resolve_settings
@@ -46,16 +45,24 @@ _OF_START = ("keep", "dump", "pmi_trace", "rundir", "uri", "attach")
 """The options that affect a start, apart from the settings."""
 
 
-def start_early(config: pytest.Config) -> None:
+@pytest.hookimpl(trylast=True)
+def pytest_flux_before_conftests(config: pytest.Config) -> None:
     """Start and enter the instance before the first conftest is imported. Raises UsageError."""
     parsed = config.known_args_namespace
-    if parsed.help or parsed.version:
+    if parsed.help or parsed.version or options.early_value(config, "environ") != "session":
         return
     plugin = plugin_of(config)
     with _early_options(config):
         if not is_engine_of_hook(resolve_settings.of_run(config).broker):
             rundirs.make_parent(config)
             plugin.provide()
+
+
+@pytest.hookimpl(trylast=True)
+def pytest_flux_sessionstart(config: pytest.Config) -> None:
+    """Make the choice again with the final options. Raises UsageError."""
+    if options.value_of(config, "environ") == "session":
+        plugin_of(config).join(run.pool_of(config))
 
 
 @contextmanager
@@ -65,9 +72,6 @@ def _early_options(config: pytest.Config) -> Iterator[None]:
         for name, value in vars(config.known_args_namespace).items():
             if name.startswith("flux_"):
                 patch.setattr(config.option, name, value, raising=False)
-        if (site := config.option.flux_verify) is not None:
-            patch.setattr(preparation, "prefers_embedded", True)
-            patch.setattr(preparation, "site_has_guests", "://" in site)
         try:
             yield
         finally:
@@ -102,14 +106,11 @@ class EnvironOfSession:
             if options.value_of(config, name):
                 other = f"--flux-{name.replace('_', '-')}"
                 raise pytest.UsageError(f"{_OPTION}, {other}: {reason}; use --flux-environ=test")
-        settings = settle(resolve_settings.of_run(config), _NAME, config)
+        settings = settle(resolve_settings.of_run(config), _NAME, config, can_rerun=False)
         if settings.sandbox:
             raise pytest.UsageError(
                 f"{_OPTION}, --flux-sandbox: each test needs a new sandbox; use --flux-environ=test"
             )
-        if settings.cluster and settings.broker == "auto":
-            # Real brokers run no tasks on fake nodes, and a test cannot be repeated in another instance.
-            settings = replace(settings, broker="embedded")
         choice = (with_broker_path(settings), [options.value_of(config, name) for name in _OF_START])
         if self._instance is None or choice != self._choice:
             self._stop()
@@ -123,7 +124,7 @@ class EnvironOfSession:
             if uri := fixture_setup.attached_uri(self._config):
                 instance = fixture_setup.attach_to(uri, settings)
             else:
-                fixture_setup.require_engine(self._config, settings)
+                require_engine(self._config, settings)
                 instance = make_instance(settings, self._config)
             instance.lifecycle.start()
         except (InstanceError, ValueError, pytest.skip.Exception, pytest.fail.Exception) as error:
@@ -139,7 +140,7 @@ class EnvironOfSession:
     @pytest.fixture(autouse=True)
     def _flux_instance_of_marker(self, request: pytest.FixtureRequest) -> None:
         """Give a test whose marker has settings its own instance, if it has none of our other fixtures."""
-        if resolve_settings.marked(request.node).keys() - {resolve_settings.STALL_TIMEOUT}:
+        if resolve_settings.has_instance_settings(request.node):
             modules = {str(each.func.__module__) for each in pytest_private.fixture_definitions(request.node)}
             if not any(module.startswith("pytest_flux.") for module in modules - {__name__}):
                 request.getfixturevalue(resolve_settings.FIXTURE)

@@ -13,28 +13,33 @@ from typing import TYPE_CHECKING
 
 import pytest
 
+from pytest_flux.plugin.instances import run
 from pytest_flux.plugin.session import current
 from pytest_flux.plugin.session.essentials import state_of
-from pytest_flux.plugin.settings import resolve_settings
+from pytest_flux.plugin.settings import options, resolve_settings
 from pytest_flux.system.unpatched import os
 
 if TYPE_CHECKING:
     from pytest_flux.instance.flux_instance import FluxInstance
-    from pytest_flux.plugin.instances.sharing.pool import Held, Pool
+    from pytest_flux.plugin.instances.sharing.pool import Held
 
 __tracebackhide__ = True
+
+
+def pytest_flux_first_request(config: pytest.Config) -> None:
+    """Register the plugin."""
+    if options.value_of(config, "environ") != "no":
+        config.pluginmanager.register(EnvironOfTests(config), "flux-test-environ")
 
 
 class EnvironOfTests:
     """The plugin that enters the instance of ``flux_instance``, or else the test's first instance."""
 
-    def __init__(self, pool: Pool) -> None:
-        self._pool = pool
-        self._config = pool.config
+    def __init__(self, config: pytest.Config) -> None:
+        self._config = config
         self._entered: list[Held] = []
         # The variables that the blocks of this test have changed, each with its values inside and outside.
         self._changes: list[tuple[str, str, str | None]] = []
-        pool.on_provided = self._offer
 
     @pytest.hookimpl(wrapper=True, trylast=True)
     def pytest_fixture_setup(self) -> Generator[None, object, object]:
@@ -49,10 +54,10 @@ class EnvironOfTests:
 
     def _offer_all(self) -> None:
         item = current.current_item(self._config)
-        for held in () if item is None else self._pool.of_fixtures(item):
-            self._offer(held)
+        for held in () if item is None else run.of_fixtures(item):
+            self.pytest_flux_provided(held)
 
-    def _offer(self, held: Held) -> None:
+    def pytest_flux_provided(self, held: Held) -> None:
         """Enter an instance, unless the test is inside a better one, or this is not the test's own code."""
         state = state_of(self._config)
         is_better = not self._entered or (held.name == resolve_settings.FIXTURE and held not in self._entered)

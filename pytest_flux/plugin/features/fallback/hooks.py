@@ -1,55 +1,60 @@
 """The plugin that notices a need for the embedded broker, and reruns the test there.
 
-Settings reveal most needs before an instance starts (``instance/preparation.py:with_capable_broker``). Two facts
-reveal the others: a marked error (``system/embedded_need.py``), and real tasks on fake nodes
-(``plugin/settings/cluster.py``).
+Settings reveal most needs before an instance starts (``plugin/instances/broker_choice.py``). Two facts reveal the
+others: a marked error (``system/embedded_need.py``), and real tasks on fake nodes (``fake_nodes.py``).
 
 Invariants:
 
-* Nothing changes for a test without such a fact, or without a real instance that ``broker="auto"`` has chosen.
-* Nor does it for a test that has provided for the failure, with a skip or a specific ``xfail``.
+* Nothing changes for a test without such a fact, or one that has provided for it with a skip or a specific
+  ``xfail``.
+* A test is rerun only if ``broker="auto"`` has chosen a real instance that we can replace. Otherwise, a test whose
+  tasks could not run is skipped rather than passed.
 * A test is rerun at most once, and a failure that pytest has already received stays a failure.
 * Later tests get the installed Flux again (``plugin/instances/sharing/places.py``).
 """
 
 from __future__ import annotations
 
+import threading
 from collections.abc import Generator
+from contextlib import ExitStack
 from functools import partial
 from typing import TYPE_CHECKING
 
 import pytest
 
 from pytest_flux import findings
-from pytest_flux.instance import standalone
-from pytest_flux.plugin.features.bad_days import attempt
+from pytest_flux.plugin.features.fallback import fake_nodes
 from pytest_flux.plugin.features.fallback.abandoned_run import AbandonedRun
-from pytest_flux.plugin.instances import run
-from pytest_flux.plugin.session import current
+from pytest_flux.plugin.features.fallback.stale_connection import StaleConnections
+from pytest_flux.plugin.instances import run, users
+from pytest_flux.plugin.instances.broker_choice import preferring_embedded
+from pytest_flux.plugin.session import current, skips
 from pytest_flux.plugin.session.essentials import state_of
 from pytest_flux.plugin.session.rerun import Rerunner
-from pytest_flux.plugin.settings import cluster, resolve_settings
 from pytest_flux.system.embedded_need import find_need
 
 if TYPE_CHECKING:
-    from pytest_flux.instance.lifecycle import Lifecycle
-    from pytest_flux.instance.settings import Settings
+    from pytest_flux.instance.flux_instance import FluxInstance
+    from pytest_flux.plugin.verdict.phase import Phase
 
 _NAME = "flux-fallback"
 _REMEDY = 'to start there directly, set broker="embedded", as in @pytest.mark.flux(broker="embedded")'
 
 
-def note_start(config: pytest.Config, lifecycle: Lifecycle) -> None:
-    """Watch tests from now on, if ``broker="auto"`` has chosen the installed Flux for this instance."""
-    if _is_replaceable(lifecycle):
+def pytest_flux_after_start(config: pytest.Config, instance: FluxInstance) -> None:
+    """Watch tests from now on, if this instance has real brokers."""
+    is_auto = instance.settings.broker == "auto"
+    # Whoever asks start() for real brokers gets exactly what they do.
+    if (is_auto or _is_of_pool(instance)) and instance.lifecycle.engine() == "system":
         plugin = config.pluginmanager.get_plugin(_NAME)
         if plugin is None:
             config.pluginmanager.register(plugin := Fallback(config), _NAME)
-        plugin.add(lifecycle)
+        plugin.add(instance)
 
 
-def _is_replaceable(lifecycle: Lifecycle) -> bool:
-    return lifecycle.settings.broker == "auto" and lifecycle.engine() == "system"
+def _is_of_pool(instance: FluxInstance) -> bool:
+    return instance.lifecycle.add_finalizer is not None
 
 
 def _is_expected(item: pytest.Item, error: BaseException | None) -> bool:
@@ -78,29 +83,32 @@ class Fallback:
         self._state = state_of(config)
         item = current.current_item(config)
         self._rerunner = None if item is None else Rerunner(item, has_started=True)
-        # The test's replaceable instances, each with the position in its log at which the test began.
-        self._instances: dict[Lifecycle, int] = {}
+        # The real instances, each with the position in its log at which the current run started.
+        self._instances: dict[FluxInstance, int] = {}
+        # Those that were started for this run, and would be started again for another.
+        self._new: list[FluxInstance] = []
         self._logged_call: pytest.TestReport | None = None
         self._need = ""
-        standalone.adjusters.append(self._adjust_start)
-        config.add_cleanup(partial(standalone.adjusters.remove, self._adjust_start))
+        self._abandoned: tuple[AbandonedRun, StaleConnections] | None = None
+        self._is_second_run = False
+        self._watch: ExitStack | None = None
 
-    def add(self, lifecycle: Lifecycle) -> None:
-        """Record an instance that has just started. The pool may not hold it any more when a report is made."""
-        if lifecycle.add_finalizer is not None or not current.is_in_wide_fixture(self._config):
-            self._instances[lifecycle] = lifecycle.output.position()
-
-    def _adjust_start(self, settings: Settings) -> Settings:
-        # We cannot replace an instance of start() later, so other tests would inherit the choice from a wide fixture.
-        if current.is_in_wide_fixture(self._config):
-            return settings
-        return resolve_settings.with_fallback(settings, self._config)
+    def add(self, instance: FluxInstance) -> None:
+        """Record an instance that has just started. It may have stopped again when a report is made."""
+        self._instances = {**self._instances, instance: instance.lifecycle.output.position()}
+        if _is_of_pool(instance) or not current.is_in_wide_fixture(self._config):
+            self._new.append(instance)
+        item = self._state.item
+        if item is not None and not self._state.is_teardown and threading.current_thread() is threading.main_thread():
+            self._start_watch(item)
 
     @pytest.hookimpl(wrapper=True, tryfirst=True)
     def pytest_runtest_protocol(self, item: pytest.Item) -> Generator[None, object, object]:
         """Save the state of a test before it runs."""
-        if not self._state.is_fallback:
-            self._rerunner, self._instances, self._logged_call = Rerunner(item), {}, None
+        if not self._is_second_run:
+            self._rerunner, self._logged_call = Rerunner(item), None
+        self._instances = {each: each.lifecycle.output.position() for each in self._instances if each.is_running}
+        self._new = []
         return (yield)
 
     def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
@@ -108,63 +116,90 @@ class Fallback:
         if report.when == "call" and type(report) is pytest.TestReport:
             self._logged_call = report
 
-    @pytest.hookimpl(wrapper=True, trylast=True)
-    def pytest_runtest_makereport(
-        self, item: pytest.Item, call: pytest.CallInfo[None]
-    ) -> Generator[None, pytest.TestReport, pytest.TestReport]:
-        """Abandon a run that needs the embedded broker, before other wrappers see its report."""
-        report = yield
+    # -- tasks on fake nodes
+
+    def _with_lost_tasks(self, item: pytest.Item) -> list[FluxInstance]:
+        """The instances of a test that could not run one of its jobs."""
+        lost = [each for each, start in self._instances.items() if fake_nodes.has_lost_tasks(each, start)]
+        return [each for each in lost if each in self._new or each in users.instances_of(item)]
+
+    def _start_watch(self, item: pytest.Item) -> None:
+        if self._watch is None and any(each.settings.cluster for each in self._instances):
+            self._watch = ExitStack()
+            self._watch.enter_context(fake_nodes.interrupting(partial(self._with_lost_tasks, item)))
+
+    pytest_flux_before_setup = pytest_flux_before_call = _start_watch
+
+    def _stop_watch(self) -> None:
+        if self._watch is not None and not current.is_subtest(self._config):
+            self._watch.close()
+            self._watch = None
+
+    pytest_flux_phase_ended = pytest_keyboard_interrupt = _stop_watch
+
+    # -- the second run
+
+    @pytest.hookimpl(tryfirst=True)
+    def pytest_flux_add_facts(self, phase: Phase) -> None:
+        """Abandon a run that needs the embedded broker, before other features examine it."""
+        need = find_need(phase.error)
+        # A passing test may have expected its job to fail, but not for this reason.
+        lost = self._with_lost_tasks(phase.item) if phase.error is not None or phase.when == "call" else []
+        if self._is_second_run:
+            self._explain(phase, is_unmet=need is not None)
+        elif (need or lost) and self._may_rerun(phase):
+            replaceable = self._replaceable(phase.item)
+            if replaceable and (need or replaceable.intersection(lost)):
+                self._need, self._state.is_hidden = need or fake_nodes.NEED, True
+                self._abandoned = AbandonedRun(phase.item), StaleConnections(phase.item, replaceable)
+        phase.is_abandoned = self._abandoned is not None
+        if lost and not phase.is_abandoned:
+            _discount(phase, is_auto=all(each.settings.broker == "auto" for each in lost))
+
+    def _may_rerun(self, phase: Phase) -> bool:
         # Bad days rerun the test themselves, and a forked process ends with this run.
-        if attempt.current(self._config) is not None or current.is_forked(self._config):
-            return report
-        error = None if call.excinfo is None else call.excinfo.value
-        need = find_need(error)
-        if self._state.is_fallback:
-            self._explain(report, is_unmet=need is not None)
-        elif self._state.rerun is None and not (self._logged_call and self._logged_call.failed):
-            self._add_held(item)
-            if self._instances and (need := need or self._need_of_tasks(report)) and not _is_expected(item, error):
-                self._need = need
-                self._state.rerun = partial(self._run_again, item, AbandonedRun(item))
-        if self._state.rerun is not None and not report.passed:
-            # Other plugins must not retry the run, and we must not keep its files as those of a failure.
-            report.outcome, report.longrepr = "skipped", (str(item.path), 0, self._need)
-        return report
+        if self._abandoned is not None or self._state.is_repeated or current.is_forked(self._config):
+            return False
+        return not (self._logged_call and self._logged_call.failed) and not _is_expected(phase.item, phase.error)
 
-    def _add_held(self, item: pytest.Item) -> None:
-        pool = run.pool_if_any(self._config)
-        for held in () if pool is None else pool.of_fixtures(item):
-            if _is_replaceable(held.instance.lifecycle):
-                self._instances.setdefault(held.instance.lifecycle, held.mark)
+    def _replaceable(self, item: pytest.Item) -> set[FluxInstance]:
+        used = {*self._new, *(held.instance for held in run.of_fixtures(item))}
+        return {each for each in used if each in self._instances and each.settings.broker == "auto"}
 
-    def _need_of_tasks(self, report: pytest.TestReport) -> str | None:
-        for lifecycle, start in self._instances.copy().items():
-            # A passing test may have expected its job to fail, but not for this reason. It would be skipped.
-            counts = report.failed or (report.when == "call" and lifecycle.add_finalizer is not None)
-            is_site = lifecycle.settings.cluster is not None
-            if counts and is_site and cluster.has_lost_tasks(lifecycle.output.text(start), lifecycle.size):
-                return "real tasks on the fake nodes of a cluster"
-        return None
-
-    def _explain(self, report: pytest.TestReport, *, is_unmet: bool) -> None:
+    def _explain(self, phase: Phase, *, is_unmet: bool) -> None:
         """Say why the test ran again. If the need ``is_unmet``, it was that of an instance that we cannot replace."""
         if is_unmet:
             self._need = ""
-        elif self._need and not (report.when == "setup" and report.passed):
+        elif self._need and (phase.when, phase.outcome) != ("setup", "passed"):
             fact = f"the test needs the embedded broker for {self._need}, so its result is from a second run there"
             findings.report(findings.Finding("needs-embedded", fact, _REMEDY))
 
-    def _run_again(self, item: pytest.Item, abandoned: AbandonedRun, nextitem: pytest.Item | None) -> None:
-        assert self._rerunner is not None
+    def pytest_flux_after_protocol(self, item: pytest.Item, nextitem: pytest.Item | None) -> None:
+        """Replace an abandoned run."""
+        if self._abandoned is None or self._rerunner is None:
+            return
+        abandoned, stale_connections = self._abandoned
         abandoned.close()
-        self._state.rerun, self._state.is_fallback = None, True
+        self._abandoned, self._state.is_hidden, self._is_second_run = None, False, True
+        self._config.pluginmanager.register(stale_connections)
         try:
             self._rerunner.reset()
-            recording = self._rerunner.run(nextitem, is_hidden=False)
+            with preferring_embedded(self._config, is_for_one_test=True):
+                recording = self._rerunner.run(nextitem, is_hidden=False)
         finally:
-            self._state.is_fallback = False
+            self._is_second_run = False
+            self._config.pluginmanager.unregister(stale_connections)
         # If only the teardown has shown the need, pytest must not count the test twice.
         if self._logged_call is not None:
             recording.drop([report for report in recording.reports if report.when == "call" and not report.failed])
         recording.replay()
         item.ihook.pytest_runtest_logfinish(nodeid=item.nodeid, location=item.location)
+
+
+def _discount(phase: Phase, *, is_auto: bool) -> None:
+    """Skip a test whose tasks could not run, and that gets no second run. With ``auto``, a failure remains."""
+    if phase.when == "call" and (phase.outcome == "passed" or (phase.failed and not is_auto)):
+        phase.obstacle = fake_nodes.REASON
+        skips.remedies[phase.obstacle] = "set broker='embedded' for its instance" if is_auto else skips.USE_EMBEDDED
+    elif phase.failed:
+        phase.failures.append(("flux: fake nodes", fake_nodes.REASON))

@@ -24,10 +24,9 @@ from pytest_flux.plugin.features.causes.search import Scene, find_causes
 from pytest_flux.plugin.features.stuck import location, progress
 from pytest_flux.plugin.features.stuck.explanation import describe, keeps_failing
 from pytest_flux.plugin.features.stuck.programs import Programs
-from pytest_flux.plugin.features.stuck.ticker import ticker
-from pytest_flux.plugin.reports.failure_report import STARTED
 from pytest_flux.plugin.session import pytest_private
 from pytest_flux.plugin.session.essentials import state_of
+from pytest_flux.plugin.session.ticker import ticker
 from pytest_flux.plugin.verdict.collection import register_of
 from pytest_flux.simtime.errors import was_moving_clock
 from pytest_flux.simtime.following import interruption
@@ -66,7 +65,7 @@ class Watch:
         """The report, once the watch has failed the test."""
         self.findings: list[Finding] = []
         """Those of the latest explanation."""
-        self.started = item.stash.get(STARTED, time.time())
+        self.started = state_of(item.config).started
         self.programs = Programs(item.config)
         self._item = item
         self._register = register_of(item)

@@ -20,11 +20,10 @@ ADDRESS = "flux_workers"
 _WORKERS = pytest.StashKey["FluxWorkers"]()
 
 
-# -- in the controller
-
-
-def check(config: pytest.Config) -> None:
+def pytest_flux_configure(config: pytest.Config) -> None:
     """Raise UsageError if ``--flux-workers`` is used wrongly."""
+    if ADDRESS in getattr(config, "workerinput", {}):
+        _adapt_to_host(config)
     if hasattr(config, "workerinput") or not options.value_of(config, "workers"):
         if options.value_of(config, "workers_args") and not options.value_of(config, "workers"):
             raise pytest.UsageError("--flux-workers-args requires --flux-workers")
@@ -48,13 +47,15 @@ def _workers_of(config: pytest.Config) -> FluxWorkers | None:
     return workers
 
 
-def count(config: pytest.Config) -> int | None:
+@pytest.hookimpl(optionalhook=True, tryfirst=True)
+def pytest_xdist_auto_num_workers(config: pytest.Config) -> int | None:
     """The number of workers for ``-n auto``; None without ``--flux-workers``."""
     workers = _workers_of(config)
     return None if workers is None else workers.count_cores()
 
 
-def start(config: pytest.Config, specs: Sequence[Any]) -> None:
+@pytest.hookimpl(optionalhook=True)
+def pytest_xdist_setupnodes(config: pytest.Config, specs: Sequence[Any]) -> None:
     """Start a worker for each of these specs."""
     workers = _workers_of(config)
     if workers is not None:
@@ -62,7 +63,8 @@ def start(config: pytest.Config, specs: Sequence[Any]) -> None:
         workers.start(session.nodemanager.group, specs)
 
 
-def explain(report: Any) -> None:  # noqa: ANN401 - with what pytest-xdist adds
+@pytest.hookimpl(optionalhook=True)
+def pytest_handlecrashitem(report: Any) -> None:  # noqa: ANN401 - with what pytest-xdist adds
     """Add what we know about the worker to the report of its crash."""
     node: Any = getattr(report, "node", None)
     workers: Any = None if node is None else node.config.stash.get(_WORKERS, None)
@@ -78,23 +80,17 @@ def invite(config: pytest.Config, workerinput: dict[str, Any]) -> bool:
     return workers is not None
 
 
-def close(config: pytest.Config) -> None:
+def pytest_flux_close(config: pytest.Config) -> None:
     """Stop the job in which the workers run, if there is one."""
     workers = config.stash.get(_WORKERS, None)
     if workers is not None:
         workers.close()
 
 
-# -- in a worker
-
-
-def is_task(config: pytest.Config) -> bool:
-    """Whether this process is a worker that is a task of a job."""
-    return ADDRESS in getattr(config, "workerinput", {})
-
-
-def fix_basetemp(config: pytest.Config) -> None:
-    """In a worker on another host, ignore ``--basetemp`` if its parent directory does not exist on that host."""
+def _adapt_to_host(config: pytest.Config) -> None:
+    """A worker may run on a host that lacks the parent of ``--basetemp``, and whose broker has another socket."""
     option: Any = config.option
-    if is_task(config) and option.basetemp and not os.path.isdir(os.path.dirname(option.basetemp)):
+    if option.basetemp and not os.path.isdir(os.path.dirname(option.basetemp)):
         option.basetemp = None
+    if uri := options.value_of(config, "uri"):
+        option.flux_uri = os.environ.get("FLUX_URI", uri)

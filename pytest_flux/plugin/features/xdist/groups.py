@@ -3,10 +3,22 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Generator
 
 import pytest
 
 from pytest_flux.plugin.session import pytest_private
+
+
+@pytest.hookimpl(wrapper=True, tryfirst=True)
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> Generator[None, object, object]:
+    """Make the groups before other plugins read them, and name them afterwards."""
+    if not getattr(config.option, "loadgroup", False):
+        return (yield)
+    group(items)
+    result = yield
+    name_groups(items)
+    return result
 
 
 def group(items: list[pytest.Item]) -> None:

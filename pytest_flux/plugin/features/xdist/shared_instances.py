@@ -35,8 +35,10 @@ _DIAL_LIMIT = 30.0
 # -- in the controller
 
 
-def invite(config: pytest.Config, workerinput: dict[str, Any]) -> None:
+@pytest.hookimpl(optionalhook=True)
+def pytest_configure_node(node: Any) -> None:  # noqa: ANN401 - of pytest-xdist
     """Give a worker the directory of shared instances, and the file that shows whether the controller runs."""
+    config, workerinput = node.config, node.workerinput
     if flux_workers.invite(config, workerinput):
         return
     directory = _directory(config)
@@ -69,8 +71,13 @@ def controller(config: pytest.Config) -> str:
     return path if os.path.exists(path) else ""
 
 
-def stop_shared(config: pytest.Config) -> None:
-    """In the controller, after all workers have ended, stop the shared instances."""
+@pytest.hookimpl(trylast=True)
+def pytest_flux_close(config: pytest.Config) -> None:
+    """Stop the shared instances after all workers have exited. On another host, the last worker does that."""
+    if node := config.stash.get(_NODE, None):
+        node.leave()
+    if hasattr(config, "workerinput") or not config.pluginmanager.hasplugin("dsession"):
+        return
     directory = _directory(config)
     if directory is not None and os.path.isdir(directory):
         from pytest_flux.plugin.instances.sharing.registry import Store
@@ -84,7 +91,14 @@ def stop_shared(config: pytest.Config) -> None:
 # -- in a worker
 
 
-def shared_maker(config: pytest.Config) -> Callable[[Settings], FluxInstance] | None:
+def pytest_flux_first_request(config: pytest.Config) -> None:
+    """Let the instances of this worker end with the controller."""
+    from pytest_flux.launcher import forkserver
+
+    forkserver.guard(controller(config))
+
+
+def pytest_flux_shared_maker(config: pytest.Config) -> Callable[[Settings], FluxInstance] | None:
     """A function that attaches to the shared instance with given settings; None outside of workers.
 
     If no worker has started the instance yet, the function starts it. It raises InstanceError. No shared instance
@@ -130,13 +144,6 @@ def shared_maker(config: pytest.Config) -> Callable[[Settings], FluxInstance] | 
         return FluxInstance(lifecycle=SharedLifecycle(settings, take))
 
     return attach
-
-
-def leave(config: pytest.Config) -> None:
-    """In a worker that is a task of a job, release the instances that the workers on its node share."""
-    node = config.stash.get(_NODE, None)
-    if node is not None:
-        node.leave()
 
 
 class _Node:

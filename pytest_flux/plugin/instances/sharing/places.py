@@ -11,6 +11,7 @@ from functools import partial
 
 import pytest
 
+from pytest_flux.plugin.instances.broker_choice import with_preference
 from pytest_flux.plugin.session import current, pytest_private
 from pytest_flux.plugin.session.essentials import state_of
 from pytest_flux.plugin.session.tracebacks import is_plain
@@ -37,7 +38,7 @@ class Place:
 
     def _wanted_now(self, item: pytest.Item) -> Wanted | None:
         wanted = self._wanted_by(item)
-        return wanted and wanted._replace(settings=resolve_settings.with_fallback(wanted.settings, item.config))
+        return wanted and wanted._replace(settings=with_preference(wanted.settings, item.config))
 
     def suits(self, item: pytest.Item) -> bool:
         """Whether a test can use the fixture as it is set up now."""

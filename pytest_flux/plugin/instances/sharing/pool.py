@@ -27,23 +27,26 @@ from __future__ import annotations
 
 import contextlib
 import dataclasses
+from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
-from typing import Any, NamedTuple, Protocol
+from typing import Any, NamedTuple
 
 import pytest
 
+from pytest_flux import findings
 from pytest_flux.instance.errors import InstanceError
 from pytest_flux.instance.flux_instance import FluxInstance
 from pytest_flux.instance.job import JobList
+from pytest_flux.instance.lifecycle import Lifecycle
 from pytest_flux.instance.settings import Settings
-from pytest_flux.plugin.instances.creation import make_instance, with_broker_path
+from pytest_flux.plugin.instances import rundirs
+from pytest_flux.plugin.instances.broker_choice import with_broker_path
 from pytest_flux.plugin.instances.sharing.baseline import Baseline, Verdict
 from pytest_flux.plugin.instances.sharing.idleness import is_idle, names_paths
 from pytest_flux.plugin.instances.sharing.leased import KeptLifecycle, SharedLifecycle
 from pytest_flux.plugin.instances.sharing.marks import Marks
 from pytest_flux.plugin.instances.sharing.places import Places
-from pytest_flux.plugin.reports import dumping
 from pytest_flux.plugin.session import pytest_private
 from pytest_flux.plugin.session.current import (
     add_finalizer,
@@ -63,9 +66,6 @@ from pytest_flux.system.unpatched import os
 __tracebackhide__ = is_plain
 # The maximum number of instances that stop in the background at a time. More would slow down the running tests.
 _MAX_STOPPING = 4
-
-OBSERVER = "flux-recorder"
-"""The name of the plugin that is the pool's Observer, if there is one."""
 
 Maker = Callable[[Settings], FluxInstance]
 
@@ -89,6 +89,8 @@ class Held:
         self.since = None if instance.settings.clock is None else 0.0
         self.broken = ""
         self.failed = False
+        # Whether the error of its shutdown, which quotes the log, has been reported.
+        self.is_log_shown = False
         self.baseline: Baseline | None = None
         self.user: pytest.Item | None = None
         self.last: pytest.Item | None = None
@@ -129,32 +131,35 @@ class Late(NamedTuple):
     text: str
 
 
-class Observer(Protocol):
-    """Collects data from instances before the data is lost."""
-
-    def before_check(self, held: Held) -> None:
-        """Called after a test, before its instance is restored."""
-
-    def before_end(self, held: Held) -> None:
-        """Called before an instance ends, or is returned to its owner."""
+def make_instance(settings: Settings, config: pytest.Config) -> FluxInstance:
+    """Create an instance without starting it."""
+    lifecycle = Lifecycle(
+        settings,
+        keep=options.value_of(config, "keep") != "no",
+        # If dumps are wanted, keep the state on disk, because rank 0 may die.
+        durable=options.value_of(config, "dump") != "no",
+        trace=options.value_of(config, "pmi_trace"),
+        parent=rundirs.parent_of(config),
+    )
+    return FluxInstance(lifecycle=lifecycle)
 
 
 class Pool:
     """All instances of a pytest process. There is one pool, made on first use."""
 
-    def __init__(self, config: pytest.Config, note_end: Callable[[pytest.Item, Held], None]) -> None:
+    def __init__(self, config: pytest.Config) -> None:
         self.config = config
-        self._note_end = note_end
         JobList.base_directory = _base_directory(config)
         self.held: list[Held] = []
         # The instance that all tests run inside. No fixture holds it, and it is neither restored nor replaced.
         self.enclosing: Held | None = None
-        # Called when a fixture has an instance ready for the current test.
-        self.on_provided: Callable[[Held], None] = lambda _: None
+        # The instances that the teardown of the current test has given up. Its outcome is decided only afterwards.
+        self.released: list[Held] = []
         self.places = Places(config, self._prepare_fixtures)
-        self.strict: bool = options.value_of(config, "strict")
+        self._is_strict: bool = options.value_of(config, "strict")
         self._kept = options.value_of(config, "keep")
-        self._stopping: list[tuple[FluxInstance, str, pytest.Item | None]] = []
+        self._saves_files = self._kept != "no" or options.value_of(config, "dump") != "no"
+        self._stopping: list[tuple[Held, pytest.Item | None]] = []
         self._late: list[Late] = []
         self.marks = Marks(config)
         self._after_teardown = contextlib.ExitStack()
@@ -167,7 +172,6 @@ class Pool:
         # Warm instances, least recently used first, and the collection nodes at whose end they are stopped.
         self._idle: list[Held] = []
         self._nodes: set[resolve_settings.Node] = set()
-        self._observer: Observer | None = config.pluginmanager.get_plugin(OBSERVER)
         self._limit: int = max(options.value_of(config, "max_instances"), 1)
         # Whether an instance of wide scope was started since the last call of start_next().
         self._has_grown = False
@@ -353,6 +357,7 @@ class Pool:
 
     def before(self, item: pytest.Item) -> None:
         """Prepare instances of wide scope for a test: tear down unsuitable ones, and replace broken ones."""
+        self.released.clear()
         self.marks.switch_to(None)
         if self.enclosing is not None:
             # An earlier test may have shut it down.
@@ -367,7 +372,7 @@ class Pool:
                 self._set_up_again(held)
         for held in self._wide_of(names):
             self.prepare(held, item)
-            self.on_provided(held)
+            self.config.hook.pytest_flux_provided(held=held)
 
     def _wide_of(self, names: set[str]) -> list[Held]:
         """The instances of wide scope that these fixtures hold."""
@@ -384,7 +389,7 @@ class Pool:
 
     def _replace(self, held: Held, nodeid: str) -> None:
         """Start a new instance in place of a broken one. Raises InstanceError."""
-        self._observe_end(held)
+        self.config.hook.pytest_flux_before_stop(config=self.config, held=held)
         held.baseline = None
         held.instance.keep = self._is_kept(held)
         held.instance.lifecycle.renew()
@@ -435,7 +440,7 @@ class Pool:
     def _go_back(self, held: Held, go_back: Callable[[], None]) -> None:
         """When a fixture of wide scope ends, report leftovers, and return to the baseline from before its set-up."""
         if held.user is not None and is_teardown(self.config):
-            self._note_end(held.user, held)
+            self.announce_release(held)
             self._leaks += self._check(held)
             held.end_use()
         go_back()
@@ -481,21 +486,38 @@ class Pool:
     def _check(self, held: Held) -> list[str]:
         if held.baseline is None:
             return []
-        if self._observer is not None:
-            self._observer.before_check(held)
+        self.config.hook.pytest_flux_before_restore(held=held)
         # Do not archive the jobs that the restoration purges.
         held.instance.lifecycle.history.close()
         verdict: Verdict = held.baseline.check()
         held.broken = verdict.broken
         return [f"{held.name}: {leak}" for leak in verdict.leaks]
 
+    def report_leaks(self, leaks: list[str]) -> None:
+        """Report what the current test has left behind. With ``--flux-strict``, that is an error."""
+        if not leaks or current_item(self.config) is None:
+            return
+        for leak, count in Counter(leaks).items():
+            findings.report(findings.Finding("leaked-state", leak if count == 1 else f"{leak} ({count} times)"))
+        if self._is_strict:
+            # Use a single line, because pytest's summary shows only the first one.
+            pytest.fail(f"flux: leaked state: {'; '.join(leaks)}", pytrace=False)
+
     # -- stopping
 
-    def release(self, held: Held, item: pytest.Item | None) -> list[str]:
-        """Keep an instance warm, or stop it. Return what the last test has left behind in it.
+    def announce_release(self, held: Held, *, failed: bool = False) -> None:
+        """During a teardown, let reports look at an instance for the last time before it is restored or stopped."""
+        item = current_item(self.config)
+        if item is not None and is_teardown(self.config) and held not in self.released:
+            self.released.append(held)
+            self.config.hook.pytest_flux_before_release(item=item, held=held, failed=failed)
 
-        Raises InstanceError if brokers have died.
-        """
+    def release(self, held: Held) -> None:
+        """Keep an instance warm, or stop it. Raises InstanceError if brokers have died."""
+        # After a second ^C has interrupted the teardown, close() has already stopped the instance.
+        if held not in self.held:
+            return
+        self.announce_release(held)
         leaks: list[str] = []
         if held.user is not None and held.scope != "function":
             leaks = self._check(held)
@@ -506,29 +528,27 @@ class Pool:
         if held.node in self._nodes and not held.broken and not held.instance.lifecycle.failed_brokers():
             self._idle.append(held)
         else:
-            self._stop(held, item, is_reported=bool(leaks))
-        return leaks
+            held.failed |= self._is_strict and bool(leaks)
+            self._stop(held, current_item(self.config), is_reported=bool(leaks))
+        self.report_leaks(leaks)
 
     def _stop(self, held: Held, item: pytest.Item | None, *, is_reported: bool = False) -> None:
         instance = held.instance
-        if is_teardown(self.config):
-            # Dump only during teardown. At other times the instance is stopped to make room, and the current test has
-            # not used it.
-            dumping.before_end(item, held.name, instance)
-        self._observe_end(held)
-        instance.keep = self._is_kept(held)
+        self.config.hook.pytest_flux_before_stop(config=self.config, held=held)
         died = instance.lifecycle.failed_brokers()
         if held.broken or (died and is_reported):
             # Do not report the failure again: it was reported for the test that caused it.
-            self._kill(instance, held.nodeid)
+            self._kill(held)
+            self._call_stopped(instance, held.nodeid, None)
         elif died:
             instance.lifecycle.begin_stop()
-            self._finish(instance, held.nodeid)
+            self._finish(held)
         else:
             # Record the instance first, so that it is killed at the end of the run if we are interrupted here.
-            self._stopping.append((instance, held.nodeid, held.last or item))
+            self._stopping.append((held, held.last or item))
             try:
-                must_wait = not is_idle(instance.lifecycle)
+                # An error of the shutdown must be known before the files of a passing test are discarded.
+                must_wait = self._saves_files or not is_idle(instance.lifecycle)
             finally:
                 instance.lifecycle.begin_stop()
             if must_wait:
@@ -538,15 +558,13 @@ class Pool:
         """Whether the directory of an instance is kept."""
         return self._kept == "all" or (self._kept == "failed" and held.failed)
 
-    def _observe_end(self, held: Held) -> None:
-        if self._observer is not None:
-            self._observer.before_end(held)
+    def _kill(self, held: Held) -> None:
+        held.instance.keep = self._is_kept(held)
+        held.instance.kill()
 
-    def _kill(self, instance: FluxInstance, nodeid: str) -> None:
-        instance.kill()
-        self._call_stopped(instance, nodeid, None)
-
-    def _finish(self, instance: FluxInstance, nodeid: str) -> None:
+    def _finish(self, held: Held) -> None:
+        instance, nodeid = held.instance, held.nodeid
+        instance.keep = self._is_kept(held)
         try:
             instance.lifecycle.finish_stop()
         except InstanceError as error:
@@ -561,26 +579,32 @@ class Pool:
     def collect(self, *, everything: bool = False) -> list[Late]:
         """Finish the stops that have completed, or all stops, and return their errors."""
         late, self._late = self._late, []
-        everything = everything or len(self._stopping) > _MAX_STOPPING
+        must_wait = len(self._stopping) > _MAX_STOPPING
         for entry in list(self._stopping):
-            instance, nodeid, item = entry
-            if not everything and instance.lifecycle.is_stopping:
+            held, item = entry
+            is_busy = held.instance.lifecycle.is_stopping and not must_wait
+            if not everything and (is_busy or self._awaits_outcome(held)):
                 continue
             # Remove the entry first, so that it is finished only once even if a hook raises an error.
             self._stopping.remove(entry)
             try:
-                self._finish(instance, nodeid)
+                self._finish(held)
             except (Exception, pytest.fail.Exception) as error:  # noqa: BLE001 - of hooks as well
-                late.append(Late(item, nodeid, f"{type(error).__name__}: {error}"))
+                held.is_log_shown = isinstance(error, InstanceError)
+                late.append(Late(item, held.nodeid, f"{type(error).__name__}: {error}"))
         return late
+
+    def _awaits_outcome(self, held: Held) -> bool:
+        """Whether the outcome of the current teardown decides if the directory of a stopped instance is kept."""
+        has_failed = held.failed or any(held.instance.lifecycle.failed_brokers().values())
+        return self._kept == "failed" and held in self.released and not has_failed
 
     def stop_enclosing(self) -> None:
         """Shut down the instance that the tests ran inside, if there is one. Raises InstanceError."""
         held, self.enclosing = self.enclosing, None
         if held is not None:
-            held.instance.keep = self._is_kept(held)
             held.instance.lifecycle.begin_stop()
-            self._finish(held.instance, held.nodeid)
+            self._finish(held)
 
     def everything(self) -> list[Held]:
         """The running instances: those that fixtures hold, and warm ones."""
@@ -590,12 +614,11 @@ class Pool:
         """Kill all remaining instances: unused ones and, after ^C, those of tests."""
         self.prestart([])
         for held in self.everything():
-            held.instance.keep = self._is_kept(held)
-            held.instance.kill()
+            self._kill(held)
         self.held.clear()
         self._idle.clear()
-        for instance, _, _ in self._stopping:
-            instance.kill()
+        for held, _ in self._stopping:
+            self._kill(held)
         self._stopping.clear()
         self.marks.close()
 

@@ -1,4 +1,4 @@
-"""What the options and the selected tests of a run contribute to ``system/bindings_choice.py``."""
+"""``--flux-bindings``, and what the selected tests of a run contribute to ``system/bindings_choice.py``."""
 
 from __future__ import annotations
 
@@ -15,7 +15,22 @@ _ANY_MACHINE = ("auto", "embedded")
 """The values of ``broker`` that do not ask for an installed Flux."""
 
 
-def register(config: pytest.Config) -> None:
+def pytest_flux_configure(config: pytest.Config) -> None:
+    """With the option, put the replacement for libflux on ``sys.path``."""
+    if options.early_value(config, "bindings"):
+        from pytest_flux import bindings
+
+        pytest_flux_first_request(config)
+        try:
+            bindings.enable()
+        except ImportError as error:
+            raise pytest.UsageError(f"--flux-bindings, flux_bindings: {error}") from None
+
+
+pytest_flux_before_conftests = pytest_flux_configure
+
+
+def pytest_flux_first_request(config: pytest.Config) -> None:
     """Let this run have its say when the process first imports `flux`."""
     if _IS_REGISTERED in config.stash:
         return
@@ -23,7 +38,7 @@ def register(config: pytest.Config) -> None:
     adviser = partial(_needs_replacement, config)
     bindings_choice.advisers.append(adviser)
     config.add_cleanup(partial(bindings_choice.advisers.remove, adviser))
-    if not options.wants_bindings(config) and not _asks_for_real_flux(config):
+    if not options.early_value(config, "bindings") and not _asks_for_real_flux(config):
         config.add_cleanup(partial(setattr, bindings_choice, "setting", bindings_choice.setting))
         bindings_choice.setting = "run pytest with --flux-bindings"
 
@@ -36,10 +51,10 @@ def _asks_for_real_flux(config: pytest.Config) -> bool:
 def _needs_replacement(config: pytest.Config) -> bool:
     if _asks_for_real_flux(config):
         return False
-    has_option, current = options.wants_bindings(config), current_item(config)
+    has_option, current = options.early_value(config, "bindings"), current_item(config)
     if current is None:
         # A conftest or a test module imports `flux`, so the tests are not known yet.
-        return has_option
+        return bool(has_option)
     from pytest_flux.plugin.settings.resolve_settings import of_item
 
     tests = {item: wanted.settings for item in current.session.items if (wanted := of_item(item)) is not None}

@@ -1,0 +1,175 @@
+"""The modules that are plugins of their own, and when each is registered. A new feature needs one row here."""
+
+from __future__ import annotations
+
+import sys
+import threading
+from contextlib import suppress
+from functools import partial
+from importlib import import_module
+from typing import TYPE_CHECKING, Any
+
+import pytest
+
+from pytest_flux import _safeguards
+from pytest_flux.plugin.session.essentials import state_of
+from pytest_flux.plugin.settings import interface
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+    from pytest_flux.findings import Finding
+    from pytest_flux.instance.flux_instance import FluxInstance
+
+WHEN_ACTIVE = (
+    "instances.run",
+    "reports.engines",
+    "reports.summary",
+    "reports.summary_diff",
+    "reports.wrong_forms",
+    "features.bindings",
+    "features.planned_faults",
+    "features.threads",
+    "features.xdist.flux_workers",
+    "features.xdist.groups",
+    "features.xdist.shared_instances",
+)
+"""For a run that uses the package, has one of our settings, or has pytest-xdist workers. They must import little."""
+
+WITH_INSTANCES = (
+    "instances.prestart",
+    "instances.users",
+    "reports.failure_report",
+    "features.debugger",
+    "features.fallback.hooks",
+    "features.stuck.hooks",
+    "features.unused_instance",
+)
+"""For a process in which an instance starts."""
+
+WITH_OPTIONS = {
+    "reports.dumping": ["flux_dump"],
+    "reports.html_report": ["flux_report"],
+    "reports.junit": ["xmlpath"],
+    "reports.kept": ["flux_keep", "flux_keep_alive"],
+    "features.bad_days.search": ["flux_bad_days", "flux_faults"],
+    "features.bindings": ["flux_bindings"],
+    "features.environ.of_session": ["flux_environ"],
+    "features.environ.of_test": ["flux_environ"],
+    "features.show_config": ["flux_show_config"],
+    "features.sweep": ["flux_sweep"],
+    "features.verify.hooks": ["flux_verify"],
+    "features.xdist.flux_workers": ["flux_workers"],
+}
+"""For a run with one of these options or ini settings, from before the conftests. Each plugin checks the value."""
+
+configs: list[pytest.Config] = []
+"""The sessions in this process, for hooks that do not receive theirs. pytester runs one inside another."""
+
+_PACKAGE = vars(sys.modules["pytest_flux"])
+_SIGNS_OF_USE = (("protocol", "errors"), ("findings", "log"), ("launcher", "forkserver"), ("plugin", "declarations"))
+"""If none of these modules has been imported, no test has used the package."""
+
+# Several threads of a test may start their first instance together.
+_lock = threading.RLock()
+
+
+def _register(config: pytest.Config, modules: Iterable[str]) -> None:
+    with _lock:
+        for name in (f"pytest_flux.plugin.{module}" for module in modules):
+            if not config.pluginmanager.has_plugin(name):
+                config.pluginmanager.register(import_module(name), name)
+
+
+def activate(config: pytest.Config) -> None:
+    """Register the plugins of WHEN_ACTIVE, and tell them about the test that is running."""
+    state = state_of(config)
+    if not state.is_active:
+        _register(config, WHEN_ACTIVE)
+        state.is_active = True
+        if state.item is not None:
+            config.hook.pytest_flux_before_setup(item=state.item)
+
+
+def activate_if_used(config: pytest.Config, error: pytest.ExceptionInfo[BaseException] | None = None) -> bool:
+    """Activate the plugin if a test has used the package without a fixture. Return whether the plugin is active."""
+    state = state_of(config)
+    # Unlike sys.modules, which tests patch, a package keeps its modules.
+    is_imported = any(hasattr(_PACKAGE.get(package), module) for package, module in _SIGNS_OF_USE)
+    # pytest may have rejected a request for one of our fixtures.
+    is_named = error is not None and error.type is pytest.fail.Exception and "flux_" in str(error.value)
+    if is_imported or is_named or state.findings:
+        activate(config)
+    return state.is_active
+
+
+def register_for_instances(config: pytest.Config) -> None:
+    """Register the plugins of WITH_INSTANCES."""
+    activate(config)
+    _register(config, WITH_INSTANCES)
+
+
+def register_by_options(config: pytest.Config) -> None:
+    """Register the plugins of WITH_OPTIONS."""
+    _register(config, [module for module, names in WITH_OPTIONS.items() if any(_has(config, each) for each in names)])
+
+
+def _has(config: pytest.Config, name: str) -> bool:
+    # pytest fills in config.option only after it has imported the conftests.
+    if any(vars(parsed).get(name) not in (None, False) for parsed in (config.option, config.known_args_namespace)):
+        return True
+    # The option has no ini setting, or that has an invalid value, which is reported later.
+    with suppress(TypeError, ValueError, pytest.UsageError):
+        return bool(config.getini(name))
+    return False
+
+
+def apply_options(config: pytest.Config, *, is_final: bool) -> None:
+    """Let the plugins check the options and, if these are final, act on them. Raises UsageError."""
+    register_by_options(config)
+    given = vars(config.option)
+    is_xdist = given.get("numprocesses") or given.get("tx") or hasattr(config, "workerinput")
+    if is_xdist or interface.is_any_given(config):
+        from pytest_flux.plugin.session import pytest_private
+
+        activate(config)
+        config.hook.pytest_flux_configure(config=config)
+        # A test module can load us with `pytest_plugins`, after the start of the session.
+        if is_final or pytest_private.has_session_started(config):
+            config.hook.pytest_flux_sessionstart(config=config)
+
+
+# -- calls from the lower layers, which know nothing of pytest
+
+
+def listen(config: pytest.Config) -> None:
+    """Connect the lower layers to this session until it ends."""
+
+    def add(entries: list[Any], entry: object) -> None:
+        entries.append(entry)
+        config.add_cleanup(partial(entries.remove, entry))
+
+    add(configs, config)
+    add(_safeguards.listeners, partial(_receive_finding, config))
+    add(_safeguards.start_listeners, partial(_announce_start, config))
+    add(_safeguards.directory_sources, partial(_list_directories, config))
+
+
+def _receive_finding(config: pytest.Config, finding: Finding) -> None:
+    from pytest_flux.plugin.verdict import collection
+
+    collection.receive(config, finding)
+
+
+def _announce_start(config: pytest.Config, instance: FluxInstance) -> None:
+    with _lock:
+        register_for_instances(config)
+        config.hook.pytest_flux_after_start(config=config, instance=instance)
+
+
+def _list_directories(config: pytest.Config) -> tuple[list[str], list[str]]:
+    """The directories of the project, which a sandbox can read, and pytest's temporary ones, which it can write."""
+    from pytest_flux.plugin.session import pytest_private
+
+    factory = pytest_private.tmp_path_factory(config)
+    return [str(config.rootpath)], [] if factory is None else [str(factory.getbasetemp())]

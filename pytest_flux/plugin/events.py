@@ -1,0 +1,144 @@
+"""The hooks between the parts of this plugin. They are internal; ``hooks.py`` has the public ones."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+import pytest
+
+if TYPE_CHECKING:
+    from contextlib import AbstractContextManager
+
+    from pytest_flux.instance.flux_instance import FluxInstance
+    from pytest_flux.instance.settings import Settings
+    from pytest_flux.plugin.instances.sharing.pool import Held, Maker
+    from pytest_flux.plugin.verdict.evidence import Evidence
+    from pytest_flux.plugin.verdict.phase import Phase
+
+
+# -- the session
+
+
+def pytest_flux_before_conftests(config: pytest.Config, args: list[str]) -> None:
+    """No conftest has been imported yet. Read options with ``options.early_value``."""
+
+
+@pytest.hookspec(firstresult=True)
+def pytest_flux_command(config: pytest.Config) -> int | None:
+    """Carry out an option that runs no tests, and return the exit code."""
+
+
+def pytest_flux_configure(config: pytest.Config) -> None:
+    """Check the options, if the run has any of ours. This is repeated after conftests may have changed them."""
+
+
+def pytest_flux_sessionstart(config: pytest.Config) -> None:
+    """Act on the final options, if the run has any of ours."""
+
+
+def pytest_flux_collect_name(collector: pytest.Module | pytest.Class, name: str, value: object) -> None:
+    """pytest is about to collect a name of a test module or class."""
+
+
+def pytest_flux_after_tests(config: pytest.Config) -> None:
+    """The last test has finished. Reports still affect the exit code."""
+
+
+def pytest_flux_close(config: pytest.Config) -> None:
+    """The run ends, and conftests have had their last hook."""
+
+
+# -- a test
+
+
+def pytest_flux_before_setup(item: pytest.Item) -> None:
+    """A run of a test starts."""
+
+
+def pytest_flux_before_wide_fixture(request: pytest.FixtureRequest) -> None:
+    """A fixture that outlives the test is about to be set up."""
+
+
+def pytest_flux_after_wide_fixture(request: pytest.FixtureRequest) -> None:
+    """That fixture has been set up."""
+
+
+def pytest_flux_before_call(item: pytest.Item) -> None:
+    """The test function is about to run."""
+
+
+def pytest_flux_after_call(item: pytest.Item) -> None:
+    """The test function has returned without an exception."""
+
+
+def pytest_flux_after_teardown(item: pytest.Item, failed: bool) -> None:
+    """The fixtures have been torn down. If that has ``failed``, do not replace its error."""
+
+
+def pytest_flux_after_protocol(item: pytest.Item, nextitem: pytest.Item | None) -> None:
+    """pytest has finished with a test."""
+
+
+# -- an instance
+
+
+def pytest_flux_first_request(config: pytest.Config) -> None:
+    """A fixture needs the first instance of this process."""
+
+
+@pytest.hookspec(firstresult=True)
+def pytest_flux_adjust_settings(config: pytest.Config, settings: Settings) -> Settings | None:
+    """Return other settings for the instance that a fixture is about to get."""
+
+
+@pytest.hookspec(firstresult=True)
+def pytest_flux_shared_maker(config: pytest.Config) -> Maker | None:
+    """Return a function that attaches to an instance which several processes share."""
+
+
+def pytest_flux_after_start(config: pytest.Config, instance: FluxInstance) -> None:
+    """An instance has started, in any thread. This includes those of ``pytest_flux.start()``."""
+
+
+@pytest.hookspec(firstresult=True)
+def pytest_flux_holding(config: pytest.Config, held: Held) -> AbstractContextManager[object] | None:
+    """Return a context manager that surrounds the time for which a fixture holds an instance."""
+
+
+def pytest_flux_provided(held: Held) -> None:
+    """A fixture has a new or reused instance ready for the current test."""
+
+
+def pytest_flux_started_another(config: pytest.Config, instance: FluxInstance) -> None:
+    """A call such as ``flux_instance(size=4)`` has started an instance."""
+
+
+def pytest_flux_before_release(item: pytest.Item, held: Held, failed: bool) -> None:
+    """A teardown, which may already have ``failed``, is about to give up an instance."""
+
+
+def pytest_flux_before_restore(held: Held) -> None:
+    """A reused instance is about to be restored, which purges its jobs."""
+
+
+def pytest_flux_before_stop(config: pytest.Config, held: Held) -> None:
+    """An instance is about to be stopped, replaced, or returned to its owner."""
+
+
+# -- the verdict on a setup, call or teardown
+
+
+def pytest_flux_phase_ended(phase: Phase) -> None:
+    """Stop watching the test. pytest has not made its report yet."""
+
+
+def pytest_flux_add_facts(phase: Phase) -> None:
+    """Add to ``phase`` what may affect its outcome."""
+
+
+def pytest_flux_add_evidence(phase: Phase, evidence: Evidence) -> None:
+    """The outcome is final. Add what the user should see. This is not called for a run that another one replaces."""
+
+
+def pytest_flux_logreport(config: pytest.Config, report: pytest.TestReport) -> None:
+    """A report with data from ``Evidence`` is logged. With pytest-xdist, the controller gets those of all workers."""

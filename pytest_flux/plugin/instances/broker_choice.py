@@ -1,0 +1,154 @@
+"""Choose the broker of an instance, and skip the test if no broker can serve it.
+
+A path, ``system`` and ``embedded`` are obeyed, and the hook ``pytest_flux_engine`` translates other names. ``auto``
+means the installed Flux, unless a feature prefers the embedded broker, or that Flux cannot provide the settings.
+``flux-start`` and ``pytest_flux.start()`` share the last rule, so ``launcher/requirements.py`` has its details.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import dataclasses
+import errno
+from collections.abc import Iterator
+
+import pytest
+
+from pytest_flux.client.hints import nearest
+from pytest_flux.instance import standalone
+from pytest_flux.instance.preparation import with_capable_broker
+from pytest_flux.instance.settings import Settings, SettingsError, describe
+from pytest_flux.launcher.engine import find_engine
+from pytest_flux.launcher.requirements import unmet_requirement
+from pytest_flux.launcher.role import BESIDE_SYSTEM
+from pytest_flux.launcher.spec import LaunchError, LaunchSpec
+from pytest_flux.plugin.session.current import is_in_wide_fixture
+from pytest_flux.plugin.session.skips import USE_EMBEDDED, skip
+from pytest_flux.plugin.session.tracebacks import is_plain
+from pytest_flux.plugin.settings import options, resolve_settings
+from pytest_flux.system.unpatched import os, shutil
+
+__tracebackhide__ = is_plain
+_NAMED_ENGINES = ("auto", "system", "embedded")
+_PREFERS_EMBEDDED = pytest.StashKey[bool]()
+
+
+def settle(settings: Settings, nodeid: str, config: pytest.Config, *, can_rerun: bool = True) -> Settings:
+    """Let hooks change the settings, and choose the engine. Raises UsageError."""
+    changed = config.hook.pytest_flux_settings(config=config, settings=settings, nodeid=nodeid)
+    if changed is not None and not isinstance(changed, Settings):
+        raise pytest.UsageError(
+            f"flux: the hook pytest_flux_settings returned {changed!r}; expected Settings or None"
+        )
+    settings = with_preference(with_engine(changed or settings, config), config)
+    # Real brokers run no tasks on fake nodes, which only shows while a test runs.
+    return _embedded_if_auto(settings) if settings.cluster and not can_rerun else with_capable_broker(settings)
+
+
+def _embedded_if_auto(settings: Settings) -> Settings:
+    return dataclasses.replace(settings, broker="embedded") if settings.broker == "auto" else settings
+
+
+def with_preference(settings: Settings, config: pytest.Config) -> Settings:
+    """Apply :func:`preferring_embedded`."""
+    return _embedded_if_auto(settings) if config.stash.get(_PREFERS_EMBEDDED, False) else settings
+
+
+@contextlib.contextmanager
+def preferring_embedded(config: pytest.Config, *, is_for_one_test: bool) -> Iterator[None]:
+    """Let ``broker="auto"`` mean the embedded broker, for fixtures and for ``pytest_flux.start()``."""
+
+    def adjust(settings: Settings) -> Settings:
+        # We cannot replace an instance of start() later, so other tests would inherit the choice from a wide fixture.
+        return settings if is_for_one_test and is_in_wide_fixture(config) else _embedded_if_auto(settings)
+
+    before = config.stash.get(_PREFERS_EMBEDDED, False)
+    config.stash[_PREFERS_EMBEDDED] = True
+    standalone.adjusters.append(adjust)
+    try:
+        yield
+    finally:
+        standalone.adjusters.remove(adjust)
+        config.stash[_PREFERS_EMBEDDED] = before
+
+
+def is_engine_of_hook(broker: str) -> bool:
+    """Whether only the hook ``pytest_flux_engine`` can tell what this value of ``broker`` means."""
+    return broker not in _NAMED_ENGINES and "/" not in broker
+
+
+def with_engine(settings: Settings, config: pytest.Config) -> Settings:
+    """Replace the name of an engine by its path, if a hook provides the engine. Raises UsageError."""
+    if not is_engine_of_hook(settings.broker):
+        return settings
+    path = config.hook.pytest_flux_engine(config=config, broker=settings.broker)
+    if path is None:
+        near = nearest(settings.broker, _NAMED_ENGINES)
+        text = f"{near} Paths and names provided by the pytest_flux_engine hook are also accepted"
+        raise pytest.UsageError(f"flux: broker={settings.broker!r}: {text}")
+    return dataclasses.replace(settings, broker=path)
+
+
+def with_broker_path(settings: Settings) -> Settings:
+    """Name the broker by its path, if it exists, so that settings that mean the same compare equal."""
+    try:
+        return dataclasses.replace(settings, broker=find_engine(settings.broker, os.environ, dry_run=True).broker)
+    except LaunchError:
+        return settings
+
+
+def require_engine(config: pytest.Config, settings: Settings) -> None:
+    """Skip a test whose engine is missing, and name the searched places. Fail it if the run requires the engine."""
+    required = options.value_of(config, "require")
+    if (
+        settings.cluster
+        or settings.conf
+        or settings.scheduler
+        or settings.clock
+        or settings.sandbox
+        or settings.role != "owner"
+    ):
+        _require_support(_spec_of(settings))
+    if settings.broker != "system" and not (required and settings.broker == "auto"):
+        return
+    try:
+        find_engine("system", os.environ, dry_run=True)
+        return
+    except LaunchError as error:
+        reason = f"no real Flux: {error}"
+    if required:
+        pytest.fail(f"{reason} (--flux-require={required})", pytrace=False)
+    skip(reason, "put flux-core on PATH")
+
+
+def _require_support(spec: LaunchSpec) -> None:
+    """Skip a test whose settings the brokers would not honor."""
+    # If there is no such broker, starting the instance reports it.
+    with contextlib.suppress(LaunchError):
+        engine = find_engine(spec.broker, os.environ, dry_run=True)
+        if reason := unmet_requirement(spec, engine, os.environ):
+            if BESIDE_SYSTEM in reason:
+                skip(reason, f"use a machine without a system instance, or accept the risk with {BESIDE_SYSTEM}=1")
+            skip(reason, "choose the other scheduler" if engine.kind == "embedded" else USE_EMBEDDED)
+
+
+def _spec_of(settings: Settings) -> LaunchSpec:
+    """The launch spec. A mistake in the files of ``cluster`` is a usage error."""
+    try:
+        return settings.spec()
+    except SettingsError as error:
+        raise resolve_settings.usage(error) from None
+
+
+def check_start(settings: Settings, config: pytest.Config) -> None:
+    """Raise UsageError if the broker or the wrapper that the options name does not exist."""
+    settings = with_engine(settings, config)
+    spec = _spec_of(settings)
+    try:
+        find_engine(spec.broker, os.environ, dry_run=True)
+        if spec.wrap and shutil.which(spec.wrap[0]) is None:
+            raise LaunchError(f"{spec.wrap[0]}: {os.strerror(errno.ENOENT)}")
+    except LaunchError as error:
+        # If no Flux is installed, tests are skipped. Everything else is a usage error.
+        if spec.broker != "system":
+            raise pytest.UsageError(f"flux: {describe(settings)}: {error}") from None

@@ -1,0 +1,108 @@
+"""Decide the outcome of each phase of a test. No other module changes an outcome.
+
+Features first contribute facts, and add their evidence only once the outcome is final. So logs, dumps and kept
+directories do not depend on what has failed the test.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Generator
+from functools import partial
+
+import pytest
+
+from pytest_flux.plugin.session import current, pytest_private, skips, tracebacks
+from pytest_flux.plugin.session.essentials import state_of
+from pytest_flux.plugin.verdict.collection import register_of
+from pytest_flux.plugin.verdict.evidence import Evidence, Position
+from pytest_flux.plugin.verdict.phase import Phase
+
+
+def make_report(
+    item: pytest.Item, call: pytest.CallInfo[None]
+) -> Generator[None, pytest.TestReport, pytest.TestReport]:
+    """The body of our wrapper of ``pytest_runtest_makereport``."""
+    hook, register, evidence = item.config.hook, register_of(item), Evidence()
+    phase = Phase(item, call.when, current.is_subtest(item.config), _error_of(call))
+    hook.pytest_flux_phase_ended(phase=phase)
+    _replace_error(phase, call)
+    report = yield from _await_report(call)
+    if not phase.interruption:
+        # pytest has only now put the error of a unittest.TestCase there.
+        phase.error = _error_of(call)
+    phase.outcome, phase.stderr = report.outcome, report.capstderr
+
+    hook.pytest_flux_add_facts(phase=phase)
+    _decide(phase, register.describe_errors(phase), report, evidence)
+    phase.outcome = report.outcome
+
+    register.add_evidence(phase, evidence)
+    if not state_of(item.config).is_hidden:
+        hook.pytest_flux_add_evidence(phase=phase, evidence=evidence)
+    evidence.write_to(report)
+    return report
+
+
+def _error_of(call: pytest.CallInfo[None]) -> BaseException | None:
+    return None if call.excinfo is None else call.excinfo.value
+
+
+def _replace_error(phase: Phase, call: pytest.CallInfo[None]) -> None:
+    """Apply the facts that count as exceptions of the test, so that its ``xfail`` marker applies to them."""
+    # If this module has not been imported, its error cannot have been raised.
+    errors = sys.modules.get("pytest_flux.instance.errors")
+    if phase.interruption:
+        end = partial(pytest.fail, phase.interruption, pytrace=False)
+    elif errors is not None and isinstance(phase.error, errors.BindingsError):
+        end = partial(skips.skip, str(phase.error), "install Flux's Python bindings, or 'pytest-flux[bindings]'")
+    else:
+        return
+    call.excinfo = pytest.CallInfo.from_call(end, call.when).excinfo
+
+
+def _await_report(call: pytest.CallInfo[None]) -> Generator[None, pytest.TestReport, pytest.TestReport]:
+    """Let pytest make the report, without our frames in its traceback."""
+    if call.excinfo is None:
+        return (yield)
+    tracebacks.hide(call.excinfo)
+    report = yield
+    tracebacks.simplify(report, call.excinfo)
+    return report
+
+
+def _decide(phase: Phase, errors: str, report: pytest.TestReport, evidence: Evidence) -> None:
+    """Apply the facts to pytest's outcome. ``errors`` describes the findings that fail the test."""
+    if phase.is_abandoned:
+        # Other plugins must not retry this run.
+        if not report.passed:
+            _skip(phase.item, report, "the test runs again")
+        return
+    if phase.obstacle:
+        _skip(phase.item, report, phase.obstacle)
+    if errors and not report.failed:
+        _fail(report, errors)
+    for title, text in phase.failures:
+        if report.failed:
+            evidence.add_section(Position.FINDINGS, title, text)
+        else:
+            _fail(report, text)
+
+
+def _skip(item: pytest.Item, report: pytest.TestReport, reason: str) -> None:
+    report.outcome, report.longrepr = "skipped", (str(item.path), (item.location[1] or 0) + 1, f"Skipped: {reason}")
+
+
+def _fail(report: pytest.TestReport, text: str) -> None:
+    path, line, _ = report.location
+    report.outcome, report.longrepr = "failed", pytest_private.failure_text(path, line or 0, text)
+    vars(report).pop("wasxfail", None)
+
+
+def fail_late(config: pytest.Config, item: pytest.Item | None, nodeid: str, text: str) -> None:
+    """Report an error that was found after its test had finished, as an error of that test's teardown."""
+    nodeid, location = (nodeid, (nodeid, None, nodeid)) if item is None else (item.nodeid, item.location)
+    report = pytest.TestReport(nodeid, location, {}, "failed", None, "teardown", [], 0.0)
+    _fail(report, text)
+    with pytest_private.reporting_for(item):
+        config.hook.pytest_runtest_logreport(report=report)
