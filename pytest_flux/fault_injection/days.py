@@ -82,7 +82,7 @@ class Day:
         return settings
 
     @contextmanager
-    def happen(self, flux: _HasFaults, *always: Condition, stretch: bool = False) -> Iterator[None]:
+    def happen(self, flux: _HasFaults, *always: Condition, stretch: bool | Delay = False) -> Iterator[None]:
         """Cause the faults in ``flux``, which is already running. Other arguments: see ``BadDay.instance``."""
         faults = flux.faults
         try:

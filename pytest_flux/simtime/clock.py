@@ -6,9 +6,7 @@ import math
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
-from datetime import datetime, timedelta, timezone
 from functools import partial
-from threading import get_native_id
 from typing import TYPE_CHECKING, Any
 
 from pytest_flux.client.timeouts import suggest_duration, to_seconds
@@ -20,17 +18,27 @@ from pytest_flux.simtime.holds import Hold
 from pytest_flux.simtime.patching.debuggers import despite_pauses
 from pytest_flux.system import following, waiting
 from pytest_flux.system.conditions import is_true
-from pytest_flux.system.unpatched import os
+from pytest_flux.system.unpatched import _thread, os
 
 if TYPE_CHECKING:
+    from datetime import datetime, timedelta, timezone
+
     from pytest_flux.client import Flux, Rpc
     from pytest_flux.protocol.literals import ClockMode
     from pytest_flux.simtime.driving.driver import Driver
     from pytest_flux.simtime.driving.mover import Mover
+else:
+    # A test may import this module while it has mocked `datetime.datetime`. Not every Python has the C module.
+    try:
+        from _datetime import datetime, timedelta, timezone
+    except ImportError:
+        from datetime import datetime, timedelta, timezone
 
 __all__ = ["ClockError", "Delay", "InstanceClock", "cause_of_delay", "follow_waits", "seconds_of"]
 
 _ONLY_EVENTS = " (the condition is checked at each event; to wait for a time, use advance())"
+
+_DAY = 86400
 
 Delay = float | str | timedelta
 """A delay: seconds, a Flux Standard Duration such as "8h" (RFC 23), or a timedelta."""
@@ -68,7 +76,7 @@ class InstanceClock:
         """The current reasons why time cannot jump. Each entry has an ``owner``, a ``reason`` and a ``remedy``."""
         with waiting.real_time:
             holds = [Hold(*each) for each in self._ask("holds")["holds"]]
-        return [each for each in holds if each.thread != get_native_id()]
+        return [each for each in holds if each.thread != _thread.get_native_id()]
 
     def now(self) -> datetime:
         """The time of the instance, in UTC. ``now().timestamp()`` is the time that its event logs show.
@@ -127,7 +135,7 @@ class InstanceClock:
         return self.now()
 
     @contextmanager
-    def follow(self, *, stretch: bool = False, processes: bool = False) -> Iterator[None]:
+    def follow(self, *, stretch: bool | Delay = False, processes: bool = False) -> Iterator[None]:
         """Let the code in a ``with`` block use the time of the instance.
 
         ``time``, ``datetime``, ``sleep`` and the waits of `threading`, `queue`, `asyncio`, `subprocess` and `zmq` use
@@ -138,8 +146,9 @@ class InstanceClock:
         With ``processes``, every Python process that starts during the block follows the clock in the same way:
         subprocesses, daemons, and the tasks of jobs.
 
-        With ``stretch``, waits shorter than a second grow while nothing happens. That speeds up tools that poll many
-        times a second, but makes their sleeps inexact.
+        With a duration such as ``stretch="5s"``, repeated waits of up to that length grow while nothing happens, in
+        Python and in shell loops. That speeds up tools that poll, but makes their sleeps inexact. ``stretch=True``
+        lengthens only Python's waits of less than a second.
         """
         from pytest_flux.simtime.driving.patches import follow_dates
 
@@ -200,13 +209,14 @@ class InstanceClock:
 
 
 @contextmanager
-def follow_waits(uri: str, timeout: float, *, stretch: bool, processes: bool) -> Iterator[None]:
+def follow_waits(uri: str, timeout: float, *, stretch: bool | Delay, processes: bool) -> Iterator[None]:
     """Move the clock of the instance at ``uri`` as the waits of this process need it: see ``follow()``."""
     from pytest_flux.client.control_connection import connect
     from pytest_flux.simtime.driving.patches import driver_of, follow, invite_processes
     from pytest_flux.simtime.following.current import current
     from pytest_flux.simtime.patching.c_bindings import WAITING, refusing
 
+    limit = _limit_of(stretch)
     with MovingClock(), ExitStack() as stack:
         # Blocks may be nested, for example inside the one of a bad day.
         if driver_of(uri) is None or current() is None:
@@ -217,13 +227,32 @@ def follow_waits(uri: str, timeout: float, *, stretch: bool, processes: bool) ->
             stack.enter_context(follow(flux, round(now * 1e6), timeout))
         driver = driver_of(uri)
         assert driver is not None
-        if stretch:
-            stack.enter_context(driver.stretching())
+        if limit or (stretch is True and driver.stretch_limit):
+            # Rank 0 applies the limit to shell loops until this connection closes.
+            with waiting.real_time:
+                flux = stack.enter_context(connect(uri))
+                flux.rpc("clock.stretch", {"seconds": limit}, nodeid=0, streaming=True).get(timeout)
+        if limit or stretch is True:
+            stack.enter_context(driver.stretching(math.ceil(limit * 1e6)))
         if processes and driver.members is None:
             with waiting.real_time, connect(uri) as flux:
                 directory = _find_directory(flux, timeout)
             stack.enter_context(invite_processes(driver, directory, min(timeout, thresholds.DISMISSAL_TIMEOUT)))
         yield
+
+
+def _limit_of(stretch: bool | Delay | None) -> float:
+    """The seconds of ``stretch=DURATION``; 0 for True and False."""
+    if stretch is None or isinstance(stretch, bool):
+        return 0.0
+    problem = f"invalid stretch {stretch!r}: expected True, False or a duration of at most a day, such as '5s'"
+    try:
+        seconds = seconds_of(stretch)
+    except (TypeError, ValueError) as error:
+        raise type(error)(problem) from None
+    if seconds > _DAY:
+        raise ValueError(problem)
+    return seconds
 
 
 def _find_directory(flux: Flux, timeout: float) -> str:

@@ -132,7 +132,7 @@ EARLIER_THREADS_POLL = 0.1
 NOTICEABLE_JUMP = 0.5
 """Virtual time must gain this much on real time between two such checks to be reported."""
 
-# -- polling code (stretch.py, stepping.py, time_patches.py)
+# -- polling code (loops.py, stretch.py, stepping.py, time_patches.py)
 
 SHORT_WAIT = 1
 """``stretch=True`` lengthens waits of fewer virtual seconds than this."""
@@ -145,6 +145,9 @@ EXACT_INPUT_POLLS = 4
 
 LONGEST_STRETCH = 60
 """The virtual seconds to which a short wait may grow."""
+
+SLOW_POLL_STRETCH = 10
+"""A wait may grow to this many times its length, even if that is more."""
 
 LONGEST_IDLE_POLL = 3600
 """The virtual seconds to which an idle poll of FluxExecutor may grow."""
@@ -161,13 +164,22 @@ SHARE_OF_THREADS = 0.25
 SPINNING_READS = 200
 """A thread that reads the clock this many times without waiting is probably waiting for the clock to change."""
 
-# -- slow time (slow_time.py)
+# -- slow time (slow_time.py, crawl.py)
 
 NOTICE = 10.0
 """After this long, a notice tells the user why the clock is slow."""
 
 CRAWLING_JUMPS = 50
 """A smaller number of short jumps does not count as polling: the program has been working between them."""
+
+CRAWLING_DESPITE_STRETCH = 200
+"""The same under ``stretch``, with which a wait needs fewer polls than this to grow to its full length."""
+
+CRAWLING_GAP = 2.0
+"""A loop that has not polled for this long is no longer the reason why time is slow."""
+
+SUGGESTED_STRETCH = 5
+"""The smallest value of ``stretch``, in virtual seconds, that an explanation suggests."""
 
 MOST_TIMEOUTS = 10
 """A crawling clock fails the test if it would need this many more timeouts to reach the next event."""

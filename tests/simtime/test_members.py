@@ -446,7 +446,7 @@ def test_a_wait_that_begins_as_the_process_leaves_the_clock_does_not_expire(flux
     script = """
         import threading
         from pytest_flux import simtime
-        joining, member = simtime.joining, simtime.member
+        joining, member = simtime.patching.joining, simtime.following.member
         begin_wait = member.Member._begin_wait
         def begin_after_leaving(*arguments, **keywords):
             if threading.current_thread().name == "late":

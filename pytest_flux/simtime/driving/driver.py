@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import math
-import threading
 from collections.abc import Collection, Iterator
 from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING
@@ -19,7 +18,7 @@ from pytest_flux.simtime.holds import CHANGED, Hold
 from pytest_flux.simtime.thresholds import LONGEST_PAUSE, SHORTEST_PAUSE
 from pytest_flux.system import waiting
 from pytest_flux.system.sockets import peer_path
-from pytest_flux.system.unpatched import os, time
+from pytest_flux.system.unpatched import _thread, os, time
 
 if TYPE_CHECKING:
     from pytest_flux.simtime.driving.link import Link
@@ -38,9 +37,9 @@ class Driver(Follower):
         """When anything but our threads is next due; -inf if we must ask."""
         self.rounds = 0
         """How often the mover has woken."""
-        self.moving = threading.Lock()
+        self.moving = _thread.allocate_lock()
         """Held while time moves. A thread that gets a response meanwhile waits for it, so as to see the new time."""
-        self.all_waiting = threading.Lock()
+        self.all_waiting = _thread.allocate_lock()
         """Released when all threads wait."""
         self.all_waiting.acquire()
         self._answers_late = False
@@ -56,15 +55,27 @@ class Driver(Follower):
         """Whether short waits are lengthened."""
         return self._stretcher.stretches_all
 
+    @property
+    def stretch_limit(self) -> int:
+        """The microseconds of ``stretch=DURATION``; 0 for True and False."""
+        return self._stretcher.limit
+
     @contextmanager
-    def stretching(self) -> Iterator[None]:
-        """Lengthen short waits during a with statement (``stretch.py``)."""
-        before, self._stretcher.stretches_all = self._stretcher.stretches_all, True
+    def stretching(self, limit: int = 0) -> Iterator[None]:
+        """Lengthen short waits during a with statement (``stretch.py``). See :attr:`stretch_limit`."""
+        was_on, limit_before = self.is_stretching, self.stretch_limit
+        self._set_stretch(limit, is_on=True)
         try:
             yield
         finally:
-            self._stretcher.stretches_all = before
+            self._set_stretch(limit_before, is_on=was_on)
+            self.share_event()
             self.note_event()
+
+    def _set_stretch(self, limit: int, *, is_on: bool) -> None:
+        self._stretcher.stretches_all, self._stretcher.limit = is_on, limit
+        if self.board is not None:
+            self.board.fields[shared.STRETCHES], self.board.fields[shared.STRETCH_LIMIT] = is_on, limit
 
     def share_with(self, members: Members | None) -> None:
         """Start or stop sharing time with other processes. The mover must not be running."""
@@ -74,6 +85,7 @@ class Driver(Follower):
             fields[shared.NOW] = fields[shared.AHEAD] = fields[shared.START] = now
             fields[shared.REACHED], fields[shared.MONOTONIC] = self.link.reached, self.monotonic.nanoseconds(now)
             fields[shared.STRETCHES], fields[shared.ANSWERS_LATE] = self._stretcher.stretches_all, self._answers_late
+            fields[shared.STRETCH_LIMIT], fields[shared.EVENT] = self.stretch_limit, self.shared_event
         self.link.members = members
         self._use_board(None if members is None else members.board)
 
@@ -92,7 +104,7 @@ class Driver(Follower):
 
     def note_program(self, pid: int = 0) -> None:
         """See Follower."""
-        self.note_effect()
+        super().note_program(pid)
         self.programs.add(pid)
 
     def note_reading(self, pid: int, *, is_reading: bool) -> None:
@@ -223,8 +235,13 @@ class Driver(Follower):
         self, goal: int = 0, *, is_event: bool = False, is_deadline: bool = False, wakes: bool = False
     ) -> tuple[float, list[Hold]]:
         """As ``Link.look``, but to our time if that is later. ``is_event``: something happens at the goal."""
+        self.link.last_event = self.shared_event
         due, holds = self.link.look(max(goal, self.now), self.list_programs, is_deadline=is_deadline, wakes=wakes)
         self.set_time(self.link.reached)
-        if is_event:
+        self._see_shared_event(self.link.last_event)
+        if is_event and self.stretch_limit:
+            # The timer may be that of a shell loop. Rank 0 reports any other as a shared event.
+            self._stretcher.note_activity(self.now)
+        elif is_event:
             self._stretcher.note_event(self.now)
         return due, [Hold(CHANGED)] if self.link.reached < max(goal, self.now) else holds

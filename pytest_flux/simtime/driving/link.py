@@ -15,7 +15,7 @@ from pytest_flux.simtime.following.wait import MICROSECONDS
 from pytest_flux.simtime.holds import WAITING, Hold
 from pytest_flux.simtime.inspection.activity import ProcessWatch
 from pytest_flux.simtime.inspection.programs import Programs
-from pytest_flux.system.unpatched import os
+from pytest_flux.system.unpatched import _thread, os
 from pytest_flux.system.waiting import real_time
 
 if TYPE_CHECKING:
@@ -36,12 +36,18 @@ class Link:
         self.uri = flux.uri
         self.members: Members | None = None
         self.programs = Programs(flux.uri)
-        self.lock = threading.Lock()
+        self.lock = _thread.allocate_lock()
         """Must be held for :meth:`look`."""
         self.reached = now
         """The time of the instance."""
         self.is_busy = False
         """Whether the last look has found any processes."""
+        self.has_jobs = False
+        """Whether the last look has found active jobs."""
+        self.last_event = now
+        """The time of the last shared event (``stretch.py``). Each look sends it to rank 0, and updates it."""
+        self.poller = 0
+        """The id of a shell script whose poll was due at the last look, or 0."""
         self.own_holds: list[Hold] = []
         """The holds that only the driver can see. The next look adds them to the table in rank 0."""
         self._holds: list[Hold] = []
@@ -69,12 +75,16 @@ class Link:
                 **request,
                 **blocked,
                 "wake": wakes,
+                "event": self.last_event / MICROSECONDS,
                 "programs": programs,
                 "members": joined,
                 "passive": self.programs.passive(self._holds),
             }
         )
         self.is_busy = state["busy"] or bool(programs or joined)
+        if polling := state.get("polling"):
+            self.last_event = round(polling["event"] * MICROSECONDS)
+            self.has_jobs, self.poller = polling["has_jobs"], polling["script"]
         due, holds = self._note_time(state), [Hold(*each) for each in state["holds"]]
         self._holds = holds
         self.own_holds = [_ORPHAN] if self.members is None and self.programs.has_orphans else []
@@ -123,7 +133,7 @@ class Link:
     @contextmanager
     def outlive(self) -> Iterator[None]:
         """Stop time during a with statement that ends the instance. Afterwards, time moves without the instance."""
-        self._ending = threading.Lock()
+        self._ending = _thread.allocate_lock()
         with self._ending:
             if self.members is not None:
                 self.members.keep_tables()

@@ -140,7 +140,10 @@ class Members:
         return holds + self.outsiders.find_holds(self._declared, inferred)
 
     def _deadlines(self) -> list[tuple[float, int]]:
-        timed = [(each.deadline, pid) for pid, each in self._declared.items() if each.deadline != math.inf]
+        event = self.board.fields[shared.EVENT]
+        timed = [
+            (each.deadline_after(event), pid) for pid, each in self._declared.items() if each.deadline != math.inf
+        ]
         return sorted(each for each in timed if not process_table.is_suspended(each[1]))
 
     def next_deadline(self) -> float:
@@ -172,7 +175,7 @@ class Members:
     def wake_all(self, now: int) -> None:
         """Wake all members that are due."""
         for pid, declared in self._declared.items():
-            if declared.deadline <= now or declared.is_polled:
+            if declared.deadline_after(self.board.fields[shared.EVENT]) <= now or declared.is_polled:
                 self._send(pid, WAKE_ALL)
 
     def _send(self, pid: int, message: bytes) -> None:

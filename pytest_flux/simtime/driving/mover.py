@@ -12,7 +12,7 @@ were started, so that their order does not depend on the OS. Processes that slee
 from __future__ import annotations
 
 import math
-import threading
+from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from pytest_flux.simtime.arbiter import JUMP, RUN, Arbiter, over_none
@@ -25,14 +25,12 @@ from pytest_flux.simtime.holds import CHANGED, WAITING, WORKING, Hold
 from pytest_flux.simtime.patching.debuggers import is_in_debugger
 from pytest_flux.simtime.thresholds import EARLY_HOLD, LEASE_PAUSE, LONGEST_PAUSE, SHORTEST_PAUSE
 from pytest_flux.system.process_table import is_runnable
-from pytest_flux.system.unpatched import os, time
+from pytest_flux.system.unpatched import _thread, os, time
 from pytest_flux.system.waiting import real_time
 
 if TYPE_CHECKING:
     from pytest_flux.simtime.driving.driver import Driver
     from pytest_flux.simtime.driving.members import Members
-
-_start, _join = threading.Thread.start, threading.Thread.join
 
 
 class Mover:
@@ -43,6 +41,7 @@ class Mover:
         self.arbiter = Arbiter()
         self._members: Members | None = None
         self._slow_time = SlowTime(driver, self.arbiter, timeout)
+        self.crawl = self._slow_time.crawl
         self._watch = ThreadWatch()
         self._was_runnable = self._is_stopping = False
         self._last_look: tuple[int, int, object] = (driver.now, 0, None)
@@ -50,25 +49,26 @@ class Mover:
         self._cpu_at_request = time.process_time()
         # Without a caller that takes steps, time may move without a limit.
         self._step = self._no_step = Step(math.inf, over_none)
-        self._stepping = threading.Lock()
+        self._stepping = _thread.allocate_lock()
         self._beside: list[Wait] = []
-        self._thread: threading.Thread | None = None
+        self._running = _thread.allocate_lock()
 
     def start(self) -> None:
         """Start moving time, also after :meth:`stop`."""
         self._members, self._is_stopping, self._looked_at = self.driver.members, False, time.time_ns()
-        self._thread = threading.Thread(target=self._run, name="flux-clock", daemon=True)
         self._end_moment(math.inf)
-        with real_time:
-            _start(self._thread)
+        running = _thread.allocate_lock()
+        running.acquire()
+        # The test may have mocked threading.Thread.
+        _thread.start_new_thread(self._run_then, (running.release,))
+        self._running = running
 
     def stop(self) -> None:
         """Stop moving time."""
-        assert self._thread is not None
         self._is_stopping = True
         self.driver.wake_mover()
-        with real_time:
-            _join(self._thread)
+        with real_time, self._running:
+            pass
         self.driver.wake(self._step)
         self._looked_at = time.time_ns()
         self._end_moment(math.inf)
@@ -115,6 +115,12 @@ class Mover:
         if driver.link.is_busy and goal > driver.now + 1:
             driver.set_time(goal)
             driver.restamp_files()
+
+    def _run_then(self, finish: Callable[[], None]) -> None:
+        try:
+            self._run()
+        finally:
+            finish()
 
     def _run(self) -> None:
         driver = self.driver
@@ -286,24 +292,40 @@ class Mover:
         driver = self.driver
         has_news = self._has_news(progress)
         if not has_news and due <= driver.now < driver.next_deadline():
+            if driver.link.poller:
+                self.crawl.note_waking(driver.link.poller)
             driver.look(is_event=True, wakes=True)
             return 0.0
         if self._members is None or (not has_news and driver.next_deadline() <= driver.now):
             reach = driver.now + self._step.reach
             driver.allow_local_jumps(min(due, self._next_of_members(), self._step.horizon, reach), requests)
-            if not has_news and not driver.wake_due(most=1):
+            if not has_news and not self._wake_thread():
                 return 0.0
             return SHORTEST_PAUSE if has_running else LONGEST_PAUSE
         if has_news:
             return 0.0
         is_woken = self._members.wake_first(driver.now, min(due, driver.next_deadline(), self._step.horizon))
         self._last_look = (driver.now, *self._last_look[1:])
+        if is_woken:
+            self.crawl.note_waking(self._members.last_woken)
         return SHORTEST_PAUSE if is_woken else 0.0
+
+    def _wake_thread(self) -> bool:
+        """Wake the first thread of the test that is due. Return whether there is one."""
+        driver = self.driver
+        for thread in driver.threads[:]:
+            if (wait := thread.open_wait) is not None and driver.deadline_of(wait) <= driver.now:
+                if not wait.is_idle_poll:
+                    self.crawl.note_waking(thread)
+                driver.wake(wait)
+                return True
+        return False
 
     def _run_to(self, goal: int, due: float) -> None:
         """Let time pass at real speed. Expired waits end in no particular order."""
         driver = self.driver
-        driver.end_local_jumps()
+        # A hold may do anything, and a stretched wait would now cost real time. This also ends local jumps.
+        driver.share_event()
         with driver.moving:
             if goal > driver.now:
                 self._prepare_move(goal)

@@ -6,6 +6,7 @@ import math
 from typing import TYPE_CHECKING
 
 from pytest_flux.simtime import thresholds
+from pytest_flux.simtime.driving.crawl import Crawl
 from pytest_flux.simtime.errors import ClockError, NothingDue
 from pytest_flux.simtime.following.interruption import interrupt_thread
 from pytest_flux.simtime.following.threads import has_unfollowed_thread
@@ -27,6 +28,7 @@ class SlowTime:
     """``timeout`` limits the real seconds for which something that does no work may keep time from jumping."""
 
     def __init__(self, driver: Driver, arbiter: Arbiter, timeout: float) -> None:
+        self.crawl = Crawl(driver)
         self._driver = driver
         self._arbiter = arbiter
         self._timeout = timeout
@@ -40,6 +42,7 @@ class SlowTime:
     def note_pause(self) -> None:
         """Record that a debugger has stopped the test. That is not slow time."""
         self._arbiter.skip()
+        self.crawl.reset()
         self._stuck_since, self._crawling_since = None, (time.monotonic(), self._driver.now)
 
     def note_jump(self, goal: float, due: float) -> None:
@@ -47,6 +50,8 @@ class SlowTime:
         driver, real = self._driver, time.monotonic()
         self._stuck_since, self._deadlines = None, 0
         self._short_jumps += 1
+        if self.crawl.duration > thresholds.NOTICE and (finding := self.crawl.explain()):
+            self._arbiter.explain_delay(str(finding))
         if goal - driver.now >= MICROSECONDS or goal == due or driver.members is None:
             self._crawling_since, self._short_jumps = (real, driver.now), 0
             return

@@ -28,12 +28,14 @@ LIMIT = 4  # up to but excluding this time.
 ENDED = 5  # The system's monotonic nanoseconds at the end of the block; 0 before that.
 START = 6  # The time at the start of the block,
 MONOTONIC = 7  # and the monotonic nanoseconds that the test saw then.
-STRETCHES = 8  # Whether the block has ``stretch=True``.
+STRETCHES = 8  # Whether the block has ``stretch``.
 ANSWERS_LATE = 9  # Whether a fault delays the instance's answers.
 DEBUGGED = 10  # The member that is stopped in a debugger.
-_FIELDS = 11
+STRETCH_LIMIT = 11  # The duration of ``stretch``; 0 for True and False.
+EVENT = 12  # The time of the last shared event (``stretch.py``).
+_FIELDS = 13
 
-_HEADER = struct.Struct("6q")
+_HEADER = struct.Struct("8q")
 _MOST_THREADS = 500
 _TABLE_SIZE = _HEADER.size + 8 * _MOST_THREADS
 
@@ -67,9 +69,13 @@ class Declaration:
     """What a member has declared about its threads."""
 
     def __init__(self, data: bytes) -> None:
-        deadline, waits, is_polled, is_busy, has_socket_timeouts, count = _HEADER.unpack_from(data)
+        deadline, event, after_event, waits, is_polled, is_busy, has_socket_timeouts, count = _HEADER.unpack_from(
+            data
+        )
         self.deadline: float = math.inf if deadline in (0, NEVER) else deadline
         """The earliest deadline of its threads."""
+        self._event: int = event
+        self._after_event: float = self.deadline if after_event in (0, NEVER) else after_event
         self.waits: int = waits
         """A number that grows with each wait."""
         self.is_polled = bool(is_polled)
@@ -80,6 +86,10 @@ class Declaration:
         """Whether it has set SO_RCVTIMEO or SO_SNDTIMEO, so that a blocking call may have a real timeout."""
         self.running: Sequence[int] = struct.unpack_from(f"{count}q", data, _HEADER.size)
         """The ids of the followed threads that are not in one of our waits."""
+
+    def deadline_after(self, event: int) -> float:
+        """The earliest deadline, given the last shared event. A sleeping member cannot update its declaration."""
+        return self.deadline if event == self._event else self._after_event
 
 
 class Table:
@@ -92,11 +102,23 @@ class Table:
         self._path = f"{directory}/{os.getpid()}"
         self._memory = _map_file(self._path, _TABLE_SIZE, os.O_CREAT)
 
-    def declare(self, deadline: float, waits: int, running: list[int], *, is_polled: bool, is_busy: bool) -> None:
-        """See :class:`Declaration`."""
+    def declare(
+        self,
+        deadline: float,
+        waits: int,
+        running: list[int],
+        *,
+        is_polled: bool,
+        is_busy: bool,
+        event: int = 0,
+        after_event: float = math.inf,
+    ) -> None:
+        """See :class:`Declaration`. ``after_event`` replaces the deadline once ``event`` is outdated."""
         del running[_MOST_THREADS:]
         values = (
             int(min(deadline, NEVER)),
+            event,
+            int(min(after_event, NEVER)),
             waits,
             is_polled,
             is_busy,

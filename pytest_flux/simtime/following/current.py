@@ -6,6 +6,7 @@ import sys
 import threading
 
 from pytest_flux.system import waiting
+from pytest_flux.system.unpatched import _thread
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -36,7 +37,7 @@ BINDINGS = "pytest_flux.embedded.bindings"
 """The one part of this package that uses virtual time: to the tested code, it is Flux's own Python bindings."""
 
 
-class _Here(threading.local):
+class _Here(_thread._local):
     followed: tuple[Follower, FollowedThread] | None = None
 
 

@@ -64,6 +64,7 @@ class Follower(Timeline):
     def note_program(self, pid: int = 0) -> None:
         """Record that this process starts a program, or waits for the program ``pid``."""
         self.note_effect()
+        self._stretcher.note_command(self.now)
 
     def note_reading(self, pid: int, *, is_reading: bool) -> None:
         """Record whether this process is reading the output of the program ``pid`` to its end."""
@@ -201,7 +202,7 @@ class Follower(Timeline):
             thread.asked = 0
         if (effects := self._effects) is not None and not effects.is_only_polling(wait.deadline - now):
             self.end_local_jumps()
-        self._stretcher.note_wait(thread, wait, now, is_idle_poll=is_idle_poll)
+        self._stretcher.note_wait(thread, wait, now, self.shared_event, is_idle_poll=is_idle_poll)
         thread.wait = wait
         self.changes += 1
         # After a failure, time no longer moves, so only input could end a wait.
@@ -225,6 +226,8 @@ class Follower(Timeline):
             # Count first. Otherwise the mover could miss this wait's deadline, see no change, and jump past it.
             self.changes += 1
         wait.is_over, thread.wait = True, outer
+        if self._stretcher.stretches_all and self._stretcher.note_end(thread, wait, self.now):
+            self.share_event()
         if is_change:
             self.note_change()
 

@@ -8,13 +8,12 @@ from __future__ import annotations
 
 import math
 import threading
-from _thread import start_new_thread
 from contextlib import suppress
 from functools import partial
 
 from pytest_flux.simtime.following.wait import MICROSECONDS, FollowedThread, Wait
 from pytest_flux.simtime.thresholds import LATE_WAIT_POLL
-from pytest_flux.system.unpatched import time
+from pytest_flux.system.unpatched import _thread, time
 
 _pending: set[Wait] = set()
 """The waits that would keep Python from exiting."""
@@ -32,7 +31,7 @@ def finish_in_real_time(threads: list[FollowedThread], now: int) -> None:
                 found.join = partial(_join_after_waking, found, wait)  # type: ignore[method-assign]
     if waits:
         try:
-            start_new_thread(_end_when_due, (waits,))
+            _thread.start_new_thread(_end_when_due, (waits,))
         except RuntimeError:
             # Python is exiting.
             _end_all()

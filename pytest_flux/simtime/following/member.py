@@ -116,15 +116,25 @@ class Member(Follower):
         # Another thread may overtake this one, and its newer declaration must not be replaced by an older one.
         while changes != self.changes:
             changes, deadline, running, is_polled, is_busy = self.changes, math.inf, [], False, False
+            event, after_event = self.shared_event, math.inf
             for thread in self.threads[:]:
                 wait = thread.wait
                 if wait is None or wait.is_over:
                     running.append(thread.native_id)
                     is_busy = is_busy or thread.is_asking or not thread.ident
                 else:
-                    deadline = min(deadline, self._stretcher.deadline_of(wait))
+                    deadline = min(deadline, self._stretcher.deadline_of(wait, event))
+                    after_event = min(after_event, self._stretcher.deadline_of(wait, math.inf))
                     is_polled = is_polled or wait.is_done is not None
-            self._table.declare(deadline, self._waits, running, is_polled=is_polled, is_busy=is_busy)
+            self._table.declare(
+                deadline,
+                self._waits,
+                running,
+                is_polled=is_polled,
+                is_busy=is_busy,
+                event=event,
+                after_event=after_event,
+            )
 
     def wake_next(self, wait: Wait) -> None:
         """See Follower."""
@@ -134,6 +144,9 @@ class Member(Follower):
 
     def _begin_wait(self, thread: FollowedThread, wait: Wait, *, is_idle_poll: bool) -> None:
         self._waits += 1
+        # A nested block may have changed the option since this process joined.
+        self._stretcher.stretches_all = bool(self.board.fields[shared.STRETCHES])
+        self._stretcher.limit = self.board.fields[shared.STRETCH_LIMIT]
         if not self._has_agent and (wait.deadline != math.inf or wait.is_done is not None):
             self._start_agent()
         super()._begin_wait(thread, wait, is_idle_poll=is_idle_poll)

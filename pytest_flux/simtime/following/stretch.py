@@ -1,20 +1,25 @@
 """Skip polls during which nothing can have happened.
 
 A thread that polls ten times a second needs 400,000 polls for 12 hours. Such waits are lengthened while there are no
-events, and get their own length back as soon as something happens. This applies to two kinds of waits:
+events, and get their own length back as soon as something happens. This applies to three kinds of waits:
 
 * The idle polls of Flux's ``FluxExecutor``, always. They only look for jobs that a thread has queued, and every other
-  wait counts as an event, so the tested code cannot tell the difference. An executor that is older than the block may
+  wait resets them, so the tested code cannot tell the difference. An executor that is older than the block may
   have nothing to do with it, so its polls are no deadlines at all until it has work.
 * With ``follow(stretch=True)``, all waits shorter than a second. They grow to a tenth of the time since the last
   event. Across processes each poll costs milliseconds, so a poll for input grows faster there: input ends it anyway.
+* With ``follow(stretch=DURATION)``, repeated waits of up to that length (``simtime/loops.py``).
+
+A *local* event concerns this process, as when one thread wakes another. A *shared* event concerns all processes, as
+when a job changes; rank 0 keeps the time of the last one (``embedded/broker/clock/polling.py``).
 """
 
 from __future__ import annotations
 
+import itertools
 import math
 
-from pytest_flux.simtime import thresholds
+from pytest_flux.simtime import loops, thresholds
 from pytest_flux.simtime.following.wait import MICROSECONDS, FollowedThread, Wait
 
 EXECUTOR = "flux.job.executor"
@@ -27,22 +32,50 @@ _LONGEST_IDLE = thresholds.LONGEST_IDLE_POLL * MICROSECONDS
 
 
 class Stretcher:
-    """Computes later deadlines for threads that poll. Times are in microseconds."""
+    """Computes later deadlines for threads that poll.
+
+    Times are in microseconds, and ``shared_event`` is the time of the last shared event.
+    """
 
     def __init__(self, now: int, *, stretches_all: bool) -> None:
         self.stretches_all = stretches_all
+        self.limit = 0
+        """The duration of ``stretch=DURATION``; 0 for True and False."""
         self.is_shared = False
-        self._last_event = now
-        self._events = 0
+        self._numbers = itertools.count(1)
+        # The number and the time of the last local event, and of the last reason to reset idle polls.
+        self._events, self._last_event = 0, now
+        self._activities, self._last_activity = 0, now
+        # When a poll last expired, with the number and the time of the event before that.
+        self._last_poll: tuple[float, int, int] = (-math.inf, 0, now)
+        self._command_at = -math.inf
+
+    def note_activity(self, now: int) -> None:
+        """Record that an executor may have got work."""
+        self._activities, self._last_activity = next(self._numbers), now
 
     def note_event(self, now: int) -> None:
         """Record that something has happened for which a thread may be polling."""
-        self._last_event = now
-        self._events += 1
+        self.note_activity(now)
+        if now != self._command_at:
+            self._events, self._last_event = next(self._numbers), now
 
-    def note_wait(self, thread: FollowedThread, wait: Wait, now: int, *, is_idle_poll: bool) -> None:
+    def note_command(self, now: int) -> None:
+        """Record that this process runs a program. If a polling loop does so, this instant has no local events.
+
+        Running ``flux jobs`` involves waits and, with asyncio or a pool, other threads, which all look like events.
+        If the command changes the instance, rank 0 reports a shared event.
+        """
+        polled_at, events, last_event = self._last_poll
+        if polled_at == now:
+            self._command_at, self._events, self._last_event = now, events, last_event
+
+    def note_wait(
+        self, thread: FollowedThread, wait: Wait, now: int, shared_event: float = -math.inf, *, is_idle_poll: bool
+    ) -> None:
         """Record that a thread starts to wait."""
-        length, quiet = wait.deadline - now, now - self._last_event
+        length = wait.deadline - now
+        wait.start, wait.length, wait.is_idle_poll = now, length, is_idle_poll
         is_repeated = abs(length - thread.last_length) < 100 and thread.last_deadline <= now
         thread.silent_polls = thread.silent_polls + 1 if is_repeated else 0
         thread.last_length, thread.last_deadline = length, wait.deadline
@@ -50,29 +83,53 @@ class Stretcher:
         if is_idle_poll:
             wait.has_work = thread.has_work
         if is_idle_poll and was_idle_poll:
-            wait.stretched, wait.events = max(wait.deadline, now + min(quiet, _LONGEST_IDLE)), self._events
+            longer = min(now - self._last_activity, _LONGEST_IDLE)
+            wait.stretched, wait.events = now + max(length, longer), self._activities
         elif is_idle_poll or not self.stretches_all:
             self.note_event(now)
-        elif (
-            length < _SHORT
-            and self.is_shared
-            and wait.descriptors
-            and thread.silent_polls > thresholds.EXACT_INPUT_POLLS
-        ):
-            longer = length * 4 ** min(thread.silent_polls - thresholds.EXACT_INPUT_POLLS, 16)
-            wait.stretched, wait.events = now + min(longer, _LONGEST), self._events
-        elif length < _SHORT:
-            if quiet > thresholds.EXACT_POLLS * length:
-                wait.stretched, wait.events = max(wait.deadline, now + min(quiet // 10, _LONGEST)), self._events
-        elif length != math.inf or not thread.asked:
-            # Before this wait, the thread may have done something for which another thread polls. But if it waits as
-            # long as last time, it is only polling too.
+        elif self._is_short(length):
+            self.note_activity(now)
+            wait.stretched = now + self._stretch(thread, wait, now, shared_event)
+            wait.events, wait.shared_event = self._events, shared_event
+        else:
+            self.note_activity(now)
+            self._note_long_wait(thread, length, now)
+
+    def _is_short(self, length: float) -> bool:
+        return loops.is_within(length, self.limit) if self.limit else length < _SHORT
+
+    def _stretch(self, thread: FollowedThread, wait: Wait, now: int, shared_event: float) -> float:
+        length, last_event = wait.length, max(self._last_event, shared_event)
+        further_polls = thread.silent_polls - thresholds.EXACT_INPUT_POLLS
+        # Shared events are known only by their time, so a second one at this instant would go unnoticed.
+        if length < _SHORT and self.is_shared and wait.descriptors and further_polls > 0 and shared_event < now:
+            return min(length * 4.0 ** min(further_polls, 16), _LONGEST)
+        if self.limit:
+            return thread.loop.stretch(length, now, last_event, self.limit)
+        return loops.lengthen(length, now - last_event)
+
+    def _note_long_wait(self, thread: FollowedThread, length: float, now: int) -> None:
+        # Before this wait, the thread may have done something for which another thread polls. But if it waits as
+        # long as last time, it is only polling too.
+        if length != math.inf or not thread.asked:
             if length == math.inf or length != thread.last_long_wait:
                 self.note_event(now)
             thread.last_long_wait = length
 
-    def deadline_of(self, wait: Wait) -> float:
+    def note_end(self, thread: FollowedThread, wait: Wait, now: int) -> bool:
+        """Record that a wait is over. Return whether that is a shared event, as the end of a task's long sleep is."""
+        if now < wait.start + wait.length or wait.is_idle_poll:
+            return False
+        if thread.loop.note_expiry(wait.length, wait.start, now, self.limit) or self._is_short(wait.length):
+            self._last_poll = now, self._events, self._last_event
+            return False
+        return bool(self.limit)
+
+    def deadline_of(self, wait: Wait, shared_event: float = -math.inf) -> float:
         """When to end a wait."""
+        if not wait.is_idle_poll:
+            is_quiet = wait.events == self._events and wait.shared_event == shared_event
+            return wait.stretched if is_quiet else wait.deadline
         if wait.has_work is not None and not wait.has_work():
             return math.inf
-        return wait.stretched if wait.events == self._events else wait.deadline
+        return wait.stretched if wait.events == self._activities else wait.deadline

@@ -36,14 +36,14 @@ class Timeline:
         self.monotonic = MonotonicClocks(monotonic, now)
         self.threads: list[FollowedThread] = []
         self.changes = 0
-        self._now = now
+        self._now = self._shared_event = now
         self._stretcher = Stretcher(now, stretches_all=stretch)
         self.leader = FollowedThread()
         self.leader.attach()
         self.threads.append(self.leader)
 
     def _use_board(self, board: shared.Board | None) -> None:
-        self._now = self.now
+        self._now, self._shared_event = self.now, self.shared_event
         self.board, self._stretcher.is_shared = board, board is not None
         self.file_times = None if board is None else FileTimes(board.directory)
 
@@ -106,14 +106,34 @@ class Timeline:
         """The waits that block threads, in the order in which the threads were started."""
         return [wait for thread in self.threads[:] if (wait := thread.wait) is not None and not wait.is_over]
 
+    def deadline_of(self, wait: Wait) -> float:
+        """When a wait ends, which is later than its own deadline if it has been stretched."""
+        return self._stretcher.deadline_of(wait, self.shared_event)
+
     def next_deadline(self) -> float:
         """When the first thread is due."""
-        return min(map(self._stretcher.deadline_of, self.open_waits()), default=math.inf)
+        return min(map(self.deadline_of, self.open_waits()), default=math.inf)
 
     def note_event(self) -> None:
         """Record that something has happened for which a thread may be polling."""
         self._stretcher.note_event(self.now)
         self.note_change()
+
+    @property
+    def shared_event(self) -> int:
+        """The time of the last event that concerns the polling loops of all processes (``stretch.py``)."""
+        return self._shared_event if (board := self.board) is None else board.fields[shared.EVENT]
+
+    def _see_shared_event(self, moment: int) -> None:
+        if moment > self.shared_event:
+            self._shared_event = moment
+            if (board := self.board) is not None:
+                board.fields[shared.EVENT] = moment
+
+    def share_event(self) -> None:
+        """Record such an event. The next look passes it on to rank 0."""
+        self._see_shared_event(self.now)
+        self.end_local_jumps()
 
     def note_change(self) -> None:
         """Record that the state of a thread has changed."""
@@ -134,7 +154,7 @@ class Timeline:
     def wake_due(self, most: int | None) -> bool:
         """End the first waits whose deadlines have passed. Return whether there are any."""
         now = self.now
-        due = [wait for wait in self.open_waits() if self._stretcher.deadline_of(wait) <= now]
+        due = [wait for wait in self.open_waits() if self.deadline_of(wait) <= now]
         for wait in due[:most]:
             self.wake(wait)
         return bool(due)
@@ -151,7 +171,7 @@ class Timeline:
                     return
             elif (wait.descriptors and thread.asked) or wait.has_input():
                 return
-            elif (deadline := max(self._stretcher.deadline_of(wait), now)) < goal:
+            elif (deadline := max(self.deadline_of(wait), now)) < goal:
                 first, goal = wait, deadline
         if first is None:
             return

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import math
 import threading
-from _thread import allocate_lock
 from contextlib import suppress
 
+from pytest_flux.simtime.loops import Loop
 from pytest_flux.system import waiting
 from pytest_flux.system.sockets import MSG_DONTWAIT, socket, socketpair
-from pytest_flux.system.unpatched import os, select
+from pytest_flux.system.unpatched import _thread, os, select
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -92,15 +92,18 @@ class Wait:
     waker: Waker | None = None
     is_done: Callable[[], bool] | None = None
     """Tells whether the wait is over, for waits that have no descriptor. It may be called in any thread."""
-    # For stretch.py: a later deadline, which holds as long as the count of events is ``events``.
-    stretched = math.inf
+    # For stretch.py: a later deadline, which holds as long as ``events`` and ``shared_event`` are the latest.
+    stretched = length = math.inf
     events = -1
+    shared_event = -math.inf
+    start = 0
+    is_idle_poll = False
     has_work: Callable[[], bool] | None = None
     """For a poll: tells whether it would find anything. Until then, its deadline does not count."""
 
     def __init__(self, deadline: float) -> None:
         self.deadline = deadline
-        self.gate = allocate_lock()
+        self.gate = _thread.allocate_lock()
         self.gate.acquire()
 
     def end(self) -> None:
@@ -155,6 +158,7 @@ class FollowedThread:
         self.is_executor = self.was_idle_poll = False
         self.last_long_wait = self.last_length = self.last_deadline = 0.0
         self.silent_polls = 0
+        self.loop = Loop()
         # The number of unanswered requests, and the real milliseconds to wait for an answer before the thread counts
         # as waiting. ``is_asking`` is true during that time.
         self.asked = 0

@@ -15,6 +15,7 @@ import threading
 
 from pytest_flux.simtime.following.current import Builtin, active_follower, before_effect, caller, current, is_real
 from pytest_flux.simtime.following.member import Member
+from pytest_flux.simtime.patching.thread_patches import Thread
 from pytest_flux.simtime.patching.time_patches import rebind
 from pytest_flux.system import following, optional_features
 from pytest_flux.system.unpatched import os
@@ -30,7 +31,7 @@ if TYPE_CHECKING:
 _REAL_TIMER = 0  # signal.ITIMER_REAL
 
 
-class _Alarm(threading.Thread):
+class _Alarm(Thread):
     """Calls ``ring`` after ``seconds``, and then after each ``interval`` unless that is 0."""
 
     def __init__(self, follower: Follower, ring: Callable[[], None], seconds: float, interval: float) -> None:

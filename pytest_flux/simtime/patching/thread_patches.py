@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 import threading
-from _thread import allocate_lock
+from types import FunctionType
 
 from pytest_flux.simtime.following.current import DEBUGGERS, TOOLS, caller, current, here
 from pytest_flux.simtime.following.stretch import EXECUTOR
@@ -12,7 +12,7 @@ from pytest_flux.simtime.following.wait import FollowedThread, Wait
 from pytest_flux.simtime.patching.executor_threads import stop_if_finished
 from pytest_flux.simtime.thresholds import SHORTEST_PAUSE
 from pytest_flux.system import waiting
-from pytest_flux.system.unpatched import time
+from pytest_flux.system.unpatched import _thread, time
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -22,13 +22,19 @@ if TYPE_CHECKING:
     from pytest_flux.simtime.following.follower import Follower
     from pytest_flux.simtime.patching.replacements import Place, Places
 
-_start, _join = threading.Thread.start, threading.Thread.join
+    Thread = threading.Thread
+else:
+    # This module is imported by the first follow(), when a test may have replaced the name `threading.Thread`.
+    Thread = threading._MainThread.__base__
 
 
 def _threading_places(module: Any) -> Iterator[Place]:  # noqa: ANN401
     yield module, "_allocate_lock", _allocate_lock
-    yield module.Thread, "start", _start_thread
-    yield module.Thread, "join", _join_thread
+    for name, replace in (("start", _replace_start), ("join", _replace_join)):
+        found = getattr(Thread, name)
+        # Leave mocks alone, and our own replacement, which a test's monkeypatch may have put back after a block.
+        if isinstance(found, FunctionType) and found.__module__ != __name__:
+            yield Thread, name, replace(found)
 
 
 def _pool_places(module: Any) -> Iterator[Place]:  # noqa: ANN401
@@ -84,7 +90,7 @@ class _Waiter:
 def _allocate_lock() -> Any:  # noqa: ANN401 - a lock of one kind or the other
     followed = current()
     # The callers are Condition.wait(), Event.wait(), and then the code that waits.
-    return allocate_lock() if followed is None or caller(3).startswith(DEBUGGERS) else _Waiter(*followed)
+    return _thread.allocate_lock() if followed is None or caller(3).startswith(DEBUGGERS) else _Waiter(*followed)
 
 
 def _has_begun(thread: threading.Thread) -> bool:
@@ -92,19 +98,36 @@ def _has_begun(thread: threading.Thread) -> bool:
     return getattr(thread, "_ident", None) is not None
 
 
-def _start_thread(self: threading.Thread) -> None:
+def _replace_start(original: Callable[..., None]) -> Callable[..., None]:
+    return lambda self: _start_thread(self, original)
+
+
+def _replace_join(original: Callable[..., None]) -> Callable[..., None]:
+    return lambda self, timeout=None: _join_thread(self, timeout, original)
+
+
+def _start_thread(self: threading.Thread, start: Callable[..., None]) -> None:
     parent = current()
-    if parent is None or _has_begun(self) or _is_tool(caller(1)):
+    if parent is None or _has_begun(self) or _is_tool(caller(2)):
         # In the second case the original raises an error: a thread can only be started once.
         with waiting.real_time:
-            _start(self)
+            start(self)
         return
     follower, run = parent[0], self.run
     # The thread counts as running from now on, so that time cannot move before it has started.
     thread = follower.add()
     thread.is_executor = type(self).__module__ == EXECUTOR
 
+    def discard() -> None:
+        if vars(self).pop("_flux_thread", None) is not None:
+            follower.remove(thread)
+
     def run_followed() -> None:
+        if not _has_begun(self):
+            # The test has replaced start() with a function that calls run() in the current thread.
+            discard()
+            run()
+            return
         here.followed = follower, thread
         thread.attach()
         follower.note_change()
@@ -121,33 +144,34 @@ def _start_thread(self: threading.Thread) -> None:
     self.run = run_followed  # type: ignore[method-assign]
     self._flux_thread = thread  # type: ignore[attr-defined]
     try:
-        _start(self)
-    except BaseException:
+        start(self)
+    finally:
         # If only the wait for the start of the thread was interrupted, the thread runs and cleans up itself.
         if self not in threading._limbo and not _has_begun(self):  # type: ignore[attr-defined]
-            follower.remove(thread)
-        raise
+            discard()
 
 
-def _join_thread(self: threading.Thread, timeout: float | None = None) -> None:
-    if _is_tool(caller(1)):
+def _join_thread(self: threading.Thread, timeout: float | None, join: Callable[..., None]) -> None:
+    if _is_tool(caller(2)):
         with waiting.real_time:
-            _join(self, timeout)
+            join(self, timeout)
         return
     other = None if getattr(self, "_ident", None) == threading.get_ident() else getattr(self, "_flux_thread", None)
     if other is not None and other.is_adopted:
-        _join_adopted(self, other, timeout)
+        _join_adopted(self, other, timeout, join)
     elif other is not None and current() is not None:
         # Wait in virtual time until the thread is about to exit, and then in real time for the exit itself.
         if not other.done.wait(timeout):
             return
         with waiting.real_time:
-            _join(self)
+            join(self)
     else:
-        _join(self, timeout)
+        join(self, timeout)
 
 
-def _join_adopted(thread: threading.Thread, other: FollowedThread, timeout: float | None) -> None:
+def _join_adopted(
+    thread: threading.Thread, other: FollowedThread, timeout: float | None, join: Callable[..., None]
+) -> None:
     """Join the thread of a FluxExecutor that is older than the block.
 
     The garbage collector does this for an executor of an earlier test, at any moment, also while time cannot move. So
@@ -164,7 +188,7 @@ def _join_adopted(thread: threading.Thread, other: FollowedThread, timeout: floa
             if timeout is not None:
                 return
         with waiting.real_time:
-            _join(thread, SHORTEST_PAUSE)
+            join(thread, SHORTEST_PAUSE)
 
 
 def _is_tool(module: str) -> bool:

@@ -282,7 +282,7 @@ def test_only_a_repeated_wait_without_writes_is_polling(driver, block, monkeypat
 
 
 def test_the_end_of_the_block(driver, instance, leads, monkeypatch):
-    monkeypatch.setattr(late_waits, "start_new_thread", start := mock.Mock())
+    monkeypatch.setattr(late_waits, "_thread", mock.Mock(start_new_thread=(start := mock.Mock())))
     monkeypatch.setattr(late_waits, "_pending", set())
     driver.allow_local_jumps(math.inf, driver.requests)
     driver.sleep(driver.leader, 3600)

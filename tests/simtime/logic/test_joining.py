@@ -125,7 +125,7 @@ def test_children_of_multiprocessing_are_invited(followed, block):
     ids=lambda value: os.path.basename(str(value)),
 )
 def test_which_programs_join(monkeypatch, tmp_path, argv, directory, function):
-    script, calls = Path(joining.__file__).parent / "startup" / "sitecustomize.py", mock.Mock()
+    script, calls = Path(joining.__file__).parents[1] / "startup" / "sitecustomize.py", mock.Mock()
     (tmp_path / "sitecustomize.py").write_text("is_users = True")
     monkeypatch.setattr(sys, "path", [str(script.parent), str(tmp_path)])
     monkeypatch.setattr(sys, "orig_argv", ["python", *argv.split(" ", 1)] if argv else ["python"])
@@ -172,7 +172,7 @@ def test_a_block_restores_everything(instance, monkeypatch, tmp_path):
         monkeypatch.setattr(patches, name, getattr(calls, name))
     monkeypatch.setattr(joining, "leave_clock", calls.leave_clock)
     monkeypatch.setattr(patches, "_late", {instance.uri})
-    calls.Members.return_value.board = SimpleNamespace(fields=[0] * 10, directory=str(tmp_path))
+    calls.Members.return_value.board = SimpleNamespace(fields=[0] * 13, directory=str(tmp_path))
     originals = time.sleep, threading.Thread.start, os.stat
     with patches.follow(instance, 5 * S, 9):
         driver = active_follower()
@@ -213,7 +213,7 @@ def test_the_mover_logs_its_start_its_jumps_and_its_stop(driver, instance):
     with mock.patch.object(mover, "_move", return_value=1):
         mover.start()
         mover.stop()
-    assert not mover._thread.is_alive()
+    assert not mover._running.locked()
     for seconds in (0.5, 1):
         driver.end_local_jumps()
         begin(driver, seconds, driver.leader)
@@ -268,18 +268,22 @@ def test_the_times_of_files(followed, block, tmp_path):
         ours.utime(path, 5)
 
 
+START, JOIN = threading.Thread.start, threading.Thread.join
+
+
 def test_threads_are_followed_unless_a_tool_starts_them(followed):
+    start, join = thread_patches._replace_start(START), thread_patches._replace_join(JOIN)
     for module, count in (("pytest_timeout", 1), ("tool", 2)):
         seen = []
         thread = threading.Thread(target=lambda seen=seen: seen.append((len(followed.threads), here.followed)))
-        exec("start(thread)", {"__name__": module, "start": thread_patches._start_thread, "thread": thread})
-        thread_patches._join_thread(thread)
+        exec("start(thread)", {"__name__": module, "start": start, "thread": thread})
+        join(thread)
         assert (seen[0][0], seen[0][1] is not None, thread.is_alive()) == (count, count == 2, False)
     assert (followed.threads, seen[0][1][1].ident) == ([followed.leader], thread.ident)
     with pytest.raises(RuntimeError, match="once"):
-        thread_patches._start_thread(thread)
-    with mock.patch.object(thread_patches, "_start", side_effect=OSError), pytest.raises(OSError, match=r"^$"):
-        thread_patches._start_thread(threading.Thread())
+        start(thread)
+    with pytest.raises(OSError, match=r"^$"):
+        thread_patches._replace_start(mock.Mock(side_effect=OSError))(threading.Thread())
     assert followed.threads == [followed.leader]
 
 

@@ -148,7 +148,7 @@ def test_a_member_that_cannot_start_its_agent_leaves(member, monkeypatch):
 def test_after_the_block_waits_end_in_real_time(member, block, real, monkeypatch):
     monkeypatch.setenv("FLUX_JOB_ID_PATH", "/f1")
     for module in ("member", "monotonic"):
-        monkeypatch.setattr(f"pytest_flux.simtime.{module}.time", real)
+        monkeypatch.setattr(f"pytest_flux.simtime.following.{module}.time", real)
     start, member.board.fields[shared.NOW] = real.now, 50 * S
     waits = [begin(member, 3), begin(member, None, is_done=lambda: real.now > start + 1), begin(member, None)]
     monkeypatch.setattr(real, "sleep", lambda seconds: setattr(real, "now", real.now + seconds + 1e-6))

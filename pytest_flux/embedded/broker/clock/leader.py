@@ -16,6 +16,7 @@ from pytest_flux.embedded.broker.clock.advance import Advance
 from pytest_flux.embedded.broker.clock.auto import AutoHolds
 from pytest_flux.embedded.broker.clock.inspection import Inspections, Leadership
 from pytest_flux.embedded.broker.clock.outliving import OutlivingJobs
+from pytest_flux.embedded.broker.clock.polling import Polling
 from pytest_flux.embedded.broker.clock.request_queue import RequestQueue
 from pytest_flux.embedded.broker.clock.root import RootTimekeeper
 from pytest_flux.embedded.broker.clock.sleepers import Sleepers
@@ -78,7 +79,8 @@ class LeadingTimekeeper(RootTimekeeper):
         self._drivers_look = Look()
         self.outliving = OutlivingJobs(workload.live_jobs, router, attributes)
         self._file_ages = FileAges(self.outliving.directory)
-        self._sleepers = Sleepers(reactor, self._is_stuck, self._note_waking)
+        self.polling = Polling(clock, self.count_job_events)
+        self._sleepers = Sleepers(reactor, self.polling, self._is_stuck, self._note_waking)
         self._table = HoldTable(reactor, self._sleepers, self._look_again)
         processes = self._sleepers, self._table, self.outliving
         self.socket = SocketService(self, router, *processes, lambda: bool(self._drivers))
@@ -140,6 +142,8 @@ class LeadingTimekeeper(RootTimekeeper):
         service = (message.topic or "").partition(".")[0]
         self.stops.has_news = self.stops.has_news or service in _CHANGING
         self.inspections.queries += service in ("job-list", "job-info") and not is_own
+        if not is_own:
+            self.polling.note_request(message.topic or "")
         if message.topic == "job-ingest.submit":
             self.auto.note_submission()
         if is_own or self._requests.is_passing or not self._is_on or service not in _ORDERED:
@@ -312,6 +316,7 @@ class LeadingTimekeeper(RootTimekeeper):
             self.stops.has_news, self._has_passed_holds = False, self._has_holds
             self._turn_arbiter.reset()
             self.outliving.note_jump()
+            self.polling.note_move(is_to_timer=moment == self.next_timer())
             self._table.report_real_timers(self._drivers_look, moment - now)
             is_look = bool(self._advances) and self._advances[0].look is not None
             self._file_ages.is_needed = self.outliving.has_had_block
@@ -330,6 +335,7 @@ class LeadingTimekeeper(RootTimekeeper):
             advance.goal, advance.by = self.clock.state[0] + advance.by, None
         if self._workload.unsettled() or (advance.look is None and not self._may_advance(advance)):
             return
+        self.polling.collect_events()
         now, due = self.clock.state[0], self.next_timer()
         if advance.look is not None and self.stops.has_misled(advance.goal) and not advance.look.is_first:
             advance.goal = None
@@ -434,7 +440,12 @@ class LeadingTimekeeper(RootTimekeeper):
     def _describe_processes(self, look: Look) -> dict[str, Any]:
         holds = self._look(look)
         self._was_resting = not holds
-        return {"holds": holds, "inferred": self._table.inferred}
+        polling = {
+            "event": self.to_seconds(self.polling.last_event),
+            "script": self.polling.last_poller,
+            "has_jobs": self._workload.has_jobs(),
+        }
+        return {"holds": holds, "inferred": self._table.inferred, "polling": polling}
 
     def _look(self, look: Look) -> list[Hold]:
         holds = []

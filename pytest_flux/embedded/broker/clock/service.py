@@ -127,10 +127,13 @@ class ClockService(Service):
         a request with ``wake`` begins the next turn.
         If it has just seen the process ``blocked`` with the CPU seconds ``cpu``, that saves a second look.
         With ``quiet``, only the clock moves, and the answer does not describe the processes.
+        ``event`` and the answer's ``polling`` exchange the time of the last event for ``polling.py``.
         """
+        if (event := request.field("event", float, None)) is not None:
+            self._keeper.polling.note_event_of_client(self._nearest_moment(event))
         to = request.field("to", float, None)
         programs, passive = _process_ids(request, "programs"), _process_ids(request, "passive")
-        goal = None if to is None else round(min(max(to, 0.0), _LAST_TIMER) * MICROSECONDS) - self._keeper.clock.start
+        goal = None if to is None else self._nearest_moment(to)
         is_first, driver = request.field("first", bool, False), request.field("driver", int, 0)
         blocked = (pid, request.field("cpu", float)) if (pid := request.field("blocked", int, 0)) else None
         try:
@@ -147,6 +150,16 @@ class ClockService(Service):
         """→ ``{now, ...}``: the client moves time, even in the mode ``auto``, until it cancels or disconnects."""
         self._keeper.drive(request)
         request.respond(self._keeper.describe())
+        return self.hold(request)
+
+    @method("stretch", waits=True)
+    def stretch(self, request: Request) -> Later:
+        """``{seconds}`` → empty. Stretch sleeps of up to that length, until the client cancels or disconnects."""
+        seconds = request.field("seconds", float)
+        if not 0 <= seconds <= LAST_DATE:
+            raise FluxError(errno.EINVAL, f"cannot stretch sleeps of {seconds} seconds")
+        self._keeper.polling.begin_stretching(request, round(seconds * MICROSECONDS))
+        request.respond()
         return self.hold(request)
 
     @method("dismiss")
@@ -244,6 +257,9 @@ class ClockService(Service):
             raise FluxError(errno.EINVAL, f"{seconds} is out of range for this clock")
         return round(seconds * MICROSECONDS) - self._keeper.clock.start
 
+    def _nearest_moment(self, seconds: float) -> int:
+        return round(min(max(seconds, 0.0), _LAST_TIMER) * MICROSECONDS) - self._keeper.clock.start
+
     def _add(self, request: Request, goal: int | None, *, by: int | None = None, look: Look | None = None) -> Later:
         self._keeper.add(Advance(request, self.release, goal, by=by, look=look))
         return self.hold(request)
@@ -256,6 +272,8 @@ class ClockService(Service):
             self._keeper.auto.planned.pop(request, None)
         if request.topic in ("clock.hold", "clock.drive"):
             self._keeper.let_go(request)
+        elif request.topic == "clock.stretch":
+            self._keeper.polling.end_stretching(request)
         elif request.topic == "clock.borrow":
             self._keeper.set_mode(self._mode_before)
         else:

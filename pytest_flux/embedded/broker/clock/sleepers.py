@@ -15,6 +15,7 @@ from pytest_flux.system.process_table import ancestors_of, start_time
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from pytest_flux.embedded.broker.clock.listener import Channel
+    from pytest_flux.embedded.broker.clock.polling import Pause, Polling
     from pytest_flux.reactor.clock import Clock, Timer
     from pytest_flux.reactor.reactor import Reactor
 
@@ -51,10 +52,15 @@ class Sleepers:
     """
 
     def __init__(
-        self, reactor: Reactor, is_stuck: Callable[[], bool], on_waking: Callable[[int, float | None], None]
+        self,
+        reactor: Reactor,
+        polling: Polling,
+        is_stuck: Callable[[], bool],
+        on_waking: Callable[[int, float | None], None],
     ) -> None:
         self._on_waking = on_waking
         self._reactor = reactor
+        self._polling = polling
         self._is_stuck = is_stuck
         self._sleeps: dict[Channel, _Sleep] = {}
         # For each process that is watched: its id, and those of its ancestors.
@@ -127,6 +133,7 @@ class Sleepers:
         """
         pid = turn.pid
         timers: dict[str, Timer] = {}
+        pause: Pause | None = None
         self.count += 1
 
         def forget() -> None:
@@ -135,6 +142,8 @@ class Sleepers:
             self.due.discard(take_turn)
             for timer in timers.values():
                 timer.cancel()
+            if pause is not None:
+                pause.cancel()
 
         def wake() -> None:
             forget()
@@ -146,6 +155,8 @@ class Sleepers:
 
         def expire() -> None:
             self._work.pop(channel, None)
+            if pause is None:
+                self._polling.note_event()
             if or_real:
                 timers.pop("real").cancel()
             self.due.add(take_turn, turn)
@@ -157,7 +168,11 @@ class Sleepers:
                 timers["real"] = self._reactor.call_later(thresholds.OVERDUE_POLL, overdue)
 
         if seconds is not None:
-            timers["virtual"] = self._reactor.clock.call_later(seconds, expire)
+            if or_real and not turn.is_stand_in and not turn.is_limit:
+                pause = self._polling.pause(pid, seconds, expire)
+                timers["virtual"] = pause.timer
+            else:
+                timers["virtual"] = self._reactor.clock.call_later(seconds, expire)
             if turn.is_stand_in:
                 self._work[channel] = _Work(self._reactor.clock, seconds, timers, expire)
             if or_real:

@@ -121,12 +121,13 @@ def follow(options: Options, context: Context) -> int:
         if _ask(flux, "now")["mode"] == "shared":
             raise CommandError("only the outermost instance can move the clock")
         uri = flux.uri
+    stretch = options.duration("stretch", 0.0) if options.get("stretch") else options.has("stretch")
     try:
-        with follow_waits(uri, options.duration("timeout", 60.0), stretch=options.has("stretch"), processes=True):
+        with follow_waits(uri, options.duration("timeout", 60.0), stretch=stretch, processes=True):
             return run_in_foreground(options.arguments)
     except NothingDue:
         raise CommandError("the command is waiting, but nothing more is due in the instance") from None
-    except ClockError as error:
+    except (ClockError, ValueError) as error:
         raise CommandError(str(error)) from None
 
 
@@ -159,7 +160,12 @@ COMMANDS = (
                 follow,
                 usage="[OPTIONS] [COMMAND...]",
                 options=(
-                    Option("stretch", usage="Lengthen waits of less than a second while nothing happens"),
+                    Option(
+                        "stretch",
+                        argument="DURATION",
+                        optional=True,
+                        usage="Lengthen repeated waits of up to DURATION (default: Python's waits of under 1s)",
+                    ),
                     Option(
                         "timeout",
                         argument="DURATION",
