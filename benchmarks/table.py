@@ -1,7 +1,7 @@
 """Measure every row of the table in ``docs/speed.rst``, and write the table.
 
 Run as ``python -m benchmarks.table --flux FLUX --fluxion FLUX --accasim PYTHON`` on an idle machine; it takes about
-ten minutes. The two sides of a row are measured one after the other or in turns, so compare them by their ratio.
+twelve minutes. The two sides of a row are measured one after the other or in turns, so compare them by their ratio.
 
 The page is written after each row. If a measurement fails or hangs, its rows are left out, the others go on, and the
 exit code is 1. ``--only`` and ``--smoke`` print their rows, and leave the page alone.
@@ -28,7 +28,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 import pytest_flux
-from benchmarks import commands, large_site, pairs, plugin, replay, scale, stand_ins, submitting, unused
+from benchmarks import commands, large_site, pairs, plugin, polling, replay, scale, stand_ins, submitting, unused
 from pytest_flux.launcher import forkserver
 
 PAGE = Path(__file__).parent.parent / "docs" / "speed.rst"
@@ -159,6 +159,14 @@ def tool_rows(setup: Setup) -> Iterator[Row]:
     yield Row("a stand-in on 1,000 nodes of 96 cores, in a batch job", large, "on one core", small)
 
 
+def polling_rows(setup: Setup) -> Iterator[Row]:
+    """A Python loop that runs ``flux jobs`` once a second. ``benchmarks.polling`` also measures one in bash."""
+    seconds = setup.size(polling.SECONDS, 3)
+    ours, theirs = (polling.measure("Python", seconds, stretch=stretch) for stretch in ("5s", False))
+    what = f'poll a {seconds / 3600:.2g}-hour job with ``stretch="5s"`` ({ours.polls:,} polls)'
+    yield Row(what, ours.seconds, f"without ({theirs.polls:,} polls)", theirs.seconds)
+
+
 def site_rows(setup: Setup) -> Iterator[Row]:
     """Queued jobs on a large site. Fluxion gets fewer, because a thousand would take it five minutes."""
     count = setup.size(1000, 2)
@@ -197,7 +205,7 @@ MEASUREMENTS = {
     function.__name__.removesuffix("_rows"): function
     for function in (
         *(unused_rows, fixture_rows, start_rows, command_rows, coverage_rows, job_rows, data_rows),
-        *(tool_rows, site_rows, simulator_rows, replay_rows),
+        *(tool_rows, polling_rows, site_rows, simulator_rows, replay_rows),
     )
 }
 
