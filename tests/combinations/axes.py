@@ -58,6 +58,7 @@ EXEMPT = {
     "wrap": "its effect is that of the user's program",
     "timeout": "every row sets it",
     "fresh": "--flux-bad-days sets it",
+    "findings": "only markers accept it, and it changes no instance",
     "stall_timeout": "every row sets it",
 }
 """The keywords of the marker that are on no axis, with the reason."""

@@ -10,7 +10,7 @@ import pytest
 
 from pytest_flux.plugin.settings.given_settings import assignments, shape_of, show
 from pytest_flux.plugin.settings.interface import FAULTS_MARKER, MARKER, add_options, is_any_given, is_given
-from pytest_flux.plugin.settings.options import convert, early_value, origin, path_of, value_of, wants_bindings
+from pytest_flux.plugin.settings.options import convert, early_value, origin, path_of, value_of
 from pytest_flux.settings.row import Setting
 from pytest_flux.settings.table import OF_INSTANCE, OPTIONS, SCOPES, WHICH_TESTS
 
@@ -24,6 +24,7 @@ COMMANDS = {"show_config": OPTIONS["show_config"].text}
 SWEEP = OPTIONS["sweep"].text
 KEPT = WHICH_TESTS.choices
 conf_of = partial(value_of, name="conf")
+wants_bindings = partial(early_value, name="bindings")
 
 
 def pairs(config: pytest.Config, name: str) -> dict[str, tuple[str, str]]:

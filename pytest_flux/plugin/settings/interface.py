@@ -8,7 +8,6 @@ import pytest
 
 from pytest_flux.settings.table import GROUPS, KEYWORDS, OPTIONS
 
-RUN = tuple(OPTIONS.values())
 UNSET: tuple[Any, ...] = (None, "", [])
 MARKER = f"flux({'=, '.join(KEYWORDS)}=): configure flux_instance; a list parametrizes the test"
 FAULTS_MARKER = (

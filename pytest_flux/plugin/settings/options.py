@@ -36,11 +36,6 @@ def early_value(config: pytest.Config, name: str) -> Any:
     return setting.default if value in UNSET else convert(setting, value)
 
 
-def wants_bindings(config: pytest.Config) -> bool:
-    """Whether ``--flux-bindings`` or its ini setting is given."""
-    return bool(early_value(config, "bindings"))
-
-
 def origin(config: pytest.Config, setting: Setting) -> tuple[Any, str]:
     """The value of a setting, and its source. Raises UsageError."""
     if setting.kind.is_repeatable:

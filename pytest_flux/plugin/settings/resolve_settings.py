@@ -5,7 +5,6 @@ Keywords override markers, and markers override the settings of the run.
 
 from __future__ import annotations
 
-import dataclasses
 import itertools
 from collections.abc import Collection, Iterable, Mapping
 from typing import Any, NamedTuple
@@ -14,7 +13,6 @@ import pytest
 
 from pytest_flux.instance import settings as instance_settings
 from pytest_flux.instance.settings import NAMES, Settings, SettingsError
-from pytest_flux.plugin.session.essentials import state_of
 from pytest_flux.plugin.session.tracebacks import is_plain
 from pytest_flux.plugin.settings import given_settings, markers, options, paths, replaced_tables
 from pytest_flux.settings.conflicts import Conflict
@@ -28,7 +26,6 @@ FIXTURE = markers.FIXTURE
 FRESH = "fresh"
 """The keyword of a marker that requests an instance for one test alone."""
 
-STALL_TIMEOUT = "stall_timeout"
 _OF_TEST = tuple(setting.name for setting in OF_TEST)
 _TEST_AXES = tuple(setting.name for setting in OF_TEST if setting.kind.can_parametrize)
 _RUN = pytest.StashKey[Settings]()
@@ -265,15 +262,9 @@ def _decode(value: object, fixture: str) -> dict[str, Any]:
     return dict(value or {})
 
 
-def with_fallback(settings: Settings, config: pytest.Config) -> Settings:
-    """Replace ``broker="auto"`` while a test runs again because it needs the embedded broker."""
-    is_replaced = state_of(config).is_fallback and settings.broker == "auto"
-    return dataclasses.replace(settings, broker="embedded") if is_replaced else settings
-
-
 def stall_timeout_of(node: Node) -> float:
     """The seconds without progress after which a test fails; 0 if there is no limit. Raises UsageError."""
-    return float(markers.value_for(node, STALL_TIMEOUT))
+    return float(markers.value_for(node, "stall_timeout"))
 
 
 def of_run(config: pytest.Config) -> Settings:
