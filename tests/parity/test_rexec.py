@@ -234,18 +234,18 @@ def test_zombies_wait_for_whom_it_concerns(flux: Flux, three: Running) -> None:
         assert ask(flux, "rexec.wait", {"pid": pid}) == (errno.EINVAL, "process is already being waited on")
         busy = (errno.EBUSY, "subprocess is being waited on")
         assert ask(flux, "rexec.attach", {"pid": pid, "flags": 3}) == busy
+    waits: list[Rpc] = []
+
+    def is_waiting() -> bool:
+        waits.append(flux.rpc("rexec.wait", {"pid": pid}, nodeid=1))
+        # A refusal would arrive before the response to the next request.
+        flux.rpc("rexec.list", nodeid=1).get(WAIT)
+        return not waits[-1].is_ready()
+
+    # If the process died before the broker noticed the disconnect, its status would go to the client that has left.
+    eventually(is_waiting, "nobody can wait for it")
     flux.rpc("rexec.kill", {"pid": pid, "signum": 9}, nodeid=1).get(WAIT)
-
-    def is_collected() -> bool:
-        try:
-            answer = flux.rpc("rexec.wait", {"pid": pid}, nodeid=1).get(WAIT)
-        except FluxError as error:
-            if error.text == "process is already being waited on":
-                return False  # by the one that is not quite gone
-            raise
-        return os.WTERMSIG(answer["status"]) == 9
-
-    eventually(is_collected, "nobody can wait for it")
+    assert os.WTERMSIG(waits[-1].get(WAIT)["status"]) == 9
 
 
 def test_attach(flux: Flux, three: Running) -> None:
