@@ -5,6 +5,7 @@ flux-core. By default the leniency is reported and the operation continues. In p
 it does in flux-core. The races that pedantic mode exposes are in ``embedded/broker/races/``.
 
 * ``leniencies``: the catalogue of messages. ``ignored``: the settings and jobspecs that are checked.
+* ``jobspec_types``: nulls and other values of the wrong type in a jobspec.
 * ``reporter``: how a report reaches a broker, which makes a finding of it.
 * ``stdio``: sockets instead of pipes. ``stream_paths``: the commands that depend on pipes.
 * ``site_version``: the command lines of a site with an older release.

@@ -123,6 +123,7 @@ LENIENCIES = {
         "the KVS was synced after its disk had been full; flux-core hangs there until it is restarted",
     ),
     "virtual queues": (EINVAL, "queues.{queue}.parent defines a virtual queue, which flux-core rejects before 0.89"),
+    "wrong types in a jobspec": (EINVAL, "in a jobspec, {mistake}; flux-core {effect}"),
 }
 
 ADOPTED = {"logs are followed to their end": "0.89", "virtual queues": "0.89"}

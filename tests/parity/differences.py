@@ -453,6 +453,20 @@ DIFFERENCES = {
     "numbers in the environment": Difference(
         LENIENT, "A jobspec's environment may contain numbers.", "They become `(null)`."
     ),
+    "wrong types in a jobspec": Difference(
+        LENIENT,
+        "A job runs although its `cwd`, `environment`, `shell`, `exec` or a member of one of its `files` is null or "
+        "has another wrong type. `env-expand` converts values to strings, and a null `pty` is ignored.",
+        "The job is accepted and then fails. `env-expand` skips such values, and a null `pty` gives a terminal.",
+    ),
+    "size and path of a job's files": Difference(
+        UNDETECTED,
+        "The `size` and `path` of an entry in a jobspec's `files` are ignored.",
+        "A `size` that is smaller than the data fails the job, and `path` replaces the name of the entry.",
+    ),
+    "booleans are not counts": Difference(
+        STRICT, "A jobspec with `true` as its version or as a count is rejected when it is submitted."
+    ),
     "standard streams are pipes": Difference(
         LENIENT,
         "Tasks can open `/dev/stderr`. (This is reported only if a command or batch script opens the literal path,"

@@ -89,6 +89,7 @@ CASES = {
         "queues.b.parent",
     ),
     "number": Case("numbers in the environment", f"{_NUMBER}; flux job status $(flux job submit jobspec)", "N "),
+    "null": Case("wrong types in a jobspec", "flux run --setattr=system.cwd=null true", "cwd must be a string"),
     "argument": Case("jobs may have bytes that are not UTF-8", r"flux run true $(printf '\377')", "UTF-8"),
     "variable": Case("jobs may have bytes that are not UTF-8", r"A=$(printf '\377') flux run true", "UTF-8"),
     "system.batch": Case("system.batch is not read", "flux run --setattr=system.batch.broker-opts=5 true", "batch"),

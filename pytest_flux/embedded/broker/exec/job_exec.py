@@ -17,6 +17,7 @@ from pytest_flux.embedded.broker.exec.fake_nodes import ProcessLimit
 from pytest_flux.embedded.broker.exec.guest import Guest
 from pytest_flux.embedded.broker.exec.shells import signal_for
 from pytest_flux.embedded.broker.jobs.start import Work, full_jobspec, signed_environment
+from pytest_flux.pedantic.jobspec_types import mistakes_for_exec
 from pytest_flux.protocol.duration import parse_duration
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.fluid import f58_for, kvs_key
@@ -306,7 +307,7 @@ class JobExec:
         job_id: int,
         userid: int,
         jobspec: dict[str, Any],
-        environment: dict[str, Any] | None,
+        environment: object,
         resources: dict[str, Any],
         callbacks: Callbacks,
     ) -> None:
@@ -398,9 +399,11 @@ class JobExec:
             execution.kill(signum)
 
     def _check_shell(self, jobspec: dict[str, Any]) -> None:
-        """Raise ProtocolError if a job requests a job shell other than flux-core's, which is built in here."""
+        """Raise ProtocolError if a job's ``exec`` is invalid, or names a job shell other than flux-core's."""
+        if pedantic.is_enabled() and (mistake := next(mistakes_for_exec(jobspec["attributes"]["system"]), "")):
+            raise ProtocolError(mistake)
         wanted = value_at(jobspec, "attributes", "system", "exec", "job_shell")
-        if wanted is None:
+        if not isinstance(wanted, str):
             wanted = (self._config.get("exec") or {}).get("job-shell", _SHELL)
         if os.path.basename(str(wanted)) != _SHELL:
             raise ProtocolError(f"job shell {wanted}: embedded brokers run tasks themselves, without another shell")

@@ -7,7 +7,7 @@ from collections.abc import Callable
 
 from pytest_flux.protocol import fluid
 from pytest_flux.protocol.errors import ProtocolError
-from pytest_flux.protocol.json_value import compact_ascii
+from pytest_flux.protocol.json_value import compact_ascii, value_at
 from pytest_flux.protocol.limits import MAX_TEMPLATE, Budget
 from pytest_flux.protocol.record import NamedTuple
 
@@ -149,6 +149,5 @@ class Tags:
 
 def job_name(jobspec: dict[str, Any]) -> str:
     """The name of a job: that in the jobspec, or else the name of its program."""
-    system = jobspec["attributes"].get("system", {})
-    name = (system.get("job") or {}).get("name")
+    name = value_at(jobspec, "attributes", "system", "job", "name")
     return name if isinstance(name, str) else os.path.basename(jobspec["tasks"][0]["command"][0])

@@ -28,7 +28,8 @@ _BATCH_TIMEOUT = 0.5
 
 _DEFAULT_EXIT_TIMEOUT = 30.0
 _LOW_MARK, _HIGH_MARK = 100, 1000
-_FLUX_SHELL_ONLY = ("initrc", "userrc", "stop-tasks-in-exec")
+_FLUX_SHELL_ONLY = {"initrc": str, "userrc": object, "stop-tasks-in-exec": int}
+"""The options that need flux-core's shell, each with its type. That shell ignores a value of another type."""
 
 
 FATAL, ERROR, WARNING, NOTICE, DEBUG, TRACE = 0, 3, 4, 5, 6, 7
@@ -60,6 +61,10 @@ class ShellFailure(Exception):
         self.component = component
         self.wait_status = wait_status
         self.messages = messages
+
+
+class UnreadableJobspec(ShellFailure):
+    """A failure so early that flux-core's shell only exits, without raising a job exception."""
 
 
 def plugin_failure(
@@ -115,7 +120,9 @@ def check_options(options: dict[str, Any], size: int, shell: int = 0) -> list[Me
 
     ``size`` is the number of shells, ``shell`` the index of this one. Return the messages that this shell must log.
     """
-    for name in _FLUX_SHELL_ONLY:
+    for name, kind in _FLUX_SHELL_ONLY.items():
+        if not isinstance(options.get(name), kind):
+            continue
         # A Lua script reads `userrc`, and 0 is true in Lua.
         if is_set(options, name) or (name == "userrc" and type(options.get(name)) is int):
             raise ShellFailure(f"{name}: this option needs flux-core: embedded brokers have no job shell to extend")
@@ -233,8 +240,9 @@ def signal_options(options: dict[str, Any]) -> SignalOptions | None:
         unpack(table, {"signum": int}, strict=False)
     except ProtocolError as error:
         raise _signal_failure(f"error in shell `signal' option: {error}") from None
-    signum, timeleft = table.get("signum", signal.SIGUSR1.value), table.get("timeleft", 60.0)
-    seconds = _seconds(timeleft)
+    signum, timeleft = table.get("signum", signal.SIGUSR1.value), table.get("timeleft")
+    # flux-core ignores a value of any other type.
+    seconds = _seconds(timeleft) if type(timeleft) in (str, int, float) else 60.0
     if seconds is None:
         raise _signal_failure(f"signal.timeleft={timeleft} is invalid")
     return SignalOptions(signum, seconds) if seconds > 0 else None

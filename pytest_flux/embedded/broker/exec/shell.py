@@ -11,6 +11,7 @@ import os
 import signal
 from collections.abc import Callable, Iterator
 
+from pytest_flux import pedantic
 from pytest_flux.embedded.broker.exec import options
 from pytest_flux.embedded.broker.exec.condensing import starts_instance
 from pytest_flux.embedded.broker.exec.messages import (
@@ -26,7 +27,7 @@ from pytest_flux.embedded.broker.exec.messages import (
     TaskExit,
     TasksDone,
 )
-from pytest_flux.embedded.broker.exec.option_types import check_types
+from pytest_flux.embedded.broker.exec.option_types import check_attributes, check_types
 from pytest_flux.embedded.broker.exec.options import (
     DEBUG,
     ERROR,
@@ -132,6 +133,8 @@ class Shell:
         """Make all preparations that can fail, then report Ready, or Exited after a failure."""
         shell = self._number
         try:
+            if pedantic.is_enabled():
+                check_attributes(self.jobspec["attributes"].get("system", {}))
             tmpdir = find_tmpdir(self.jobspec)
             self._tmpdir = self._directories.make(self._job, shell, tmpdir)
             self.placement = self._placed or self._place_tasks()
@@ -476,7 +479,8 @@ class Shell:
             else:
                 now = self.reactor.clock.time()
                 self._send_output("log", 0, log_line(now, self._number, level, text, component))
-        self.report(GaveUp(failure.text, failure.wait_status))
+        if not isinstance(failure, options.UnreadableJobspec):
+            self.report(GaveUp(failure.text, failure.wait_status))
         self._finish(self._fatal_status)
 
     def _die_of(self, error: Exception) -> None:

@@ -256,7 +256,10 @@ class TaskSetup:
             environ["OMPI_COMM_WORLD_RANK"] = str(rank)
         expanded = self._options.get("env-expand")
         for name, value in expanded.items() if isinstance(expanded, dict) else ():
-            environ[name] = self._tags.render(str(value), node=self._shell, task=task)
+            if isinstance(value, str) or not pedantic.is_enabled():
+                environ[name] = self._tags.render(str(value), node=self._shell, task=task)
+            else:
+                self.output.log(ERROR, f"{name} is not set, because its value is not a string", "env-expand")
         if pmi >= 0:
             environ |= {"PMI_FD": str(pmi), "PMI_RANK": str(rank), "PMI_SIZE": str(self.pmi_size)}
             environ |= self._open_mpi_variables

@@ -16,6 +16,7 @@ import struct
 import termios
 from collections.abc import Callable
 
+from pytest_flux import pedantic
 from pytest_flux.embedded.broker.exec.options import ShellFailure
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.idset import decode_idset
@@ -62,7 +63,8 @@ class TerminalOptions(NamedTuple):
 def terminal_options(options: dict[str, Any]) -> TerminalOptions | None:
     """Read the option ``pty``. ShellFailure if it is invalid."""
     value = options.get("pty")
-    if value is None:
+    # flux-core only looks whether the key exists.
+    if "pty" not in options or (value is None and not pedantic.is_enabled()):
         return None
     if not isinstance(value, dict):
         return TerminalOptions(None, capture=True, interactive=False)
@@ -74,9 +76,9 @@ def terminal_options(options: dict[str, Any]) -> TerminalOptions | None:
         if type(value.get(name, 0)) is not int:
             raise ShellFailure(f"invalid shell pty option: {name}={value[name]!r} is not an integer", component="pty")
     interactive = bool(value.get("interactive", 0))
-    ranks = value.get("ranks", 0 if interactive else "all")
+    ranks = _ranks_of(value)
     try:
-        chosen = None if ranks == "all" else frozenset(decode_idset(str(ranks), limit=MAX_TASKS))
+        chosen = None if ranks == "all" else frozenset(decode_idset(ranks, limit=MAX_TASKS))
     except ProtocolError:
         raise ShellFailure(f"invalid shell pty option: ranks={ranks}", component="pty") from None
     if chosen is not None and interactive:
@@ -84,13 +86,19 @@ def terminal_options(options: dict[str, Any]) -> TerminalOptions | None:
     return TerminalOptions(chosen, bool(value.get("capture", not interactive)), interactive)
 
 
+def _ranks_of(option: dict[str, Any]) -> str:
+    """The tasks that get a terminal: an idset, or "all", which flux-core also assumes if the type is wrong."""
+    ranks = option.get("ranks", 0 if option.get("interactive") else "all")
+    return str(ranks) if type(ranks) in (str, int) else "all"
+
+
 def adds_first_task(options: dict[str, Any]) -> bool:
     """Whether the first task is not in ``ranks``, and has a terminal only because of ``interactive``."""
     value = options.get("pty")
     if not isinstance(value, dict) or not value.get("interactive", 0):
         return False
-    ranks = value.get("ranks", 0)
-    return ranks != "all" and 0 not in decode_idset(str(ranks))
+    ranks = _ranks_of(value)
+    return ranks != "all" and 0 not in decode_idset(ranks)
 
 
 class _Client:

@@ -253,17 +253,14 @@ class Work(NamedTuple):
         self.callbacks.released("all", final=True)
 
 
-def full_jobspec(jobspec: dict[str, Any], environment: dict[str, Any] | None) -> dict[str, Any]:
+def full_jobspec(jobspec: dict[str, Any], environment: object) -> dict[str, Any]:
     """Add the environment to a jobspec. The copy in the KVS does not contain it (RFC 16, "Job data")."""
-    if environment is None:
-        return jobspec
     attributes = jobspec["attributes"]
     system = {**attributes.get("system", {}), "environment": environment}
     return {**jobspec, "attributes": {**attributes, "system": system}}
 
 
-def signed_environment(signed: bytes) -> dict[str, Any]:
-    """The environment in a signed jobspec, J (RFC 15)."""
+def signed_environment(signed: bytes) -> object:
+    """The environment in a signed jobspec, J (RFC 15). Validation allows it to have any type."""
     jobspec = json.loads(unwrap_none(signed.decode())[0])
-    found = jobspec["attributes"]["system"].get("environment")
-    return found if isinstance(found, dict) else {}
+    return jobspec["attributes"]["system"].get("environment", {})

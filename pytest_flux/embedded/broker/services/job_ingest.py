@@ -16,6 +16,7 @@ from pytest_flux.embedded.broker.jobs.pipeline import Pipeline
 from pytest_flux.embedded.broker.jobs.store import encode_value
 from pytest_flux.embedded.broker.jobs.submission_log import SubmissionLog
 from pytest_flux.pedantic.ignored import check_hosts, check_job
+from pytest_flux.pedantic.jobspec_types import report_types
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.fluid import FluidGenerator, fluid_timestamp, nested_origin
 from pytest_flux.protocol.hostlist import decode_hostlist
@@ -208,11 +209,12 @@ class JobIngestService(Service):
         return self._known_hosts() != {gethostname()}
 
     def _admit(self, request: Request, jobspec: dict[str, Any], urgency: int, flags: int) -> None:
+        # The submission log records the leniencies from here on as those of this job.
+        pedantic.relied_on.clear()
+        report_types(system_attributes(jobspec))
         environment = system_attributes(jobspec).pop("environment", None)
         # Do not sort the members, because flux-core does not either.
         encoded = encode_value(jobspec)
-        # The submission log records the leniencies from here on as those of this job.
-        pedantic.relied_on.clear()
         check_job(system_attributes(jobspec), encoded, environment)
         if "constraints" in system_attributes(jobspec) and self._has_test_hosts():
             check_hosts(system_attributes(jobspec)["constraints"], self._known_hosts())

@@ -1,0 +1,72 @@
+"""Find the system attributes whose JSON type passes flux-core's validator, but fails or changes the job later.
+
+The usual cause is an unset value that a tool has serialized as null. Such a jobspec is reported when it is submitted.
+In pedantic mode it is accepted too, and the job fails at the same stage as in flux-core. The shell options that fail
+the job in every mode are in ``embedded/broker/exec/option_types.py``.
+"""
+
+from __future__ import annotations
+
+from pytest_flux import pedantic
+from pytest_flux.protocol.json_value import kind_of, value_at
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Mapping
+    from typing import Any
+
+_NAMES = {str: "a string", int: "an integer", dict: "an object"}
+_FILE_TYPE = 0o170000
+_FILE = {"mode": int, "size": int, "mtime": int, "ctime": int, "path": str, "encoding": str}
+
+
+def report_types(system: Mapping[str, Any]) -> None:
+    """Report the wrong types in the system attributes of a job that is being submitted."""
+    if value_at(system, "exec", "test") is not None:
+        # A mock job has no shell that would read them.
+        return
+    for mistake in (*mistakes_for_exec(system), *mistakes_for_shell(system), *mistakes_for_plugins(system)):
+        _report(mistake, "fails the job")
+    options = value_at(system, "shell", "options")
+    if isinstance(variables := value_at(options, "env-expand"), dict):
+        for mistake in _mistakes("shell.options.env-expand.", variables, dict.fromkeys(variables, str)):
+            _report(mistake, "does not set the variable")
+    if isinstance(options, dict) and options.get("pty", 0) is None:
+        _report("attributes.system.shell.options.pty is null", "gives the tasks a terminal")
+
+
+def _report(mistake: str, effect: str) -> None:
+    pedantic.tolerate("wrong types in a jobspec", mistake=mistake, effect=effect)
+
+
+def mistakes_for_exec(system: Mapping[str, Any]) -> Iterator[str]:
+    """Describe the values that keep job-exec from starting any shell."""
+    yield from _mistakes("", system, {"exec": dict})
+    yield from _mistakes("exec.", system.get("exec"), {"bulkexec": dict})
+
+
+def mistakes_for_shell(system: Mapping[str, Any]) -> Iterator[str]:
+    """Describe the values that keep the job shell from parsing the jobspec."""
+    return _mistakes("", system, {"cwd": str, "environment": dict, "shell": dict})
+
+
+def mistakes_for_plugins(system: Mapping[str, Any]) -> Iterator[str]:
+    """Describe the values that keep a plugin of the job shell from starting."""
+    options = value_at(system, "shell", "options")
+    # Any other value is reported as an ignored setting.
+    if isinstance(options, dict) and not options.get("coprocess", True):
+        yield "attributes.system.shell.options.coprocess names no process"
+    files = system.get("files")
+    for name, file in files.items() if isinstance(files, dict) else ():
+        if isinstance(file, dict) and type(mode := file.get("mode", 0)) is int and not mode & _FILE_TYPE:
+            yield f"attributes.system.files.{name[:80]} needs a mode that includes the file type, such as 0o100644"
+        # Without an encoding, the data may be any JSON (RFC 37).
+        types = _FILE | {"data": str} if value_at(file, "encoding") == "utf-8" else _FILE
+        yield from _mistakes(f"files.{name[:80]}.", file, types)
+
+
+def _mistakes(prefix: str, table: object, types: Mapping[str, type]) -> Iterator[str]:
+    if isinstance(table, dict):
+        for key, expected in types.items():
+            if key in table and type(table[key]) is not expected:
+                yield f"attributes.system.{prefix}{key[:80]} must be {_NAMES[expected]}, not {kind_of(table[key])}"
