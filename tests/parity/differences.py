@@ -86,7 +86,8 @@ DIFFERENCES = {
     "other ranks notice losses at once": Difference(
         UNDETECTED,
         "Other ranks notice a dead child or parent immediately.",
-        "They notice a child at the next message to it, and never a parent that was connected over ipc://.",
+        "A broker notices a dead child only when it next sends it a message. It never notices a dead parent "
+        "that was connected over ipc://.",
     ),
     "nested instances archive their jobs": Difference(
         COSMETIC, "A nested instance stores its jobs in the key `guest.pytest-flux-jobs` of its job, for `Job.jobs`."
@@ -204,8 +205,9 @@ DIFFERENCES = {
     ),
     "a step may be as long as its allocation": Difference(
         UNDETECTED,
-        "On a virtual clock, a first step may have the time limit of its allocation. `--flux-verify` finds this.",
-        "The step is rejected, because starting the allocation has taken some of its time.",
+        "On a virtual clock, the first job inside an allocation may ask for the allocation's whole time limit. "
+        "`--flux-verify` finds this.",
+        "That job is rejected, because starting the allocation has taken some of its time.",
     ),
     "nothing outlives an instance": Difference(
         UNDETECTED, "Background processes are killed when the instance exits.", "They keep running."
@@ -272,7 +274,7 @@ DIFFERENCES = {
     "arguments that resemble options": Difference(
         LENIENT,
         "`flux run app --task 1` works with any `flux-version`, also in pedantic mode.",
-        "Unless its Python is recent, it rejects `--task` as an ambiguous abbreviation.",
+        "An older release, unless it runs on a recent Python, rejects `--task` as an ambiguous abbreviation.",
         until="0.86",
     ),
     "local URIs work across nodes": Difference(
@@ -304,8 +306,9 @@ DIFFERENCES = {
     ),
     "hosts of --test-hosts can be required": Difference(
         LENIENT,
-        "Discovered nodes have the names of `--test-hosts`, for `--requires=host:NAME` and a fault's `host=`.",
-        "They have the machine's name, and the job is unsatisfiable or the fault rejected.",
+        "The names given with `--test-hosts` also work in `--requires=host:NAME` and a fault's `host=`.",
+        "The scheduler knows the nodes only by the machine's name, so the job is"
+        " unsatisfiable or the fault rejected.",
     ),
     "recovery runs anywhere": Difference(
         UNDETECTED,
@@ -407,7 +410,7 @@ DIFFERENCES = {
     ),
     "J is read after a restart only": Difference(
         LENIENT,
-        "Overwriting a pending job's `J` has no effect until a restart.",
+        "Overwriting a pending job's signed jobspec (the KVS key `J`) has no effect until a restart.",
         "The job shell reads the new value.",
         lost="t2602 3",
     ),
@@ -419,7 +422,8 @@ DIFFERENCES = {
     ),
     "event logs come in few pieces": Difference(
         LENIENT,
-        "Watchers may survive an overwritten eventlog if they read the KVS directly, or the content is unchanged.",
+        "Clients that watch an eventlog may keep working after it is overwritten, if they read the KVS directly "
+        "or the content is unchanged.",
         "They fail.",
     ),
     "system.batch is not read": Difference(

@@ -299,6 +299,11 @@ def test_a_leniency_concerns_only_its_own_request(verify):
     result.stdout.fnmatch_lines(["2 requests of 1 test agree *; 2 not checked", '  1 not checked: *"ISO dates"*'])
 
 
+def test_a_null_that_the_job_shell_rejects_does_not_count_as_agreement(verify):
+    result = verify(module("flux submit --urgency=0 --setattr=system.cwd=null true"))
+    result.stdout.fnmatch_lines(['  1 not checked: *"wrong types in a jobspec"*'])
+
+
 @pytest.mark.parametrize("is_in_site_file", [True, False])
 def test_the_summary_names_the_plugins_that_were_not_consulted(verify, pytester, is_in_site_file):
     plugins = (
