@@ -62,7 +62,7 @@ class BadDay(Day):
 
     @contextmanager
     def instance(
-        self, *, always: Condition | tuple[Condition, ...] = (), stretch: bool = False
+        self, *, always: Condition | tuple[Condition, ...] = (), stretch: bool | Delay = False
     ) -> Iterator[FluxInstance]:
         """Start the instance in which the faults happen. Code in the ``with`` block uses the time of the instance.
 

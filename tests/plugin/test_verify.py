@@ -29,7 +29,7 @@ queues.cpu = {requires = ["cpu"], policy.limits.duration = "2h"}
 queues.gpu = {requires = ["gpu"]}
 """
 WITHOUT_REAL_FLUX = """
-from pytest_flux.plugin.features import verify
+from pytest_flux.plugin.features.verify import hooks as verify
 
 verify.find_real_flux = lambda environ: ("embedded", "flux-core 0")
 """
@@ -346,7 +346,7 @@ def test_only_the_setup_keeps_the_rights_of_the_owner(verify, project):
 
 def test_a_sweep_is_judged_once_and_shows_its_progress(verify, project):
     source = module("flux submit --cc=1-20 --urgency=0 --job-name=n{cc} --output=o{cc} echo {cc}")
-    result = verify(source + "from pytest_flux.plugin.features import verify; verify._PROGRESS_INTERVAL = 0")
+    result = verify(source + "from pytest_flux.plugin.features.verify import service as s; s._PROGRESS_INTERVAL = 0")
     result.stdout.fnmatch_lines(["flux: verifying *::test_it*: 19 of 20 requests", "20 requests of 1 test agree *"])
     assert (project / "calls").read_text().count("_answer") == 2
 
