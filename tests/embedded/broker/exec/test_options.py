@@ -210,7 +210,7 @@ def test_trace_of_pmi(runner: Runner) -> None:
     assert traced[1].startswith("0: S: cmd=response_to_init ")
 
 
-@pytest.mark.parametrize("value", [{"signum": {}}, {"signum": []}, {"signum": 1e9}, {"timeleft": {}}, "x"])
+@pytest.mark.parametrize("value", [{"signum": {}}, {"signum": []}, {"signum": 1e9}, {"timeleft": "x"}, "x"])
 def test_signals_of_any_type(value: object) -> None:
     with pytest.raises(ShellFailure):
         signal_options({"signal": value})

@@ -188,7 +188,7 @@ def test_terminals_without_clients(flux: Flux) -> None:
 def test_what_only_flux_core_has(flux: Flux, name: str) -> None:
     """Nothing pretends."""
     jobspec = from_command(["true"])
-    set_option(jobspec, name, 1)
+    set_option(jobspec, name, "rc.lua" if name == "initrc" else 1)
     result = flux.jobs.result(flux.jobs.submit(jobspec), 30)
     assert f"{name}: this option needs flux-core" in result.values["exception_note"]
 
