@@ -58,9 +58,7 @@ def test_project_with_workers(project: pytest.Pytester) -> None:
 def test_report_of_a_failure(run_pytest: Run) -> None:
     result = run_pytest("--flux-broker=embedded", "failing.py")
     result.assert_outcomes(failed=1)
-    result.stdout.fnmatch_lines(
-        ["*flux: job ƒ*", "sh: failed, exit code 3", "something is wrong", "*flux: log of rank 0*"]
-    )
+    result.stdout.fnmatch_lines(["E *job ƒ*: sh: failed, exit code 3", "E *something is wrong", "*flux: broker*"])
 
 
 def test_landing_page_shows_the_report_of_its_test(pytester, run_pytest):
