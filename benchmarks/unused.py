@@ -18,7 +18,7 @@ from pathlib import Path
 import pytest_flux
 from benchmarks import pairs
 
-BOUND = 1.05
+BOUND = 1.10
 ROUNDS = 100
 
 

@@ -163,7 +163,7 @@ def test_modules_name_files_that_exist() -> None:
     """In comments and docstrings, a file that has moved is easily forgotten."""
     # Files of users may have the names of standard modules.
     others = {"conftest.py", *(f"{name}.py" for name in sys.stdlib_module_names)}
-    files = {path.name for folder in (PACKAGE, ROOT / "tests") for path in folder.rglob("*.py")} | others
+    files = {path.name for folder in (PACKAGE, ROOT / "tests", DOCS) for path in folder.rglob("*.py")} | others
     named = {
         f"{path.relative_to(ROOT)}: {name}"
         for path in PACKAGE.rglob("*.py")

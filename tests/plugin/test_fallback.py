@@ -123,6 +123,65 @@ def test_needs_beside_a_real_flux(run, pytester, system_flux, monkeypatch):
     assert rerun_tests(result) == {"right", "wrong", "fault", "users"}
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("scope", ["function", "session"])
+def test_a_second_run_must_submit_to_its_own_instance(pytester, run_pytest, scope):
+    pytester.makepyfile(f"""
+        import subprocess, pytest
+
+        saved = []
+
+        @pytest.fixture(scope="{scope}")
+        def tidy(flux_instance):
+            yield
+            flux_instance.submit(["true"]).wait()
+
+        def test_right(flux_instance, tidy):
+            flux_instance.submit(["true"]).wait()
+            assert not flux_instance.rejections
+
+        def test_stale(flux_instance):
+            saved.append(flux_instance.env)
+            subprocess.run("flux submit -qnope true", shell=True, env=saved[0])
+            assert not flux_instance.rejections
+        """)
+    result = run_pytest(f"--flux-scope={scope}")
+    result.assert_outcomes(passed=1, failed=1)
+    result.stdout.fnmatch_lines(["*_ test_stale _*", '*kept a handle or URI*broker="embedded"*'])
+
+
+@pytest.mark.slow
+@pytest.mark.system_flux
+@pytest.mark.since("0.86", "fake nodes")
+def test_tasks_on_fake_nodes_neither_hang_nor_pass(run, pytester, system_flux, monkeypatch):
+    monkeypatch.delenv("FLUX_EXEC_PATH")
+    monkeypatch.setenv("PATH", os.path.dirname(system_flux), prepend=os.pathsep)
+    pytester.makefile(".toml", site='[[resource.config]]\nhosts = "node[1-8]"\ncores = "0-3"')
+    source = """
+        import time, pytest, pytest_flux
+
+        def site():
+            with pytest_flux.start(cluster="site.toml") as flux:
+                yield flux
+
+        own, wide = pytest.fixture(site, name="own"), pytest.fixture(site, name="wide", scope="module")
+
+        def wait_for_file(flux, path):
+            flux.submit(["touch", str(path)], nodes=2)
+            while not path.exists():
+                time.sleep(0.1)
+
+        def test_waits(flux_instance, tmp_path): wait_for_file(flux_instance, tmp_path / "done")
+        def test_wrong(own): assert own.run("flux run -N2 true").returncode
+        def test_wide_waits(wide, tmp_path): wait_for_file(wide, tmp_path / "done")
+        def test_wide_wrong(wide): assert wide.run("flux run -N2 true").returncode
+        def test_wide_mock(wide): assert wide.submit_mock(0.01, nodes=4).wait()
+        """
+    result = run(source, "--flux-broker=auto", "--flux-cluster=site.toml")
+    result.assert_outcomes(passed=2, failed=2, skipped=1)
+    result.stdout.fnmatch_lines(["*_ test_wrong _*", "*_ test_wide_waits _*", "E *need broker='embedded'"])
+
+
 def test_a_need_is_found_behind_other_errors():
     outer, inner = KeyError(), OSError()
     outer.__cause__, inner.__context__ = inner, outer
