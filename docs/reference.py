@@ -67,7 +67,8 @@ PATH
 
 1. `Stand-ins <submitting.rst>`_, the newest first.
 2. The ``hostname`` command, on a fake node.
-3. The instance's ``flux``, unless ``PATH`` already finds it. ``submit()`` leaves a ``flux`` of your own in front.
+3. The instance's ``flux``, unless ``PATH`` already finds it. If you have put your own ``flux`` first on ``PATH``,
+   jobs from ``submit()`` still find that one.
 4. Your entries. With a `virtual clock <clock.rst>`_, its ``sleep``, ``timeout`` and other commands come just before
    the directory of the system's ``sleep``.
 
@@ -80,14 +81,16 @@ an installed ``flux`` is appended. This uses ``BASH_ENV``; your own file is stil
 PYTHONPATH
 ----------
 
-1. Our ``sitecustomize``, which then runs yours: inside ``follow(processes=True)``, and for a site in pedantic mode.
+1. The directory of our ``sitecustomize`` module, which also runs yours. It is added only inside
+   ``follow(processes=True)``, or for a modelled site in pedantic mode.
 2. The `Python bindings <python.rst>`_, on both kinds of broker.
 3. Your entries.
 
 In an embedded instance, ``flux env`` also prepends a directory from which the Python of another virtual environment
 can import ``flux``. ``flux config builtin python_path`` and ``flux python --get-path`` print that directory.
 
-If you attach to a real system instance as a guest, neither the bindings nor ``flux`` for login shells are added.
+If you attach to a real system instance as a guest, the bindings are not added to ``PYTHONPATH``, and ``flux`` is not
+put back on the ``PATH`` of login shells.
 
 Variables that you can set
 --------------------------
@@ -147,7 +150,8 @@ Causes
 ------
 
 These are shown if a test fails or seems stuck: first the events in the order in which they happened, then the
-conditions that still last. A guess is marked as one, and is left out if a cause is known.
+conditions that still last. They are observations, and include failures that the test has planned. See
+`Failures <failures.rst#remedies>`_ for when a remedy is suggested.
 
 {cause}"""
 SUPPORTED = """\
@@ -192,7 +196,7 @@ instance. An owner's test therefore passes, even in pedantic mode, if the code:
 * uses the primary KVS namespace, ``flux exec``, ``flux dmesg``, the job manager's journal or a service of its own;
 * extends a running job, or updates a job beyond the limits of its queue;
 * expects more than 10 MiB of a job's output in the KVS;
-* needs ``FLUX_URI``, or takes it as a sign of an allocation, or assumes that it runs on rank 0.
+* needs ``FLUX_URI``, or concludes from it that it runs inside an allocation, or assumes that it runs on rank 0.
 
 Run the test `as a guest <guests.rst>`_ to find these faults. If the site admits guests, the terminal summary names
 the owner's tests that did any of this, except for the last item.
