@@ -20,9 +20,10 @@ SETTINGS = {
         "manual": {"clock": "manual"},
         "autoclock": {"clock": "auto"},
         "follow": {"clock": "manual"},
+        "stretch": {"clock": "manual"},
     },
     "pedantic": {"lenient": {}, "pedantic": {"pedantic": True}},
-    "sandbox": {"unconfined": {}, "sandbox": {"sandbox": "/p/scratch"}},
+    "sandbox": {"unconfined": {}, "sandbox": {"sandbox": "/p/scratch"}, "copied": {"sandbox_copy": "{here}/work"}},
     "nodes": {
         "local": {},
         "job": {"personality": "job"},
@@ -44,6 +45,7 @@ SETTINGS = {
         "stand_in": {},
         "leftovers": {},
         "recovery": {"recovery": "{here}/earlier.tar"},
+        "outage": {"broker": "embedded"},
         "failure": {},
         "task_limit": {},
     },
@@ -113,6 +115,9 @@ def is_meaningful(row):
     if has(row, scenario="leftovers", bystander="on_demand"):
         # The program would be kept, and so would its lock.
         return False
+    if has(row, scenario="outage", client="executor"):
+        # An executor does not reconnect.
+        return False
     # Only a site has enough cores to exceed the limit on tasks.
     return not has(row, scenario="task_limit", nodes="local job system")
 
@@ -122,7 +127,7 @@ UNSUPPORTED = {
     "each bad day needs a new instance": lambda row: has(row, environ="enclosed", run="bad_days"),
     "that personality needs its own rundir": lambda row: has(row, nodes="system", path="rundir"),
     "starts only rank 0": lambda row: has(row, nodes="system", scenario="recovery", size="two"),
-    "the sandbox protects this path": lambda row: has(row, sandbox="sandbox", path="dump"),
+    "the sandbox protects this path": lambda row: has(row, sandbox="sandbox copied", path="dump"),
 }
 """The rows in which no test may pass, by a part of the reason that the user must get."""
 

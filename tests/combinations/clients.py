@@ -33,7 +33,9 @@ class Command(Fixture):
 class Batch(Command):
     def submit(self, command, tasks=1):
         # In a sandbox, the project is read-only.
-        output = ["--output=/p/scratch/{{id}}.out"] if self.instance.settings.sandbox else []
+        settings = self.instance.settings
+        directory = f"{settings.sandbox_copy[0]}/logs" if settings.sandbox_copy else "/p/scratch"
+        output = ["--output=" + directory + "/{{id}}.out"] if settings.sandbox else []
         return self.flux(
             "batch", f"-n{tasks}", *output, "--wrap", shlex.join(["flux", "run", f"-n{tasks}", *command])
         )

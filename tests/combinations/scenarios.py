@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from pytest_flux import JobFailed
+from pytest_flux import JobFailed, faults
 from pytest_flux.system.unpatched import time
 
 
@@ -63,6 +63,15 @@ def leftovers(flux, client, directory):
 
 def recovery(flux, client, directory):
     assert client.result(int(Path("earlier.id").read_text())) == "FAILED"
+
+
+def outage(flux, client, directory):
+    """The outage lasts for the rest of the test, and must not reach the next one."""
+    client.submit(["true"])
+    flux.faults.add(faults.outage(lasts=None))
+    assert "Connection refused" in flux.run("flux getattr size").stderr
+    flux.submit(["true"])
+    assert [job.status for job in flux.wait_all()] == ["COMPLETED", "COMPLETED"]
 
 
 def failure(flux, client, directory):

@@ -58,5 +58,6 @@ def test_scenario(flux, client, tmp_path, request, turn):
         request.config.pluginmanager.get_plugin("flux-stuck")._watch._stall_timeout = 0.3
     if ROW["environ"] != "outside" and ROW["fixture"] != "call":
         assert instance_uri(os.environ) == flux.uri
-    with flux.clock.follow() if ROW["clock"] == "follow" else contextlib.nullcontext():
+    stretch = {"follow": False, "stretch": "5s"}.get(ROW["clock"])
+    with flux.clock.follow(stretch=stretch) if stretch is not None else contextlib.nullcontext():
         getattr(scenarios, ROW["scenario"])(flux, client, tmp_path)

@@ -14,7 +14,7 @@ import pytest
 
 import pytest_flux
 from pytest_flux.instance.settings import MarkerKeywords
-from tests.capabilities import lacks
+from tests.capabilities import require
 from tests.combinations import axes, rows
 from tests.conftest import find_system_flux
 
@@ -77,8 +77,8 @@ def machine(row, request, monkeypatch, no_flux_on_path):
         monkeypatch.setenv("PYTHONPATH", request.getfixturevalue("installed_bindings"))
     if axes.has(row, client="bindings child executor") or row["run"] == "preimport":
         request.getfixturevalue("flux_python")
-    if row["sandbox"] == "sandbox" and lacks("bubblewrap"):
-        pytest.skip("this system lacks bubblewrap")
+    if row["sandbox"] != "unconfined":
+        require("bubblewrap")
     if row["client"] == "login" and shutil.which("bash") is None:
         pytest.skip("bash is not installed")
 
@@ -98,8 +98,10 @@ def project(row, pytester, earlier):
     with tempfile.TemporaryDirectory(dir="/tmp") as here:
         shutil.copy(earlier / "earlier.tar", here)
         os.mkdir(f"{here}/state", 0o700)
+        os.makedirs(f"{here}/work/logs")
         (pytester.path / "row.txt").write_text(repr((row, settings)).replace("{here}", here))
         yield
+        assert not os.listdir(f"{here}/work/logs"), "a job has changed the original of a copy"
 
 
 def run_as_job(arguments):

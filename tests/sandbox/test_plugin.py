@@ -87,3 +87,21 @@ def test_nothing_is_left_after_a_signal(pytester, signum):
     while rundir.exists() or process_table.with_environment([mark.encode()]):
         assert time.monotonic() < deadline
         time.sleep(0.05)
+
+
+@pytest.mark.slow
+def test_copy_is_not_made_in_advance(pytester, run_pytest):
+    pytester.makepyfile(
+        """
+        import pathlib, pytest, pytest_flux
+
+        @pytest.mark.flux(sandbox_copy=".")
+        @pytest.mark.parametrize("turn", range(2))
+        def test(flux_instance, turn):
+            assert flux_instance.path("late").exists() == bool(turn)
+            # An instance that was started in advance has had time to make its copy once this one is up.
+            with pytest_flux.start(sandbox=True):
+                pathlib.Path("late").touch()
+        """
+    )
+    run_pytest("--flux-prestart=1").assert_outcomes(passed=2)
