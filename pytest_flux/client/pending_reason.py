@@ -41,12 +41,11 @@ def why_active(flux: Flux, job: dict[str, Any], jobspec: Jobspec, events: list[A
         return _pending_reason(flux, job["id"], jobspec, timeout)
     where = f" on {ranks_text(job['ranks'])}" if job.get("ranks") else ""
     if names.count("prolog-start") > names.count("prolog-finish"):
-        remedy = "check why the site's prolog does not finish"
-        return Finding("job-pending", f"waiting for its prolog{where}", remedy, is_guess=True)
+        return Finding("job-pending", f"waiting for its prolog{where}", is_guess=True)
     if state == CLEANUP:
         has_epilog = names.count("epilog-start") > names.count("epilog-finish")
-        remedy = "check why the site's epilog does not finish" if has_epilog else ""
-        return Finding("job-pending", f"finished and being cleaned up{where}", remedy, is_guess=True)
+        fact = f"finished and being cleaned up{where}" + (", where its epilog is running" if has_epilog else "")
+        return Finding("job-pending", fact, is_guess=True)
     return Finding("job-running", f"running{where}", is_guess=True)
 
 
@@ -82,8 +81,7 @@ def _pending_reason(flux: Flux, jobid: int, jobspec: Jobspec, timeout: float) ->
         return Finding("job-pending", fact, is_guess=True)
     if unavailable and not _fits(jobspec, ResourceList(resources.all, resources.down, ResourceSet())):
         return Finding("nodes-unavailable", fact, " and ".join(dict.fromkeys(unavailable.values())))
-    remedy = "other jobs use the resources: let them finish or cancel them, request less, or raise size="
-    return Finding("resources-busy", fact, remedy)
+    return Finding("resources-busy", fact)
 
 
 def _queue_status(flux: Flux, queue: str | None, timeout: float) -> dict[str, Any]:

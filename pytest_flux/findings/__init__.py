@@ -6,7 +6,7 @@ record, and the way to report one in pytest's process or in a broker.
 * ``codes``: the table of codes.
 * ``log``: the file through which brokers, job shells and commands report.
 * ``text``: their order, and their text in each place.
-* ``plugin/findings/``: the part that needs pytest or an instance: filters, and the search for causes.
+* ``plugin/verdict/`` filters them, and ``plugin/features/causes/`` searches for causes.
 """
 
 from __future__ import annotations
@@ -26,9 +26,10 @@ class Finding(NamedTuple):
 
     ``code`` is a key of ``codes.CODES``. ``fact`` says what happened, and names the job if that helps. ``remedy`` is
     empty unless we know one. ``job`` is the id of the job concerned. ``when`` is a time since the epoch, or 0 for the
-    present. A finding ``is_guess`` if its fact may be unrelated to the test's trouble. The plugin fills in ``test``,
-    and the name of the ``instance`` if it knows that. A finding ``is_urgent`` if it warns of harm that is about to
-    happen, so the plugin also prints it immediately.
+    present. A finding ``is_guess`` if its fact is also common in correct tests, and ``is_blamed`` if the test's
+    exception or wait points to it. The plugin fills in ``test``, and the name of the ``instance`` if the test has
+    several. A finding ``is_urgent`` if it warns of harm that is about to happen, so the plugin also prints it
+    immediately.
     """
 
     code: str
@@ -40,6 +41,7 @@ class Finding(NamedTuple):
     test: str = ""
     instance: str = ""
     is_urgent: bool = False
+    is_blamed: bool = False
 
     def __str__(self) -> str:
         return f"{self.fact}; {self.remedy}" if self.remedy else self.fact

@@ -15,8 +15,8 @@ CAUSE = "cause"
 ERROR = "error"
 """Fails the test."""
 
-LIKELY_REMEDY = "likely remedy"
-"""The title of the causes that have no section of their own."""
+OBSERVED = "observed"
+"""The title of all causes."""
 
 COVERED_BY_BARE_ERROR = frozenset(
     """
@@ -34,6 +34,10 @@ class Code(NamedTuple):
     kind: str
     title: str
     meaning: str
+
+
+def _cause(meaning: str) -> Code:
+    return Code(CAUSE, OBSERVED, meaning)
 
 
 CODES = {
@@ -103,7 +107,8 @@ CODES = {
         NOTICE,
         "check() could not read all of a job's stderr",
         "``check()`` has passed without a part of its evidence. Embedded brokers keep a copy of the first 8 MiB of "
-        "an output file. Beyond that, and on real brokers, the file must stay in place.",
+        "an output file. Beyond that, and on real brokers, the file must stay in place. It is also reported for an "
+        "error in a file that jobs share on real brokers, and for csh and zsh in a locale that is not English.",
     ),
     "unsupported-flux": Code(
         NOTICE,
@@ -161,114 +166,74 @@ CODES = {
         "Each running task needs about six descriptors.",
     ),
     # -- causes; those that have no time are shown in this order
-    "output-protected": Code(
-        CAUSE,
-        "problems in jobs",
-        "A job's output file lies in a directory that the sandbox protects, such as the project.",
+    "output-protected": _cause(
+        "A job's output file lies in a directory that the sandbox protects, such as the project."
     ),
-    "job-failed": Code(CAUSE, "problems in jobs", "A job of the test has failed."),
-    "rejected-submission": Code(CAUSE, "rejected submissions", "A submission was rejected, and so left no job."),
-    "shell-error": Code(CAUSE, "problems in jobs", "A shell could not run a line of a job's script."),
-    "missing-program": Code(CAUSE, "problems in jobs", "A job has failed because it lacks a program or stand-in."),
-    "step-failed": Code(CAUSE, "problems in jobs", "A job inside a batch job or allocation did not complete."),
-    "worker-without-instance": Code(
-        CAUSE,
-        "pool workers without the test's environment",
-        "Inside ``environ()``, a task went to a process pool whose workers were started outside any instance.",
+    "job-failed": _cause("A job of the test has failed."),
+    "rejected-submission": _cause("A submission was rejected, and so left no job."),
+    "shell-error": _cause(
+        "A shell could not run a line of a job's script, or ``check(strict=True)`` found a command whose failure "
+        "nothing handled."
     ),
-    "timeout-expired": Code(
-        CAUSE,
-        "virtual time",
-        "A ``timeout`` command has expired in virtual time. To guard against hangs, use ``/usr/bin/timeout``.",
+    "missing-program": _cause("A job has failed because it lacks a program or stand-in."),
+    "step-failed": _cause("A job inside a batch job or allocation did not complete."),
+    "worker-without-instance": _cause(
+        "Inside ``environ()``, a task went to a process pool whose workers were started outside any instance."
     ),
-    "unsatisfiable": Code(
-        CAUSE,
-        LIKELY_REMEDY,
+    "timeout-expired": _cause(
+        "A ``timeout`` command has expired in virtual time. To guard against hangs, use ``/usr/bin/timeout``."
+    ),
+    "unsatisfiable": _cause(
         "A job has requested more than the instance has. By default, there is one node per broker, with your "
-        "machine's cores and GPUs.",
+        "machine's cores and GPUs."
     ),
-    "time-limit": Code(CAUSE, LIKELY_REMEDY, "A job has exceeded its time limit."),
-    "dependency-failed": Code(
-        CAUSE, LIKELY_REMEDY, "A job cannot start, because the job that it depends on had another result."
+    "time-limit": _cause("A job has exceeded its time limit."),
+    "dependency-failed": _cause("A job cannot start, because the job that it depends on had another result."),
+    "mpi-mismatch": _cause("A job's Open MPI cannot use the PMI that the instance offers."),
+    "outside-environ": _cause("The test has used ``flux`` or ``FLUX_URI`` outside ``run()`` and ``environ()``."),
+    "no-bindings": _cause("``import flux`` has failed. See `Python bindings <python.rst>`_."),
+    "blocked-bindings": _cause("A guest's program has imported the bindings of an installed Flux."),
+    "unsplit-command": _cause("A whole command line was taken as the name of a program."),
+    "thread-died": _cause("A thread of the test, or of a Python program that it waits for, has raised an exception."),
+    "program-crashed": _cause("A Python program under ``follow(processes=True)`` has died of an exception."),
+    "exception-logged": _cause("Code in the test's process has caught and logged an exception."),
+    "step-starved": _cause("A batch job timed out while a step was waiting for another one's resources."),
+    "future-failed": _cause("A future or asyncio task that the waiting code refers to has an exception."),
+    "program-failed": _cause("A program of the test has exited with an error."),
+    "deadlock": _cause("Every thread of the test is waiting for another one, without a timeout."),
+    "no-response": _cause("Rank 0 is suspended, or does not respond."),
+    "unread-pipe": _cause("A program cannot write, because its parent does not read the pipe."),
+    "awaiting-input": _cause("A job or program is reading its standard input, which stays open."),
+    "process-blocked": _cause("A process is suspended, or is waiting for a file lock or the other end of a FIFO."),
+    "background-process": _cause(
+        "A job's command has exited, but left a process running. As in flux-core, the job waits for that process."
     ),
-    "mpi-mismatch": Code(CAUSE, LIKELY_REMEDY, "A job's Open MPI cannot use the PMI that the instance offers."),
-    "outside-environ": Code(
-        CAUSE, LIKELY_REMEDY, "The test has used ``flux`` or ``FLUX_URI`` outside ``run()`` and ``environ()``."
-    ),
-    "no-bindings": Code(CAUSE, LIKELY_REMEDY, "``import flux`` has failed. See `Python bindings <python.rst>`_."),
-    "blocked-bindings": Code(
-        CAUSE, "import flux", "A guest's program has imported the bindings of an installed Flux."
-    ),
-    "unsplit-command": Code(CAUSE, LIKELY_REMEDY, "A whole command line was taken as the name of a program."),
-    "thread-died": Code(
-        CAUSE,
-        LIKELY_REMEDY,
-        "A thread of the test, or of a Python program that it waits for, has raised an exception.",
-    ),
-    "program-crashed": Code(
-        CAUSE, LIKELY_REMEDY, "A Python program under ``follow(processes=True)`` has died of an exception."
-    ),
-    "exception-logged": Code(CAUSE, LIKELY_REMEDY, "Code in the test's process has caught and logged an exception."),
-    "step-starved": Code(
-        CAUSE, LIKELY_REMEDY, "A batch job timed out while a step was waiting for another one's resources."
-    ),
-    "future-failed": Code(
-        CAUSE, LIKELY_REMEDY, "A future or asyncio task that the waiting code refers to has an exception."
-    ),
-    "program-failed": Code(CAUSE, LIKELY_REMEDY, "A program of the test has exited with an error."),
-    "deadlock": Code(CAUSE, LIKELY_REMEDY, "Every thread of the test is waiting for another one, without a timeout."),
-    "no-response": Code(CAUSE, LIKELY_REMEDY, "Rank 0 is suspended, or does not respond."),
-    "unread-pipe": Code(CAUSE, LIKELY_REMEDY, "A program cannot write, because its parent does not read the pipe."),
-    "awaiting-input": Code(CAUSE, LIKELY_REMEDY, "A job or program is reading its standard input, which stays open."),
-    "process-blocked": Code(
-        CAUSE, LIKELY_REMEDY, "A process is suspended, or is waiting for a file lock or the other end of a FIFO."
-    ),
-    "background-process": Code(
-        CAUSE,
-        LIKELY_REMEDY,
-        "A job's command has exited, but left a process running. As in flux-core, the job waits for that process.",
-    ),
-    "job-held": Code(CAUSE, LIKELY_REMEDY, "A job has the urgency or priority 0."),
-    "queue-stopped": Code(
-        CAUSE, LIKELY_REMEDY, "A job's queue is stopped. As in flux-core, named queues must be started."
-    ),
-    "nodes-unavailable": Code(CAUSE, LIKELY_REMEDY, "A job needs nodes that are drained or offline."),
-    "clock-stopped": Code(
-        CAUSE,
-        LIKELY_REMEDY,
+    "job-held": _cause("A job has the urgency or priority 0."),
+    "queue-stopped": _cause("A job's queue is stopped. As in flux-core, named queues must be started."),
+    "nodes-unavailable": _cause("A job needs nodes that are drained or offline."),
+    "clock-stopped": _cause(
         "An event is due, but nothing moves the manual clock. ``run()``, ``job.wait()`` and subprocesses move it "
-        "only inside ``follow()``.",
+        "only inside ``follow()``."
     ),
-    "clock-held": Code(CAUSE, LIKELY_REMEDY, "A process or thread keeps time from jumping."),
-    "real-time-wait": Code(
-        CAUSE,
-        LIKELY_REMEDY,
-        "A mock job, stand-in, ``sleep`` or begin time needs real time, because the instance has no virtual clock.",
+    "clock-crawls": _cause("A loop polls so often that virtual time moves slowly."),
+    "clock-held": _cause("A process or thread keeps time from jumping."),
+    "real-time-wait": _cause(
+        "A mock job, stand-in, ``sleep`` or begin time needs real time, because the instance has no virtual clock."
     ),
-    "resources-busy": Code(CAUSE, LIKELY_REMEDY, "A job is waiting for resources that other jobs use."),
-    "virtual-timeout": Code(CAUSE, LIKELY_REMEDY, "A timeout of the tested code has expired in virtual time."),
-    "job-canceled": Code(
-        CAUSE, LIKELY_REMEDY, "A job was canceled, and the code may still be waiting for its result."
+    "resources-busy": _cause("A job is waiting for resources that other jobs use."),
+    "virtual-timeout": _cause("A timeout of the tested code has expired in virtual time."),
+    "job-canceled": _cause("A job was canceled."),
+    "job-running": _cause("A job is still running, and we see nothing that blocks it."),
+    "job-pending": _cause("A job is waiting for a dependency, the scheduler, a prolog or an epilog."),
+    "thread-finished": _cause("A thread that the waiting code refers to has returned."),
+    "no-job-services": _cause("The instance's personality cannot run jobs."),
+    "no-jobs": _cause("No job has reached any of the test's instances."),
+    "python-off-clock": _cause("A job runs Python outside ``follow(processes=True)``, so it sees real time."),
+    "stand-in-unused": _cause(
+        "A stand-in was never called. Make this an error to catch every stand-in that is bypassed entirely."
     ),
-    "job-running": Code(CAUSE, LIKELY_REMEDY, "A job is still running, and we see nothing that blocks it."),
-    "job-pending": Code(
-        CAUSE, LIKELY_REMEDY, "A job is waiting for a dependency, the scheduler, a prolog or an epilog."
+    "all-jobs-completed": _cause(
+        "Every job has succeeded. The finding names the last job's directory and new files."
     ),
-    "thread-finished": Code(CAUSE, LIKELY_REMEDY, "A thread that the waiting code refers to has returned."),
-    "no-job-services": Code(CAUSE, LIKELY_REMEDY, "The instance's personality cannot run jobs."),
-    "no-jobs": Code(CAUSE, LIKELY_REMEDY, "No job has reached any of the test's instances."),
-    "all-jobs-completed": Code(
-        CAUSE, LIKELY_REMEDY, "Every job has succeeded, so the condition of the wait may be wrong."
-    ),
-    "python-off-clock": Code(
-        CAUSE, "virtual time", "A job runs Python outside ``follow(processes=True)``, so it sees real time."
-    ),
-    "stand-in-unused": Code(
-        CAUSE,
-        "stand-ins that were never called",
-        "A stand-in was never called. Make this an error to catch every stand-in that is bypassed entirely.",
-    ),
-    "retried": Code(
-        CAUSE, "problems that were retried", "A job has failed or was rejected, and its command was submitted again."
-    ),
+    "retried": _cause("A job has failed or was rejected, and its command was submitted again."),
 }

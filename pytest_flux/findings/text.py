@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import math
 from collections import Counter
-from collections.abc import Iterable, Iterator
-from itertools import groupby
+from collections.abc import Callable, Iterable, Iterator
 
 from pytest_flux.findings import Finding
-from pytest_flux.findings.codes import CODES, ERROR, LIKELY_REMEDY, NOTICE
+from pytest_flux.findings.codes import CODES, ERROR, NOTICE, OBSERVED
 
-_MOST_OF_A_CODE = 5
-_MOST_IN_A_SECTION = 20
+_MOST_OF_A_CODE = 3
+_MOST_LINES_OF_A_FACT = 7
+_MOST_LINES_OF_A_NOTICE = 12
 _MOST_TESTS = 5
 """Without ``-v``, the summary lists a finding for this many tests. One environment variable may affect thousands."""
 
@@ -22,67 +22,92 @@ def is_notice(finding: Finding) -> bool:
 
 
 def arrange(findings: Iterable[Finding]) -> list[Finding]:
-    """Put the observed causes first, in the order in which they happened, then notices.
+    """Return each fact once: events in the order in which they happened, then lasting conditions, then notices.
 
-    Guessed causes are left out if a cause is known. Our own limits precede the failures that they have caused.
+    Our own limits precede the failures that they have caused.
     """
     codes = list(CODES)
 
-    def order(each: Finding) -> tuple[bool, bool, float, int]:
+    def order(each: Finding) -> tuple[bool, bool, float, bool, int]:
         # Conditions that still last have no time, and follow the table.
         return (
             is_notice(each),
             CODES[each.code].kind != ERROR,
             each.when or math.inf,
+            each.is_guess,
             0 if each.when else codes.index(each.code),
         )
 
-    found = sorted({(each.code, each.fact): each for each in findings}.values(), key=order)
-    is_known = any(not (each.is_guess or is_notice(each)) for each in found)
-    return [each for each in found if is_notice(each) or not (is_known and each.is_guess)]
+    return [first for first, *_ in _group(sorted(findings, key=order), lambda each: each.fact).values()]
 
 
-def line(finding: Finding) -> str:
-    """A finding with its code, for a list that has no title for each code."""
-    return f"[{_label(finding)}] {finding}"
+def shorten(text: str, most: int = 30, *, is_verbose: bool) -> str:
+    """Leave out the middle of a text that has more than ``most`` lines. Errors tend to be near the end."""
+    parts = text.split("\n")
+    if not is_verbose and len(parts) > most:
+        first = most // 3
+        last = most - first - 1
+        parts[first:-last] = [f"[... {len(parts) - first - last} lines; -v shows them]"]
+    return "\n".join(parts)
 
 
-def lines(findings: list[Finding]) -> list[str]:
-    """The :func:`line` of the first few findings of each code."""
+def line(finding: Finding, *, is_verbose: bool = True) -> str:
+    """A finding with its code, for a list that has no title for each code. Further lines are indented."""
+    text = shorten(finding.fact, _MOST_LINES_OF_A_FACT, is_verbose=is_verbose)
+    if finding.instance:
+        text = f"{finding.instance}: {text}"
+    if finding.remedy:
+        text += f"\nlikely remedy: {finding.remedy}" if finding.is_blamed else f"; {finding.remedy}"
+    return f"[{_label(finding)}] {text}".replace("\n", "\n    ")
+
+
+def lines(findings: list[Finding], *, is_verbose: bool = True) -> list[str]:
+    """The :func:`line` of each finding. Unless ``is_verbose``, a code gets only a few, and a count of the rest."""
     counts: Counter[str] = Counter()
+    omitted: Counter[str] = Counter()
     shown = []
     for each in findings:
         counts[each.code] += 1
-        if counts[each.code] <= _MOST_OF_A_CODE:
-            shown.append(line(each))
-    more = {code: count - _MOST_OF_A_CODE for code, count in counts.items() if count > _MOST_OF_A_CODE}
-    return shown + [f"[{code}] and {count} more" for code, count in more.items()]
+        if is_verbose or each.is_blamed or counts[each.code] <= _MOST_OF_A_CODE:
+            shown.append(line(each, is_verbose=is_verbose))
+        else:
+            omitted[each.code] += 1
+    return shown + [f"[{code}] and {count} more (-v lists them)" for code, count in omitted.items()]
 
 
-def report_sections(findings: list[Finding]) -> Iterator[tuple[str, str]]:
-    """The titles and texts of the sections for the report of a failed test."""
-    by_title: dict[str, list[Finding]] = {}
+def report_sections(findings: list[Finding], *, is_verbose: bool) -> Iterator[tuple[str, list[str]]]:
+    """The titles and lines of the sections about a failed or stuck test."""
+    for title, group in _group(findings, lambda each: CODES[each.code].title).items():
+        yield title, lines(group, is_verbose=is_verbose)
+
+
+def summary_sections(
+    findings: list[Finding], *, is_verbose: bool, has_reports: bool
+) -> Iterator[tuple[str, list[str]]]:
+    """The titles and lines of the terminal summary. If the output ``has_reports``, those have shown the causes."""
+    by_code = _group(findings, lambda each: each.code)
+    for group in (by_code[code] for code in CODES if code in by_code):
+        if is_notice(group[0]):
+            text = "\n".join(_by_text(group, None if is_verbose else _MOST_TESTS))
+            text = shorten(text, _MOST_LINES_OF_A_NOTICE, is_verbose=is_verbose)
+            yield CODES[group[0].code].title, [text, _codes(group)]
+        else:
+            texts = [f"{each.test}: {line(each)}" for each in group] if is_verbose else [_count(group, has_reports)]
+            yield f"{OBSERVED} in failed or stuck tests", texts
+
+
+def _count(group: list[Finding], has_reports: bool) -> str:
+    """One entry for all findings of a code."""
+    first, count = group[0], len({each.test for each in group})
+    tests = first.test if count == 1 else f"{count} tests (-v lists them), such as {first.test}"
+    return f"[{first.code}] {tests}" if has_reports else f"{tests}: {line(first, is_verbose=False)}"
+
+
+def _group(findings: list[Finding], key: Callable[[Finding], str]) -> dict[str, list[Finding]]:
+    groups: dict[str, list[Finding]] = {}
     for each in findings:
-        title = CODES[each.code].title
-        title += f" ({each.instance})" if each.instance and title != LIKELY_REMEDY else ""
-        by_title.setdefault(title, []).append(each)
-    for title, group in by_title.items():
-        more = [f"and {len(group) - _MOST_IN_A_SECTION} more"] if group[_MOST_IN_A_SECTION:] else []
-        texts = (
-            lines(group) if title == LIKELY_REMEDY else [*map(str, group[:_MOST_IN_A_SECTION]), *more, _codes(group)]
-        )
-        yield f"flux: {title}", "\n".join(texts)
-
-
-def summary_sections(findings: list[Finding], *, is_verbose: bool) -> Iterator[tuple[str, list[str]]]:
-    """The titles and lines of the sections of the terminal summary, given the findings of all tests."""
-    notices = [each for each in findings if is_notice(each)]
-    for title in dict.fromkeys(code.title for code in CODES.values()):
-        if group := [each for each in notices if CODES[each.code].title == title]:
-            yield f"flux: {title}", [*_by_text(group, None if is_verbose else _MOST_TESTS), _codes(group)]
-    causes = groupby((each for each in findings if not is_notice(each)), lambda each: each.test)
-    if texts := [f"{test}: {text}" for test, of_test in causes for text in lines(list(of_test))]:
-        yield "flux: findings of failed or stuck tests", texts
+        groups.setdefault(key(each), []).append(each)
+    return groups
 
 
 def _by_text(findings: list[Finding], most: int | None) -> Iterator[str]:
@@ -101,7 +126,7 @@ def _by_text(findings: list[Finding], most: int | None) -> Iterator[str]:
 
 
 def _label(finding: Finding) -> str:
-    return finding.code + ", a guess" * finding.is_guess
+    return f"{finding.code}, a guess" if finding.is_guess and is_notice(finding) else finding.code
 
 
 def _codes(findings: list[Finding]) -> str:

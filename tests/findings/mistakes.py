@@ -75,15 +75,6 @@ def test_job_failed__unless_it_was_retried(flux, wrong):
     give_up(flux.submit(["true" if wrong else "false"], urgency=0), "SCHED")
 
 
-def test_job_failed__unless_the_wait_is_for_another(flux, wrong):
-    flux.submit(["false"]).wait()
-    held = flux.submit(["true"], urgency=0)
-    held.wait("SCHED")
-    if not wrong:
-        held.wait(timeout=0.01)
-    raise TimeoutError
-
-
 def test_job_failed__before_its_dependent(flux, wrong):
     first = flux.submit(["false" if wrong else "true"], urgency=0)
     flux.run(f"flux submit --dependency=afterok:{first} true && flux job urgency {first} 16", check=True)
@@ -116,8 +107,10 @@ def test_dependency_failed(flux, wrong):
 
 
 def test_job_canceled(flux, wrong):
-    flux.submit(["true"], urgency=0).cancel()
-    give_up(flux.submit(["true" if wrong else "false"]))
+    job = flux.submit(["false"], urgency=0 if wrong else 16)
+    if wrong:
+        job.cancel()
+    give_up(job)
 
 
 def test_mpi_mismatch(flux, wrong):
@@ -146,8 +139,7 @@ def test_nodes_unavailable(flux, wrong):
 
 def test_resources_busy(flux, wrong):
     flux.submit(["sleep", "inf"], nodes=1, exclusive=True).wait("RUN")
-    flux.submit(["true"]).wait("SCHED")
-    raise TimeoutError if wrong else AssertionError
+    give_up(flux.submit(["true"], urgency=16 * wrong), "SCHED")
 
 
 @pytest.mark.flux(
@@ -226,8 +218,8 @@ def test_program_failed__without_a_reference(flux, wrong):
 
 
 def test_program_failed__unchecked(flux, wrong):
-    flux.run("false")
-    raise TimeoutError if wrong else AssertionError
+    flux.run("false" if wrong else "true")
+    raise AssertionError
 
 
 def test_thread_died(flux, wrong):
@@ -270,8 +262,7 @@ def test_future_failed(flux, wrong):
 
 
 def test_exception_logged(flux, wrong):
-    flux.submit(["false"]).wait()
-    logging.getLogger("tool").warning("in a callback: %s", KeyError("RUN") if wrong else OSError("retrying"))
+    logging.getLogger("tool").warning("in a callback: %s", KeyError("RUN") if wrong else "retrying")
     raise TimeoutError
 
 
@@ -366,8 +357,8 @@ def test_clock_stopped(flux, wrong):
 
 @manual
 def test_virtual_timeout(flux, wrong):
-    with flux.clock.follow():
-        give_up(flux.submit_mock("2h"), "RUN" if wrong else None)
+    with flux.clock.follow() if wrong else flux.environ():
+        give_up(flux.submit_mock("2h"), "RUN")
 
 
 @manual

@@ -22,7 +22,7 @@ def test_python_that_saw_the_real_date(run):
     result = run(source)
     result.assert_outcomes(failed=3)
     result.stdout.fnmatch_lines(["*_ test_off_the_clock _*", "*sees the real date*", "*_ test_on_the_clock _*"])
-    assert result.stdout.str().count("flux: virtual time") == 1
+    assert result.stdout.str().count("sees the real date") == 1
 
 
 def test_a_timeout_command_that_virtual_time_ended(run):
@@ -36,7 +36,7 @@ def test_a_timeout_command_that_virtual_time_ended(run):
         """
     result = run(source)
     result.assert_outcomes(passed=1, failed=1)
-    result.stdout.fnmatch_lines(["*flux: virtual time (*", "virtual time ended a `timeout` command after 60 s; *"])
+    result.stdout.fnmatch_lines(["*- flux: observed -*", "* virtual time ended a `timeout` command after 60 s; *"])
 
 
 @pytest.mark.slow
@@ -58,4 +58,4 @@ def test_a_stalled_subprocess_is_explained_while_it_hangs(pytester, option):
     pytester.makepyfile(source)
     result = pytester.runpytest_subprocess(option)
     result.assert_outcomes(passed=1)
-    assert result.stderr.str().count("nothing has moved the manual clock") == 1
+    assert result.stderr.str().count("nothing is moving the manual clock") == 1

@@ -46,21 +46,30 @@ def test_an_invalid_filter(run, value, message):
 
 def test_the_order():
     ordered = [
-        Finding("system-limit", "", when=9),
-        Finding("thread-died", "", when=1),
-        Finding("job-failed", "", when=2),
-        Finding("job-held", ""),
-        Finding("resources-busy", ""),
-        Finding("stand-in-bypassed", "", when=1, is_guess=True),
+        Finding("system-limit", "a", when=9),
+        Finding("thread-died", "b", when=1),
+        Finding("job-failed", "c", when=2),
+        Finding("job-held", "d"),
+        Finding("resources-busy", "e"),
+        Finding("awaiting-input", "f", is_guess=True),
+        Finding("stand-in-bypassed", "g", when=1, is_guess=True),
     ]
-    guess = Finding("no-jobs", "", is_guess=True)
-    assert text.arrange([guess, *reversed(ordered), *ordered]) == ordered
-    assert text.arrange([ordered[-1], guess]) == [guess, ordered[-1]]
+    assert text.arrange([*reversed(ordered), *ordered]) == ordered
 
 
 def test_many_findings_of_a_code_do_not_hide_the_others():
     found = [*(Finding("job-failed", str(number)) for number in range(7)), Finding("job-held", "held")]
-    assert text.lines(found)[4:] == ["[job-failed] 4", "[job-held] held", "[job-failed] and 2 more"]
+    short = text.lines(found, is_verbose=False)
+    assert short[2:] == ["[job-failed] 2", "[job-held] held", "[job-failed] and 4 more (-v lists them)"]
+
+
+@pytest.mark.parametrize(("code", "short", "long"), [("job-failed", 1, 50), ("program-ended", 13, 51)])
+def test_the_summary_groups_by_code(code, short, long):
+    found = [Finding(code, f"fact {number}", test=f"test_{number}") for number in range(50)]
+    for is_verbose, count in ((False, short), (True, long)):
+        [(_, lines)] = text.summary_sections(found, is_verbose=is_verbose, has_reports=False)
+        assert len("\n".join(lines).splitlines()) == count
+        assert "fact 0" in lines[0]
 
 
 STUCK = """
@@ -93,7 +102,7 @@ def test_broken_watch(flux_instance, monkeypatch):
 @pytest.mark.slow
 def test_all_reports_show_the_same_findings(pytester):
     pytester.makepyfile(test_it=STUCK)
-    result = pytester.runpytest_subprocess("--flux-broker=embedded", "--flux-report=page.html", "-n1", timeout=90)
+    result = pytester.runpytest_subprocess("--flux-broker=embedded", "--flux-report=page.html", "-vn1", timeout=90)
     result.assert_outcomes(failed=1, passed=2)
     report, _, summary = result.stdout.str().partition("= flux: ")
     data = re.search(r'id="data">(.*?)</script>', (pytester.path / "page.html").read_text("utf-8"), re.DOTALL)[1]

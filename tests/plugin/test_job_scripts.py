@@ -73,10 +73,9 @@ def test_reports_give_the_cause(run):
     )
     result.stdout.fnmatch_lines(
         [
-            "*flux: rejected submissions*",
-            "`true` was rejected: *'absent'*",
-            "*flux: problems in jobs*",
-            "step * (app) failed: *flux_instance.program('./app')",
+            "*- flux: observed -*",
+            "* `true` was rejected: *'absent'*",
+            "* step * (app) failed: *./app: No such file*",
             "*::test_passes: solver was never called*step * failed: unsatisfiable*",
         ]
     )

@@ -19,7 +19,7 @@ MISTAKES = {
     "no environ()": (None, NO_PATH + "subprocess.run(['flux', 'jobs'])", "with flux_instance.environ():"),
     "no environ() for a shell": (None, NO_PATH + "subprocess.check_call('flux jobs', shell=True)", ".environ():"),
     "no clock": (None, "flux.submit_mock('2h').wait('RUN'); flux.wait_all(0.1)", "clock='manual'"),
-    "too few nodes": (None, "assert flux.submit(['true'], nodes=4).wait()", "size= or cluster="),
+    "too few nodes": (None, "flux.submit(['true'], nodes=4).check()", "size= or cluster="),
     "held job": ("manual", "flux.submit(['true'], urgency=0); flux.wait_all()", "flux job urgency"),
     "drained node": ("manual", "flux.drain(0); flux.submit(['true']); flux.wait_all()", "undrain(RANKS)"),
     "time limit": ("manual", "flux.submit_mock('2h', time_limit='1h'); flux.wait_all(); assert 0", "time limit: 1h"),
@@ -37,6 +37,29 @@ def test_the_report_names_the_remedy(run, mistake):
     result = run(SOURCE.format(clock=clock, body=body))
     result.assert_outcomes(failed=1)
     assert remedy in result.stdout.str()
+
+
+WITHOUT_ADVICE = {
+    "planned failure": ("job = flux.submit(['true'], nodes=4); job.wait(); assert job.nodes == 3", "[unsatisfiable]"),
+    "another job": (
+        "flux.submit(['true'], urgency=0).wait('SCHED'); flux.submit(['sleep', 'inf']).wait(timeout=0.01)",
+        "[job-held]",
+    ),
+    "beside a guess": ("flux.program('a'); assert flux.submit(['a'], output='logs/out').wait()", "[job-failed]"),
+    "captured stderr": (
+        "flux.stop(); subprocess.run('seq 991 999 >&2; false', shell=True, check=True, capture_output=True)",
+        "code 1:\n    991\n    [... 4 lines; -v shows them]\n    996\n",
+    ),
+    "CRLF": (r"flux.run('echo \\#!/bin/sh\r >a; chmod +x a'); flux.submit(['./a']).check()", r"'#!/bin/sh\r'"),
+}
+
+
+@pytest.mark.parametrize("case", WITHOUT_ADVICE)
+def test_a_fact_that_proves_no_remedy(run, case):
+    body, fact = WITHOUT_ADVICE[case]
+    report = run(SOURCE.format(clock=None, body=body)).stdout.str()
+    assert fact in report
+    assert [advice for advice in ("likely remedy", "to replace it", "request less") if advice in report] == []
 
 
 @pytest.mark.parametrize(("block", "is_advised"), [("flux.clock.follow()", False), ("flux.environ()", True)])

@@ -54,7 +54,7 @@ def test_instances_of_other_fixtures_are_not_told(run: Run) -> None:
     result.assert_outcomes(failed=2)
     busy, other = result.stdout.str().split("___ test_factory ___")
     assert "flux: active job" in busy
-    assert "flux: log of rank 0" in other
+    assert "flux: broker" in other
     assert "flux: active job" not in other
 
 
@@ -64,7 +64,7 @@ def test_a_flood_of_log_lines(run: Run) -> None:
             flux_instance.run("yes the same | head -30000 | flux logger; flux logger the last", check=True)
             assert False
         """
-    result = run(source)
+    result = run(source, "-v")
     result.stdout.fnmatch_lines(
         ["[[]... 2???? lines; --flux-keep=failed keeps them[]]", "*: the same", "*: the last"]
     )
@@ -73,11 +73,13 @@ def test_a_flood_of_log_lines(run: Run) -> None:
 
 @pytest.mark.parametrize("scope", ["function", "session"])
 def test_the_first_test_of_an_instance_has_the_log_of_its_start(run: Run, scope: str) -> None:
-    result = run("def test(flux_instance): assert False\n", f"--flux-scope={scope}")
+    result = run(
+        "def test(flux_instance): assert not flux_instance.run('flux logger hello')\n", f"--flux-scope={scope}"
+    )
     result.stdout.fnmatch_lines(["*flux: log of rank 0 (flux_instance)*", "(normal boot)", "*short test summary*"])
 
 
-def test_a_report_begins_with_the_story_and_a_normal_boot_is_one_line(run: Run) -> None:
+def test_a_report_begins_with_the_findings_and_omits_a_normal_boot(run: Run) -> None:
     result = run(
         """
         import pytest
@@ -92,6 +94,8 @@ def test_a_report_begins_with_the_story_and_a_normal_boot_is_one_line(run: Run) 
     )
     lines = result.outlines[result.outlines.index("test_it.py:8: AssertionError") + 1 :]
     assert [re.sub(r"-{3,}|ƒ\w+", "", line).strip() for line in lines[:16]] == [
+        "flux: observed",
+        "[job-failed] job  (sh) failed with exit code 3",
         "flux: job  (flux_instance)",
         "sh: failed, exit code 3",
         "command: /bin/sh -c 'echo no such file; exit 3'",
@@ -104,10 +108,8 @@ def test_a_report_begins_with_the_story_and_a_normal_boot_is_one_line(run: Run) 
         "flux: log of rank 0 (flux_instance)",
         "(normal boot)",
         "<3>logger.err[0]: of the test",
-        "flux: log of ranks 1-2 (flux_instance)",
-        "(normal boot)",
-        "=========================== short test summary info ============================",
-        "FAILED test_it.py::test - assert False",
+        "=================== flux: observed in failed or stuck tests ====================",
+        "[job-failed] test_it.py::test",
     ]
 
 
@@ -157,7 +159,7 @@ def test_failed_jobs_of_a_teardown(run: Run, scope: str) -> None:
             "*ERROR at teardown of test_module*",
             "*flux: job ƒ* (flux_instance_factory)*",
             "from the module",
-            "*flux: log of rank* (flux_instance_factory)*",
+            "*flux: broker (flux_instance_factory)*",
         ]
     )
 

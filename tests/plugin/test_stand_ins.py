@@ -37,7 +37,7 @@ def test_reports(run):
         [
             "*the function raised KeyboardInterrupt()",
             "flux: a limit of pytest-flux, not of Flux, ended job *at most 1024 real tasks*",
-            "*flux: stand-ins that were never called (flux_instance)*",
-            "true was never called",
+            "*- flux: observed -*",
+            "[[]stand-in-unused] true was never called",
         ]
     )

@@ -65,9 +65,6 @@ GOLDEN = {
 E JobTimeout: job ID has not finished within 0.2 s
 E hostname: SCHED, waiting because queue default is stopped (closed)
 E command: hostname -s
-flux: active job ID (flux_instance)
-hostname: SCHED, waiting because queue default is stopped (closed)
-command: hostname -s
 """,
     ),
     "hung": (
@@ -80,13 +77,6 @@ E stdout:
 E on the way
 E stderr:
 E oops
-flux: active job ID (flux_instance)
-sh: RUN, running on rank 0
-command: /bin/sh -c 'echo on the way; echo oops >&2; exec sleep 1000'
-stdout:
-on the way
-stderr:
-oops
 """,
     ),
     "failed": (
@@ -121,9 +111,6 @@ E command: true
 flux: active job ID (flux_instance)
 sleep: RUN, running on rank 0
 command: sleep 1000
-flux: active job ID (flux_instance)
-true: DEPEND, waiting for its dependency after-success of job ID
-command: true
 """,
     ),
     "drained": (
@@ -132,9 +119,6 @@ command: true
 E JobTimeout: job ID has not finished within 0.2 s
 E true: SCHED, waiting for resources: it needs 1 core; 0 of 2 cores are free; drained: rank 0 (a fan is broken)
 E command: true
-flux: active job ID (flux_instance)
-true: SCHED, waiting for resources: it needs 1 core; 0 of 2 cores are free; drained: rank 0 (a fan is broken)
-command: true
 """,
     ),
     "too large": (
@@ -146,9 +130,6 @@ E command: true
 flux: active job ID (flux_instance)
 sleep: RUN, running on rank 0
 command: sleep 1000
-flux: active job ID (flux_instance)
-true: SCHED, waiting for resources: it needs 2 cores on 1 node; 0 of 2 cores are free
-command: true
 """,
     ),
 }
@@ -206,6 +187,6 @@ def test_logs_and_jobs_for_junit(run: Run, pytester: pytest.Pytester, workers: l
     run(source, "--junit-xml=out.xml", *workers)
     cases = {case.attrib["name"]: case for case in ElementTree.parse(pytester.path / "out.xml").iter("testcase")}
     texts = {name: case.findtext("system-out") or "" for name, case in cases.items()}
-    assert re.search(r"flux: job ƒ.*command: .*stdout:\nalmost.*flux: log of rank 0", texts["test_call"], re.DOTALL)
-    assert "flux: log of rank 0" in texts["test_teardown"]
+    assert re.search(r"flux: job ƒ.*command: .*stdout:\nalmost.*flux: broker", texts["test_call"], re.DOTALL)
+    assert "flux: broker" in texts["test_teardown"]
     assert texts["test_passes"] == ""

@@ -52,10 +52,10 @@ def test_the_explanation_comes_once_and_the_test_goes_on(pytester, engine):
     result.stderr.fnmatch_lines(
         [
             "pytest-flux: test_it.py::test seems stuck: no job has been submitted or changed state for 0.5 s",
+            "*likely remedy: *flux_instance.start_queue()*",
             "*test_it.py:* in test: while not os.path.getsize*",
             "*jobs: 1 SCHED",
             "*true: SCHED, waiting because queue default is stopped*",
-            "*flux_instance.start_queue()*",
             "*The test goes on*stall_timeout=*",
         ]
     )
@@ -199,7 +199,7 @@ def test_endless_retries_are_explained(pytester, engine, command, explanations):
     assert result.stderr.str().count("its last 5 jobs have failed") == explanations
     if explanations:
         result.stderr.fnmatch_lines(
-            ["*jobs: *FAILED*", "*flux_instance.program('missing-solver')*", "*pytest-timeout*"]
+            ["*missing-program*missing-solver: No such file*", "*jobs: *FAILED*", "*pytest-timeout*"]
         )
 
 
@@ -240,7 +240,7 @@ def test_ctrl_c_prints_the_explanation(pytester, scope):
             "*holds: *",
         ]
     )
-    result.stderr.no_fnmatch_line("*nothing has moved*")
+    result.stderr.no_fnmatch_line("*nothing is moving*")
 
 
 @pytest.mark.slow
@@ -251,7 +251,7 @@ def test_the_report_includes_the_jumps_that_the_instance_has_not_seen(run_stuck)
             flux_instance.submit(["false"]).wait()
             with flux_instance.clock.follow(): spin()
         """
-    run_stuck(source).stdout.fnmatch_lines(["*1 FAILED", "*has moved *d since*", "*a job that did not succeed*"])
+    run_stuck(source).stdout.fnmatch_lines(["*job-failed*", "*1 FAILED", "*has moved *d since*"])
 
 
 @pytest.mark.skipif(not process_table.has_proc(), reason="needs /proc")

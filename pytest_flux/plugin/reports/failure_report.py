@@ -4,14 +4,16 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Iterator
+from traceback import format_exception_only
 from typing import Any
 
 import pytest
 
 from pytest_flux.client.story import ClockDetail, tell
+from pytest_flux.findings.text import shorten
 from pytest_flux.instance.attached import AttachedLifecycle
 from pytest_flux.instance.flux_instance import FluxInstance
-from pytest_flux.instance.log import LAUNCHER, by_writer, without_boots
+from pytest_flux.instance.log import LAUNCHER, NORMAL_BOOT, by_writer, without_boots
 from pytest_flux.launcher.engine import find_engine
 from pytest_flux.launcher.spec import LaunchError
 from pytest_flux.plugin.instances import run
@@ -19,6 +21,7 @@ from pytest_flux.plugin.instances.sharing.pool import Held
 from pytest_flux.plugin.session import pytest_private
 from pytest_flux.plugin.session.essentials import state_of
 from pytest_flux.plugin.session.tracebacks import is_plain
+from pytest_flux.plugin.verdict.collection import is_verbose
 from pytest_flux.plugin.verdict.evidence import Evidence, Position
 from pytest_flux.plugin.verdict.phase import Phase
 from pytest_flux.protocol.fluid import f58
@@ -29,7 +32,7 @@ from pytest_flux.system.unpatched import os
 
 __tracebackhide__ = is_plain
 _LAST_JOBS = pytest.StashKey["dict[Held, list[tuple[str, str]]]"]()
-_MAX_JOBS = 10
+_MOST_JOBS, _MOST_JOBS_IF_VERBOSE = 3, 100
 _JOB_PATIENCE = 2.0
 _MOST_LOG = 100_000
 """The longest part of a log, in characters, that a report shows."""
@@ -54,19 +57,18 @@ def _is_cleaned_up(item: pytest.Item, name: str) -> bool:
 
 def pytest_flux_add_evidence(phase: Phase, evidence: Evidence) -> None:
     """Describe each instance in a property of the test, and in the report of a failure."""
-    item = phase.item
-    clock: ClockDetail = "holds" if phase.error is not None and was_moving_clock(phase.error) else "all"
+    item, verbose = phase.item, is_verbose(phase.item.config)
     for held in run.concerned_by(phase):
         last_jobs = item.stash.get(_LAST_JOBS, {}).pop(held, None)
         if phase.is_test_call:
             # JUnit files use the properties of the test's last report, which pytest copies from the test.
             item.user_properties.append((f"flux: {held.name}", facts(held.instance, failed=phase.failed)))
         if phase.failed:
-            jobs = _jobs_if_any(item, held, clock, failed=True) if last_jobs is None else last_jobs
+            jobs = _jobs_if_any(item, held, phase, failed=True) if last_jobs is None else last_jobs
             for title, text in (*_faults(held), *jobs):
-                evidence.add_section(Position.JOBS, title, text)
+                evidence.add_section(Position.JOBS, title, shorten(text, is_verbose=verbose))
             for title, text in () if held.is_log_shown else _logs(held, _start_of(item, held)):
-                evidence.add_section(Position.LOGS, title, text)
+                evidence.add_section(Position.LOGS, title, shorten(text, is_verbose=verbose))
 
 
 _VERSIONS: dict[str, str] = {}
@@ -120,7 +122,7 @@ def _faults(held: Held) -> Iterator[tuple[str, str]]:
 
 
 def _jobs_if_any(
-    item: pytest.Item, held: Held, clock: ClockDetail = "all", *, failed: bool
+    item: pytest.Item, held: Held, phase: Phase | None = None, *, failed: bool
 ) -> Iterator[tuple[str, str]]:
     """As _jobs, but empty if the instance is not responding.
 
@@ -129,7 +131,7 @@ def _jobs_if_any(
     instance = held.instance
     is_suspended = instance.is_suspended if failed else bool(instance.lifecycle.suspended)
     if instance.is_running and not instance.lifecycle.dead_brokers() and not is_suspended:
-        yield from _quietly(lambda: list(_jobs(instance, held.name, _start_of(item, held), clock)), [])
+        yield from _quietly(lambda: list(_jobs(item, held, phase)), [])
 
 
 def _logs(held: Held, since: float) -> Iterator[tuple[str, str]]:
@@ -140,7 +142,7 @@ def _logs(held: Held, since: float) -> Iterator[tuple[str, str]]:
     trace = [line for line in writers.get(LAUNCHER, []) if _PMI in line]
     for writer, lines in without_boots(writers).items():
         lines = [line for line in lines if _PMI not in line] if writer == LAUNCHER else lines
-        if lines:
+        if lines not in ([], [NORMAL_BOOT]):
             title = f"log of {writer}" if writer != LAUNCHER else f"output of {writer}"
             yield f"flux: {title} ({name})", _end_of(lines)
     if trace:
@@ -156,22 +158,38 @@ def _end_of(lines: list[str]) -> str:
     return f"[... {len(lines) - last.count(chr(10)) - 1} lines; --flux-keep=failed keeps them]\n{last}"
 
 
-def _jobs(instance: FluxInstance, name: str, since: float, clock: ClockDetail) -> Iterator[tuple[str, str]]:
+def _jobs(item: pytest.Item, held: Held, phase: Phase | None) -> Iterator[tuple[str, str]]:
     """Descriptions of the jobs that have failed since the test began, and of those that have not ended."""
+    instance, name, since = held.instance, held.name, _start_of(item, held)
+    most = _MOST_JOBS_IF_VERBOSE if is_verbose(item.config) else _MOST_JOBS
     everybody = instance.lifecycle.history.listed(_JOB_PATIENCE)
     listed = [job for job in everybody if job.get("userid") not in SIMULATED_USERIDS]
     failed = [job for job in listed if job.get("success") is False and job.get("t_submit", 0.0) >= since]
     active = [job for job in listed if job["state"] & ACTIVE]
     for word, jobs in (("job", failed), ("active job", active)):
-        for job in jobs[:_MAX_JOBS]:
-            story = tell(instance.lifecycle.client, job["id"], job, clock=clock)
-            yield f"flux: {word} {f58(job['id'])} ({name})", story
-        if len(jobs) > _MAX_JOBS:
-            yield f"flux: more ({name})", f"{len(jobs) - _MAX_JOBS} more {word}s"
+        for job in jobs[:most]:
+            if story := _untold_story(instance, job, phase):
+                yield f"flux: {word} {f58(job['id'])} ({name})", story
+        if len(jobs) > most:
+            yield f"flux: more ({name})", f"{len(jobs) - most} more {word}s (-v shows up to {_MOST_JOBS_IF_VERBOSE})"
     others = [job["state"] for job in everybody if job.get("userid") in SIMULATED_USERIDS and job["state"] & ACTIVE]
     if others:
         running = sum(bool(state & RUNNING) for state in others)
         yield f"flux: jobs of other users ({name})", f"{running} running, {len(others) - running} waiting"
+
+
+def _untold_story(instance: FluxInstance, job: dict[str, Any], phase: Phase | None) -> str:
+    """The description of a job; empty if the text of the failure contains it."""
+    clock: ClockDetail = "all"
+    told = ""
+    if phase is not None and phase.interruption:
+        clock, told = "none", phase.interruption
+    elif phase is not None and phase.error is not None:
+        clock = "holds" if was_moving_clock(phase.error) else "all"
+        told = "".join(format_exception_only(phase.error))
+    story, name = tell(instance.lifecycle.client, job["id"], job, clock=clock), f"job {f58(job['id'])}"
+    is_told = f"{name}: {story.splitlines()[0]}" in told or (name in told and story in told)
+    return "" if is_told else story
 
 
 def _quietly(ask: Any, otherwise: Any) -> Any:  # noqa: ANN401

@@ -8,6 +8,7 @@ import pytest
 
 from pytest_flux.findings import Finding
 from pytest_flux.findings.text import summary_sections
+from pytest_flux.plugin.verdict.collection import is_verbose
 
 _REPORTS = pytest.StashKey[list[pytest.TestReport]]()
 
@@ -32,7 +33,10 @@ def attached(config: pytest.Config, name: str) -> list[tuple[str, Any]]:
 def pytest_terminal_summary(terminalreporter: Any, config: pytest.Config) -> None:  # noqa: ANN401 - private before 8
     """Print the sections that have entries."""
     findings = [Finding(**fields) for _, fields in attached(config, "flux_findings")]
-    sections = dict(summary_sections(findings, is_verbose=terminalreporter.verbosity > 0))
+    has_reports = config.option.tbstyle not in ("no", "line") and config.option.showcapture == "all"
+    sections: dict[str, list[str]] = {}
+    for title, lines in summary_sections(findings, is_verbose=is_verbose(config), has_reports=has_reports):
+        sections.setdefault(f"flux: {title}", []).extend(lines)
     for _, (title, text) in attached(config, "flux_summary"):
         sections.setdefault(title, []).append(text)
     for title, lines in sections.items():

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable
 from dataclasses import dataclass, field
 
 import pytest
@@ -20,9 +20,9 @@ class Register:
     """The findings of one run of a test."""
 
     item: pytest.Item
-    listed: Sequence[Finding] = ()
-    """The findings that the error of the next report already lists."""
     shown: list[Finding] = field(default_factory=list)
+    suspected: list[Finding] = field(default_factory=list)
+    """The findings that have explained a stall. A filter can make them errors, even if the test has recovered."""
     raised: set[tuple[str, str]] = field(default_factory=set)
 
     def reported(self) -> list[Finding]:
@@ -37,33 +37,35 @@ class Register:
         self.shown += found
         return found
 
+    def show_for_stall(self, findings: Iterable[Finding]) -> list[Finding]:
+        """Like :meth:`show`, while the test is still running."""
+        found = self.show(findings)
+        is_explained = any(not (each.is_guess or text.is_notice(each)) for each in found)
+        self.suspected += [each for each in found if not (is_explained and each.is_guess)]
+        return found
+
     def describe_errors(self, phase: Phase) -> str:
         """The text of the failure, if there are new findings that are errors."""
-        if phase.findings is None:
-            phase.findings = self.reported()
-        if not (phase.findings or self.shown):
+        phase.findings += self.reported()
+        if not (found := [*phase.findings, *self.suspected]):
             return ""
         kinds = filters.kinds_of(self.item.config, self.item)
-        errors = {
-            (each.code, each.fact): each for each in (*phase.findings, *self.shown) if kinds[each.code] == ERROR
-        }
+        errors = {(each.code, each.fact): each for each in found if kinds[each.code] == ERROR}
         new = [each for key, each in errors.items() if key not in self.raised]
         self.raised.update(errors)
         if phase.failed or not new:
             return ""
-        # These are certain to be the cause of the failure.
-        self.listed = [each if text.is_notice(each) else each._replace(is_guess=False) for each in new]
-        self.show(self.listed)
-        return _describe_errors(self.listed)
+        phase.listed = self.show(new)
+        return _describe_errors(phase.listed, self.item.config)
 
     def add_evidence(self, phase: Phase, evidence: Evidence) -> None:
         """Add the findings to the report of a failure, and to the teardown report, which every test has."""
-        found = [each for each in phase.findings or () if phase.failed or CODES[each.code].kind != CAUSE]
-        shown, listed = self.show(found) if found else [], set(map(str, self.listed))
+        found = [each for each in phase.findings if phase.failed or CODES[each.code].kind != CAUSE]
+        shown = self.show(found) if found else []
         if phase.failed:
-            for title, lines in text.report_sections([each for each in shown if str(each) not in listed]):
-                evidence.add_section(Position.FINDINGS, title, lines)
-        self.listed = ()
+            new = [each for each in shown if not any(_repeats(each, listed) for listed in phase.listed)]
+            for title, lines in text.report_sections(new, is_verbose=is_verbose(self.item.config)):
+                evidence.add_section(Position.FINDINGS, f"flux: {title}", "\n".join(lines))
         if phase.when == "teardown":
             unique = {(each.code, each.fact): each._replace(test=self.item.nodeid) for each in self.shown}
             if unique:
@@ -88,8 +90,20 @@ def receive(config: pytest.Config, finding: Finding) -> None:
         state.print_now(f"pytest-flux: {text.line(finding)}")
 
 
-def _describe_errors(errors: list[Finding]) -> str:
+def is_verbose(config: pytest.Config) -> bool:
+    """Whether reports should be complete instead of short."""
+    return bool(config.getoption("verbose", 0) > 0)
+
+
+def _repeats(finding: Finding, listed: Finding) -> bool:
+    # The search appends a job's last error line, which the text of a JobFailed has further down.
+    return finding.fact.startswith(listed.fact) and finding.remedy in ("", listed.remedy)
+
+
+def _describe_errors(errors: list[Finding], config: pytest.Config) -> str:
     """Start with the fact, because pytest's list of failures shows only the first line."""
     first, *others = errors
     why = "" if CODES[first.code].kind == ERROR else " because of --flux-findings or flux_findings"
-    return "\n".join([f"flux: {first}", f"[{first.code}] is an error{why}", *text.lines(others)])
+    return "\n".join(
+        [f"flux: {first}", f"[{first.code}] is an error{why}", *text.lines(others, is_verbose=is_verbose(config))]
+    )

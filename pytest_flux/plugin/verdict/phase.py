@@ -27,8 +27,10 @@ class Phase:
 
     interruption: str = ""
     """Why we have interrupted the test. It replaces the error, so set it in ``pytest_flux_phase_ended``."""
-    findings: list[Finding] | None = None
-    """The findings for the report, if they have been searched for. Otherwise, those that were reported count."""
+    findings: list[Finding] = field(default_factory=list)
+    """The findings of a search. They count in addition to those that were reported."""
+    listed: list[Finding] = field(default_factory=list)
+    """The findings that the text of the failure contains, so that no section needs to repeat them."""
     failures: list[tuple[str, str]] = field(default_factory=list)
     """The title and text of each further reason to fail."""
     obstacle: str = ""

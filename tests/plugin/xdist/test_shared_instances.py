@@ -109,7 +109,7 @@ def test_failures_of_workers_have_logs_and_culprits(run: Run, pytester: pytest.P
         "--flux-scope=module",
     )
     result.assert_outcomes(passed=1, failed=1)
-    result.stdout.fnmatch_lines(["*flux: log of rank 0 (flux_instance)*"])
+    result.stdout.fnmatch_lines(["*flux: broker (flux_instance)*"])
     result.stdout.fnmatch_lines(["test_it.py::test_leaks: flux_instance: KVS key left"])
 
 

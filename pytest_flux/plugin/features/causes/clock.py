@@ -12,6 +12,7 @@ from pytest_flux.client.story import clock_state
 from pytest_flux.findings import Finding
 from pytest_flux.instance.errors import InstanceError
 from pytest_flux.plugin.features.causes.jobs import some_jobs, started
+from pytest_flux.protocol.duration import format_duration
 from pytest_flux.simtime.errors import MOVE_THE_CLOCK
 from pytest_flux.simtime.holds import WORKING
 from pytest_flux.simtime.inspection import descriptions, thread_states
@@ -46,7 +47,19 @@ def _with_own_view(state: dict[str, Any], uri: str) -> dict[str, Any]:
         for each in holds
         if each.kind != WORKING or not each.thread or thread_states.state_of(each.pid, each.thread) not in _BLOCKED
     ]
-    return {**state, "is_stopped": False, "now": driver.now / 1e6, "text": descriptions.explain(holds)}
+    crawls = [finding for mover in patches.movers[:] if (finding := mover.crawl.explain())]
+    return {
+        **state,
+        "crawls": crawls,
+        "is_stopped": False,
+        "now": driver.now / 1e6,
+        "text": descriptions.explain(holds),
+    }
+
+
+def span(seconds: float) -> str:
+    """A short form of a duration."""
+    return format_duration(max(round(seconds), 0), digits=4)
 
 
 def find(instance: FluxInstance, state: dict[str, Any], *, is_moving: bool) -> Iterator[Finding]:
@@ -55,14 +68,18 @@ def find(instance: FluxInstance, state: dict[str, Any], *, is_moving: bool) -> I
         return
     is_due = state["next"] is not None
     if is_due and state["is_stopped"] and not is_moving:
-        yield Finding("clock-stopped", "nothing has moved the manual clock", MOVE_THE_CLOCK)
+        fact = (
+            f"the next event is due in {span(state['next'] - state['now'])}, but nothing is moving the manual clock"
+        )
+        yield Finding("clock-stopped", fact, MOVE_THE_CLOCK)
     elif state["text"]:
         yield Finding("clock-held", f"time cannot jump because {state['text']}", is_guess=not is_due)
+    if is_due:
+        yield from state.get("crawls", ())
     stand_ins = {program.name for program in instance.lifecycle.programs}
     for job in started(some_jobs(instance)):
         program = os.path.basename(job.command[0])
         if _PYTHON.fullmatch(program) and program not in stand_ins and following.VARIABLE not in job.env:
-            fact = f"Python in job {job} sees the real date and sleeps in real time"
-            remedy = "to change that, submit the job and wait for it inside `with clock.follow(processes=True)`"
-            yield Finding("python-off-clock", fact, remedy, job.id, is_guess=True)
+            fact = f"Python in job {job} sees the real date and sleeps in real time, without follow(processes=True)"
+            yield Finding("python-off-clock", fact, job=job.id, is_guess=True)
             return

@@ -7,18 +7,19 @@ import re
 from collections.abc import Iterable, Iterator
 from traceback import walk_tb
 
+from pytest_flux.client.job_follow import JobFailed
 from pytest_flux.client.story import suggest_words
 from pytest_flux.findings import Finding
 from pytest_flux.findings.exceptions import describe
-from pytest_flux.instance.errors import of_failed_program
+from pytest_flux.instance.errors import ProgramFailed, of_failed_program
 from pytest_flux.plugin.session.tracebacks import chain_of, lacks_bindings
 from pytest_flux.simtime.errors import ClockError, NothingDue, was_moving_clock
 from pytest_flux.system.unpatched import subprocess
 
-USE_ENVIRON = "run the code inside `with flux_instance.environ():`, or pass env=flux_instance.env to its process"
-
 _OUTSIDE = Finding(
-    "outside-environ", "`flux` and FLUX_URI lead to the test's instance only in its environment", USE_ENVIRON
+    "outside-environ",
+    "`flux` and FLUX_URI lead to the test's instance only inside environ() and run()",
+    "run the code inside `with flux_instance.environ():`, or pass env=flux_instance.env to its process",
 )
 _NO_BINDINGS = Finding(
     "no-bindings",
@@ -40,6 +41,7 @@ _OF_MESSAGES = {
     r"^(ModuleNotFoundError: No module named 'flux'|ImportError: libflux-core\.so)": _NO_BINDINGS,
 }
 _LONGEST = 300
+_MOST_LINES = 1000
 _BUGS = (ArithmeticError, AssertionError, AttributeError, LookupError, NameError, TypeError, ValueError)
 """Exceptions that code rarely expects, unlike those of a command or connection that it retries."""
 
@@ -66,12 +68,22 @@ def find(error: BaseException | None, stderr: str) -> Iterator[Finding]:
         elif lacks_bindings(each):
             yield _NO_BINDINGS
         elif isinstance(each, subprocess.CalledProcessError):
-            yield of_program(each.cmd, each.returncode, each.stderr or stderr or each.stdout or "")
+            # pytest shows the stderr that it has captured, and the text of a ProgramFailed includes the output.
+            output = each.stderr or (each.stderr is None and stderr) or each.stdout or ""
+            is_shown = output is stderr or isinstance(each, ProgramFailed)
+            yield from of_program(each.cmd, each.returncode, output, in_full=not is_shown)
         elif type(each) in (TimeoutError, subprocess.TimeoutExpired) and was_moving_clock(each):
-            fact = "inside follow(), the timeouts of the tested code are virtual"
-            yield Finding("virtual-timeout", fact, "they must cover the jobs' run time", is_guess=True)
+            fact = "the timeout has expired inside follow(), where it counts the virtual run time of jobs"
+            yield Finding("virtual-timeout", fact, is_guess=True)
         elif isinstance(each, OSError) and (known := _recognize(str(each.strerror))):
             yield known
+
+
+def listed_by(error: BaseException | None) -> list[Finding]:
+    """The findings that the text of one of our errors contains."""
+    if isinstance(error, ProgramFailed):
+        return [of_failed_program(error.cmd, error.returncode, "")]
+    return getattr(error, "findings", []) if isinstance(error, JobFailed) else []
 
 
 def of_log(records: Iterable[logging.LogRecord]) -> Iterator[Finding]:
@@ -84,14 +96,19 @@ def of_log(records: Iterable[logging.LogRecord]) -> Iterator[Finding]:
             yield Finding("exception-logged", fact, when=record.created, is_guess=not isinstance(error, _BUGS))
 
 
-def of_program(command: object, code: int, stderr: str | bytes) -> Finding:
-    """The finding about a program that has failed."""
-    text = stderr.decode(errors="replace") if isinstance(stderr, bytes) else str(stderr)
+def of_program(command: object, code: int, stderr: str | bytes, *, in_full: bool = False) -> Iterator[Finding]:
+    """The findings about a program that has failed. They quote its last line, or its stderr ``in_full``."""
+    text = (stderr.decode(errors="replace") if isinstance(stderr, bytes) else str(stderr)).strip()
     failure = of_failed_program(command, code, text)
+    if in_full and "\n" in text:
+        lines = [line[:_LONGEST] for line in text.splitlines()[-_MOST_LINES:]]
+        failure = failure._replace(fact="\n".join([f"{of_failed_program(command, code, '').fact}:", *lines]))
     # Real brokers do not record their rejections.
     if remedy := remedy_for_rejection(text):
-        return failure._replace(code="rejected-submission", remedy=remedy)
-    return _recognize(text) or failure
+        failure = failure._replace(code="rejected-submission", remedy=remedy, is_guess=False)
+    yield failure
+    if known := _recognize(text):
+        yield known
 
 
 def _recognize(text: str) -> Finding | None:

@@ -34,14 +34,13 @@ _USE_A_CLOCK = (
 )
 _OF_EXCEPTIONS = {
     "alloc": ("unsatisfiable", "request less, or get more nodes, cores or GPUs with size= or cluster= in the marker"),
-    "timeout": ("time-limit", "raise the job's time limit (time_limit=, -t), unless it is meant to time out"),
+    "timeout": ("time-limit", ""),
     "dependency": ("dependency-failed", ""),
     "cancel": ("job-canceled", ""),
 }
 """The code and remedy for each type of fatal exception (RFC 21)."""
 
-OF_RESULTS = {"job-failed", *(code for code, _ in _OF_EXCEPTIONS.values())}
-"""The codes that describe the result of a top-level job."""
+_CAN_BE_RETRIED = ("rejected-submission", "job-failed", "unsatisfiable", "time-limit", "dependency-failed")
 
 
 def some_jobs(instance: FluxInstance) -> list[Job]:
@@ -69,19 +68,25 @@ def last_error_line(job: Job) -> str:
     return stderr.rstrip().rpartition("\n")[2][:_LONGEST_LINE]
 
 
-def find(instance: FluxInstance, *, has_clock: bool, is_thorough: bool) -> Iterator[Finding]:
-    """Examine the test's jobs. Unless the search ``is_thorough``, it skips the output of plain, successful jobs."""
+def find(instance: FluxInstance, *, has_clock: bool) -> Iterator[Finding]:
+    """Examine the test's jobs."""
     jobs = some_jobs(instance)
     rejections = list(_rejections(instance, jobs))
     yield from rejections
     for number, job in enumerate(jobs, 1):
-        if is_thorough or job._current().is_instance or not job._so_far().succeeded:
-            # The steps of a job are lost if its instance could not save them.
-            with suppress(FluxError):
-                problems = _problems(instance, job, jobs[number:])
-                yield from (each for each in problems if not (rejections and each.code == "rejected-submission"))
+        # The steps of a job are lost if its instance could not save them.
+        with suppress(FluxError):
+            problems = _problems(instance, job, jobs[number:])
+            yield from (each for each in problems if not (rejections and each.code == "rejected-submission"))
     yield from _of_mpi(jobs)
     yield from _of_active(instance, jobs, has_clock=has_clock)
+
+
+def mark_retry(finding: Finding) -> Finding:
+    """Say in a report that a retry has followed a failure. For the filters of a passing test, it keeps its code."""
+    if finding.is_guess and finding.code in _CAN_BE_RETRIED:
+        return finding._replace(code="retried", fact=f"{finding.fact}; the same command was submitted again")
+    return finding
 
 
 def _rejections(instance: FluxInstance, jobs: list[Job]) -> Iterator[Finding]:
@@ -105,24 +110,27 @@ def _problems(instance: FluxInstance, job: Job, later: list[Job]) -> Iterator[Fi
     problems, current = find_problems(job), job._current()
     when = current.t_cleanup or current.t_run or current.t_submit
     is_retried = bool(problems) and any(_is_retry(other, job, when) for other in later)
-    is_idle = job.status == "TIMEOUT" and not _was_working(instance, job)
-    starved = list(_starved_steps(job)) if is_idle else []
-    yield from starved
+    if job.status == "TIMEOUT" and not _was_working(instance, job):
+        yield from _starved_steps(job)
+    steps = {step.id: step for step in job.jobs[:_MOST_JOBS]} if problems else {}
     for problem in problems:
         finding = problem._replace(is_guess=is_retried)
         exception = job._so_far().fatal_exception
         if finding.code == "job-failed" and exception in _OF_EXCEPTIONS:
             code, remedy = _OF_EXCEPTIONS[exception]
-            if is_idle:
-                remedy = (
-                    "" if starved else "before raising the limit, check whether the job was blocked or never exits"
-                )
             # Jobs are canceled on purpose.
             finding = finding._replace(code=code, remedy=remedy, is_guess=is_retried or exception == "cancel")
-        elif finding.code == "job-failed" and len(problems) == 1 and (line := last_error_line(job)):
-            finding = finding._replace(fact=f"{finding.fact}, after printing `{line}`")
+        elif finding.code == "job-failed" and len(problems) == 1:
+            finding = _with_error_line(finding, job)
+        elif finding.code == "step-failed" and finding.job in steps:
+            finding = _with_error_line(finding, steps[finding.job])
         # A dependency fails after whatever has caused that.
         yield finding._replace(when=0.0) if exception == "dependency" else finding
+
+
+def _with_error_line(finding: Finding, job: Job) -> Finding:
+    line = last_error_line(job)
+    return finding._replace(fact=f"{finding.fact}, after printing `{line}`") if line else finding
 
 
 def _starved_steps(job: Job) -> Iterator[Finding]:
@@ -186,7 +194,7 @@ def _of_active(instance: FluxInstance, jobs: Iterable[Job], *, has_clock: bool) 
             continue
         # The job may finish, and its instance may exit, at any moment.
         with suppress(FluxError, ConnectionError):
-            yield from _of_active(instance, job.jobs, has_clock=has_clock)
+            yield from (each._replace(job=job.id) for each in _of_active(instance, job.jobs, has_clock=has_clock))
             for each in _reasons(instance, job, has_clock=has_clock):
                 kind = "job" if job._enclosing is None else "step"
                 yield each._replace(fact=f"{kind} {job} ({job.name}) is {each.fact}", job=job.id)

@@ -18,7 +18,9 @@ from typing import Any
 
 from pytest_flux.findings import Finding
 from pytest_flux.findings.exceptions import describe
+from pytest_flux.instance.errors import of_failed_program
 from pytest_flux.plugin.features.causes import errors
+from pytest_flux.plugin.session.tracebacks import chain_of
 from pytest_flux.simtime.following.collector import paused_collector
 from pytest_flux.simtime.following.current import TOOLS
 from pytest_flux.system import process_table, unpatched
@@ -37,6 +39,8 @@ def find(frames: Sequence[FrameType], error: BaseException | None, stderr: str) 
     # simtime/patching/debuggers.py explains why the collector must not run.
     with paused_collector:
         reachable = _reachable(frames)
+    # errors.py describes these commands, with their output.
+    raised = [each.cmd for each in chain_of(error) if isinstance(each, unpatched.subprocess.CalledProcessError)]
     for each in reachable:
         # Compare names, because the modules need not be imported, and tests patch them.
         kinds = {f"{kind.__module__}.{kind.__name__}" for kind in type(each).__mro__}
@@ -45,16 +49,17 @@ def find(frames: Sequence[FrameType], error: BaseException | None, stderr: str) 
             if kinds & {"concurrent.futures._base.Future", "_asyncio.Future"}:
                 if each._exception not in (None, error):
                     yield Finding("future-failed", f"a future or task has raised {describe(each._exception)}")
-            elif "subprocess.CompletedProcess" in kinds and each.returncode:
-                yield errors.of_program(each.args, each.returncode, stderr if each.stderr is None else each.stderr)
-            elif "subprocess.Popen" in kinds:
+            elif "subprocess.CompletedProcess" in kinds and each.returncode and each.args not in raised:
+                yield from errors.of_program(
+                    each.args, each.returncode, stderr if each.stderr is None else each.stderr
+                )
+            elif "subprocess.Popen" in kinds and each.args not in raised:
                 yield from _of_child(each.args, each)
                 yield from _of_dead_thread_in(each)
             elif "multiprocessing.process.BaseProcess" in kinds:
                 yield from _of_child(each.name, each._popen)
             elif "threading.Thread" in kinds and _has_returned(each):
-                remedy = "if the wait depends on it, check why it has returned"
-                yield Finding("thread-finished", f"thread {each.name!r} is no longer running", remedy, is_guess=True)
+                yield Finding("thread-finished", f"thread {each.name!r} is no longer running", is_guess=True)
 
 
 def of_dropped_programs(since: float) -> Iterator[Finding]:
@@ -97,7 +102,7 @@ def _of_child(command: object, child: Any) -> Iterator[Finding]:  # noqa: ANN401
         code = os.waitstatus_to_exitcode(int(status[_EXIT_STATUS]))
     # Tests and timeouts send these two signals on purpose.
     if code and -code not in (signal.SIGTERM, signal.SIGKILL):
-        yield errors.of_program(command, code, "")._replace(is_guess=not is_unnoticed)
+        yield of_failed_program(command, code, "")._replace(is_guess=not is_unnoticed)
 
 
 def _of_dead_thread_in(child: Any) -> Iterator[Finding]:  # noqa: ANN401 - a Popen

@@ -51,7 +51,7 @@ def of_programs(pids: Sequence[int]) -> Iterator[Finding]:
         elif _reads_stdin(pid) and (writer := _owner_of_pipe(pid)):
             fact = f"{name_process(pid)} is reading its stdin, which {_name(writer)} keeps open"
             # An idle server looks the same.
-            yield Finding("awaiting-input", fact, "if it has all its input, flush and close the pipe", is_guess=True)
+            yield Finding("awaiting-input", fact, is_guess=True)
         elif obstacle := next((text for name, text in _OBSTACLES.items() if name in function), ""):
             yield Finding("process-blocked", f"{name_process(pid)} {obstacle}")
 

@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 import errno
+import math
 from collections.abc import Collection, Iterator, Sequence
 from logging import LogRecord
 from types import FrameType
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+from pytest_flux.client.job_follow import JobFailed
 from pytest_flux.findings import Finding
 from pytest_flux.findings.text import is_notice
+from pytest_flux.instance.job import Job
 from pytest_flux.plugin.features.causes import (
     clock,
     errors,
@@ -17,7 +20,7 @@ from pytest_flux.plugin.features.causes import (
     jobs,
     objects,
     processes,
-    relevance,
+    remedies,
     stand_ins,
     threads,
 )
@@ -30,7 +33,9 @@ if TYPE_CHECKING:
 
 _TIMEOUT = 2.0
 _EARLIEST = 1e-9
-_WAITS_FOR_JOBS = ("pytest_flux.instance.job", "pytest_flux.instance.all_jobs")
+_JOB_MODULE = "pytest_flux.instance.job"
+_ONLY_OF_WAITS = ("clock-crawls", "clock-held", "no-job-services", "no-jobs", "thread-finished")
+"""These describe the normal state of a test that is not waiting for anything."""
 
 
 class Scene(NamedTuple):
@@ -57,60 +62,66 @@ class Scene(NamedTuple):
         """Whether it is in a call of one of these modules."""
         return any(frame.f_globals.get("__name__") in modules for frame in self.frames)
 
+    def job(self) -> int | None:
+        """The job whose failure it has raised, or for which it waits in a method of ``Job``."""
+        if isinstance(self.error, JobFailed):
+            return self.error.result.id
+        owners = (each.f_locals.get("self") for each in self.frames if each.f_globals.get("__name__") == _JOB_MODULE)
+        return next((each.id for each in owners if isinstance(each, Job)), None)
+
 
 def find_causes(scene: Scene, reported: list[Finding]) -> list[Finding]:
-    """Return those of :func:`find_all` that may explain the stall or failure."""
-    found = find_all(scene, reported)
+    """Return the ``reported`` findings and those that the scene shows, for the report of a stall or failure."""
+    found = [each._replace(is_blamed=True) for each in _guarded(errors.find(scene.error, scene.stderr))]
+    found += find_all(scene)
+    inapplicable = set() if scene.is_waiting else set(_ONLY_OF_WAITS)
+    if sum(each.code == "no-jobs" for each in found) < len(scene.instances):
+        inapplicable.add("no-jobs")
     if not any(instance.settings.role == "guest" for instance in scene.instances):
-        found = [each for each in found if each.code != "blocked-bindings"]
-    if scene.is_waiting:
-        return relevance.of_wait(found, len(scene.instances), is_ours=scene.is_in(*_WAITS_FOR_JOBS))
-    return relevance.of_failure(found)
+        inapplicable.add("blocked-bindings")
+    found = [jobs.mark_retry(each) for each in found if each.code not in inapplicable]
+    found = [*reported, *remedies.advise(found, scene.job(), is_waiting=scene.is_waiting)]
+    # Real times cannot be compared with virtual ones. A dead thread or an invalid command is rarely an effect.
+    clocks = map(clock.state_of, scene.instances)
+    present = max((state["now"] for state in clocks if state), default=math.inf)
+    return [each._replace(when=_EARLIEST) if each.when > present + 1 else each for each in found]
 
 
-def find_all(scene: Scene, reported: list[Finding]) -> list[Finding]:
-    """Return the ``reported`` findings, and those that the scene shows."""
+def find_all(scene: Scene) -> list[Finding]:
+    """Return the findings about the test's objects, processes and instances."""
     found = [
-        *reported,
-        *_guarded(errors.find(scene.error, scene.stderr)),
         *_guarded(objects.find(scene.frames, scene.error, scene.stderr)),
         *_guarded(objects.of_dropped_programs(scene.started)),
         *_guarded(errors.of_log(scene.records)),
         *_guarded(threads.find_deadlock()),
         *_guarded(processes.of_programs(scene.programs)),
     ]
-    present = []
     for instance, name in scene.instances.items():
-        state = clock.state_of(instance)
-        present += [state["now"]] if state else []
-        found += _ask(instance, name, _of_instance(scene, instance, state))
-        found += (each._replace(instance=name) for each in stand_ins.find_unused(instance))
-    if present:
-        # Real times cannot be compared with virtual ones. A dead thread or an invalid command is rarely an effect.
-        found = [each._replace(when=_EARLIEST) if each.when > max(present) + 1 else each for each in found]
-    if len(scene.instances) == 1:
-        found = [each._replace(instance=name) for each in found]
+        own = [
+            *_ask(instance, _of_instance(scene, instance, clock.state_of(instance))),
+            *stand_ins.find_unused(instance),
+        ]
+        found += [each._replace(instance=name) for each in own] if len(scene.instances) > 1 else own
     return found
 
 
 def _of_instance(scene: Scene, instance: FluxInstance, clock_state: dict[str, Any]) -> Iterator[Finding]:
-    yield from jobs.find(instance, has_clock=bool(clock_state), is_thorough=scene.is_waiting)
+    yield from jobs.find(instance, has_clock=bool(clock_state))
     yield from clock.find(instance, clock_state, is_moving=instance in scene.moving)
     yield from stand_ins.find_blocked(instance)
     yield from stand_ins.find_bypassed(instance)
-    if scene.is_waiting:
-        has_environ = instance_uri(os.environ) == instance.uri or scene.is_in("pytest_flux.instance.flux_instance")
-        yield from idle.find(instance, scene.started, has_environ=has_environ, awaits_thread=scene.is_in("threading"))
+    has_environ = instance_uri(os.environ) == instance.uri or scene.is_in("pytest_flux.instance.flux_instance")
+    yield from idle.find(instance, scene.started, has_environ=has_environ)
 
 
-def find_bypassed(instances: dict[FluxInstance, str]) -> Iterator[Finding]:
+def find_bypassed(instances: Collection[FluxInstance]) -> Iterator[Finding]:
     """The findings that concern a passing test too."""
-    for instance, name in instances.items():
+    for instance in instances:
         if instance.lifecycle.programs:
-            yield from filter(is_notice, _ask(instance, name, stand_ins.find_bypassed(instance)))
+            yield from filter(is_notice, _ask(instance, stand_ins.find_bypassed(instance)))
 
 
-def _ask(instance: FluxInstance, name: str, search: Iterator[Finding]) -> Iterator[Finding]:
+def _ask(instance: FluxInstance, search: Iterator[Finding]) -> Iterator[Finding]:
     """Run a search that sends requests. The test may have broken the instance in any way."""
 
     def run() -> Iterator[Finding]:
@@ -123,16 +134,16 @@ def _ask(instance: FluxInstance, name: str, search: Iterator[Finding]) -> Iterat
         except FluxError as error:
             # Other errors come from jobs that have finished or been purged meanwhile.
             if error.errnum == errno.ENOSYS:
-                remedy = "to run jobs, use personality='full' or 'job'"
-                yield Finding("no-job-services", "the instance has no job services", remedy, is_guess=True)
+                fact = "the instance has no job services, which need personality='full' or 'job'"
+                yield Finding("no-job-services", fact, is_guess=True)
         except TimeoutError:
             # It may just be busy.
             yield Finding("no-response", f"the instance has not responded within {_TIMEOUT:g} s", is_guess=True)
         except OSError:
-            yield Finding("no-response", "the instance does not respond", "see flux_instance.log()")
+            yield Finding("no-response", "the instance does not respond")
 
     # The test may stop the instance while it is being examined.
-    return (each._replace(instance=name) for each in _guarded(run()) if instance.is_running)
+    return (each for each in _guarded(run()) if instance.is_running)
 
 
 def _guarded(search: Iterator[Finding]) -> Iterator[Finding]:

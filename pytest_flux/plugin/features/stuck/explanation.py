@@ -10,9 +10,9 @@ from textwrap import indent
 from typing import TYPE_CHECKING, Any
 
 from pytest_flux.client.story import tell
-from pytest_flux.plugin.features.causes.clock import state_of
+from pytest_flux.findings.text import shorten
+from pytest_flux.plugin.features.causes.clock import span, state_of
 from pytest_flux.plugin.features.stuck.progress import open_connection, own_jobs
-from pytest_flux.protocol.duration import format_duration
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.fluid import f58
 from pytest_flux.protocol.job_state import INACTIVE, result_name, state_name
@@ -28,7 +28,7 @@ _MOST_STORIES = 2
 _JOB_TIMES = ("t_submit", "t_run", "t_cleanup", "t_inactive")
 
 
-def describe(instance: FluxInstance) -> list[str]:
+def describe(instance: FluxInstance, *, is_verbose: bool) -> list[str]:
     """Return paragraphs about an instance."""
     try:
         with open_connection(instance) as flux:
@@ -39,6 +39,7 @@ def describe(instance: FluxInstance) -> list[str]:
         if isinstance(error, FluxError) and error.errnum == errno.ENOSYS:
             return ["the instance has no job services"]
         return [f"the instance does not respond: {error}"]
+    stories = [shorten(each, is_verbose=is_verbose) for each in stories]
     summary = ", ".join(f"{count} {status}" for status, count in Counter(map(_status, jobs)).items()) or "none"
     facts = [f"jobs: {summary}" + ", and more" * (len(jobs) == _MOST_JOBS), *(indent(each, "  ") for each in stories)]
     return [*facts, *_describe_clock(state_of(instance), jobs)]
@@ -80,11 +81,7 @@ def _describe_clock(clock: dict[str, Any], jobs: list[dict[str, Any]]) -> Iterat
     if not clock:
         return
     now, times = clock["now"], [job[name] for job in jobs for name in _JOB_TIMES if job.get(name)]
-    moved = f"has moved {_span(now - max(times))} since the last change of a job; " if times else ""
-    due = "nothing more is due" if clock["next"] is None else f"the next event is due in {_span(clock['next'] - now)}"
+    moved = f"has moved {span(now - max(times))} since the last change of a job; " if times else ""
+    due = "nothing more is due" if clock["next"] is None else f"the next event is due in {span(clock['next'] - now)}"
     yield f"virtual time: {moved}{due}"
     yield f"holds: {clock['text'] or 'none'}"
-
-
-def _span(seconds: float) -> str:
-    return format_duration(max(round(seconds), 0), digits=4)

@@ -5,14 +5,11 @@ from __future__ import annotations
 import threading
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING
 
 import pytest
 
-from pytest_flux.client.job_follow import JobFailed
 from pytest_flux.findings import Finding
-from pytest_flux.findings.codes import CAUSE, CODES, LIKELY_REMEDY
-from pytest_flux.plugin.features.causes.errors import has_ended_wait
+from pytest_flux.plugin.features.causes.errors import has_ended_wait, listed_by
 from pytest_flux.plugin.features.causes.search import Scene, find_all, find_bypassed, find_causes
 from pytest_flux.plugin.features.stuck import location
 from pytest_flux.plugin.features.stuck.watch import Watch
@@ -25,9 +22,6 @@ from pytest_flux.plugin.verdict import filters
 from pytest_flux.plugin.verdict.collection import register_of
 from pytest_flux.plugin.verdict.phase import Phase
 from pytest_flux.simtime.errors import was_moving_clock
-
-if TYPE_CHECKING:
-    pass
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -42,6 +36,8 @@ class StuckTests:
         self._config = config
         self._watch: Watch | None = None
         self._ended: Watch | None = None
+        # A test may have stopped its instances by the time of its report.
+        self._last_user: pytest.Item | None = None
 
     def pytest_flux_after_start(self) -> None:
         """Watch the rest of the current phase."""
@@ -50,6 +46,8 @@ class StuckTests:
             self._begin(item)
 
     def _begin(self, item: pytest.Item) -> None:
+        if users.instances_of(item):
+            self._last_user = item
         if self._watch is None and users.running(self._config):
             # The fixtures report an invalid marker. An error in this hook would skip the teardown.
             with suppress(pytest.UsageError):
@@ -79,29 +77,25 @@ class StuckTests:
         self._ended = None if phase.is_subtest else self._end()
         if self._ended is not None and self._ended.failure:
             phase.interruption = self._ended.failure
+            phase.listed += self._ended.findings
 
     @pytest.hookimpl(trylast=True)
     def pytest_flux_add_facts(self, phase: Phase) -> None:
-        """Search for the causes of a failure."""
-        phase.findings = self._examine(phase, self._ended)
+        """Search for the causes of a failure. For a stall, the watch has done that before interrupting the test."""
+        if not phase.interruption:
+            phase.listed += listed_by(phase.error)
+            phase.findings += self._examine(phase, self._ended)
 
     def _examine(self, phase: Phase, watch: Watch | None) -> list[Finding]:
         item, error = phase.item, phase.error
-        register = register_of(item)
-        reported = register.reported()
-        if watch is not None and watch.failure:
-            # The interruption has destroyed the evidence, so repeat the causes that the watch has found.
-            register.listed = [each for each in watch.findings if CODES[each.code].title == LIKELY_REMEDY]
-            return [*(each for each in reported if CODES[each.code].kind != CAUSE), *watch.findings]
-        register.listed = getattr(error, "findings", ()) if isinstance(error, JobFailed) else ()
         has_passed = phase.outcome == "passed" and phase.is_test_call
         if not (phase.failed or has_passed) or phase.obstacle or state_of(self._config).is_hidden:
-            return reported
+            return []
         instances = users.instances_of(item)
         if has_passed and not filters.forbids_a_cause(self._config, item):
-            return [*reported, *find_bypassed(instances)]
-        if not instances:
-            return reported
+            return list(find_bypassed(instances))
+        if not instances and (has_passed or item is not self._last_user):
+            return []
         scene = Scene(
             instances,
             started=0.0 if watch is None else watch.started,
@@ -111,9 +105,9 @@ class StuckTests:
             error=error,
             stderr=phase.stderr,
             records=pytest_private.log_records(self._config),
-            is_waiting=has_passed or (error is not None and has_ended_wait(error)),
+            is_waiting=error is not None and has_ended_wait(error),
         )
-        return find_all(scene, reported) if has_passed else find_causes(scene, reported)
+        return find_all(scene) if has_passed else find_causes(scene, register_of(item).reported())
 
     def pytest_keyboard_interrupt(self, excinfo: pytest.ExceptionInfo[BaseException]) -> None:
         """Explain what the test was waiting for. Its fixtures have not been torn down yet."""

@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from pytest_flux.findings import Finding, report
-from pytest_flux.findings.text import is_notice, lines
+from pytest_flux.findings.text import report_sections
 from pytest_flux.plugin.features.causes import errors, threads
 from pytest_flux.plugin.features.causes.search import Scene, find_causes
 from pytest_flux.plugin.features.stuck import location, progress
@@ -27,7 +27,7 @@ from pytest_flux.plugin.features.stuck.programs import Programs
 from pytest_flux.plugin.session import pytest_private
 from pytest_flux.plugin.session.essentials import state_of
 from pytest_flux.plugin.session.ticker import ticker
-from pytest_flux.plugin.verdict.collection import register_of
+from pytest_flux.plugin.verdict.collection import is_verbose, register_of
 from pytest_flux.simtime.errors import was_moving_clock
 from pytest_flux.simtime.following import interruption
 from pytest_flux.simtime.patching.debuggers import is_in_debugger
@@ -198,18 +198,15 @@ class Watch:
         programs = [each.pid for each in self.programs.list_trees()]
         records = pytest_private.log_records(self._item.config)
         scene = Scene(instances, self.started, [frame for frame, _ in calls], programs, self._moving, records=records)
+        verbose = is_verbose(self._item.config)
         try:
-            self.findings = self._register.show(find_causes(scene, self._register.reported()))
+            self.findings = self._register.show_for_stall(find_causes(scene, self._register.reported()))
             sections = [
+                *report_sections(self.findings, is_verbose=verbose),
                 ("waiting at", location.describe(self._item, calls)),
                 ("other threads", location.describe_other_threads(self._item, self._thread)),
                 ("running programs", self.programs.describe()),
-                *((name, describe(instance)) for instance, name in instances.items()),
-                (
-                    "likely remedy",
-                    [f"- {line}" for line in lines([each for each in self.findings if not is_notice(each)])],
-                ),
-                ("notices", [f"- {line}" for line in lines(list(filter(is_notice, self.findings)))]),
+                *((name, describe(instance, is_verbose=verbose)) for instance, name in instances.items()),
             ]
         finally:
             if _thread.get_ident() != self._thread:
