@@ -33,6 +33,7 @@ class SettingsFields:
     * ``conf``: the broker's configuration, as nested mappings. The keyword replaces all values of ``--flux-conf``.
     * ``hosts``: the host names of the brokers, as a hostlist (RFC 29).
     * ``start_mode``: ``all``, or ``leader`` to start only rank 0; ``brokers[rank].start()`` starts the others.
+      ``leader`` needs ``personality="system"``.
     * ``exit_timeout``: seconds for which brokers keep running after the first one exits.
     * ``wrap``: a command to wrap brokers in, as a tuple of words or a comma-separated string. In a marker or a custom
       fixture, a list parametrizes the test, with one command for each element.

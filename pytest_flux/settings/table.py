@@ -96,7 +96,8 @@ OF_INSTANCE = (
         "all",
         "brokers",
         "brokers to start",
-        doc="``all``, or ``leader`` to start only rank 0; ``brokers[rank].start()`` starts the others",
+        doc="``all``, or ``leader`` to start only rank 0; ``brokers[rank].start()`` starts the others. "
+        '``leader`` needs ``personality="system"``',
     ),
     Setting(
         "exit_timeout",
@@ -200,7 +201,7 @@ OF_INSTANCE = (
         kinds.BrokerOptions("OPTS,..."),
         (),
         "brokers",
-        "options for flux-broker",
+        "options for flux-broker, such as -v or -Sname=value",
         doc="options for ``flux-broker``, as a sequence or a comma-separated string. To parametrize a test, pass a "
         "list of tuples",
     ),

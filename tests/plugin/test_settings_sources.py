@@ -74,13 +74,13 @@ def test_toml_arrays(pytester, run, dry, table):
         flux_cluster = ["a.toml", "b.toml"]
         flux_sandbox = ["/p/a", "/p/b"]
     """)
-    found = settings_of(run("def test(flux_instance): pass", "-s"), "test")
+    found = settings_of(run("def test(flux_instance): pass", "-s", "-Werror"), "test")
     assert "wrap=('env', 'A=1,2')" in found
     assert "broker_opts=('-v', '-Sa=b'), sandbox=('/p/a', '/p/b')" in found
     assert f"cluster=('{pytester.path}/a.toml', '{pytester.path}/b.toml')" in found
 
     pytester.makepyprojecttoml(f'[{table}]\nflux_faults = ["drain", "kill"]\nflux_workers_args = ["-q", "a b"]')
-    shown = run("", "--flux-show-config").stdout
+    shown = run("", "--flux-show-config", "-Werror").stdout
     shown.fnmatch_lines(["flux_faults = drain,kill *", "flux_workers_args = -q 'a b' *"])
 
 

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import warnings
 from typing import Any
 
 import pytest
 
 from pytest_flux.settings.table import GROUPS, KEYWORDS, OPTIONS
 
+_READ = pytest.StashKey[set[str]]()
 UNSET: tuple[Any, ...] = (None, "", [])
 MARKER = f"flux({'=, '.join(KEYWORDS)}=): configure flux_instance; a list parametrizes the test"
 FAULTS_MARKER = (
@@ -30,11 +32,22 @@ def add_options(parser: pytest.Parser) -> None:
             parser.addini(setting.key, setting.help, ini_type, default=[] if kind.is_repeatable else None)
 
 
+def read_ini(config: pytest.Config, key: str) -> object:
+    """Like ``config.getini``, but without pytest's warning about a TOML array for a key that also takes a string."""
+    # pytest warns only once. Later calls may come from threads, in which catch_warnings() is not safe.
+    if key in config.stash.setdefault(_READ, set()):
+        return config.getini(key)
+    config.stash[_READ].add(key)
+    with warnings.catch_warnings():
+        warnings.simplefilter("ignore", DeprecationWarning)
+        return config.getini(key)
+
+
 def is_given(config: pytest.Config, *names: str) -> bool:
     """Whether the command line or an ini file has one of these settings, valid or not."""
     try:
         return any(
-            config.getoption(each.key, None) is not None or (each.has_ini and config.getini(each.key) not in UNSET)
+            config.getoption(each.key, None) is not None or (each.has_ini and read_ini(config, each.key) not in UNSET)
             for each in (OPTIONS[name] for name in names)
         )
     except (TypeError, ValueError, pytest.UsageError):

@@ -10,7 +10,7 @@ import pytest
 
 from pytest_flux.plugin.session import pytest_private
 from pytest_flux.plugin.settings import paths
-from pytest_flux.plugin.settings.interface import UNSET
+from pytest_flux.plugin.settings.interface import UNSET, read_ini
 from pytest_flux.settings.row import Setting
 from pytest_flux.settings.table import OPTIONS
 
@@ -77,7 +77,7 @@ def convert(setting: Setting, value: object) -> Any:
 
 def _ini(config: pytest.Config, setting: Setting) -> Any:
     try:
-        return config.getini(setting.key) if setting.has_ini else None
+        return read_ini(config, setting.key) if setting.has_ini else None
     except (TypeError, ValueError, pytest.UsageError) as error:
         # pytest allows one type for each key. We accept more, such as a duration for seconds, or an array for words.
         raw = pytest_private.raw_ini(config, setting.key)
