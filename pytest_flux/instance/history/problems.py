@@ -136,7 +136,9 @@ class _Search:
         if not result.succeeded and (has_finished or is_abandoned):
             failure = self._failure(job, result)
             has_exited = result.status == "FAILED" and result.fatal_exception is None
-            place = self._scripts_of(job).place_of_exit(result.exit_code) if has_exited else ""
+            # An error that the shell has printed, such as an unset variable, may have ended the script.
+            may_guess = not self._reported
+            place = self._scripts_of(job).place_of_exit(result.exit_code, may_guess=may_guess) if has_exited else ""
             fact = f"{failure.fact} {place}" if place else failure.fact
             # A pattern for a command that may fail must not hide that the script has stopped there.
             if not self.ignores(fact, before=len(failure.fact)):

@@ -26,6 +26,7 @@ _MAX_EXITS = 3
 _SHELL = r"(?:ba|da|z|k|t?c)?sh"
 _BATCH_SCRIPT = re.compile(r".*/jobtmp-[^/]+/script")
 _SUBSTITUTION = re.compile(r"[$<>]\((?!\()|`")
+_ERREXIT = re.compile(r"(?:\bset|^#!).* -[a-zA-Z]*e|errexit")
 _ARITHMETIC = re.compile(r"\(\(|let ")
 """These commands have status 1 if their result is 0, as in ``((count++))``."""
 
@@ -110,7 +111,9 @@ class JobScripts:
         if error.is_malformed_test:
             # In `if [ $TYPO = 1 ]`, the script expects the answer "no", not an error.
             return bool(suspects) and all(each.end_of_chain().operator == "||" for each in suspects)
-        return bool(suspects) and all(map(outline.is_handled, suspects))
+        # The outline does not look into substitutions.
+        inside = re.compile(rf"{sign}[^;)]*\|\|")
+        return bool(suspects) and all(outline.is_handled(each) or inside.search(each.text) for each in suspects)
 
     def unhandled(self) -> Iterator[tuple[Failure, str]]:
         """Yield each failure that nothing has handled, with a description of its place."""
@@ -119,7 +122,7 @@ class JobScripts:
                 continue
             outline = self._parse(self._text_of(failure.path))
             commands = outline.at(failure.line)
-            if failure.is_in_subshell and _is_in_substitution(commands):
+            if failure.is_in_subshell and _is_in_substitution(outline, commands):
                 continue
             # A line may have several commands, and bash does not say which of them has failed.
             excused = [each for each in commands if outline.is_status_read(each) or _ARITHMETIC.match(each.text)]
@@ -154,7 +157,7 @@ class JobScripts:
                     place = _place(run.path, outline, command.first)
                     yield f"{place} is in a function or subshell, which this script shows only under `set -E`"
 
-    def place_of_exit(self, status: int) -> str:
+    def place_of_exit(self, status: int, *, may_guess: bool = True) -> str:
         """Say where the job's script has exited with ``status``; empty if we do not know."""
         if self._main is None or self._main[0].endswith(" -c"):
             return ""
@@ -166,8 +169,10 @@ class JobScripts:
                 is_at_end = last.path == run.path and any(each.first <= last.line for each in ends)
                 if last.has_errexit or (is_at_end and not any(each.first > last.line for each in exits)):
                     return f"at {_place(last.path, self._parse(self._text_of(last.path)), last.line)}"
-        # No trap sees `exit`. Unless the script was watched, any line may have ended it under `set -e`.
-        if any(not run.gap for run in self._main_runs):
+        # No trap sees `exit`. But under `set -e`, any line that was not watched may have ended the script too.
+        has_functions = any(each.function for each in outline.commands)
+        is_watched = any(not run.gap and (run.is_deep or not has_functions) for run in self._main_runs)
+        if may_guess and (is_watched or (self._main_runs and not _ERREXIT.search(self._main[1]))):
             exits += [each for each in ends if each.previous is not None and each.previous.operator == "&&"]
             places = list(dict.fromkeys(_place(name, outline, each.first) for each in exits))
             if 0 < len(places) <= _MAX_EXITS:
@@ -175,9 +180,9 @@ class JobScripts:
         return ""
 
 
-def _is_in_substitution(commands: list[Command]) -> bool:
+def _is_in_substitution(outline: Outline, commands: list[Command]) -> bool:
     """Whether the only subshells on a line are substitutions. Only the command around them counts."""
-    is_forked = any(block.is_scope and not block.function for each in commands for block in each.lineage())
+    is_forked = any(each.is_forked and each.keyword for each in commands) or any(map(outline.may_be_forked, commands))
     return not is_forked and any(_SUBSTITUTION.search(each.text) for each in commands)
 
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator
 from dataclasses import dataclass, field
+from functools import cached_property
 
 from pytest_flux.instance.history.scripts.tokens import Token, tokenize
 
@@ -37,23 +38,26 @@ class Command:
     operator: str = ""
     following: Command | None = None
 
-    @property
+    @cached_property
     def name(self) -> str:
         """The first word that is not an assignment."""
         return next((word for word in self.words if not re.match(r"\w+(?:\[.*\])?\+?=", word)), "")
 
-    @property
+    @cached_property
     def text(self) -> str:
         """The words, on one line."""
         return " ".join(" ".join(self.words).split())
 
     @property
+    def is_forked(self) -> bool:
+        """Whether the command runs in a subshell of its own."""
+        is_piped = self.previous is not None and self.previous.operator in _PIPES
+        return is_piped or self.operator in (*_PIPES, "&") or self.keyword == "("
+
+    @property
     def is_scope(self) -> bool:
         """Whether this is a function or a block in a subshell, which inherit an ERR trap only under ``set -E``."""
-        is_forked = self.operator in (*_PIPES, "&") or (
-            self.previous is not None and self.previous.operator in _PIPES
-        )
-        return bool(self.function or self.keyword == "(" or (self.keyword and is_forked))
+        return bool(self.function or (self.keyword and self.is_forked))
 
     def lineage(self) -> Iterator[Command]:
         """Yield the command and the blocks around it, from the inside."""
@@ -120,7 +124,16 @@ class Outline:
         return reader.name not in ("echo", "printf") and bool(_STATUS.search(text))
 
     def _calls(self, body: Command) -> list[Command]:
-        return [each for each in self.commands if each.name == body.function]
+        substitution = re.compile(rf"(?:\$\(|`) ?{re.escape(body.function)}[ )`]")
+        return [each for each in self.commands if each.name == body.function or substitution.search(each.text)]
+
+    def may_be_forked(self, command: Command) -> bool:
+        """Whether a block around a command runs in a subshell, or a call of its function does."""
+        reached = list(command.lineage())[1:]
+        for each in reached:
+            calls = self._calls(each) if each.function else []
+            reached += {block for call in calls for block in call.lineage()}.difference(reached)
+        return any(each.is_forked for each in reached)
 
     def has_option(self, letter: str, name: str, line: int) -> bool:
         """Whether the script sets an option unconditionally before a line, and never unsets it."""

@@ -102,6 +102,7 @@ def test_options_and_traps_from_outside_the_script(run):
         ("(\nfalse\ntrue\n)\necho a | while read x; do\nfalse\ntrue; done", [2, 6]),
         ("{\nfalse\ntrue\n} 2>&1 | cat", [2]),
         ("trap 'echo bye' EXIT\nexec 2>/dev/null\nabsent\necho $?", [3]),
+        ("f() {\nfalse $(true)\ntrue; }\nmain() { f; }\nmain | cat", [2]),
         ("set -o pipefail\nfalse | cat", [2]),
         (". ./lib\nbash lib\nlog() { echo a; date; }", [3, 3]),
         ("false || true\nif false; then :; fi\n! true\nfalse && true\n((i++))\nf() { :; }\necho $(false)", []),
@@ -135,6 +136,7 @@ def test_a_failure_that_cannot_be_seen_is_a_gap(run, text, lib, shell, reason):
     [
         ("set -e\nx=$(command -v absent)\ntrue", "at line 2 of ./job (`x=$(command -v absent)`)"),
         ("set -e\nf() {\nfalse \\\n  a\n}\nf", "at line 3 of ./job (`false a`)"),
+        ("set -e; . ./lib\nf() { false; }; f\nexit 1", ""),
         ("false\nfalse b", "at line 2 of ./job (`false b`)"),
         ("false\n[ -f a ] || exit 1\nexit 2", "probably at line 2 of ./job (`[ -f a ] || exit 1`)"),
     ],
@@ -152,6 +154,8 @@ END
 case $(echo ")") in (a|b) : ;; *) x="${y:-"a"} it's $((1 << 2))"; esac
 """
 HANDLED = [
+    "x=$(printf %d a || true)",
+    "f() { printf %d a; }\nx=$(f) || true",
     '[ "$n" -ge 1 ] || n=4',
     "[ $n -ge 1 ] ||\nn=4",
     '[ "$n" -ge 1 ] && echo many',
