@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 from pytest_flux.instance.history.shell_errors import ShellError
 from pytest_flux.sandbox.policy import has_system_programs
 from pytest_flux.sandbox.reports import READ_ONLY_REMEDY
-from pytest_flux.system.unpatched import os
+from pytest_flux.system.unpatched import open, os
 
 if TYPE_CHECKING:
     from pytest_flux.sandbox.view import Sandbox
@@ -83,6 +83,27 @@ def remedy_for_task(name: str, stand_ins: Collection[str]) -> str:
     text = f"to replace it, call flux_instance.program({name!r})"
     similar = difflib.get_close_matches(name, stand_ins, n=1)
     return f"{text} (there is a stand-in for {similar[0]!r})" if similar else text
+
+
+def describe_existing(name: str, cwd: str, search_path: str, sandbox: Sandbox | None) -> str:
+    """Why a program that exists was "not found", so that a stand-in would hide the mistake; empty if it is absent."""
+    for place in [""] if "/" in name else search_path.split(":"):
+        if (line := _first_line(os.path.join(cwd, place, name), sandbox)) is not None:
+            detail = f": its first line is {line!r}" if line.startswith("#!") else ""
+            return f"the file exists, but its interpreter does not{detail}"
+    if _first_line(os.path.join(cwd, name), sandbox) is not None:
+        return f"the file is in the job's directory, which is not on PATH: write ./{name}"
+    return ""
+
+
+def _first_line(path: str, sandbox: Sandbox | None) -> str | None:
+    """The first line of a regular file as jobs see it; None if there is no such file."""
+    with suppress(OSError, ValueError):
+        path = path if sandbox is None else sandbox.locate(path)
+        if os.path.isfile(path):
+            with open(path, "rb") as file:
+                return file.readline(200).removesuffix(b"\n").decode(errors="replace")
+    return None
 
 
 def only_tasks(path: str) -> str:

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING
 from pytest_flux.client.job_follow import JobFailed, JobResult
 from pytest_flux.client.story import tell
 from pytest_flux.findings import Finding, log, report
-from pytest_flux.instance.history.missing_programs import remedy_for, remedy_for_task
+from pytest_flux.instance.history.missing_programs import describe_existing, remedy_for, remedy_for_task
 from pytest_flux.instance.history.scripts.job_scripts import JobScripts
 from pytest_flux.instance.history.scripts.languages import languages_of, translate
 from pytest_flux.instance.history.scripts.records import Records
@@ -194,7 +194,9 @@ class _Search:
             return Finding("shell-error", f"job {job} printed `{line}`")
         if error is None:
             return None
-        remedy = remedy_for(error, self._stand_ins, self._source.find_sandbox())
+        sandbox = self._source.find_sandbox()
+        exists = "/" in error.missing and describe_existing(error.missing, job.cwd or "", "", sandbox)
+        remedy = "" if exists else remedy_for(error, self._stand_ins, sandbox)
         return Finding("shell-error", f"job {job} printed `{error.line}`", remedy)
 
     def _failed_commands(self, job: JobDetails) -> Iterator[Finding]:
@@ -223,7 +225,10 @@ class _Search:
         program, *arguments = job.command
         if result.exception is not None and (missing := _CANNOT_START.search(result.exception[2] or "")):
             remedy = remedy_for_task(missing[1], self._stand_ins)
-            return f"to run it, make it executable; {remedy}" if missing[2] and remedy else remedy
+            if remedy and missing[2]:
+                return f"to run it, make it executable; {remedy}"
+            sandbox = self._source.find_sandbox()
+            return describe_existing(missing[1], job.cwd or "", job.env.get("PATH", ""), sandbox) or remedy
         if program in self._stand_ins or program == "flux":
             return ""
         remedy = remedy_for_task(program, self._stand_ins)
