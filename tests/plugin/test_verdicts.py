@@ -17,7 +17,7 @@ from pytest_flux.plugin.features.verify import hooks
 from pytest_flux.verify.verdict import Comparison, Verdict
 
 hooks.find_real_flux = lambda environ: ("embedded", "flux-core 0")
-Comparison.verdict = lambda _, job, *more: Verdict(disagreement="not here" * ("disputed" in str(job.jobspec["tasks"])))
+Comparison.verdict = lambda _, job, *more: Verdict(disagreement="no" * ("disputed" in str(job.jobspec["tasks"])))
 """
 
 SOURCE = """
