@@ -94,8 +94,9 @@ CODES = {
     "program-killed": Code(
         NOTICE,
         "programs that were ended",
-        "A program was killed because a stalled test was waiting for it, because ``run()`` timed out, or "
-        "together with an instance of ``start()``. ``--flux-keep-programs`` does not prevent that.",
+        "A program was killed because a stalled test was waiting for it, because it blocked the run after a stall, "
+        "because ``run()`` timed out, or together with an instance of ``start()``. "
+        "``--flux-keep-programs`` does not prevent that.",
     ),
     "stale-worker": Code(
         NOTICE,
@@ -123,7 +124,8 @@ CODES = {
     "needs-embedded": Code(
         NOTICE,
         "tests that ran again on the embedded broker",
-        'With ``broker="auto"``, the installed Flux could not serve the test, which showed only while it ran.',
+        'A test with ``broker="auto"`` started on the installed Flux, and then used a feature that only the embedded '
+        "broker has.",
     ),
     "unused-instance": Code(
         NOTICE,

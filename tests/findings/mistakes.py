@@ -53,6 +53,9 @@ def give_up_when(state):
     """Wait until the process in the file ``pid`` has this name and state."""
     until(lambda: Path("pid").exists() and Path("pid").read_text())
     until(lambda: state in Path(f"/proc/{int(Path('pid').read_text())}/stat").read_text())
+    if state.endswith("S"):
+        # On a busy machine, Linux keeps a sleeping process on the run queue for a while, and hides its wait.
+        until(lambda: Path(f"/proc/{int(Path('pid').read_text())}/wchan").read_text() != "0")
     raise TimeoutError
 
 

@@ -102,7 +102,9 @@ def test_broken_watch(flux_instance, monkeypatch):
 @pytest.mark.slow
 def test_all_reports_show_the_same_findings(pytester):
     pytester.makepyfile(test_it=STUCK)
-    result = pytester.runpytest_subprocess("--flux-broker=embedded", "--flux-report=page.html", "-vn1", timeout=90)
+    result = pytester.runpytest_subprocess(
+        "--flux-broker=embedded", "--flux-report=page.html", "-v", "-n1", timeout=90
+    )
     result.assert_outcomes(failed=1, passed=2)
     report, _, summary = result.stdout.str().partition("= flux: ")
     data = re.search(r'id="data">(.*?)</script>', (pytester.path / "page.html").read_text("utf-8"), re.DOTALL)[1]

@@ -16,6 +16,28 @@ from pytest_flux.system import process_table, unpatched
 _WAITS = ("wait", "communicate", "join")
 
 
+def among(pids: set[int], thread: int, native_thread: int) -> set[int]:
+    """Those of ``pids`` for which a thread waits in any way that we can see."""
+    return pids & (in_libraries(thread) | in_kernel(native_thread, pids))
+
+
+def for_threads_or_futures(thread: int) -> set[object]:
+    """The thread that a thread is joining, or the future for which it waits."""
+    frames = _frames_of(thread)
+    futures = _objects(frames, "concurrent.futures._base", ["result", "exception"])
+    return {*_objects(frames, "threading", ["join"]), *futures}
+
+
+def has_timeout(thread: int) -> bool:
+    """Whether a thread is in a wait of the standard library that will end by itself."""
+    return any(
+        frame.f_globals.get("__name__") in ("subprocess", "threading", "multiprocessing.process")
+        and frame.f_code.co_name in _WAITS
+        and frame.f_locals.get("timeout") is not None
+        for frame in _frames_of(thread)
+    )
+
+
 def in_subprocess(thread: int) -> set[int]:
     """The processes for which a thread waits in the module ``subprocess``."""
     return {process.pid for process in _objects(_frames_of(thread), "subprocess", _WAITS)}

@@ -66,7 +66,7 @@ class Watch:
         self.findings: list[Finding] = []
         """Those of the latest explanation."""
         self.started = state_of(item.config).started
-        self.programs = Programs(item.config)
+        self.programs = Programs(item, stall_timeout)
         self._item = item
         self._register = register_of(item)
         self._are_retries_explained = False
@@ -175,9 +175,10 @@ class Watch:
         with self._lock:
             if self._is_closed:
                 return
-            if self.failure and _IS_EXPLAINED not in self._item.stash:
+            if not self.failure:
+                # pytest prints its reports only after the last teardown, which may hang too.
                 self._item.stash[_IS_EXPLAINED] = True
-                self._print(f"{text}\n  The test has been interrupted, but has not stopped.")
+                self._print(text)
             if interruption.is_pending():
                 # No signal handler runs while the test waits in C code, but libflux returns if its broker is gone.
                 for instance in instances:
