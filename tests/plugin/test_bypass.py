@@ -121,7 +121,7 @@ def test_login_shells(run, engine, monkeypatch):
         """
     result = run(source, f"--flux-broker={engine}")
     result.assert_outcomes(passed=1, failed=1)
-    result.stdout.fnmatch_lines(["job * printed *solver: not found*PATH was replaced, as by a login shell*"])
+    result.stdout.fnmatch_lines(["* job * printed *solver: not found*PATH was replaced, as by a login shell*"])
     result.stdout.no_fnmatch_line("*misses a stand-in*")
 
 

@@ -75,7 +75,7 @@ def test_reports_give_the_cause(run):
         [
             "*- flux: observed -*",
             "* `true` was rejected: *'absent'*",
-            "* step * (app) failed: *./app: No such file*",
+            "* step * (app) failed: *flux_instance.program('./app')",
             "*::test_passes: solver was never called*step * failed: unsatisfiable*",
         ]
     )

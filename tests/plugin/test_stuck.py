@@ -199,7 +199,7 @@ def test_endless_retries_are_explained(pytester, engine, command, explanations):
     assert result.stderr.str().count("its last 5 jobs have failed") == explanations
     if explanations:
         result.stderr.fnmatch_lines(
-            ["*missing-program*missing-solver: No such file*", "*jobs: *FAILED*", "*pytest-timeout*"]
+            ["*flux_instance.program('missing-solver')*", "*jobs: *FAILED*", "*pytest-timeout*"]
         )
 
 

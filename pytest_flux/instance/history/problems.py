@@ -226,7 +226,7 @@ class _Search:
         if result.exception is not None and (missing := _CANNOT_START.search(result.exception[2] or "")):
             remedy = remedy_for_task(missing[1], self._stand_ins)
             if remedy and missing[2]:
-                return f"to run it, make it executable; {remedy}"
+                return "to run it, make it executable"
             sandbox = self._source.find_sandbox()
             return describe_existing(missing[1], job.cwd or "", job.env.get("PATH", ""), sandbox) or remedy
         if program in self._stand_ins or program == "flux":
