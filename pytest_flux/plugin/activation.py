@@ -120,7 +120,7 @@ def _has(config: pytest.Config, name: str) -> bool:
         return True
     # The option has no ini setting, or that has an invalid value, which is reported later.
     with suppress(TypeError, ValueError, pytest.UsageError):
-        return bool(config.getini(name))
+        return bool(interface.read_ini(config, name))
     return False
 
 
