@@ -77,6 +77,7 @@ class Brokers:
         self._reactor = reactor
         self._spec = spec
         self._engine = engine
+        self._found = found
         self._rundir = rundir
         self._group = group
         self._ended = ended
@@ -296,4 +297,14 @@ class Brokers:
 
     def after_last_words(self, then: Callable[[], None]) -> None:
         """Call ``then`` as soon as it is safe to kill rank 0 (see StatedirWatch)."""
+        self.find_nested_directories()
         self._statedir.after_last_words(then)
+
+    def find_nested_directories(self) -> None:
+        """Report the directories that the brokers of batch jobs would leave behind if they were killed now."""
+        # A sandbox has temporary directories of its own, and its jobs must not make us remove anything outside.
+        if self._engine.kind == "system" and not self._spec.sandbox:
+            from pytest_flux.launcher.nested_directories import ask_nested_brokers
+
+            for directory in ask_nested_brokers():
+                self._found(directory)

@@ -32,6 +32,9 @@ QUESTIONS: tuple[tuple[str, dict[str, Any]], ...] = (
     ("attr.get", {"name": "statedir-cleanup"}),
 )
 
+#: The pattern of the names that flux-core generates for directories.
+GENERATED_NAME = "flux-[0-9A-Za-z]{6}"
+
 _INTERVAL = 0.01
 # The time, in seconds, to wait for the answer of a broker that is about to be killed.
 _LAST_WORDS = 0.5
@@ -153,7 +156,7 @@ def _candidates(place: str, since: float) -> list[str]:
 
     found = []
     try:
-        for name in filter(re.compile("flux-[0-9A-Za-z]{6}").fullmatch, os.listdir(place)):
+        for name in filter(re.compile(GENERATED_NAME).fullmatch, os.listdir(place)):
             path = f"{place}/{name}"
             status = os.lstat(path)
             made_by_us = status.st_uid == os.getuid() and status.st_mode == stat.S_IFDIR | 0o700

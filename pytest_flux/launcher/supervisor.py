@@ -34,7 +34,7 @@ import gc
 import marshal
 
 from pytest_flux.launcher.brokers import Brokers
-from pytest_flux.launcher.descendants import end_descendants, end_orphans, kill_descendants, kill_marked
+from pytest_flux.launcher.descendants import end_descendants, end_orphans, kill_descendants, kill_marked, reap
 from pytest_flux.launcher.engine import Engine
 from pytest_flux.launcher.lifeline import Lifeline
 from pytest_flux.launcher.rundir import Rundir, prepare_rundir, remove_leftovers
@@ -94,6 +94,9 @@ class Supervisor:
             brokers.start_all()
             gc.enable()
             self._reactor.run()
+            if reap():
+                # Jobs have outlived their brokers.
+                brokers.find_nested_directories()
         except LaunchError as error:
             report(str(error))
             return 1
@@ -116,6 +119,7 @@ class Supervisor:
             self._reactor.on_signal(signum, self._stop)
         signal.pthread_sigmask(signal.SIG_SETMASK, ())
         os.set_blocking(self._links.signals, False)
+        os.set_blocking(self._links.notes, False)
         self._reactor.on_readable(self._links.signals, self._read_signals)
         if self._links.lifeline is not None:
             self._reactor.on_readable(self._links.lifeline, self._read_lifeline)
@@ -123,12 +127,14 @@ class Supervisor:
 
     def _remember(self, directory: Rundir) -> None:
         """Record a directory that must be removed at the end, by us, by the front or by the sweeper."""
+        if directory in self._directories:
+            return
         self._directories.append(directory)
         self._links.sweeper.remove(directory)
         try:
             os.write(self._links.notes, marshal.dumps(tuple(directory)))
-        except BrokenPipeError:
-            # The front is dead. We will notice that when ``signals`` ends.
+        except (BrokenPipeError, BlockingIOError):
+            # The front is dead, which we will notice when ``signals`` ends, or hundreds of notes fill the pipe.
             return
 
     def _notify(self, line: str) -> bool:
