@@ -6,7 +6,7 @@ import contextlib
 import difflib
 import errno
 import sys
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Literal, NoReturn, Protocol, TypeVar, get_args, overload
 
 from pytest_flux import bindings, findings
@@ -38,6 +38,7 @@ from pytest_flux.protocol.literals import OverlayStatus
 from pytest_flux.protocol.message import NODEID_ANY
 from pytest_flux.simtime.errors import MovingClock
 from pytest_flux.simtime.patching.debuggers import despite_pauses
+from pytest_flux.system import environ_changes
 from pytest_flux.system.embedded_need import needs_embedded
 from pytest_flux.system.login_node import SYSTEM_URI
 from pytest_flux.system.unpatched import os, subprocess, time
@@ -336,12 +337,17 @@ class FluxInstance(Hinting):
         before, inside = dict(os.environ), self.env
         changed = [name for name in before.keys() | inside.keys() if before.get(name) != inside.get(name)]
         programs = list(self.lifecycle.programs)
+        is_over = False
         try:
-            _assign(inside, changed)
+            for name in changed:
+                environ_changes.assign(name, inside.get(name))
+            environ_changes.announce(before, lambda: is_over)
             with bindings.importable(inside), host_names.install(), watching_pools(before):
                 yield
         finally:
-            _assign(before, changed)
+            is_over = True
+            for name in changed:
+                environ_changes.assign(name, before.get(name))
             # The block may have added programs, or outlived some.
             for program in programs:
                 program.remove_from(os.environ)
@@ -386,7 +392,9 @@ class FluxInstance(Hinting):
         """
         from pytest_flux.instance.programs.program import Program
 
-        return Program(self, name, function, how)
+        before, program = dict(os.environ), Program(self, name, function, how)
+        environ_changes.announce(before, lambda: program not in self.lifecycle.programs)
+        return program
 
     @overload
     def run(
@@ -752,15 +760,6 @@ class FluxInstance(Hinting):
         except TimeoutError:
             text = f"overlay of rank {rank} not {status} within {patience:g} s: it is {seen}"
             raise TimeoutError(text) from None
-
-
-def _assign(values: Mapping[str, str], names: Iterable[str]) -> None:
-    """Set variables of ``os.environ`` to their values in ``values``. Remove those that ``values`` lacks."""
-    for name in names:
-        if name in values:
-            os.environ[name] = values[name]
-        else:
-            os.environ.pop(name, None)
 
 
 class Starter(Protocol):

@@ -41,6 +41,7 @@ WITH_INSTANCES = (
     "instances.users",
     "reports.failure_report",
     "features.debugger",
+    "features.environ.dead_values",
     "features.fallback.hooks",
     "features.stuck.hooks",
     "features.unused_instance",

@@ -17,10 +17,8 @@ from pytest_flux.plugin.instances import run
 from pytest_flux.plugin.session import current
 from pytest_flux.plugin.session.essentials import state_of
 from pytest_flux.plugin.settings import options, resolve_settings
-from pytest_flux.system.unpatched import os
 
 if TYPE_CHECKING:
-    from pytest_flux.instance.flux_instance import FluxInstance
     from pytest_flux.plugin.instances.sharing.pool import Held
 
 __tracebackhide__ = True
@@ -38,8 +36,6 @@ class EnvironOfTests:
     def __init__(self, config: pytest.Config) -> None:
         self._config = config
         self._entered: list[Held] = []
-        # The variables that the blocks of this test have changed, each with its values inside and outside.
-        self._changes: list[tuple[str, str, str | None]] = []
 
     @pytest.hookimpl(wrapper=True, trylast=True)
     def pytest_fixture_setup(self) -> Generator[None, object, object]:
@@ -67,26 +63,8 @@ class EnvironOfTests:
         requests = list(takewhile(lambda request: request.scope == "function", state.requests))
         owner = requests[-1] if requests else state.item if state.is_called else None
         if owner is not None:
-            block = self._enter(held.instance)
+            block = ExitStack()
+            block.enter_context(held.instance.environ())
             self._entered.append(held)
             block.callback(self._entered.remove, held)
             owner.addfinalizer(block.close)
-
-    def _enter(self, instance: FluxInstance) -> ExitStack:
-        outside, block = dict(os.environ), ExitStack()
-        block.enter_context(instance.environ())
-        self._changes += [(name, value, outside.get(name)) for name, value in os.environ.items() - outside.items()]
-        return block
-
-    @pytest.hookimpl(wrapper=True, trylast=True)
-    def pytest_runtest_teardown(self) -> Generator[None, object, object]:
-        """Remove the instance's values again if ``monkeypatch`` has restored them after the end of the block."""
-        try:
-            return (yield)
-        finally:
-            while self._changes:
-                name, inside, outside = self._changes.pop()
-                if os.environ.get(name) == inside:
-                    del os.environ[name]
-                    if outside is not None:
-                        os.environ[name] = outside

@@ -1,0 +1,64 @@
+"""Keep the variables of a finished ``environ()`` block, stand-in or ``follow()`` away from later tests.
+
+``monkeypatch`` saves the value that a variable has inside the block, and may restore it after the block has ended.
+So after each teardown, we undo our finished changes once more, the newest first. Other changes are the user's own.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from itertools import takewhile
+
+import pytest
+
+from pytest_flux.ownership.rule import variable_of
+from pytest_flux.system import environ_changes
+from pytest_flux.system.unpatched import os
+
+_PLUGIN = "flux-dead-values"
+
+
+def pytest_flux_after_start(config: pytest.Config) -> None:
+    """Start to record changes."""
+    if not config.pluginmanager.has_plugin(_PLUGIN):
+        config.pluginmanager.register(plugin := DeadValues(), _PLUGIN)
+        environ_changes.listeners.append(plugin.record)
+        config.add_cleanup(partial(environ_changes.listeners.remove, plugin.record))
+
+
+class DeadValues:
+    """The plugin that keeps the changes until the teardown after their end."""
+
+    def __init__(self) -> None:
+        self._changes: list[environ_changes.Change] = []
+        # The environment before the current test. The first test is already running, and may have patched it.
+        self._unpatched: dict[str, str] | None = None
+
+    @pytest.hookimpl(tryfirst=True)
+    def pytest_flux_before_setup(self) -> None:
+        """Save the environment before any fixture of the test can patch it."""
+        self._unpatched = dict(os.environ)
+
+    def record(self, change: environ_changes.Change) -> None:
+        """Keep a change, except for values that the test started with: those are right when they come back."""
+        change.spare(self._original)
+        self._changes.append(change)
+
+    def _original(self, name: str) -> str | None:
+        return (variable_of(os.getpid(), name) or None) if self._unpatched is None else self._unpatched.get(name)
+
+    def pytest_flux_after_wide_fixture(self) -> None:
+        """Spare the values that a fixture sets for its tests, as with ``os.environ.update(instance.env)``."""
+        for change in self._finished():
+            change.spare(os.environ.get)
+
+    @pytest.hookimpl(tryfirst=True)
+    def pytest_flux_after_teardown(self) -> None:
+        """Remove the values that have come back."""
+        for change in self._finished():
+            change.undo()
+        self._changes = [change for change in self._changes if not change.is_over()]
+
+    def _finished(self) -> list[environ_changes.Change]:
+        """The changes since the last one that is still in effect, which may have the same values as earlier ones."""
+        return list(takewhile(lambda change: change.is_over(), reversed(self._changes)))

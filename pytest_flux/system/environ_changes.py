@@ -1,0 +1,53 @@
+"""Records of our temporary changes to ``os.environ``, for ``plugin/features/environ/dead_values.py``."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+
+from pytest_flux.system.unpatched import os
+
+listeners: list[Callable[[Change], None]] = []
+
+
+class Change:
+    """The change from ``before`` to the present environment. ``is_over`` says whether its author has undone it."""
+
+    def __init__(self, before: Mapping[str, str], is_over: Callable[[], bool]) -> None:
+        after = dict(os.environ)
+        self.is_over = is_over
+        # The old and the new value of each variable. None means that it is not set.
+        self._values = {name: (before.get(name), after.get(name)) for name, _ in before.items() ^ after.items()}
+
+    def undo(self) -> None:
+        """Remove from ``os.environ`` whatever remains of this change."""
+        for name in self._values:
+            assign(name, self._undone(name, os.environ.get(name)))
+
+    def spare(self, value_of: Callable[[str], str | None]) -> None:
+        """Forget the variables for which :meth:`undo` would alter the value that ``value_of`` returns."""
+        for name in list(self._values):
+            if self._undone(name, value := value_of(name)) != value:
+                del self._values[name]
+
+    def _undone(self, name: str, value: str | None) -> str | None:
+        old, new = self._values[name]
+        if value == new:
+            return old
+        # The test may have added directories at either end of a search path.
+        if value and new and name.endswith("PATH") and f":{new}:" in f":{value}:":
+            return f":{value}:".replace(f":{new}:", f":{old}:" if old else ":", 1)[1:-1]
+        return value
+
+
+def announce(before: Mapping[str, str], is_over: Callable[[], bool]) -> None:
+    """Tell the plugin about a change that has just been made. Outside pytest, do nothing."""
+    if listeners:
+        listeners[-1](Change(before, is_over))
+
+
+def assign(name: str, value: str | None) -> None:
+    """Set a variable, or remove it if ``value`` is None."""
+    if value is None:
+        os.environ.pop(name, None)
+    else:
+        os.environ[name] = value
