@@ -4,7 +4,7 @@ Conftests may use Flux when they are imported, so the instance starts before the
 and implement our hooks. So the choice is made again when the session starts, and may replace the instance.
 
 The tests know nothing of the plugin, and may depend on each other's jobs and servers. So nothing is restored or ended
-between them.
+between them. Their programs share one mark, and are ended together at the end of the run.
 """
 
 from __future__ import annotations
@@ -16,13 +16,17 @@ from typing import TYPE_CHECKING
 
 import pytest
 
+from pytest_flux import _safeguards, findings
+from pytest_flux.findings import text
 from pytest_flux.instance.errors import InstanceError
+from pytest_flux.instance.started_by import Mark
 from pytest_flux.plugin.instances import fixture_setup, run, rundirs
 from pytest_flux.plugin.instances.broker_choice import is_engine_of_hook, require_engine, settle, with_broker_path
 from pytest_flux.plugin.instances.sharing.pool import make_instance
 from pytest_flux.plugin.session import pytest_private
 from pytest_flux.plugin.session.tracebacks import is_plain
 from pytest_flux.plugin.settings import options, resolve_settings
+from pytest_flux.plugin.verdict import filters
 
 if TYPE_CHECKING:
     from pytest_flux.instance.flux_instance import FluxInstance
@@ -35,6 +39,7 @@ _PLUGIN = "flux-session-environ"
 _NAME = "session"
 """The name of the instance in reports, and its node id in hooks."""
 
+_HOW_TO_KEEP = "to leave it running, pass --flux-keep-programs (flux_keep_programs in the ini file)"
 _EXCLUDED = {
     "bad_days": "each bad day needs a new instance",
     "shared": "each worker needs its instance before it can ask the controller",
@@ -95,7 +100,9 @@ class EnvironOfSession:
         self._choice: object = None
         self._pool: Pool | None = None
         self._has_died = False
+        self._kinds: dict[str, str] = {}
         self._blocks = ExitStack()
+        self._mark = Mark("the session", keeps_programs=False)
         # If a conftest cannot be imported, pytest calls no further hook.
         config.add_cleanup(self._close)
 
@@ -111,6 +118,8 @@ class EnvironOfSession:
             raise pytest.UsageError(
                 f"{_OPTION}, --flux-sandbox: each test needs a new sandbox; use --flux-environ=test"
             )
+        self._mark.keeps_programs = options.value_of(config, "keep_programs")
+        self._kinds = filters.kinds_of(config)
         choice = (with_broker_path(settings), [options.value_of(config, name) for name in _OF_START])
         if self._instance is None or choice != self._choice:
             self._stop()
@@ -129,11 +138,16 @@ class EnvironOfSession:
             instance.lifecycle.start()
         except (InstanceError, ValueError, pytest.skip.Exception, pytest.fail.Exception) as error:
             raise pytest.UsageError(f"{_OPTION}: {error}") from None
+        # The programs of an attached instance may outlive pytest, as the instance does.
+        if instance.lifecycle.pid is not None:
+            self._mark.owner.add_instance(instance.rundir, instance.lifecycle.pid)
+            instance.lifecycle.started_by = lambda: self._mark
         return instance
 
     def join(self, pool: Pool) -> None:
         """When the session starts, make the instance one that all tests use. Raises UsageError."""
         self._pool = pool
+        pool.marks.of_session = self._mark.value
         resolve_settings.forget_run(self._config)
         pool.enclose(_NAME, self.provide())
 
@@ -176,3 +190,16 @@ class EnvironOfSession:
     def _close(self) -> None:
         with self._blocks:
             self._stop()
+            self._end_programs()
+
+    def _end_programs(self) -> None:
+        """End the programs of the suite. Print the notices, which come too late for pytest's summary."""
+        found: list[findings.Finding] = []
+        _safeguards.listeners.append(found.append)
+        try:
+            self._mark.end_processes()
+        finally:
+            _safeguards.listeners.remove(found.append)
+            for finding in found:
+                if self._kinds.get(finding.code) != filters.IGNORE:
+                    print(f"flux: {text.line(finding._replace(remedy=_HOW_TO_KEEP))}", file=sys.stderr)

@@ -25,6 +25,7 @@ class Marks:
         self._config = config
         # The key None stands for the test.
         self._marks: dict[pytest.FixtureRequest | None, Mark] = {}
+        self.of_session: str | None = None
         self._expired: list[Mark] = []
         self._instances: set[Lifecycle] = set()
         self._keeps_programs: bool = options.value_of(config, "keep_programs")
@@ -56,8 +57,9 @@ class Marks:
 
     def switch_to(self, request: pytest.FixtureRequest | None) -> None:
         """Update ``os.environ`` inside a block of ``environ()`` that spans several fixtures or tests."""
-        # Leave the mark of another pytest, whose test has started this one.
-        if os.environ.get(STARTED_BY, "").startswith(f"{os.getpid()}-"):
+        # Leave the mark of --flux-environ=session, and that of another pytest, whose test has started this one.
+        value = os.environ.get(STARTED_BY, "")
+        if value.startswith(f"{os.getpid()}-") and value != self.of_session:
             uri = instance_uri(os.environ)
             entered = [each for each in self._instances if each.is_running and f"{each.rundir}/" in uri]
             os.environ[STARTED_BY] = self._mark_for(request, entered).value
