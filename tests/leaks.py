@@ -22,6 +22,7 @@ import pytest
 
 from pytest_flux.launcher import forkserver
 from pytest_flux.plugin.instances.run import finish_loop
+from pytest_flux.plugin.instances.sharing.command import command_of
 from pytest_flux.plugin.session.ticker import ticker
 from pytest_flux.system.process_table import environment_of
 
@@ -262,6 +263,8 @@ def no_leaks_of_the_session(socket_places: tuple[str, ...], request: pytest.Fixt
     # them to find, and the plugin ends it after the last.
     forkserver.keep()
     forkserver.current()
+    # So does the `flux` command, with the pipe to its sweeper.
+    command_of(request.config)
     before = take_snapshot(socket_places)
     yield
     finish_loop(request.config)

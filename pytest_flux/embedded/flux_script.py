@@ -70,13 +70,18 @@ def write_flux_script(rundir: str, python: str, system_uri: str | None = None) -
         # The user may have chosen the rundir. A real broker leaves a link here, but never a file.
         if os.path.isfile(path) and not os.path.islink(path) and not is_flux_script(path):
             raise OSError(errno.EEXIST, os.strerror(errno.EEXIST))
-        if forbids_programs(directory):
-            _link_command(path)
-        else:
-            write_script(path, content)
+        install_script(path, content)
     except OSError as error:
         number = error.errno or errno.EIO
         raise FluxError(number, f"rundir cannot write {path}: {os.strerror(number)}") from None
+
+
+def install_script(path: str, content: bytes) -> None:
+    """As `write_script`, but the command also works on a file system that runs no programs. Raises OSError."""
+    if forbids_programs(os.path.dirname(path)):
+        _link_command(path)
+    else:
+        write_script(path, content)
 
 
 def _holds(path: str, content: bytes) -> bool:

@@ -40,6 +40,7 @@ if TYPE_CHECKING:
     from pytest_flux.client.timeouts import Timeout
     from pytest_flux.fault_injection.injector import Faults, History
     from pytest_flux.instance.programs.program import Program
+    from pytest_flux.instance.run_command import RunCommand
     from pytest_flux.sandbox.view import Sandbox
 
 _STOPPED_BY_US = 128 + 15
@@ -57,7 +58,7 @@ class Lifecycle:
     """An instance that this process starts and stops. FluxInstance documents the arguments.
 
     ``environ`` replaces the environment of this process as the basis for that of the brokers. ``parent`` is the
-    directory in which to create the run directory.
+    directory in which to create the run directory. ``command`` replaces the `flux` of embedded brokers.
     """
 
     def __init__(
@@ -71,6 +72,7 @@ class Lifecycle:
         lifeline: int | None = None,
         environ: Mapping[str, str] | None = None,
         parent: str | None = None,
+        command: RunCommand | None = None,
     ) -> None:
         # In an ASCII locale, write job ids without the letter ƒ.
         write_ascii(not sys.getfilesystemencoding().startswith("utf"))
@@ -92,6 +94,7 @@ class Lifecycle:
         self._lifeline = lifeline
         self._environ = environ
         self._parent = parent
+        self._command = command
         # The length of the log at the moment when we began to stop the instance; None until then.
         self._stopped_at: int | None = None
         self._kind: str | None = None
@@ -127,7 +130,10 @@ class Lifecycle:
         environ.pop(STARTED_BY, None)
         try:
             keep = self.keep or self._durable
-            self._preparation = prepare(self.settings, environ, keep=keep, trace=self._trace, parent=self._parent)
+            commands = self._command.directory if self._command is not None and self._command.exists() else None
+            self._preparation = prepare(
+                self.settings, environ, keep=keep, trace=self._trace, parent=self._parent, commands=commands
+            )
             spec, output = self._preparation.spec, self.output.fileno()
             report_recovery_risk(spec, self._preparation.environ)
             self._session = DetachedSession(spec, self._preparation.environ, output, lifeline=self._lifeline)
@@ -499,6 +505,7 @@ class Lifecycle:
 
     def _close_connections(self) -> None:
         self.before_stop()
+        self.release_command()
         self._variables = self._kind = self._owner_uri = None
         self.forget_faults()
         self.findings.close()
@@ -508,8 +515,15 @@ class Lifecycle:
         while self._clients:
             self._clients.popitem()[1].close()
 
+    def release_command(self) -> None:
+        """Stop being the current instance of the run's `flux` command, until the next program or job starts."""
+        if self._command is not None and self.is_running:
+            self._command.forget(self.uri)
+
     def job_environ(self, environ: Mapping[str, str]) -> dict[str, str]:
         """Return ``environ`` with the variables that jobs need for stand-in programs and nested instances."""
+        if self._command is not None:
+            self._command.serve(self.uri, is_guest=self.settings.role == "guest")
         result = dict(environ)
         if result.get(SYSTEM_URI) != self.uri:
             log_out(result)

@@ -32,6 +32,7 @@ CORES_PER_RANK = 2
 site_has_guests = False
 """Set by ``--flux-verify=URI``, for which brokers must tell the tested code from ``flux_instance.owner``."""
 
+_COMMANDS = "PYTEST_FLUX_BIN"
 _SCRIPTS = os.path.join(os.path.dirname(os.path.dirname(os.path.abspath(__file__))), "embedded", "libexec")
 # Embedded instances need no rc scripts: their services are built in, and cost nothing until they are used.
 _RC = {"job": "rc1-job.py", "kvs": "rc1-kvs.py"}
@@ -79,11 +80,18 @@ def with_capable_broker(settings: Settings) -> Settings:
 
 
 def prepare(
-    settings: Settings, environ: Mapping[str, str], *, keep: bool, trace: bool, parent: str | None = None
+    settings: Settings,
+    environ: Mapping[str, str],
+    *,
+    keep: bool,
+    trace: bool,
+    parent: str | None = None,
+    commands: str | None = None,
 ) -> Preparation:
     """Prepare the launch of an instance with these settings. Raises LaunchError.
 
     Unless the settings name a run directory, it is created in ``parent``, by default in the temporary directory.
+    ``commands`` is a directory whose `flux` embedded brokers put on PATH instead of their own.
     """
     if settings.statedir is not None:
         _make_statedir(os.fspath(settings.statedir))
@@ -93,6 +101,9 @@ def prepare(
     environ.pop("FLUX_START_URI", None)
     # Inside follow(processes=True), this instance would share the clock of the other one.
     following.uninvite(environ)
+    environ.pop(_COMMANDS, None)
+    if commands is not None:
+        environ[_COMMANDS] = commands
     if site_has_guests:
         spec = spec._replace(admits_guests=True)
     if spec.hosts is not None and find_engine(spec.broker, environ, dry_run=True).lacks(HOST_NAMES, environ):
@@ -159,7 +170,7 @@ def _with_sandbox(settings: Settings, spec: LaunchSpec, environ: Mapping[str, st
             environ,
             copied=settings.sandbox_copy,
             own=filter(None, (spec.rundir, attributes.get("statedir"))),
-            inputs=filter(None, (spec.recovery_target, attributes.get("content.restore"))),
+            inputs=filter(None, (spec.recovery_target, attributes.get("content.restore"), environ.get(_COMMANDS))),
             sockets=[*system_sockets(environ), *enclosing],
         )
     except SandboxError as error:

@@ -84,7 +84,11 @@ class Sweeper:
             return
         finally:
             os.close(reader)
-        os.waitpid(outer_shell, 0)
+        try:
+            os.waitpid(outer_shell, 0)
+        except ChildProcessError:
+            # This process ignores SIGCHLD.
+            return
 
     def mark(self, rundir: str) -> None:
         """Tell the sweeper to kill the processes of the instance in this run directory."""
@@ -100,13 +104,20 @@ class Sweeper:
         """End the sweeper, because everything has been removed."""
         self._write(_DISMISSAL)
 
+    def close(self) -> None:
+        """Close our end of the pipe, as the exit of this process would."""
+        pipe, self._pipe = self._pipe, -1
+        if pipe >= 0:
+            os.close(pipe)
+
     def _tell(self, line: bytes) -> None:
         if b"\n" not in line:
             self._write(line + b"\n")
 
     def _write(self, line: bytes) -> None:
         try:
-            os.write(self._pipe, line)
+            if self._pipe >= 0:
+                os.write(self._pipe, line)
         except BrokenPipeError:
             return
 

@@ -207,7 +207,7 @@ def _create(attributes: Attributes, options: Options, log: BrokerLog, clock: Clo
     if clock.is_virtual:
         from pytest_flux.embedded.broker.exec import forked_tasks
 
-        forked_tasks.enable(f"{attributes.get('rundir')}/bin/flux", main)
+        forked_tasks.enable(defaults.command_directory(attributes.get("rundir") or "") + "/flux", main)
     return broker
 
 

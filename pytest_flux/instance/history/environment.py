@@ -10,6 +10,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator, Mapping, Sequence
 
+from pytest_flux.instance import run_command
 from pytest_flux.launcher.scheduler import SCHEDULER_VARIABLES
 from pytest_flux.system.login_shell import keep_directories
 from pytest_flux.system.unpatched import os
@@ -64,9 +65,14 @@ def _abbreviated(entries: list[str], inherited: list[str], reference: str) -> li
     return entries
 
 
+def _provides_flux(directory: str) -> bool:
+    # In a dump, the command of the pytest run is already gone.
+    return os.path.basename(directory).startswith(run_command.PREFIX) or os.path.isfile(f"{directory}/flux")
+
+
 def _without(name: str, value: str, ours: tuple[str, ...]) -> list[str]:
     """Return the entries of a search path, or else the value as the only entry, except for our own directories."""
     entries = value.split(":") if name.endswith("PATH") else [value]
     # The command `flux` moves its own directory to the front of PATH.
-    entries = [each for each in entries if name != "PATH" or not os.path.isfile(f"{each}/flux")]
+    entries = [each for each in entries if name != "PATH" or not _provides_flux(each)]
     return [each for each in entries if not f"{each}/".startswith(ours) and not _LIBRARIES_OF_FLUX.search(each)]

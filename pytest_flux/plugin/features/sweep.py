@@ -13,6 +13,7 @@ from collections.abc import Iterator
 
 import pytest
 
+from pytest_flux.instance import run_command
 from pytest_flux.instance.ownership import MARKER, Owner, decode_owner
 from pytest_flux.ownership.of_instance import find_processes
 from pytest_flux.ownership.process import Process, end_all
@@ -75,7 +76,7 @@ def _remove(rundir: str) -> Iterator[str]:
 
 def _marked(directory: str, *, kept: bool) -> Iterator[tuple[str, Owner]]:
     with os.scandir(directory) as entries:
-        names = [entry.path for entry in entries if entry.name.startswith("flux-")]
+        names = [entry.path for entry in entries if entry.name.startswith(("flux-", run_command.PREFIX))]
     for path in sorted(names):
         try:
             check_private(path)

@@ -48,11 +48,15 @@ BUILTIN = {
 """The values of `flux config builtin`: the paths compiled into flux-core, except those of its own parts."""
 
 
+def command_directory(rundir: str) -> str:
+    """The directory of the `flux` that programs get: that of the pytest run, or else the one in the rundir."""
+    return os.environ.get("PYTEST_FLUX_BIN") or os.path.join(rundir, "bin")
+
+
 def environ(rundir: str, base: Mapping[str, str]) -> dict[str, str]:
     """Return ``base`` with the variables that all programs of an embedded instance get.
 
-    flux-core's `flux` command sets the same variables, except PYTHONPATH, which ``flux env`` adds. The `flux` on PATH
-    is the one in the rundir.
+    flux-core's `flux` command sets the same variables, except PYTHONPATH, which ``flux env`` adds.
     """
     scheduler = os.environ.get(schedulers.VARIABLE)
     result = {
@@ -62,6 +66,6 @@ def environ(rundir: str, base: Mapping[str, str]) -> dict[str, str]:
         "FLUX_EXEC_PATH": LIBEXEC,
         "FLUX_MODULE_PATH": LIBEXEC,
     }
-    child_environment.contribute(result, "flux", os.path.join(rundir, "bin"))
+    child_environment.contribute(result, "flux", command_directory(rundir))
     python_path.add_bindings(result)
     return result

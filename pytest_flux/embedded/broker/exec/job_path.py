@@ -63,7 +63,7 @@ def keep_in_login_shells(environ: dict[str, str], rundir: str) -> None:
         own = [f"{rundir}/{name}/bin" for name in names if name.startswith("program-")]
         keep_directories(environ, list(filter(_stand_in_of, [*own, *kept_directories(os.environ)])))
     if "PATH" in environ:
-        keep_our_commands(environ, f"{rundir}/bin")
+        keep_our_commands(environ, defaults.command_directory(rundir))
 
 
 def prefer_stand_ins(environ: dict[str, str], command: str, cwd: str) -> None:

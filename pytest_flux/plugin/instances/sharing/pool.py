@@ -43,6 +43,7 @@ from pytest_flux.instance.settings import Settings
 from pytest_flux.plugin.instances import rundirs
 from pytest_flux.plugin.instances.broker_choice import with_broker_path
 from pytest_flux.plugin.instances.sharing.baseline import Baseline, Verdict
+from pytest_flux.plugin.instances.sharing.command import command_of, remove_command
 from pytest_flux.plugin.instances.sharing.idleness import is_idle, names_paths
 from pytest_flux.plugin.instances.sharing.leased import KeptLifecycle, SharedLifecycle
 from pytest_flux.plugin.instances.sharing.marks import Marks
@@ -140,6 +141,7 @@ def make_instance(settings: Settings, config: pytest.Config) -> FluxInstance:
         durable=options.value_of(config, "dump") != "no",
         trace=options.value_of(config, "pmi_trace"),
         parent=rundirs.parent_of(config),
+        command=command_of(config),
     )
     return FluxInstance(lifecycle=lifecycle)
 
@@ -526,6 +528,7 @@ class Pool:
             self._check_after_fixtures(held)
         self.held.remove(held)
         if held.node in self._nodes and not held.broken and not held.instance.lifecycle.failed_brokers():
+            held.instance.lifecycle.release_command()
             self._idle.append(held)
         else:
             held.failed |= self._is_strict and bool(leaks)
@@ -621,6 +624,7 @@ class Pool:
             self._kill(held)
         self._stopping.clear()
         self.marks.close()
+        remove_command(self.config)
 
 
 def _base_directory(config: pytest.Config) -> str | None:

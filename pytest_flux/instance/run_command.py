@@ -1,0 +1,89 @@
+"""One `flux` command for all embedded instances of a pytest run.
+
+Tools remember ``shutil.which("flux")``, but the command in a run directory is removed with its instance. So brokers
+put this command on PATH instead of their own. Like an installed `flux`, it takes the instance, and with it the role
+and the clock, from its environment. ``embedded/commands/of_run.py`` handles the two exceptions.
+
+A file in our package would need no cleanup, but could not name the Python to run, and a shell in between would
+change the environment of jobs.
+"""
+
+from __future__ import annotations
+
+import sys
+from contextlib import suppress
+
+from pytest_flux.embedded.flux_script import flux_script, install_script
+from pytest_flux.instance.ownership import mark
+from pytest_flux.launcher.rundir import Rundir, remove_leftovers
+from pytest_flux.launcher.sweeper import Sweeper
+from pytest_flux.system.unpatched import _thread, os, tempfile
+
+PREFIX = "pytest-flux-bin-"
+"""The start of the name of the command's directory."""
+
+_PREAMBLE = "from pytest_flux.embedded.commands.of_run import find_instance\nfind_instance({link!a})\n"
+
+
+class RunCommand:
+    """The command, in a new ``directory`` below ``parent``. Raises OSError.
+
+    A sweeper removes the directory if this process is killed.
+    """
+
+    def __init__(self, parent: str) -> None:
+        self._pid = os.getpid()
+        # Whether each instance in use is a guest's, by URI. The most recently used instance comes last.
+        self._instances: dict[str, bool] = {}
+        self._system_uri: str | None = None
+        self._lock = _thread.allocate_lock()
+        self._directories: list[Rundir] = []
+        self._sweeper = Sweeper()
+        # A forked child that survives us must not keep the sweeper waiting.
+        os.register_at_fork(after_in_child=self._sweeper.close)
+        try:
+            self.directory = path = tempfile.mkdtemp(prefix=PREFIX, dir=parent)
+            status = os.stat(path)
+            self._directories.append(Rundir(path, True, os.path.realpath(path), (status.st_dev, status.st_ino)))
+            self._sweeper.remove(self._directories[0])
+            mark(path, self._pid, kept=False)
+            self._link = f"{path}/.system-uri"
+            install_script(f"{path}/flux", flux_script(sys.executable, _PREAMBLE.format(link=self._link)))
+        except BaseException:
+            self.close()
+            raise
+
+    def exists(self) -> bool:
+        """Whether the command is still there. A test, or a site's cleanup, may empty the temporary directory."""
+        return os.access(f"{self.directory}/flux", os.X_OK)
+
+    def serve(self, uri: str, *, is_guest: bool) -> None:
+        """Make an instance the current one for calls whose environment names no instance."""
+        self._instances.pop(uri, None)
+        self._instances[uri] = is_guest
+        self._update_link()
+
+    def forget(self, uri: str) -> None:
+        """Undo :meth:`serve`."""
+        self._instances.pop(uri, None)
+        self._update_link()
+
+    def _update_link(self) -> None:
+        if self._pid != os.getpid():
+            return
+        with self._lock, suppress(OSError):
+            uri, is_guest = next(reversed(self._instances.copy().items()), ("", False))
+            if is_guest and uri != self._system_uri:
+                os.symlink(uri, f"{self._link}.new")
+                os.rename(f"{self._link}.new", self._link)
+            elif not is_guest and self._system_uri is not None:
+                os.unlink(self._link)
+            self._system_uri = uri if is_guest else None
+
+    def close(self) -> None:
+        """Remove the command. In a forked child, do nothing: the command belongs to the parent."""
+        if self._pid == os.getpid():
+            remove_leftovers(self._directories)
+            self._directories.clear()
+            self._sweeper.dismiss()
+            self._sweeper.close()

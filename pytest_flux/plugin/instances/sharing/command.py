@@ -1,0 +1,34 @@
+"""The owner of the `flux` command that the instances of a pytest process share (``instance/run_command.py``)."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+
+import pytest
+
+from pytest_flux.instance.run_command import RunCommand
+from pytest_flux.ownership.rule import variable_of
+from pytest_flux.system.unpatched import os
+
+_COMMAND = pytest.StashKey[RunCommand]()
+
+
+def command_of(config: pytest.Config) -> RunCommand | None:
+    """The command, which is created on first use. If that fails, return None: each instance then uses its own."""
+    command = config.stash.get(_COMMAND, None)
+    if command is not None and command.exists():
+        return command
+    # Use the TMPDIR with which pytest was started. The present one may be removed after the current test.
+    for parent in (variable_of(os.getpid(), "TMPDIR"), "/tmp"):
+        if os.path.isabs(parent) and os.pathsep not in parent:
+            with suppress(OSError):
+                command = config.stash[_COMMAND] = RunCommand(parent)
+                config.add_cleanup(command.close)
+                return command
+    return None
+
+
+def remove_command(config: pytest.Config) -> None:
+    """Remove the command now. The processes of pytest-forked exit without pytest's cleanup."""
+    if _COMMAND in config.stash:
+        config.stash[_COMMAND].close()

@@ -1,0 +1,163 @@
+"""A test that passes alone passes after any other, and a run leaves nothing behind."""
+
+import os
+import signal
+import tempfile
+import time
+from pathlib import Path
+
+import psutil
+import pytest
+
+import pytest_flux
+from tests.capabilities import lacks
+from tests.leaks import wait_for_end
+
+REMEMBERING = """
+    import functools, os, shutil, subprocess, pytest
+
+    find = functools.cache(lambda: shutil.which("flux"))
+
+    def flux(*words, **options):
+        return subprocess.run([find(), *words], stdout=subprocess.PIPE, text=True, **options).stdout.strip()
+
+    @pytest.mark.flux(role="guest")
+    def test_first(flux_instance):
+        assert flux("getattr", "rundir", env={}) == flux_instance.rundir
+        with open("path", "w") as file:
+            file.write(find())
+"""
+
+
+def wait_until(condition):
+    deadline = time.monotonic() + 30
+    while not condition():
+        assert time.monotonic() < deadline
+        time.sleep(0.02)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("scope", ["function", "session"])
+def test_remembered_flux_serves_the_current_instance(run, scope):
+    source = """
+    @pytest.mark.flux(clock="auto")
+    def test_owner(flux_instance):
+        assert flux("run", "sh", "-c", f"sleep 3600; {find()} getattr rundir") == flux_instance.rundir
+        assert flux("getattr", "guests.mode", env={}) == ""
+
+    @pytest.mark.flux(role="guest", size=2)
+    def test_other_guest(flux_instance):
+        assert flux("getattr", "size") == flux("getattr", "size", env={}) == "2"
+        assert flux("exec", "echo", "allowed") == ""
+    """
+    run(REMEMBERING + source, "--flux-environ=test", f"--flux-scope={scope}").assert_outcomes(passed=3)
+    assert not Path(Path("path").read_text()).parent.exists()
+
+
+@pytest.mark.slow
+def test_remembered_flux_is_read_only_in_a_sandbox(run):
+    if lacks("bubblewrap"):
+        pytest.skip("this system lacks bubblewrap")
+    source = """
+    @pytest.mark.flux(sandbox=True)
+    def test_sandbox(flux_instance):
+        assert flux("run", "sh", "-c", f"touch {find()} || {find()} getattr rundir") == flux_instance.rundir
+    """
+    run(REMEMBERING + source, "--flux-environ=test").assert_outcomes(passed=2)
+
+
+@pytest.mark.slow
+@pytest.mark.system_flux
+def test_remembered_flux_runs_the_installed_one(run, system_flux):
+    source = f"""
+    @pytest.mark.flux(broker={str(system_flux)!r})
+    def test_real(flux_instance):
+        assert flux("version") == flux_instance.run([{str(system_flux)!r}, "version"]).stdout.strip()
+    """
+    run(REMEMBERING + source, "--flux-environ=test").assert_outcomes(passed=2)
+
+
+@pytest.mark.slow
+def test_remembered_flux_is_removed_after_sigkill(pytester):
+    pytester.makepyfile(REMEMBERING + "\n    def test_killed(): os.kill(os.getpid(), 9)")
+    result = pytester.runpytest_subprocess("--flux-broker=embedded", "--flux-environ=test")
+    assert result.ret == -signal.SIGKILL
+    wait_until(lambda: not Path(Path("path").read_text()).parent.exists())
+
+
+def test_monkeypatch_brings_no_dead_values_back(run, monkeypatch):
+    monkeypatch.setenv("PATH", os.environ["PATH"])
+    source = """
+    import os, pytest
+
+    def environ():
+        return {name: value for name, value in os.environ.items() if name != "PYTEST_CURRENT_TEST"}
+
+    BEFORE = environ()
+
+    @pytest.mark.parametrize("step", ["block", "stand-in", "extended", "patched first", "last"])
+    def test_patches(monkeypatch, flux_instance, step):
+        assert environ() == BEFORE
+        if step == "patched first":
+            monkeypatch.setenv("FLUX_KVS_NAMESPACE", "job-1")
+        with flux_instance.environ():
+            if step == "stand-in":
+                flux_instance.program("solver")
+            if step == "extended":
+                os.environ["PATH"] += ":/own"
+                BEFORE["PATH"] += ":/own"
+            monkeypatch.setenv("PATH", "/patched", prepend=":")
+            monkeypatch.delenv("FLUX_URI")
+
+    @pytest.fixture(scope="module")
+    def exported(flux_instance):
+        with flux_instance.environ():
+            pass
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setenv("FLUX_URI", flux_instance.uri)
+            yield
+
+    @pytest.mark.parametrize("number", range(2))
+    def test_values_of_a_fixture_stay(exported, flux_instance, number):
+        assert os.environ["FLUX_URI"] == flux_instance.uri
+    """
+    run(source, "--flux-scope=module").assert_outcomes(passed=7)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("keeps", [False, True])
+def test_session_ends_its_programs_at_the_end(pytester, keeps):
+    pytester.makepyfile("""
+        import subprocess, psutil
+
+        def test_starts():
+            subprocess.run("sleep 100 & echo $! > ours; env -i sleep 101 & echo $! > exempt", shell=True)
+
+        def test_with_another_instance(flux_instance):
+            flux_instance.run("true", check=True)
+
+        def test_still_running():
+            assert psutil.Process(int(open("ours").read())).status() != psutil.STATUS_ZOMBIE
+    """)
+    options = ["--flux-broker=embedded", "--flux-environ=session", *["--flux-keep-programs"] * keeps]
+    result = pytester.runpytest_subprocess(*options)
+    ours, exempt = (int(Path(name).read_text()) for name in ("ours", "exempt"))
+    running = wait_for_end([each for each in psutil.process_iter() if each.pid in (ours, exempt)], 0)
+    for process in running:
+        process.kill()
+    result.assert_outcomes(passed=3)
+    assert {process.pid for process in running} == ({ours, exempt} if keeps else {exempt})
+    assert result.stderr.str().count("was ended at the teardown of the session") == (not keeps)
+
+
+@pytest.mark.slow
+@pytest.mark.system_flux
+def test_kill_removes_only_the_directories_of_batch_jobs(system_flux, tmp_path):
+    with tempfile.TemporaryDirectory() as tmpdir, pytest_flux.start(2, broker=str(system_flux)) as instance:
+        os.mkdir(f"{tmpdir}/flux-others", 0o700)
+        batch = f"TMPDIR={tmpdir} flux batch -N2 --wrap 'touch up; sleep 100'"
+        instance.run(batch, cwd=tmp_path, check=True)
+        wait_until((tmp_path / "up").exists)
+        assert len(os.listdir(tmpdir)) >= 3
+        instance.kill()
+        assert os.listdir(tmpdir) == ["flux-others"]
