@@ -317,6 +317,9 @@ class Pool:
         usable = list(spare) if here == self._surroundings else []
         self._ready, self._surroundings = [], here
         for settings in wanted:
+            if settings.sandbox_copy:
+                # The copy would lack the files that fixtures write in the meantime.
+                continue
             match = next((instance for instance in usable if instance.settings == settings), None)
             if match is not None:
                 usable.remove(match)
