@@ -15,6 +15,7 @@ from contextlib import suppress
 
 from pytest_flux.embedded.flux_script import flux_script, install_script
 from pytest_flux.instance.ownership import mark
+from pytest_flux.launcher import forkserver
 from pytest_flux.launcher.rundir import Rundir, remove_leftovers
 from pytest_flux.launcher.sweeper import Sweeper
 from pytest_flux.system.unpatched import _thread, os, tempfile
@@ -28,7 +29,7 @@ _PREAMBLE = "from pytest_flux.embedded.commands.of_run import find_instance\nfin
 class RunCommand:
     """The command, in a new ``directory`` below ``parent``. Raises OSError.
 
-    A sweeper removes the directory if this process is killed.
+    If this process is killed, the fork server removes the directory. If that is killed too, a sweeper does.
     """
 
     def __init__(self, parent: str) -> None:
@@ -46,6 +47,7 @@ class RunCommand:
             status = os.stat(path)
             self._directories.append(Rundir(path, True, os.path.realpath(path), (status.st_dev, status.st_ino)))
             self._sweeper.remove(self._directories[0])
+            forkserver.remember(self._directories[0])
             mark(path, self._pid, kept=False)
             self._link = f"{path}/.system-uri"
             install_script(f"{path}/flux", flux_script(sys.executable, _PREAMBLE.format(link=self._link)))

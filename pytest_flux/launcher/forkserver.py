@@ -41,6 +41,7 @@ from collections.abc import Mapping
 
 from pytest_flux.launcher import warm_python
 from pytest_flux.launcher.descendants import kill_marked, signal_each
+from pytest_flux.launcher.rundir import Rundir, remove_leftovers
 from pytest_flux.launcher.spec import PROCESS_LIMITS, LaunchError, LaunchSpec, validate
 from pytest_flux.system import process_table
 from pytest_flux.system.current_process import surroundings, take_surroundings
@@ -50,7 +51,7 @@ from pytest_flux.system.unpatched import os, select, signal
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from typing import NoReturn
+    from typing import Any, NoReturn
 
     from pytest_flux.system.current_process import Surroundings
 
@@ -105,8 +106,8 @@ class ForkServer:
             # Kill the server: its answer to this request may still arrive, and would be read as the answer to the
             # next request. Do not wait for an orderly end, because the server may be suspended, or busy with its
             # imports.
-            self._socket.close()
             self._process.kill()
+            self._socket.close()
             self._process.wait()
             raise
         if len(answer) < _LENGTH:
@@ -121,12 +122,13 @@ class ForkServer:
         """Whether the server accepts requests."""
         return self._socket.fileno() >= 0 and self._process.poll() is None
 
-    def remember(self, rundir: str) -> None:
-        """Tell the server the run directory of an instance.
+    def remember(self, rundir: str | Rundir) -> None:
+        """Tell the server what to clean up if this process is killed.
 
-        If this process is killed, the server kills the programs that tests have started beside the instance.
+        For the path of a run directory, the server kills the programs that tests have started beside the instance.
+        A Rundir is a directory without a supervisor, which the server removes.
         """
-        self._send(marshal.dumps(rundir))
+        self._send(marshal.dumps(rundir if isinstance(rundir, str) else tuple(rundir)))
 
     def close(self) -> None:
         """End the server, and wait until it has exited. Sessions and programs continue to run."""
@@ -148,7 +150,7 @@ class ForkServer:
 
 
 _servers: list[ForkServer] = []
-_remembered: list[str] = []
+_remembered: list[str | Rundir] = []
 """The run directories that a new server must know if the previous server was killed."""
 
 _kept = False
@@ -181,7 +183,7 @@ def start(spec: LaunchSpec, environ: Mapping[str, str], output: int, status: int
         return current().start(spec, environ, output, status, lifeline)
 
 
-def remember(rundir: str) -> None:
+def remember(rundir: str | Rundir) -> None:
     """Tell the server of this process about a run directory: see :meth:`ForkServer.remember`."""
     with _lock:
         _remembered.append(rundir)
@@ -249,7 +251,7 @@ def serve(descriptor: int, guardian: str) -> NoReturn:
     while True:
         if any(ready != descriptor for ready, _ in watch.poll()):
             _end_sessions()
-            _end_programs()
+            _clean_up()
             os._exit(0)
         try:
             header, descriptors = receive_descriptors(connection, _LENGTH, _MAX_DESCRIPTORS)
@@ -260,10 +262,10 @@ def serve(descriptor: int, guardian: str) -> NoReturn:
             if not header:
                 # The connection has ended without a request to end the server. So the process that started the server
                 # was killed.
-                _end_programs()
+                _clean_up()
             os._exit(0)
         if not descriptors:
-            _rundirs.append(marshal.loads(request))
+            _record(marshal.loads(request))
             continue
         fields, *environment = marshal.loads(request)
         if LaunchSpec(*fields).clock:
@@ -293,6 +295,14 @@ def serve(descriptor: int, guardian: str) -> NoReturn:
 
 _sessions: set[int] = set()
 _rundirs: list[str] = []
+_unsupervised: list[Rundir] = []
+
+
+def _record(directory: str | tuple[Any, ...]) -> None:
+    if isinstance(directory, str):
+        _rundirs.append(directory)
+    else:
+        _unsupervised.append(Rundir(*directory))
 
 
 def _watch(descriptor: int, guardian: str) -> select.poll:
@@ -317,9 +327,10 @@ def _end_sessions() -> None:
     end_all(lambda: find_programs(_rundirs, f"{os.getppid()}-"))
 
 
-def _end_programs() -> None:
-    """Kill the programs that tests have started beside an instance, if the instance has ended."""
+def _clean_up() -> None:
+    """Kill the programs that tests have started beside an instance, if it has ended, and remove our directories."""
     kill_marked(*(rundir for rundir in _rundirs if not os.path.exists(f"{rundir}/start")))
+    remove_leftovers(_unsupervised)
 
 
 def _reap(signum: int, frame: object) -> None:

@@ -25,7 +25,7 @@ from pytest_flux.simtime.patching.date_patches import complete_time_machine
 from pytest_flux.simtime.patching.replacements import Replacements
 from pytest_flux.simtime.patching.saved_clocks import find_holders, replace_saved
 from pytest_flux.simtime.patching.time_patches import replace_clocks, restore_clocks
-from pytest_flux.system import following, waiting
+from pytest_flux.system import environ_changes, following, waiting
 from pytest_flux.system.unpatched import os
 
 if TYPE_CHECKING:
@@ -177,7 +177,9 @@ def invite_processes(driver: Driver, directory: str, timeout: float) -> Iterator
             replacements = Replacements(*joining.SHARING_PLACES)
             stack.callback(replacements.undo)
             replacements.apply()
+        before = dict(os.environ)
         following.invite(os.environ, directory)
+        environ_changes.announce(before, lambda: not os.path.isdir(directory))
         stack.callback(following.uninvite, os.environ)
         yield
         if os.path.exists(following.guessed_stamps(directory)):
