@@ -45,22 +45,24 @@ These keywords configure an instance in a marker, a custom fixture, ``flux_insta
 
 {keywords}
 
-A relative path starts at the working directory, with these exceptions for fixtures and markers:
+A relative path is resolved against the working directory, with these exceptions for fixtures and markers:
 
-* {source}: the path is looked up next to the test's file, then in the directories above it up to
-  pytest's rootdir, and then in the directory where pytest was started. In an ini file, it starts at that file.
+* {source}: the path is looked up next to the test's file, then in the directories above it up to pytest's rootdir,
+  and then in the directory where pytest was started. A path in an ini file is relative to that file's directory.
 * {both}: the same places are tried if the path does not exist in the working directory.
 
 A marker applies to every instance that the test gets from a fixture. But only one instance at a time can use a
-directory ({exclusive}). An instance therefore does not inherit the marker's directory while another
-instance is running in it, or if its own keywords exclude it, as ``recovery=`` excludes ``statedir=``.
+directory ({exclusive}). An instance therefore does not inherit the marker's directory while another instance is
+running in it. Nor does it inherit a directory that conflicts with its own keywords: for example, an instance with
+``recovery=`` ignores the marker's ``statedir=``.
 """
 ENVIRONMENT = """\
 The environment of programs and jobs
 ====================================
 
 ``run()``, ``env``, ``environ()`` and ``submit()`` start from the current ``os.environ``, and add the directories and
-variables on this page. The order is the same for programs, jobs and nested instances.
+variables on this page. The directories are searched in the order listed below, which is the same for programs, jobs
+and nested instances.
 
 PATH
 ----
@@ -69,20 +71,22 @@ PATH
 2. The ``hostname`` command, on a fake node.
 3. The instance's ``flux``, unless ``PATH`` already finds it. If you have put your own ``flux`` first on ``PATH``,
    jobs from ``submit()`` still find that one.
-4. Your entries. With a `virtual clock <clock.rst>`_, its ``sleep``, ``timeout`` and other commands come just before
-   the directory of the system's ``sleep``.
+4. The directories that were already on your ``PATH``. A `virtual clock <clock.rst>`_ has its own versions of
+   ``sleep``, ``timeout`` and other commands, whose directory is inserted just before the one that contains the
+   system's ``sleep``.
 
-Entries that a program or script prepends later stay in front, except that a job's tasks always find the stand-ins.
+If a program or script later prepends a directory to ``PATH``, that directory comes before all of these. However, a
+job whose command is the name of a stand-in always runs the stand-in.
 
-If the profile of ``bash -l`` replaces ``PATH``, our directories are put back in the same order, and the directory of
-an installed ``flux`` is appended. This uses ``BASH_ENV``; your own file is still read. See also the `limits
-<limits.rst>`_.
+If the profile of ``bash -l`` replaces ``PATH``, the directories of pytest-flux are put back in the same order, and
+the directory of an installed ``flux`` is appended. pytest-flux does this by setting ``BASH_ENV``. If you have set
+that variable yourself, bash still reads your file too. See also the `limits <limits.rst>`_.
 
 PYTHONPATH
 ----------
 
-1. The directory of our ``sitecustomize`` module, which also runs yours. It is added only inside
-   ``follow(processes=True)``, or for a modelled site in pedantic mode.
+1. The directory of pytest-flux's ``sitecustomize`` module, which also runs your own ``sitecustomize`` if you have
+   one. This directory is added only inside ``follow(processes=True)``, or for a modelled site in pedantic mode.
 2. The `Python bindings <python.rst>`_, on both kinds of broker.
 3. Your entries.
 
@@ -163,9 +167,8 @@ This page is generated from the embedded broker's tables. See also the `differen
 Commands
 --------
 
-{commands}
-``flux clock`` and ``flux replay`` are extensions. ``flux account`` needs a site with `banks <banks.rst>`_.
-Not implemented: {lacking}.
+{commands} ``flux clock`` and ``flux replay`` exist only in pytest-flux, not in flux-core. ``flux account`` needs a
+site with `banks <banks.rst>`_. Not implemented: {lacking}.
 
 Services
 --------
@@ -190,16 +193,18 @@ What an owner's test cannot show
 --------------------------------
 
 By default a test owns its instance, on either broker. On a cluster, the same code runs as a guest of the system
-instance. An owner's test therefore passes, even in pedantic mode, if the code:
+instance. A guest has fewer rights than the owner. So a test can pass, even in pedantic mode, although the code would
+fail on a cluster because it:
 
 * submits waitable jobs or jobs with an urgency above 16, or uses ``flux job wait`` or ``flux queue drain``;
 * uses the primary KVS namespace, ``flux exec``, ``flux dmesg``, the job manager's journal or a service of its own;
 * extends a running job, or updates a job beyond the limits of its queue;
 * expects more than 10 MiB of a job's output in the KVS;
-* needs ``FLUX_URI``, or concludes from it that it runs inside an allocation, or assumes that it runs on rank 0.
+* needs ``FLUX_URI``, or takes that variable as a sign that it runs inside an allocation, or assumes that it runs on
+  rank 0.
 
-Run the test `as a guest <guests.rst>`_ to find these faults. If the site admits guests, the terminal summary names
-the owner's tests that did any of this, except for the last item.
+Run the test `as a guest <guests.rst>`_ to find these faults. If the site's configuration allows guests, the terminal
+summary names the tests that ran as the owner and did any of these things. It cannot detect those in the last item.
 
 Lenient and undetected
 ----------------------

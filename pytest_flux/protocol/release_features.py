@@ -24,23 +24,29 @@ class Feature(NamedTuple):
 
 JOURNAL = Feature(
     "0.61",
-    "``flux_instance.jobs``, ``Job.jobs``, ``wait_all()``, ``cancel_all()`` and faults of jobs",
+    "``flux_instance.jobs``, ``Job.jobs``, ``wait_all()``, ``cancel_all()`` and faults that target jobs",
     "The test needs the embedded broker",
 )
 SUPPORT = Feature("0.63", "Support by pytest-flux", "Tests still run, with the finding ``unsupported-flux``")
 HOST_NAMES = Feature(
-    "0.68", "``--test-hosts`` sets the attribute ``hostlist``", "Add ``-Shostlist``, as ``hosts=`` does"
+    "0.68",
+    "``--test-hosts`` sets the attribute ``hostlist``",
+    "Also pass ``-Shostlist``; the setting ``hosts=`` does that for you",
 )
 STDIN_CREDITS = Feature("0.68", "Flow control for the input of ``flux exec``", "Large input may overflow a buffer")
 VERIFY = Feature("0.69", "``--flux-verify``", "No request is checked")
-MODPROBE = Feature("0.77", "``flux modprobe``", "A script loads the modules of a personality")
+MODPROBE = Feature(
+    "0.77", "``flux modprobe``", "A startup script loads the broker modules that ``personality=`` selects"
+)
 NEW_CHECKPOINTS = Feature("0.77", "Starting from a statedir of 0.77 or newer", "Needs the embedded broker, or a dump")
 # 0.77 and 0.78 have `flux modprobe`, but their rc1 does not use it by default.
 RECOVERY_WITHOUT_EXECUTION = Feature(
     "0.79", "Recovery without ``job-exec`` and ``cron``", "Cron entries may run, and a warning says so"
 )
 REMOVING_ATTRIBUTES = Feature(
-    "0.80", "Removing an attribute that a test has added", "The reused instance is replaced"
+    "0.80",
+    "Removing an attribute that a test has added",
+    "The instance cannot be reused, so the next test gets a new one",
 )
 NON_ASCII_DUMPS = Feature("0.80", "Restoring a dump with non-ASCII keys", "``flux restore`` fails")
 PYPI_BINDINGS = Feature(
@@ -50,12 +56,13 @@ SLURM_LIMIT = Feature("0.83", "Inheriting the time limit of a Slurm job", "The i
 CONF = Feature(
     "0.84",
     "``conf=`` and ``--conf``",
-    "The values are passed as a file. With other configuration or recovery, they need the embedded broker",
+    "The values are passed to Flux in a file. Combining them with other configuration files or with "
+    "recovery needs the embedded broker",
 )
 RECOVERY_WITHOUT_SCRIPTS = Feature(
     CONF.since,
     "Recovery without the site's ``[job-manager]`` table",
-    "Its scripts may run, and a warning says so",
+    "The scripts in that table may run, and a warning says so",
 )
 SIMPLE_GPUS = Feature("0.84", "GPUs with sched-simple", "Such jobs are denied; ``--flux-verify`` does not check GPUs")
 FAKE_NODES = Feature("0.86", "Fake nodes, as with ``cluster=``", "The test needs the embedded broker")

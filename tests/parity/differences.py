@@ -85,7 +85,7 @@ DIFFERENCES = {
     ),
     "other ranks notice losses at once": Difference(
         UNDETECTED,
-        "Other ranks notice a dead child or parent immediately.",
+        "When a broker dies, its parent and children in the tree of brokers notice immediately.",
         "A broker notices a dead child only when it next sends it a message. It never notices a dead parent "
         "that was connected over ipc://.",
     ),
@@ -110,10 +110,15 @@ DIFFERENCES = {
     ),
     "job statistics are not repeated": Difference(
         STRICT,
-        "After its first response, a `job-list.job-stats` stream waits for the next change.",
+        "A streaming `job-list.job-stats` request gets a second response only when a job changes. flux-core may"
+        " repeat the first response.",
         "It can repeat that response if a job changed up to 0.2 s before the request.",
     ),
-    "no auxiliary channels": Difference(STRICT, "`rexec.exec` has no auxiliary channels.", lost="t0005-rexec 18-21"),
+    "no auxiliary channels": Difference(
+        STRICT,
+        "A process started with the request `rexec.exec` has no I/O channels besides stdin, stdout and stderr.",
+        lost="t0005-rexec 18-21",
+    ),
     "modules are built in": Difference(
         STRICT, "C modules need an installed flux-core and cannot run alongside a built-in module of the same name."
     ),
@@ -150,7 +155,8 @@ DIFFERENCES = {
     ),
     "no rc1 unless it is named": Difference(
         STRICT,
-        "flux-core's rc1 and rc3 run only if `broker.rc1_path` and `broker.rc3_path` name them.",
+        "flux-core's startup and shutdown scripts (rc1 and rc3) run only if `broker.rc1_path` and "
+        "`broker.rc3_path` name them.",
         lost="t2808 10-11",
     ),
     "every request has one response": Difference(
@@ -201,7 +207,9 @@ DIFFERENCES = {
         LENIENT, "Killing a job shell kills its tasks.", "They keep running.", lost="t2406 21,37; t2612 4"
     ),
     "signals reach what a task has left": Difference(
-        LENIENT, "Signals reach the background processes of an exited task.", "They do not; cancellation takes 25 s."
+        LENIENT,
+        "Signals reach the background processes of an exited task.",
+        "Signals do not reach those processes, so canceling the job takes 25 s.",
     ),
     "a step may be as long as its allocation": Difference(
         UNDETECTED,
@@ -216,7 +224,9 @@ DIFFERENCES = {
         COSMETIC, "`FLUX_JOB_TMPDIR` has a random name when it is outside the rundir."
     ),
     "exit code of a job shell that gives up": Difference(
-        UNDETECTED, "A fatal shell error gives exit code 1.", "The exit code is sometimes 143."
+        UNDETECTED,
+        "A fatal error in the job shell (the process that starts a job's tasks) gives exit code 1.",
+        "The exit code is sometimes 143.",
     ),
     "no debuggers": Difference(STRICT, "Debuggers cannot stop tasks at startup (`stop-tasks-in-exec`)."),
     "an interrupted wait is no success": Difference(STRICT, "^C makes `flux submit --wait` and `flux watch` fail."),
@@ -226,7 +236,9 @@ DIFFERENCES = {
         COSMETIC, "Help texts differ, and `flux kvs --help` exits with 0.", "Exits with 1."
     ),
     "the reader of the output has left": Difference(
-        LENIENT, "`flux submit --wait` survives a closed stdout.", "It may exit with code 1 or 120."
+        LENIENT,
+        "`flux submit --wait` keeps working if the reader of its stdout closes the pipe.",
+        "It may exit with code 1 or 120.",
     ),
     "mapped files are copied": Difference(
         LENIENT,
@@ -260,7 +272,7 @@ DIFFERENCES = {
     ),
     "virtual queues": Difference(LENIENT, "A queue may have a `parent`.", "The key is rejected.", until="0.88"),
     "jobs do not notice that job-exec is gone": Difference(
-        LENIENT, "Jobs survive the removal of job-exec.", "They are lost."
+        LENIENT, "Running jobs continue if the broker module job-exec is unloaded.", "They are lost."
     ),
     "logs are followed to their end": Difference(
         LENIENT, "`flux job eventlog --follow -p exec` succeeds.", "It fails when the log ends.", until="0.88"
@@ -299,10 +311,15 @@ DIFFERENCES = {
         COSMETIC, "If several modules reject a configuration, `flux config load` always names job-manager."
     ),
     "input for a job that has ended": Difference(
-        LENIENT, "`yes | flux run true` succeeds.", "It often fails.", lost="t2607 10"
+        LENIENT,
+        "A job may finish before it has received all of its input, as in `yes | flux run true`.",
+        "It often fails.",
+        lost="t2607 10",
     ),
     "hosts of --test-hosts are believed": Difference(
-        LENIENT, "Fake hostnames are not verified.", "The rank is drained, unless `resource.noverify` is set."
+        LENIENT,
+        "Host names in the resource configuration need not match the machine's real name.",
+        "The rank is drained, unless `resource.noverify` is set.",
     ),
     "hosts of --test-hosts can be required": Difference(
         LENIENT,
@@ -324,7 +341,9 @@ DIFFERENCES = {
         LENIENT, "In recovery, `flux jobs` lists all users' jobs.", "This requires `-A`."
     ),
     "there may be room again": Difference(
-        LENIENT, "The KVS can be synced again after a full disk.", "Syncing hangs."
+        LENIENT,
+        "After the disk has been full, the KVS can be synced to disk again once there is space.",
+        "Syncing hangs.",
     ),
     "traced one by one": Difference(
         COSMETIC, "`overlay.trace` reports an event once per child.", "Once.", since="0.65"
@@ -338,22 +357,23 @@ DIFFERENCES = {
     ),
     "guests share a user id with the broker": Difference(
         UNDETECTED,
-        "A guest's programs and jobs run under the broker's user id, and sign nothing. Brokers run on the same host.",
+        "A guest's programs and jobs run under the broker's user id, and jobs are not signed. Brokers run on "
+        "the same host.",
         "Files of the owner and of other users are protected, and jobs are signed with MUNGE.",
     ),
     "the login node is this host": Difference(
         UNDETECTED,
         "On a fake node or login node, `uname -n` and C code see this machine's name. So do Python and `flux uri`, "
         "except in pedantic mode.",
-        "They agree with `hostname`.",
+        "All of these report the same name as the `hostname` command.",
     ),
     "guests cannot use an installed Flux": Difference(
-        STRICT, "On a guest's login node, an installed `flux` or libflux refuses to connect; jobs can use it."
+        STRICT, "In a test that runs as a guest, an installed `flux` or libflux can connect only from inside a job."
     ),
     "flux account knows only the site's files": Difference(
         STRICT,
-        "`flux account` knows only your own user, and no jobs, priority factors or settings. Without the output of "
-        "`list-banks`, each bank has one share and the parent `root`.",
+        "`flux account` knows only your own user, and no jobs, priority factors or settings. Unless the site's "
+        "files contain the output of `flux account list-banks`, each bank has one share and the parent `root`.",
     ),
     "bank queries need no format": Difference(
         LENIENT, "`accounting.list_banks`, `view_bank` and `list_users` work without the key `format`.", "They fail."
@@ -427,10 +447,16 @@ DIFFERENCES = {
         "They fail.",
     ),
     "system.batch is not read": Difference(
-        LENIENT, "The jobspec attribute `system.batch` is ignored.", "The job shell reads it.", lost="t2613 4"
+        LENIENT,
+        "The jobspec attribute `system.batch` is ignored.",
+        "The job shell runs the script in that attribute.",
+        lost="t2613 4",
     ),
     "R has what RFC 20 names": Difference(
-        STRICT, "`fake-resources.amend-r` cannot add nonstandard keys to R.", lost="t6010 14-15", since="0.86"
+        STRICT,
+        "`fake-resources.amend-r` cannot add nonstandard keys to the instance's resource set (R).",
+        lost="t6010 14-15",
+        since="0.86",
     ),
     "failed prologs name their host": Difference(
         COSMETIC, "The exception of a failed prolog or epilog always names a host.", "Only if it runs per rank."
@@ -448,7 +474,10 @@ DIFFERENCES = {
         since="0.77",
     ),
     "a start without a shell": Difference(
-        LENIENT, "An instance starts even if `SHELL` names a missing program.", "rc1 fails.", lost="t0001 49"
+        LENIENT,
+        "An instance starts even if `SHELL` names a missing program.",
+        "The broker's startup script (rc1) fails.",
+        lost="t0001 49",
     ),
     "ambiguous files are rejected": Difference(
         STRICT, "Files that flux-core silently misreads, such as a script with a `-t 2 h` directive, are rejected."
@@ -459,8 +488,9 @@ DIFFERENCES = {
     ),
     "wrong types in a jobspec": Difference(
         LENIENT,
-        "A job runs although its `cwd`, `environment`, `shell`, `exec` or a member of one of its `files` is null or "
-        "has another wrong type. `env-expand` converts values to strings, and a null `pty` is ignored.",
+        "A job runs even if its jobspec has null, or another value of the wrong type, for `cwd`, `environment`,"
+        " `shell`, `exec` or a field of an entry in `files`. `env-expand` converts values to strings, and a "
+        "null `pty` is ignored.",
         "The job is accepted and then fails. `env-expand` skips such values, and a null `pty` gives a terminal.",
     ),
     "size and path of a job's files": Difference(
@@ -473,8 +503,8 @@ DIFFERENCES = {
     ),
     "standard streams are pipes": Difference(
         LENIENT,
-        "Tasks can open `/dev/stderr`. (This is reported only if a command or batch script opens the literal path,"
-        " not one from a variable or its default.)",
+        "Tasks can open `/dev/stderr`. (This is reported only if a command or batch script spells out the path,"
+        " not if the path comes from expanding a shell variable.)",
         "Opening it fails.",
     ),
     "files of a job can be standard streams": Difference(
