@@ -6,7 +6,7 @@ from pytest_flux.findings import Finding
 from pytest_flux.findings.text import arrange, is_notice
 
 _EXPLAINED = ("missing-program", "shell-error", "step-failed")
-"""These keep the text that ``check()`` gives them, which says why a command could not run, not why the test failed."""
+"""These keep the text of ``check()``, which says why a command could not run, not why the test failed."""
 
 
 def advise(found: list[Finding], job: int | None, *, is_waiting: bool) -> list[Finding]:
