@@ -111,8 +111,10 @@ FINDINGS = """\
 Findings
 ========
 
-A *finding* is a fact about a test, with a remedy if we know one. The explanation of a stuck test, the failure report,
-the terminal summary and the HTML report show the same findings, with their codes in brackets.
+A *finding* is something that pytest-flux has observed during a test, such as a failed job, with a suggested fix if
+one is known. Each kind of finding has a *code*, such as ``job-failed``, and belongs to one of the three groups below:
+notices, errors and causes. The explanation of a stuck test, the failure report, the terminal summary and the HTML
+report show the same findings, with their codes in brackets.
 
 Filtering
 ---------
@@ -128,12 +130,12 @@ filters in the ini file:
         ignore:output-omitted
         error:rejected-submission
 
-The actions are ``error``, ``ignore`` and ``default``. Without a code, a filter applies to all notices. The last
-filter for a code wins, and the command line comes after the ini file.
+The actions are ``error``, ``ignore`` and ``default``. Without a code, a filter applies to all notices. If several
+filters match a code, the last one wins. Filters on the command line override those in the ini file.
 
 To filter for one test, class or module, use the marker, as in
-``@pytest.mark.flux(findings="default:rejected-submission")``. It takes one filter or a list of them. The filters of
-the run apply first, then those of the module, the class and the test.
+``@pytest.mark.flux(findings="default:rejected-submission")``. It takes one filter or a list of them. The filters from
+the ini file and the command line apply first, then those of the module, the class and the test.
 
 So that an upgrade cannot fail your suite, ``error`` without a code skips the notices that were added after version
 0.3.1. They are marked below. To make one of them an error, name it: ``error:table-replaced``.
@@ -154,8 +156,8 @@ Causes
 ------
 
 These are shown if a test fails or seems stuck: first the events in the order in which they happened, then the
-conditions that still last. They are observations, and include failures that the test has planned. See
-`Failures <failures.rst#remedies>`_ for when a remedy is suggested.
+conditions that still last. They did not necessarily cause the failure: for example, the list includes jobs that the
+test made fail on purpose. See `Failures <failures.rst#remedies>`_ for when a remedy is suggested.
 
 {cause}"""
 SUPPORTED = """\

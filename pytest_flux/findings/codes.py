@@ -50,18 +50,20 @@ CODES = {
     "site-setting": Code(
         NOTICE,
         "may not pass on a real Flux (try --flux-pedantic)",
-        "A file or setting of the ``cluster=`` is unused, or its model is incomplete.",
+        "A file or setting that was passed with ``cluster=`` is ignored, or is only partly simulated.",
     ),
     "needs-owner": Code(
         NOTICE,
         "needs owner rights, which users of this site lack (try --flux-role=guest)",
-        "The test owns the instance of a site, and has made a request that the site's users may not make.",
+        "The test ran on a modelled site with the instance owner's rights, and made a request that the site's "
+        "ordinary users may not make.",
     ),
     "stand-in-bypassed": Code(
         NOTICE,
         "stand-ins that may have been bypassed",
-        "A job has not called a stand-in, and names the real program by its path or puts it on ``PATH``. Create a "
-        "stand-in for the path, or give the code the stand-in's ``path``.",
+        "A job may have run the real program instead of its stand-in. The job did not call the stand-in, and it"
+        " refers to the real program by its path or puts that program on ``PATH``. Create a stand-in for the "
+        "path, or give the code the stand-in's ``path``.",
     ),
     "leaked-state": Code(
         NOTICE,
@@ -76,9 +78,10 @@ CODES = {
     "clock-jumped": Code(
         NOTICE,
         "the clock jumped over work or a real timer",
-        "Virtual time moved on while a thread or process was working, or waiting in a way that the clock cannot see. "
-        "Inside ``follow()``, the calls ``advance()``, ``run_until()`` and ``wait_all()`` give each hold of the "
-        "test's threads and programs two seconds, and all of them a quarter of the instance's timeout.",
+        "Virtual time moved on while a thread or process was working, or waiting in a way that the clock cannot"
+        " see. Inside ``follow()``, the calls ``advance()``, ``run_until()`` and ``wait_all()`` wait up to two "
+        "seconds for each busy thread or program of the test, and then move time anyway. In total, they wait "
+        "for at most a quarter of the instance's timeout.",
     ),
     "output-omitted": Code(
         NOTICE,
@@ -88,28 +91,31 @@ CODES = {
     "program-ended": Code(
         NOTICE,
         "programs that were ended",
-        "A test or fixture left a program running outside its instance, so its `teardown <instances.rst#teardown>`_ "
-        "or a stall ended it. ``--flux-keep-programs`` leaves such programs running.",
+        "A test or fixture left a program running outside any job. The program was terminated at `teardown "
+        "<instances.rst#teardown>`_, or when the test exceeded its ``stall_timeout``. ``--flux-keep-programs`` "
+        "leaves such programs running.",
     ),
     "program-killed": Code(
         NOTICE,
         "programs that were ended",
-        "A program was killed because a stalled test was waiting for it, because it blocked the run after a stall, "
-        "because ``run()`` timed out, or together with an instance of ``start()``. "
-        "``--flux-keep-programs`` does not prevent that.",
+        "A program was killed because a stalled test was waiting for it, because it blocked the run after a "
+        "stall, because ``run()`` timed out, or because it belonged to an instance from ``pytest_flux.start()``"
+        " and was killed along with that instance. ``--flux-keep-programs`` does not prevent that.",
     ),
     "stale-worker": Code(
         NOTICE,
         "pool workers without the test's environment",
-        "Inside ``environ()``, a task went to a process pool whose workers have the environment of another instance, "
-        "or lack a stand-in. This is harmless if the task does not use Flux.",
+        "Inside ``environ()``, the test gave a task to a process pool whose workers were started earlier. Their"
+        " environment points to another instance, or does not include one of the test's stand-ins. This is "
+        "harmless if the task does not use Flux.",
     ),
     "stderr-unchecked": Code(
         NOTICE,
         "check() could not read all of a job's stderr",
-        "``check()`` has passed without a part of its evidence. Embedded brokers keep a copy of the first 8 MiB of "
-        "an output file. Beyond that, and on real brokers, the file must stay in place. It is also reported for an "
-        "error in a file that jobs share on real brokers, and for csh and zsh in a locale that is not English.",
+        "``check()`` has passed, but may have missed errors in the job's stderr. This happens if the job's "
+        "output file was moved or deleted, although embedded brokers keep a copy of its first 8 MiB. It also "
+        "happens if an error on real brokers is in a file that several jobs share, or if csh or zsh runs in a "
+        "language other than English.",
     ),
     "unsupported-flux": Code(
         NOTICE,
@@ -146,8 +152,9 @@ CODES = {
     "table-replaced": Code(
         NOTICE,
         "settings of the run that tests have dropped",
-        "The keyword ``conf=`` or ``attrs=`` replaces the whole table of ``flux_conf`` or ``flux_attr``, so the "
-        "instance lacks some keys that the run sets. Repeat the keys that the test needs.",
+        "The keyword ``conf=`` or ``attrs=`` replaces the whole table of ``flux_conf`` or ``flux_attr``, so the"
+        " instance lacks some keys that the ini file or the command line sets. Repeat the keys that the test "
+        "needs.",
     ),
     "internal-error": Code(
         NOTICE,
@@ -190,7 +197,10 @@ CODES = {
         "machine's cores and GPUs."
     ),
     "time-limit": _cause("A job has exceeded its time limit."),
-    "dependency-failed": _cause("A job cannot start, because the job that it depends on had another result."),
+    "dependency-failed": _cause(
+        "A job cannot start, because the job that it depends on did not have the required result, such as "
+        "success for ``afterok``."
+    ),
     "mpi-mismatch": _cause("A job's Open MPI cannot use the PMI that the instance offers."),
     "outside-environ": _cause("The test has used ``flux`` or ``FLUX_URI`` outside ``run()`` and ``environ()``."),
     "no-bindings": _cause("``import flux`` has failed. See `Python bindings <python.rst>`_."),
@@ -200,7 +210,9 @@ CODES = {
     "program-crashed": _cause("A Python program under ``follow(processes=True)`` has died of an exception."),
     "exception-logged": _cause("Code in the test's process has caught and logged an exception."),
     "step-starved": _cause("A batch job timed out while a step was waiting for another one's resources."),
-    "future-failed": _cause("A future or asyncio task that the waiting code refers to has an exception."),
+    "future-failed": _cause(
+        "A future or asyncio task has raised an exception, and the code that is waiting holds a reference to it."
+    ),
     "program-failed": _cause("A program of the test has exited with an error."),
     "deadlock": _cause("Every thread of the test is waiting for another one, without a timeout."),
     "no-response": _cause("Rank 0 is suspended, or does not respond."),
@@ -214,8 +226,8 @@ CODES = {
     "queue-stopped": _cause("A job's queue is stopped. As in flux-core, named queues must be started."),
     "nodes-unavailable": _cause("A job needs nodes that are drained or offline."),
     "clock-stopped": _cause(
-        "An event is due, but nothing moves the manual clock. ``run()``, ``job.wait()`` and subprocesses move it "
-        "only inside ``follow()``."
+        "An event is scheduled for a later virtual time, but nothing advances the manual clock. ``run()``, "
+        "``job.wait()`` and subprocesses move it only inside ``follow()``."
     ),
     "clock-crawls": _cause("A loop polls so often that virtual time moves slowly."),
     "clock-held": _cause("A process or thread keeps time from jumping."),
@@ -227,8 +239,8 @@ CODES = {
     "job-canceled": _cause("A job was canceled."),
     "job-running": _cause("A job is still running, and we see nothing that blocks it."),
     "job-pending": _cause("A job is waiting for a dependency, the scheduler, a prolog or an epilog."),
-    "thread-finished": _cause("A thread that the waiting code refers to has returned."),
-    "no-job-services": _cause("The instance's personality cannot run jobs."),
+    "thread-finished": _cause("A thread has already finished, and the code that is waiting holds a reference to it."),
+    "no-job-services": _cause("The instance's ``personality`` setting leaves out the services that run jobs."),
     "no-jobs": _cause("No job has reached any of the test's instances."),
     "python-off-clock": _cause("A job runs Python outside ``follow(processes=True)``, so it sees real time."),
     "stand-in-unused": _cause(
