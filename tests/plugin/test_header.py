@@ -26,8 +26,9 @@ def describe(monkeypatch, tmp_path):
             header, "posix", mock.Mock(environ=environ or {b"PATH": b"/a"}, access=lambda path, _: path == b"/b/flux")
         )
         monkeypatch.setattr(header, "state_of", lambda _: mock.Mock(is_active=is_active))
-        monkeypatch.setattr("pytest_flux.plugin.settings.options.value_of", lambda _, name: values.get(name))
-        return header.describe_engine(mock.Mock(getoption=lambda _: verbose))
+        # The plugin of this session also reads its options.
+        with mock.patch("pytest_flux.plugin.settings.options.value_of", lambda _, name: values.get(name)):
+            return header.describe_engine(mock.Mock(getoption=lambda _: verbose))
 
     return describe
 

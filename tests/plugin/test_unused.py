@@ -164,7 +164,7 @@ def test_the_wrappers_of_a_conftest_see_our_sections(run, pytester):
         def test_it(flux_instance):
             assert flux_instance.submit(["false"]).wait() == 0
     """)
-    result.stdout.fnmatch_lines(["seen: flux: job *"])
+    result.stdout.fnmatch_lines(["seen: flux: observed flux: job *"])
 
 
 def test_a_program_imports_the_package_before_it_runs_pytest(pytester):

@@ -146,7 +146,7 @@ class JobScripts:
             is_shell = name.endswith(" -c") or re.match(rf"#!.*\b{_SHELL}\b", text)
             # The status of a single command, as with `flux batch --wrap`, is that of the job.
             if not is_shell or len(self._parse(text).commands) > 1:
-                need = "it must be a file that bash 4.4 or later runs with the test's environment"
+                need = "it must be a file that bash 4.4 or later runs with the test's environment, and not as sh"
                 yield f"{name} was not watched: {need}"
         for run in self._runs:
             outline = self._parse(run.text)
