@@ -5,10 +5,10 @@ A worker waits for the answer, so that its test is failed while the instance and
 
 from __future__ import annotations
 
-import json
 import threading
 from collections.abc import Callable
 from functools import partial
+from json import dumps, loads
 from typing import Any, NamedTuple
 
 import pytest
@@ -55,7 +55,7 @@ class Service:
         channel.setcallback(partial(self._answer, channel))
 
     def _answer(self, channel: Any, question: str) -> None:  # noqa: ANN401 - of execnet
-        channel.send(json.dumps(self.verify(*json.loads(question))))
+        channel.send(dumps(self.verify(*loads(question))))
 
     def verify(self, test: str, recording: Recording) -> Result:
         """Wait for the verdicts on the submissions of a test."""
@@ -67,8 +67,8 @@ class Service:
             finally:
                 verifier.close()
         if self.verifier is None:
-            self._channel.send(json.dumps([test, recording]))
-            return Result(*json.loads(self._channel.receive()))
+            self._channel.send(dumps([test, recording]))
+            return Result(*loads(self._channel.receive()))
         with self._lock:
             return self._judge(self.verifier, test, recording)
 
