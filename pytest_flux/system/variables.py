@@ -21,7 +21,7 @@ INTERNAL = {
         "PYTEST_FLUX_BIN": "The directory of the ``flux`` command that the instances of a pytest run share.",
         "PYTEST_FLUX_PEDANTIC": "Turns on pedantic mode in brokers, commands and nested instances.",
         "PYTEST_FLUX_SCHEDULER": "The scheduler, for rc scripts and nested instances.",
-        "PYTEST_FLUX_CORES": "The number of cores of each rank, for the rc script of the personality ``job``.",
+        "PYTEST_FLUX_CORES": 'The number of cores of each rank, which the broker\'s startup script reads with ``personality="job"``.',
         "PYTEST_FLUX_RENDEZVOUS": "Tells the workers of ``--flux-workers`` how to reach the controller.",
         "PYTEST_FLUX_COVER_SELF": "Lets coverage measure our commands and brokers, for the package's own tests.",
         "PYTEST_FLUX_WATCH": "A file in which brokers record slow callbacks, for the package's own tests.",
@@ -35,9 +35,12 @@ INTERNAL = {
     },
     "Virtual time": {
         "PYTEST_FLUX_CLOCK": "The socket of the virtual clock.",
-        "PYTEST_FLUX_FOLLOW": "The directory at which Python processes join the clock.",
+        "PYTEST_FLUX_FOLLOW": "The directory through which new Python processes connect to the virtual clock.",
         "PYTEST_FLUX_JOB_PATH": "In a batch script, the ids of its job and of the enclosing jobs.",
-        "PYTEST_FLUX_ENVIRON": "The exact environment with which our ``timeout`` was called, for its command.",
+        "PYTEST_FLUX_ENVIRON": (
+            "A copy of the environment in which the clock's ``timeout`` command was called. ``timeout`` passes it "
+            "unchanged to the command that it runs."
+        ),
     },
     "Sites and fake nodes": {
         "PYTEST_FLUX_SITE_ASCII": "Set if the site's Flux writes job ids in ASCII.",
@@ -50,7 +53,9 @@ INTERNAL = {
     "Guests": {
         "PYTEST_FLUX_SYSTEM_URI": "The instance to which commands and bindings connect without ``FLUX_URI``.",
         "PYTEST_FLUX_LOGIN_NODE": "The host name of the login node.",
-        "PYTEST_FLUX_REAL_LOGIN_NODE": "Marks an attached instance as this machine's system instance.",
+        "PYTEST_FLUX_REAL_LOGIN_NODE": (
+            "Set if the existing instance that the tests use is this machine's real system instance."
+        ),
     },
     "Bash": {
         "PYTEST_FLUX_PATH": "The directories that a login shell puts back on ``PATH``.",
