@@ -342,12 +342,14 @@ class FluxInstance(Hinting):
             for name in changed:
                 environ_changes.assign(name, inside.get(name))
             environ_changes.announce(before, lambda: is_over)
+            self.lifecycle.update_command()
             with bindings.importable(inside), host_names.install(), watching_pools(before):
                 yield
         finally:
             is_over = True
             for name in changed:
                 environ_changes.assign(name, before.get(name))
+            self.lifecycle.update_command()
             # The block may have added programs, or outlived some.
             for program in programs:
                 program.remove_from(os.environ)

@@ -515,6 +515,11 @@ class Lifecycle:
         while self._clients:
             self._clients.popitem()[1].close()
 
+    def update_command(self) -> None:
+        """Tell the run's `flux` command that this process has entered or left the instance."""
+        if self._command is not None:
+            self._command.update_link()
+
     def release_command(self) -> None:
         """Stop being the current instance of the run's `flux` command, until the next program or job starts."""
         if self._command is not None and self.is_running:
@@ -522,8 +527,8 @@ class Lifecycle:
 
     def job_environ(self, environ: Mapping[str, str]) -> dict[str, str]:
         """Return ``environ`` with the variables that jobs need for stand-in programs and nested instances."""
-        if self._command is not None:
-            self._command.serve(self.uri, is_guest=self.settings.role == "guest")
+        if self._command is not None and self.settings.role == "guest":
+            self._command.serve(self.uri)
         result = dict(environ)
         if result.get(SYSTEM_URI) != self.uri:
             log_out(result)

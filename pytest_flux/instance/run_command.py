@@ -18,6 +18,7 @@ from pytest_flux.instance.ownership import mark
 from pytest_flux.launcher import forkserver
 from pytest_flux.launcher.rundir import Rundir, remove_leftovers
 from pytest_flux.launcher.sweeper import Sweeper
+from pytest_flux.system.login_node import SYSTEM_URI
 from pytest_flux.system.unpatched import _thread, os, tempfile
 
 PREFIX = "pytest-flux-bin-"
@@ -34,8 +35,8 @@ class RunCommand:
 
     def __init__(self, parent: str) -> None:
         self._pid = os.getpid()
-        # Whether each instance in use is a guest's, by URI. The most recently used instance comes last.
-        self._instances: dict[str, bool] = {}
+        # The URIs of the guests' instances that are in use. The most recently used one comes last.
+        self._guests: dict[str, None] = {}
         self._system_uri: str | None = None
         self._lock = _thread.allocate_lock()
         self._directories: list[Rundir] = []
@@ -59,28 +60,32 @@ class RunCommand:
         """Whether the command is still there. A test, or a site's cleanup, may empty the temporary directory."""
         return os.access(f"{self.directory}/flux", os.X_OK)
 
-    def serve(self, uri: str, *, is_guest: bool) -> None:
-        """Make an instance the current one for calls whose environment names no instance."""
-        self._instances.pop(uri, None)
-        self._instances[uri] = is_guest
-        self._update_link()
+    def serve(self, uri: str) -> None:
+        """Offer a guest's instance to the calls whose environment names no instance."""
+        self._guests.pop(uri, None)
+        self._guests[uri] = None
+        self.update_link()
 
     def forget(self, uri: str) -> None:
         """Undo :meth:`serve`."""
-        self._instances.pop(uri, None)
-        self._update_link()
+        self._guests.pop(uri, None)
+        self.update_link()
 
-    def _update_link(self) -> None:
+    def update_link(self) -> None:
+        """Send those calls to the guest's instance that this process has entered, or else to the latest one."""
         if self._pid != os.getpid():
             return
         with self._lock, suppress(OSError):
-            uri, is_guest = next(reversed(self._instances.copy().items()), ("", False))
-            if is_guest and uri != self._system_uri:
+            guests, entered = list(self._guests), os.environ.get(SYSTEM_URI)
+            uri = entered if entered in guests else next(reversed(guests), None)
+            if uri == self._system_uri:
+                return
+            if uri is None:
+                os.unlink(self._link)
+            else:
                 os.symlink(uri, f"{self._link}.new")
                 os.rename(f"{self._link}.new", self._link)
-            elif not is_guest and self._system_uri is not None:
-                os.unlink(self._link)
-            self._system_uri = uri if is_guest else None
+            self._system_uri = uri
 
     def close(self) -> None:
         """Remove the command. In a forked child, do nothing: the command belongs to the parent."""

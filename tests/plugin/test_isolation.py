@@ -43,10 +43,14 @@ def test_remembered_flux_serves_the_current_instance(run, scope):
     @pytest.mark.flux(clock="auto")
     def test_owner(flux_instance):
         assert flux("run", "sh", "-c", f"sleep 3600; {find()} getattr rundir") == flux_instance.rundir
-        assert flux("getattr", "guests.mode", env={}) == ""
+        assert not os.path.lexists(os.path.dirname(find()) + "/.system-uri")
 
     @pytest.mark.flux(role="guest", size=2)
-    def test_other_guest(flux_instance):
+    def test_other_guest(flux_instance, flux_instance_factory):
+        for role in ("guest", "owner"):
+            flux_instance_factory(1, role=role).submit(["true"]).wait()
+            # Check this first: without the link, `flux` would look for the machine's system instance.
+            assert os.readlink(os.path.dirname(find()) + "/.system-uri") == flux_instance.uri
         assert flux("getattr", "size") == flux("getattr", "size", env={}) == "2"
         assert flux("exec", "echo", "allowed") == ""
     """
