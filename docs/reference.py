@@ -169,8 +169,10 @@ This page is generated from the embedded broker's tables. See also the `differen
 Commands
 --------
 
-{commands} ``flux clock`` and ``flux replay`` exist only in pytest-flux, not in flux-core. ``flux account`` needs a
-site with `banks <banks.rst>`_. Not implemented: {lacking}.
+{commands}
+``flux clock`` and ``flux replay`` exist only in pytest-flux, not in flux-core. ``flux account`` needs a
+site with `banks <banks.rst>`_.
+Not implemented: {lacking}.
 
 Services
 --------

@@ -21,7 +21,7 @@ INTERNAL = {
         "PYTEST_FLUX_BIN": "The directory of the ``flux`` command that the instances of a pytest run share.",
         "PYTEST_FLUX_PEDANTIC": "Turns on pedantic mode in brokers, commands and nested instances.",
         "PYTEST_FLUX_SCHEDULER": "The scheduler, for rc scripts and nested instances.",
-        "PYTEST_FLUX_CORES": 'The number of cores of each rank, which the broker\'s startup script reads with ``personality="job"``.',
+        "PYTEST_FLUX_CORES": 'The number of cores per rank, read at startup with ``personality="job"``.',
         "PYTEST_FLUX_RENDEZVOUS": "Tells the workers of ``--flux-workers`` how to reach the controller.",
         "PYTEST_FLUX_COVER_SELF": "Lets coverage measure our commands and brokers, for the package's own tests.",
         "PYTEST_FLUX_WATCH": "A file in which brokers record slow callbacks, for the package's own tests.",
