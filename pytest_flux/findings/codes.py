@@ -113,9 +113,13 @@ CODES = {
         NOTICE,
         "check() could not read all of a job's stderr",
         "``check()`` has passed, but may have missed errors in the job's stderr. This happens if the job's "
-        "output file was moved or deleted, although embedded brokers keep a copy of its first 8 MiB. It also "
-        "happens if an error on real brokers is in a file that several jobs share, or if csh or zsh runs in a "
-        "language other than English.",
+        "output file was moved or deleted, although embedded brokers keep a copy of its first 8 MiB.",
+    ),
+    "stderr-ambiguous": Code(
+        NOTICE,
+        "check() could not interpret a job's stderr",
+        "``check()`` has passed, but may have missed errors in the job's stderr. Either csh or zsh ran in a language "
+        "other than English, or an error on real brokers is in a file that several jobs share.",
     ),
     "unsupported-flux": Code(
         NOTICE,

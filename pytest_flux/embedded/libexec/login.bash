@@ -58,8 +58,14 @@ unset -f _flux_find_functions
     {
         _flux_flags=${_flux_flags-}${-//[!vx]}
         set +vx
-        unset -f -- ${_flux_functions+"${_flux_functions[@]}"} || :
-        unset _flux_functions
+        for _flux_name in ${_flux_functions+"${_flux_functions[@]}"}; do
+            # A wrapper stays. This is the rule of _is_wrapper() in executable.py.
+            if declare -F -- "$_flux_name" >/dev/null && _flux_body=$(declare -f -- "$_flux_name") &&
+                [[ ${_flux_body//module ml} != *[![:alnum:]_./-]"$_flux_name"[![:alnum:]_./-]* ]]; then
+                unset -f -- "$_flux_name" || :
+            fi
+        done
+        unset _flux_functions _flux_name _flux_body
         # Watch the script files of jobs. With a trap, `bash -c` would no longer replace itself with its last command.
         # A task has a job id, and a batch script has an instance of its own.
         if [[ -d ${PYTEST_FLUX_SPOOL-} && $- != *[cs]* &&

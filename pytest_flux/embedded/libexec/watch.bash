@@ -10,10 +10,10 @@ set +aeu
 ((BASH_VERSINFO[0] * 100 + BASH_VERSINFO[1] >= 404)) || exit 0
 functions=$(declare -f)
 # An inherited function may have the name of a builtin.
-unset -f echo printf read
+unset -f echo printf read cd pwd command
+shopt -s extglob
 LC_ALL=C
 options=$1 traps=$2
-max_size=262144 max_sourced=20
 
 # Parts of regular expressions. They may match too much, which only costs evidence.
 newline=$'\n'
@@ -23,45 +23,24 @@ word="('[^']*'|\"([^\"\\]|[\\].)*\"|[\\].|[^[:space:];&|'\"])+"
 rest="[^$newline;&|]*"
 end="[[:blank:]]*([$newline;&|)#\`]|[0-9]?>)"
 set_option="${start}set$blank($rest$blank)?[-+][[:alpha:]]*"
+command_start="([$newline;&|({\`]|([)!]|then|else|do|if|while|until|time|builtin|command)$blank|eval$blank[\"']?)"
+command_start+="[[:blank:]]*([[:alnum:]_]+=[^[:space:]]*$blank)*"
 
-sources="([$newline;&|(){!]|then|else|do|if|builtin|command)[[:blank:]]*(source|\\\\?\\.)$blank([^[:space:];&|]+)"
 # A variable may name any signal.
 sets_trap="${start}trap($blank$word)*$blank[\"']?(ERR|err|DEBUG|debug|RETURN|return|(SIG)?CHLD)[\"']?($blank|$end)"
 sets_trap+="|${start}trap($blank$word)+$blank\"?[\$]"
 shows_traps="${start}trap($blank-[pP]|$end)|$set_option([vT]|o${blank}verbose)|functrace|extdebug"
-shows_options="[\$][{]?-|SHELLOPTS|SHLVL|errtrace|${set_option}E|${start}(set($blank[-+]o)?$end|shopt$rest-[a-z]*o)"
+computes_option="${command_start}(set|shopt)($blank[-+]?[[:alpha:]]+)*$blank[-+\"[:alpha:]]*[\$\`]"
+# Without an option, ulimit sets the size of files.
+limits_files="${start}ulimit(($blank$rest)?$blank-[[:alpha:]]*(f|n$blank[0-9]{1,2}$end)|($blank-[SH]+)*$blank[0-9\"\$])"
+shows_options="[\$][{]?-|SHELLOPTS|errtrace|${set_option}E|${start}(set($blank[-+]o)?$end|shopt$rest-[a-z]*o)"
 shows_options+="|${start}(eval$blank|(declare|typeset)($blank-[a-z]+)*$end)"
 has_blocks="[[:space:];&|][(][^(]|[(][)]|function$blank|[|][[:space:]]*([{]|while|until|for|if|case)"
 has_blocks+="|[[:space:];]([}]|done|fi|esac)([^[:alnum:]$newline][^$newline]*)?[|&]"
 signals_subshell="[)]([^$newline;&|]|>&|&>)*&[^&>0-9]|[<>][(].*[\$]!|coproc"
 handles_signal="${start}trap($blank$word)+$blank(SIG)?(HUP|INT|QUIT|ALRM|TERM|USR|XCPU|[1-9])"
+sees_processes="[^[:alnum:]_.-](ps|pgrep|pkill|pidof|pstree|killall|fuser|lsof)$start|PPID|ppid|SHLVL|/proc/(self|[^a-z])"
 has_subshell='[(][^)]|`'
-
-# Set `text` to the content of a file, and add it to `code` without its comment lines.
-read_script() {
-    local line lines IFS=$newline
-    IFS= read -r -d '' -n "$max_size" text < "$1" && reason="$1 is binary, or larger than $max_size bytes"
-    set -f
-    lines=($text)
-    for line in "${lines[@]}"; do
-        [[ $line == *'#'* && ${line%%#*} != *[![:blank:]]* ]] || code+=$line$newline
-    done
-}
-
-# Also read the sourced files whose paths are known before the script runs.
-read_sourced_files() {
-    local count path before position=0 variable='[$][{]?([[:alpha:]_][[:alnum:]_]*)[}]?'
-    for ((count = 0; count < max_sourced; count++)); do
-        [[ ${code:position} =~ $sources ]] || break
-        before=${code:position}
-        before=${before%%"$BASH_REMATCH"*}
-        ((position += ${#before} + ${#BASH_REMATCH}))
-        path=${BASH_REMATCH[3]//[\"\']}
-        [[ $path == '~/'* ]] && path=$HOME${path:1}
-        [[ $path =~ $variable ]] && path=${path/"$BASH_REMATCH"/"${!BASH_REMATCH[1]}"}
-        [[ -f $path && -s $path && $path != /dev/* ]] && read_script "$path"
-    done
-}
 
 # Set `name` to the path of the script. Bash 4.4, as on RHEL 8, has not set $0 yet.
 find_script() {
@@ -81,6 +60,7 @@ find_script
 # Installed programs count as one command, whatever their language.
 [[ $name == /* && (:$PATH: == *:"${name%/*}":* || $name == */libexec/* || $name == */etc/flux/*) ]] && exit 0
 
+. "${BASH_SOURCE%/*}/sources.bash"
 code=$newline reason= depth=shallow
 read_script "$name"
 script=$text
@@ -88,12 +68,15 @@ read_sourced_files
 
 if [[ $traps || $code$functions =~ $sets_trap ]]; then
     reason="it may set its own ERR, DEBUG, RETURN or CHLD trap"
-elif [[ $options == *[vTr]* || $code$functions =~ $shows_traps ]]; then
-    reason="it would show our trap, as with \`trap -p\` or \`set -v\`"
-elif [[ $code =~ $signals_subshell || ($code =~ $handles_signal && $code =~ $has_subshell) ]]; then
-    # A subshell that inherits an ERR trap no longer replaces itself with its last command, and takes its signals.
+elif [[ $options == *[vTr]* || $code$functions =~ $shows_traps || $code =~ $computes_option ]]; then
+    reason="it may show our trap, as with \`trap -p\` or \`set -v\`"
+elif [[ $code =~ $limits_files || $(ulimit -f) != unlimited ]]; then
+    reason="its \`ulimit\` may keep us from writing a record"
+elif [[ $code =~ $signals_subshell || ($code =~ $handles_signal|$sees_processes && $code =~ $has_subshell) ]]; then
+    # A subshell that inherits an ERR trap no longer replaces itself with its last command. The extra process takes the
+    # command's signals, and shows in the process table.
     if [[ $options == *E* || $code =~ ${set_option}E|errtrace ]]; then
-        reason="it combines \`set -E\` with a subshell that may get a signal"
+        reason="it combines \`set -E\` with a subshell that may get a signal or be seen in the process table"
     fi
 elif [[ $options == *E* ]]; then
     depth=deep
@@ -108,18 +91,15 @@ file=$PYTEST_FLUX_SPOOL/bash-${owner//\//%}-$$
 printf '%s\0' script "$name" "$FLUX_JOB_ID_PATH" "$depth" "$reason" "$script" >> "$file" || exit 0
 [[ $reason ]] && exit 0
 
-# The subshell protects the script's variables, such as $_, and has a trace of its own. The ERR trap keeps $?, in case
-# a library appends its handler to ours.
+# A seventh value is not printed; it preserves $_.
 printf -v append '>>%q' "$file"
-quietly='2>/dev/null {BASH_XTRACEFD}>/dev/null'
-fields='"${BASH_SOURCE-}" "$LINENO" "$?" "$-" "$BASH_SUBSHELL"'
-record="builtin set -- $fields; builtin printf \"%s\\0\" failure \"\$@\" $append; builtin exit \"\$3\""
-printf 'builtin trap %q ERR\n' "($record) $quietly && ((1))"
-if [[ $code =~ $sources ]]; then
-    # A file that we could not read may replace our trap, or define a function that does.
-    is_intact='[[ $(builtin trap -p ERR) == *" failure "* && ! $(builtin declare -f) =~ trap\ .*\ ERR[^[:alnum:]_] ]]'
-    record="builtin printf \"%s\\0\" replaced $fields $append"
-    printf 'builtin trap %q RETURN\n' "($is_intact || $record || ((1))) $quietly"
+record='builtin printf "%s\0%s\0%s\0%s\0%s\0%s\0%.0s" failure "${BASH_SOURCE-}" "$LINENO" "$?" "$-"'
+if [[ $BASH_XTRACEFD || $code =~ BASH_XTRACEFD|$handles_signal ]]; then
+    # Forking is slow, but only a subshell can hide such a trace, and keep our redirection from a signal handler.
+    handler="($record \"\$((BASH_SUBSHELL - 1))\" $append || ((1))) 2>/dev/null {BASH_XTRACEFD}>/dev/null"
+else
+    handler="{ $record \"\$BASH_SUBSHELL\" \"\${_-}\" $append || ((1)); } 2>/dev/null"
 fi
+printf 'builtin trap %q ERR\n' "$handler"
 [[ $depth == deep ]] && echo 'builtin set -E'
 exit 0

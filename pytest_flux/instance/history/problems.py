@@ -147,12 +147,14 @@ class _Search:
     def _printed_errors(self, job: JobDetails, *, has_finished: bool) -> Iterator[Finding]:
         text, gap = read_stderr(job, has_finished=has_finished)
         if gap or (self._is_strict and self._files.was_overwritten(job)):
-            self._doubt(job, gap or "another job has overwritten the file", _KEEP_FILE)
+            self._doubt("stderr-unchecked", job, gap or "another job has overwritten the file", _KEEP_FILE)
         if not text.strip():
             return
         shell, lines, environ = shell_of(job.command, job.script), unlabeled_lines(text), job.env
         if shell and languages_of(environ):
-            self._doubt(job, f"{shell} may have translated its messages", "submit it with LC_ALL=C.UTF-8")
+            self._doubt(
+                "stderr-ambiguous", job, f"{shell} may have translated its messages", "submit it with LC_ALL=C.UTF-8"
+            )
         english = translate(text, lines, environ)
         suspects = possible_errors(lines, shell) | english.keys()
         suspects.update(filter(_FLUX_ERROR.match, lines), (line for line in lines if _READ_ONLY in line))
@@ -167,9 +169,9 @@ class _Search:
             elif _READ_ONLY in line and self._source.find_sandbox() is not None:
                 self.doubts.append(Finding("write-refused", f"job {job} printed `{line}`", READ_ONLY_REMEDY, job.id))
 
-    def _doubt(self, job: JobDetails, reason: str, remedy: str) -> None:
+    def _doubt(self, code: str, job: JobDetails, reason: str, remedy: str) -> None:
         fact = f"check() may have missed errors in the stderr of job {job} ({reason})"
-        self.doubts.append(Finding("stderr-unchecked", fact, remedy, job.id))
+        self.doubts.append(Finding(code, fact, remedy, job.id))
         if self._is_strict:
             self.gaps.append(f"{fact}; {remedy}")
 
@@ -184,7 +186,12 @@ class _Search:
             return True
         is_own = self._files.has_printed(job, line, error.missing if error else "")
         if is_own is None:
-            self._doubt(job, f"one of the jobs that share its file printed `{line}`", "put {{id}} in its name")
+            self._doubt(
+                "stderr-ambiguous",
+                job,
+                f"one of the jobs that share its file printed `{line}`",
+                "put {{id}} in its name",
+            )
         return bool(is_own)
 
     def _error_in(self, job: JobDetails, line: str, error: ShellError | None) -> Finding | None:

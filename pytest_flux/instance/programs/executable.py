@@ -107,13 +107,19 @@ def replace_function(environ: MutableMapping[str, str], path: str) -> None:
     """Keep an exported bash function, such as Lmod's ``module``, from hiding the stand-in at ``path``."""
     directory, name = os.path.split(path)
     variable = f"BASH_FUNC_{name}%%"
-    if variable in environ:
+    if variable in environ and not _is_wrapper(name, environ[variable]):
         # Later tests need the function, so it stays in our own environment, and login.bash removes it in children.
         with suppress(OSError):
             open(f"{directory}/.inherited", "wb").close()
         # A bash that runs as `sh` imports functions, but does not read login.bash.
         if environ is not os.environ:
             del environ[variable]
+
+
+def _is_wrapper(name: str, body: str) -> bool:
+    """Whether a function may run the program of the same name from PATH, as with ``command solver``."""
+    # The `ml` of Environment Modules passes its name as a subcommand.
+    return bool(re.search(rf"[^\w./-]{re.escape(name)}[^\w./-]", body.replace("module ml", "")))
 
 
 def remove_from_path(environ: MutableMapping[str, str], directory: str) -> None:

@@ -117,17 +117,43 @@ class JobScripts:
 
     def unhandled(self) -> Iterator[tuple[Failure, str]]:
         """Yield each failure that nothing has handled, with a description of its place."""
-        for failure in dict.fromkeys(each for run in self._runs for each in run.failures):
-            if self._is_inherited(failure):
-                continue
-            outline = self._parse(self._text_of(failure.path))
-            commands = outline.at(failure.line)
-            if failure.is_in_subshell and _is_in_substitution(outline, commands):
-                continue
-            # A line may have several commands, and bash does not say which of them has failed.
-            excused = [each for each in commands if outline.is_status_read(each) or _ARITHMETIC.match(each.text)]
-            if not excused or any(_may_fail_unnoticed(outline, each) for each in commands):
-                yield failure, _place(failure.path, outline, failure.line)
+        is_unhandled = cache(self._is_unhandled)
+        pairs = (pair for run in self._runs for pair in zip([None, *run.failures], run.failures, strict=False))
+        failures = [
+            failure
+            for previous, failure in dict.fromkeys(pairs)
+            if is_unhandled(failure)
+            and not (previous and is_unhandled(previous) and self._repeats(previous, failure))
+        ]
+        for failure in dict.fromkeys(failures):
+            yield failure, _place(failure.path, self._parse(self._text_of(failure.path)), failure.line)
+
+    def _is_unhandled(self, failure: Failure) -> bool:
+        if self._is_inherited(failure):
+            return False
+        outline = self._parse(self._text_of(failure.path))
+        commands = outline.at(failure.line)
+        if failure.is_in_subshell and _is_in_substitution(outline, commands):
+            return False
+        # A line may have several commands, and bash does not say which of them has failed.
+        excused = [each for each in commands if outline.is_status_read(each) or _ARITHMETIC.match(each.text)]
+        return not excused or any(_may_fail_unnoticed(outline, each) for each in commands)
+
+    def _repeats(self, previous: Failure, failure: Failure) -> bool:
+        """Whether a subshell or function has only passed on the status of its last command."""
+        if (previous.path, previous.status) != (failure.path, failure.status):
+            return False
+        outline = self._parse(self._text_of(failure.path))
+        commands = outline.at(failure.line)
+        for command in outline.at(previous.line)[-1:]:
+            for each in command.lineage():
+                if each.is_scope and each in commands:
+                    return True
+                if each.function:
+                    return any(call.name == each.function for call in commands)
+                if each.following is not None:
+                    break
+        return False
 
     def _is_inherited(self, failure: Failure) -> bool:
         """Whether a failure is inside a function of the user's environment, such as ``module``. Its call counts."""

@@ -40,7 +40,7 @@ class Failure(NamedTuple):
 class Run:
     """One run of a script. If it ``is_deep``, its functions and subshells were watched too.
 
-    ``gap`` says why the script was not watched to its end, and is empty if it was.
+    ``gap`` says why the script was not watched, and is empty if it was.
     """
 
     path: str
@@ -81,13 +81,10 @@ def _read(path: str) -> list[Run]:
         if kind == "script":
             job_path, depth, gap, text = values
             runs.append(Run(script, job_path, depth == "deep", gap, text))
-        elif runs and kind == "replaced":
-            runs[-1].gap = "a file that it sources may set its own ERR trap"
         elif runs and kind == "failure":
             line, status, options, level = values
             if line.isdecimal():
-                # The trap has a subshell of its own.
-                runs[-1].failures.append(Failure(script, int(line), int(status), "e" in options, level != "1"))
+                runs[-1].failures.append(Failure(script, int(line), int(status), "e" in options, level != "0"))
     return runs
 
 

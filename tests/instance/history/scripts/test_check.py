@@ -8,7 +8,7 @@ import subprocess
 import pytest
 
 import pytest_flux
-from tests.findings.support import recorded
+from tests.findings.support import avoids, produces, recorded
 
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(not shutil.which("bash"), reason="needs bash")]
 
@@ -88,3 +88,21 @@ def test_a_stand_in_replaces_a_function_of_the_login(site, tmp_path, monkeypatch
     assert site.run(["bash", "--posix", "-c", "module"]).stdout == "ours\n"
     assert subprocess.check_output(["bash", "-c", "module"], stdin=subprocess.DEVNULL) == b"ours\n"
     assert "BASH_FUNC_module%%" in os.environ
+
+
+def test_a_wrapper_function_calls_the_stand_in(site, monkeypatch):
+    monkeypatch.setenv("BASH_FUNC_solver%%", '() { command solver --site "$@"; }')
+    solver = site.program("solver")
+    for option in ("-c", "-lc"):
+        site.run(["bash", option, "solver a"], check=True)
+    assert [call.argv[1:] for call in solver.calls] == [["--site", "a"]] * 2
+
+
+@produces("stderr-ambiguous")
+@avoids("stderr-ambiguous")
+def test_messages_that_cannot_be_translated(site):
+    site.program("zsh", stderr="progress\n")
+    for locale, codes in (("de_DE.UTF-8", ["stderr-ambiguous"]), ("C", [])):
+        with recorded() as found:
+            site.submit(["zsh", "-c", "solver"], env={"LC_ALL": locale}).check()
+        assert [each.code for each in found] == codes

@@ -70,6 +70,10 @@ OBSERVERS = [
     "(true && sh -c 'echo $$ >pid') & wait; echo $(($! == $(<pid)))",
     "set -E; (true && sh -c 'echo $$ >pid') & wait; echo $(($! == $(<pid)))",
     "set -o posix -x",
+    "x=$(sh -c 'echo $PPID'); echo $((x == $$))",
+    "trap 'echo own' \\\nERR",
+    "o=-v; set $o",
+    "ulimit -f 0",
     "rm -rf ./the*",
     "kill $$",
     "x=$(sh -c 'kill -9 $$'); echo $?",
@@ -80,9 +84,34 @@ OBSERVERS = [
 @pytest.mark.slow
 @pytest.mark.parametrize("observer", OBSERVERS)
 def test_a_script_cannot_tell_that_it_is_watched(run, observer):
-    for first in (observer, ". ./lib"):
+    for first in (observer, '. "$(dirname "$0")/lib"'):
         text = f"{first}\n{FAILURES}"
         assert run(text, observer)[0] == run(text, observer, is_watched=False)[0]
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        'source "$(dirname "$0")/lib"',
+        ". `dirname $0`/lib",
+        '. "${BASH_SOURCE%/*}"/lib',
+        'D="$( cd -- "$( dirname -- "${BASH_SOURCE[0]}" )" &>/dev/null && pwd )"\n. "$D/lib"',
+        'D=$(dirname "$(readlink -f "$0")"); name=lib; . $D/${name}',
+        "export D=~/.; cd /; A=1 . $D/'lib'",
+    ],
+)
+def test_sourced_files_are_read_in_advance(run, text, tmp_path):
+    [gap] = run(text, "trap : ERR", HOME=str(tmp_path))[1].gaps()
+    assert "its own ERR" in gap
+
+
+@pytest.mark.skipif(not os.path.exists("/proc/self/stat"), reason="needs /proc")
+def test_recording_a_failure_does_not_fork(run):
+    # This field counts the page faults of finished children.
+    count = "read -a fields </proc/$$/stat; echo ${fields[10]}"
+    (_, stdout, _), scripts = run(f"{count}\n((0))\n{count}")
+    before, after = stdout.split()
+    assert (before, scripts.has_failed_at("./job", 2)) == (after, True)
 
 
 def test_options_and_traps_from_outside_the_script(run):
@@ -103,6 +132,9 @@ def test_options_and_traps_from_outside_the_script(run):
         ("{\nfalse\ntrue\n} 2>&1 | cat", [2]),
         ("trap 'echo bye' EXIT\nexec 2>/dev/null\nabsent\necho $?", [3]),
         ("f() {\nfalse $(true)\ntrue; }\nmain() { f; }\nmain | cat", [2]),
+        ("f()(\nfalse\n)\nf\nfalse", [2, 5]),
+        ("f() {\n((0))\n}\nf", [4]),
+        ("trap : TERM; ulimit -c 0; set -- $x\nx=$(false)", [2]),
         ("set -o pipefail\nfalse | cat", [2]),
         (". ./lib\nbash lib\nlog() { echo a; date; }", [3, 3]),
         ("false || true\nif false; then :; fi\n! true\nfalse && true\n((i++))\nf() { :; }\necho $(false)", []),
@@ -120,9 +152,11 @@ def test_unhandled_failures(run, text, lines):
     [
         ("false", "", "sh", "must be a file that bash"),
         ("trap - ERR; false", "", "bash", "its own ERR"),
-        ("x=lib; . ./$x; false", "trap : ERR", "bash", "a file that it sources"),
-        ("x=lib; . ./$x; f; false", "f() { trap : ERR; }", "bash", "a file that it sources"),
+        (". $(echo lib); false", "trap : ERR", "bash", "a file that it sources"),
+        ("x=job; x=lib; . ./$x; f; false", "f() { trap : ERR; }", "bash", "a file that it sources"),
         (". ./lib\nf() {\nfalse\ntrue; }; f", "", "bash", "line 3 of ./job (`false`) is in a function"),
+        ("cd /; . ./lib", "", "bash", "a file that it sources"),
+        ("cp lib new; . ./new", "", "bash", "a file that it sources"),
         ("(false; true) & wait", "", "bash", "function or subshell"),
     ],
 )
