@@ -42,7 +42,7 @@ _flux_find_functions() {
     _flux_functions=()
     while [[ $places ]]; do
         place=${places%%:*} places=${places#*:}
-        if [[ $place && -r $place/.stand-in ]] && IFS= builtin read -r name < "$place/.stand-in"; then
+        if [[ $place && -r $place/.name ]] && IFS= builtin read -r name < "$place/.name"; then
             if [[ -e $place/.inherited ]] || shopt -q login_shell || ! declare -F -- "$name" >/dev/null; then
                 _flux_functions+=("$name")
             fi

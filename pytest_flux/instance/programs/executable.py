@@ -67,7 +67,7 @@ def write_executable(path: str, address: str, special_ranks: Iterable[int], pyth
     with open(path + stand_in.RANKS_SUFFIX, "wb") as file:
         file.write(b" ".join(b"%d" % rank for rank in special_ranks))
     # For login.bash, which removes a function of this name.
-    with open(f"{directory}/.stand-in", "wb") as file:
+    with open(f"{directory}/.name", "wb") as file:
         file.write(os.fsencode(name) + b"\n")
     os.symlink(address, path + stand_in.LINK_SUFFIX)
     os.symlink(_SHELL_RC, f"{path}.lua")

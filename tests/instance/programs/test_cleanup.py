@@ -15,7 +15,7 @@ from pytest_flux.instance.programs import program
 def instance():
     """An instance that was not started for tests, so that a stand-in makes a directory of its own."""
     instance = mock.Mock(**{"lifecycle.variables.return_value": {}, "lifecycle.settings.timeout": 60})
-    instance.lifecycle.configure_mock(programs=[], uri="local:///missing/local-0", rundir="/missing")
+    instance.lifecycle.configure_mock(programs=[], uri="local:///missing/local-0", rundir="/missing", sandbox=None)
     return instance
 
 

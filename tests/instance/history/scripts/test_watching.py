@@ -114,6 +114,14 @@ def test_recording_a_failure_does_not_fork(run):
     assert (before, scripts.has_failed_at("./job", 2)) == (after, True)
 
 
+@pytest.mark.parametrize(("text", "lines"), [("f()(\nfalse\n)\nf\nfalse", [2, 5]), ("f() {\n((0))\n}\nf", [4])])
+def test_a_status_that_is_passed_on_is_listed_once(run, text, lines):
+    (_, version, _), scripts = run(text + "\necho $((BASH_VERSINFO[0] * 100 + BASH_VERSINFO[1]))")
+    if int(version) < 502:
+        pytest.skip("older releases of bash may give these commands a wrong line number")
+    assert [failure.line for failure, _ in scripts.unhandled()] == lines
+
+
 def test_options_and_traps_from_outside_the_script(run):
     for how in (
         *({"shell": f"bash -{flags}"} for flags in ("x", "v", "eu", "f", "C")),
@@ -132,8 +140,6 @@ def test_options_and_traps_from_outside_the_script(run):
         ("{\nfalse\ntrue\n} 2>&1 | cat", [2]),
         ("trap 'echo bye' EXIT\nexec 2>/dev/null\nabsent\necho $?", [3]),
         ("f() {\nfalse $(true)\ntrue; }\nmain() { f; }\nmain | cat", [2]),
-        ("f()(\nfalse\n)\nf\nfalse", [2, 5]),
-        ("f() {\n((0))\n}\nf", [4]),
         ("trap : TERM; ulimit -c 0; set -- $x\nx=$(false)", [2]),
         ("set -o pipefail\nfalse | cat", [2]),
         (". ./lib\nbash lib\nlog() { echo a; date; }", [3, 3]),
