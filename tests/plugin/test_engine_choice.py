@@ -77,8 +77,8 @@ def test_blocked_bindings_are_explained_to_a_guest(run):
         def test(flux_instance):
             raise OSError(22, "Unable to connect to Flux: Invalid argument")
         """
-    [line] = [line for line in run(source).outlines if "] A guest cannot use the bindings" in line]
-    assert "guest]" in line
+    of_owner, _, of_guest = run(source).stdout.str().partition("_ test[role=guest] _")
+    assert ["] A guest cannot use the bindings" in text for text in (of_owner, of_guest)] == [False, True]
 
 
 def test_auto_chooses_outside_pytest():

@@ -53,6 +53,8 @@ def test_remembered_flux_serves_the_current_instance(run, scope):
             assert os.readlink(os.path.dirname(find()) + "/.system-uri") == flux_instance.uri
         assert flux("getattr", "size") == flux("getattr", "size", env={}) == "2"
         assert flux("exec", "echo", "allowed") == ""
+        other = flux_instance_factory(1, role="guest")
+        assert other.submit('env -i "PATH=$PATH" flux getattr size').output(text=True).stdout.strip() == "1"
     """
     run(REMEMBERING + source, "--flux-environ=test", f"--flux-scope={scope}").assert_outcomes(passed=3)
     assert not Path(Path("path").read_text()).parent.exists()
@@ -113,6 +115,14 @@ def test_monkeypatch_brings_no_dead_values_back(run, monkeypatch):
             monkeypatch.setenv("PATH", "/patched", prepend=":")
             monkeypatch.delenv("FLUX_URI")
 
+    def test_exports(flux_instance):
+        with flux_instance.environ():
+            pass
+        os.environ["FLUX_URI"] = flux_instance.uri
+
+    def test_values_of_a_test_stay(flux_instance):
+        assert os.environ.pop("FLUX_URI") == flux_instance.uri
+
     @pytest.fixture(scope="module")
     def exported(flux_instance):
         with flux_instance.environ():
@@ -125,7 +135,7 @@ def test_monkeypatch_brings_no_dead_values_back(run, monkeypatch):
     def test_values_of_a_fixture_stay(exported, flux_instance, number):
         assert os.environ["FLUX_URI"] == flux_instance.uri
     """
-    run(source, "--flux-scope=module").assert_outcomes(passed=7)
+    run(source, "--flux-scope=module").assert_outcomes(passed=9)
 
 
 @pytest.mark.slow

@@ -48,9 +48,11 @@ class DeadValues:
         return (variable_of(os.getpid(), name) or None) if self._unpatched is None else self._unpatched.get(name)
 
     def pytest_flux_after_wide_fixture(self) -> None:
-        """Spare the values that a fixture sets for its tests, as with ``os.environ.update(instance.env)``."""
+        """Spare the values that a wide fixture or a test sets itself, as with ``os.environ.update(instance.env)``."""
         for change in self._finished():
             change.spare(os.environ.get)
+
+    pytest_runtest_teardown = pytest_flux_after_wide_fixture
 
     @pytest.hookimpl(tryfirst=True)
     def pytest_flux_after_teardown(self) -> None:

@@ -132,7 +132,7 @@ class Late(NamedTuple):
     text: str
 
 
-def make_instance(settings: Settings, config: pytest.Config) -> FluxInstance:
+def make_instance(settings: Settings, config: pytest.Config, *, has_own_command: bool = False) -> FluxInstance:
     """Create an instance without starting it."""
     lifecycle = Lifecycle(
         settings,
@@ -141,7 +141,7 @@ def make_instance(settings: Settings, config: pytest.Config) -> FluxInstance:
         durable=options.value_of(config, "dump") != "no",
         trace=options.value_of(config, "pmi_trace"),
         parent=rundirs.parent_of(config),
-        command=command_of(config),
+        command=None if has_own_command else command_of(config),
     )
     return FluxInstance(lifecycle=lifecycle)
 
@@ -191,7 +191,7 @@ class Pool:
         self, name: str, settings: Settings, scope: str, nodeid: str, item: pytest.Item | None, make: Maker | None
     ) -> Held:
         """Start an instance, or take one that was started in advance. Raises InstanceError."""
-        instance = self._take_ready(settings) if make is None else make(settings)
+        instance = self._take_ready(settings, item) if make is None else make(settings)
         held = Held(name, instance, scope, nodeid)
         held.user = item
         instance.lifecycle.add_finalizer = partial(add_finalizer, self.config)
@@ -304,7 +304,11 @@ class Pool:
         if instance.lifecycle.pid is not None:
             self.marks.add_instance(instance.lifecycle)
 
-    def _take_ready(self, settings: Settings) -> FluxInstance:
+    def _take_ready(self, settings: Settings, item: pytest.Item | None) -> FluxInstance:
+        others = () if item is None else [held.instance for held in self.of_fixtures(item)]
+        if settings.role == "guest" and any(each.is_running and each.settings.role == "guest" for each in others):
+            # A guest's `flux` finds its instance without any variable, so one command cannot serve two guests.
+            return make_instance(settings, self.config, has_own_command=True)
         for instance in self._ready if surroundings() == self._surroundings else ():
             if instance.settings == settings:
                 self._ready.remove(instance)
