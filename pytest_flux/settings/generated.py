@@ -27,7 +27,7 @@ class SettingsFields:
       ``kvs``; ``minimal``, without rc scripts; ``system``, bootstrapped from a configuration file, with hosts named
       fake0 and so on.
     * ``rundir``: a directory for the sockets (default: a temporary one). A missing directory is created, and removed
-      afterwards. It holds no state.
+      afterwards. Jobs and the KVS are not saved there.
     * ``recovery``: a state directory or dump file to start from; True for the state of the system instance.
     * ``attrs``: broker attributes by name. The keyword replaces all values of ``--flux-attr``.
     * ``conf``: the broker's configuration, as nested mappings. The keyword replaces all values of ``--flux-conf``.
@@ -49,13 +49,14 @@ class SettingsFields:
     * ``statedir``: a directory in which the instance saves its jobs and KVS, for ``recovery`` or a restart. It is
       created if missing, and never removed.
     * ``exit_mode``: ``any``, or ``leader`` if only the exit of rank 0 starts the ``exit_timeout``. None means
-      ``any``, except for the personality ``system``.
+      ``any``, but ``leader`` with the personality ``system``.
     * ``pmi_clique``: which brokers appear to share a node: ``single`` (all), ``per-broker``, ``none`` (PMI does not
       say) or a task map (RFC 34).
     * ``broker_opts``: options for ``flux-broker``, as a sequence or a comma-separated string. To parametrize a test,
       pass a list of tuples.
     * ``sandbox``: run jobs and the programs of ``run()`` on a read-only machine, on which the given directories are
-      empty and writable: a path, a tuple of paths, or True for none (embedded brokers only; needs bubblewrap).
+      empty and writable: a path, a tuple of paths, or True for a sandbox without such directories (embedded brokers
+      only; needs bubblewrap).
     * ``sandbox_copy``: a real directory, or a tuple of them, that jobs see with its content and may change, while the
       original stays unchanged. It implies a sandbox, even with ``sandbox=False``.
     """

@@ -59,7 +59,7 @@ OF_INSTANCE = (
         Path(),
         None,
         doc="a directory for the sockets (default: a temporary one). A missing directory is created, and removed "
-        "afterwards. It holds no state",
+        "afterwards. Jobs and the KVS are not saved there",
         is_exclusive=True,
         is_defining=False,
     ),
@@ -184,7 +184,7 @@ OF_INSTANCE = (
         "brokers",
         "which broker's exit starts the exit timeout",
         doc="``any``, or ``leader`` if only the exit of rank 0 starts the ``exit_timeout``. None means ``any``, "
-        "except for the personality ``system``",
+        "but ``leader`` with the personality ``system``",
         is_defining=False,
     ),
     Setting(
@@ -212,7 +212,8 @@ OF_INSTANCE = (
         "site",
         "give jobs a read-only machine with these empty directories",
         doc="run jobs and the programs of ``run()`` on a read-only machine, on which the given directories are empty "
-        "and writable: a path, a tuple of paths, or True for none (embedded brokers only; needs bubblewrap)",
+        "and writable: a path, a tuple of paths, or True for a sandbox without such directories "
+        "(embedded brokers only; needs bubblewrap)",
     ),
     Setting(
         "sandbox_copy",
@@ -242,9 +243,9 @@ OF_TEST = (
         kinds.Filters(),
         (),
         "failures",
-        "error, ignore or default for the findings with a code, or for notices in general",
+        "how to treat the findings with CODE (without CODE, notices): error, ignore or default",
         doc="a filter such as ``ignore:leaked-state``, or a list of filters, which does not parametrize the test. "
-        "The filters of the run apply first, then those of the module, the class and the test",
+        "The filters of the ini file and the command line apply first, then those of the module, class and test",
     ),
 )
 
@@ -323,7 +324,7 @@ OF_RUN = (
         Count(),
         0,
         "faults",
-        "run each test on N days with random faults, and report the smallest failing day",
+        "run each test with N random schedules of faults, and report the simplest one that fails",
     ),
     Setting(
         "faults",

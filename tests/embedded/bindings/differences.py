@@ -32,7 +32,8 @@ DIFFERENCES = {
     ),
     "signals in other threads": ("Signals can only be watched in the main thread."),
     "shared handles": (
-        "Threads that share a handle, which is unsafe with the C module, take turns at blocking calls. A thread that "
-        "another one blocks for 5 seconds gets a ``RuntimeError``."
+        "If several threads share a ``flux.Flux`` handle, only one of them can be in a blocking call at a time. "
+        "(With the C module, sharing a handle is unsafe.) A thread that has waited 5 seconds for its turn gets a "
+        "``RuntimeError``."
     ),
 }
