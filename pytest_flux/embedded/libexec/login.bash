@@ -61,7 +61,8 @@ unset -f _flux_find_functions
         for _flux_name in ${_flux_functions+"${_flux_functions[@]}"}; do
             # A wrapper stays. This is the rule of _is_wrapper() in executable.py.
             if declare -F -- "$_flux_name" >/dev/null && _flux_body=$(declare -f -- "$_flux_name") &&
-                [[ ${_flux_body//module ml} != *[![:alnum:]_./-]"$_flux_name"[![:alnum:]_./-]* ]]; then
+                [[ $_flux_name == module || $_flux_name == ml ||
+                    $_flux_body != *[![:alnum:]_./-]"$_flux_name"[![:alnum:]_./-]* ]]; then
                 unset -f -- "$_flux_name" || :
             fi
         done

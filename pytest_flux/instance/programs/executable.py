@@ -118,8 +118,8 @@ def replace_function(environ: MutableMapping[str, str], path: str) -> None:
 
 def _is_wrapper(name: str, body: str) -> bool:
     """Whether a function may run the program of the same name from PATH, as with ``command solver``."""
-    # The `ml` of Environment Modules passes its name as a subcommand.
-    return bool(re.search(rf"[^\w./-]{re.escape(name)}[^\w./-]", body.replace("module ml", "")))
+    # A module system has no such program, but uses these words in messages and as subcommands.
+    return name not in ("module", "ml") and bool(re.search(rf"[^\w./-]{re.escape(name)}[^\w./-]", body))
 
 
 def remove_from_path(environ: MutableMapping[str, str], directory: str) -> None:

@@ -77,9 +77,9 @@ def test_a_shared_output_file(site, engine):
 
 
 def test_a_stand_in_replaces_a_function_of_the_login(site, tmp_path, monkeypatch):
-    (tmp_path / "init").write_text("module() { echo real; }; export -f module; ml() { echo real; }\n")
+    (tmp_path / "init").write_text("module() { : module; echo real; }; export -f module; ml() { echo real; }\n")
     monkeypatch.setenv("BASH_ENV", str(tmp_path / "init"))
-    monkeypatch.setenv("BASH_FUNC_module%%", "() { echo real; }")
+    monkeypatch.setenv("BASH_FUNC_module%%", "() { : module; echo real; }")
     text = "module; ml; bash -c module; app() { echo own; }; export -f app; bash -c app"
     assert site.submit(["bash", "-c", text]).output(text=True).stdout == "real\nreal\nreal\nown\n"
     for name in ("module", "ml", "app"):
