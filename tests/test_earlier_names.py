@@ -86,7 +86,7 @@ def test_documented_import_paths_still_work(path):
         ("plugin.options", "plugin.essentials", "MARKER FAULTS_MARKER"),
         ("plugin.interface", "plugin.essentials", "MARKER state_of pytest_flux_settings"),
         ("plugin.fixtures", "plugin.declarations", "define mark"),
-        ("plugin.options", "plugin.settings.earlier_names", "conf_of pairs shape_of show"),
+        ("plugin.options", "plugin.earlier_names", "conf_of pairs shape_of show"),
     ],
 )
 def test_names_that_have_moved_inside_the_plugin(earlier, now, names):

@@ -217,7 +217,7 @@ def follow_waits(uri: str, timeout: float, *, stretch: bool | Delay, processes: 
     from pytest_flux.simtime.patching.c_bindings import WAITING, refusing
 
     # Programs pass 1 for True, which was the only kind of stretching before 0.4.
-    stretch = True if type(stretch) is int and stretch == 1 else stretch
+    stretch = True if stretch == 1 else stretch
     limit = _limit_of(stretch)
     with MovingClock(), ExitStack() as stack:
         # Blocks may be nested, for example inside the one of a bad day.

@@ -1,4 +1,4 @@
-"""Our line in pytest's header, and the hooks of an active plugin, without a pytest session."""
+"""Our line in the header, and the order of grouping, without a pytest session."""
 
 from __future__ import annotations
 

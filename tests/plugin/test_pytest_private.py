@@ -14,6 +14,7 @@ PRIVATE = re.compile(
 OF_OTHERS = {
     *("._asdict", "._replace", "._getframe", "._current_frames", '"_execute_child'),  # the standard library
     '"_processes',  # ProcessPoolExecutor
+    *("._args", "._target", "._handle_workers", '"_pool'),  # multiprocessing.Pool and its threads
     "._base",  # a module of concurrent.futures
     "._register",  # execnet's Group
     "._max_worker_restart",  # pytest-xdist's DSession
