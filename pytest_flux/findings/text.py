@@ -28,13 +28,15 @@ def arrange(findings: Iterable[Finding]) -> list[Finding]:
     """
     codes = list(CODES)
 
-    def order(each: Finding) -> tuple[bool, bool, float, bool, int]:
+    def order(each: Finding) -> tuple[bool, bool, float, bool, bool, int]:
         # Conditions that still last have no time, and follow the table.
         return (
             is_notice(each),
             CODES[each.code].kind != ERROR,
             each.when or math.inf,
             each.is_guess,
+            # A stopped clock that nothing waits for is only the background of the other facts.
+            each.is_guess and each.code == "clock-stopped",
             0 if each.when else codes.index(each.code),
         )
 

@@ -62,6 +62,23 @@ def test_a_fact_that_proves_no_remedy(run, case):
     assert [advice for advice in ("likely remedy", "to replace it", "request less") if advice in report] == []
 
 
+def test_the_report_lists_what_was_submitted(run):
+    body = (
+        "first = flux.submit_mock('2h'); "
+        "flux.run(f'TOKEN=$((6*7))x flux run -t5m --dependency=afterstart:{first} echo hi'); assert 0"
+    )
+    result = run(SOURCE.format(clock="manual", body=body))
+    result.stdout.fnmatch_lines(
+        [
+            "[[]job-running] *",
+            "[[]clock-stopped] *",
+            "*- flux: submitted (flux_instance) -*",
+            "job * RUN: *without the waitable flag*",
+            "job *: `echo hi`; 1 task, 1 core, time limit 5m; dependency afterstart:*; env: TOKEN; *",
+        ]
+    )
+
+
 @pytest.mark.parametrize(("block", "is_advised"), [("flux.clock.follow()", False), ("flux.environ()", True)])
 def test_only_a_test_that_does_not_move_the_clock_is_told_to(run, block, is_advised):
     pytest.importorskip("time_machine")

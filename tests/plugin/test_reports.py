@@ -93,9 +93,11 @@ def test_a_report_begins_with_the_findings_and_omits_a_normal_boot(run: Run) -> 
         """
     )
     lines = result.outlines[result.outlines.index("test_it.py:8: AssertionError") + 1 :]
-    assert [re.sub(r"-{3,}|ƒ\w+", "", line).strip() for line in lines[:16]] == [
+    assert [re.sub(r"-{3,}|ƒ\w+|; ran from \S+ to [\w.]+", "", line).strip() for line in lines[:18]] == [
         "flux: observed",
         "[job-failed] job  (sh) failed with exit code 3",
+        "flux: submitted (flux_instance)",
+        "job  FAILED: `/bin/sh -c 'echo no such file; exit 3'`; 1 task, 1 core; stdout ends with `no such file`",
         "flux: job  (flux_instance)",
         "sh: failed, exit code 3",
         "command: /bin/sh -c 'echo no such file; exit 3'",

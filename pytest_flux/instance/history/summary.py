@@ -104,7 +104,7 @@ def _describe_all(
     ids = ChainMap(own, outer)
     for job, label in zip(jobs, labels, strict=True):
         yield f"{label} {_one_line(_mask_ids(job.name, ids))}: {_outcome(job, full=full)}"
-        for line in chain(_describe(job, cwd, ids, full=full), _describe_options(job) if full else ()):
+        for line in chain(_describe(job, cwd, ids, full=full), describe_options(job) if full else ()):
             yield f"    {_mask_ids(line, ids)}"
         try:
             inner = job.jobs
@@ -137,18 +137,11 @@ def _describe(job: JobDetails, cwd: str | None, ids: Mapping[str, str], *, full:
         yield from _block("command", shlex.join(command))
     else:
         yield from _block("script", script)
-        if arguments := command[command.index(_SCRIPT) + 1 :]:
+        if arguments := script_arguments(job):
             yield from _block("arguments", shlex.join(arguments))
         if full and (arguments := command[2 : command.index(_SCRIPT)]):
             yield from _block("broker options", shlex.join(arguments))
-    limit = job.time_limit
-    request = [
-        *_resources(job._current().jobspec, is_instance=_starts_instance(job)),
-        job.queue and f"queue {job.queue}",
-        job.bank and f"bank {job.bank}",
-        limit and f"time limit {format_duration(limit.total_seconds())}",
-    ]
-    yield _one_line(f"request: {', '.join(part for part in request if part)}")
+    yield _one_line(f"request: {describe_request(job)}")
     if job.cwd is not None and job.cwd != cwd:
         yield _one_line(f"cwd: {job.cwd}")
     shown = []
@@ -162,7 +155,25 @@ def _describe(job: JobDetails, cwd: str | None, ids: Mapping[str, str], *, full:
         yield _one_line(f"dependencies: {', '.join(shown)}")
 
 
-def _describe_options(job: JobDetails) -> Iterator[str]:
+def script_arguments(job: JobDetails) -> list[str]:
+    """Return the arguments of a batch job's script."""
+    return job.command[job.command.index(_SCRIPT) + 1 :]
+
+
+def describe_request(job: JobDetails) -> str:
+    """Describe the resources, queue, bank and time limit that a job has requested."""
+    limit = job.time_limit
+    request = [
+        *_resources(job._current().jobspec, is_instance=_starts_instance(job)),
+        job.queue and f"queue {job.queue}",
+        job.bank and f"bank {job.bank}",
+        limit and f"time limit {format_duration(limit.total_seconds())}",
+    ]
+    return ", ".join(part for part in request if part)
+
+
+def describe_options(job: JobDetails) -> Iterator[str]:
+    """Yield lines for the options and variables that differ from the defaults."""
     current, outer = job._current(), job._enclosing
     inherited = job._source.inherited_environ() if outer is None else outer.env
     for title, text in options.describe(

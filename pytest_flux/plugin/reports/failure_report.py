@@ -13,6 +13,7 @@ from pytest_flux.client.story import ClockDetail, tell
 from pytest_flux.findings.text import shorten
 from pytest_flux.instance.attached import AttachedLifecycle
 from pytest_flux.instance.flux_instance import FluxInstance
+from pytest_flux.instance.job_overview import list_submitted
 from pytest_flux.instance.log import LAUNCHER, NORMAL_BOOT, by_writer, without_boots
 from pytest_flux.launcher.engine import find_engine
 from pytest_flux.launcher.spec import LaunchError
@@ -159,10 +160,17 @@ def _end_of(lines: list[str]) -> str:
 
 
 def _jobs(item: pytest.Item, held: Held, phase: Phase | None) -> Iterator[tuple[str, str]]:
-    """Descriptions of the jobs that have failed since the test began, and of those that have not ended."""
+    """A list of the test's jobs, and descriptions of those that have failed or have not ended."""
     instance, name, since = held.instance, held.name, _start_of(item, held)
     most = _MOST_JOBS_IF_VERBOSE if is_verbose(item.config) else _MOST_JOBS
     everybody = instance.lifecycle.history.listed(_JOB_PATIENCE)
+    # Before a teardown, this is called for passing tests too, which should stay fast.
+    if (
+        phase is not None
+        and not phase.interruption
+        and (lines := list_submitted(instance, is_verbose=is_verbose(item.config)))
+    ):
+        yield f"flux: submitted ({name})", "\n".join(lines)
     listed = [job for job in everybody if job.get("userid") not in SIMULATED_USERIDS]
     failed = [job for job in listed if job.get("success") is False and job.get("t_submit", 0.0) >= since]
     active = [job for job in listed if job["state"] & ACTIVE]

@@ -12,12 +12,12 @@ from pytest_flux.system.unpatched import os
 
 if TYPE_CHECKING:
     from pytest_flux.instance.flux_instance import FluxInstance
-    from pytest_flux.instance.job import Job
 
 _MOST_FILES = 5
+_FILE_TIME_PRECISION = 0.01
 
 
-def find(instance: FluxInstance, since: float, *, has_environ: bool) -> Iterator[Finding]:
+def find(instance: FluxInstance, since: float, *, has_environ: bool, has_clock: bool) -> Iterator[Finding]:
     """The test began at the real time ``since``. Its waiting code ``has_environ`` if it can reach the instance."""
     constraint = {"and": [{"states": ["active"]}, {"userid": [os.getuid()]}]}
     active = {job["id"] for job in instance.lifecycle.client.jobs.list(["state"], constraint=constraint)}
@@ -26,20 +26,33 @@ def find(instance: FluxInstance, since: float, *, has_environ: bool) -> Iterator
         outside = "" if has_environ else ", and the test is not inside `with flux_instance.environ():`"
         yield Finding("no-jobs", f"no job has reached this instance{outside}", is_guess=True)
     elif active.isdisjoint(map(int, jobs)) and all(job.status == "COMPLETED" for job in some_jobs(instance)):
-        yield Finding("all-jobs-completed", "\n".join(_describe(instance, jobs[-1], len(jobs), since)), is_guess=True)
+        lines = [_describe_all(instance), *_describe_last(instance, since, has_clock=has_clock)]
+        yield Finding("all-jobs-completed", "\n".join(lines), is_guess=True)
 
 
-def _describe(instance: FluxInstance, last: Job, count: int, since: float) -> Iterator[str]:
-    yield f"all jobs ({count}) are INACTIVE with the result COMPLETED; the last was {last} ({last.name})"
+def _describe_all(instance: FluxInstance) -> str:
+    jobs, remark = instance.jobs, ", so `flux jobs` lists them only with -a"
+    with suppress(OSError):
+        if any(step.status != "COMPLETED" for job in some_jobs(instance) for step in job.jobs):
+            remark = " despite unsuccessful steps, because only a script's exit code counts"
+    return f"all jobs ({len(jobs)}) are INACTIVE and COMPLETED{remark}; the last was {jobs[-1]} ({jobs[-1].name})"
+
+
+def _describe_last(instance: FluxInstance, since: float, *, has_clock: bool) -> Iterator[str]:
+    last, title = instance.jobs[-1], "files that the test or its jobs have changed"
+    # A virtual time of submission cannot be compared with the times of files.
+    if not has_clock:
+        since, title = instance.jobs[0]._current().t_submit - _FILE_TIME_PRECISION, "new files"
     if line := last_error_line(last):
         yield f"it finished after printing `{line}`"
     with suppress(OSError):
         sandbox, directory = instance.lifecycle.sandbox, last.cwd or ""
         files = _new_files(directory if sandbox is None else sandbox.locate(directory), since) or "none"
         elsewhere = "" if directory == os.getcwd() else f"; the test runs in {os.getcwd()}"
-        yield f"it ran in {directory} (new files: {files}){elsewhere}"
+        yield f"it ran in {directory} ({title}: {files}){elsewhere}"
 
 
 def _new_files(directory: str, since: float) -> str:
-    names = sorted(name for name in os.listdir(directory) if os.lstat(f"{directory}/{name}").st_mtime >= since)
+    times = {name: os.lstat(f"{directory}/{name}").st_mtime for name in os.listdir(directory)}
+    names = sorted((name for name in times if times[name] >= since), key=lambda name: (-times[name], name))
     return ", ".join(names[:_MOST_FILES]) + ", ..." * (len(names) > _MOST_FILES)

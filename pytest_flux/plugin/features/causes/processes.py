@@ -121,6 +121,13 @@ def runs(pid: int, path: str) -> bool:
     return os.fsencode(path) in process_table.command_of(pid).split(b"\0")[:3]
 
 
+def is_computing(pid: int) -> bool:
+    """Whether a process is using the CPU. A `flux` command does not count, because it may be polling for a job."""
+    words = process_table.command_of(pid).split(b"\0")[:3]
+    is_flux = any(os.path.basename(word).startswith(b"flux") for word in words)
+    return not is_flux and process_table.read_status(pid)[:1] == [b"R"]
+
+
 def is_long_sleep(pid: int) -> bool:
     """Whether a process is a `sleep` command that will end, but not soon."""
     with suppress(ProtocolError, ValueError):

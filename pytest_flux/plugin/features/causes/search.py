@@ -80,11 +80,21 @@ def find_causes(scene: Scene, reported: list[Finding]) -> list[Finding]:
     if not any(instance.settings.role == "guest" for instance in scene.instances):
         inapplicable.add("blocked-bindings")
     found = [jobs.mark_retry(each) for each in found if each.code not in inapplicable]
+    found = [_weigh_stopped_clock(each, scene) if each.code == "clock-stopped" else each for each in found]
+    if scene.error is not None:
+        found = [each for each in found if not stand_ins.repeats_failure(each, found)]
     found = [*reported, *remedies.advise(found, scene.job(), is_waiting=scene.is_waiting)]
     # Real times cannot be compared with virtual ones. A dead thread or an invalid command is rarely an effect.
     clocks = map(clock.state_of, scene.instances)
     present = max((state["now"] for state in clocks if state), default=math.inf)
     return [each._replace(when=_EARLIEST) if each.when > present + 1 else each for each in found]
+
+
+def _weigh_stopped_clock(finding: Finding, scene: Scene) -> Finding:
+    """A manual clock normally stands still. That is no obstacle to an assertion, or to a program that computes."""
+    if not scene.is_waiting:
+        return finding._replace(is_guess=True)
+    return finding._replace(remedy="") if any(map(processes.is_computing, scene.programs)) else finding
 
 
 def find_all(scene: Scene) -> list[Finding]:
@@ -111,7 +121,7 @@ def _of_instance(scene: Scene, instance: FluxInstance, clock_state: dict[str, An
     yield from stand_ins.find_blocked(instance)
     yield from stand_ins.find_bypassed(instance)
     has_environ = instance_uri(os.environ) == instance.uri or scene.is_in("pytest_flux.instance.flux_instance")
-    yield from idle.find(instance, scene.started, has_environ=has_environ)
+    yield from idle.find(instance, scene.started, has_environ=has_environ, has_clock=bool(clock_state))
 
 
 def find_bypassed(instances: Collection[FluxInstance]) -> Iterator[Finding]:

@@ -61,6 +61,12 @@ def find_bypassed(instance: FluxInstance) -> Iterator[Finding]:
                 yield finding
 
 
+def repeats_failure(finding: Finding, others: list[Finding]) -> bool:
+    """Whether a stand-in was only "bypassed" because its step has failed, which one of ``others`` says already."""
+    failure = finding.fact.partition("; ")[2] if finding.code == "stand-in-bypassed" else ""
+    return bool(failure) and any(each.fact.startswith(failure) for each in others)
+
+
 def _callers(instance: FluxInstance) -> dict[str, set[Job | None]]:
     callers: dict[str, set[Job | None]] = {}
     # A later stand-in hides an earlier one of the same name.

@@ -51,7 +51,13 @@ def find_deadlock() -> Iterator[findings.Finding]:
         waits = [_endless_wait(each, frames[each.ident]) for each in threads if each.ident in frames]
     if threading.main_thread() in threads and all(waits):
         rest = "no thread is left that could continue" if waits[1:] else "there is no other thread to end the wait"
-        yield findings.Finding("deadlock", f"{', '.join(waits[:_MOST_THREADS])}, and {rest}")
+        yield findings.Finding("deadlock", f"{', '.join(waits[:_MOST_THREADS])}, and {rest}{_pending_callbacks()}")
+
+
+def _pending_callbacks() -> str:
+    """Flux's bindings keep each future alive until its callback has returned."""
+    count = len(getattr(sys.modules.get("flux.future"), "_THEN_HANDLES", ()))
+    return f"\npending then() callbacks in this process, which only reactor_run() calls: {count}" if count else ""
 
 
 def _endless_wait(thread: threading.Thread, innermost: FrameType) -> str:

@@ -19,6 +19,7 @@ import pytest
 
 from pytest_flux.findings import Finding, report
 from pytest_flux.findings.text import report_sections
+from pytest_flux.instance.job_overview import list_submitted
 from pytest_flux.plugin.features.causes import errors, threads
 from pytest_flux.plugin.features.causes.search import Scene, find_causes
 from pytest_flux.plugin.features.stuck import location, progress
@@ -206,6 +207,7 @@ class Watch:
                 *report_sections(self.findings, is_verbose=verbose),
                 ("waiting at", location.describe(self._item, calls)),
                 ("other threads", location.describe_other_threads(self._item, self._thread)),
+                ("submitted", [line for each in instances for line in list_submitted(each, is_verbose=verbose)]),
                 ("running programs", self.programs.describe()),
                 *((name, describe(instance, is_verbose=verbose)) for instance, name in instances.items()),
             ]

@@ -1,0 +1,92 @@
+"""One line for each job and step of a failed or stuck test: what was submitted, and how it went.
+
+Many mistakes are valid requests that differ from what the user meant, so successful jobs are listed too.
+"""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from itertools import islice
+from typing import TYPE_CHECKING
+
+from pytest_flux.instance.history import options, summary
+from pytest_flux.protocol.duration import format_duration
+
+if TYPE_CHECKING:
+    from pytest_flux.instance.flux_instance import FluxInstance
+    from pytest_flux.instance.job import Job
+
+_MOST_JOBS, _MOST_JOBS_IF_VERBOSE = 5, 100
+_MOST_OPTIONS = 6
+_LONGEST_PART = 160
+_TIMEOUT = 2.0
+_OMITTED = (" ", "file ", "attribute exec.test.")
+"""Continuation lines, attached files, and the internals of mock jobs."""
+
+
+def list_submitted(instance: FluxInstance, *, is_verbose: bool) -> list[str]:
+    """Describe the test's first jobs, as far as the instance responds."""
+    most = _MOST_JOBS_IF_VERBOSE if is_verbose else _MOST_JOBS
+    lines: list[str] = []
+    # The test may have broken the instance in any way.
+    with suppress(Exception), instance.lifecycle.history.answering_within(_TIMEOUT):
+        jobs = [] if instance.is_suspended else instance.jobs
+        remaining = _with_steps(jobs)
+        for job in islice(remaining, most):
+            parts = _describe(job, jobs[0]._current().t_submit)
+            lines.append("; ".join(map(_shorten, parts)))
+        if next(remaining, None) is not None:
+            lines.append(f"and more (jobs in total: {len(jobs)}; -v shows up to {_MOST_JOBS_IF_VERBOSE} lines)")
+    return lines
+
+
+def _with_steps(jobs: Iterable[Job]) -> Iterator[Job]:
+    for job in jobs:
+        yield job
+        # The steps of a job are lost if its instance could not save them.
+        with suppress(OSError):
+            yield from _with_steps(job.jobs)
+
+
+def _describe(job: Job, origin: float) -> Iterator[str]:
+    current, kind = job._current(), "job" if job._enclosing is None else "  step"
+    yield f"{kind} {job} {job.status}: {_command(job)}"
+    yield summary.describe_request(job)
+    for each in job.dependencies[:_MOST_OPTIONS]:
+        is_time = each.scheme == "begin-time"
+        yield f"dependency {options.begin_time(each.partition(':')[2], current.t_submit) if is_time else each}"
+    if current.result is None and not current.submission["flags"]:
+        # `flux job wait --all` skips such a job.
+        yield "submitted without the waitable flag"
+    settings = [line for line in summary.describe_options(job) if not line.startswith(_OMITTED)]
+    for line in settings[:_MOST_OPTIONS]:
+        # Reports end up in public logs, and variables may hold secrets.
+        yield line.partition("=")[0] if line.startswith("env: ") else line
+    if max(len(settings), len(job.dependencies)) > _MOST_OPTIONS:
+        yield "[...]"
+    if current.t_run:
+        times = (format_duration(max(round(each - origin, 1), 0), digits=4) for each in _run_times(job))
+        yield f"{'ran from' if current.t_cleanup else 'started at'} {' to '.join(times)}"
+    if current.t_run and current.result is not None:
+        with suppress(OSError):
+            output = job._source.ask(job.id, lambda flux: flux.jobs.output(job.id, _TIMEOUT))
+            if stdout := output.stdout.decode(errors="replace").rstrip():
+                yield f"stdout ends with `{stdout.splitlines()[-1]}`"
+
+
+def _run_times(job: Job) -> Iterator[float]:
+    return filter(None, (job._current().t_run, job._current().t_cleanup))
+
+
+def _command(job: Job) -> str:
+    if job.script is None:
+        return f"`{shlex.join(job.command)}`"
+    arguments = shlex.join(summary.script_arguments(job))
+    return f"script {job.name}" + f" with the arguments `{arguments}`" * bool(arguments)
+
+
+def _shorten(text: str) -> str:
+    text, half = r"\n".join(text.splitlines()), _LONGEST_PART // 2
+    return text if len(text) <= _LONGEST_PART else f"{text[:half]}[...]{text[-half:]}"
