@@ -16,7 +16,7 @@ import pytest
 
 from pytest_flux import _moved, _safeguards  # noqa: F401 - _moved installs the earlier names of modules
 from pytest_flux.plugin import activation, events, hooks
-from pytest_flux.plugin.session.essentials import state_of
+from pytest_flux.plugin.session.state import state_of
 from pytest_flux.plugin.settings import interface
 
 if TYPE_CHECKING:

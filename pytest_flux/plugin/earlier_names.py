@@ -9,7 +9,7 @@ from functools import partial
 import pytest
 
 from pytest_flux.plugin.hooks import *
-from pytest_flux.plugin.session.essentials import state_of
+from pytest_flux.plugin.session.state import state_of
 from pytest_flux.plugin.settings.given_settings import assignments, shape_of, show
 from pytest_flux.plugin.settings.interface import FAULTS_MARKER, MARKER, add_options, is_any_given, is_given
 from pytest_flux.plugin.settings.options import convert, early_value, origin, path_of, value_of

@@ -15,7 +15,7 @@ import pytest_flux
 LOADED = {
     *("_moved", "_safeguards", "protocol", "protocol.literals"),
     *("plugin", "plugin.activation", "plugin.events", "plugin.hooks", "plugin.reports", "plugin.reports.header"),
-    *("plugin.session", "plugin.session.essentials", "plugin.settings", "plugin.settings.interface"),
+    *("plugin.session", "plugin.session.state", "plugin.settings", "plugin.settings.interface"),
     *("settings", "settings.kinds", "settings.path_kinds", "settings.row", "settings.table"),
 }
 """Every pytest run pays for these modules. The aim is 10 % of an empty run (``python -m benchmarks.unused``)."""
@@ -164,7 +164,7 @@ def test_the_wrappers_of_a_conftest_see_our_sections(run, pytester):
         def test_it(flux_instance):
             assert flux_instance.submit(["false"]).wait() == 0
     """)
-    result.stdout.fnmatch_lines(["seen: flux: observed flux: job *"])
+    result.stdout.fnmatch_lines(["seen: flux: observed flux: submitted * flux: job *"])
 
 
 def test_a_program_imports_the_package_before_it_runs_pytest(pytester):

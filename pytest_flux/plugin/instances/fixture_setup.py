@@ -29,8 +29,8 @@ from pytest_flux.plugin.instances.sharing.leased import KeptLifecycle
 from pytest_flux.plugin.instances.sharing.places import Place
 from pytest_flux.plugin.instances.sharing.registry import Store, kept_directory
 from pytest_flux.plugin.session.current import current_item, current_request
-from pytest_flux.plugin.session.essentials import state_of
 from pytest_flux.plugin.session.skips import skip
+from pytest_flux.plugin.session.state import state_of
 from pytest_flux.plugin.session.tracebacks import is_plain
 from pytest_flux.plugin.settings import options, resolve_settings
 from pytest_flux.plugin.settings.resolve_settings import Wanted

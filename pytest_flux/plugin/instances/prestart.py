@@ -12,7 +12,7 @@ from pytest_flux.plugin.instances import run
 from pytest_flux.plugin.instances.broker_choice import settle
 from pytest_flux.plugin.instances.sharing.idleness import names_paths
 from pytest_flux.plugin.session import current
-from pytest_flux.plugin.session.essentials import state_of
+from pytest_flux.plugin.session.state import state_of
 from pytest_flux.plugin.settings import options, resolve_settings
 
 # Instances of these scopes are started in advance, if one of the next _AHEAD tests needs them.

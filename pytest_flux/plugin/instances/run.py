@@ -11,7 +11,7 @@ import pytest
 from pytest_flux.plugin import activation
 from pytest_flux.plugin.instances import rundirs
 from pytest_flux.plugin.session.current import is_forked, surroundings
-from pytest_flux.plugin.session.essentials import state_of
+from pytest_flux.plugin.session.state import state_of
 from pytest_flux.plugin.session.tracebacks import is_plain
 from pytest_flux.plugin.settings import given_settings, options
 from pytest_flux.plugin.verdict import outcome

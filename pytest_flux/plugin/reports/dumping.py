@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from pytest_flux.plugin.instances import run
-from pytest_flux.plugin.session.essentials import state_of
+from pytest_flux.plugin.session.state import state_of
 from pytest_flux.plugin.session.terminal import program
 from pytest_flux.plugin.settings import options
 from pytest_flux.plugin.verdict.evidence import Evidence, Position

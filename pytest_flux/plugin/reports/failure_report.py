@@ -20,7 +20,7 @@ from pytest_flux.launcher.spec import LaunchError
 from pytest_flux.plugin.instances import run
 from pytest_flux.plugin.instances.sharing.pool import Held
 from pytest_flux.plugin.session import pytest_private
-from pytest_flux.plugin.session.essentials import state_of
+from pytest_flux.plugin.session.state import state_of
 from pytest_flux.plugin.session.tracebacks import is_plain
 from pytest_flux.plugin.verdict.collection import is_verbose
 from pytest_flux.plugin.verdict.evidence import Evidence, Position

@@ -6,7 +6,7 @@ import posix
 
 import pytest
 
-from pytest_flux.plugin.session.essentials import state_of
+from pytest_flux.plugin.session.state import state_of
 
 _PC_FILES = ("lib/pkgconfig", "lib64/pkgconfig", "share/pkgconfig")
 

@@ -39,7 +39,7 @@ from pytest_flux.plugin.instances import run
 from pytest_flux.plugin.instances.sharing.pool import Held
 from pytest_flux.plugin.reports import summary
 from pytest_flux.plugin.reports.failure_report import facts
-from pytest_flux.plugin.session.essentials import state_of
+from pytest_flux.plugin.session.state import state_of
 from pytest_flux.plugin.settings import options
 from pytest_flux.plugin.verdict.evidence import Evidence, Position
 from pytest_flux.plugin.verdict.phase import Phase

@@ -7,7 +7,7 @@ from collections.abc import Callable
 import pytest
 
 from pytest_flux.plugin.session import pytest_private
-from pytest_flux.plugin.session.essentials import state_of
+from pytest_flux.plugin.session.state import state_of
 from pytest_flux.system.unpatched import os
 
 _OF_EACH_TEST = ("PYTEST_CURRENT_TEST", "PYTEST_FLUX_STARTED_BY")

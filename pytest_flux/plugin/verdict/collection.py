@@ -9,7 +9,7 @@ import pytest
 
 from pytest_flux.findings import Finding, log, text
 from pytest_flux.findings.codes import CAUSE, CODES, ERROR
-from pytest_flux.plugin.session.essentials import state_of
+from pytest_flux.plugin.session.state import state_of
 from pytest_flux.plugin.verdict import filters
 from pytest_flux.plugin.verdict.evidence import Evidence, Position
 from pytest_flux.plugin.verdict.phase import Phase

@@ -13,7 +13,7 @@ from functools import partial
 import pytest
 
 from pytest_flux.plugin.session import current, pytest_private, skips, tracebacks
-from pytest_flux.plugin.session.essentials import state_of
+from pytest_flux.plugin.session.state import state_of
 from pytest_flux.plugin.verdict.collection import register_of
 from pytest_flux.plugin.verdict.evidence import Evidence, Position
 from pytest_flux.plugin.verdict.phase import Phase

@@ -29,8 +29,8 @@ import pytest
 from pytest_flux.plugin.features.bad_days import attempt
 from pytest_flux.plugin.features.bad_days.attempt import Attempt
 from pytest_flux.plugin.features.planned_faults import read_marker
-from pytest_flux.plugin.session.essentials import state_of
 from pytest_flux.plugin.session.rerun import Recording, Rerunner
+from pytest_flux.plugin.session.state import state_of
 from pytest_flux.plugin.settings import given_settings, options
 from pytest_flux.plugin.verdict.evidence import Evidence, Position
 from pytest_flux.plugin.verdict.phase import Phase

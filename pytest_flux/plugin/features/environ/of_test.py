@@ -15,7 +15,7 @@ import pytest
 
 from pytest_flux.plugin.instances import run
 from pytest_flux.plugin.session import current
-from pytest_flux.plugin.session.essentials import state_of
+from pytest_flux.plugin.session.state import state_of
 from pytest_flux.plugin.settings import options, resolve_settings
 
 if TYPE_CHECKING:

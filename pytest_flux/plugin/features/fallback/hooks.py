@@ -30,8 +30,8 @@ from pytest_flux.plugin.features.fallback.stale_connection import StaleConnectio
 from pytest_flux.plugin.instances import run, users
 from pytest_flux.plugin.instances.broker_choice import preferring_embedded
 from pytest_flux.plugin.session import current, skips
-from pytest_flux.plugin.session.essentials import state_of
 from pytest_flux.plugin.session.rerun import Rerunner
+from pytest_flux.plugin.session.state import state_of
 from pytest_flux.system.embedded_need import find_need
 
 if TYPE_CHECKING:

@@ -15,7 +15,7 @@ from pytest_flux.plugin.features.stuck import location
 from pytest_flux.plugin.features.stuck.watch import Watch
 from pytest_flux.plugin.instances import users
 from pytest_flux.plugin.session import current, pytest_private
-from pytest_flux.plugin.session.essentials import state_of
+from pytest_flux.plugin.session.state import state_of
 from pytest_flux.plugin.session.ticker import ticker
 from pytest_flux.plugin.settings import resolve_settings
 from pytest_flux.plugin.verdict import filters

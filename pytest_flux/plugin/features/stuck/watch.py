@@ -26,7 +26,7 @@ from pytest_flux.plugin.features.stuck import location, progress
 from pytest_flux.plugin.features.stuck.explanation import describe, keeps_failing
 from pytest_flux.plugin.features.stuck.programs import Programs
 from pytest_flux.plugin.session import pytest_private
-from pytest_flux.plugin.session.essentials import state_of
+from pytest_flux.plugin.session.state import state_of
 from pytest_flux.plugin.session.ticker import ticker
 from pytest_flux.plugin.verdict.collection import is_verbose, register_of
 from pytest_flux.simtime.errors import was_moving_clock

@@ -20,7 +20,7 @@ from pytest_flux.plugin.features.verify.service import Result, Service
 from pytest_flux.plugin.features.verify.timeout_pause import TimeoutPause
 from pytest_flux.plugin.instances.broker_choice import preferring_embedded
 from pytest_flux.plugin.reports import summary
-from pytest_flux.plugin.session.essentials import state_of
+from pytest_flux.plugin.session.state import state_of
 from pytest_flux.plugin.settings import options, resolve_settings
 from pytest_flux.plugin.verdict.evidence import Evidence
 from pytest_flux.plugin.verdict.phase import Phase

@@ -13,7 +13,7 @@ import pytest
 
 from pytest_flux.plugin.instances.broker_choice import with_preference
 from pytest_flux.plugin.session import current, pytest_private
-from pytest_flux.plugin.session.essentials import state_of
+from pytest_flux.plugin.session.state import state_of
 from pytest_flux.plugin.session.tracebacks import is_plain
 from pytest_flux.plugin.settings import resolve_settings
 from pytest_flux.plugin.settings.resolve_settings import Wanted
