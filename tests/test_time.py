@@ -22,6 +22,7 @@ IN_INSTANCE_TIME = {
     "embedded.broker.kvs.kvs": "checkpoint-period",
     "embedded.broker.core.local": "slow answers, a fault that tests cause",
     "embedded.broker.jobs.node_command": "the modelled scripts of a site",
+    "embedded.broker.clock.polling": "the stretched sleeps of shell loops",
     "embedded.broker.clock.service": "requests that a replay sends ahead",
     "embedded.broker.clock.sleepers": "processes that sleep on the clock",
     "embedded.broker.services.cron": "flux cron",

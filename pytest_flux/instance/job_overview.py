@@ -28,11 +28,14 @@ _OMITTED = (" ", "file ", "attribute exec.test.")
 
 def list_submitted(instance: FluxInstance, *, is_verbose: bool) -> list[str]:
     """Describe the test's first jobs, as far as the instance responds."""
+    # Even connecting would wait for the whole timeout of the instance.
+    if instance.is_suspended:
+        return []
     most = _MOST_JOBS_IF_VERBOSE if is_verbose else _MOST_JOBS
     lines: list[str] = []
     # The test may have broken the instance in any way.
     with suppress(Exception), instance.lifecycle.history.answering_within(_TIMEOUT):
-        jobs = [] if instance.is_suspended else instance.jobs
+        jobs = instance.jobs
         remaining = _with_steps(jobs)
         for job in islice(remaining, most):
             parts = _describe(job, jobs[0]._current().t_submit)

@@ -9,7 +9,6 @@ keyword (``check``). These methods raise ValueError with what they expected; the
 
 from __future__ import annotations
 
-import json
 import shlex
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
@@ -159,7 +158,7 @@ class Choice(Kind):
         super().__init__(metavar or "|".join(choices))
         self.choices = choices
         self.may_be_empty = may_be_empty
-        self.annotation = f"Literal{json.dumps(choices)}"
+        self.annotation = f"Literal{list(choices)}".replace("'", '"')
 
     def parse(self, text: Any) -> Any:
         if not self._accepts(text):
@@ -305,6 +304,9 @@ class Configuration(Table):
     metavar = "TABLE.NAME=VALUE"
 
     def parse_array(self, words: list[str]) -> dict[str, Any]:
+        # Every pytest run imports this module, even if the project has its own `json`.
+        import json
+
         table: dict[str, Any] = {}
         for key, value in super().parse_array(words).items():
             *parents, last = key.split(".")

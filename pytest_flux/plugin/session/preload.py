@@ -10,7 +10,9 @@ from collections.abc import Iterator
 
 from pytest_flux.system.shadowing import without_users
 
-_IN_PYTEST = "protocol system reactor client report simtime launcher traces fault_injection instance plugin".split()
+_IN_PYTEST = (
+    "protocol system reactor client report simtime launcher traces fault_injection settings instance plugin".split()
+)
 
 
 def import_ours(shadowed: set[str]) -> None:
