@@ -216,8 +216,9 @@ def follow_waits(uri: str, timeout: float, *, stretch: bool | Delay, processes: 
     from pytest_flux.simtime.following.current import current
     from pytest_flux.simtime.patching.c_bindings import WAITING, refusing
 
-    # Programs pass 1 for True, which was the only kind of stretching before 0.4.
-    stretch = True if stretch == 1 else stretch
+    # These values are not durations: programs use them as truth values.
+    if not stretch or stretch == 1:
+        stretch = bool(stretch)
     limit = _limit_of(stretch)
     with MovingClock(), ExitStack() as stack:
         # Blocks may be nested, for example inside the one of a bad day.
@@ -243,9 +244,9 @@ def follow_waits(uri: str, timeout: float, *, stretch: bool | Delay, processes: 
         yield
 
 
-def _limit_of(stretch: bool | Delay | None) -> float:
+def _limit_of(stretch: bool | Delay) -> float:
     """The seconds of ``stretch=DURATION``; 0 for True and False."""
-    if stretch is None or isinstance(stretch, bool):
+    if isinstance(stretch, bool):
         return 0.0
     problem = f"invalid stretch {stretch!r}: expected True, False or a duration of at most a day, such as '5s'"
     try:

@@ -88,7 +88,19 @@ def test_another_process_needs_few_polls_and_sees_the_end_in_time(flux, writer):
         assert 7200 <= time.time() - start <= 7201.1
 
 
-@pytest.mark.parametrize("stretch", ["fast", "", -1, "inf", "2d", [5]])
+@pytest.mark.parametrize(("stretch", "is_on"), [(None, False), (0, False), ("", False), (1, True)])
+def test_other_truth_values_count_as_booleans(flux, stretch, is_on):
+    def is_stretched(interval):
+        start = time.time()
+        for _ in range(150):
+            time.sleep(interval)
+        return time.time() - start > 151 * interval
+
+    with flux.clock.follow(stretch=stretch):
+        assert (is_stretched(0.5), is_stretched(1)) == (is_on, False)
+
+
+@pytest.mark.parametrize("stretch", ["fast", -1, "inf", "2d", [5]])
 def test_an_invalid_value_is_rejected(flux, stretch):
     message = re.escape(f"invalid stretch {stretch!r}: expected")
     with pytest.raises((TypeError, ValueError), match=message), flux.clock.follow(stretch=stretch):
