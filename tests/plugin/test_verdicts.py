@@ -125,6 +125,15 @@ def test_each_failure_has_each_kind_of_evidence(run, pytester, workers):
         assert f"<{name}>" in html[name]
 
 
+@pytest.mark.parametrize(("action", "failures"), [("error", 1), ("default", 0)])
+def test_an_instance_that_its_last_test_breaks_is_kept_if_that_is_an_error(run, action, failures):
+    source = "def test_it(flux_instance): flux_instance.run('flux module remove job-list', check=True)"
+    options = ("--flux-scope=module", "--flux-keep=failed", f"--flux-findings={action}:leaked-state")
+    with tempfile.TemporaryDirectory() as rundirs:
+        run(source, *options, f"--flux-rundir={rundirs}").assert_outcomes(passed=1, errors=failures)
+        assert len(list(Path(rundirs).glob("*/log"))) == failures
+
+
 def test_only_one_module_changes_an_outcome():
     change = re.compile(r"\.(outcome|longrepr|excinfo)\b[\w., ]* = |wasxfail|TestReport\(")
     root = Path(pytest_flux.plugin.__file__).parent

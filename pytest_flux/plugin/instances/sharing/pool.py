@@ -35,6 +35,7 @@ from typing import Any, NamedTuple
 import pytest
 
 from pytest_flux import findings
+from pytest_flux.findings.codes import ERROR
 from pytest_flux.instance.errors import InstanceError
 from pytest_flux.instance.flux_instance import FluxInstance
 from pytest_flux.instance.job import JobList
@@ -60,6 +61,7 @@ from pytest_flux.plugin.session.current import (
 )
 from pytest_flux.plugin.session.tracebacks import is_plain
 from pytest_flux.plugin.settings import options, resolve_settings
+from pytest_flux.plugin.verdict import filters
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.simtime.clock import ClockError
 from pytest_flux.system.unpatched import os
@@ -512,6 +514,9 @@ class Pool:
             # Use a single line, because pytest's summary shows only the first one.
             pytest.fail(f"flux: leaked state: {'; '.join(leaks)}", pytrace=False)
 
+    def _are_leaks_errors(self) -> bool:
+        return self._is_strict or filters.kinds_of(self.config, current_item(self.config))["leaked-state"] == ERROR
+
     # -- stopping
 
     def announce_release(self, held: Held, *, failed: bool = False) -> None:
@@ -538,7 +543,8 @@ class Pool:
             held.instance.lifecycle.release_command()
             self._idle.append(held)
         else:
-            held.failed |= self._is_strict and bool(leaks)
+            # A broken instance is removed before the outcome of this teardown is decided.
+            held.failed |= bool(leaks) and self._are_leaks_errors()
             self._stop(held, current_item(self.config), is_reported=bool(leaks))
         self.report_leaks(leaks)
 
