@@ -95,6 +95,19 @@ def test_names_that_have_moved_inside_the_plugin(earlier, now, names):
     assert not hasattr(old, "unknown")
 
 
+def test_no_attribute_of_a_package_hides_a_moved_module():
+    """``from package import module`` prefers an attribute. Use a new process, because importing an alias sets it."""
+    program = """
+from importlib import import_module
+from pytest_flux._moved import MOVED
+for earlier, now in MOVED.items():
+    package, _, name = earlier.rpartition(".")
+    found = vars(import_module(package)).get(name)
+    assert found is None or found.__name__ == now, earlier
+"""
+    subprocess.run([sys.executable, "-c", program], check=True)
+
+
 def _parameters(text: str) -> Iterator[inspect.Parameter]:
     """The parameters in a line, such as ``Job.kill(signum=...)``."""
     _, _, inside = text.partition("(")

@@ -17,7 +17,7 @@ import pytest
 from pytest_flux import _moved, _safeguards  # noqa: F401 - _moved installs the earlier names of modules
 from pytest_flux.plugin import activation, events, hooks
 from pytest_flux.plugin.session.state import state_of
-from pytest_flux.plugin.settings import interface
+from pytest_flux.plugin.settings.interface import FAULTS_MARKER, MARKER, add_options, is_given
 
 if TYPE_CHECKING:
     from collections.abc import Generator
@@ -36,7 +36,7 @@ __tracebackhide__ = True
 
 
 def _configured_scope(fixture_name: str, config: pytest.Config) -> Any:  # noqa: ANN401 - a literal of pytest's
-    if not interface.is_given(config, "shared", "scope"):
+    if not is_given(config, "shared", "scope"):
         return "function"
     from pytest_flux.plugin.settings import options
 
@@ -96,7 +96,7 @@ def flux_instance_factory(request: pytest.FixtureRequest) -> FluxInstanceFactory
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     """Add the options and ini settings."""
-    interface.add_options(parser)
+    add_options(parser)
 
 
 def pytest_addhooks(pluginmanager: pytest.PytestPluginManager) -> None:
@@ -126,8 +126,8 @@ def pytest_cmdline_main(config: pytest.Config) -> object:
 @pytest.hookimpl(tryfirst=True)
 def pytest_configure(config: pytest.Config) -> None:
     """Add the markers, and check the options."""
-    config.addinivalue_line("markers", interface.MARKER)
-    config.addinivalue_line("markers", interface.FAULTS_MARKER)
+    config.addinivalue_line("markers", MARKER)
+    config.addinivalue_line("markers", FAULTS_MARKER)
     state_of(config).keep_terminal(config)
     activation.listen(config)
     activation.apply_options(config, is_final=False)
