@@ -27,6 +27,17 @@ def retry(flux, client, directory):
     with pytest.raises(JobFailed, match="exit code 1"):
         flux.jobs[0].check()
     flux.jobs[1].check()
+    _check_strictly(flux, directory)
+
+
+def _check_strictly(flux, directory):
+    script = directory / "careless.sh"
+    script.write_text("false\necho done\n")
+    job = flux.submit(["bash", str(script)])
+    flux.wait_all()
+    with pytest.raises(JobFailed, match="line 1 "):
+        job.check(strict=True)
+    job.check(strict=True, ignore="false")
 
 
 def stand_in(flux, client, directory):

@@ -95,6 +95,19 @@ def test_identical_requests_are_judged_once(verify, project, option):
     assert (project / "calls").read_text().split() == ["_start", "_start", "_answer", "_answer"]
 
 
+@pytest.mark.slow
+def test_mocks_do_not_reach_the_verification_of_a_worker(verify):
+    source = """
+def test_it(flux_instance, monkeypatch):
+    flux_instance.submit(["true"]).wait()
+    for name in ("json.loads", "json.dumps", "subprocess.Popen"):
+        monkeypatch.setattr(name, None)
+"""
+    result = verify(source, "-n1")
+    assert result.ret == 0
+    result.stdout.fnmatch_lines(["1 request of 1 test agrees with *; 0 not checked"])
+
+
 @pytest.mark.since("0.81", "its validator does not check host constraints")
 def test_hosts_are_those_of_the_allocation(verify):
     inside = "flux run --requires=host:cpu2 true; flux run --requires=host:cpu3 true"
