@@ -99,8 +99,9 @@ CODES = {
         NOTICE,
         "programs that were ended",
         "A program was killed because a stalled test was waiting for it, because it blocked the run after a "
-        "stall, because ``run()`` timed out, or because it belonged to an instance from ``pytest_flux.start()``"
-        " and was killed along with that instance. ``--flux-keep-programs`` does not prevent that.",
+        "stall, or because ``run()`` timed out. The notice also names programs that were killed along with their "
+        "instance: those of an instance from ``pytest_flux.start()``, and daemons that were started inside "
+        "``follow(processes=True)``. ``--flux-keep-programs`` does not prevent any of this.",
     ),
     "stale-worker": Code(
         NOTICE,
