@@ -44,7 +44,7 @@ _flux_find_functions() {
         place=${places%%:*} places=${places#*:}
         if [[ $place && -r $place/.name ]] && IFS= builtin read -r name < "$place/.name"; then
             if [[ -e $place/.inherited ]] || shopt -q login_shell || ! declare -F -- "$name" >/dev/null; then
-                _flux_functions+=("$name")
+                _flux_functions+=("$place/$name")
             fi
         fi
     done
@@ -58,15 +58,17 @@ unset -f _flux_find_functions
     {
         _flux_flags=${_flux_flags-}${-//[!vx]}
         set +vx
-        for _flux_name in ${_flux_functions+"${_flux_functions[@]}"}; do
+        for _flux_path in ${_flux_functions+"${_flux_functions[@]}"}; do
             # A wrapper stays. This is the rule of _is_wrapper() in executable.py.
+            _flux_name=${_flux_path##*/} _flux_call=${_flux_path##*/}
+            if [[ $_flux_name == module || $_flux_name == ml ]]; then _flux_call="command $_flux_name"; fi
             if declare -F -- "$_flux_name" >/dev/null && _flux_body=$(declare -f -- "$_flux_name") &&
-                [[ $_flux_name == module || $_flux_name == ml ||
-                    $_flux_body != *[![:alnum:]_./-]"$_flux_name"[![:alnum:]_./-]* ]]; then
+                [[ $_flux_body != *"$_flux_path"* && $(unset "${!_flux_@}"; export -p) != *"$_flux_path\""* &&
+                    $_flux_body != *[![:alnum:]_./-]"$_flux_call"[![:alnum:]_./-]* ]]; then
                 unset -f -- "$_flux_name" || :
             fi
         done
-        unset _flux_functions _flux_name _flux_body
+        unset _flux_functions _flux_path _flux_name _flux_call _flux_body
         # Watch the script files of jobs. With a trap, `bash -c` would no longer replace itself with its last command.
         # A task has a job id, and a batch script has an instance of its own.
         if [[ -d ${PYTEST_FLUX_SPOOL-} && $- != *[cs]* &&

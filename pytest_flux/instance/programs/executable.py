@@ -107,7 +107,7 @@ def replace_function(environ: MutableMapping[str, str], path: str) -> None:
     """Keep an exported bash function, such as Lmod's ``module``, from hiding the stand-in at ``path``."""
     directory, name = os.path.split(path)
     variable = f"BASH_FUNC_{name}%%"
-    if variable in environ and not _is_wrapper(name, environ[variable]):
+    if variable in environ and not _is_wrapper(path, environ[variable], environ.values()):
         # Later tests need the function, so it stays in our own environment, and login.bash removes it in children.
         with suppress(OSError):
             open(f"{directory}/.inherited", "wb").close()
@@ -116,10 +116,12 @@ def replace_function(environ: MutableMapping[str, str], path: str) -> None:
             del environ[variable]
 
 
-def _is_wrapper(name: str, body: str) -> bool:
-    """Whether a function may run the program of the same name from PATH, as with ``command solver``."""
+def _is_wrapper(path: str, body: str, variables: Iterable[str]) -> bool:
+    """Whether a function may run the stand-in at ``path``, as with ``command solver`` or ``"$CONDA_EXE"``."""
+    name = os.path.basename(path)
     # A module system has no such program, but uses these words in messages and as subcommands.
-    return name not in ("module", "ml") and bool(re.search(rf"[^\w./-]{re.escape(name)}[^\w./-]", body))
+    call = f"command {name}" if name in ("module", "ml") else name
+    return path in body or path in variables or bool(re.search(rf"[^\w./-]{re.escape(call)}[^\w./-]", body))
 
 
 def remove_from_path(environ: MutableMapping[str, str], directory: str) -> None:

@@ -91,11 +91,14 @@ def test_a_stand_in_replaces_a_function_of_the_login(site, tmp_path, monkeypatch
 
 
 def test_a_wrapper_function_calls_the_stand_in(site, monkeypatch):
-    monkeypatch.setenv("BASH_FUNC_solver%%", '() { command solver --site "$@"; }')
-    solver = site.program("solver")
-    for option in ("-c", "-lc"):
-        site.run(["bash", option, "solver a"], check=True)
-    assert [call.argv[1:] for call in solver.calls] == [["--site", "a"]] * 2
+    for name, command in {"solver": "command solver", "module": "command module", "conda": '"$WRAPPED"'}.items():
+        monkeypatch.setenv(f"BASH_FUNC_{name}%%", f'() {{ {command} --site "$@"; }}')
+        stand_in = site.program(name)
+        if name not in command:
+            monkeypatch.setenv("WRAPPED", stand_in.path)
+        for option in ("-c", "-lc"):
+            site.run(["bash", "--noprofile", option, f"{name} a"], check=True)
+        assert [call.argv[1:] for call in stand_in.calls] == [["--site", "a"]] * 2
 
 
 @produces("stderr-ambiguous")
