@@ -25,20 +25,26 @@ end="[[:blank:]]*([$newline;&|)#\`]|[0-9]?>)"
 set_option="${start}set$blank($rest$blank)?[-+][[:alpha:]]*"
 command_start="([$newline;&|({\`]|([)!]|then|else|do|if|while|until|time|builtin|command)$blank|eval$blank[\"']?)"
 command_start+="[[:blank:]]*([[:alnum:]_]+=[^[:space:]]*$blank)*"
+# Skip the word in the middle of a message: from there, `word` would pair the wrong quotes up to the end of the script.
+trap="($command_start|[\"'\\][[:blank:]]*)trap"
 
 # A variable may name any signal.
-sets_trap="${start}trap($blank$word)*$blank[\"']?(ERR|err|DEBUG|debug|RETURN|return|(SIG)?CHLD)[\"']?($blank|$end)"
-sets_trap+="|${start}trap($blank$word)+$blank\"?[\$]"
-shows_traps="${start}trap($blank-[pP]|$end)|$set_option([vT]|o${blank}verbose)|functrace|extdebug"
+sets_trap="$trap($blank$word)*$blank[\"']?(ERR|err|DEBUG|debug|RETURN|return|(SIG)?CHLD)[\"']?($blank|$end)"
+sets_trap+="|$trap($blank$word)+$blank\"?[\$]"
+shows_traps="$trap($blank-[pP]|$end)|$set_option([vT]|o${blank}verbose)|functrace|extdebug"
 computes_option="${command_start}(set|shopt)($blank[-+]?[[:alpha:]]+)*$blank[-+\"[:alpha:]]*[\$\`]"
 # Without an option, ulimit sets the size of files.
 limits_files="${start}ulimit(($blank$rest)?$blank-[[:alpha:]]*(f|n$blank[0-9]{1,2}$end)|($blank-[SH]+)*$blank[0-9\"\$])"
 shows_options="[\$][{]?-|SHELLOPTS|errtrace|${set_option}E|${start}(set($blank[-+]o)?$end|shopt$rest-[a-z]*o)"
 shows_options+="|${start}(eval$blank|(declare|typeset)($blank-[a-z]+)*$end)"
-has_blocks="[[:space:];&|][(][^(]|[(][)]|function$blank|[|][[:space:]]*([{]|while|until|for|if|case)"
+has_blocks="[(][)]|function$blank|[|][[:space:]]*([{]|while|until|for|if|case)"
 has_blocks+="|[[:space:];]([}]|done|fi|esac)([^[:alnum:]$newline][^$newline]*)?[|&]"
+has_parentheses="([$newline;&|{)!\`]|[\$<>][(]$blank|then|else|do|if|while|until|time)[[:blank:]]*[(][^()]"
 signals_subshell="[)]([^$newline;&|]|>&|&>)*&[^&>0-9]|[<>][(].*[\$]!|coproc"
-handles_signal="${start}trap($blank$word)+$blank(SIG)?(HUP|INT|QUIT|ALRM|TERM|USR|XCPU|[1-9])"
+# Of the names of signals, only EXIT and ERR start with an E.
+handles_signal="$trap($blank$word)+$blank[\"']?([1-9]|[A-DF-Za-df-z][[:alnum:]]{2})"
+# A function that a trap calls usually gets no arguments.
+omits_status="$start(exit|return)($end|[[:blank:]]*[\"']([[:space:];]|\$)|$blank\"?[\$][{]?[1-9@*])"
 sees_processes="[^[:alnum:]_.-](ps|pgrep|pkill|pidof|pstree|killall|fuser|lsof)$start|PPID|ppid|SHLVL|/proc/(self|[^a-z])"
 has_subshell='[(][^)]|`'
 
@@ -70,6 +76,9 @@ if [[ $traps || $code$functions =~ $sets_trap ]]; then
     reason="it may set its own ERR, DEBUG, RETURN or CHLD trap"
 elif [[ $options == *[vTr]* || $code$functions =~ $shows_traps || $code =~ $computes_option ]]; then
     reason="it may show our trap, as with \`trap -p\` or \`set -v\`"
+elif [[ $code =~ $trap$blank && $code =~ $omits_status ]]; then
+    # In a trap, these commands use the status that bash saved when the latest trap began, which would be ours.
+    reason="it sets a trap, and may use \`exit\` or \`return\` without a status"
 elif [[ $code =~ $limits_files || $(ulimit -f) != unlimited ]]; then
     reason="its \`ulimit\` may keep us from writing a record"
 elif [[ $code =~ $signals_subshell || ($code =~ $handles_signal|$sees_processes && $code =~ $has_subshell) ]]; then
@@ -80,8 +89,10 @@ elif [[ $code =~ $signals_subshell || ($code =~ $handles_signal|$sees_processes 
     fi
 elif [[ $options == *E* ]]; then
     depth=deep
-elif [[ $code =~ $has_blocks && ! $code =~ $shows_options|$sources && $(declare -p SHELLOPTS) == 'declare -r '* ]]; then
-    # Functions and subshells inherit an ERR trap only under this option, which has no other purpose.
+elif [[ $code =~ $has_blocks && ! $code =~ $has_parentheses|$shows_options|$sources &&
+    $(declare -p SHELLOPTS) == 'declare -r '* ]]; then
+    # Functions and subshells inherit an ERR trap only under this option, which has no other purpose. In `(command)`,
+    # the extra process would report a crash of the command differently.
     depth=deep
 fi
 

@@ -123,9 +123,10 @@ _ABSOLUTE_PATH = re.compile(rf"(?:^|(?::|cd to|create|open) )(/[^\s:]+)(?=: (?:{
 _PLACE = re.compile(rf"(.+?)(?:: line |: |:({_STRICT_BUILTIN}):|:)(\d+): (?:({_STRICT_BUILTIN}|shift): )?")
 _REFUSED_REDIRECTION = re.compile(f"cannot overwrite existing file|{_SYSTEM_ERROR}")
 _NEVER_HANDLED = re.compile(
-    r"(?i)\bcd:|not found|no such file|directory nonexistent|permission denied|error token|missing `?\]"
+    r"(?i)\bcd:|not found|no such file|directory nonexistent|permission denied|read-only file system"
+    r"|error token|missing `?\]"
 )
-"""A missing command or file means that the test's site is incomplete, whatever the script does about it."""
+"""A missing or protected file means that the test's site is incomplete, whatever the script does about it."""
 
 _MALFORMED_TEST = re.compile("operator expected|unexpected operator|too many arguments|argument expected")
 

@@ -217,7 +217,7 @@ def _may_fail_unnoticed(outline: Outline, command: Command) -> bool:
     is_safe = command.name in _SAFE and (command.name or not _SUBSTITUTION.search(command.text))
     if command.keyword or is_safe or _ARITHMETIC.match(command.text) or command.operator in ("&&", "&", "|", "|&"):
         return False
-    return not outline.is_handled(command)
+    return not outline.is_in_test(command)
 
 
 def _hidden_commands(outline: Outline) -> Iterator[Command]:

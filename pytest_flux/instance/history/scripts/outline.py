@@ -90,10 +90,14 @@ class Outline:
         ]
 
     def is_handled(self, command: Command) -> bool:
-        """Whether the script tests the status of a command, of a block around it, or of each call of its function."""
-        return self._is_handled(command, set())
+        """Whether the script tests the status of a command, or of the block or function that it ends."""
+        return self._is_tested(command, set(), must_be_last=True)
 
-    def _is_handled(self, command: Command, functions: set[str]) -> bool:
+    def is_in_test(self, command: Command) -> bool:
+        """Like :meth:`is_handled`, but for any command of such a block or function. ERR traps skip all of them."""
+        return self._is_tested(command, set(), must_be_last=False)
+
+    def _is_tested(self, command: Command, functions: set[str], *, must_be_last: bool) -> bool:
         if self.is_status_read(command) or (command.name in _TESTS and command.operator == "&&"):
             return True
         for each in command.lineage():
@@ -104,7 +108,11 @@ class Outline:
                     return True
                 functions.add(each.function)
                 calls = self._calls(each)
-                return bool(calls) and all(self._is_handled(call, functions) for call in calls)
+                return bool(calls) and all(
+                    self._is_tested(call, functions, must_be_last=must_be_last) for call in calls
+                )
+            if must_be_last and each.end_of_chain().following is not None:
+                break
         return False
 
     def is_status_read(self, command: Command) -> bool:

@@ -43,9 +43,7 @@ def run(tmp_path):
     return run
 
 
-FAILURES = (
-    "f() { false; echo $?; }; f; (false; echo $?); false | false; echo $? ${PIPESTATUS[*]} $LINENO\nfalse y; echo $_"
-)
+FAILURES = "f() { false; echo $?; }; f; false | false; echo $? ${PIPESTATUS[*]} $LINENO\nfalse y; echo $_"
 OBSERVERS = [
     "echo $-",
     "set -o",
@@ -61,6 +59,11 @@ OBSERVERS = [
     "trap 'echo $BASH_COMMAND' DEBUG",
     "trap 'echo child' CHLD",
     "trap 'false; echo $?' USR1; kill -USR1 $$",
+    "trap 'false; exit' EXIT",
+    'end() { false; exit $1; }; trap "end" EXIT',
+    "g() { false; return; }; trap 'g; echo $?' USR1; kill -USR1 $$",
+    "x=$( (true; sh -c 'kill $$') 2>&1 ); echo $x",
+    """trap 'echo own' "sigusr1"; x=$(sh -c 'kill -USR1 $PP''ID'); echo $?""",
     "set -ux",
     "set -xv",
     "exec 7>&1; BASH_XTRACEFD=7; set -x",
@@ -84,7 +87,7 @@ OBSERVERS = [
 @pytest.mark.slow
 @pytest.mark.parametrize("observer", OBSERVERS)
 def test_a_script_cannot_tell_that_it_is_watched(run, observer):
-    for first in (observer, '. "$(dirname "$0")/lib"'):
+    for first in (observer, f"{observer}\n(false; echo $?)", '. "$(dirname "$0")/lib"'):
         text = f"{first}\n{FAILURES}"
         assert run(text, observer)[0] == run(text, observer, is_watched=False)[0]
 
@@ -114,7 +117,9 @@ def test_recording_a_failure_does_not_fork(run):
     assert (before, scripts.has_failed_at("./job", 2)) == (after, True)
 
 
-@pytest.mark.parametrize(("text", "lines"), [("f()(\nfalse\n)\nf\nfalse", [2, 5]), ("f() {\n((0))\n}\nf", [4])])
+@pytest.mark.parametrize(
+    ("text", "lines"), [("set -E; f()(\nfalse\n)\nf\nfalse", [2, 5]), ("f() {\n((0))\n}\nf", [4])]
+)
 def test_a_status_that_is_passed_on_is_listed_once(run, text, lines):
     (_, version, _), scripts = run(text + "\necho $((BASH_VERSINFO[0] * 100 + BASH_VERSINFO[1]))")
     if int(version) < 502:
@@ -136,7 +141,10 @@ def test_options_and_traps_from_outside_the_script(run):
     [
         ("true\ncp absent b\nx=$(false)", [2, 3]),
         ("f() {\nfalse\ntrue\n}\nf; exit $?", [2]),
-        ("(\nfalse\ntrue\n)\necho a | while read x; do\nfalse\ntrue; done", [2, 6]),
+        ("set -E; (\nfalse\ntrue\n)", [2]),
+        ("(cd / && false)", [1]),
+        ("echo 'a (b)' $(( (1) )) | while read x; do\nfalse\ntrue; done", [2]),
+        ("echo a trap for ERR\ncd / || exit\nfalse", [3]),
         ("{\nfalse\ntrue\n} 2>&1 | cat", [2]),
         ("trap 'echo bye' EXIT\nexec 2>/dev/null\nabsent\necho $?", [3]),
         ("f() {\nfalse $(true)\ntrue; }\nmain() { f; }\nmain | cat", [2]),
@@ -163,6 +171,8 @@ def test_unhandled_failures(run, text, lines):
         (". ./lib\nf() {\nfalse\ntrue; }; f", "", "bash", "line 3 of ./job (`false`) is in a function"),
         ("cd /; . ./lib", "", "bash", "a file that it sources"),
         ("cp lib new; . ./new", "", "bash", "a file that it sources"),
+        ("(false; true)", "", "bash", "function or subshell"),
+        ("trap 'exit' EXIT; false", "", "bash", "without a status"),
         ("(false; true) & wait", "", "bash", "function or subshell"),
     ],
 )
@@ -207,6 +217,8 @@ UNHANDLED = [
     '[ "$n" -ge 1 ]; true || true',
     'if true; then [ "$n" -ge 1 ]; fi',
     "if [ $TYPO -eq 1 ]; then :; fi",
+    "main() {\nprintf %d a\ntrue\n}\nmain || exit 1",
+    "if {\nprintf %d a\ntrue\n}; then :; fi",
     "cd /absent && true",
     "absent | cat",
     "absent || true",
@@ -222,6 +234,10 @@ def test_handled_errors(run, shell):
         (_, _, stderr), scripts = run(f"{PREAMBLE}{text}\ntrue", shell=shell)
         [line] = possible_errors(unlabeled_lines(stderr), "")
         assert scripts.handles(parse_shell_error(line, "")) == (text in handled), text
+
+
+def test_a_write_that_the_sandbox_refuses_is_never_handled():
+    assert not parse_shell_error("job: line 2: /p/result: Read-only file system", "").can_be_handled
 
 
 @pytest.mark.parametrize(
