@@ -26,8 +26,8 @@ EXTENDED, ORIGINAL = "extended", "original"
 COPIED, LARGE, CROWDED, MIRRORED = "copied", "large", "crowded", "mirrored"
 
 _MAX_LINKS = 40
-_MAX_MOUNTS = 500
-"""bubblewrap takes quadratic time for mounts, and rejects more than about 3,000."""
+_MAX_MOUNTS = 2900
+"""bubblewrap accepts 9,000 arguments, three for each mount. Links are faster, but programs such as `find` notice."""
 _ORIGINAL_SUFFIX = ".original"
 
 

@@ -187,6 +187,16 @@ def test_only_processes_outside_are_concealed(site):
     assert not is_concealed(2**30)
 
 
+@pytest.mark.slow
+def test_hundreds_of_files_beside_a_new_directory_stay_files(machine):
+    root = machine / "inputs"
+    root.mkdir()
+    for number in range(600):
+        (root / str(number)).touch()
+    with pytest_flux.start(broker="embedded", sandbox=root / "new") as site:
+        assert in_job(site, f"find {root} -type f | wc -l").strip() == "600"
+
+
 def test_new_directory_among_thousands(machine, monkeypatch):
     root = machine / "crowded"
     for number in range(3200):
