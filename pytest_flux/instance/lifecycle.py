@@ -369,6 +369,19 @@ class Lifecycle:
             except TimeoutError:
                 return
 
+    def is_leader_alive(self) -> bool:
+        """Whether rank 0 is running. If it is about to exit, as after `flux shutdown`, wait for that."""
+        if self._session is None or not self.is_stopping:
+            return False
+        self.await_killed(_END_LIMIT)
+        try:
+            if not self.is_suspended:
+                self.client.rpc("attr.get", {"name": "size"}).get(_END_LIMIT)
+        except (OSError, InstanceError):
+            with suppress(TimeoutError):
+                self._session.wait_ended(0, _END_LIMIT)
+        return 0 not in self.dead_brokers()
+
     # -- properties
 
     @property

@@ -142,6 +142,34 @@ def test_one_instance_at_a_time_gets_the_directories_of_a_marker(run):
     run(source).assert_outcomes(passed=1)
 
 
+@pytest.mark.slow
+def test_a_restart_inherits_the_statedir_once_rank_0_has_gone(run, engine):
+    source = """
+        import pytest
+
+        @pytest.mark.flux(statedir="shut-down")
+        def test_shutdown(flux_instance):
+            flux_instance.kvs.put("key", "1")
+            flux_instance.run("flux shutdown", check=True)
+            assert flux_instance().kvs.get("key") == b"1"
+
+        @pytest.mark.flux(statedir="killed", size=2)
+        def test_kill(flux_instance):
+            flux_instance.kill(rank=0)
+            assert flux_instance().settings.statedir == flux_instance.settings.statedir
+    """
+    run(source, f"--flux-broker={engine}").assert_outcomes(passed=2)
+
+
+def test_a_conftest_that_is_collected_later_can_turn_on_a_feature(pytester, run_pytest):
+    directory = pytester.mkdir("integration")
+    (directory / "conftest.py").write_text("def pytest_configure(config): config.option.flux_environ = 'test'")
+    (directory / "test_it.py").write_text(
+        "import os\ndef test_it(flux_instance): assert os.environ['FLUX_URI'] == flux_instance.uri"
+    )
+    run_pytest("--flux-broker=embedded").assert_outcomes(passed=1)
+
+
 @produces("table-replaced")
 @avoids("table-replaced")
 def test_a_notice_names_the_dropped_keys(run):

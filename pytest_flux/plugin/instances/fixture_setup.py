@@ -25,6 +25,7 @@ from pytest_flux.instance.flux_instance import FluxInstance
 from pytest_flux.instance.settings import DEFINING, describe, non_defaults
 from pytest_flux.plugin.instances import rundirs
 from pytest_flux.plugin.instances.broker_choice import check_start, require_engine, settle
+from pytest_flux.plugin.instances.sharing.idleness import names_paths
 from pytest_flux.plugin.instances.sharing.leased import KeptLifecycle
 from pytest_flux.plugin.instances.sharing.places import Place
 from pytest_flux.plugin.instances.sharing.registry import Store, kept_directory
@@ -63,8 +64,9 @@ def provide(
 
 
 def _running(pool: Pool) -> list[Settings]:
-    """The settings of the instances whose processes may still use their directories."""
-    return [held.instance.settings for held in pool.held if held.instance.lifecycle.is_stopping]
+    """The settings of the instances that still use a directory of the user's choice."""
+    lifecycles = [held.instance.lifecycle for held in pool.held if names_paths(held.instance.settings)]
+    return [each.settings for each in lifecycles if each.is_leader_alive()]
 
 
 def _finish(steps: Iterator[FluxInstance]) -> None:

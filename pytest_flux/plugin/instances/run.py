@@ -34,6 +34,8 @@ def pool_of(config: pytest.Config) -> Pool:
     """The pool of this pytest process. It is created on first use."""
     if _POOL not in config.stash:
         activation.activate(config)
+        # A conftest in a subdirectory may have set options during the collection.
+        activation.register_by_options(config)
         config.hook.pytest_flux_first_request(config=config)
         # Start the fork server first, so that it does its imports while we do ours.
         _start_fork_server(config)
