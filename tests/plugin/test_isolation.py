@@ -132,20 +132,24 @@ def test_monkeypatch_brings_no_dead_values_back(run, monkeypatch):
             yield
 
     @pytest.mark.parametrize("number", range(2))
-    def test_values_of_a_fixture_stay(exported, flux_instance, number):
+    def test_values_of_a_fixture_stay(exported, flux_instance, monkeypatch, number):
         assert os.environ["FLUX_URI"] == flux_instance.uri
+        monkeypatch.delenv("FLUX_URI")
+        with flux_instance.environ():
+            pass
     """
     run(source, "--flux-scope=module").assert_outcomes(passed=9)
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("keeps", [False, True])
-def test_session_ends_its_programs_at_the_end(pytester, keeps):
+@pytest.mark.parametrize(("keeps", "workers"), [(False, "-n0"), (False, "-n1"), (True, "-n0")])
+def test_session_ends_its_programs_at_the_end(pytester, keeps, workers):
     pytester.makepyfile("""
-        import subprocess, psutil
+        import atexit, subprocess, psutil
 
         def test_starts():
             subprocess.run("sleep 100 & echo $! > ours; env -i sleep 101 & echo $! > exempt", shell=True)
+            atexit.register(subprocess.Popen("cat; touch closed", shell=True, stdin=subprocess.PIPE).communicate)
 
         def test_with_another_instance(flux_instance):
             flux_instance.run("true", check=True)
@@ -153,7 +157,7 @@ def test_session_ends_its_programs_at_the_end(pytester, keeps):
         def test_still_running():
             assert psutil.Process(int(open("ours").read())).status() != psutil.STATUS_ZOMBIE
     """)
-    options = ["--flux-broker=embedded", "--flux-environ=session", *["--flux-keep-programs"] * keeps]
+    options = ["--flux-broker=embedded", "--flux-environ=session", workers, *["--flux-keep-programs"] * keeps]
     result = pytester.runpytest_subprocess(*options)
     ours, exempt = (int(Path(name).read_text()) for name in ("ours", "exempt"))
     running = wait_for_end([each for each in psutil.process_iter() if each.pid in (ours, exempt)], 0)
@@ -162,6 +166,7 @@ def test_session_ends_its_programs_at_the_end(pytester, keeps):
     result.assert_outcomes(passed=3)
     assert {process.pid for process in running} == ({ours, exempt} if keeps else {exempt})
     assert result.stderr.str().count("was ended at the teardown of the session") == (not keeps)
+    assert Path("closed").exists()
 
 
 @pytest.mark.slow

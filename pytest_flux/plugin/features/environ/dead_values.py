@@ -48,11 +48,16 @@ class DeadValues:
         return (variable_of(os.getpid(), name) or None) if self._unpatched is None else self._unpatched.get(name)
 
     def pytest_flux_after_wide_fixture(self) -> None:
+        """The values of a wide fixture outlast the test, so they count as unpatched."""
+        self._spare_present()
+        self._unpatched = dict(os.environ)
+
+    def _spare_present(self) -> None:
         """Spare the values that a wide fixture or a test sets itself, as with ``os.environ.update(instance.env)``."""
         for change in self._finished():
             change.spare(os.environ.get)
 
-    pytest_runtest_teardown = pytest_flux_after_wide_fixture
+    pytest_runtest_teardown = _spare_present
 
     @pytest.hookimpl(tryfirst=True)
     def pytest_flux_after_teardown(self) -> None:

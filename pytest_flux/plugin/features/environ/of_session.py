@@ -4,11 +4,12 @@ Conftests may use Flux when they are imported, so the instance starts before the
 and implement our hooks. So the choice is made again when the session starts, and may replace the instance.
 
 The tests know nothing of the plugin, and may depend on each other's jobs and servers. So nothing is restored or ended
-between them. Their programs share one mark, and are ended together at the end of the run.
+between them. Their programs share one mark, and are ended together when Python exits.
 """
 
 from __future__ import annotations
 
+import atexit
 import sys
 from collections.abc import Generator, Iterator
 from contextlib import ExitStack, contextmanager
@@ -27,6 +28,7 @@ from pytest_flux.plugin.session import pytest_private
 from pytest_flux.plugin.session.tracebacks import is_plain
 from pytest_flux.plugin.settings import options, resolve_settings
 from pytest_flux.plugin.verdict import filters
+from pytest_flux.system.unpatched import os
 
 if TYPE_CHECKING:
     from pytest_flux.instance.flux_instance import FluxInstance
@@ -105,6 +107,8 @@ class EnvironOfSession:
         self._mark = Mark("the session", keeps_programs=False)
         # If a conftest cannot be imported, pytest calls no further hook.
         config.add_cleanup(self._close)
+        # The suite may stop its programs in exit handlers. It registers those later, so they run first.
+        atexit.register(self._end_programs, os.getpid())
 
     def provide(self) -> FluxInstance:
         """Start and enter an instance, unless the present one obeys the options. Raises UsageError."""
@@ -190,10 +194,12 @@ class EnvironOfSession:
     def _close(self) -> None:
         with self._blocks:
             self._stop()
-            self._end_programs()
 
-    def _end_programs(self) -> None:
+    def _end_programs(self, pid: int) -> None:
         """End the programs of the suite. Print the notices, which come too late for pytest's summary."""
+        # A forked child inherits the exit handler.
+        if pid != os.getpid():
+            return
         found: list[findings.Finding] = []
         _safeguards.listeners.append(found.append)
         try:
