@@ -138,6 +138,12 @@ CODES = {
         'A test with ``broker="auto"`` started on the installed Flux, and then used a feature that only the embedded '
         "broker has.",
     ),
+    "fake-nodes": Code(
+        NOTICE,
+        "passing tests that ran again on the embedded broker",
+        "A test had not failed on the installed Flux, but one of its jobs could not run on the fake nodes of "
+        "``pytest_flux.start(cluster=)``. The reported result is from a second run on the embedded broker.",
+    ),
     "unused-instance": Code(
         NOTICE,
         "instances that were never used",

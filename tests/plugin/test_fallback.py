@@ -129,7 +129,7 @@ def test_a_second_run_must_submit_to_its_own_instance(pytester, run_pytest, scop
     pytester.makepyfile(f"""
         import subprocess, pytest
 
-        saved = []
+        saved, built = [], []
 
         @pytest.fixture(scope="{scope}")
         def tidy(flux_instance):
@@ -140,19 +140,26 @@ def test_a_second_run_must_submit_to_its_own_instance(pytester, run_pytest, scop
             flux_instance.submit(["true"]).wait()
             assert not flux_instance.rejections
 
+        def test_cached_result(flux_instance):
+            if not built:
+                built.append(flux_instance.run("flux run true", check=True))
+            assert not flux_instance.rejections
+
         def test_stale(flux_instance):
             saved.append(flux_instance.env)
             subprocess.run("flux submit -qnope true", shell=True, env=saved[0])
             assert not flux_instance.rejections
         """)
     result = run_pytest(f"--flux-scope={scope}")
-    result.assert_outcomes(passed=1, failed=1)
+    result.assert_outcomes(passed=2, failed=1)
     result.stdout.fnmatch_lines(["*_ test_stale _*", '*kept a handle or URI*broker="embedded"*'])
 
 
 @pytest.mark.slow
 @pytest.mark.system_flux
 @pytest.mark.since("0.86", "fake nodes")
+@produces("fake-nodes")
+@avoids("fake-nodes")
 def test_tasks_on_fake_nodes_neither_hang_nor_pass(run, pytester, system_flux, monkeypatch):
     monkeypatch.delenv("FLUX_EXEC_PATH")
     monkeypatch.setenv("PATH", os.path.dirname(system_flux), prepend=os.pathsep)
@@ -176,10 +183,15 @@ def test_tasks_on_fake_nodes_neither_hang_nor_pass(run, pytester, system_flux, m
         def test_wide_waits(wide, tmp_path): wait_for_file(wide, tmp_path / "done")
         def test_wide_wrong(wide): assert wide.run("flux run -N2 true").returncode
         def test_wide_mock(wide): assert wide.submit_mock(0.01, nodes=4).wait()
+
+        @pytest.mark.flux(findings="error")
+        def test_needs_no_result(own): own.run("flux run -N2 true")
         """
-    result = run(source, "--flux-broker=auto", "--flux-cluster=site.toml")
-    result.assert_outcomes(passed=2, failed=2, skipped=1)
-    result.stdout.fnmatch_lines(["*_ test_wrong _*", "*_ test_wide_waits _*", "E *need broker='embedded'"])
+    result = run(source, "--flux-broker=auto", "--flux-cluster=site.toml", "-v", "-rs")
+    result.assert_outcomes(passed=3, failed=1, skipped=2)
+    result.stdout.fnmatch_lines(["*_ test_wrong _*", "SKIPPED *need broker='embedded'"])
+    [notice] = re.findall(r"= flux: passing tests that ran again.*?\[fake-nodes]", result.stdout.str(), re.DOTALL)
+    assert set(re.findall(r"::test_(\w+)", notice)) == {"wrong", "needs_no_result"}
 
 
 def test_a_need_is_found_behind_other_errors():

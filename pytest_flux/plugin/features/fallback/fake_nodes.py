@@ -36,6 +36,11 @@ def has_lost_tasks(instance: FluxInstance, start: int) -> bool:
     return any(int(rank) >= instance.size for rank in _NO_BROKER.findall(instance.lifecycle.output.text(start)))
 
 
+def is_interruption(error: BaseException | None) -> bool:
+    """Whether an error comes from :func:`interrupting`."""
+    return isinstance(error, pytest.fail.Exception) and error.msg == REASON
+
+
 @contextmanager
 def interrupting(is_lost: Callable[[], object]) -> Iterator[None]:
     """Interrupt the test soon after ``is_lost()`` has become true, because it may wait for ever for the job."""

@@ -88,7 +88,7 @@ class Fallback:
         # Those that were started for this run, and would be started again for another.
         self._new: list[FluxInstance] = []
         self._logged_call: pytest.TestReport | None = None
-        self._need = ""
+        self._need = self._code = ""
         self._abandoned: tuple[AbandonedRun, StaleConnections] | None = None
         self._is_second_run = False
         self._watch: ExitStack | None = None
@@ -151,6 +151,7 @@ class Fallback:
             replaceable = self._replaceable(phase.item)
             if replaceable and (need or replaceable.intersection(lost)):
                 self._need, self._state.is_hidden = need or fake_nodes.NEED, True
+                self._code = _code_for(phase, lost)
                 self._abandoned = AbandonedRun(phase.item), StaleConnections(phase.item, replaceable)
         phase.is_abandoned = self._abandoned is not None
         if lost and not phase.is_abandoned:
@@ -172,7 +173,7 @@ class Fallback:
             self._need = ""
         elif self._need and (phase.when, phase.outcome) != ("setup", "passed"):
             fact = f"the test needs the embedded broker for {self._need}, so its result is from a second run there"
-            findings.report(findings.Finding("needs-embedded", fact, _REMEDY))
+            findings.report(findings.Finding(self._code, fact, _REMEDY))
 
     def pytest_flux_after_protocol(self, item: pytest.Item, nextitem: pytest.Item | None) -> None:
         """Replace an abandoned run."""
@@ -196,9 +197,19 @@ class Fallback:
         item.ihook.pytest_runtest_logfinish(nodeid=item.nodeid, location=item.location)
 
 
+def _has_failed_by_itself(phase: Phase) -> bool:
+    return phase.failed and not fake_nodes.is_interruption(phase.error)
+
+
+def _code_for(phase: Phase, lost: list[FluxInstance]) -> str:
+    """The notice for a second run. Suites with the filter ``error`` rely on the pass of a test that uses start()."""
+    is_of_start = lost and not any(map(_is_of_pool, lost))
+    return "fake-nodes" if is_of_start and not _has_failed_by_itself(phase) else "needs-embedded"
+
+
 def _discount(phase: Phase, *, is_auto: bool) -> None:
-    """Skip a test whose tasks could not run, and that gets no second run. With ``auto``, a failure remains."""
-    if phase.when == "call" and (phase.outcome == "passed" or (phase.failed and not is_auto)):
+    """Skip a test whose tasks could not run, and that gets no second run. With ``auto``, its own failure remains."""
+    if phase.when == "call" and phase.outcome != "skipped" and not (is_auto and _has_failed_by_itself(phase)):
         phase.obstacle = fake_nodes.REASON
         skips.remedies[phase.obstacle] = "set broker='embedded' for its instance" if is_auto else skips.USE_EMBEDDED
     elif phase.failed:

@@ -33,11 +33,12 @@ class StaleConnections:
         self._earlier = [each for each in instances if each.lifecycle.can_be_restored]
         # The submissions to each earlier instance that stays running, at the moment when no fixture holds it.
         self._counts: dict[FluxInstance, int | None] = {}
-        self._has_submitted = any(self._count_own())
+        # The tested code may cache the result of a completed job, and rightly not submit it again.
+        self._must_submit = any(map(_has_incomplete_submissions, self._own()))
 
-    def _count_own(self) -> list[int | None]:
-        """The submissions to each instance that ends with the test."""
-        return [_count_submissions(held.instance) for held in run.of_fixtures(self._item) if held.scope == "function"]
+    def _own(self) -> list[FluxInstance]:
+        """The instances that end with the test."""
+        return [held.instance for held in run.of_fixtures(self._item) if held.scope == "function"]
 
     def pytest_flux_provided(self) -> None:
         """Start counting only now, because the teardown of wide fixtures may rightly submit to their instance."""
@@ -52,11 +53,19 @@ class StaleConnections:
             return
         if any(old is not None and (_count_submissions(each) or 0) > old for each, old in self._counts.items()):
             fact = "the second run submitted jobs to the instance of the first run"
-        elif phase.outcome == "passed" and self._has_submitted and set(self._count_own()) == {0}:
+        elif phase.outcome == "passed" and self._must_submit and set(map(_count_submissions, self._own())) == {0}:
             fact = "the first run submitted jobs, but none reached the instance of the second run"
         else:
             return
         phase.failures.append(("flux: second run", f"flux: {fact}\n{_ADVICE}"))
+
+
+def _has_incomplete_submissions(instance: FluxInstance) -> bool:
+    """Whether a submission was rejected, has failed or is still active."""
+    if count := _count_submissions(instance):
+        with suppress(OSError), instance.lifecycle.history.answering_within(_TIMEOUT):
+            count -= sum(job.status == "COMPLETED" for job in instance.jobs)
+    return bool(count)
 
 
 def _count_submissions(instance: FluxInstance) -> int | None:
