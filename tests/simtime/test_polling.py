@@ -88,6 +88,16 @@ def test_another_process_needs_few_polls_and_sees_the_end_in_time(flux, writer):
         assert 7200 <= time.time() - start <= 7201.1
 
 
+def test_a_command_after_long_sleeps_is_an_event_under_true(flux):
+    with flux.clock.follow(stretch=True):
+        time.sleep(600)
+        time.sleep(600)
+        subprocess.check_output(JOBS)
+        start = time.time()
+        time.sleep(0.5)
+        assert time.time() - start == pytest.approx(0.5, abs=0.01)
+
+
 @pytest.mark.parametrize(("stretch", "is_on"), [(None, False), (0, False), ("", False), (1, True)])
 def test_other_truth_values_count_as_booleans(flux, stretch, is_on):
     def is_stretched(interval):
@@ -134,3 +144,14 @@ def test_the_notice_names_the_loop_and_the_option(flux, monkeypatch, capsys, kin
         "member": r".*\(python.*",
     }
     assert re.search(f'because {name[kind]} has polled 3 times.*stretch="10s"', capsys.readouterr().err)
+
+
+def test_outside_pytest_the_notice_needs_a_terminal(flux, monkeypatch, capfd):
+    monkeypatch.setattr(thresholds, "NOTICE", 0)
+    monkeypatch.setattr(thresholds, "CRAWLING_JUMPS", 3)
+    monkeypatch.setattr("pytest_flux.findings.listeners", [])
+    with flux.clock.follow():
+        job = flux.submit_mock("1h")
+        subprocess.run("for n in 1 2 3 4 5 6; do sleep 10; done", shell=True, check=True)
+        job.wait()
+    assert "has polled" not in capfd.readouterr().err

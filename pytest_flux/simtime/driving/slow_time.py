@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 from typing import TYPE_CHECKING
 
+from pytest_flux import findings
 from pytest_flux.simtime import thresholds
 from pytest_flux.simtime.driving.crawl import Crawl
 from pytest_flux.simtime.errors import ClockError, NothingDue
@@ -22,6 +23,11 @@ if TYPE_CHECKING:
 
 
 _SPINNING = "a thread of the test polls the instance without a pause; call time.sleep() between the polls"
+
+
+def _has_reader() -> bool:
+    """Whether stderr goes to pytest or a terminal. Otherwise it may be that of a tool, on which a test asserts."""
+    return bool(findings.listeners) or os.isatty(2)
 
 
 class SlowTime:
@@ -50,7 +56,7 @@ class SlowTime:
         driver, real = self._driver, time.monotonic()
         self._stuck_since, self._deadlines = None, 0
         self._short_jumps += 1
-        if self.crawl.duration > thresholds.NOTICE and (finding := self.crawl.explain()):
+        if self.crawl.duration > thresholds.NOTICE and _has_reader() and (finding := self.crawl.explain()):
             self._arbiter.explain_delay(str(finding))
         if goal - driver.now >= MICROSECONDS or goal == due or driver.members is None:
             self._crawling_since, self._short_jumps = (real, driver.now), 0

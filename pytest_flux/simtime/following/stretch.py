@@ -120,7 +120,8 @@ class Stretcher:
         """Record that a wait is over. Return whether that is a shared event, as the end of a task's long sleep is."""
         if now < wait.start + wait.length or wait.is_idle_poll:
             return False
-        if thread.loop.note_expiry(wait.length, wait.start, now, self.limit) or self._is_short(wait.length):
+        is_of_loop = self.limit and thread.loop.note_expiry(wait.length, wait.start, now, self.limit)
+        if is_of_loop or self._is_short(wait.length):
             self._last_poll = now, self._events, self._last_event
             return False
         return bool(self.limit)
