@@ -22,7 +22,7 @@ from pytest_flux.system.login_node import SYSTEM_URI
 from pytest_flux.system.unpatched import _thread, os, tempfile
 
 PREFIX = "pytest-flux-bin-"
-"""The start of the name of the command's directory."""
+"""The start of the name of the directory that contains ``bin/flux``."""
 
 _PREAMBLE = "from pytest_flux.embedded.commands.of_run import find_instance\nfind_instance({link!a})\n"
 
@@ -44,14 +44,17 @@ class RunCommand:
         # A forked child that survives us must not keep the sweeper waiting.
         os.register_at_fork(after_in_child=self._sweeper.close)
         try:
-            self.directory = path = tempfile.mkdtemp(prefix=PREFIX, dir=parent)
+            path = tempfile.mkdtemp(prefix=PREFIX, dir=parent)
             status = os.stat(path)
             self._directories.append(Rundir(path, True, os.path.realpath(path), (status.st_dev, status.st_ino)))
             self._sweeper.remove(self._directories[0])
             forkserver.remember(self._directories[0])
             mark(path, self._pid, kept=False)
-            self._link = f"{path}/.system-uri"
-            install_script(f"{path}/flux", flux_script(sys.executable, _PREAMBLE.format(link=self._link)))
+            # Tools derive the prefix of Flux from the path of its command.
+            self.directory = f"{path}/bin"
+            os.mkdir(self.directory)
+            self._link = f"{self.directory}/.system-uri"
+            install_script(f"{self.directory}/flux", flux_script(sys.executable, _PREAMBLE.format(link=self._link)))
         except BaseException:
             self.close()
             raise

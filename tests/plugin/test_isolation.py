@@ -24,6 +24,7 @@ REMEMBERING = """
     @pytest.mark.flux(role="guest")
     def test_first(flux_instance):
         assert flux("getattr", "rundir", env={}) == flux_instance.rundir
+        assert find().endswith("/bin/flux")
         with open("path", "w") as file:
             file.write(find())
 """
@@ -57,7 +58,7 @@ def test_remembered_flux_serves_the_current_instance(run, scope):
         assert other.submit('env -i "PATH=$PATH" flux getattr size').output(text=True).stdout.strip() == "1"
     """
     run(REMEMBERING + source, "--flux-environ=test", f"--flux-scope={scope}").assert_outcomes(passed=3)
-    assert not Path(Path("path").read_text()).parent.exists()
+    assert not Path(Path("path").read_text()).parents[1].exists()
 
 
 @pytest.mark.slow
@@ -88,7 +89,7 @@ def test_remembered_flux_is_removed_after_sigkill(pytester):
     pytester.makepyfile(REMEMBERING + "\n    def test_killed(): os.kill(os.getpid(), 9)")
     result = pytester.runpytest_subprocess("--flux-broker=embedded", "--flux-environ=test")
     assert result.ret == -signal.SIGKILL
-    wait_until(lambda: not Path(Path("path").read_text()).parent.exists())
+    wait_until(lambda: not Path(Path("path").read_text()).parents[1].exists())
 
 
 def test_monkeypatch_brings_no_dead_values_back(run, monkeypatch):

@@ -67,7 +67,7 @@ def _abbreviated(entries: list[str], inherited: list[str], reference: str) -> li
 
 def _provides_flux(directory: str) -> bool:
     # In a dump, the command of the pytest run is already gone.
-    return os.path.basename(directory).startswith(run_command.PREFIX) or os.path.isfile(f"{directory}/flux")
+    return f"/{run_command.PREFIX}" in directory or os.path.isfile(f"{directory}/flux")
 
 
 def _without(name: str, value: str, ours: tuple[str, ...]) -> list[str]:
