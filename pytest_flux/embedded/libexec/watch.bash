@@ -6,11 +6,11 @@
 # option only if the script's text has nothing that could show it or be affected by it. Otherwise, we record the reason.
 # There is no EXIT trap, which would change how bash handles signals, and no DEBUG trap, which would slow every command.
 
-set +aeu
-((BASH_VERSINFO[0] * 100 + BASH_VERSINFO[1] >= 404)) || exit 0
-functions=$(declare -f)
+builtin set +aeu
+((BASH_VERSINFO[0] * 100 + BASH_VERSINFO[1] >= 404)) || builtin exit 0
+functions=$(builtin declare -f)
 # An inherited function may have the name of a builtin.
-unset -f echo printf read cd pwd command
+[[ $functions ]] && builtin unset -f -- $(builtin compgen -A function)
 shopt -s extglob
 LC_ALL=C
 options=$1 traps=$2
