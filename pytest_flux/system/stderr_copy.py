@@ -14,7 +14,7 @@ from contextlib import suppress
 from pytest_flux.system.unpatched import open, os
 
 MAX_SIZE = 8 << 20
-_INCOMPLETE = ".incomplete"
+_INCOMPLETE, _OFFSET = ".incomplete", ".offset"
 
 
 class StderrCopy:
@@ -35,6 +35,17 @@ class StderrCopy:
                 return
         with suppress(OSError):
             os.rename(self._path, self._path + _INCOMPLETE)
+
+    def record_offset(self, path: str) -> None:
+        """Record the size of the file to which the job is about to append."""
+        with suppress(OSError, ValueError), open(self._path + _OFFSET, "wb") as file:
+            file.write(b"%d" % os.path.getsize(path))
+
+    def read_offset(self) -> int:
+        """Return the position in its file at which the job's output starts; 0 if none was recorded."""
+        with suppress(OSError, ValueError), open(self._path + _OFFSET, "rb") as file:
+            return int(file.read())
+        return 0
 
     def read(self) -> tuple[bytes, bool]:
         """Return the content, and whether it is complete."""

@@ -38,10 +38,10 @@ class SharedFiles:
             return True
         if script := _BATCH_SCRIPT.search(line):
             return f"f{script[1]}" == f58plain(job.id)
-        if is_complete:
-            return False
         if not (others := self._other_writers(job)):
             return True
+        if is_complete and any(line in self._copy_of(each)[0] for each in others):
+            return False
         callers = [each for each in (job, *others) if program and program in (each.script or " ".join(each.command))]
         return callers[0] is job if len(callers) == 1 else None
 

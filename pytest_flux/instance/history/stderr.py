@@ -38,9 +38,14 @@ def lineage(job: JobDetails) -> list[JobDetails]:
 
 def read_copy(job: JobDetails) -> tuple[bytes, bool]:
     """Return the copy of a job's stderr that embedded job shells keep, and whether it is complete."""
+    copy = _copy_of(job)
+    return (b"", False) if copy is None else copy.read()
+
+
+def _copy_of(job: JobDetails) -> StderrCopy | None:
     jobs = lineage(job)
     spools = jobs[0]._source.spools
-    return StderrCopy(spools, (each.id for each in jobs)).read() if spools else (b"", False)
+    return StderrCopy(spools, (each.id for each in jobs)) if spools else None
 
 
 def unopened_files(job: JobDetails) -> list[str]:
@@ -94,5 +99,8 @@ def _add_stderr_files(output: JobOutput, job: JobDetails) -> str:
     if path == os.devnull:
         return f"it went to {path}"
     add_files(output, job)
+    # Skip what the file held before the job, unless it has been emptied since.
+    if (copy := _copy_of(job)) is not None and (offset := copy.read_offset()) <= len(output.stderr):
+        output.stderr = output.stderr[offset:]
     # flux-core's shell keeps its position in a file that was emptied, which leaves a hole.
     return f"{path} was truncated" if output.stderr.startswith(b"\0") else ""

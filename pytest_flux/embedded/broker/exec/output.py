@@ -144,6 +144,8 @@ class Output:
                 path = self._tags.render(options.path, node=self._shell, task=task)
                 files[stream, task.rank] = _File(path, options.label)
                 wanted.setdefault(path, flags)
+            if self._copy and stream == "stderr" and options.append and self._shell == 0:
+                self._copy.record_offset(os.path.join(self.directory, files[stream, tasks[0].rank].path))
         wanted = {path: flags for path, flags in wanted.items() if path not in self._opened}
         left = len(wanted)
         failure: ShellFailure | None = None

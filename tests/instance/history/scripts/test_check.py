@@ -76,6 +76,15 @@ def test_a_shared_output_file(site, engine):
     assert ["/nowhere" in each.fact for each in found] == [True] * (engine == "system")
 
 
+def test_a_job_writes_directly_to_the_file_that_it_appends_to(site, engine, tmp_path):
+    (tmp_path / "log").write_text("sh: 1: earlier: not found\n")
+    for name in ("first", "second"):
+        site.run(f"flux run --output=log -o output.mode=append sh -c '{name} 2>>log; true'", check=True)
+        found = re.findall(r"(\w+): (?:command )?not found", " ".join(problems_of(site.jobs[-1])))
+        # Real brokers do not record where the job's part of the file starts.
+        assert found == ["earlier"] * (engine == "system" and name == "first") + [name]
+
+
 def test_a_stand_in_replaces_a_function_of_the_login(site, tmp_path, monkeypatch):
     (tmp_path / "init").write_text("module() { : module; echo real; }; export -f module; ml() { echo real; }\n")
     monkeypatch.setenv("BASH_ENV", str(tmp_path / "init"))
