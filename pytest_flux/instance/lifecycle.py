@@ -376,7 +376,8 @@ class Lifecycle:
         self.await_killed(_END_LIMIT)
         try:
             if not self.is_suspended:
-                self.client.rpc("attr.get", {"name": "size"}).get(_END_LIMIT)
+                with connect(self.uri, _END_LIMIT, as_owner=True) as flux:
+                    flux.rpc("attr.get", {"name": "size"}).get(_END_LIMIT)
         except (OSError, InstanceError):
             with suppress(TimeoutError):
                 self._session.wait_ended(0, _END_LIMIT)

@@ -39,6 +39,7 @@ WHEN_ACTIVE = (
 WITH_INSTANCES = (
     "instances.prestart",
     "instances.users",
+    "reports.dumping",
     "reports.failure_report",
     "features.debugger",
     "features.environ.dead_values",
@@ -49,7 +50,6 @@ WITH_INSTANCES = (
 """For a process in which an instance starts."""
 
 WITH_OPTIONS = {
-    "reports.dumping": ["flux_dump"],
     "reports.html_report": ["flux_report"],
     "reports.junit": ["xmlpath"],
     "reports.kept": ["flux_keep", "flux_keep_alive"],

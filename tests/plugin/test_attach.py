@@ -61,6 +61,19 @@ def test_uri_and_attach(
     assert outside.client.size == 1
 
 
+@pytest.mark.slow
+@pytest.mark.usefixtures("own_tmpdir")
+@pytest.mark.parametrize("way", ["--flux-uri={}", "--flux-keep-alive", "--flux-shared -n1"])
+def test_evidence_from_the_instance_of_another_process(run, pytester, outside, way):
+    source = TEST + "def test_fails(flux_instance): test(flux_instance); assert False"
+    files = ("--flux-keep=failed", "--flux-dump=failed", "--flux-dump-dir=dumps", "--flux-report=page.html")
+    result = run(source, *way.format(outside.uri).split(), *files, "--junitxml=junit.xml")
+    run("", "--flux-sweep")
+    result.assert_outcomes(passed=1, failed=1)
+    assert len(set((pytester.path / "uris").read_text().split())) == 1
+    assert ["test_fails" in each.name for each in (pytester.path / "dumps").iterdir()] == [True]
+
+
 def test_failures_tell_of_an_attached_instance(
     run: Run, pytester: pytest.Pytester, outside: pytest_flux.FluxInstance
 ) -> None:

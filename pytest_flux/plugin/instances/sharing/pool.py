@@ -113,6 +113,11 @@ class Held:
         """The fixture through which tests get the instance. For ``flux_instance_factory``, that is its caller."""
         return self.name if self.request is None else self.request.fixturename
 
+    @property
+    def needs_stop(self) -> bool:
+        """Whether this process must still stop the instance: it is not attached, and no test has stopped it."""
+        return self.instance.lifecycle.pid is not None
+
     def begin_records(self) -> None:
         """Leave the log and the jobs so far out of the reports of the test that begins."""
         self.mark = self.instance.lifecycle.output.position()
@@ -564,7 +569,7 @@ class Pool:
             self._stopping.append((held, held.last or item))
             try:
                 # An error of the shutdown must be known before the files of a passing test are discarded.
-                must_wait = self._saves_files or not is_idle(instance.lifecycle)
+                must_wait = (self._saves_files and held.needs_stop) or not is_idle(instance.lifecycle)
             finally:
                 instance.lifecycle.begin_stop()
             if must_wait:
@@ -613,7 +618,7 @@ class Pool:
     def _awaits_outcome(self, held: Held) -> bool:
         """Whether the outcome of the current teardown decides if the directory of a stopped instance is kept."""
         has_failed = held.failed or any(held.instance.lifecycle.failed_brokers().values())
-        return self._kept == "failed" and held in self.released and not has_failed
+        return self._kept == "failed" and held.needs_stop and held in self.released and not has_failed
 
     def stop_enclosing(self) -> None:
         """Shut down the instance that the tests ran inside, if there is one. Raises InstanceError."""
