@@ -158,8 +158,6 @@ def test_a_second_run_must_submit_to_its_own_instance(pytester, run_pytest, scop
 @pytest.mark.slow
 @pytest.mark.system_flux
 @pytest.mark.since("0.86", "fake nodes")
-@produces("fake-nodes")
-@avoids("fake-nodes")
 def test_tasks_on_fake_nodes_neither_hang_nor_pass(run, pytester, system_flux, monkeypatch):
     monkeypatch.delenv("FLUX_EXEC_PATH")
     monkeypatch.setenv("PATH", os.path.dirname(system_flux), prepend=os.pathsep)
@@ -183,15 +181,29 @@ def test_tasks_on_fake_nodes_neither_hang_nor_pass(run, pytester, system_flux, m
         def test_wide_waits(wide, tmp_path): wait_for_file(wide, tmp_path / "done")
         def test_wide_wrong(wide): assert wide.run("flux run -N2 true").returncode
         def test_wide_mock(wide): assert wide.submit_mock(0.01, nodes=4).wait()
-
-        @pytest.mark.flux(findings="error")
-        def test_needs_no_result(own): own.run("flux run -N2 true")
+        def test_right(own): own.run("flux run -N2 true", check=True)
         """
     result = run(source, "--flux-broker=auto", "--flux-cluster=site.toml", "-v", "-rs")
-    result.assert_outcomes(passed=3, failed=1, skipped=2)
-    result.stdout.fnmatch_lines(["*_ test_wrong _*", "SKIPPED *need broker='embedded'"])
-    [notice] = re.findall(r"= flux: passing tests that ran again.*?\[fake-nodes]", result.stdout.str(), re.DOTALL)
-    assert set(re.findall(r"::test_(\w+)", notice)) == {"wrong", "needs_no_result"}
+    result.assert_outcomes(passed=3, skipped=3)
+    assert set(re.findall(r"::test_(\w+) SKIPPED", result.stdout.str())) == {"wrong", "wide_waits", "wide_wrong"}
+    assert rerun_tests(result) == {"waits", "right"}
+    result.stdout.fnmatch_lines(["SKIPPED *need broker='embedded'"])
+
+
+@pytest.mark.slow
+def test_other_plugins_see_no_failure_of_an_abandoned_run(pytester, run_pytest):
+    pytester.makeconftest("""
+        import pytest
+
+        @pytest.hookimpl(wrapper=True, trylast=True)
+        def pytest_runtest_makereport():
+            report = yield
+            assert not report.failed
+            return report
+        """)
+    pytester.makepyfile("def test_it(flux_instance): assert not flux_instance.rejections")
+    result = run_pytest()
+    assert (result.ret, rerun_tests(result)) == (0, {"it"})
 
 
 def test_a_need_is_found_behind_other_errors():

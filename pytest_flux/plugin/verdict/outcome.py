@@ -18,6 +18,8 @@ from pytest_flux.plugin.verdict.collection import register_of
 from pytest_flux.plugin.verdict.evidence import Evidence, Position
 from pytest_flux.plugin.verdict.phase import Phase
 
+_RUNS_AGAIN = "the test runs again"
+
 
 def make_report(
     item: pytest.Item, call: pytest.CallInfo[None]
@@ -52,7 +54,9 @@ def _replace_error(phase: Phase, call: pytest.CallInfo[None]) -> None:
     """Apply the facts that count as exceptions of the test, so that its ``xfail`` marker applies to them."""
     # If this module has not been imported, its error cannot have been raised.
     errors = sys.modules.get("pytest_flux.instance.errors")
-    if phase.interruption:
+    if phase.is_abandoned:
+        end = partial(pytest.skip, _RUNS_AGAIN)
+    elif phase.interruption:
         end = partial(pytest.fail, phase.interruption, pytrace=False)
     elif errors is not None and isinstance(phase.error, errors.BindingsError):
         end = partial(skips.skip, str(phase.error), "install Flux's Python bindings, or 'pytest-flux[bindings]'")
@@ -76,7 +80,7 @@ def _decide(phase: Phase, errors: str, report: pytest.TestReport, evidence: Evid
     if phase.is_abandoned:
         # Other plugins must not retry this run.
         if not report.passed:
-            _skip(phase.item, report, "the test runs again")
+            _skip(phase.item, report, _RUNS_AGAIN)
         return
     if phase.obstacle:
         _skip(phase.item, report, phase.obstacle)

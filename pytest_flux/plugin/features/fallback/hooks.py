@@ -9,6 +9,7 @@ Invariants:
   ``xfail``.
 * A test is rerun only if ``broker="auto"`` has chosen a real instance that we can replace. Otherwise, a test whose
   tasks could not run is skipped rather than passed.
+* A test that calls ``start()`` itself is rerun only after a failure, because it may not be safe to repeat.
 * A test is rerun at most once, and a failure that pytest has already received stays a failure.
 * Later tests get the installed Flux again (``plugin/instances/sharing/places.py``).
 """
@@ -88,7 +89,7 @@ class Fallback:
         # Those that were started for this run, and would be started again for another.
         self._new: list[FluxInstance] = []
         self._logged_call: pytest.TestReport | None = None
-        self._need = self._code = ""
+        self._need = ""
         self._abandoned: tuple[AbandonedRun, StaleConnections] | None = None
         self._is_second_run = False
         self._watch: ExitStack | None = None
@@ -135,27 +136,36 @@ class Fallback:
             self._watch.close()
             self._watch = None
 
-    pytest_flux_phase_ended = pytest_keyboard_interrupt = _stop_watch
+    pytest_keyboard_interrupt = _stop_watch
 
     # -- the second run
 
+    def pytest_flux_phase_ended(self, phase: Phase) -> None:
+        """Abandon a run that has raised an error before other plugins see its report."""
+        self._stop_watch()
+        if phase.error is not None:
+            self._abandon_if_needed(phase, self._with_lost_tasks(phase.item))
+
     @pytest.hookimpl(tryfirst=True)
     def pytest_flux_add_facts(self, phase: Phase) -> None:
-        """Abandon a run that needs the embedded broker, before other features examine it."""
-        need = find_need(phase.error)
+        """Do the same for a TestCase or a passing test, before other features examine it."""
         # A passing test may have expected its job to fail, but not for this reason.
         lost = self._with_lost_tasks(phase.item) if phase.error is not None or phase.when == "call" else []
+        self._abandon_if_needed(phase, lost)
         if self._is_second_run:
-            self._explain(phase, is_unmet=need is not None)
-        elif (need or lost) and self._may_rerun(phase):
+            self._explain(phase, is_unmet=find_need(phase.error) is not None)
+        if lost and not phase.is_abandoned:
+            _discount(phase, is_auto=all(each.settings.broker == "auto" for each in lost))
+
+    def _abandon_if_needed(self, phase: Phase, lost: list[FluxInstance]) -> None:
+        need = find_need(phase.error)
+        lost = [each for each in lost if _is_of_pool(each) or _has_own_error(phase)]
+        if (need or lost) and not self._is_second_run and self._may_rerun(phase):
             replaceable = self._replaceable(phase.item)
             if replaceable and (need or replaceable.intersection(lost)):
                 self._need, self._state.is_hidden = need or fake_nodes.NEED, True
-                self._code = _code_for(phase, lost)
                 self._abandoned = AbandonedRun(phase.item), StaleConnections(phase.item, replaceable)
         phase.is_abandoned = self._abandoned is not None
-        if lost and not phase.is_abandoned:
-            _discount(phase, is_auto=all(each.settings.broker == "auto" for each in lost))
 
     def _may_rerun(self, phase: Phase) -> bool:
         # Bad days rerun the test themselves, and a forked process ends with this run.
@@ -173,7 +183,7 @@ class Fallback:
             self._need = ""
         elif self._need and (phase.when, phase.outcome) != ("setup", "passed"):
             fact = f"the test needs the embedded broker for {self._need}, so its result is from a second run there"
-            findings.report(findings.Finding(self._code, fact, _REMEDY))
+            findings.report(findings.Finding("needs-embedded", fact, _REMEDY))
 
     def pytest_flux_after_protocol(self, item: pytest.Item, nextitem: pytest.Item | None) -> None:
         """Replace an abandoned run."""
@@ -197,19 +207,14 @@ class Fallback:
         item.ihook.pytest_runtest_logfinish(nodeid=item.nodeid, location=item.location)
 
 
-def _has_failed_by_itself(phase: Phase) -> bool:
-    return phase.failed and not fake_nodes.is_interruption(phase.error)
-
-
-def _code_for(phase: Phase, lost: list[FluxInstance]) -> str:
-    """The notice for a second run. Suites with the filter ``error`` rely on the pass of a test that uses start()."""
-    is_of_start = lost and not any(map(_is_of_pool, lost))
-    return "fake-nodes" if is_of_start and not _has_failed_by_itself(phase) else "needs-embedded"
+def _has_own_error(phase: Phase) -> bool:
+    return phase.error is not None and not fake_nodes.is_interruption(phase.error)
 
 
 def _discount(phase: Phase, *, is_auto: bool) -> None:
     """Skip a test whose tasks could not run, and that gets no second run. With ``auto``, its own failure remains."""
-    if phase.when == "call" and phase.outcome != "skipped" and not (is_auto and _has_failed_by_itself(phase)):
+    is_void = phase.when == "call" and (phase.outcome == "passed" or (phase.failed and not is_auto))
+    if is_void or (phase.failed and fake_nodes.is_interruption(phase.error)):
         phase.obstacle = fake_nodes.REASON
         skips.remedies[phase.obstacle] = "set broker='embedded' for its instance" if is_auto else skips.USE_EMBEDDED
     elif phase.failed:
