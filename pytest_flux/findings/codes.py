@@ -103,6 +103,12 @@ CODES = {
         "instance: those of an instance from ``pytest_flux.start()``, and daemons that were started inside "
         "``follow(processes=True)``. ``--flux-keep-programs`` does not prevent any of this.",
     ),
+    "program-left": Code(
+        NOTICE,
+        "programs that are still running",
+        "A suite with ``--flux-environ=session`` has left a program running, which outlives pytest. Set "
+        "``flux_keep_programs = false`` to end such programs.",
+    ),
     "stale-worker": Code(
         NOTICE,
         "pool workers without the test's environment",
@@ -137,12 +143,6 @@ CODES = {
         "tests that ran again on the embedded broker",
         'A test with ``broker="auto"`` started on the installed Flux, and then used a feature that only the embedded '
         "broker has.",
-    ),
-    "fake-nodes": Code(
-        NOTICE,
-        "passing tests that ran again on the embedded broker",
-        "A test had not failed on the installed Flux, but one of its jobs could not run on the fake nodes of "
-        "``pytest_flux.start(cluster=)``. The reported result is from a second run on the embedded broker.",
     ),
     "unused-instance": Code(
         NOTICE,

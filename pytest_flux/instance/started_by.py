@@ -11,7 +11,7 @@ from collections.abc import Callable, Collection
 from pytest_flux.findings import Finding, report
 from pytest_flux.ownership.of_instance import find_programs
 from pytest_flux.ownership.process import Process, end_all
-from pytest_flux.ownership.rule import BESIDE, INSIDE, STARTED_BY, Owner
+from pytest_flux.ownership.rule import BESIDE, INSIDE, STARTED_BY, Owner, is_part_of_flux, lineage
 from pytest_flux.system import following, process_table
 from pytest_flux.system.unpatched import os
 
@@ -42,6 +42,19 @@ class Mark:
     def end_processes(self) -> None:
         """End these processes, and wait for their exit."""
         end_and_report(self.find, left_running(f"at the teardown of {self._name}"), _GRACE)
+
+    def end_instances(self) -> None:
+        """End only those of these processes that belong to an instance, such as a forgotten `flux start`."""
+
+        def find() -> dict[Process, str]:
+            return {each: place for each, place in self.find().items() if place == INSIDE or _is_of_instance(each)}
+
+        end_and_report(find, left_running(f"at the teardown of {self._name}"), _GRACE)
+
+
+def _is_of_instance(process: Process) -> bool:
+    line = lineage(process.pid, os.getpid())
+    return any(is_part_of_flux(pid) or process_table.name_of(pid) == "flux-start" for pid in line)
 
 
 def left_running(occasion: str) -> Finding:

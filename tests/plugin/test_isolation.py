@@ -11,6 +11,7 @@ import pytest
 
 import pytest_flux
 from tests.capabilities import lacks
+from tests.findings.support import avoids, produces
 from tests.leaks import wait_for_end
 
 REMEMBERING = """
@@ -143,14 +144,26 @@ def test_monkeypatch_brings_no_dead_values_back(run, monkeypatch):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("keeps", "workers"), [(False, "-n0"), (False, "-n1"), (True, "-n0")])
-def test_session_ends_its_programs_at_the_end(pytester, keeps, workers):
+@produces("program-left")
+@avoids("program-left")
+@pytest.mark.parametrize(
+    ("option", "ended"),
+    [
+        ("-n0", {"broker"}),
+        ("-n1", {"broker"}),
+        ("-oflux_keep_programs=false", {"broker", "ours"}),
+        ("--flux-keep-programs", set()),
+    ],
+)
+def test_session_ends_its_programs_at_the_end(pytester, option, ended):
     pytester.makepyfile("""
         import atexit, subprocess, psutil
 
         def test_starts():
             subprocess.run("sleep 100 & echo $! > ours; env -i sleep 101 & echo $! > exempt", shell=True)
             atexit.register(subprocess.Popen("cat; touch closed", shell=True, stdin=subprocess.PIPE).communicate)
+            start = ["flux", "start", "flux getattr broker.pid > broker; echo up; exec sleep 100"]
+            subprocess.Popen(start, stdout=subprocess.PIPE).stdout.readline()
 
         def test_with_another_instance(flux_instance):
             flux_instance.run("true", check=True)
@@ -158,15 +171,15 @@ def test_session_ends_its_programs_at_the_end(pytester, keeps, workers):
         def test_still_running():
             assert psutil.Process(int(open("ours").read())).status() != psutil.STATUS_ZOMBIE
     """)
-    options = ["--flux-broker=embedded", "--flux-environ=session", workers, *["--flux-keep-programs"] * keeps]
-    result = pytester.runpytest_subprocess(*options)
-    ours, exempt = (int(Path(name).read_text()) for name in ("ours", "exempt"))
-    running = wait_for_end([each for each in psutil.process_iter() if each.pid in (ours, exempt)], 0)
+    result = pytester.runpytest_subprocess("--flux-broker=embedded", "--flux-environ=session", option)
+    names = {int(Path(name).read_text()): name for name in ("broker", "ours", "exempt")}
+    running = wait_for_end([each for each in psutil.process_iter() if each.pid in names], 0)
     for process in running:
-        process.kill()
+        process.terminate()
     result.assert_outcomes(passed=3)
-    assert {process.pid for process in running} == ({ours, exempt} if keeps else {exempt})
-    assert result.stderr.str().count("was ended at the teardown of the session") == (not keeps)
+    assert {names[process.pid] for process in running} == set(names.values()) - ended
+    assert result.stderr.str().count("was ended at the teardown of the session") == len(ended)
+    assert ("(sleep 100) is still running" in result.stderr.str()) == (ended == {"broker"})
     assert Path("closed").exists()
 
 
