@@ -90,7 +90,7 @@ def _run(flux: Flux, words: list[str], context: Context, *, stays: bool) -> int:
         sys.stdout.flush()
         with subprocess.Popen(command, env=environment) as process:
             if not stays:
-                Thread(target=_hang_up, args=(flux, process, context), daemon=True).start()
+                Thread(target=_hang_up, args=(flux.fileno(), process, context), daemon=True).start()
             interrupted = False
             while True:
                 try:
@@ -125,14 +125,17 @@ def _cleaning(clean: Callable[[], None]) -> Iterator[None]:
             signal.signal(number, signal.SIG_DFL)
 
 
-def _hang_up(flux: Flux, process: subprocess.Popen[bytes], context: Context) -> None:
+def _hang_up(connection: int, process: subprocess.Popen[bytes], context: Context) -> None:
     """Wait until the connection ends, then send SIGHUP to the command, as a closed terminal does."""
     import select
 
     poll = select.poll()
     # No request is pending, so the connection becomes readable only when it ends.
-    poll.register(flux, select.POLLIN)
+    poll.register(connection, select.POLLIN)
     poll.poll()
+    # After a short command, the main thread may already have closed the connection.
+    if process.returncode is not None:
+        return
     context.log("Lost connection to Flux")
     context.log("Sending SIGHUP to child processes")
     process.send_signal(signal.SIGHUP)
