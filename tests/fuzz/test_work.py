@@ -38,6 +38,8 @@ ERRORS = {
 def instance() -> Iterator[FluxInstance]:
     with FluxInstance(Settings(size=2, broker="embedded")) as running:
         yield running
+        # Depending on timing, a generated job may start and exceed one of our limits. That is a proper refusal.
+        running.lifecycle.stop()
 
 
 @pytest.mark.parametrize("count", COUNTS)

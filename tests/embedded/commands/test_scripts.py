@@ -6,6 +6,7 @@ Beside each script is what it prints with the commands of flux-core 0.88 on a re
 from __future__ import annotations
 
 import os
+import pwd
 import re
 import subprocess
 import sys
@@ -48,6 +49,9 @@ def run_script(name: str, flux: Instance, directory: Path, place: str) -> list[s
         check=False,
     )
     text = done.stdout.decode("utf-8", "replace").replace(str(directory), "DIRECTORY")
+    # The expected output was recorded as root.
+    text = re.sub(rf"(userid=|user[= ]\+){os.getuid()}\b", r"\g<1>0", text)
+    text = text.replace(f" {pwd.getpwuid(os.getuid()).pw_name:8.8}  R ", " root      R ")
     for pattern, replacement in _MASKS:
         text = re.sub(pattern, replacement, text)
     return mask(text).splitlines()
