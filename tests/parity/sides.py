@@ -7,6 +7,9 @@ import re
 import subprocess
 import sys
 
+from pytest_flux.launcher.engine import find_engine
+from pytest_flux.launcher.scheduler import choose_scheduler
+
 _VARYING = (
     (re.compile(r"\bƒ[1-9A-HJ-NP-Za-km-z]+"), "<ID>"),
     (re.compile(r"\b\d+\.\d{3,}s?"), "<TIME>"),
@@ -37,8 +40,10 @@ def run(command: list[str], script: str, flux: str) -> list[str]:
 
 
 def on_real(flux: str, script: str) -> list[str]:
-    """In a real instance of two brokers."""
-    return run([flux, "start", "-s2"], script, flux)
+    """In a real instance of two brokers. Like an embedded one, it has sched-simple, even if Fluxion is installed."""
+    variables = {}
+    choose_scheduler("simple", find_engine(flux, {}), variables)
+    return run(["env", *map("=".join, variables.items()), flux, "start", "-s2"], script, flux)
 
 
 def on_embedded(flux: str, script: str) -> list[str]:

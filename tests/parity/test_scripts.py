@@ -27,7 +27,7 @@ def instance(engine: Engine) -> Iterator[FluxInstance]:
     """Two brokers that all scripts share: each ends what it has left."""
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("PATH", engine.environ()["PATH"])
-        with pytest_flux.start(size=2, broker=engine.name) as running:
+        with pytest_flux.start(size=2, broker=engine.name, scheduler="simple") as running:
             yield running
 
 
