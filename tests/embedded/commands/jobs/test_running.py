@@ -6,10 +6,13 @@ import json
 import os
 import re
 import signal
+import subprocess
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
+from pytest_flux.embedded.commands.programs.proxy import _hang_up
 from tests.embedded.commands.jobs.commands import WAIT, Commands
 from tests.parity.differences import differs
 
@@ -272,6 +275,15 @@ def test_alloc_and_proxy(flux: Commands) -> None:
     assert proxy.wait(WAIT) == 128 + signal.SIGHUP
     assert b"Lost connection to Flux\n" in proxy.communicate()[1]
     assert staying.communicate(b"still here", WAIT) == (b"still here", b"")
+
+
+def test_a_proxy_whose_command_has_exited_reports_no_lost_connection():
+    """The thread that watches the connection may start only after the main thread has closed it."""
+    messages = []
+    with subprocess.Popen(["true"], stdout=subprocess.PIPE) as process:
+        process.wait()
+        _hang_up(process.stdout.fileno(), process, SimpleNamespace(log=messages.append))
+    assert messages == []
 
 
 @pytest.mark.parametrize("signum", [signal.SIGHUP, signal.SIGTERM])
