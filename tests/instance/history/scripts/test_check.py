@@ -106,7 +106,7 @@ def test_a_wrapper_function_calls_the_stand_in(site, monkeypatch):
         if name not in command:
             monkeypatch.setenv("WRAPPED", stand_in.path)
         for option in ("-c", "-lc"):
-            site.run(["bash", "--noprofile", option, f"{name} a"], check=True)
+            site.run(["bash", option, f"{name} a"], check=True)
         assert [call.argv[1:] for call in stand_in.calls] == [["--site", "a"]] * 2
 
 
