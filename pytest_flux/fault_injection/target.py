@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Sequence
 from typing import TYPE_CHECKING, Any, Protocol
 
 from pytest_flux.simtime.clock import ClockError
@@ -32,9 +32,7 @@ class _Settings(Protocol):
     @property
     def timeout(self) -> float: ...
     @property
-    def cluster(self) -> object: ...
-    @property
-    def conf(self) -> Mapping[str, object]: ...
+    def has_fake_nodes(self) -> bool: ...
 
 
 class _Lifecycle(Protocol):

@@ -27,6 +27,7 @@ DEFINING = tuple(setting.name for setting in OF_INSTANCE if setting.is_defining)
 
 _T = TypeVar("_T")
 _PLAIN_NAME = re.compile(r"[^.=]+")
+_FAKE_NODES_OPTION = re.compile(r"(--conf=)?fake-resources[.=]")
 
 
 class SettingsError(ValueError, PytestFluxError):
@@ -67,6 +68,12 @@ class Settings(SettingsFields):  # noqa: D101 - the docstring is generated too
         values["sandbox"] = values["sandbox"] or bool(values["sandbox_copy"])
         for name, value in values.items():
             object.__setattr__(self, name, value)
+
+    @property
+    def has_fake_nodes(self) -> bool:
+        """Whether the instance simulates its nodes, because of ``cluster`` or the table ``fake-resources``."""
+        is_in_options = any(_FAKE_NODES_OPTION.match(word) for word in split_words(self.broker_opts))
+        return self.cluster is not None or "fake-resources" in self.conf or is_in_options
 
     def _with_cluster(self, spec: LaunchSpec) -> LaunchSpec:
         if self.cluster is None:

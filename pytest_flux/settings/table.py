@@ -265,6 +265,13 @@ OF_RUN = (
     ),
     Setting("show_config", Flag(), False, "common", "show each setting and its source, and exit", has_ini=False),
     Setting(
+        "embed_sites",
+        Flag(),
+        False,
+        "brokers",
+        "let broker=auto choose the embedded broker for all instances with fake nodes (recommended)",
+    ),
+    Setting(
         "require",
         Choice("system", may_be_empty=True),
         "",

@@ -113,12 +113,12 @@ class lose(OfNodes):  # noqa: N801
 
     def validate(self, flux: Instance) -> None:
         """Also reject fake nodes of real brokers, which cannot switch them off."""
-        if _has_fake_nodes(flux):
+        if flux.settings.has_fake_nodes:
             self.ask_embedded(flux, SPARE)
         super().validate(flux)
 
     def _select_ranks(self, flux: Instance, job_id: int | None) -> list[int]:
-        if _has_fake_nodes(flux):
+        if flux.settings.has_fake_nodes:
             return super()._select_ranks(flux, job_id)
         # A broker can be killed even in an instance that has no resource service.
         ranks = [self.rank] if isinstance(self.rank, int) else super()._select_ranks(flux, job_id)
@@ -135,7 +135,7 @@ class lose(OfNodes):  # noqa: N801
     def aim(self, flux: Instance, job_id: int | None, others: Sequence[Self]) -> Self:
         """Also leave out the brokers that the test has killed, which must stay dead."""
         aimed = super().aim(flux, job_id, others)
-        if _has_fake_nodes(flux):
+        if flux.settings.has_fake_nodes:
             return aimed
         dead = {rank for rank in aimed._ranks_without(others) if not flux.brokers[rank].is_running}
         # Brackets, because the idset may be empty.
@@ -143,7 +143,7 @@ class lose(OfNodes):  # noqa: N801
 
     def begin(self, flux: Instance) -> None:
         """Kill the brokers, or switch the fake nodes off."""
-        if _has_fake_nodes(flux):
+        if flux.settings.has_fake_nodes:
             _switch_fake_nodes(flux, self._ranks, on=False)
             return
         for rank in sorted(self._ranks):
@@ -155,17 +155,13 @@ class lose(OfNodes):  # noqa: N801
     def end(self, flux: Instance, others: Sequence[lose]) -> None:
         """Start the brokers again, and wait until jobs can run on the nodes."""
         ranks = self._ranks_without(others)
-        if _has_fake_nodes(flux):
+        if flux.settings.has_fake_nodes:
             _switch_fake_nodes(flux, ranks, on=True)
             return
         for rank in sorted(ranks):
             if not flux.brokers[rank].is_running:
                 flux.brokers[rank].start()
                 flux.rpc("resource.monitor-waitup", {"up": len(flux.brokers) - len(flux.lifecycle.killed)}, rank=0)
-
-
-def _has_fake_nodes(flux: Instance) -> bool:
-    return flux.settings.cluster is not None or "fake-resources" in flux.settings.conf
 
 
 def _switch_fake_nodes(flux: Instance, ranks: set[int], *, on: bool) -> None:

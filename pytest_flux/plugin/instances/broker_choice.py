@@ -50,8 +50,16 @@ def _embedded_if_auto(settings: Settings) -> Settings:
 
 
 def with_preference(settings: Settings, config: pytest.Config) -> Settings:
-    """Apply :func:`preferring_embedded`."""
-    return _embedded_if_auto(settings) if config.stash.get(_PREFERS_EMBEDDED, False) else settings
+    """Apply :func:`preferring_embedded` and ``flux_embed_sites``."""
+    if config.stash.get(_PREFERS_EMBEDDED, False):
+        return _embedded_if_auto(settings)
+    return with_embedded_site(settings, config)
+
+
+def with_embedded_site(settings: Settings, config: pytest.Config) -> Settings:
+    """Apply ``flux_embed_sites``. A conftest may start an instance before pytest has parsed all options."""
+    is_embedded = settings.has_fake_nodes and options.early_value(config, "embed_sites")
+    return _embedded_if_auto(settings) if is_embedded else settings
 
 
 @contextlib.contextmanager
