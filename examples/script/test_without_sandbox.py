@@ -3,7 +3,7 @@ from pathlib import Path
 import pytest
 
 
-@pytest.mark.flux(cluster="site.toml", role="guest", clock="manual")
+@pytest.mark.flux(cluster="site.toml", role="guest", clock="manual", pedantic=True)
 def test_job(flux_instance, tmp_path, monkeypatch):
     monkeypatch.setenv("HOME", str(tmp_path))
     scratch = tmp_path / "scratch"

@@ -19,7 +19,8 @@ with FluxJobExecutor(hostname_localhost=True) as executor:
 def test_executorlib(flux_instance, tmp_path, takes):
     flux_instance.program("lmp", takes=takes, status=[1, 0])
     (tmp_path / "melt.py").write_text(SCRIPT)
-    # executorlib polls a hundred times a second. Note that it always listens on all network interfaces.
+    # executorlib polls a hundred times a second, and does not count its polls, so stretching them hides nothing.
+    # Note that it always listens on all network interfaces.
     with flux_instance.clock.follow(processes=True, stretch=True):
         done = flux_instance.run([sys.executable, "melt.py"], cwd=tmp_path, check=True)
     assert done.stdout == "retrying\n"

@@ -17,7 +17,7 @@ def test_hpc_launcher(flux_instance, tmp_path):
     assert len(train.calls) == 1
 
 
-@pytest.mark.flux(cluster="tuolumne.toml", role="guest", pedantic=True)
+@pytest.mark.flux(cluster="tuolumne.toml", role="guest")
 def test_site_profile(flux_instance, tmp_path):
     """It chooses its profile by the host's name, which is that of the site in pedantic mode."""
     flux_instance.program("train")

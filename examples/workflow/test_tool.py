@@ -8,7 +8,7 @@ import tool
 
 from pytest_flux.faults import kill, lose, stop_queue
 
-pytestmark = pytest.mark.flux(cluster="site.toml", role="guest", clock="manual")
+pytestmark = pytest.mark.flux(cluster="site.toml", role="guest", clock="manual", pedantic=True)
 
 MESH = tool.Step("mesh", "mesher")
 
