@@ -52,9 +52,13 @@ def find_system_flux() -> SystemFlux:
     return SystemFlux(path, "" if path else reason)
 
 
+_RETRYING = ("flaky", "pytest-retry")
+WITHOUT_RETRIES = " ".join(f"-p no:{name}" for name in _RETRYING)
+"""Options for an inner session with all other plugins. These two conflict, with pytest-rerunfailures too."""
+
 LEFT_OUT = (
     *("anyio", "asyncio", "html", "html_fixtures", "hypothesispytest", "metadata", "platformdirs", "pytest_cov"),
-    *("randomly", "rerunfailures", "timeout", "fakefs", "pytest-subprocess", "socket"),
+    *("randomly", "rerunfailures", "timeout", "fakefs", "pytest-subprocess", "socket", *_RETRYING),
 )
 """Plugins that inner sessions of pytest do without, unless they ask for one with `-p`: half of a start is theirs."""
 
@@ -89,6 +93,8 @@ def run_pytest(pytester: pytest.Pytester, template: Template) -> Callable[..., p
 
 def pytest_configure() -> None:
     find_system_flux()
+    # For the sessions that tests start without `pytester`.
+    os.environ["PYTEST_ADDOPTS"] = f"{os.environ.get('PYTEST_ADDOPTS', '')} {WITHOUT_RETRIES}"
     # Whether the tests are started by a launcher or inside of an instance must not show in their results.
     for name in list(os.environ):
         if name.startswith(("FLUX_", "PMI_", "PMIX_")):

@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from tests.capabilities import lacks
+from tests.conftest import WITHOUT_RETRIES
 from tests.plugin.conftest import Run
 
 ROOT = Path(__file__).parent.parent.parent
@@ -102,7 +103,7 @@ def test_snippets(pytester, run_pytest, page, engine, monkeypatch, tmp_path_fact
         assert pytester.runpython(pytester.path / script).ret == 0
     if any(file.startswith("test_") for file in files):
         if "anyio" in page.read_text(encoding="utf-8"):
-            monkeypatch.delenv("PYTEST_ADDOPTS")
+            monkeypatch.setenv("PYTEST_ADDOPTS", WITHOUT_RETRIES)
         # Any other notice would be a false one. Whether the clock jumps over work depends on the machine's load.
         allowed = ["clock-jumped", "needs-embedded", *NOTICES.get(page.stem, ())]
         filters = ",".join(["error", *(f"default:{code}" for code in allowed)])

@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 
+from tests.conftest import WITHOUT_RETRIES
 from tests.plugin.conftest import Run
 from tests.report.chromium import open_page, with_script
 from tests.report.test_page import data_of
@@ -258,7 +259,7 @@ def test_a_page_that_cannot_be_written_hides_no_failure(run: Run, outcome: str) 
 
 def test_link_in_pytest_html(run: Run, pytester: pytest.Pytester, monkeypatch: pytest.MonkeyPatch) -> None:
     pytest.importorskip("pytest_html", reason="pytest-html is not installed")
-    monkeypatch.delenv("PYTEST_ADDOPTS")
+    monkeypatch.setenv("PYTEST_ADDOPTS", WITHOUT_RETRIES)
     options = ("--flux-report=a/page.html", "--html=b/other.html")
     run("def test(flux_instance): assert False", *options)
     text = (pytester.path / "b/other.html").read_text(encoding="utf-8")
