@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import errno
+
 from pytest_flux.findings import Finding, report
 from pytest_flux.protocol.fluid import f58
 from pytest_flux.sandbox import MIRROR
@@ -13,10 +15,14 @@ READ_ONLY_REMEDY = (
 )
 
 
-def report_lost_directory(jobid: int, cwd: str) -> None:
-    """Report that a job shell has fallen back to /tmp."""
-    fact = f"job {f58(jobid)} ran in /tmp, because it could not enter {cwd}"
-    remedy = "create that directory; if it is one of the site's, name it in sandbox="
+def report_lost_directory(jobid: int, cwd: str, reason: str) -> None:
+    """Report that a job shell has fallen back to /tmp. ``reason`` is the text of its error number."""
+    fact = f"job {f58(jobid)} ran in /tmp, because it could not enter {cwd} ({reason})"
+    remedy = ""
+    if not os.path.isabs(cwd):
+        remedy = "give an absolute path: Flux does not resolve a relative one from the directory of the submission"
+    elif reason == os.strerror(errno.ENOENT):
+        remedy = "create that directory before the job starts; if it is one of the site's, name it in sandbox="
     report(Finding("ran-in-tmp", fact, remedy, jobid))
 
 

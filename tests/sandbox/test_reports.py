@@ -16,6 +16,20 @@ def test_job_that_falls_back_to_tmp(engine, tmp_path):
             job.wait() if engine == "embedded" else job.check()
     assert [(each.code, each.job) for each in found] == [("ran-in-tmp", jobs[0].id)]
     assert "/only-at-the-site" in found[0].fact
+    assert found[0].remedy.startswith("create that directory")
+
+
+def test_only_a_missing_directory_must_be_created(engine, tmp_path):
+    (tmp_path / "run").mkdir()
+    (tmp_path / "file").touch()
+    with recorded() as found, pytest_flux.start(broker=engine) as flux:
+        for cwd in ("run", tmp_path / "file"):
+            flux.run(["flux", "run", f"--cwd={cwd}", "true"], cwd=tmp_path, check=True)
+            flux.jobs[-1].check()
+    relative, of_file = dict.fromkeys((each.fact, each.remedy) for each in found)
+    assert relative[1].startswith("give an absolute path")
+    assert of_file[0].endswith("/file (Not a directory)")
+    assert of_file[1] == ""
 
 
 @produces("output-protected")

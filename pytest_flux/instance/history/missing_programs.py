@@ -27,14 +27,23 @@ _PROGRAM = re.compile(r"(?![A-Z\d_]+$)\w[\w.+-]*|(?!-)[^\s=]*/\S+")
 """A plausible program. An option, a number or a variable in that place comes from a mistake in the script."""
 
 
-def remedy_for(error: ShellError, stand_ins: Collection[str], sandbox: Sandbox | None = None) -> str:
-    """The remedy for an error of a shell; empty if we know none."""
+def remedy_for(
+    error: ShellError, stand_ins: Collection[str], sandbox: Sandbox | None = None, *, is_sourced: bool = False
+) -> str:
+    """The remedy for an error of a shell; empty if we know none. A file that ``is_sourced`` needs no stand-in."""
     if error.missing and "/" not in error.missing:
         # Any path in the message is that of a sourced file.
         return remedy_in_script(error.missing, stand_ins)
+    if is_sourced:
+        error = error._replace(missing="")
+    if "/jobtmp-" in error.absolute_path:
+        # Flux runs a copy of a batch script in this temporary directory, so no test can put a file beside $0.
+        return ""
     if sandbox is not None and _may_be_inside(error, sandbox):
-        remedy = "if the site has this file, create it by its full path with flux_instance.program() or path()"
-        return remedy if _PROGRAM.fullmatch(error.missing) else ""
+        remedy = "if the site has this file, create it by its full path with flux_instance."
+        if is_sourced:
+            return f"{remedy}path()"
+        return f"{remedy}program() or path()" if _PROGRAM.fullmatch(error.missing) else ""
     directory = os.path.dirname(error.absolute_path)
     if directory and has_system_programs(directory):
         remedy = f"flux_instance.program({error.missing!r}) creates this file if sandbox= names {directory!r}"

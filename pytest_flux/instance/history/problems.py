@@ -203,7 +203,8 @@ class _Search:
             return None
         sandbox = self._source.find_sandbox()
         exists = "/" in error.missing and describe_existing(error.missing, job.cwd or "", "", sandbox)
-        remedy = "" if exists else remedy_for(error, self._stand_ins, sandbox)
+        is_sourced = "/" in error.missing and self._scripts_of(job).sources(error)
+        remedy = "" if exists else remedy_for(error, self._stand_ins, sandbox, is_sourced=is_sourced)
         return Finding("shell-error", f"job {job} printed `{error.line}`", remedy)
 
     def _failed_commands(self, job: JobDetails) -> Iterator[Finding]:

@@ -20,8 +20,8 @@ if TYPE_CHECKING:
     from pytest_flux.client import Flux
     from pytest_flux.instance.history.details import JobDetails
 
-_FALLBACK = "Going to /tmp instead"
-"""The end of the message of a job shell that cannot enter the job's directory."""
+_FALLBACK = ". Going to /tmp instead"
+"""The end of the message of a job shell that cannot enter the job's directory. The reason precedes it."""
 
 
 class Stderr(NamedTuple):
@@ -63,8 +63,9 @@ def read_stderr(job: JobDetails, *, has_finished: bool) -> Stderr:
     output = JobOutput()
     try:
         output, gap = job._source.ask(job.id, lambda flux: _read_log(flux, job.id, has_finished=has_finished))
-        if any(str(each.get("message")).endswith(_FALLBACK) for each in output.log):
-            report_lost_directory(job.id, job.cwd or "")
+        messages = (str(each.get("message")) for each in output.log)
+        if fallback := next((each for each in messages if each.endswith(_FALLBACK)), ""):
+            report_lost_directory(job.id, job.cwd or "", fallback.removesuffix(_FALLBACK).rpartition(": ")[2])
         # The script may also have written to the file directly, which the copy does not show.
         gap = _add_stderr_files(output, job) or gap
     except OSError as error:

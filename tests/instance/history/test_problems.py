@@ -73,6 +73,19 @@ def test_lines_that_never_reach_flux(site, shell, monkeypatch):
     )
 
 
+def test_no_stand_in_is_advised_for_a_sourced_file_or_one_beside_the_script(site, monkeypatch):
+    monkeypatch.setenv("LC_ALL", "C")
+    lines = ['"$(dirname "$0")/helper"', "source ./env.sh || true", ". /usr/bin/absent.sh", "source /absent/a/env.sh"]
+    problems = find_problems(run_script(site, "\n".join([*lines, "/absent/a/app"]), shell="bash"))
+    assert [each.remedy.rpartition("flux_instance.")[2] for each in problems] == [
+        "",
+        "",
+        "",
+        "path()",
+        "path() or program()",
+    ]
+
+
 def test_a_wrapper_and_a_large_step_get_a_remedy(site):
     site.program("./app")
     job = run_script(site, "flux run nice ./app; flux run -N2000 ./ap", "-N2000")

@@ -180,7 +180,7 @@ class TaskSetup:
         text = f"host {host}: Could not change dir to {self._cwd}: {os.strerror(number)}. Going to /tmp instead"
         self.output.log(ERROR, text)
         if self._shell == 0:
-            report_lost_directory(self._job_id, self._cwd)
+            report_lost_directory(self._job_id, self._cwd, os.strerror(number))
         self._cwd = self.output.directory = "/tmp"
 
     def _bind(self) -> None:

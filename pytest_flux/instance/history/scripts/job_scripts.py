@@ -99,13 +99,7 @@ class JobScripts:
         """Whether the script tests the status of the command that printed an error."""
         if not error.can_be_handled:
             return False
-        is_inline = re.fullmatch(rf"{_SHELL}|environment", os.path.basename(error.script))
-        if is_inline and self._main is not None and self._main[0].endswith(" -c"):
-            outline = self._parse(self._main[1])
-        else:
-            outline = self._parse(self._text_of(error.script))
-        # Before 5.1, bash numbers the first line of a command string 0.
-        commands = outline.at(max(error.number, 1))
+        outline, commands = self._line_of(error)
         sign = rf"(?:^|[ (`]){re.escape(error.builtin)}(?!\w)" if error.builtin else "[<>]"
         suspects = [each for each in commands if re.search(sign, each.text)]
         if error.is_malformed_test:
@@ -114,6 +108,20 @@ class JobScripts:
         # The outline does not look into substitutions.
         inside = re.compile(rf"{sign}[^;)]*\|\|")
         return bool(suspects) and all(outline.is_handled(each) or inside.search(each.text) for each in suspects)
+
+    def sources(self, error: ShellError) -> bool:
+        """Whether the line of an error sources a file. Bash reports a missing one like a missing program."""
+        return any(each.name in ("source", ".") for each in self._line_of(error)[1])
+
+    def _line_of(self, error: ShellError) -> tuple[Outline, list[Command]]:
+        """The script that an error names, and the commands on its line."""
+        is_inline = re.fullmatch(rf"{_SHELL}|environment", os.path.basename(error.script))
+        if is_inline and self._main is not None and self._main[0].endswith(" -c"):
+            outline = self._parse(self._main[1])
+        else:
+            outline = self._parse(self._text_of(error.script))
+        # Before 5.1, bash numbers the first line of a command string 0.
+        return outline, outline.at(max(error.number, 1))
 
     def unhandled(self) -> Iterator[tuple[Failure, str]]:
         """Yield each failure that nothing has handled, with a description of its place."""

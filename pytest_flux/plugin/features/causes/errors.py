@@ -37,7 +37,8 @@ _OF_MESSAGES = {
     r"Unable to connect to Flux: (broker socket|No such file)": _OUTSIDE,
     # Our guard in system/login_node.py makes libflux fail in this way.
     r"Unable to connect to Flux: Invalid argument": _BLOCKED_BINDINGS,
-    r"^(FileNotFoundError: .*: 'flux'|KeyError: 'FLUX_URI')$|\bflux: (command )?not found$": _OUTSIDE,
+    r"in _execute_child\n( .*\n)*FileNotFoundError: .*: 'flux'$|^KeyError: 'FLUX_URI'$": _OUTSIDE,
+    r": flux: (command )?not found$": _OUTSIDE,
     r"^(ModuleNotFoundError: No module named 'flux'|ImportError: libflux-core\.so)": _NO_BINDINGS,
 }
 _LONGEST = 300

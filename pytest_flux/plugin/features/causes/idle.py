@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+import re
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
@@ -15,10 +16,16 @@ if TYPE_CHECKING:
 
 _MOST_FILES = 5
 _FILE_TIME_PRECISION = 0.01
+_LISTS_ACTIVE_JOBS = re.compile(r"(?<![\w-])flux jobs(?![\w-])(?![^|;&]* (?:-a|-f|--filter))")
 
 
-def find(instance: FluxInstance, since: float, *, has_environ: bool, has_clock: bool) -> Iterator[Finding]:
-    """The test began at the real time ``since``. Its waiting code ``has_environ`` if it can reach the instance."""
+def find(
+    instance: FluxInstance, since: float, commands: Iterable[str], *, has_environ: bool, has_clock: bool
+) -> Iterator[Finding]:
+    """Examine the instance of a test that began at the real time ``since``, and has run ``commands``.
+
+    Its waiting code ``has_environ`` if it can reach the instance.
+    """
     constraint = {"and": [{"states": ["active"]}, {"userid": [os.getuid()]}]}
     active = {job["id"] for job in instance.lifecycle.client.jobs.list(["state"], constraint=constraint)}
     jobs = instance.jobs
@@ -26,12 +33,13 @@ def find(instance: FluxInstance, since: float, *, has_environ: bool, has_clock: 
         outside = "" if has_environ else ", and the test is not inside `with flux_instance.environ():`"
         yield Finding("no-jobs", f"no job has reached this instance{outside}", is_guess=True)
     elif active.isdisjoint(map(int, jobs)) and all(job.status == "COMPLETED" for job in some_jobs(instance)):
-        lines = [_describe_all(instance), *_describe_last(instance, since, has_clock=has_clock)]
+        lines = [_describe_all(instance, commands), *_describe_last(instance, since, has_clock=has_clock)]
         yield Finding("all-jobs-completed", "\n".join(lines), is_guess=True)
 
 
-def _describe_all(instance: FluxInstance) -> str:
-    jobs, remark = instance.jobs, ", so `flux jobs` lists them only with -a"
+def _describe_all(instance: FluxInstance, commands: Iterable[str]) -> str:
+    jobs = instance.jobs
+    remark = ", so `flux jobs` lists them only with -a" if any(map(_LISTS_ACTIVE_JOBS.search, commands)) else ""
     with suppress(OSError):
         if any(step.status != "COMPLETED" for job in some_jobs(instance) for step in job.jobs):
             remark = " despite unsuccessful steps, because only a script's exit code counts"

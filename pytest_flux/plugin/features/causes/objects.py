@@ -36,14 +36,13 @@ _EXIT_STATUS = 49
 
 def find(frames: Sequence[FrameType], error: BaseException | None, stderr: str) -> Iterator[Finding]:
     """Examine the objects. ``error`` is the test's own, and ``stderr`` is what pytest has captured."""
-    # simtime/patching/debuggers.py explains why the collector must not run.
+    # If Popen cannot execute a program, it keeps the exit code of the child that has tried.
     with paused_collector:
-        reachable = _reachable(frames)
+        unstarted = [frame.f_locals.get("self") for frame in frames if frame.f_code.co_name == "_execute_child"]
     # errors.py describes these commands, with their output.
     raised = [each.cmd for each in chain_of(error) if isinstance(each, unpatched.subprocess.CalledProcessError)]
-    for each in reachable:
-        # Compare names, because the modules need not be imported, and tests patch them.
-        kinds = {f"{kind.__module__}.{kind.__name__}" for kind in type(each).__mro__}
+    for each in _reachable(frames):
+        kinds = _kinds_of(each)
         # Another thread may still be initializing the object.
         with suppress(AttributeError):
             if kinds & {"concurrent.futures._base.Future", "_asyncio.Future"}:
@@ -53,7 +52,7 @@ def find(frames: Sequence[FrameType], error: BaseException | None, stderr: str) 
                 yield from errors.of_program(
                     each.args, each.returncode, stderr if each.stderr is None else each.stderr
                 )
-            elif "subprocess.Popen" in kinds and each.args not in raised:
+            elif "subprocess.Popen" in kinds and each.args not in raised and each not in unstarted:
                 yield from _of_child(each.args, each)
                 yield from _of_dead_thread_in(each)
             elif "multiprocessing.process.BaseProcess" in kinds:
@@ -69,14 +68,31 @@ def of_dropped_programs(since: float) -> Iterator[Finding]:
             yield from _of_child(child.args, child)
 
 
+def commands(frames: Sequence[FrameType]) -> Iterator[str]:
+    """The command lines of the programs that the test still refers to."""
+    for each in _reachable(frames):
+        if _kinds_of(each) & {"subprocess.CompletedProcess", "subprocess.Popen"}:
+            words = getattr(each, "args", "")
+            yield " ".join(map(str, words)) if isinstance(words, (list, tuple)) else str(words)
+
+
+def _kinds_of(value: object) -> set[str]:
+    # Compare names, because the modules need not be imported, and tests patch them.
+    return {f"{kind.__module__}.{kind.__name__}" for kind in type(value).__mro__}
+
+
 def _reachable(frames: Sequence[FrameType]) -> list[Any]:
-    theirs = [frame for frame in frames if _is_the_tests(frame.f_globals.get("__name__"))]
-    level = [value for frame in theirs for value in list(frame.f_locals.values())]
     found: dict[int, object] = {}
-    for _ in range(_DEPTH):
-        new = {id(each): each for each in level[:_MOST_OBJECTS] if id(each) not in found and _may_enter(type(each))}
-        found.update(new)
-        level = gc.get_referents(*new.values())
+    # simtime/patching/debuggers.py explains why the collector must not run.
+    with paused_collector:
+        theirs = [frame for frame in frames if _is_the_tests(frame.f_globals.get("__name__"))]
+        level = [value for frame in theirs for value in list(frame.f_locals.values())]
+        for _ in range(_DEPTH):
+            new = {
+                id(each): each for each in level[:_MOST_OBJECTS] if id(each) not in found and _may_enter(type(each))
+            }
+            found.update(new)
+            level = gc.get_referents(*new.values())
     return list(found.values())
 
 

@@ -121,7 +121,8 @@ def _of_instance(scene: Scene, instance: FluxInstance, clock_state: dict[str, An
     yield from stand_ins.find_blocked(instance)
     yield from stand_ins.find_bypassed(instance)
     has_environ = instance_uri(os.environ) == instance.uri or scene.is_in("pytest_flux.instance.flux_instance")
-    yield from idle.find(instance, scene.started, has_environ=has_environ, has_clock=bool(clock_state))
+    commands = objects.commands(scene.frames)
+    yield from idle.find(instance, scene.started, commands, has_environ=has_environ, has_clock=bool(clock_state))
 
 
 def find_bypassed(instances: Collection[FluxInstance]) -> Iterator[Finding]:

@@ -1,0 +1,57 @@
+"""The causes in a report follow from what has happened, not from similar words or leftover values."""
+
+import subprocess
+import sys
+from traceback import walk_tb
+
+import pytest
+
+import pytest_flux
+from pytest_flux.plugin.features.causes import errors, objects
+from pytest_flux.plugin.features.causes.search import Scene, find_all
+
+
+def test_a_program_that_never_started_has_no_exit_code(tmp_path):
+    failed = subprocess.Popen(["false"])
+    failed.wait()
+    (tmp_path / "not-executable").touch()
+    for program in ("no-such-program", tmp_path / "not-executable"):
+        with pytest.raises((FileNotFoundError, PermissionError)) as caught:
+            subprocess.run([program], check=True)
+        frames = [frame for frame, _ in walk_tb(caught.tb)]
+        assert [each.fact for each in objects.find(frames, caught.value, "")] == ["`false` has exited with code 1"]
+
+
+@pytest.mark.parametrize(
+    ("command", "is_about_flux"),
+    [
+        (["/bin/sh", "-c", "flux jobs"], True),
+        (["/bin/sh", "-c", "exec flux jobs"], True),
+        ([sys.executable, "-ISc", "import subprocess; subprocess.run(['flux'])"], True),
+        (["/bin/sh", "-c", "heat-flux input.dat"], False),
+        (["/bin/sh", "-c", "./flux input.dat"], False),
+        (["/bin/sh", "-c", "echo heat flux: not found >&2; exit 1"], False),
+        ([sys.executable, "-ISc", "open('flux')"], False),
+    ],
+)
+def test_only_the_flux_command_needs_environ(command, is_about_flux, tmp_path):
+    done = subprocess.run(command, env={"PATH": "/nowhere"}, cwd=tmp_path, capture_output=True, check=False)
+    codes = [each.code for each in errors.of_program(command, done.returncode, done.stderr)]
+    assert codes == ["program-failed", *["outside-environ"] * is_about_flux]
+
+
+def has_hint_after(flux, command):
+    done = flux.run(command)
+    found = find_all(Scene({flux: "flux"}, 0.0, [sys._getframe()]))
+    assert done.returncode == 0
+    [fact] = [each.fact for each in found if each.code == "all-jobs-completed"]
+    return "only with -a" in fact
+
+
+def test_only_a_test_that_lists_active_jobs_is_told_about_the_others():
+    with pytest_flux.start(broker="embedded") as flux:
+        flux.submit(["true"]).wait()
+        assert has_hint_after(flux, ["flux", "jobs", "-n"])
+        assert has_hint_after(flux, "flux jobs | grep -a JOBID")
+        assert not has_hint_after(flux, "flux jobs -a")
+        assert not has_hint_after(flux, "flux uptime")
