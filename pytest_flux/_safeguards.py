@@ -15,7 +15,7 @@ from __future__ import annotations
 
 import os  # noqa: TID251 - only used before tests run
 import sys
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from importlib.machinery import ModuleSpec, PathFinder
 from types import ModuleType
 
@@ -95,12 +95,3 @@ def shadowed_names() -> set[str]:
 if IS_SUPPORTED:
     sys.meta_path.insert(0, OwnModules())
     SNAPSHOT = Snapshot()
-
-listeners: list[Callable[..., None]] = []
-"""The listeners of ``findings/``. They are here so that an unused plugin need not import that package."""
-
-start_listeners: list[Callable[..., None]] = []
-"""Likewise, the listeners for the starts of instances."""
-
-directory_sources: list[Callable[[], tuple[list[str], list[str]]]] = []
-"""Likewise, the functions that tell ``sandbox/`` the directories of a pytest run."""

@@ -11,8 +11,7 @@ record, and the way to report one in pytest's process or in a broker.
 
 from __future__ import annotations
 
-import sys
-
+from pytest_flux import _host
 from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.system.unpatched import time
 
@@ -51,26 +50,15 @@ class Finding(NamedTuple):
         return self if self.when else self._replace(when=time.time())
 
 
-listeners: list[Callable[[Finding], None]] = []
-"""The last listener receives the findings. The plugin adds one for each pytest run."""
-start_listeners: list[Callable[..., None]] = []
-if "pytest" in sys.modules:
-    from pytest_flux._safeguards import listeners, start_listeners
-
 forward: Callable[[Finding], object] | None = None
 """Passes a finding on to the test's process, if this process is a broker."""
 
 
 def report(finding: Finding) -> bool:
     """Attach a finding to the current test, from any thread. Return False if pytest is not running here."""
-    if listeners:
-        listeners[-1](finding.dated())
+    host = _host.current()
+    if host.takes_findings:
+        host.report(finding.dated())
     elif forward is not None:
         forward(finding)
-    return bool(listeners)
-
-
-def watch(instance: object) -> None:
-    """Let the plugin explain the stalls and failures of the tests that use an instance. Ignored outside pytest."""
-    if start_listeners:
-        start_listeners[-1](instance)
+    return host.takes_findings

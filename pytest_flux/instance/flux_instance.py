@@ -9,7 +9,7 @@ import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Literal, NoReturn, Protocol, TypeVar, get_args, overload
 
-from pytest_flux import bindings, findings
+from pytest_flux import _host, bindings, findings
 from pytest_flux._moved import MOVED_TO_LIFECYCLE
 from pytest_flux.client.control_connection import connect, find_spared_uri
 from pytest_flux.client.hints import Hinting, nearest
@@ -164,9 +164,7 @@ class FluxInstance(Hinting):
 
     def __call__(self, size: int | None = None, /, **given: Unpack[SettingsKeywords]) -> FluxInstance:
         """In a test, start another instance, exactly as ``flux_instance_factory`` does: ``flux_instance(size=2)``."""
-        if self.lifecycle.factory is None:
-            raise TypeError("only the instance of a fixture can start others; use pytest_flux.start(size=2)")
-        other: FluxInstance = self.lifecycle.factory(size, **given)
+        other: FluxInstance = self.lifecycle.fixture_host.start_another(size, given)
         return other
 
     def __enter__(self) -> FluxInstance:
@@ -187,10 +185,10 @@ class FluxInstance(Hinting):
 
     def start(self) -> None:
         """Start the instance and wait until it is running. Raises InstanceError."""
-        if self.lifecycle.add_finalizer is None:
+        if not self.lifecycle.is_of_fixture:
             self.lifecycle.findings.withheld = ("job-limit",)
         self.lifecycle.start()
-        findings.watch(self)
+        _host.current().instance_started(self)
 
     def stop(self) -> None:
         """Shut the instance down in an orderly way. Raises InstanceError if it exits with an error.
@@ -341,7 +339,7 @@ class FluxInstance(Hinting):
         try:
             for name in changed:
                 environ_changes.assign(name, inside.get(name))
-            environ_changes.announce(before, lambda: is_over)
+            _host.current().environ_changed(before, lambda: is_over)
             self.lifecycle.update_command()
             with bindings.importable(inside), host_names.install(), watching_pools(before):
                 yield
@@ -395,7 +393,7 @@ class FluxInstance(Hinting):
         from pytest_flux.instance.programs.program import Program
 
         before, program = dict(os.environ), Program(self, name, function, how)
-        environ_changes.announce(before, lambda: program not in self.lifecycle.programs)
+        _host.current().environ_changed(before, lambda: program not in self.lifecycle.programs)
         return program
 
     @overload

@@ -5,8 +5,10 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Iterable
 from contextlib import nullcontext, suppress
-from typing import TYPE_CHECKING, Any, ClassVar, Literal, SupportsIndex, TypeVar, overload
+from functools import cached_property
+from typing import TYPE_CHECKING, Any, Literal, SupportsIndex, TypeVar, overload
 
+from pytest_flux import _host
 from pytest_flux.client.handle import own_time
 from pytest_flux.client.job_follow import JobText
 from pytest_flux.client.story import ClockDetail, clock_state, tell
@@ -333,8 +335,13 @@ class JobList(list[Job]):
 
     __module__ = "pytest_flux"
 
-    # Internal: the plugin sets this to pytest's --basetemp.
-    base_directory: ClassVar[str | None] = None
+    @cached_property
+    def base_directory(self) -> str | None:
+        """pytest's ``--basetemp``.
+
+        :meta private:
+        """
+        return _host.current().base_directory()
 
     @overload
     def __getitem__(self, index: SupportsIndex) -> Job: ...

@@ -10,9 +10,9 @@ import sys
 import threading
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
-from pytest_flux import findings
+from pytest_flux import _host, findings
 from pytest_flux.client.control_connection import connect, find_owner_uri
 from pytest_flux.client.timeouts import to_seconds
 from pytest_flux.findings.log import FindingLog
@@ -49,9 +49,6 @@ _LOST_PARENT = 1
 _INTERVAL = 0.01
 # The time, in seconds, within which a broker that no longer answers must exit.
 _END_LIMIT = 5.0
-
-observers: list[Callable[[Lifecycle], None]] = []
-"""Called whenever an instance starts a new history of jobs."""
 
 
 class Lifecycle:
@@ -110,11 +107,9 @@ class Lifecycle:
         self.history.find_sandbox = lambda: self.sandbox
         self.findings = FindingLog()
         self.programs: list[Program] = []
-        # The plugin sets this. It arranges for a call at the end of the current test or fixture.
-        self.add_finalizer: Callable[[Callable[[], None]], None] | None = None
-        # The plugin also sets these: the source of the mark for new programs, and ``flux_instance_factory``.
+        self._host = _host.current()
+        # The source of the mark for new programs, if a test or fixture owns them.
         self.started_by: Callable[[], started_by.Mark] | None = None
-        self.factory: Callable[..., Any] | None = None
         self.before_stop: Callable[[], None] = lambda: None
 
     # -- start and stop
@@ -206,8 +201,7 @@ class Lifecycle:
                 report_unsupported(self.client)
         if skip_existing:
             self.history.skip_existing(has_own_time=self.settings.clock is not None)
-        for observer in observers:
-            observer(self)
+        _host.current().history_started(self)
 
     def engine(self) -> str | None:
         """The kind of broker, or None if that is unknown."""
@@ -384,6 +378,16 @@ class Lifecycle:
         return 0 not in self.dead_brokers()
 
     # -- properties
+
+    @property
+    def is_of_fixture(self) -> bool:
+        """Whether a fixture holds the instance."""
+        return hasattr(self, "add_finalizer")
+
+    @property
+    def fixture_host(self) -> _host.Host:
+        """The session whose fixture holds the instance, even inside another session. Otherwise it does nothing."""
+        return self._host if self.is_of_fixture else _host.NO_HOST
 
     @property
     def pid(self) -> int | None:

@@ -8,6 +8,7 @@ import json
 import stat
 from collections.abc import Mapping
 
+from pytest_flux import _host
 from pytest_flux.instance.settings import Settings, SettingsError
 from pytest_flux.launcher.engine import Engine, find_engine, system_sockets
 from pytest_flux.launcher.requirements import falls_back
@@ -28,9 +29,6 @@ from pytest_flux.system.unpatched import open, os, shutil, subprocess
 
 CORES_PER_RANK = 2
 """Number of fake cores of each rank in the personality ``job``."""
-
-site_has_guests = False
-"""Set by ``--flux-verify=URI``, for which brokers must tell the tested code from ``flux_instance.owner``."""
 
 _COMMANDS = "PYTEST_FLUX_BIN"
 _SCRIPTS = os.path.join(os.path.dirname(os.path.dirname(os.path.abspath(__file__))), "embedded", "libexec")
@@ -104,7 +102,7 @@ def prepare(
     environ.pop(_COMMANDS, None)
     if commands is not None:
         environ[_COMMANDS] = commands
-    if site_has_guests:
+    if _host.current().admits_guests():
         spec = spec._replace(admits_guests=True)
     if spec.hosts is not None and find_engine(spec.broker, environ, dry_run=True).lacks(HOST_NAMES, environ):
         spec = _with_attributes(spec, {"hostlist": spec.hosts})

@@ -5,6 +5,7 @@ from __future__ import annotations
 import atexit
 from typing import TYPE_CHECKING
 
+from pytest_flux import _host
 from pytest_flux.instance.flux_instance import FluxInstance
 from pytest_flux.instance.lifecycle import Lifecycle
 from pytest_flux.instance.preparation import with_capable_broker
@@ -14,8 +15,6 @@ from pytest_flux.simtime import reports
 from pytest_flux.system.unpatched import os
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
-
     from typing_extensions import Unpack
 
     from pytest_flux.instance.settings import SettingsKeywords
@@ -24,9 +23,6 @@ _REMEDIES = {
     "not-portable": "pytest_flux.start() ignores pytest's options, so pass it pedantic=True",
     "needs-owner": "pytest_flux.start() ignores pytest's options, so pass it role='guest'",
 }
-
-adjusters: list[Callable[[Settings], Settings]] = []
-"""Through these, the plugin applies its preference for the embedded broker."""
 
 
 class StandaloneLifecycle(Lifecycle):
@@ -74,8 +70,7 @@ def start(size: int | None = None, /, **given: Unpack[SettingsKeywords]) -> Flux
     the keywords. Raises SettingsError for an invalid setting, and InstanceError if the instance fails.
     """
     settings = update(Settings(), with_size(size, given), "pytest_flux.start()")
-    for adjust in adjusters:
-        settings = adjust(settings)
+    settings = _host.current().adjust_settings(settings)
     instance = FluxInstance(lifecycle=StandaloneLifecycle(with_capable_broker(settings)))
     instance.start()
     return instance

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from pytest_flux import _moved, _safeguards  # noqa: F401 - _moved installs the earlier names of modules
-from pytest_flux.plugin import activation, events, hooks
+from pytest_flux.plugin import activation, events, hooks, host
 from pytest_flux.plugin.session.state import state_of
 from pytest_flux.plugin.settings.interface import FAULTS_MARKER, MARKER, add_options, is_given
 
@@ -112,6 +112,7 @@ def pytest_load_initial_conftests(early_config: pytest.Config, args: list[str]) 
         from pytest_flux.plugin.session import preload
 
         preload.import_ours(shadowed)
+    host.install(early_config)
     activation.register_by_options(early_config)
     early_config.hook.pytest_flux_before_conftests(config=early_config, args=args)
 
@@ -129,7 +130,9 @@ def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line("markers", MARKER)
     config.addinivalue_line("markers", FAULTS_MARKER)
     state_of(config).keep_terminal(config)
-    activation.listen(config)
+    activation.configs.append(config)
+    config.add_cleanup(lambda: activation.configs.remove(config))
+    host.install(config).configure()
     activation.apply_options(config, is_final=False)
 
 

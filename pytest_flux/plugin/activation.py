@@ -5,20 +5,17 @@ from __future__ import annotations
 import sys
 import threading
 from contextlib import suppress
-from functools import partial
 from importlib import import_module
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import pytest
 
-from pytest_flux import _safeguards
 from pytest_flux.plugin.session.state import state_of
 from pytest_flux.plugin.settings import interface
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-    from pytest_flux.findings import Finding
     from pytest_flux.instance.flux_instance import FluxInstance
 
 WHEN_ACTIVE = (
@@ -111,6 +108,13 @@ def register_for_instances(config: pytest.Config) -> None:
     _register(config, WITH_INSTANCES)
 
 
+def announce_start(config: pytest.Config, instance: FluxInstance) -> None:
+    """Register the plugins of WITH_INSTANCES, and tell them about a new instance."""
+    with _lock:
+        register_for_instances(config)
+        config.hook.pytest_flux_after_start(config=config, instance=instance)
+
+
 def register_by_options(config: pytest.Config) -> None:
     """Register the plugins of WITH_OPTIONS."""
     _register(config, [module for module, names in WITH_OPTIONS.items() if any(_has(config, each) for each in names)])
@@ -139,39 +143,3 @@ def apply_options(config: pytest.Config, *, is_final: bool) -> None:
         # A test module can load us with `pytest_plugins`, after the start of the session.
         if is_final or pytest_private.has_session_started(config):
             config.hook.pytest_flux_sessionstart(config=config)
-
-
-# -- calls from the lower layers, which know nothing of pytest
-
-
-def listen(config: pytest.Config) -> None:
-    """Connect the lower layers to this session until it ends."""
-
-    def add(entries: list[Any], entry: object) -> None:
-        entries.append(entry)
-        config.add_cleanup(partial(entries.remove, entry))
-
-    add(configs, config)
-    add(_safeguards.listeners, partial(_receive_finding, config))
-    add(_safeguards.start_listeners, partial(_announce_start, config))
-    add(_safeguards.directory_sources, partial(_list_directories, config))
-
-
-def _receive_finding(config: pytest.Config, finding: Finding) -> None:
-    from pytest_flux.plugin.verdict import collection
-
-    collection.receive(config, finding)
-
-
-def _announce_start(config: pytest.Config, instance: FluxInstance) -> None:
-    with _lock:
-        register_for_instances(config)
-        config.hook.pytest_flux_after_start(config=config, instance=instance)
-
-
-def _list_directories(config: pytest.Config) -> tuple[list[str], list[str]]:
-    """The directories of the project, which a sandbox can read, and pytest's temporary ones, which it can write."""
-    from pytest_flux.plugin.session import pytest_private
-
-    factory = pytest_private.tmp_path_factory(config)
-    return [str(config.rootpath)], [] if factory is None else [str(factory.getbasetemp())]

@@ -7,9 +7,11 @@ from typing import TYPE_CHECKING
 import pytest
 
 if TYPE_CHECKING:
+    from collections.abc import Callable, Mapping
     from contextlib import AbstractContextManager
 
     from pytest_flux.instance.flux_instance import FluxInstance
+    from pytest_flux.instance.lifecycle import Lifecycle
     from pytest_flux.instance.settings import Settings
     from pytest_flux.plugin.instances.sharing.pool import Held, Maker
     from pytest_flux.plugin.verdict.evidence import Evidence
@@ -125,7 +127,33 @@ def pytest_flux_before_stop(config: pytest.Config, held: Held) -> None:
     """An instance is about to be stopped, replaced, or returned to its owner."""
 
 
-# -- the verdict on a setup, call or teardown
+# -- calls of the library that ``host.py`` passes on; ``_host.py`` describes them
+
+
+def pytest_flux_history_started(config: pytest.Config, lifecycle: Lifecycle) -> None:
+    """An instance has started a new history of jobs."""
+
+
+def pytest_flux_environ_changed(before: Mapping[str, str], is_over: Callable[[], bool]) -> None:
+    """The library has just changed ``os.environ`` temporarily."""
+
+
+@pytest.hookspec(firstresult=True)
+def pytest_flux_admits_guests(config: pytest.Config) -> bool | None:
+    """Return True if new brokers must tell the tested code from the owner."""
+
+
+@pytest.hookspec(firstresult=True)
+def pytest_flux_needs_replacement(config: pytest.Config) -> bool | None:
+    """Return True if this run needs our replacement for Flux's C module."""
+
+
+@pytest.hookspec(firstresult=True)
+def pytest_flux_replacement_remedy(config: pytest.Config) -> str | None:
+    """Return how the user gets that replacement."""
+
+
+# -- the verdict on a setup, call or teardown; the first three take no wrappers (``verdict/isolation.py``)
 
 
 def pytest_flux_phase_ended(phase: Phase) -> None:

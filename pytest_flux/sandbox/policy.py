@@ -8,6 +8,7 @@ import sys
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 
+from pytest_flux import _host
 from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.sandbox import SandboxError
 from pytest_flux.system.unpatched import os
@@ -78,7 +79,7 @@ def make_policy(
     """
     extended = tuple({os.path.realpath(each) for each in directories if has_system_programs(each)})
     directories = tuple(each for each in directories if not has_system_programs(each))
-    project, of_pytest = _ask_pytest()
+    project, of_pytest = _host.current().directories()
     needed = [sys.prefix, sys.base_prefix, sys.executable, _PACKAGE, *project]
     writable = [*of_pytest, *map(os.path.abspath, own)]
     for directory in directories:
@@ -100,16 +101,6 @@ def make_policy(
     return Policy(
         tuple(private), tuple(writable), tuple(readable), tuple(_with_other_ranks(sockets)), extended, copied
     )
-
-
-def _ask_pytest() -> tuple[list[str], list[str]]:
-    """The directories of the project, and the temporary ones of the current pytest run, if there is one."""
-    if "pytest" in sys.modules:
-        from pytest_flux._safeguards import directory_sources
-
-        if directory_sources:
-            return directory_sources[-1]()
-    return [], []
 
 
 def _check_private(directory: str, needed: Iterable[str]) -> None:

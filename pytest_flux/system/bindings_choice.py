@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import sys
 
+from pytest_flux import _host
 from pytest_flux.protocol.release import parse_release
 from pytest_flux.protocol.release_features import PYPI_BINDINGS
 from pytest_flux.system import clock_socket, fake_node, login_node, site_environ
@@ -28,10 +29,7 @@ OLDEST = PYPI_BINDINGS.since
 """The oldest release whose Python files work with the replacement."""
 
 advisers: list[Callable[[], bool]] = []
-"""Functions that tell whether this process will need the replacement, although its environment does not show it."""
-
-setting = f"set {VARIABLE}=replacement"
-"""How the user asks for the replacement. The plugin names its option instead, where that would help."""
+"""For each open ``bindings.importable()`` block, a function that tells whether it needs the replacement."""
 
 declined: list[ModuleType] = []
 """The C module, if this process has loaded it but chosen the replacement, which may then borrow from it."""
@@ -59,7 +57,7 @@ def wants_replacement() -> bool:
         if given not in ("installed", "replacement"):
             raise ValueError(f"invalid {VARIABLE}={given!r}; valid values: installed, replacement")
         return given == "replacement"
-    return is_simulated(os.environ) or any(advise() for advise in advisers)
+    return is_simulated(os.environ) or any(advise() for advise in advisers) or _host.current().needs_replacement()
 
 
 def is_simulated(environ: Mapping[str, str]) -> bool:
@@ -89,7 +87,7 @@ def remedy(version: str) -> str:
         return f"unset {VARIABLE}"
     if os.environ.get(VARIABLE):
         return "call pytest_flux.bindings.enable() just before the first `import flux`"
-    return setting
+    return _host.current().replacement_remedy() or f"set {VARIABLE}=replacement"
 
 
 def _is_too_old(version: str) -> bool:

@@ -6,8 +6,6 @@ from collections.abc import Callable, Mapping
 
 from pytest_flux.system.unpatched import os
 
-listeners: list[Callable[[Change], None]] = []
-
 
 class Change:
     """The change from ``before`` to the present environment. ``is_over`` says whether its author has undone it."""
@@ -37,12 +35,6 @@ class Change:
         if value and new and name.endswith("PATH") and f":{new}:" in f":{value}:":
             return f":{value}:".replace(f":{new}:", f":{old}:" if old else ":", 1)[1:-1]
         return value
-
-
-def announce(before: Mapping[str, str], is_over: Callable[[], bool]) -> None:
-    """Tell the plugin about a change that has just been made. Outside pytest, do nothing."""
-    if listeners:
-        listeners[-1](Change(before, is_over))
 
 
 def assign(name: str, value: str | None) -> None:

@@ -2,6 +2,8 @@ from __future__ import annotations
 
 import pytest
 
+from pytest_flux import _host
+
 
 @pytest.fixture
 def notices(monkeypatch):
@@ -12,5 +14,5 @@ def notices(monkeypatch):
         if finding.code == "missed-fault":
             found.append(str(finding))
 
-    monkeypatch.setattr("pytest_flux.findings.listeners", [listener])
+    monkeypatch.setattr(_host.current(), "report", listener)
     return found

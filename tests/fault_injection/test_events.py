@@ -7,6 +7,7 @@ import time
 import pytest
 
 import pytest_flux
+from pytest_flux import _host
 from pytest_flux.faults import Broken, bad_day, disconnect, drain, hold, kill, preempt, refuse, time_out
 from tests.parity.instances import eventually
 
@@ -204,7 +205,7 @@ def test_faults_that_never_happen_are_reported(notices):
 
 
 def test_outside_pytest_they_are_warnings(monkeypatch):
-    monkeypatch.setattr("pytest_flux.findings.listeners", [])
+    monkeypatch.setattr(_host.current(), "takes_findings", False)
     with (
         pytest.warns(UserWarning, match=r"kill\(job=1, signal=9\) never happened"),
         bad_day(kill(job=1), size=1).instance(),

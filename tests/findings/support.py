@@ -5,8 +5,9 @@ from __future__ import annotations
 import re
 from contextlib import contextmanager
 from pathlib import Path
+from unittest import mock
 
-from pytest_flux import findings
+from pytest_flux import _host
 from pytest_flux.findings import log
 
 MISTAKES = Path(__file__).with_name("mistakes.py")
@@ -35,9 +36,6 @@ def avoids(*codes):
 def recorded():
     """Yield a list that receives the findings instead of the plugin. Those of other processes arrive at the end."""
     found = []
-    findings.listeners.append(found.append)
-    try:
+    with mock.patch.multiple(_host.current(), report=found.append, takes_findings=True):
         yield found
         log.read_all()
-    finally:
-        findings.listeners.pop()

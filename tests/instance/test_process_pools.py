@@ -30,9 +30,9 @@ def check_new_process(method):
         assert pool.submit(look).result() == look()
 
 if __name__ == "__main__":
-    from pytest_flux import findings, start
+    from pytest_flux import _host, start
     found = []
-    findings.listeners.append(found.append)
+    _host.current().takes_findings, _host.current().report = True, found.append
 
     def take():
         taken, found[:] = {(each.code, each.fact.rpartition(", so ")[2]) for each in found}, []

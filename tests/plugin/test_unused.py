@@ -13,8 +13,9 @@ import pytest
 import pytest_flux
 
 LOADED = {
-    *("_moved", "_safeguards", "protocol", "protocol.literals"),
-    *("plugin", "plugin.activation", "plugin.events", "plugin.hooks", "plugin.reports", "plugin.reports.header"),
+    *("_host", "_moved", "_safeguards", "protocol", "protocol.literals"),
+    *("plugin", "plugin.activation", "plugin.events", "plugin.hooks", "plugin.host"),
+    *("plugin.reports", "plugin.reports.header"),
     *("plugin.session", "plugin.session.state", "plugin.settings", "plugin.settings.interface"),
     *("settings", "settings.kinds", "settings.path_kinds", "settings.row", "settings.table"),
 }

@@ -11,7 +11,7 @@ from contextlib import contextmanager, nullcontext
 
 import pytest
 
-from pytest_flux import ClockError, findings, flux_instance
+from pytest_flux import ClockError, _host, flux_instance
 from pytest_flux.simtime.inspection.thread_states import PASSIVE, state_of
 from pytest_flux.system import waiting
 from tests.parity.instances import eventually
@@ -27,7 +27,7 @@ instance = flux_instance(broker="embedded", clock="manual", conf={"exec": {"mock
 @pytest.fixture
 def told(monkeypatch):
     texts = []
-    monkeypatch.setattr(findings, "listeners", [lambda finding: texts.append(str(finding))])
+    monkeypatch.setattr(_host.current(), "report", lambda finding: texts.append(str(finding)))
     return texts
 
 

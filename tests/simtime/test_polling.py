@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from pytest_flux import flux_instance
+from pytest_flux import _host, flux_instance
 from pytest_flux.simtime import thresholds
 
 pytest.importorskip("time_machine")
@@ -149,7 +149,7 @@ def test_the_notice_names_the_loop_and_the_option(flux, monkeypatch, capsys, kin
 def test_outside_pytest_the_notice_needs_a_terminal(flux, monkeypatch, capfd):
     monkeypatch.setattr(thresholds, "NOTICE", 0)
     monkeypatch.setattr(thresholds, "CRAWLING_JUMPS", 3)
-    monkeypatch.setattr("pytest_flux.findings.listeners", [])
+    monkeypatch.setattr(_host.current(), "takes_findings", False)
     with flux.clock.follow():
         job = flux.submit_mock("1h")
         subprocess.run("for n in 1 2 3 4 5 6; do sleep 10; done", shell=True, check=True)

@@ -13,7 +13,7 @@ from dataclasses import replace
 
 import pytest
 
-from pytest_flux import AsyncFluxInstance, ClockError, InstanceClock, JobTimeout, findings, start
+from pytest_flux import AsyncFluxInstance, ClockError, InstanceClock, JobTimeout, _host, start
 from pytest_flux.simtime.holds import WORKING, Hold
 from pytest_flux.system import unpatched
 from tests.findings.support import avoids, produces
@@ -55,7 +55,7 @@ def flux():
 def told(flux, monkeypatch):
     """A function that returns the reports so far."""
     found = []
-    monkeypatch.setattr(findings, "listeners", [found.append])
+    monkeypatch.setattr(_host.current(), "report", found.append)
 
     def read(code="clock-jumped"):
         flux.lifecycle.findings.read()

@@ -13,7 +13,7 @@ from datetime import timedelta
 
 import pytest
 
-from pytest_flux import ClockError, findings, flux_instance, start
+from pytest_flux import ClockError, _host, flux_instance, start
 
 pytest.importorskip("time_machine")
 
@@ -117,7 +117,7 @@ def test_nothing_is_due_beside_an_idle_worker(flux, processes):
 def test_endless_polls_are_skipped_and_reported(monkeypatch):
     codes = []
     with start(broker="embedded", clock="manual", timeout=8) as flux, flux.clock.follow(), ticking(0.1):
-        monkeypatch.setattr(findings, "listeners", [lambda finding: codes.append(finding.code)])
+        monkeypatch.setattr(_host.current(), "report", lambda finding: codes.append(finding.code))
         begin = flux.clock.now()
         assert flux.clock.advance("365d") - begin == timedelta(days=365)
     assert codes == ["clock-jumped"]

@@ -38,6 +38,7 @@ from pytest_flux.system.process_table import parent_of
 from pytest_flux.system.unpatched import _thread, os, shutil, tempfile, time
 
 if TYPE_CHECKING:
+    from pytest_flux._host import Host
     from pytest_flux.findings.log import FindingLog
     from pytest_flux.instance.job import Job
     from pytest_flux.instance.job_history import History
@@ -52,7 +53,9 @@ class _Lifecycle(Protocol):
     history: History
     findings: FindingLog
     programs: list[Program]
-    add_finalizer: Callable[[Callable[[], None]], None] | None
+
+    @property
+    def fixture_host(self) -> Host: ...
 
     @property
     def uri(self) -> str: ...
@@ -142,8 +145,7 @@ class Program(Hinting):
             self.close()
             raise
         lifecycle.programs.append(self)
-        if lifecycle.add_finalizer is not None:
-            lifecycle.add_finalizer(self._finish)
+        lifecycle.fixture_host.add_finalizer(self._finish)
 
     def __repr__(self) -> str:
         return f"<Program {self.name}, {len(self.calls)} call{'s' * (len(self.calls) != 1)}>"

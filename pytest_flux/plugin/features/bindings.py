@@ -2,15 +2,12 @@
 
 from __future__ import annotations
 
-from functools import partial
-
 import pytest
 
 from pytest_flux.plugin.session.current import current_item
 from pytest_flux.plugin.settings import options
-from pytest_flux.system import bindings_choice
 
-_IS_REGISTERED = pytest.StashKey[bool]()
+_HAS_SAY = pytest.StashKey[bool]()
 _ANY_MACHINE = ("auto", "embedded")
 """The values of ``broker`` that do not ask for an installed Flux."""
 
@@ -32,15 +29,14 @@ pytest_flux_before_conftests = pytest_flux_configure
 
 def pytest_flux_first_request(config: pytest.Config) -> None:
     """Let this run have its say when the process first imports `flux`."""
-    if _IS_REGISTERED in config.stash:
-        return
-    config.stash[_IS_REGISTERED] = True
-    adviser = partial(_needs_replacement, config)
-    bindings_choice.advisers.append(adviser)
-    config.add_cleanup(partial(bindings_choice.advisers.remove, adviser))
-    if not options.early_value(config, "bindings") and not _asks_for_real_flux(config):
-        config.add_cleanup(partial(setattr, bindings_choice, "setting", bindings_choice.setting))
-        bindings_choice.setting = "run pytest with --flux-bindings"
+    config.stash[_HAS_SAY] = True
+
+
+def pytest_flux_replacement_remedy(config: pytest.Config) -> str | None:
+    """Name the option, where that would help."""
+    if _HAS_SAY in config.stash and not options.early_value(config, "bindings") and not _asks_for_real_flux(config):
+        return "run pytest with --flux-bindings"
+    return None
 
 
 def _asks_for_real_flux(config: pytest.Config) -> bool:
@@ -48,8 +44,9 @@ def _asks_for_real_flux(config: pytest.Config) -> bool:
     return bool(is_attached) or options.early_value(config, "broker") not in _ANY_MACHINE
 
 
-def _needs_replacement(config: pytest.Config) -> bool:
-    if _asks_for_real_flux(config):
+def pytest_flux_needs_replacement(config: pytest.Config) -> bool:
+    """Decide from the option, and from the settings of the selected tests."""
+    if _HAS_SAY not in config.stash or _asks_for_real_flux(config):
         return False
     has_option, current = options.early_value(config, "bindings"), current_item(config)
     if current is None:

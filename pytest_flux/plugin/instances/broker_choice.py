@@ -15,7 +15,6 @@ from collections.abc import Iterator
 import pytest
 
 from pytest_flux.client.hints import nearest
-from pytest_flux.instance import standalone
 from pytest_flux.instance.preparation import with_capable_broker
 from pytest_flux.instance.settings import Settings, SettingsError, describe
 from pytest_flux.launcher.engine import find_engine
@@ -30,7 +29,8 @@ from pytest_flux.system.unpatched import os, shutil
 
 __tracebackhide__ = is_plain
 _NAMED_ENGINES = ("auto", "system", "embedded")
-_PREFERS_EMBEDDED = pytest.StashKey[bool]()
+_PREFERENCES = pytest.StashKey[tuple[bool, ...]]()
+"""The argument ``is_for_one_test`` of each open block of :func:`preferring_embedded`."""
 
 
 def settle(settings: Settings, nodeid: str, config: pytest.Config, *, can_rerun: bool = True) -> Settings:
@@ -50,34 +50,27 @@ def _embedded_if_auto(settings: Settings) -> Settings:
 
 
 def with_preference(settings: Settings, config: pytest.Config) -> Settings:
-    """Apply :func:`preferring_embedded` and ``flux_embed_sites``."""
-    if config.stash.get(_PREFERS_EMBEDDED, False):
-        return _embedded_if_auto(settings)
-    return with_embedded_site(settings, config)
+    """Apply :func:`preferring_embedded` to the settings of a fixture."""
+    return _embedded_if_auto(settings) if config.stash.get(_PREFERENCES, ()) else settings
 
 
-def with_embedded_site(settings: Settings, config: pytest.Config) -> Settings:
-    """Apply ``flux_embed_sites``. A conftest may start an instance before pytest has parsed all options."""
-    is_embedded = settings.has_fake_nodes and options.early_value(config, "embed_sites")
-    return _embedded_if_auto(settings) if is_embedded else settings
+def for_start(settings: Settings, config: pytest.Config) -> Settings:
+    """Apply :func:`preferring_embedded` to the settings of ``pytest_flux.start()``."""
+    # We cannot replace an instance of start() later, so other tests would inherit the choice from a wide fixture.
+    if all(config.stash.get(_PREFERENCES, ())) and is_in_wide_fixture(config):
+        return settings
+    return with_preference(settings, config)
 
 
 @contextlib.contextmanager
 def preferring_embedded(config: pytest.Config, *, is_for_one_test: bool) -> Iterator[None]:
     """Let ``broker="auto"`` mean the embedded broker, for fixtures and for ``pytest_flux.start()``."""
-
-    def adjust(settings: Settings) -> Settings:
-        # We cannot replace an instance of start() later, so other tests would inherit the choice from a wide fixture.
-        return settings if is_for_one_test and is_in_wide_fixture(config) else _embedded_if_auto(settings)
-
-    before = config.stash.get(_PREFERS_EMBEDDED, False)
-    config.stash[_PREFERS_EMBEDDED] = True
-    standalone.adjusters.append(adjust)
+    before = config.stash.get(_PREFERENCES, ())
+    config.stash[_PREFERENCES] = (*before, is_for_one_test)
     try:
         yield
     finally:
-        standalone.adjusters.remove(adjust)
-        config.stash[_PREFERS_EMBEDDED] = before
+        config.stash[_PREFERENCES] = before
 
 
 def is_engine_of_hook(broker: str) -> bool:

@@ -18,7 +18,7 @@ def pytest_flux_after_start(config: pytest.Config, instance: FluxInstance) -> No
     request = current.current_request(config)
     starter = current.current_item(config) if request is None else request.fixturename
     # Replace the table, because other threads may be reading it.
-    config.stash[_STARTERS] = {**running(config), instance: None if instance.lifecycle.add_finalizer else starter}
+    config.stash[_STARTERS] = {**running(config), instance: None if instance.lifecycle.is_of_fixture else starter}
 
 
 def running(config: pytest.Config) -> dict[FluxInstance, pytest.Item | str | None]:

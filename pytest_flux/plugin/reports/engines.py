@@ -14,6 +14,7 @@ from pytest_flux.plugin.settings import options
 
 if TYPE_CHECKING:
     from pytest_flux.instance.flux_instance import FluxInstance
+    from pytest_flux.instance.lifecycle import Lifecycle
     from pytest_flux.plugin.verdict.evidence import Evidence
     from pytest_flux.plugin.verdict.phase import Phase
 
@@ -26,17 +27,21 @@ def pytest_flux_configure(config: pytest.Config) -> None:
     """Let the instances of ``pytest_flux.start()`` count for ``--flux-require``, too."""
     if not options.value_of(config, "require"):
         return
-    from pytest_flux.instance import lifecycle, standalone
+    from pytest_flux.instance import standalone
 
-    def note(started: lifecycle.Lifecycle) -> None:
-        if isinstance(started, standalone.StandaloneLifecycle):
-            config.stash.setdefault(_OF_START, set()).add(str(started.engine()))
-
+    config.stash.setdefault(_OF_START, set())
     # A conftest may have started one when it was imported.
-    for started in standalone.list_running():
-        note(started)
-    lifecycle.observers.append(note)
-    config.add_cleanup(lambda: lifecycle.observers.remove(note))
+    for lifecycle in standalone.list_running():
+        pytest_flux_history_started(config, lifecycle)
+
+
+def pytest_flux_history_started(config: pytest.Config, lifecycle: Lifecycle) -> None:
+    """Note the broker of an instance of ``pytest_flux.start()``, if those count."""
+    if _OF_START in config.stash:
+        from pytest_flux.instance.standalone import StandaloneLifecycle
+
+        if isinstance(lifecycle, StandaloneLifecycle):
+            config.stash[_OF_START].add(str(lifecycle.engine()))
 
 
 def pytest_flux_add_evidence(phase: Phase, evidence: Evidence) -> None:

@@ -23,6 +23,12 @@ def pytest_flux_logreport(config: pytest.Config, report: pytest.TestReport) -> N
     config.stash.setdefault(_REPORTS, []).append(report)
 
 
+@pytest.hookimpl(tryfirst=True)
+def pytest_report_teststatus(report: pytest.TestReport | pytest.CollectReport) -> tuple[str, str, str] | None:
+    """Count the crash of a feature as an error. During the call of a test, pytest would count a failure."""
+    return ("error", "E", "ERROR") if report.outcome == "failed" and hasattr(report, "flux_is_error") else None
+
+
 def attached(config: pytest.Config, name: str) -> list[tuple[str, Any]]:
     """Each value that ``Evidence.attach`` has added under this name in any process, with the id of its test."""
     return [

@@ -24,6 +24,13 @@ class Register:
     suspected: list[Finding] = field(default_factory=list)
     """The findings that have explained a stall. A filter can make them errors, even if the test has recovered."""
     raised: set[tuple[str, str]] = field(default_factory=set)
+    crashed: set[str] = field(default_factory=set)
+
+    def first_seen(self, crashes: dict[str, str]) -> list[str]:
+        """The texts of the features' exceptions, except for those that an earlier phase has reported."""
+        new = [text for origin, text in crashes.items() if origin not in self.crashed]
+        self.crashed.update(crashes)
+        return new
 
     def reported(self) -> list[Finding]:
         """The findings that any process has reported during the test."""

@@ -14,11 +14,13 @@ import pytest
 
 from pytest_flux.plugin.session import current, pytest_private, skips, tracebacks
 from pytest_flux.plugin.session.state import state_of
-from pytest_flux.plugin.verdict.collection import register_of
+from pytest_flux.plugin.verdict.collection import Register, register_of
 from pytest_flux.plugin.verdict.evidence import Evidence, Position
+from pytest_flux.plugin.verdict.isolation import call_each
 from pytest_flux.plugin.verdict.phase import Phase
 
 _RUNS_AGAIN = "the test runs again"
+_CRASH = "flux: internal error"
 
 
 def make_report(
@@ -27,7 +29,7 @@ def make_report(
     """The body of our wrapper of ``pytest_runtest_makereport``."""
     hook, register, evidence = item.config.hook, register_of(item), Evidence()
     phase = Phase(item, call.when, current.is_subtest(item.config), _error_of(call))
-    hook.pytest_flux_phase_ended(phase=phase)
+    crashes = call_each(hook.pytest_flux_phase_ended, phase=phase)
     _replace_error(phase, call)
     report = yield from _await_report(call)
     if not phase.interruption:
@@ -35,13 +37,16 @@ def make_report(
         phase.error = _error_of(call)
     phase.outcome, phase.stderr = report.outcome, report.capstderr
 
-    hook.pytest_flux_add_facts(phase=phase)
+    crashes |= call_each(hook.pytest_flux_add_facts, phase=phase)
     _decide(phase, register.describe_errors(phase), report, evidence)
+    if not phase.is_abandoned:
+        _fail_without_facts(register.first_seen(crashes), report, evidence)
     phase.outcome = report.outcome
 
     register.add_evidence(phase, evidence)
     if not state_of(item.config).is_hidden:
-        hook.pytest_flux_add_evidence(phase=phase, evidence=evidence)
+        crashes = call_each(hook.pytest_flux_add_evidence, phase=phase, evidence=evidence)
+        _show_missing_evidence(phase, crashes, register, evidence)
     evidence.write_to(report)
     return report
 
@@ -91,6 +96,25 @@ def _decide(phase: Phase, errors: str, report: pytest.TestReport, evidence: Evid
             evidence.add_section(Position.FINDINGS, title, text)
         else:
             _fail(report, text)
+
+
+def _fail_without_facts(crashes: list[str], report: pytest.TestReport, evidence: Evidence) -> None:
+    """Make the test an error if a feature has crashed, because the missing facts might have failed it."""
+    for text in crashes:
+        if report.failed:
+            evidence.add_section(Position.FINDINGS, _CRASH, text)
+        else:
+            _fail(report, text)
+            evidence.attach("flux_is_error", True)
+
+
+def _show_missing_evidence(phase: Phase, crashes: dict[str, str], register: Register, evidence: Evidence) -> None:
+    """Show the crashes in the report of a failure. pytest prints no other reports, so use the summary for those."""
+    new = register.first_seen(crashes)
+    for text in crashes.values() if phase.failed else ():
+        evidence.add_section(Position.FINDINGS, _CRASH, text)
+    for text in () if phase.failed else new:
+        evidence.add_to_summary(_CRASH, f"{phase.item.nodeid}: {text}")
 
 
 def _skip(item: pytest.Item, report: pytest.TestReport, reason: str) -> None:

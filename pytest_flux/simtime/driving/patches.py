@@ -13,6 +13,7 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from typing import TYPE_CHECKING, Any
 
+from pytest_flux import _host
 from pytest_flux.client.control_connection import connect
 from pytest_flux.simtime.driving.driver import Driver
 from pytest_flux.simtime.driving.link import Link
@@ -25,7 +26,7 @@ from pytest_flux.simtime.patching.date_patches import complete_time_machine
 from pytest_flux.simtime.patching.replacements import Replacements
 from pytest_flux.simtime.patching.saved_clocks import find_holders, replace_saved
 from pytest_flux.simtime.patching.time_patches import replace_clocks, restore_clocks
-from pytest_flux.system import environ_changes, following, waiting
+from pytest_flux.system import following, waiting
 from pytest_flux.system.unpatched import os
 
 if TYPE_CHECKING:
@@ -179,7 +180,7 @@ def invite_processes(driver: Driver, directory: str, timeout: float) -> Iterator
             replacements.apply()
         before = dict(os.environ)
         following.invite(os.environ, directory)
-        environ_changes.announce(before, lambda: not os.path.isdir(directory))
+        _host.current().environ_changed(before, lambda: not os.path.isdir(directory))
         stack.callback(following.uninvite, os.environ)
         yield
         if os.path.exists(following.guessed_stamps(directory)):

@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 from typing import TYPE_CHECKING
 
-from pytest_flux import findings
+from pytest_flux import _host
 from pytest_flux.simtime import thresholds
 from pytest_flux.simtime.driving.crawl import Crawl
 from pytest_flux.simtime.errors import ClockError, NothingDue
@@ -27,7 +27,7 @@ _SPINNING = "a thread of the test polls the instance without a pause; call time.
 
 def _has_reader() -> bool:
     """Whether stderr goes to pytest or a terminal. Otherwise it may be that of a tool, on which a test asserts."""
-    return bool(findings.listeners) or os.isatty(2)
+    return _host.current().takes_findings or os.isatty(2)
 
 
 class SlowTime:

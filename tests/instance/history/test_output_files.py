@@ -7,7 +7,7 @@ import os
 import pytest
 
 import pytest_flux
-from pytest_flux import findings
+from pytest_flux import _host
 from pytest_flux.instance.history.output_files import expand
 
 BOTH = "echo out$FLUX_TASK_RANK; echo err$FLUX_TASK_RANK >&2"
@@ -16,7 +16,7 @@ BOTH = "echo out$FLUX_TASK_RANK; echo err$FLUX_TASK_RANK >&2"
 @pytest.fixture
 def noticed(monkeypatch):
     texts = []
-    monkeypatch.setattr(findings, "listeners", [lambda finding: texts.append((finding.code, str(finding)))])
+    monkeypatch.setattr(_host.current(), "report", lambda finding: texts.append((finding.code, str(finding))))
     return texts
 
 

@@ -27,7 +27,7 @@ def test_the_finalizer_removes_it_and_raises_the_error_of_its_function(instance)
         subprocess.run([solver.path], stdin=reader, capture_output=True, env={}, check=False)
         os.close(reader)
         with pytest.raises(ZeroDivisionError):
-            instance.lifecycle.add_finalizer.call_args.args[0]()
+            instance.lifecycle.fixture_host.add_finalizer.call_args.args[0]()
         with pytest.raises(BrokenPipeError):
             pipe.write(b"x")
     assert [*texts, repr(solver)] == ["<Program solver, 0 calls>", "<Program solver, 1 call>"]

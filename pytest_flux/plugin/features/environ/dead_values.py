@@ -6,7 +6,7 @@ So after each teardown, we undo our finished changes once more, the newest first
 
 from __future__ import annotations
 
-from functools import partial
+from collections.abc import Callable, Mapping
 from itertools import takewhile
 
 import pytest
@@ -21,9 +21,7 @@ _PLUGIN = "flux-dead-values"
 def pytest_flux_after_start(config: pytest.Config) -> None:
     """Start to record changes."""
     if not config.pluginmanager.has_plugin(_PLUGIN):
-        config.pluginmanager.register(plugin := DeadValues(), _PLUGIN)
-        environ_changes.listeners.append(plugin.record)
-        config.add_cleanup(partial(environ_changes.listeners.remove, plugin.record))
+        config.pluginmanager.register(DeadValues(), _PLUGIN)
 
 
 class DeadValues:
@@ -39,8 +37,9 @@ class DeadValues:
         """Save the environment before any fixture of the test can patch it."""
         self._unpatched = dict(os.environ)
 
-    def record(self, change: environ_changes.Change) -> None:
+    def pytest_flux_environ_changed(self, before: Mapping[str, str], is_over: Callable[[], bool]) -> None:
         """Keep a change, except for values that the test started with: those are right when they come back."""
+        change = environ_changes.Change(before, is_over)
         change.spare(self._original)
         self._changes.append(change)
 

@@ -12,13 +12,13 @@ from __future__ import annotations
 
 import atexit
 import sys
-from collections.abc import Generator, Iterator
-from contextlib import ExitStack, contextmanager
+from collections.abc import Generator, Iterator, Mapping
+from contextlib import ExitStack, contextmanager, suppress
 from typing import TYPE_CHECKING
 
 import pytest
 
-from pytest_flux import _safeguards, findings
+from pytest_flux import _host, findings
 from pytest_flux.findings import text
 from pytest_flux.instance.errors import InstanceError
 from pytest_flux.instance.started_by import Mark, report_programs
@@ -204,8 +204,7 @@ class EnvironOfSession:
         # A forked child inherits the exit handler.
         if pid != os.getpid():
             return
-        found: list[findings.Finding] = []
-        _safeguards.listeners.append(found.append)
+        uninstall = _host.install(_AfterSession(self._kinds))
         try:
             if self._ends_all:
                 self._mark.end_processes()
@@ -213,8 +212,20 @@ class EnvironOfSession:
                 self._mark.end_instances()
                 report_programs(self._mark.find(), findings.Finding("program-left", "is still running"))
         finally:
-            _safeguards.listeners.remove(found.append)
-            for finding in found:
-                if self._kinds.get(finding.code) != filters.IGNORE:
-                    remedy = _HOW_TO_END if finding.code == "program-left" else _HOW_TO_KEEP
-                    print(f"flux: {text.line(finding._replace(remedy=remedy))}", file=sys.stderr)
+            uninstall()
+
+
+class _AfterSession(_host.Host):
+    """Prints the findings about the programs that are left when pytest exits."""
+
+    takes_findings = True
+
+    def __init__(self, kinds: Mapping[str, str]) -> None:
+        self._kinds = kinds
+
+    def report(self, finding: findings.Finding) -> None:
+        # A closed stderr must not keep the programs from being ended.
+        with suppress(OSError, ValueError):
+            if self._kinds.get(finding.code) != filters.IGNORE:
+                remedy = _HOW_TO_END if finding.code == "program-left" else _HOW_TO_KEEP
+                print(f"flux: {text.line(finding._replace(remedy=remedy))}", file=sys.stderr)

@@ -47,15 +47,11 @@ def pytest_flux_after_start(config: pytest.Config, instance: FluxInstance) -> No
     """Watch tests from now on, if this instance has real brokers."""
     is_auto = instance.settings.broker == "auto"
     # Whoever asks start() for real brokers gets exactly what they do.
-    if (is_auto or _is_of_pool(instance)) and instance.lifecycle.engine() == "system":
+    if (is_auto or instance.lifecycle.is_of_fixture) and instance.lifecycle.engine() == "system":
         plugin = config.pluginmanager.get_plugin(_NAME)
         if plugin is None:
             config.pluginmanager.register(plugin := Fallback(config), _NAME)
         plugin.add(instance)
-
-
-def _is_of_pool(instance: FluxInstance) -> bool:
-    return instance.lifecycle.add_finalizer is not None
 
 
 def _is_expected(item: pytest.Item, error: BaseException | None) -> bool:
@@ -97,7 +93,7 @@ class Fallback:
     def add(self, instance: FluxInstance) -> None:
         """Record an instance that has just started. It may have stopped again when a report is made."""
         self._instances = {**self._instances, instance: instance.lifecycle.output.position()}
-        if _is_of_pool(instance) or not current.is_in_wide_fixture(self._config):
+        if instance.lifecycle.is_of_fixture or not current.is_in_wide_fixture(self._config):
             self._new.append(instance)
         item = self._state.item
         if item is not None and not self._state.is_teardown and threading.current_thread() is threading.main_thread():
@@ -159,7 +155,7 @@ class Fallback:
 
     def _abandon_if_needed(self, phase: Phase, lost: list[FluxInstance]) -> None:
         need = find_need(phase.error)
-        lost = [each for each in lost if _is_of_pool(each) or _has_own_error(phase)]
+        lost = [each for each in lost if each.lifecycle.is_of_fixture or _has_own_error(phase)]
         if (need or lost) and not self._is_second_run and self._may_rerun(phase):
             replaceable = self._replaceable(phase.item)
             if replaceable and (need or replaceable.intersection(lost)):

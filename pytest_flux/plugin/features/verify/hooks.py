@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 from pytest_flux.client import Flux
-from pytest_flux.instance import lifecycle, preparation
+from pytest_flux.instance.lifecycle import Lifecycle
 from pytest_flux.launcher.engine import find_engine
 from pytest_flux.launcher.spec import LaunchError
 from pytest_flux.plugin.features.verify.service import Result, Service
@@ -44,17 +44,16 @@ _LEAST_TIMEOUT = 60.0
 def pytest_flux_before_conftests(config: pytest.Config, args: list[str]) -> Generator[None, object, object]:
     """Apply the option to an instance that starts before the conftests."""
     _keep_paths(config, args)
-    with _recording_brokers(config, has_site="://" in config.known_args_namespace.flux_verify):
+    # Only embedded brokers record their submissions.
+    with preferring_embedded(config, is_for_one_test=False):
         return (yield)
 
 
-def _recording_brokers(config: pytest.Config, *, has_site: bool) -> ExitStack:
-    """Start brokers that record their submissions, until the result is closed. Only embedded ones do."""
-    stack = ExitStack()
-    stack.enter_context(preferring_embedded(config, is_for_one_test=False))
-    stack.callback(setattr, preparation, "site_has_guests", preparation.site_has_guests)
-    preparation.site_has_guests = has_site
-    return stack
+def pytest_flux_admits_guests(config: pytest.Config) -> bool:
+    """The user is a guest at the site that a URI names."""
+    # pytest fills in config.option only after it has imported the conftests.
+    parsed = (config.option, config.known_args_namespace)
+    return any("://" in (getattr(each, "flux_verify", None) or "") for each in parsed)
 
 
 def _keep_paths(early_config: pytest.Config, args: list[str]) -> None:
@@ -77,7 +76,9 @@ def pytest_flux_sessionstart(config: pytest.Config) -> None:
         # The header names this broker.
         config.option.flux_broker = "embedded"
     uri = None if config.option.flux_verify == _INSTALLED else config.option.flux_verify
-    config.add_cleanup(_recording_brokers(config, has_site=uri is not None).close)
+    preference = ExitStack()
+    preference.enter_context(preferring_embedded(config, is_for_one_test=False))
+    config.add_cleanup(preference.close)
     service = Service(config, partial(_make_verifier, uri, dict(os.environ), max(settings.timeout, _LEAST_TIMEOUT)))
     pause = TimeoutPause()
     for plugin in (service, pause, Collection(service, pause, wants_models=uri is not None)):
@@ -122,17 +123,18 @@ class Collection:
         self._recorder = Recorder()
         self._models: dict[str, str] = {}
         self._has_unrecorded = False
-        lifecycle.observers.append(self._watch)
 
-    def _watch(self, instance: lifecycle.Lifecycle) -> None:
-        if instance.engine() != "embedded":
+    def pytest_flux_history_started(self, lifecycle: Lifecycle) -> None:
+        """Record the submissions to an instance."""
+        if lifecycle.engine() != "embedded":
             self._has_unrecorded = True
             return
-        self._recorder.watch(instance)
-        cluster = instance.settings.cluster
+        self._recorder.watch(lifecycle)
+        cluster = lifecycle.settings.cluster
         if self._wants_models and cluster is not None:
             files = ", ".join(map(str, cluster)) if isinstance(cluster, tuple) else str(cluster)
-            self._models[files + " with conf=" * bool(instance.settings.conf)] = json.dumps(ask_site(instance.client))
+            name = files + " with conf=" * bool(lifecycle.settings.conf)
+            self._models[name] = json.dumps(ask_site(lifecycle.client))
 
     def pytest_flux_add_facts(self, phase: Phase) -> None:
         """Verify what was recorded. The submissions of fixtures wait for the next phase, so that the test runs."""
@@ -154,9 +156,9 @@ class Collection:
         evidence.attach("flux_models", *self._models.items())
         self._models, self._has_unrecorded = {}, False
 
-    def pytest_unconfigure(self) -> None:
+    def pytest_unconfigure(self, config: pytest.Config) -> None:
         """Stop recording."""
-        lifecycle.observers.remove(self._watch)
+        config.pluginmanager.unregister(self)
         self._recorder.close()
 
 

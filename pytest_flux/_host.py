@@ -1,0 +1,88 @@
+"""The one connection from the library to pytest.
+
+The library calls the methods of a :class:`Host`. Outside pytest they do nothing. The plugin provides its own host
+(``plugin/host.py``) for the length of a session. A session inside a test replaces the outer one's host until it ends.
+
+Every pytest run and most `flux` commands import this module, so it imports nothing.
+"""
+
+from __future__ import annotations
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Callable, Mapping
+    from typing import Any
+
+
+class Host:
+    """The program that uses the library. Methods may be called from any thread.
+
+    ``Any`` stands for the classes of higher layers, which this module cannot name.
+    """
+
+    takes_findings = False
+    """Whether :meth:`report` shows findings to the user."""
+
+    def report(self, finding: Any) -> None:
+        """Attach a Finding to the current test."""
+
+    # -- instances
+
+    def adjust_settings(self, settings: Any) -> Any:
+        """Return the Settings with which ``pytest_flux.start()`` starts an instance."""
+        return settings
+
+    def admits_guests(self) -> bool:
+        """Whether new brokers must tell the tested code from ``flux_instance.owner``, whatever their settings."""
+        return False
+
+    def instance_started(self, instance: Any) -> None:
+        """Note that a FluxInstance is running."""
+
+    def history_started(self, lifecycle: Any) -> None:
+        """Note that a Lifecycle has started a new history of jobs."""
+
+    # -- the instances of fixtures
+
+    def add_finalizer(self, finalizer: Callable[[], None]) -> None:
+        """Call ``finalizer`` at the end of the current test or fixture."""
+
+    def start_another(self, size: int | None, given: Mapping[str, Any]) -> Any:
+        """Serve a call such as ``flux_instance(size=4)``, and return a FluxInstance."""
+        raise TypeError("only the instance of a fixture can start others; use pytest_flux.start(size=2)")
+
+    # -- this process
+
+    def environ_changed(self, before: Mapping[str, str], is_over: Callable[[], bool]) -> None:
+        """Note a temporary change from ``before`` to the present ``os.environ``. It lasts until ``is_over()``."""
+
+    def needs_replacement(self) -> bool:
+        """Whether later tests need our replacement for Flux's C module (``system/bindings_choice.py``)."""
+        return False
+
+    def replacement_remedy(self) -> str | None:
+        """How the user asks for that replacement, if there is a better way than the environment variable."""
+        return None
+
+    def directories(self) -> tuple[list[str], list[str]]:
+        """The directories of the project, which a sandbox can read, and the temporary ones, which it can write."""
+        return [], []
+
+    def base_directory(self) -> str | None:
+        """The parent of ``tmp_path``, if the user has chosen it."""
+        return None
+
+
+NO_HOST = Host()
+_hosts = [NO_HOST]
+
+
+def current() -> Host:
+    """The host of the innermost session."""
+    return _hosts[-1]
+
+
+def install(host: Host) -> Callable[[], None]:
+    """Make ``host`` the current one. Return a function that removes it."""
+    _hosts.append(host)
+    return lambda: _hosts.remove(host)

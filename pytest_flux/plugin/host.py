@@ -1,0 +1,99 @@
+"""The plugin's side of ``_host.py``: serve the calls of the library, and pass those for features on as events."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+import pytest
+
+from pytest_flux import _host
+from pytest_flux.plugin import activation
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Mapping
+
+    from pytest_flux.findings import Finding
+    from pytest_flux.instance.flux_instance import FluxInstance
+    from pytest_flux.instance.lifecycle import Lifecycle
+    from pytest_flux.instance.settings import Settings
+
+__tracebackhide__ = True
+_HOST = pytest.StashKey["SessionHost"]()
+
+
+def install(config: pytest.Config) -> SessionHost:
+    """Connect the library to this session until it ends, unless it is already connected."""
+    if _HOST not in config.stash:
+        config.stash[_HOST] = SessionHost(config, _host.current())
+        config.add_cleanup(_host.install(config.stash[_HOST]))
+    return config.stash[_HOST]
+
+
+class SessionHost(_host.Host):
+    """The host of one pytest session. It imports on demand, because most sessions never use the library."""
+
+    def __init__(self, config: pytest.Config, outer: _host.Host) -> None:
+        self._config = config
+        self._outer = outer
+        self._is_configured = False
+
+    def configure(self) -> None:
+        """Start to accept findings and instances. Features cannot handle them until all options are parsed."""
+        self._is_configured = self.takes_findings = True
+
+    def report(self, finding: Finding) -> None:
+        from pytest_flux.plugin.verdict import collection
+
+        collection.receive(self._config, finding)
+
+    def adjust_settings(self, settings: Settings) -> Settings:
+        from pytest_flux.plugin.instances import broker_choice
+
+        return broker_choice.for_start(settings, self._config)
+
+    def admits_guests(self) -> bool:
+        return bool(self._config.hook.pytest_flux_admits_guests(config=self._config))
+
+    def instance_started(self, instance: FluxInstance) -> None:
+        if self._is_configured:
+            activation.announce_start(self._config, instance)
+
+    def history_started(self, lifecycle: Lifecycle) -> None:
+        self._config.hook.pytest_flux_history_started(config=self._config, lifecycle=lifecycle)
+
+    def add_finalizer(self, finalizer: Callable[[], None]) -> None:
+        from pytest_flux.plugin.session import current
+
+        current.add_finalizer(self._config, finalizer)
+
+    def start_another(self, size: int | None, given: Mapping[str, Any]) -> FluxInstance:
+        from pytest_flux.plugin.instances import run
+
+        instance = run.make_factory(self._config)(size, **given)
+        self._config.hook.pytest_flux_started_another(config=self._config, instance=instance)
+        return instance
+
+    def environ_changed(self, before: Mapping[str, str], is_over: Callable[[], bool]) -> None:
+        self._config.hook.pytest_flux_environ_changed(before=before, is_over=is_over)
+
+    def needs_replacement(self) -> bool:
+        # A process imports `flux` only once, so the choice also binds an outer session.
+        is_needed = self._config.hook.pytest_flux_needs_replacement(config=self._config)
+        return bool(is_needed) or self._outer.needs_replacement()
+
+    def replacement_remedy(self) -> str | None:
+        remedy: str | None = self._config.hook.pytest_flux_replacement_remedy(config=self._config)
+        return remedy
+
+    def directories(self) -> tuple[list[str], list[str]]:
+        from pytest_flux.plugin.session import pytest_private
+
+        factory = pytest_private.tmp_path_factory(self._config)
+        return [str(self._config.rootpath)], [] if factory is None else [str(factory.getbasetemp())]
+
+    def base_directory(self) -> str | None:
+        from pytest_flux.system.unpatched import os
+
+        # Resolve the option as pytest does.
+        given = getattr(self._config.option, "basetemp", None)
+        return os.path.realpath(os.path.join(self._config.invocation_params.dir, given)) if given else None
