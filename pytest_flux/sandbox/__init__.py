@@ -2,7 +2,8 @@
 
 ``policy.py`` decides what the view contains, ``mounts.py`` turns that into a table of mounts, and ``bubblewrap.py``
 into a command. ``view.py`` stores the result in the rundir, and translates paths for the processes outside.
-``copies.py`` fills the directories of ``sandbox_copy=``.
+``copies.py`` fills the directories of ``sandbox_copy=``. ``access.py`` is the test's way in, and ``link_guard.py``
+keeps it from leaving through a job's link.
 """
 
 from pytest_flux.system.unpatched import os

@@ -8,6 +8,7 @@ from contextlib import suppress
 from pathlib import Path  # noqa: TID251 - for the test itself
 from typing import Any
 
+from pytest_flux.sandbox.link_guard import guard_links
 from pytest_flux.sandbox.view import Sandbox
 from pytest_flux.system.unpatched import os, shutil, subprocess
 
@@ -16,6 +17,7 @@ def path_for_test(sandbox: Sandbox | None, path: str) -> Path:
     """See ``FluxInstance.path``. The test is not confined, so a mistake must not give it the path of a real file."""
     if sandbox is None:
         raise ValueError(f"path({path!r}): this instance has no sandbox; use @pytest.mark.flux(sandbox=DIRECTORY)")
+    guard_links(sandbox)
     absolute = _absolute(os.path.expanduser(path))
     # The file may be a link that leads out of its directory.
     sandbox.make_private(os.path.dirname(absolute))

@@ -25,7 +25,7 @@ REBUILT, LINK, MASKED, DEVICES, PROCESSES = "rebuilt", "link", "masked", "device
 EXTENDED, ORIGINAL = "extended", "original"
 COPIED, LARGE, CROWDED, MIRRORED = "copied", "large", "crowded", "mirrored"
 
-_MAX_LINKS = 40
+MAX_LINKS = 40
 _MAX_MOUNTS = 2900
 """bubblewrap accepts 9,000 arguments, three for each mount. Links are faster, but programs such as `find` notice."""
 _ORIGINAL_SUFFIX = ".original"
@@ -70,7 +70,7 @@ class Mounts:
                 resolved = step
                 continue
             links += 1
-            if links > _MAX_LINKS:
+            if links > MAX_LINKS:
                 raise OSError(errno.ELOOP, os.strerror(errno.ELOOP), path)
             if os.path.isabs(target):
                 resolved = "/"

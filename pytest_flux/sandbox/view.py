@@ -16,7 +16,7 @@ from pytest_flux.sandbox.bubblewrap import find_bubblewrap, make_options, option
 from pytest_flux.sandbox.copies import make_private
 from pytest_flux.sandbox.later_mounts import isolating_command, keep_mounted
 from pytest_flux.sandbox.mounts import COPIED, EXTENDED, LARGE, PRIVATE, REBUILT, WRITABLE, Mounts, plan_mounts
-from pytest_flux.sandbox.policy import Policy
+from pytest_flux.sandbox.policy import Policy, is_within
 from pytest_flux.system.unpatched import _thread, open, os, tempfile
 
 _DESCRIPTION, _OPTIONS, _PYTHON = "mounts.json", "options", "python"
@@ -68,7 +68,7 @@ class Sandbox:
     """
 
     def __init__(self, directory: str) -> None:
-        self._directory = directory
+        self.directory = directory
         with open(f"{directory}/{_DESCRIPTION}", encoding="ascii") as file:
             description = json.load(file)
         self._bubblewrap: list[str] = description["bubblewrap"]
@@ -99,6 +99,16 @@ class Sandbox:
         """Whether programs in the sandbox may change a file."""
         return self._mounts.kind_of(self._mounts.resolve(path)) in (PRIVATE, WRITABLE, COPIED)
 
+    def leads_to_real_file(self, link: str, place: str) -> bool:
+        """Whether a job may have created ``link``, and cannot change ``place``. Both are real paths outside."""
+        if is_within(place, self.directory):
+            return False
+        kind = self._mounts.kind_of(place)
+        if is_within(link, self.directory):
+            return kind != WRITABLE
+        # tmp_path also has the test's own links, so only the originals of copies are protected there.
+        return self._mounts.kind_of(link) == WRITABLE and kind in (COPIED, LARGE)
+
     def has_directory(self, path: str) -> bool:
         """Whether a directory exists in the sandbox, if only as the parent of a mount point."""
         prefix = f"{self._mounts.resolve(path)}/"
@@ -109,8 +119,8 @@ class Sandbox:
         """Yield the words that run a command in the sandbox, and a descriptor that the process must inherit."""
         # On the command line, the mounts would fill every report that shows the process.
         with (
-            open(f"{self._directory}/{_OPTIONS}", "rb") as fixed,
-            tempfile.TemporaryFile(dir=self._directory) as file,
+            open(f"{self.directory}/{_OPTIONS}", "rb") as fixed,
+            tempfile.TemporaryFile(dir=self.directory) as file,
         ):
             file.write(fixed.read() + _encode(options_for_large_parts(self._mounts)))
             file.flush()

@@ -1,0 +1,192 @@
+"""Keep the test's own Python code from changing a real file through a link in a sandbox.
+
+Jobs create links such as ``latest -> PROJECT/results``. In the sandbox they lead to a copy, but the test runs
+outside, where they lead to the original. A subclass of Path could not prevent that, because shutil joins strings. So
+an audit hook (PEP 578) follows the path of each change as the kernel will. It refuses the change if a job's link
+leads to a place that jobs cannot change.
+
+A hook cannot be removed. It returns immediately once the directories of all sandboxes are gone.
+"""
+
+from __future__ import annotations
+
+import errno
+import stat
+import sys
+from contextlib import suppress
+from types import FrameType
+from typing import Any
+
+from pytest_flux.protocol.record import NamedTuple
+from pytest_flux.sandbox.mounts import MAX_LINKS
+from pytest_flux.sandbox.policy import is_within
+from pytest_flux.sandbox.view import Sandbox
+from pytest_flux.system.unpatched import _thread, os
+
+_DESCRIPTORS = "/proc/self/fd"
+_WRITING = os.O_WRONLY | os.O_RDWR | os.O_CREAT | os.O_TRUNC
+
+
+class _Operand(NamedTuple):
+    """A path among the arguments of an audit event."""
+
+    path: int
+    """The index of the path."""
+    dir_fd: int | None = None
+    """The index of the descriptor at which a relative path starts."""
+    follows_link: bool = False
+    """Whether the operation changes the target of a link, rather than the link."""
+
+
+_CHANGES = {
+    "os.chmod": [_Operand(0, 2, follows_link=True)],
+    "os.chown": [_Operand(0, 3, follows_link=True)],
+    # Whatever is written to a hard link changes its source.
+    "os.link": [_Operand(0, 2, follows_link=True), _Operand(1, 3)],
+    "os.mkdir": [_Operand(0, 2)],
+    "os.remove": [_Operand(0, 1)],
+    "os.removexattr": [_Operand(0, follows_link=True)],
+    "os.rename": [_Operand(0, 2), _Operand(1, 3)],
+    "os.rmdir": [_Operand(0, 1)],
+    "os.setxattr": [_Operand(0, follows_link=True)],
+    "os.symlink": [_Operand(1, 2)],
+    "os.truncate": [_Operand(0, follows_link=True)],
+    "os.utime": [_Operand(0, 3, follows_link=True)],
+    "shutil.rmtree": [_Operand(0)],
+}
+_EVENTS = frozenset({*_CHANGES, "open", "os.chdir"})
+
+
+class _Route(NamedTuple):
+    """Where a path leads outside the sandbox, and through which links."""
+
+    place: str
+    links: tuple[str, ...] = ()
+
+
+def _follow(start: _Route, path: str, follows_link: bool) -> _Route:
+    place, links = _Route("/") if os.path.isabs(path) else start
+    names = path.split("/")
+    while names and len(links) <= MAX_LINKS:
+        place = os.path.normpath(os.path.join(place, names.pop(0)))
+        if (names or follows_link) and os.path.islink(place):
+            target = os.readlink(place)
+            links += (place,)
+            place = "/" if os.path.isabs(target) else os.path.dirname(place)
+            names[:0] = target.split("/")
+    return _Route(place, links)
+
+
+class _Guard:
+    """The audit hook, and the sandboxes that it guards."""
+
+    def __init__(self) -> None:
+        self._sandboxes: dict[str, Sandbox] = {}
+        self._is_installed = False
+        self._lock = _thread.allocate_lock()
+        # Entering a real directory through a link is harmless, but later paths may be relative to it.
+        self._working_directory = _Route("")
+        self._opened: dict[str, _Route] = {}
+
+    def add(self, sandbox: Sandbox) -> None:
+        """Guard a sandbox for as long as its directory exists, which may be kept after the instance has stopped."""
+        with self._lock:
+            self._sandboxes[sandbox.directory] = sandbox
+            if not self._is_installed:
+                self._is_installed = True
+                sys.addaudithook(self._audit)
+
+    def _audit(self, event: str, arguments: tuple[Any, ...]) -> None:
+        if not self._sandboxes or event not in _EVENTS or (event == "open" and _is_irrelevant_open(*arguments)):
+            return
+        self._forget_removed()
+        try:
+            changed = self._routes_of(event, arguments)
+        except OSError:
+            # For example, the descriptor is closed. The operation will raise a better error.
+            return
+        for route in changed:
+            # If the link leads nowhere on this machine, callers expect the usual FileNotFoundError.
+            if (link := self._escape(route)) and os.path.isdir(os.path.dirname(route.place)):
+                raise PermissionError(
+                    errno.EACCES,
+                    f"the link {link} leads out of the sandbox, to the real {route.place}; pass the file's full name "
+                    "to flux_instance.path(), which follows links as jobs do",
+                )
+
+    def _forget_removed(self) -> None:
+        for directory in reversed([*self._sandboxes]):
+            if os.path.isdir(directory):
+                return
+            self._sandboxes.pop(directory, None)
+        self._opened.clear()
+
+    def _routes_of(self, event: str, arguments: tuple[Any, ...]) -> list[_Route]:
+        """The routes to the files that an operation changes."""
+        if event == "os.chdir":
+            route = self._route(arguments[0], None, follows_link=True)
+            if os.path.isdir(route.place):
+                self._working_directory = route if self._escape(route) else _Route("")
+            return []
+        if event == "open":
+            return self._routes_of_open(*arguments)
+        follows = not _is_copying_link(sys._getframe(1).f_back)
+        return [
+            self._route(arguments[path], None if dir_fd is None else arguments[dir_fd], follows_link and follows)
+            for path, dir_fd, follows_link in _CHANGES[event]
+        ]
+
+    def _routes_of_open(self, path: str, mode: str | None, flags: int) -> list[_Route]:
+        follows_link = not flags & (os.O_NOFOLLOW | os.O_EXCL)
+        routes = [self._route(path, None, follows_link)]
+        if mode is None and not os.path.isabs(path):
+            # The event of os.open() omits dir_fd, so any open directory may be the start.
+            for descriptor in map(int, os.listdir(_DESCRIPTORS)):
+                with suppress(OSError):
+                    if stat.S_ISDIR(os.fstat(descriptor).st_mode):
+                        routes.append(self._route(path, descriptor, follows_link))
+        if flags & _WRITING:
+            return [route for route in routes if route.place != os.devnull]
+        self._opened.update({route.place: route for route in routes if self._escape(route)})
+        if os.path.isabs(path) and not routes[0].links:
+            # Code that uses the real name means the real files.
+            for place in [*self._opened]:
+                if is_within(place, routes[0].place) or is_within(routes[0].place, place):
+                    self._opened.pop(place, None)
+        return []
+
+    def _route(self, path: str | bytes | int, dir_fd: int | None, follows_link: bool) -> _Route:
+        if isinstance(path, int):
+            place = os.readlink(f"{_DESCRIPTORS}/{path}")
+            above = (route for route in [*self._opened.values()] if is_within(place, route.place))
+            return next(above, _Route(place))._replace(place=place)
+        if os.path.isabs(path):
+            start = _Route("/")
+        elif dir_fd is not None and dir_fd >= 0:
+            start = self._route(dir_fd, None, follows_link)
+        else:
+            start = self._working_directory if self._working_directory.place == os.getcwd() else _Route(os.getcwd())
+        return _follow(start, os.fsdecode(path), follows_link)
+
+    def _escape(self, route: _Route) -> str | None:
+        """The link by which a route leaves a sandbox, if any."""
+        for link in route.links:
+            if any(sandbox.leads_to_real_file(link, route.place) for sandbox in [*self._sandboxes.values()]):
+                return link
+        return None
+
+
+def _is_irrelevant_open(path: object, mode: str | None, flags: int) -> bool:
+    """Whether a file is opened neither for writing, nor by os.open(), whose descriptor may be used as a dir_fd."""
+    return isinstance(path, int) or (mode is not None and not flags & _WRITING)
+
+
+def _is_copying_link(caller: FrameType | None) -> bool:
+    """Whether shutil is setting the attributes of a link itself. The events omit ``follow_symlinks=False``."""
+    if caller is None or caller.f_globals.get("__name__") != "shutil":
+        return False
+    variable = {"copystat": "follow", "_copyxattr": "follow_symlinks"}.get(caller.f_code.co_name)
+    return variable is not None and caller.f_locals.get(variable) is False
+
+
+guard_links = _Guard().add

@@ -1,0 +1,223 @@
+"""The test's own code cannot change a real file through a link in a sandbox."""
+
+import os
+import random
+import shutil
+import tempfile
+from contextlib import suppress
+from pathlib import Path
+
+import pytest
+
+import pytest_flux
+from pytest_flux.sandbox import link_guard
+
+pytestmark = pytest.mark.needs("bubblewrap")
+
+
+def state_of(directory):
+    """Any change of a file, even of its permissions, sets the time of change."""
+    return {path: path.lstat().st_ctime_ns for path in [directory, *directory.rglob("*")]}
+
+
+@pytest.fixture(scope="module")
+def real():
+    """Scratch files that play the part of the user's: ``project`` is copied, and ``home`` is read-only."""
+    with tempfile.TemporaryDirectory(dir="/var/tmp") as name:
+        for directory in ("project", "home"):
+            Path(name, directory, "results/empty").mkdir(parents=True)
+            for file in ("restart", "results/energy"):
+                Path(name, directory, file).write_text("precious")
+        yield Path(name)
+
+
+@pytest.fixture(autouse=True)
+def originals_stay(real):
+    before = state_of(real)
+    yield
+    assert state_of(real) == before
+
+
+@pytest.fixture(scope="module")
+def site(real):
+    with pytest_flux.start(broker="embedded", sandbox="/p/scratch", sandbox_copy=real / "project") as instance:
+        yield instance
+
+
+@pytest.fixture
+def work(site, real, request):
+    """A new private directory, in which a job has created links after the call of path()."""
+    name = f"/p/scratch/{request.node.name}"
+    place = site.path(name)
+    place.mkdir()
+    links = f"ln -s {real}/project/restart file; ln -s {real}/project latest; ln -s {real}/home/new dangling"
+    site.run(f"{links}; echo mine >mine", cwd=name, check=True)
+    return place
+
+
+def with_descriptor(path, function):
+    descriptor = os.open(path, os.O_RDONLY)
+    try:
+        function(descriptor)
+    finally:
+        os.close(descriptor)
+
+
+def remove_with_fwalk(top):
+    for _, _, names, descriptor in os.fwalk(top, topdown=False):
+        for name in names:
+            os.unlink(name, dir_fd=descriptor)
+
+
+CHANGES = {
+    "write": lambda work: (work / "file").write_text("lost"),
+    "append": lambda work: open(os.fsencode(work / "file"), "a").close(),
+    "update": lambda work: (work / "file").open("r+").close(),
+    "create": lambda work: (work / "dangling").touch(),
+    "truncate": lambda work: os.truncate(work / "file", 0),
+    "truncating-open": lambda work: os.open(work / "file", os.O_RDONLY | os.O_TRUNC),
+    "touch": lambda work: (work / "file").touch(),
+    "chmod": lambda work: (work / "file").chmod(0),
+    "chown": lambda work: os.chown(work / "file", os.getuid(), -1),
+    "setxattr": lambda work: os.setxattr(work / "file", "user.lost", b""),
+    "removexattr": lambda work: os.removexattr(work / "file", "user.lost"),
+    "copy": lambda work: shutil.copy(work / "mine", work / "latest"),
+    "unlink": lambda work: (work / "latest/restart").unlink(),
+    "rmdir": lambda work: (work / "latest/results/empty").rmdir(),
+    "mkdir": lambda work: (work / "latest/a/b").mkdir(parents=True),
+    "rmtree": lambda work: shutil.rmtree(work / "latest/results"),
+    "rmtree-with-slash": lambda work: shutil.rmtree(f"{work}/latest/", ignore_errors=True),
+    "rename-from": lambda work: (work / "latest/restart").rename(work / "moved"),
+    "rename-to": lambda work: (work / "mine").replace(work / "latest/restart"),
+    "move": lambda work: shutil.move(work / "latest/results", work / "moved"),
+    "symlink": lambda work: (work / "latest/link").symlink_to("restart"),
+    "hard-link-from": lambda work: os.link(work / "latest/restart", work / "same"),
+    "hard-link-to": lambda work: os.link(work / "mine", work / "latest/same"),
+    "parent-of-target": lambda work: (work / "latest/../home/restart").unlink(),
+    "relative": lambda work: (os.chdir(work), os.unlink("latest/restart")),
+    "after-chdir": lambda work: (os.chdir(work / "latest"), os.chdir("results"), os.unlink("energy")),
+    "dir_fd": lambda work: with_descriptor(work, lambda fd: os.unlink("latest/restart", dir_fd=fd)),
+    "open-with-dir_fd": lambda work: with_descriptor(work, lambda fd: os.open("file", os.O_WRONLY, dir_fd=fd)),
+    "descriptor": lambda work: with_descriptor(work / "file", lambda fd: os.chmod(fd, 0)),
+    "fwalk": lambda work: remove_with_fwalk(work / "latest/results"),
+}
+
+
+@pytest.mark.parametrize("change", CHANGES)
+def test_change_is_refused(work, monkeypatch, change):
+    monkeypatch.chdir(".")
+    with pytest.raises(PermissionError, match=r"leads out of the sandbox, to the real /var/tmp/.*path\(\)"):
+        CHANGES[change](work)
+
+
+def test_links_can_be_read_copied_and_removed(work, real):
+    assert (work / "file").read_text() == (work / "latest/restart").read_text() == "precious"
+    assert (work / "latest").resolve() == real / "project"
+    (work / "latest/results").mkdir(exist_ok=True)
+    with pytest.raises(FileNotFoundError):
+        (work / "dangling/below").unlink()
+    shutil.copytree(work, f"{work}.copy", symlinks=True)
+    (work / "mine").replace(work / "file")
+    (work / "latest").rename(work / "previous")
+    (work / "previous").unlink()
+    shutil.rmtree(f"{work}.copy")
+    assert sorted(os.listdir(work)) == ["dangling", "file"]
+
+
+def test_links_that_stay_inside_are_writable(site, work):
+    site.run(f"ln -s mine same; ln -s {os.devnull} nothing; ln -s loop loop", cwd=work, check=True)
+    (work / "same").write_text("changed")
+    (work / "nothing").write_text("gone")
+    site.path(work / "file").write_text("copy")
+    assert site.run("cat mine file", cwd=work).stdout == "changedcopy"
+    with pytest.raises(OSError, match="Too many levels"):
+        (work / "loop").write_text("")
+
+
+def test_real_names_still_work(site, monkeypatch):
+    with tempfile.TemporaryDirectory(dir="/var/tmp") as name:
+        link = site.path("/p/scratch") / "visited"
+        link.symlink_to(name)
+        Path(name, "results").mkdir()
+        Path(name, "results/old").touch()
+        monkeypatch.chdir(link)
+        with_descriptor(link, os.listdir)
+        os.chdir(name)
+        Path("new").touch()
+        shutil.rmtree(f"{name}/results")
+        assert os.listdir(name) == ["new"]
+
+
+def test_links_to_and_from_a_writable_directory(real, tmp_path):
+    settings = {"sandbox": "/p/scratch", "sandbox_copy": real / "project", "statedir": tmp_path}
+    with (
+        tempfile.TemporaryDirectory(dir="/var/tmp") as other,
+        pytest_flux.start(broker="embedded", **settings) as site,
+    ):
+        links = f"ln -s {tmp_path} /p/scratch/out; ln -s {real}/project/restart .; ln -s {other} other"
+        site.run(links, cwd=tmp_path, check=True)
+        (site.path("/p/scratch") / "out/log").write_text("one")
+        (tmp_path / "other/log").write_text("two")
+        assert (tmp_path / "log").read_text() + Path(other, "log").read_text() == "onetwo"
+        with pytest.raises(PermissionError, match="leads out of the sandbox"):
+            (site.path(tmp_path) / "restart").write_text("lost")
+
+
+def test_removed_sandboxes_are_forgotten(tmp_path):
+    with pytest_flux.start(broker="embedded", sandbox=True) as site:
+        site.path("/tmp")
+        directory = site.lifecycle.sandbox.directory
+        assert directory in link_guard.guard_links.__self__._sandboxes
+    (tmp_path / "any").touch()
+    assert directory not in link_guard.guard_links.__self__._sandboxes
+
+
+def reachable(top, depth):
+    """The names that a careless test could form below ``top``, with the content of a directory before it."""
+    with suppress(OSError):
+        for name in sorted(os.listdir(top)) if depth else ():
+            yield from reachable(top / name, depth - 1)
+            yield top / name
+
+
+@pytest.mark.parametrize("seed", [1, 2, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(3, 11))])
+def test_random_links(real, seed):
+    chance = random.Random(seed)
+    tops = ["/p/scratch", f"{real}/project"]
+    directories = [*tops, f"{real}/project/results"]
+    # No link leads above the scratch files, so a broken guard harms nothing else.
+    targets = [*map(str, real.rglob("*")), f"{real}/home/new", "/p/scratch/link0", f"{real}/project/link1"]
+    commands = []
+    for number in range(12):
+        directory, target = chance.choice(directories), chance.choice(targets)
+        spellings = [target, "../" * 30 + target, os.path.relpath(target, directory)]
+        commands.append(f"ln -s {chance.choice(spellings)} {directory}/link{number}")
+    writes = [
+        lambda path: path.write_text("lost"),
+        lambda path: (path / "new").touch(),
+        lambda path: os.truncate(path, 0),
+        lambda path: os.makedirs(path / "new.d/below"),
+        lambda path: os.utime(path, (0, 0)),
+        lambda path: shutil.copy(__file__, path),
+        lambda path: shutil.copymode(real, path),
+    ]
+    removals = [
+        Path.unlink,
+        os.rmdir,
+        lambda path: path.rename(f"{path}.old"),
+        lambda path: shutil.rmtree(f"{path}/"),
+        lambda path: shutil.move(path, f"{path}.moved"),
+    ]
+    refusals = 0
+    with pytest_flux.start(broker="embedded", sandbox="/p/scratch", sandbox_copy=real / "project") as site:
+        site.submit(" && ".join(commands)).check()
+        paths = [path for top in tops for path in reachable(site.path(top), 3)]
+        for changes in (writes, removals):
+            for path in paths:
+                for change in chance.sample(changes, len(changes)):
+                    try:
+                        change(path)
+                    except OSError as error:
+                        refusals += "leads out of the sandbox" in str(error)
+        assert not site.path(real / "project/restart").exists()
+    assert refusals
