@@ -174,9 +174,11 @@ def _date_from(text: str, present: float) -> float:
     import subprocess
     import tempfile
 
+    # Prefer the system's program: a test may have put a stand-in on PATH.
+    environ = {**os.environ, "PATH": os.pathsep.join([os.defpath, *os.get_exec_path()])}
     with tempfile.NamedTemporaryFile() as file:
         os.utime(file.name, (present, present))
-        subprocess.run(["touch", "-r", file.name, f"--date={text}", file.name], check=True)
+        subprocess.run(["touch", "-r", file.name, f"--date={text}", file.name], env=environ, check=True)
         return os.stat(file.name).st_mtime
 
 

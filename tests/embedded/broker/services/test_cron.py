@@ -203,6 +203,7 @@ def test_at_counts_from_the_time_of_the_instance(
 ) -> None:
     local_zone("UTC")
     with pytest_flux.start(broker="embedded", clock="manual") as instance:
+        instance.program("touch", status=1)
         instance.run(["flux", "cron", "at", text, "true"], check=True)
         assert instance.clock.next_event() == instance.clock.now() + delay
         for wrong in ("no date", "+3m"):
