@@ -9,7 +9,7 @@ from dataclasses import dataclass, fields, replace
 from typing import TYPE_CHECKING, Any, ClassVar
 
 from pytest_flux.client.control_connection import SPARE
-from pytest_flux.fault_injection.target import Condition, Instance
+from pytest_flux.fault_injection.target import Condition, Instance, Settings
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.job_state import RUN
 from pytest_flux.simtime.clock import Delay, seconds_of
@@ -148,9 +148,13 @@ class Fault:
         """Whether a job that this fault has hit cannot succeed."""
         return False
 
+    def needs_embedded_for(self, settings: Settings) -> bool:
+        """Whether only embedded brokers can have this fault in an instance with these settings."""
+        return self.needs_embedded
+
     def validate(self, flux: Instance) -> None:
         """Raise ValueError or FluxError if the fault is impossible in this instance. This must have no effect."""
-        if self.needs_embedded:
+        if self.needs_embedded_for(flux.settings):
             # The plugin's connections are spared already, so the request changes nothing.
             self.ask_embedded(flux, SPARE)
 

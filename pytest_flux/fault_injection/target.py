@@ -28,11 +28,13 @@ class _Job(Protocol):
     def kill(self, signum: int, /) -> None: ...
 
 
-class _Settings(Protocol):
+class Settings(Protocol):
+    """The settings on which faults depend."""
+
     @property
-    def timeout(self) -> float: ...
+    def timeout(self) -> float: ...  # noqa: D102
     @property
-    def has_fake_nodes(self) -> bool: ...
+    def has_fake_nodes(self) -> bool: ...  # noqa: D102
 
 
 class _Lifecycle(Protocol):
@@ -61,7 +63,7 @@ class Instance(Protocol):
     @property
     def brokers(self) -> Sequence[_Broker]: ...  # noqa: D102
     @property
-    def settings(self) -> _Settings: ...  # noqa: D102
+    def settings(self) -> Settings: ...  # noqa: D102
     @property
     def lifecycle(self) -> _Lifecycle: ...  # noqa: D102
     def job(self, jobid: int, /) -> _Job: ...  # noqa: D102

@@ -52,7 +52,6 @@ WITH_OPTIONS = {
     "reports.kept": ["flux_keep", "flux_keep_alive"],
     "features.bad_days.search": ["flux_bad_days", "flux_faults"],
     "features.bindings": ["flux_bindings"],
-    "features.embed_sites": ["flux_embed_sites"],
     "features.environ.of_session": ["flux_environ"],
     "features.environ.of_test": ["flux_environ"],
     "features.show_config": ["flux_show_config"],

@@ -89,6 +89,11 @@ def pytest_flux_first_request(config: pytest.Config) -> None:
 
 
 @pytest.hookspec(firstresult=True)
+def pytest_flux_needs_embedded(item: pytest.Item, settings: Settings) -> bool | None:
+    """Return True if the markers of a test need embedded brokers for a fixture with these settings."""
+
+
+@pytest.hookspec(firstresult=True)
 def pytest_flux_adjust_settings(config: pytest.Config, settings: Settings) -> Settings | None:
     """Return other settings for the instance that a fixture is about to get."""
 

@@ -132,3 +132,86 @@ def test_an_attached_instance_counts_as_what_it_is(run, engine, monkeypatch):
     with pytest_flux.start(broker=engine) as flux:
         result = run("def test(flux_instance): pass", f"--flux-uri={flux.uri}", "--flux-require=system")
     assert result.ret == (engine == "embedded")
+
+
+SITES = """
+    import os, pytest, pytest_flux
+
+    SITE = {"fake-resources": {"nnodes": 4}}
+    OF_SITES = os.environ["OF_SITES"]
+
+    @pytest.fixture(scope="module")
+    def wide():
+        with pytest_flux.start(cluster="site.toml") as flux:
+            yield flux
+
+    @pytest.mark.flux(conf=SITE)
+    def test_sites(flux_instance, wide):
+        assert flux_instance.lifecycle.engine() == wide.lifecycle.engine() == OF_SITES
+
+    def test_others(flux_instance, flux_instance_factory):
+        assert flux_instance.lifecycle.engine() == "system"
+        assert flux_instance_factory(conf=SITE, broker="system").lifecycle.engine() == "system"
+    """
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("options", "engine"), [([], "system"), (["--flux-embed-sites"], "embedded")])
+def test_sites_are_embedded_on_request(run, pytester, monkeypatch, options, engine):
+    monkeypatch.setenv("OF_SITES", engine)
+    pytester.makefile(".toml", site='[[resource.config]]\nhosts = "node[1-8]"\ncores = "0-3"')
+    run(SITES, "--flux-broker=auto", *options).assert_outcomes(passed=2)
+
+
+@pytest.mark.parametrize(
+    ("settings", "expected"),
+    [
+        ({"cluster": "site.toml"}, True),
+        ({"conf": {"fake-resources": {"nnodes": 2}}}, True),
+        ({"broker_opts": "--conf=fake-resources.nnodes=2"}, True),
+        ({"broker_opts": "--conf,fake-resources.nnodes=2"}, True),
+        ({"conf": {"resource": {"exclude": "0"}}, "hosts": "fake0"}, False),
+    ],
+)
+def test_fake_nodes_are_recognized(settings, expected):
+    assert pytest_flux.Settings(**settings).has_fake_nodes == expected
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_installed", [True, False])
+def test_a_planned_fault_chooses_the_broker(run, monkeypatch, request, is_installed):
+    if not is_installed:
+        monkeypatch.delenv("FLUX_EXEC_PATH")
+        request.getfixturevalue("no_flux_on_path")
+    source = """
+        import pytest
+        from pytest_flux.faults import drain, lose, slow
+
+        @pytest.fixture(scope="module")
+        def wide(flux_instance_factory):
+            print("set up")
+            return flux_instance_factory()
+
+        @pytest.fixture(autouse=True)
+        def show(wide):
+            print("runs on", wide.lifecycle.engine())
+
+        @pytest.mark.flux_faults(drain(rank=0))
+        def test_portable(): pass
+
+        @pytest.mark.flux_faults(slow())
+        def test_slow(flux_instance_factory):
+            print("starts", flux_instance_factory().lifecycle.engine())
+
+        @pytest.mark.flux(conf={"fake-resources": {"nnodes": 4}})
+        @pytest.mark.flux_faults(lose(rank=0, at="1h"))
+        def test_lose(flux_instance):
+            print("loses on", flux_instance.lifecycle.engine())
+        """
+    result = run(source, "--flux-broker=auto", "-sq")
+    result.assert_outcomes(passed=3)
+    default = "system" if is_installed else "embedded"
+    lines = [f"runs on {default}", "runs on embedded", f"starts {default}", f"runs on {default}", "loses on embedded"]
+    result.stdout.fnmatch_lines([f"*{line}" for line in lines])
+    assert result.stdout.str().count("set up") == (3 if is_installed else 1)
+    assert "ran again" not in result.stdout.str()

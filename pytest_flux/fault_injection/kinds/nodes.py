@@ -12,10 +12,9 @@ from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, ClassVar
 
 from pytest_flux.client import nodes
-from pytest_flux.client.control_connection import SPARE
 from pytest_flux.client.kvs import PRIMARY, Kvs
 from pytest_flux.fault_injection.base import REASON, Lasting
-from pytest_flux.fault_injection.target import Instance
+from pytest_flux.fault_injection.target import Instance, Settings
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.eventlog import decode_eventlog
 from pytest_flux.protocol.idset import decode_idset, encode_idset
@@ -67,6 +66,7 @@ class OfNodes(Lasting):
 
     def validate(self, flux: Instance) -> None:
         """Raise ValueError if the instance lacks one of the nodes."""
+        super().validate(flux)
         if self.job is None:
             self._select_ranks(flux, None)
 
@@ -111,11 +111,9 @@ class lose(OfNodes):  # noqa: N801
 
     kills_broker = True
 
-    def validate(self, flux: Instance) -> None:
-        """Also reject fake nodes of real brokers, which cannot switch them off."""
-        if flux.settings.has_fake_nodes:
-            self.ask_embedded(flux, SPARE)
-        super().validate(flux)
+    def needs_embedded_for(self, settings: Settings) -> bool:
+        """Real brokers cannot switch fake nodes off."""
+        return settings.has_fake_nodes
 
     def _select_ranks(self, flux: Instance, job_id: int | None) -> list[int]:
         if flux.settings.has_fake_nodes:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import TYPE_CHECKING, NamedTuple
 
 import pytest
@@ -13,6 +14,7 @@ from pytest_flux.plugin.session.tracebacks import is_plain
 
 if TYPE_CHECKING:
     from pytest_flux.fault_injection.base import Fault
+    from pytest_flux.instance.settings import Settings
 
 __tracebackhide__ = is_plain
 
@@ -46,6 +48,15 @@ def read_marker(item: pytest.Item) -> Marked | None:
     if text:
         raise pytest.UsageError(f"flux: {item.nodeid}: pytest.mark.flux_faults: {text}")
     return Marked(marker.args, kinds)
+
+
+def pytest_flux_needs_embedded(item: pytest.Item, settings: Settings) -> bool | None:
+    """Choose embedded brokers if real ones cannot have a fault of the test's marker."""
+    # An invalid marker fails the test when it is called.
+    with suppress(pytest.UsageError):
+        if (marked := read_marker(item)) and any(fault.needs_embedded_for(settings) for fault in marked.faults):
+            return True
+    return None
 
 
 def pytest_flux_before_call(item: pytest.Item) -> None:

@@ -1,8 +1,8 @@
 """Choose the broker of an instance, and skip the test if no broker can serve it.
 
 A path, ``system`` and ``embedded`` are obeyed, and the hook ``pytest_flux_engine`` translates other names. ``auto``
-means the installed Flux, unless a feature prefers the embedded broker, or that Flux cannot provide the settings.
-``flux-start`` and ``pytest_flux.start()`` share the last rule, so ``launcher/requirements.py`` has its details.
+means the installed Flux, unless ``flux_embed_sites``, a marker or a feature asks for the embedded broker, or that
+Flux cannot provide the settings. ``flux-start`` shares the last rule, which is in ``launcher/requirements.py``.
 """
 
 from __future__ import annotations
@@ -23,6 +23,7 @@ from pytest_flux.launcher.role import BESIDE_SYSTEM
 from pytest_flux.launcher.spec import LaunchError, LaunchSpec
 from pytest_flux.plugin.session.current import is_in_wide_fixture
 from pytest_flux.plugin.session.skips import USE_EMBEDDED, skip
+from pytest_flux.plugin.session.state import state_of
 from pytest_flux.plugin.session.tracebacks import is_plain
 from pytest_flux.plugin.settings import options, resolve_settings
 from pytest_flux.system.unpatched import os, shutil
@@ -33,14 +34,16 @@ _PREFERENCES = pytest.StashKey[tuple[bool, ...]]()
 """The argument ``is_for_one_test`` of each open block of :func:`preferring_embedded`."""
 
 
-def settle(settings: Settings, nodeid: str, config: pytest.Config, *, can_rerun: bool = True) -> Settings:
-    """Let hooks change the settings, and choose the engine. Raises UsageError."""
+def settle(
+    settings: Settings, nodeid: str, config: pytest.Config, *, can_rerun: bool = True, item: pytest.Item | None = None
+) -> Settings:
+    """Let hooks change the settings, and choose the engine for ``item`` or the current test. Raises UsageError."""
     changed = config.hook.pytest_flux_settings(config=config, settings=settings, nodeid=nodeid)
     if changed is not None and not isinstance(changed, Settings):
         raise pytest.UsageError(
             f"flux: the hook pytest_flux_settings returned {changed!r}; expected Settings or None"
         )
-    settings = with_preference(with_engine(changed or settings, config), config)
+    settings = with_preference(with_engine(changed or settings, config), config, item)
     # Real brokers run no tasks on fake nodes, which only shows while a test runs.
     return _embedded_if_auto(settings) if settings.cluster and not can_rerun else with_capable_broker(settings)
 
@@ -49,17 +52,36 @@ def _embedded_if_auto(settings: Settings) -> Settings:
     return dataclasses.replace(settings, broker="embedded") if settings.broker == "auto" else settings
 
 
-def with_preference(settings: Settings, config: pytest.Config) -> Settings:
-    """Apply :func:`preferring_embedded` to the settings of a fixture."""
-    return _embedded_if_auto(settings) if config.stash.get(_PREFERENCES, ()) else settings
+def with_preference(settings: Settings, config: pytest.Config, item: pytest.Item | None = None) -> Settings:
+    """Apply the reasons to prefer the embedded broker to a fixture of ``item``, or of the current test."""
+    is_preferred = config.stash.get(_PREFERENCES, ()) or _is_embedded_site(settings, config)
+    return _embedded_if_auto(settings) if is_preferred or _is_marked(settings, config, item) else settings
 
 
 def for_start(settings: Settings, config: pytest.Config) -> Settings:
-    """Apply :func:`preferring_embedded` to the settings of ``pytest_flux.start()``."""
+    """Apply :func:`preferring_embedded` and ``flux_embed_sites`` to the settings of ``pytest_flux.start()``."""
     # We cannot replace an instance of start() later, so other tests would inherit the choice from a wide fixture.
-    if all(config.stash.get(_PREFERENCES, ())) and is_in_wide_fixture(config):
-        return settings
-    return with_preference(settings, config)
+    is_preferred = any(not (for_one and is_in_wide_fixture(config)) for for_one in config.stash.get(_PREFERENCES, ()))
+    return _embedded_if_auto(settings) if is_preferred or _is_embedded_site(settings, config) else settings
+
+
+def _is_embedded_site(settings: Settings, config: pytest.Config) -> bool:
+    # A conftest may call start() before pytest has parsed all options.
+    return settings.has_fake_nodes and bool(options.early_value(config, "embed_sites"))
+
+
+def _is_marked(settings: Settings, config: pytest.Config, item: pytest.Item | None) -> bool:
+    """Whether a test's markers rule out the real brokers that the settings would get."""
+    state = state_of(config)
+    item = item or state.item
+    # Markers do not apply to the instances that the test function starts.
+    if item is None or state.is_called or not config.hook.pytest_flux_needs_embedded(item=item, settings=settings):
+        return False
+    # Other settings would make a wide fixture start again, so change them only if that changes the broker.
+    with contextlib.suppress(LaunchError):
+        is_auto = with_capable_broker(settings).broker == "auto"
+        return is_auto and find_engine("auto", os.environ, dry_run=True).kind != "embedded"
+    return False
 
 
 @contextlib.contextmanager

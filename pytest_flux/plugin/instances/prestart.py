@@ -59,5 +59,5 @@ def _settings_ahead(item: pytest.Item) -> list[Settings]:
     wanted = resolve_settings.of_item(item)
     if wanted is None:
         return []
-    settings = settle(wanted.settings, item.nodeid, item.config)
+    settings = settle(wanted.settings, item.nodeid, item.config, item=item)
     return [] if names_paths(settings) else [settings]
