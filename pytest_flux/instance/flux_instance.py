@@ -583,6 +583,10 @@ class FluxInstance(Hinting):
         # A complete jobspec has its own environment.
         environ = {} if isinstance(command, dict) else self.lifecycle.job_environ(os.environ)
         submission = Submission(command, how, environ)
+        if self.settings.sandbox_copy:
+            from pytest_flux.sandbox.read_only import lock_all
+
+            lock_all()
         jobid = self.client.jobs.submit(submission.jobspec, urgency=submission.urgency, flags=submission.flags)
         return self._own_job(self.lifecycle.history.note_submitted(jobid))
 

@@ -76,7 +76,7 @@ class SandboxSpawner(Spawner):
         cwd = os.getcwd() if self._sandbox.has_directory(os.getcwd()) else "/"
         python = self._sandbox.python
         _, *arguments = warm_python.command(__name__, "run_starter")
-        with self._sandbox.command(cwd) as (prefix, options), open(os.dup(2), "wb") as log:
+        with self._sandbox.command(cwd) as (prefix, inputs), open(os.dup(2), "wb") as log:
             request = {
                 "spec": tuple(self._spec),
                 "engine": tuple(self._engine),
@@ -95,7 +95,7 @@ class SandboxSpawner(Spawner):
                 input=marshal.dumps(request),
                 capture_output=True,
                 env=warm_python.environ(),
-                pass_fds=(options, log.fileno(), self._lifeline.descriptor, *(each.channel for each in launches)),
+                pass_fds=(*inputs, log.fileno(), self._lifeline.descriptor, *(each.channel for each in launches)),
                 check=False,
             )
         if done.returncode or not done.stdout:

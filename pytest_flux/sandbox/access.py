@@ -9,6 +9,7 @@ from pathlib import Path  # noqa: TID251 - for the test itself
 from typing import Any
 
 from pytest_flux.sandbox.link_guard import guard_links
+from pytest_flux.sandbox.read_only import lock_all
 from pytest_flux.sandbox.view import Sandbox
 from pytest_flux.system.unpatched import os, shutil, subprocess
 
@@ -36,7 +37,17 @@ def path_for_test(sandbox: Sandbox | None, path: str) -> Path:
         raise ValueError(
             f"path({path!r}): {place} is not in a directory of the sandbox; add one to sandbox= or sandbox_copy="
         )
+    if not os.path.exists(place):
+        # The guard would do this when Python creates the file, but a subprocess or C library may create it.
+        _unlock_parent(sandbox, place)
     return Path(place)
+
+
+def _unlock_parent(sandbox: Sandbox, place: str) -> None:
+    parent = os.path.dirname(place)
+    while not os.path.exists(parent):
+        parent = os.path.dirname(parent)
+    sandbox.unlock(parent)
 
 
 def run_inside(
@@ -55,9 +66,10 @@ def run_inside(
     if not sandbox.has_directory(cwd):
         raise FileNotFoundError(errno.ENOENT, "No such directory in the sandbox; add it to sandbox=", cwd)
     _check_program(sandbox, words[0], cwd, os.get_exec_path(options["env"]))
+    lock_all()
     # A timeout kills only bubblewrap's own process, which is the program's parent.
-    with sandbox.command(cwd, "--die-with-parent") as (prefix, descriptor):
-        inherited = (*options.get("pass_fds", ()), descriptor)
+    with sandbox.command(cwd, "--die-with-parent") as (prefix, descriptors):
+        inherited = (*options.get("pass_fds", ()), *descriptors)
         ours = {"shell": False, "executable": None, "cwd": "/", "pass_fds": inherited, "close_fds": True}
         try:
             done = run([*prefix, *words], options | ours)
@@ -91,11 +103,13 @@ def install_stand_in(sandbox: Sandbox, name: str, executable: str) -> None:
         )
     if sandbox.is_private(directory):
         path = os.path.join(sandbox.locate(directory), file)
+        _unlock_parent(sandbox, path)
         os.makedirs(os.path.dirname(path), exist_ok=True)
         # An existing link may lead to a real file.
         with suppress(FileNotFoundError):
             os.unlink(path)
         shutil.copy(executable, path)
+        lock_all()
 
 
 def _absolute(path: str) -> str:

@@ -21,6 +21,7 @@ from pytest_flux.sandbox.mounts import (
     REBUILT,
     Mounts,
 )
+from pytest_flux.system.child_environment import SHELL_RC_PATH, entries
 from pytest_flux.system.unpatched import open, os, shutil
 
 _FALLBACK = 'see "Without bubblewrap" in docs/sandbox.rst'
@@ -37,7 +38,9 @@ def find_bubblewrap(environ: Mapping[str, str]) -> str:
     """Return the path of ``bwrap``. Raises SandboxError."""
     if not sys.platform.startswith("linux"):
         raise SandboxError(f"bubblewrap needs Linux: {_FALLBACK}")
-    path = shutil.which("bwrap", path=environ.get("PATH", os.defpath))
+    # conda installs bubblewrap outside the system's directories, so only the stand-ins are left out.
+    places = [place for place in entries(environ, "PATH") if place not in entries(environ, SHELL_RC_PATH)]
+    path = shutil.which("bwrap", path=os.pathsep.join(places))
     if path is None:
         raise SandboxError(f"bwrap is not on PATH: install the package bubblewrap (apt, dnf, conda), or {_FALLBACK}")
     return os.path.abspath(path)

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import stat
 from collections.abc import Collection, Iterator
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 
 from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.sandbox import MARKER, MIRROR, STORAGE, SandboxError
@@ -47,6 +47,8 @@ def copy_directory(directory: str, storage: str, excluded: Collection[str]) -> l
     placeholders = [path for _, path in large[:MAX_PLACEHOLDERS]]
     os.makedirs(storage + directory, exist_ok=True)
     _write(entries, directory, storage + directory, placeholders)
+    # The excluded paths still need their mount points.
+    _restrict([each for each in entries if not any(is_within(path, each.path) for path in excluded)], storage)
     return placeholders
 
 
@@ -81,11 +83,23 @@ def _replace_with_copy(path: str, storage: str) -> None:
     staging = tempfile.mkdtemp(dir=os.path.dirname(storage))
     try:
         _write(entries, path, f"{staging}/copy", ())
-        if os.path.islink(place):
-            os.unlink(place)
-        os.rename(f"{staging}/copy", place)
+        with _writable(os.path.dirname(place)):
+            if os.path.islink(place):
+                os.unlink(place)
+            os.rename(f"{staging}/copy", place)
     finally:
         shutil.rmtree(staging)
+    _restrict(entries, storage)
+
+
+@contextmanager
+def _writable(directory: str) -> Iterator[None]:
+    mode = os.stat(directory).st_mode
+    os.chmod(directory, mode | stat.S_IWUSR)
+    try:
+        yield
+    finally:
+        os.chmod(directory, mode)
 
 
 class _Survey:
@@ -195,6 +209,13 @@ def _write(entries: list[_Entry], root: str, destination: str, placeholders: Col
     # make and Python's bytecode depend on the times. That of a directory changes until it is complete.
     for place, status in times.items():
         os.utime(place, ns=(status.st_atime_ns, status.st_mtime_ns))
+
+
+def _restrict(entries: list[_Entry], storage: str) -> None:
+    """Take the write permission from the complete copies of read-only directories."""
+    for path, status, is_large in entries:
+        if stat.S_ISDIR(status.st_mode) and not is_large and not status.st_mode & stat.S_IWUSR:
+            os.chmod(storage + path, status.st_mode & 0o777 | stat.S_IRUSR | stat.S_IXUSR)
 
 
 def _write_placeholder(place: str, mode: int) -> None:

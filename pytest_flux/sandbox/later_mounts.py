@@ -44,9 +44,10 @@ def isolating_command(bubblewrap: str) -> list[str]:
 
 
 def _candidates(bubblewrap: str) -> Iterator[list[str]]:
-    if unshare := shutil.which("unshare"):
+    # The test's PATH may have a fake.
+    if unshare := shutil.which("unshare", path=os.defpath):
         identity = [] if os.getuid() == 0 else ["--map-current-user"]
-        yield [os.path.abspath(unshare), *identity, "--mount", "--propagation", "private", bubblewrap]
+        yield [unshare, *identity, "--mount", "--propagation", "private", bubblewrap]
     # This is slower, because each run() has to start Python.
     yield [sys.executable, "-IS", _OUR_UNSHARE, bubblewrap]
 

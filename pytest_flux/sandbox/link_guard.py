@@ -5,6 +5,8 @@ outside, where they lead to the original. A subclass of Path could not prevent t
 an audit hook (PEP 578) follows the path of each change as the kernel will. It refuses the change if a job's link
 leads to a place that jobs cannot change.
 
+The hook also tells ``read_only.py`` when the test is about to change a directory.
+
 A hook cannot be removed. It returns immediately once the directories of all sandboxes are gone.
 """
 
@@ -20,6 +22,7 @@ from typing import Any
 from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.sandbox.mounts import MAX_LINKS
 from pytest_flux.sandbox.policy import is_within
+from pytest_flux.sandbox.read_only import keep_permissions
 from pytest_flux.sandbox.view import Sandbox
 from pytest_flux.system.unpatched import _thread, os
 
@@ -54,6 +57,7 @@ _CHANGES = {
     "os.utime": [_Operand(0, 3, follows_link=True)],
     "shutil.rmtree": [_Operand(0)],
 }
+_CHANGES_OF_DIRECTORIES = ("os.remove", "os.rename", "os.rmdir")
 _EVENTS = frozenset({*_CHANGES, "open", "os.chdir"})
 
 
@@ -113,6 +117,14 @@ class _Guard:
                     f"the link {link} leads out of the sandbox, to the real {route.place}; pass the file's full name "
                     "to flux_instance.path(), which follows links as jobs do",
                 )
+            if event == "os.chmod":
+                keep_permissions(route.place)
+            elif event in _CHANGES_OF_DIRECTORIES or not os.path.lexists(route.place):
+                self._unlock(os.path.dirname(route.place))
+
+    def _unlock(self, directory: str) -> None:
+        for sandbox in [*self._sandboxes.values()]:
+            sandbox.unlock(directory)
 
     def _forget_removed(self) -> None:
         for directory in reversed([*self._sandboxes]):

@@ -9,13 +9,14 @@ from __future__ import annotations
 import json
 import sys
 from collections.abc import Iterable, Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 
-from pytest_flux.sandbox import MARKER, MIRROR, STORAGE
+from pytest_flux.sandbox import MARKER, MIRROR, STORAGE, read_only
 from pytest_flux.sandbox.bubblewrap import find_bubblewrap, make_options, options_for_large_parts
 from pytest_flux.sandbox.copies import make_private
 from pytest_flux.sandbox.later_mounts import isolating_command, keep_mounted
 from pytest_flux.sandbox.mounts import COPIED, EXTENDED, LARGE, PRIVATE, REBUILT, WRITABLE, Mounts, plan_mounts
+from pytest_flux.sandbox.owners import make_filter
 from pytest_flux.sandbox.policy import Policy, is_within
 from pytest_flux.system.unpatched import _thread, open, os, tempfile
 
@@ -114,16 +115,25 @@ class Sandbox:
         prefix = f"{self._mounts.resolve(path)}/"
         return os.path.isdir(self.locate(path)) or any(each.startswith(prefix) for each in self._mounts.kinds)
 
+    def unlock(self, place: str) -> None:
+        """Let the test create and remove entries in a directory, given by its real path outside."""
+        read_only.unlock(self._mounts.storage, place)
+
     @contextmanager
-    def command(self, cwd: str, *options: str) -> Iterator[tuple[list[str], int]]:
-        """Yield the words that run a command in the sandbox, and a descriptor that the process must inherit."""
+    def command(self, cwd: str, *options: str) -> Iterator[tuple[list[str], list[int]]]:
+        """Yield the words that run a command in the sandbox, and the descriptors that the process must inherit."""
         # On the command line, the mounts would fill every report that shows the process.
-        with (
-            open(f"{self.directory}/{_OPTIONS}", "rb") as fixed,
-            tempfile.TemporaryFile(dir=self.directory) as file,
-        ):
-            file.write(fixed.read() + _encode(options_for_large_parts(self._mounts)))
-            file.flush()
-            file.seek(0)
-            words = [*self._bubblewrap, "--args", str(file.fileno()), "--chdir", self._mounts.resolve(cwd)]
-            yield [*words, *options, "--"], file.fileno()
+        with open(f"{self.directory}/{_OPTIONS}", "rb") as fixed:
+            inputs = {"--args": fixed.read() + _encode(options_for_large_parts(self._mounts))}
+        if program := make_filter():
+            inputs["--seccomp"] = program
+        words, descriptors = [*self._bubblewrap], []
+        with ExitStack() as files:
+            for option, content in inputs.items():
+                file = files.enter_context(tempfile.TemporaryFile(dir=self.directory))
+                file.write(content)
+                file.flush()
+                file.seek(0)
+                words += [option, str(file.fileno())]
+                descriptors.append(file.fileno())
+            yield [*words, "--chdir", self._mounts.resolve(cwd), *options, "--"], descriptors

@@ -171,3 +171,42 @@ def test_limits_on_entries_and_mounts(project, tmp_path, monkeypatch):
 def test_impossible_directory(directory, message):
     with pytest.raises(InstanceError, match=f"sandbox_copy=.*{message}"):
         pytest_flux.start(broker="embedded", sandbox_copy=directory)
+
+
+@needs_bubblewrap
+def test_read_only_directory_refuses_only_jobs(tmp_path):
+    reference = tmp_path / "reference"
+    (reference / "env").mkdir(parents=True)
+    for name in ("log", "old", "env/pyvenv.cfg"):
+        (reference / name).touch()
+    reference.chmod(0o555)
+    with pytest_flux.start(broker="embedded", sandbox_copy=tmp_path) as site:
+        place = site.path(reference)
+        changes = [
+            (place / "joined").touch,
+            (place / "old").unlink,
+            lambda: subprocess.run(["mkdir", "-p", site.path(reference / "deep/new")], check=True),
+            lambda: site.path(reference / "env/pyvenv.cfg").write_text("changed"),
+            lambda: site.program(reference / "solver"),
+        ]
+        for change in changes:
+            change()
+            assert site.submit("touch new", cwd=reference).wait().returncode == 1
+        (place / "last").touch()
+        assert "Permission denied" in site.run("touch new", cwd=reference).stderr
+        site.run("./solver && echo line >>log && chmod u+w . && touch new && chmod u-w .", cwd=reference, check=True)
+        (place / "chosen").touch()
+        place.chmod(0o755)
+        site.run("rm new", cwd=reference, check=True)
+        place.chmod(0o555)
+    assert not place.exists()
+    assert sorted(os.listdir(reference)) == ["env", "log", "old"]
+
+
+@needs_bubblewrap
+def test_directories_can_be_added_to_a_read_only_one(tmp_path):
+    (tmp_path / "reference/nested").mkdir(parents=True)
+    (tmp_path / "reference").chmod(0o555)
+    settings = {"sandbox": tmp_path / "reference/out", "sandbox_copy": (tmp_path, tmp_path / "reference/nested")}
+    with pytest_flux.start(broker="embedded", **settings) as site:
+        site.run("touch out/new nested/new", cwd=tmp_path / "reference", check=True)

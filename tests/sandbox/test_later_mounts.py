@@ -12,8 +12,9 @@ import pytest
 from pytest_flux.sandbox import SandboxError, later_mounts
 
 MOUNT_AND_DELETE = """
-import os, subprocess, pytest_flux
+import os, subprocess, sys, pytest_flux
 
+subprocess.run(["mount", "--bind", *sys.argv[1:]], check=True)
 subprocess.run("mount --bind --make-shared auto auto".split(), check=True)
 with pytest_flux.start(broker="embedded", sandbox=True) as site:
     subprocess.run("mount --bind server auto/group".split(), check=True)
@@ -24,25 +25,24 @@ with pytest_flux.start(broker="embedded", sandbox=True) as site:
 
 
 @pytest.fixture(params=["installed", "old"])
-def unshare(request, tmp_path, monkeypatch):
-    """The path of the real unshare. The one on PATH may reject our options, as that of RHEL 8 does."""
-    real = shutil.which("unshare")
-    if request.param == "old":
-        (tmp_path / "unshare").write_text("#!/bin/sh\nexit 1")
-        (tmp_path / "unshare").chmod(0o700)
-        monkeypatch.setenv("PATH", str(tmp_path), prepend=os.pathsep)
-    return real
+def unshare(request, tmp_path):
+    """The path of an unshare. An old one rejects our options, as that of RHEL 8 does."""
+    if request.param == "installed":
+        return shutil.which("unshare", path=os.defpath)
+    (tmp_path / "unshare").write_text("#!/bin/sh\nexit 1")
+    (tmp_path / "unshare").chmod(0o700)
+    return str(tmp_path / "unshare")
 
 
 @pytest.mark.needs("bubblewrap")
 @pytest.mark.needs("user namespaces")
-@pytest.mark.usefixtures("unshare")
-def test_programs_keep_their_identity_signals_and_variables():
+def test_programs_keep_their_identity_signals_and_variables(unshare, monkeypatch):
     def observe(*command):
         script = "id -u; id -g; grep SigIgn /proc/self/status; env"
         return subprocess.check_output([*command, "--ro-bind", "/", "/", "/bin/sh", "-c", script], env={"A": "b=c"})
 
     bubblewrap = shutil.which("bwrap")
+    monkeypatch.setattr(later_mounts.os, "defpath", os.path.dirname(unshare))
     command = later_mounts.isolating_command(bubblewrap)
     assert command != [bubblewrap]
     assert observe(*command) == observe(bubblewrap)
@@ -55,7 +55,9 @@ def test_job_cannot_delete_from_a_later_mount(unshare):
         Path(name, "auto/group").mkdir(parents=True)
         Path(name, "server").mkdir()
         Path(name, "server/result").write_text("precious")
-        subprocess.run([unshare, "-Urm", sys.executable, "-c", MOUNT_AND_DELETE], cwd=name, check=True)
+        installed = shutil.which("unshare", path=os.defpath)
+        program = [sys.executable, "-c", MOUNT_AND_DELETE, unshare, installed]
+        subprocess.run([installed, "-Urm", *program], cwd=name, check=True)
         assert Path(name, "server/result").exists()
 
 
@@ -69,7 +71,7 @@ def mount_table(tmp_path, monkeypatch):
 def test_without_protection_only_an_automounter_is_an_error(mount_table, tmp_path, monkeypatch):
     (tmp_path / "denied.py").write_text("raise SystemExit('unshare failed')")
     monkeypatch.setattr(later_mounts, "_OUR_UNSHARE", str(tmp_path / "denied.py"))
-    monkeypatch.setenv("PATH", str(tmp_path))
+    monkeypatch.setattr(later_mounts.os, "defpath", str(tmp_path))
     mount_table.write_text("systemd-1 /proc/sys/fs/binfmt_misc autofs rw 0 0\nserver:/ /home nfs rw 0 0\n")
     assert later_mounts.isolating_command("bwrap") == ["bwrap"]
     mount_table.write_text("auto.group /our\\040groups autofs rw 0 0\n")

@@ -82,6 +82,7 @@ CHANGES = {
     "setxattr": lambda work: os.setxattr(work / "file", "user.lost", b""),
     "removexattr": lambda work: os.removexattr(work / "file", "user.lost"),
     "copy": lambda work: shutil.copy(work / "mine", work / "latest"),
+    "copystat": lambda work: shutil.copystat(work / "mine", work / "file", follow_symlinks=False),
     "unlink": lambda work: (work / "latest/restart").unlink(),
     "rmdir": lambda work: (work / "latest/results/empty").rmdir(),
     "mkdir": lambda work: (work / "latest/a/b").mkdir(parents=True),

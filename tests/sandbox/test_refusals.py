@@ -26,12 +26,17 @@ def test_no_directories_is_still_a_sandbox():
         ({"sandbox": sys.prefix}, "name a subdirectory"),
         ({"sandbox": "/bin/sh"}, "name its directory"),
         ({"sandbox": __file__}, "is a file"),
-        ({"sandbox": True, "rundir": sys.prefix}, "unprotected"),
     ],
 )
 def test_impossible_directory(settings, message):
     with pytest.raises(InstanceError, match=message):
         pytest_flux.start(broker="embedded", **settings)
+
+
+def test_rundir_cannot_contain_python(tmp_path, monkeypatch):
+    monkeypatch.setattr(sys, "base_prefix", str(tmp_path / "python"))
+    with pytest.raises(InstanceError, match=r"would leave .*/python unprotected"):
+        pytest_flux.start(broker="embedded", sandbox=True, rundir=tmp_path)
 
 
 @pytest.mark.needs("subreapers")

@@ -211,3 +211,23 @@ def test_new_directory_among_thousands(machine, monkeypatch):
         assert site.path(root / "link/x").exists()
         with pytest.raises(ValueError, match="not in a directory of the sandbox"):
             site.path(root / "user1/file")
+
+
+@pytest.mark.parametrize("shell", [in_job, in_run])
+def test_files_of_other_users_can_be_unpacked_and_copied(site, tmp_path, shell):
+    (tmp_path / "inputs").mkdir()
+    (tmp_path / "inputs/mesh").write_text("mesh")
+    (tmp_path / "inputs/link").symlink_to("mesh")
+    subprocess.run("tar cf inputs.tar --owner=4321 --group=4321 inputs".split(), cwd=tmp_path, check=True)
+    if os.geteuid() == 0:
+        os.chown(tmp_path / "inputs/mesh", 4321, 4321)
+    script = f"cd $(mktemp -d) && tar xf {tmp_path}/inputs.tar && cp -a {tmp_path}/inputs copy && cat */link"
+    assert shell(site, f"{script}; chown 4321 copy || chgrp 4321 copy || echo ' refused'") == "meshmesh refused\n"
+
+
+def test_stand_ins_do_not_replace_our_helpers():
+    with pytest_flux.start(broker="embedded") as first:
+        fakes = [first.program("unshare"), first.program("bwrap")]
+        with first.environ(), pytest_flux.start(broker="embedded", sandbox=True) as site:
+            assert in_run(site, "echo hello") == "hello\n"
+        assert [fake.calls for fake in fakes] == [[], []]
