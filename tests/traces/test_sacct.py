@@ -37,6 +37,15 @@ def test_text_with_delimiters_and_newlines(name, constraints):
     assert [(job.name, job.processors) for job in jobs] == [("1", 64), ("2", 64)]
 
 
+@pytest.mark.parametrize("delimiter", ["|", ",", ";", "\t"])
+@pytest.mark.parametrize("gap", ["", " \r", "\n\n", "||||||"])
+def test_empty_rows(delimiter, gap):
+    rows = [f"{number}|batch|relax|{DATE}|01:00:00|4|COMPLETED" for number in (1, 2, 3)]
+    text = f"\n{gap}\n".join(["JobID|Partition|JobName|Submit|Elapsed|NCPUS|State", *rows, ""])
+    jobs = read(text.replace("|", delimiter))
+    assert [(job.name, job.queue, job.processors) for job in jobs] == [(name, "batch", 4) for name in "123"]
+
+
 def test_ambiguous_row_names_line_and_columns():
     text = f"WorkDir|Submit|Elapsed|JobID|JobName|NCPUS|Comment\n/|{DATE}|1:00|1|a|4|c\n/|{DATE}|1:00|2|a|8|4|c\n"
     with pytest.raises(ProtocolError, match=r"line 3 .* \(NCPUS could be '4' or '8'\): JobName or Comment contains"):

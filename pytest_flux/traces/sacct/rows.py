@@ -5,8 +5,8 @@ types of the other columns tell where such text ends. We follow every possible *
 nondeterministic automaton, and drop a reading when a cell does not fit its column. If the surviving readings disagree
 about a column that a replay uses, the row is ambiguous, and we reject it rather than guess.
 
-One assumption keeps free text from swallowing the following rows: text that contains a delimiter or newline has no
-timestamp between two of them. Every row has one, in Submit.
+One assumption keeps free text and lists from swallowing the following rows: a value that contains a delimiter or
+newline has no timestamp between two of them. Every row has one, in Submit.
 
 Most lines are *regular*: they have one fitting cell per column. Text cannot continue from one regular line into the
 next, so the automaton runs only around irregular lines.
@@ -74,6 +74,9 @@ class Aligner:
 
     def add(self, number: int, line: str) -> Iterator[Row]:
         """Add a line, and yield the rows that are now certain."""
+        if not line.strip():
+            # An empty line is between rows, or in free text, which no replay uses.
+            return
         cells = self._header.split(line)
         misfits = self._misfits(cells)
         is_regular = misfits is not None and not misfits
@@ -153,8 +156,9 @@ class Aligner:
             if is_inside and not may_continue:
                 return
         else:
-            may_continue = column.is_list and bool(cell) and not ends_line
-            if not column.pattern.fullmatch(cell) or (is_inside and not cell):
+            is_item = column.is_list and bool(cell) and not _is_timestamp(cell)
+            may_continue = is_item and not ends_line
+            if not column.pattern.fullmatch(cell) or (is_inside and not is_item):
                 return
         if column.name in USED:
             values = (*values[:-1], f"{values[-1]},{cell}") if is_inside else (*values, cell)
