@@ -8,12 +8,14 @@ A copy that cannot be continued is renamed, which tells the reader and stops the
 
 from __future__ import annotations
 
+import zlib
 from collections.abc import Iterable
 from contextlib import suppress
 
 from pytest_flux.system.unpatched import open, os
 
 MAX_SIZE = 8 << 20
+_SAMPLE_SIZE = 128 << 10
 _INCOMPLETE, _OFFSET = ".incomplete", ".offset"
 
 
@@ -37,14 +39,21 @@ class StderrCopy:
             os.rename(self._path, self._path + _INCOMPLETE)
 
     def record_offset(self, path: str) -> None:
-        """Record the size of the file to which the job is about to append."""
+        """Record the size of the file to which the job is about to append, and enough to recognize its content."""
         with suppress(OSError, ValueError), open(self._path + _OFFSET, "wb") as file:
-            file.write(b"%d" % os.path.getsize(path))
+            # A FIFO or device has no size, and must not be opened.
+            if (status := os.stat(path)).st_size:
+                file.write(b"%d %d %d" % (status.st_size, status.st_mtime_ns, _checksum(path, status.st_size)))
 
-    def read_offset(self) -> int:
-        """Return the position in its file at which the job's output starts; 0 if none was recorded."""
+    def read_offset(self, path: str) -> int:
+        """Return the size of the content that the file had before the job; 0 if that has been removed or replaced."""
         with suppress(OSError, ValueError), open(self._path + _OFFSET, "rb") as file:
-            return int(file.read())
+            size, modified, checksum = map(int, file.read().split())
+            status = os.stat(path)
+            # A file that has changed without growing was rewritten, perhaps with the same error as in the last run.
+            is_appended = status.st_size > size or (status.st_size, status.st_mtime_ns) == (size, modified)
+            if is_appended and _checksum(path, size) == checksum:
+                return size
         return 0
 
     def read(self) -> tuple[bytes, bool]:
@@ -53,3 +62,12 @@ class StderrCopy:
             with suppress(OSError), open(self._path + suffix, "rb") as file:
                 return file.read(), not suffix
         return b"", False
+
+
+def _checksum(path: str, size: int) -> int:
+    """A checksum of both ends of a file's first ``size`` bytes. Reading all of a long log would stall the broker."""
+    length = min(size, _SAMPLE_SIZE)
+    with open(path, "rb") as file:
+        start = file.read(length)
+        file.seek(size - length)
+        return zlib.crc32(start + file.read(length))

@@ -10,7 +10,7 @@ import glob
 import re
 import stat
 from collections.abc import Mapping, Sequence
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from pytest_flux import findings
 from pytest_flux.sandbox.output_files import locate_output
@@ -35,15 +35,20 @@ def report_omission(output: JobOutput) -> None:
 
 def add_files(output: JobOutput, job: JobDetails) -> None:
     """Add the content of the job's output files to their streams. Raises OSError if a file cannot be read."""
-    for (stream, template), redirect in {(each["stream"], each["path"]): each for each in output.redirects}.items():
+    for (stream, _), redirect in {(each["stream"], each["path"]): each for each in output.redirects}.items():
         try:
-            path = locate_output(redirect, os.path.join(job.cwd or "", template))
-            paths = expand(path, _tag_values(job)) if _TAG.search(path) else [path]
-            paths = [locate_output(redirect, each) for each in paths]
-            setattr(output, stream, getattr(output, stream) + b"".join(map(_read_regular_file, paths)))
+            content = b"".join(map(_read_regular_file, find_files(redirect, job)))
+            setattr(output, stream, getattr(output, stream) + content)
         except OSError as error:
             text = f"cannot read the {stream} of job {job}: {error.strerror}"
             raise OSError(error.errno, text, error.filename) from None
+
+
+def find_files(redirect: Mapping[str, Any], job: JobDetails) -> list[str]:
+    """Return the paths of the files that a redirect event names, in the order of their tasks. Raises OSError."""
+    path = locate_output(redirect, os.path.join(job.cwd or "", redirect["path"]))
+    paths = expand(path, _tag_values(job)) if _TAG.search(path) else [path]
+    return [locate_output(redirect, each) for each in paths]
 
 
 def _tag_values(job: JobDetails) -> dict[str, Sequence[str]]:
