@@ -41,6 +41,7 @@ UNUSED_BY_BROKERS = {
         ("from pytest_flux.launcher import forkserver; forkserver.warm_python.preload()", UNUSED_ANYWHERE),
         ("from pytest_flux.instance import attached, flux_instance", {"pytest", "_pytest", "pluggy"}),
         ("import pytest_flux.plugin", {"pytest_flux.instance.settings", "pytest_flux.plugin.instances.sharing.pool"}),
+        ("import pytest_flux.plugin.features.stuck.hooks", {"pytest_flux.instance.history.shell_errors"}),
     ],
 )
 def test_entry_points_import_nothing_unused(statement: str, unused: set[str]) -> None:

@@ -8,12 +8,12 @@ from collections.abc import Collection
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
-from pytest_flux.instance.history.shell_errors import ShellError
 from pytest_flux.sandbox.policy import has_system_programs
 from pytest_flux.sandbox.reports import READ_ONLY_REMEDY
 from pytest_flux.system.unpatched import open, os
 
 if TYPE_CHECKING:
+    from pytest_flux.instance.history.shell_errors import ShellError
     from pytest_flux.sandbox.view import Sandbox
 
 _BASH_WORDS = frozenset(

@@ -11,7 +11,6 @@ from typing import TYPE_CHECKING
 from pytest_flux.client.mpi_mismatch import find_mismatch
 from pytest_flux.client.pending_reason import why_active
 from pytest_flux.findings import Finding
-from pytest_flux.instance.history.problems import find_problems
 from pytest_flux.instance.history.stderr import read_stderr
 from pytest_flux.plugin.features.causes import errors, processes
 from pytest_flux.protocol.errors import FluxError
@@ -60,6 +59,14 @@ def started(jobs: Iterable[Job]) -> Iterator[Job]:
             yield job
             with suppress(OSError):
                 yield from started(job.jobs)
+
+
+def find_problems(job: Job) -> list[Finding]:
+    """The problems that ``job.check()`` would list."""
+    # Every run imports this module, but few need the many patterns for shell scripts.
+    from pytest_flux.instance.history import problems
+
+    return problems.find_problems(job)
 
 
 def last_error_line(job: Job) -> str:
