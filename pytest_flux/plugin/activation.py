@@ -30,6 +30,7 @@ WHEN_ACTIVE = (
     "features.xdist.flux_workers",
     "features.xdist.groups",
     "features.xdist.shared_instances",
+    "verdict.retries",
 )
 """For a run that uses the package, has one of our settings, or has pytest-xdist workers. They must import little."""
 

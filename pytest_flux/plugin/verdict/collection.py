@@ -25,6 +25,8 @@ class Register:
     """The findings that have explained a stall. A filter can make them errors, even if the test has recovered."""
     raised: set[tuple[str, str]] = field(default_factory=set)
     crashed: set[str] = field(default_factory=set)
+    first_report: pytest.TestReport | None = None
+    """The report of the test's call. ``retries.py`` updates it if the test is called again before its teardown."""
 
     def first_seen(self, crashes: dict[str, str]) -> list[str]:
         """The texts of the features' exceptions, except for those that an earlier phase has reported."""

@@ -20,6 +20,7 @@ from pytest_flux.plugin.verdict.isolation import call_each
 from pytest_flux.plugin.verdict.phase import Phase
 
 _RUNS_AGAIN = "the test runs again"
+_SKIPPED = "Skipped: "
 _CRASH = "flux: internal error"
 
 
@@ -41,7 +42,11 @@ def make_report(
     _decide(phase, register.describe_errors(phase), report, evidence)
     if not phase.is_abandoned:
         _fail_without_facts(register.first_seen(crashes), report, evidence)
+    if report.outcome != phase.outcome:
+        _match_error(report, call)
     phase.outcome = report.outcome
+    if phase.is_test_call and register.first_report is None:
+        register.first_report = report
 
     register.add_evidence(phase, evidence)
     if not state_of(item.config).is_hidden:
@@ -108,6 +113,15 @@ def _fail_without_facts(crashes: list[str], report: pytest.TestReport, evidence:
             evidence.attach("flux_is_error", True)
 
 
+def _match_error(report: pytest.TestReport, call: pytest.CallInfo[None]) -> None:
+    """Set the exception for an outcome that we have changed, because plugins that retry tests rely on it."""
+    if isinstance(report.longrepr, tuple):
+        end = partial(pytest.skip, report.longrepr[2].removeprefix(_SKIPPED))
+    else:
+        end = partial(pytest.fail, report.longreprtext, pytrace=False)
+    call.excinfo = pytest.CallInfo.from_call(end, call.when).excinfo
+
+
 def _show_missing_evidence(phase: Phase, crashes: dict[str, str], register: Register, evidence: Evidence) -> None:
     """Show the crashes in the report of a failure. pytest prints no other reports, so use the summary for those."""
     new = register.first_seen(crashes)
@@ -118,7 +132,7 @@ def _show_missing_evidence(phase: Phase, crashes: dict[str, str], register: Regi
 
 
 def _skip(item: pytest.Item, report: pytest.TestReport, reason: str) -> None:
-    report.outcome, report.longrepr = "skipped", (str(item.path), (item.location[1] or 0) + 1, f"Skipped: {reason}")
+    report.outcome, report.longrepr = "skipped", (str(item.path), (item.location[1] or 0) + 1, _SKIPPED + reason)
 
 
 def _fail(report: pytest.TestReport, text: str) -> None:
