@@ -22,7 +22,7 @@ from importlib import import_module
 
 from pytest_flux.protocol.release import FOLLOWED, parse_release
 from pytest_flux.system import bindings_choice, child_environment, login_node, python_path
-from pytest_flux.system.unpatched import os
+from pytest_flux.system.unpatched import _thread, os
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -34,6 +34,10 @@ FLUX_PYTHON = FOLLOWED.rpartition(".")[0]
 
 OLDEST = bindings_choice.OLDEST
 """The oldest release of `flux-python` whose Python files work with this replacement."""
+
+_held_places: list[str] = []
+"""The directories that :func:`importable` has added to ``sys.path``, once for each block that still needs them."""
+_path_lock = _thread.RLock()
 
 
 class NewerFluxPythonWarning(UserWarning):
@@ -68,13 +72,7 @@ def importable(environ: Mapping[str, str]) -> Iterator[list[str]]:
         bindings_choice.advisers.append(adviser)
         stack.callback(bindings_choice.advisers.remove, adviser)
         places = _directories_for(environ)
-        added = [place for place in places if place not in sys.path]
-        # Our `_flux` makes the choice, so it must be found first.
-        index = sys.path.index(directory()) + 1 if directory() in sys.path else 0
-        sys.path[index:index] = added
-        stack.callback(_remove_from_path, added)
-        if added:
-            forget_failed_import()
+        stack.callback(_release_path, _extend_path(places))
         if login_node.is_blocked(environ):
             from pytest_flux.simtime.patching.c_bindings import CONNECTING, refusing
 
@@ -91,12 +89,47 @@ def _directories_for(environ: Mapping[str, str]) -> list[str]:
     return [place for place in python_path.directories(environ) if place in of_children]
 
 
-def _remove_from_path(places: Sequence[str]) -> None:
-    sys.path[:] = [place for place in sys.path if place not in places]
+def _extend_path(places: Sequence[str]) -> list[str]:
+    """Put the missing ``places`` on ``sys.path``. Return those that must be released."""
+    with _path_lock:
+        added = [place for place in places if place not in sys.path]
+        # Our `_flux` makes the choice, so it must be found first.
+        index = sys.path.index(directory()) + 1 if directory() in sys.path else 0
+        sys.path[index:index] = added
+        if added:
+            forget_failed_import()
+        held = [place for place in places if place in added or place in _held_places]
+        _held_places.extend(held)
+    return held
+
+
+def _release_path(places: Sequence[str]) -> None:
+    with _path_lock:
+        for place in places:
+            _held_places.remove(place)
+        sys.path[:] = [place for place in sys.path if place not in places or place in _held_places]
 
 
 def import_flux(places: Sequence[str]) -> ModuleType:
-    """Import `flux` from an instance's directories, or else on top of our ``_flux``. Raises ImportError."""
+    """Import `flux` from an instance's directories, or else on top of our ``_flux``.
+
+    Raises ImportError, and WrongBindingsError if the module is not Flux's.
+    """
+    flux = _import_flux(places)
+    # A mock invents attributes on demand, so do not use getattr().
+    core = getattr(flux, "__dict__", {}).get("core")
+    if not isinstance(getattr(core, "__dict__", {}).get("__file__"), str):
+        from pytest_flux.simtime.patching.c_bindings import WrongBindingsError
+
+        raise WrongBindingsError(
+            f"sys.modules['flux'] is {flux!r}, not Flux's Python bindings, so a handle would not reach the instance; "
+            "if another test file installs this mock, limit it to that file's tests with "
+            "monkeypatch.setitem(sys.modules, 'flux', ...)"
+        )
+    return flux
+
+
+def _import_flux(places: Sequence[str]) -> ModuleType:
     if "flux" not in sys.modules:
         if list(places) != python_path.directories(os.environ):
             sys.path[:0] = [place for place in places if place not in sys.path]

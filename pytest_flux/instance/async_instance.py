@@ -6,9 +6,10 @@ other tasks. For everything else, :meth:`AsyncFluxInstance.call` runs methods of
 
 from __future__ import annotations
 
+import errno
 from collections.abc import Awaitable, Callable
-from contextlib import aclosing, suppress
-from typing import TYPE_CHECKING, Any, Literal, TypeVar, overload
+from contextlib import AbstractContextManager, aclosing, suppress
+from typing import TYPE_CHECKING, Any, Literal, NoReturn, TypeVar, overload
 
 from pytest_flux.client.aio import AsyncFlux, running_loop
 from pytest_flux.client.control_connection import SPARE, find_spared_uri
@@ -17,13 +18,13 @@ from pytest_flux.client.job_follow import JobText, check_event
 from pytest_flux.client.jobs import job_id
 from pytest_flux.client.timeouts import to_seconds
 from pytest_flux.instance import job_sync
+from pytest_flux.instance.errors import missing_attribute, naming, naming_rank
+from pytest_flux.instance.flux_instance import RESTART_NAMES
 from pytest_flux.instance.job import OTHER_NAMES, Job, JobLookupError, JobTimeout, StalledJobTimeout
-from pytest_flux.instance.submission import Submission
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.message import NODEID_ANY
 from pytest_flux.simtime import thresholds
 from pytest_flux.simtime.errors import ClockError
-from pytest_flux.system.unpatched import os
 
 if TYPE_CHECKING:
     import re
@@ -32,7 +33,7 @@ if TYPE_CHECKING:
     from typing_extensions import Unpack
 
     from pytest_flux.client.job_follow import JobOutput, JobResult
-    from pytest_flux.client.jobs import JobId
+    from pytest_flux.client.jobs import HasJobspec, JobId
     from pytest_flux.client.timeouts import Timeout
     from pytest_flux.instance.flux_instance import FluxInstance
     from pytest_flux.instance.submission import Command, SubmitKeywords
@@ -82,11 +83,15 @@ class AsyncJob(Hinting):
 
     async def _so_far(self) -> JobResult:
         client = await self._instance.client()
-        result = await client.so_far(self.id)
-        if result.state != "NEW":
-            return result
-        await client.wait_state(self.id, "ACTIVE")
-        return await client.so_far(self.id)
+        with self._naming():
+            result = await client.so_far(self.id)
+            if result.state != "NEW":
+                return result
+            await client.wait_state(self.id, "ACTIVE")
+            return await client.so_far(self.id)
+
+    def _naming(self) -> AbstractContextManager[None]:
+        return naming(f"job {self.f58}")
 
     @overload
     async def wait(self, state: None = None, timeout: Timeout | None = None) -> JobResult: ...
@@ -135,13 +140,14 @@ class AsyncJob(Hinting):
         """Await ``wait``, which may be repeated. Raise ClockError if it waits for a stopped clock."""
         client, watch = await self._instance.client(), self._instance.instance._stall_watch()
         while watch is not None:
-            with suppress(TimeoutError):
+            with suppress(TimeoutError), self._naming():
                 return await running_loop().within(thresholds.FIRST_STALL_CHECK, wait(client))
             try:
                 await running_loop().in_thread(watch.check)
             except ClockError as error:
                 raise StalledJobTimeout(f"job {self.f58}: {error}\n{await self.story()}") from None
-        return await wait(client)
+        with self._naming():
+            return await wait(client)
 
     async def _within(self, timeout: Timeout, wait: Callable[[], Awaitable[_T]], look: Callable[[Job], _T]) -> _T:
         """Await ``wait``. After the timeout, ``look`` gets a result that is already there, or describes the job."""
@@ -176,7 +182,8 @@ class AsyncJob(Hinting):
         if timeout is None:
             if self._instance.instance._stall_watch():
                 await self.result()
-            output = await (await self._instance.client()).output(self.id)
+            with self._naming():
+                output = await (await self._instance.client()).output(self.id)
         else:
             output = await self._within(
                 timeout, lambda: self.output(files=False), lambda job: job.output(0, files=False)
@@ -227,6 +234,7 @@ _BLOCKING = {
         "run kvs brokers kill dump log environ env events resources clock wait_status stop handle submit_mock"
         " jobs wait_all cancel_all program drain undrain stop_queue start_queue other_users"
     ),
+    **RESTART_NAMES,
 }
 
 
@@ -281,18 +289,23 @@ class AsyncFluxInstance(Hinting):
         self, topic: str, payload: dict[str, Any] | None = None, *, rank: int = NODEID_ANY
     ) -> dict[str, Any]:
         """Send a request to ``rank`` or the nearest broker, and return the response. Raises FluxError."""
-        return await (await self.client()).rpc(topic, payload, nodeid=rank)
+        with naming_rank(topic, rank, self.size):
+            return await (await self.client()).rpc(topic, payload, nodeid=rank)
 
     async def getattr(self, name: str) -> str:
         """Return a broker attribute of rank 0. Raises FluxError."""
         try:
             return str((await self.rpc("attr.get", {"name": name}))["value"])
         except FluxError as error:
-            raise FluxError(error.errnum, f"attribute {name!r}: {error.text or os.strerror(error.errnum)}") from None
+            if error.errnum != errno.ENOENT:
+                raise
+            raise missing_attribute(name, (await self.rpc("attr.list", rank=0))["names"]) from None
 
-    async def submit(self, command: Command | Mapping[str, Any], **how: Unpack[SubmitKeywords]) -> AsyncJob:
+    async def submit(
+        self, command: Command | Mapping[str, Any] | HasJobspec, *more: NoReturn, **how: Unpack[SubmitKeywords]
+    ) -> AsyncJob:
         """Submit a command or jobspec. Accepts the same keywords as :meth:`FluxInstance.submit`."""
-        submission = Submission(command, how, self.instance.lifecycle.job_environ(os.environ))
+        submission = self.instance._submission(command, more, how)
         client = await self.client()
         jobid = await client.submit(submission.jobspec, urgency=submission.urgency, flags=submission.flags)
         return AsyncJob(self.instance.lifecycle.history.note_submitted(jobid), self)

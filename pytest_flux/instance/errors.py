@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import difflib
+import errno
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from pytest_flux.client.kvs import PRIMARY, TREEOBJ, Kvs
@@ -10,6 +13,7 @@ from pytest_flux.client.timeouts import to_seconds
 from pytest_flux.findings import Finding
 from pytest_flux.protocol.base_error import PytestFluxError
 from pytest_flux.protocol.errors import FluxError
+from pytest_flux.protocol.message import NODEID_ANY
 from pytest_flux.simtime.errors import ClockError
 from pytest_flux.system.unpatched import os, subprocess
 
@@ -91,12 +95,35 @@ def refuse_words(call: str, command: object, more: Sequence[object]) -> None:
         raise TypeError(f"{call}(): pass the command as a single list: {call}({[command, *more]!r})")
 
 
-def named(what: str, ask: Callable[[], _T]) -> _T:
-    """Call ``ask``. If it raises a FluxError, put ``what`` before the text of the error."""
+@contextmanager
+def naming(what: str) -> Iterator[None]:
+    """Put ``what`` before the text of a FluxError."""
     try:
-        return ask()
+        yield
     except FluxError as error:
         raise FluxError(error.errnum, f"{what}: {error.text or os.strerror(error.errnum)}") from None
+
+
+def named(what: str, ask: Callable[[], _T]) -> _T:
+    """Call ``ask`` inside :func:`naming`."""
+    with naming(what):
+        return ask()
+
+
+def naming_rank(topic: str, rank: int, size: int) -> AbstractContextManager[None]:
+    """Surround a request to ``rank``. If there is no such rank, the error says so."""
+    if not isinstance(rank, int):
+        raise TypeError(f"rank={rank!r}: expected an integer, as in rank=1")
+    if rank == NODEID_ANY or rank < size:
+        return nullcontext()
+    return naming(f"{topic}: rank {rank} of an instance of {size}")
+
+
+def missing_attribute(name: str, known: Sequence[str]) -> FluxError:
+    """The error for a broker attribute that does not exist."""
+    near = difflib.get_close_matches(name, known, n=1)
+    hint = f": did you mean {near[0]!r}?" if near else ""
+    return FluxError(errno.ENOENT, f"attribute {name!r}: {os.strerror(errno.ENOENT)}{hint}")
 
 
 class NamingKvs(Kvs):

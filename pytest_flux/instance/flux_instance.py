@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 import contextlib
-import difflib
 import errno
 import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, Literal, NoReturn, Protocol, TypeVar, get_args, overload
+from typing import TYPE_CHECKING, Any, Literal, NoReturn, Protocol, get_args, overload
 
 from pytest_flux import _host, bindings, findings
 from pytest_flux._moved import MOVED_TO_LIFECYCLE
@@ -23,7 +22,8 @@ from pytest_flux.instance.errors import (
     NamingKvs,
     ProgramFailed,
     ProgramTimeout,
-    named,
+    missing_attribute,
+    naming_rank,
     of_failed_program,
     refuse_words,
 )
@@ -32,13 +32,11 @@ from pytest_flux.instance.job import Job, JobList, JobTimeout
 from pytest_flux.instance.lifecycle import Lifecycle
 from pytest_flux.instance.log import InstanceLog, LogText
 from pytest_flux.instance.settings import NAMES, Settings, describe, wrap_words
-from pytest_flux.pedantic import host_names
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.literals import OverlayStatus
 from pytest_flux.protocol.message import NODEID_ANY
 from pytest_flux.simtime.errors import MovingClock
 from pytest_flux.simtime.patching.debuggers import despite_pauses
-from pytest_flux.system import environ_changes
 from pytest_flux.system.embedded_need import needs_embedded
 from pytest_flux.system.login_node import SYSTEM_URI
 from pytest_flux.system.unpatched import os, subprocess, time
@@ -61,15 +59,17 @@ if TYPE_CHECKING:
     from pytest_flux.instance.programs.program import Call, Program
     from pytest_flux.instance.run_keywords import Arguments, RunKeywords
     from pytest_flux.instance.settings import SettingsKeywords
-    from pytest_flux.instance.submission import Command, SubmitKeywords
+    from pytest_flux.instance.submission import Command, Submission, SubmitKeywords
     from pytest_flux.simtime.clock import InstanceClock
     from pytest_flux.simtime.driving.stalls import StallWatch
     from pytest_flux.system.rejection_log import Rejection
 
 OVERLAY_STATUS = get_args(OverlayStatus)
 
-_T = TypeVar("_T")
 
+RESTART_NAMES = {
+    "to stop() an instance that has statedir=DIR, and start another with the same statedir": "restart reboot",
+}
 
 _OTHER_NAMES = {
     "'jobs'": "job_list list_jobs queue ps",
@@ -85,7 +85,8 @@ _OTHER_NAMES = {
     "getattr('hostlist')": "hosts host hostname hostnames hostlist",
     "'is_running'": "is_alive alive running state ready",
     "stop()": "close shutdown terminate down",
-    "'brokers': brokers[0].pid, .wait(), .start()": "pid poll returncode restart",
+    "'brokers': brokers[0].pid, .wait(), .start()": "pid poll returncode",
+    **RESTART_NAMES,
     "'env', or environ()": "environment environment_variables",
     "'settings'": "conf config",
     "wait_status()": "wait_until wait_for status health",
@@ -329,30 +330,14 @@ class FluxInstance(Hinting):
         Use it for code under test that runs in this process. Inside it, ``import flux`` finds the installed Flux's
         bindings, or the pure-Python replacement. New processes get this environment with every start method of
         multiprocessing; the running workers of a pool keep theirs.
-        """
-        from pytest_flux.instance.process_pools import watching_pools
 
-        before, inside = dict(os.environ), self.env
-        changed = [name for name in before.keys() | inside.keys() if before.get(name) != inside.get(name)]
-        programs = list(self.lifecycle.programs)
-        is_over = False
-        try:
-            for name in changed:
-                environ_changes.assign(name, inside.get(name))
-            _host.current().environ_changed(before, lambda: is_over)
-            self.lifecycle.update_command()
-            with bindings.importable(inside), host_names.install(), watching_pools(before):
-                yield
-        finally:
-            is_over = True
-            for name in changed:
-                environ_changes.assign(name, before.get(name))
-            self.lifecycle.update_command()
-            # The block may have added programs, or outlived some.
-            for program in programs:
-                program.remove_from(os.environ)
-            for program in self.lifecycle.programs:
-                program.add_to(os.environ)
+        Blocks in several threads may overlap. The process has only one environment, which is that of the newest
+        open block.
+        """
+        from pytest_flux.instance.environ_blocks import entering
+
+        with entering(self.lifecycle, lambda: self.env):
+            yield
 
     def path(self, path: str | os.PathLike[str]) -> Path:
         """Return the Path through which the test creates or reads a file of the sandbox, such as ``/p/scratch/in``.
@@ -504,15 +489,8 @@ class FluxInstance(Hinting):
     ) -> dict[str, Any]:
         """Send a request to ``rank`` or the nearest broker, and return the response. Raises FluxError."""
         wait = self.lifecycle.patience(timeout)
-        return self._name_rank(topic, rank, lambda: self.client.rpc(topic, payload, nodeid=rank).get(wait))
-
-    def _name_rank(self, topic: str, rank: int, ask: Callable[[], _T]) -> _T:
-        """Call ``ask``, which sends a request to ``rank``. If there is no such rank, the error says so."""
-        if not isinstance(rank, int):
-            raise TypeError(f"rank={rank!r}: expected an integer, as in rank=1")
-        if rank == NODEID_ANY or rank < self.size:
-            return ask()
-        return named(f"{topic}: rank {rank} of an instance of {self.size}", ask)
+        with naming_rank(topic, rank, self.size):
+            return self.client.rpc(topic, payload, nodeid=rank).get(wait)
 
     def getattr(self, name: str) -> str:
         """Return a broker attribute of rank 0. Raises FluxError (ENOENT) if it does not exist."""
@@ -522,9 +500,7 @@ class FluxInstance(Hinting):
             if error.errnum != errno.ENOENT:
                 raise
             names = self.client.rpc("attr.list", nodeid=0).get(self.settings.timeout)["names"]
-            near = difflib.get_close_matches(name, names, n=1)
-            hint = f": did you mean {near[0]!r}?" if near else ""
-            raise FluxError(errno.ENOENT, f"attribute {name!r}: {os.strerror(errno.ENOENT)}{hint}") from None
+            raise missing_attribute(name, names) from None
 
     def events(self, topic: str = "", timeout: Timeout | None = None) -> Events:
         """Subscribe to events whose topic starts with ``topic``, using a separate connection."""
@@ -577,18 +553,19 @@ class FluxInstance(Hinting):
         Two keywords differ from those of :meth:`run`: there, ``env=`` replaces the environment, and ``input=`` is the
         data instead of a path. ``stdin=`` is a clearer name for the path.
         """
+        submission = self._submission(command, more, how)
+        jobid = self.client.jobs.submit(submission.jobspec, urgency=submission.urgency, flags=submission.flags)
+        return self._own_job(self.lifecycle.history.note_submitted(jobid))
+
+    def _submission(
+        self, command: Command | Mapping[str, Any] | HasJobspec, more: Sequence[object], how: SubmitKeywords
+    ) -> Submission:
+        """Check the arguments of :meth:`submit`, and build the request."""
         from pytest_flux.instance.submission import Submission
 
         refuse_words("submit", command, more)
         # A complete jobspec has its own environment.
-        environ = {} if isinstance(command, dict) else self.lifecycle.job_environ(os.environ)
-        submission = Submission(command, how, environ)
-        if self.settings.sandbox_copy:
-            from pytest_flux.sandbox.read_only import lock_all
-
-            lock_all()
-        jobid = self.client.jobs.submit(submission.jobspec, urgency=submission.urgency, flags=submission.flags)
-        return self._own_job(self.lifecycle.history.note_submitted(jobid))
+        return Submission(command, how, {} if isinstance(command, dict) else self.lifecycle.job_environ(os.environ))
 
     def submit_mock(
         self,
@@ -759,8 +736,8 @@ class FluxInstance(Hinting):
             with connect(self.uri, patience) as client:
                 rpc = client.rpc("overlay.health", nodeid=rank, streaming=True)
                 while seen != status:
-                    answer = self._name_rank(rpc.topic, rank, lambda: rpc.get(max(deadline - time.monotonic(), 0)))
-                    seen = str(answer["status"])
+                    with naming_rank(rpc.topic, rank, self.size):
+                        seen = str(rpc.get(max(deadline - time.monotonic(), 0))["status"])
         except TimeoutError:
             text = f"overlay of rank {rank} not {status} within {patience:g} s: it is {seen}"
             raise TimeoutError(text) from None

@@ -62,6 +62,38 @@ def test_jobs_and_services(instance: pytest_flux.FluxInstance, runner: str) -> N
         flux.close()
 
 
+MISTAKES = {
+    "attribute": (lambda flux, _: flux.getattr("sise"), "did you mean 'size'"),
+    "missing rank": (lambda flux, _: flux.rpc("broker.ping", {}, rank=9), "rank 9 of an instance of 2"),
+    "invalid rank": (lambda flux, _: flux.rpc("broker.ping", {}, rank="1"), "expected an integer"),
+    "words": (lambda flux, _: flux.submit("echo", "hi"), "a single list"),
+    "function": (lambda flux, _: flux.submit(print), "only runs programs"),
+    "keyword": (lambda flux, _: flux.submit("true", walltime=1), "time_limit"),
+    "state of no job": (lambda flux, _: flux.job(12345).state, "job ."),
+    "wait for no job": (lambda flux, _: flux.job(12345).wait(), "job ."),
+    "output of no job": (lambda flux, _: flux.job(12345).output(), "job ."),
+    "missed state": (lambda flux, jobid: flux.job(jobid).wait("FAILED"), "never FAILED"),
+    "restart": (lambda flux, _: flux.restart(), "statedir="),
+}
+
+
+@pytest.mark.parametrize("name", MISTAKES)
+def test_errors_are_those_of_the_plain_methods(instance, name):
+    (call, explanation), flux = MISTAKES[name], AsyncFluxInstance(instance)
+    jobid = instance.submit_mock(0.001).wait().id
+
+    async def main():
+        await call(flux, jobid)
+
+    with pytest.raises(Exception, match=explanation) as plain:
+        call(instance, jobid)
+    with contextlib.closing(flux), pytest.raises(plain.type) as awaited:
+        asyncio.run(main())
+    # The later lines are the job's story, which includes its age.
+    first_lines = {str(each.value).replace("Async", "").partition("\n")[0] for each in (plain, awaited)}
+    assert len(first_lines) == 1, first_lines
+
+
 @pytest.mark.parametrize("runner", RUNNERS)
 def test_one_task_reads_for_all_until_it_is_cancelled(instance: pytest_flux.FluxInstance, runner: str) -> None:
     anyio = pytest.importorskip("anyio")
