@@ -30,6 +30,10 @@ def why_active(flux: Flux, job: dict[str, Any], jobspec: Jobspec, events: list[A
         dependencies = ", ".join(map(_dependency, job.get("dependencies", ())))
         fact = f"waiting for its dependency {dependencies}" if dependencies else "waiting for a dependency"
         return Finding("job-pending", fact, is_guess=True)
+    if state in (PRIORITY, SCHED) and _is_recovered(flux, timeout):
+        fact = "waiting because a recovered instance runs no jobs, unlike one that is restarted with statedir="
+        remedy = "replace recovery=DIR with statedir=DIR, or recovery=DUMP with attrs={'content.restore': DUMP}"
+        return Finding("nodes-unavailable", fact, remedy)
     if state in (PRIORITY, SCHED) and job.get("urgency") == _HELD:
         remedy = f"release the held job with `flux job urgency {f58(job['id'])} default`"
         return Finding("job-held", "held because its urgency is 0", remedy)
@@ -47,6 +51,10 @@ def why_active(flux: Flux, job: dict[str, Any], jobspec: Jobspec, events: list[A
         fact = f"finished and being cleaned up{where}" + (", where its epilog is running" if has_epilog else "")
         return Finding("job-pending", fact, is_guess=True)
     return Finding("job-running", f"running{where}", is_guess=True)
+
+
+def _is_recovered(flux: Flux, timeout: float) -> bool:
+    return "broker.recovery-mode" in flux.rpc("attr.list", nodeid=0).get(timeout)["names"]
 
 
 def _dependency(text: str) -> str:
