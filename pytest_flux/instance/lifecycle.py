@@ -77,6 +77,8 @@ class Lifecycle:
         self.size = self.settings.size
         self.keep = self._keeps_errors = keep
         self.kept_at: str | None = None
+        # The launches that have ended without an error, and whose directories were kept.
+        self._kept: list[Preparation] = []
         self.output = output or InstanceLog()
         # Ranks that were killed on purpose (expected_ends), those of them that received SIGKILL (killed), and ranks
         # that are suspended by SIGSTOP.
@@ -268,7 +270,7 @@ class Lifecycle:
         if failed or (code not in (0, _STOPPED_BY_US) and not self._excused()):
             self.keep = self._keeps_errors
             raise InstanceError(f"{self._name()} {_ended(failed, code)}\n{self.log_tail()}{_kept(self._end())}")
-        self._end()
+        self._end_well()
 
     def kill(self) -> None:
         """Kill the instance immediately, without reporting an error."""
@@ -280,7 +282,20 @@ class Lifecycle:
                     started_by.kill_programs(session.rundir, None if self.started_by is None else self.started_by())
             finally:
                 session.kill()
-        self._end()
+        self._end_well()
+
+    def _end_well(self) -> None:
+        preparation = self._preparation
+        if self._end() is not None and preparation is not None:
+            self._kept.append(preparation)
+
+    def settle_kept(self, *, keep: bool) -> None:
+        """Keep or remove the directories that earlier stops have kept, except those of an error."""
+        kept, self._kept = self._kept, []
+        for preparation in () if keep else kept:
+            preparation.finish("", keep=False)
+            if self.kept_at == preparation.directory:
+                self.kept_at = None
 
     def renew(self) -> None:
         """Kill the instance and prepare to start a new one."""

@@ -269,6 +269,8 @@ def pytest_fixture_setup(
         value = yield
     finally:
         state.requests.remove(request)
+        if request.scope != "function":
+            request.config.hook.pytest_flux_wide_fixture_ran(request=request)
     if request.scope != "function":
         request.config.hook.pytest_flux_after_wide_fixture(request=request)
     return value

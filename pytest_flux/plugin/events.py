@@ -13,7 +13,8 @@ if TYPE_CHECKING:
     from pytest_flux.instance.flux_instance import FluxInstance
     from pytest_flux.instance.lifecycle import Lifecycle
     from pytest_flux.instance.settings import Settings
-    from pytest_flux.plugin.instances.sharing.pool import Held, Maker
+    from pytest_flux.plugin.instances.sharing.held import Held
+    from pytest_flux.plugin.instances.sharing.pool import Maker
     from pytest_flux.plugin.verdict.evidence import Evidence
     from pytest_flux.plugin.verdict.phase import Phase
 
@@ -59,6 +60,10 @@ def pytest_flux_before_setup(item: pytest.Item) -> None:
 
 def pytest_flux_before_wide_fixture(request: pytest.FixtureRequest) -> None:
     """A fixture that outlives the test is about to be set up."""
+
+
+def pytest_flux_wide_fixture_ran(request: pytest.FixtureRequest) -> None:
+    """The set-up of that fixture has returned, or raised an exception."""
 
 
 def pytest_flux_after_wide_fixture(request: pytest.FixtureRequest) -> None:

@@ -59,6 +59,8 @@ class SettingsFields:
       only; needs bubblewrap).
     * ``sandbox_copy``: a real directory, or a tuple of them, that jobs see with its content and may change, while the
       original stays unchanged. It implies a sandbox, even with ``sandbox=False``.
+    * ``restore``: whether an instance that several tests use is restored after each test. With False, the tests build
+      on each other: the state stays for the scope of the fixture, and the instance is never replaced.
     """
 
     size: int = 1
@@ -84,6 +86,7 @@ class SettingsFields:
     broker_opts: str | Sequence[str] = ()
     sandbox: bool | Path | tuple[Path, ...] = False
     sandbox_copy: tuple[str, ...] = ()
+    restore: bool = True
 
 
 class SettingsKeywords(TypedDict, total=False):
@@ -112,6 +115,7 @@ class SettingsKeywords(TypedDict, total=False):
     broker_opts: str | Sequence[str]
     sandbox: bool | Path | tuple[Path, ...]
     sandbox_copy: Path | tuple[Path, ...]
+    restore: bool
 
 
 class MarkerKeywords(TypedDict, total=False):
@@ -140,6 +144,7 @@ class MarkerKeywords(TypedDict, total=False):
     broker_opts: str | Sequence[str] | Sequence[str | Sequence[str]]
     sandbox: bool | Path | tuple[Path, ...] | Sequence[bool | Path | tuple[Path, ...]]
     sandbox_copy: Path | tuple[Path, ...] | Sequence[Path | tuple[Path, ...]]
+    restore: bool | list[bool]
     fresh: bool | list[bool]
     stall_timeout: Timeout | None
     findings: str | Sequence[str]
@@ -171,3 +176,4 @@ class FixtureKeywords(TypedDict, total=False):
     broker_opts: str | Sequence[str] | Sequence[str | Sequence[str]] | Callable[[Any], str | Sequence[str]]
     sandbox: bool | Path | tuple[Path, ...] | Sequence[bool | Path | tuple[Path, ...]] | Callable[[Any], bool | Path | tuple[Path, ...]]
     sandbox_copy: Path | tuple[Path, ...] | Sequence[Path | tuple[Path, ...]] | Callable[[Any], Path | tuple[Path, ...]]
+    restore: bool | list[bool] | Callable[[Any], bool]

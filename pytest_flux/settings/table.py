@@ -225,6 +225,14 @@ OF_INSTANCE = (
         "stays unchanged. It implies a sandbox, even with ``sandbox=False``",
         relative_to="source",
     ),
+    Setting(
+        "restore",
+        Flag(),
+        True,
+        doc="whether an instance that several tests use is restored after each test. With False, the tests build on "
+        "each other: the state stays for the scope of the fixture, and the instance is never replaced",
+        is_defining=False,
+    ),
 )
 
 # Keywords of the marker that do not configure an instance. Read one with ``markers.value_for(item, NAME)``.

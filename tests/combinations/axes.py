@@ -59,6 +59,7 @@ EXEMPT = {
     "exit_timeout": "applies only after a broker has died",
     "wrap": "its effect is that of the user's program",
     "timeout": "every row sets it",
+    "restore": "scenarios expect a clean instance; tests/lifetimes combines it with fixtures and options",
     "fresh": "--flux-bad-days sets it",
     "findings": "only markers accept it, and it changes no instance",
     "stall_timeout": "every row sets it",

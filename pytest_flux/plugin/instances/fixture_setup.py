@@ -57,7 +57,7 @@ def provide(
     given = {key: value(request) if callable(value) else value for key, value in given.items()}
     with _placing(pool, request, lambda test: resolve_settings.of_item(test, name, given)):
         wanted = resolve_settings.of_request(request, given, item, running=_running(pool))
-        steps = _holding(pool, name, request, _node_of(request), wanted, shared=shared)
+        steps = _holding(pool, name, request, _node_of(request, wanted.settings), wanted, shared=shared)
         instance = next(steps)
     yield instance
     _finish(steps)
@@ -89,7 +89,9 @@ def _holding(
     config, item = pool.config, current_item(pool.config)
     settings = settle(wanted.settings, node.nodeid, config)
     settings = config.hook.pytest_flux_adjust_settings(config=config, settings=settings) or settings
-    if settings.sandbox:
+    if not settings.restore and request is not None and request.scope != "function" and state_of(config).is_repeated:
+        skip("restore=False keeps one instance, but each bad day needs a new instance", "leave out --flux-bad-days")
+    if settings.sandbox and settings.restore:
         # Each test gets empty directories. A hook may have added the setting, so the place does not know that yet.
         wanted = wanted._replace(is_fresh=True)
         if request is not None and request.scope != "function" and item is not None:
@@ -146,14 +148,14 @@ def _placing(
         raise
 
 
-def _node_of(request: pytest.FixtureRequest) -> resolve_settings.Node:
+def _node_of(request: pytest.FixtureRequest, settings: Settings) -> resolve_settings.Node:
     """The collection node with which an instance ends.
 
     pytest treats a function outside of classes as a class of its own. The instance of such a function belongs to the
-    module, so that other tests of the module can use it.
+    module, so that other tests of the module can use it once it has been restored.
     """
     node: resolve_settings.Node = request.node
-    if request.scope == "class" and isinstance(node, pytest.Item):
+    if request.scope == "class" and isinstance(node, pytest.Item) and settings.restore:
         return node.getparent(pytest.Module) or node
     return node
 
@@ -172,7 +174,7 @@ def _maker(config: pytest.Config, settings: Settings, *, shared: bool) -> Maker 
     if attach is not None:
         require_engine(config, settings)
         return attach
-    if options.value_of(config, "keep_alive"):
+    if options.value_of(config, "keep_alive") and settings.restore:
         require_engine(config, settings)
         store = Store(kept_directory(), options.value_of(config, "max_instances"), rundirs.parent_of(config))
         take = partial(store.lease, lifeline=-1, alone=True)

@@ -22,7 +22,8 @@ if TYPE_CHECKING:
 
     from pytest_flux.instance.flux_instance import FluxInstance
     from pytest_flux.plugin.instances.fixture_setup import FluxInstanceFactory
-    from pytest_flux.plugin.instances.sharing.pool import Held, Pool
+    from pytest_flux.plugin.instances.sharing.held import Held
+    from pytest_flux.plugin.instances.sharing.pool import Pool
     from pytest_flux.plugin.verdict.phase import Phase
 
 __tracebackhide__ = is_plain
@@ -137,6 +138,12 @@ def pytest_flux_before_wide_fixture(request: pytest.FixtureRequest) -> None:
     """Restore instances before a fixture is set up again, for example with another parameter."""
     if pool := pool_if_any(request.config):
         pool.clear(request)
+
+
+def pytest_flux_wide_fixture_ran(request: pytest.FixtureRequest) -> None:
+    """Find out which instances the fixture has stopped or restarted."""
+    if pool := pool_if_any(request.config):
+        pool.attribute_stops(request)
 
 
 def pytest_flux_after_wide_fixture(request: pytest.FixtureRequest) -> None:

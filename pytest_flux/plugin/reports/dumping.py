@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
 
     from pytest_flux.instance.flux_instance import FluxInstance
-    from pytest_flux.plugin.instances.sharing.pool import Held
+    from pytest_flux.plugin.instances.sharing.held import Held
 
 _FIRST_PATIENCE, _PATIENCE = 5.0, 20.0
 # The time, in seconds, within which a killed broker must exit.

@@ -18,7 +18,7 @@ from pytest_flux.instance.log import LAUNCHER, NORMAL_BOOT, by_writer, without_b
 from pytest_flux.launcher.engine import find_engine
 from pytest_flux.launcher.spec import LaunchError
 from pytest_flux.plugin.instances import run
-from pytest_flux.plugin.instances.sharing.pool import Held
+from pytest_flux.plugin.instances.sharing.held import Held
 from pytest_flux.plugin.session import pytest_private
 from pytest_flux.plugin.session.state import state_of
 from pytest_flux.plugin.session.tracebacks import is_plain

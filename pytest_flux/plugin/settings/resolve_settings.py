@@ -198,7 +198,6 @@ def _merge(node: Node, parameter: Given, given: Given, where: str, running: Coll
         # Reject an invalid value before an instance starts.
         markers.value_for(node, name)
     of_test = {**inherited, **parameter}
-    is_fresh = bool(of_test.get(FRESH)) or _is_harmful(of_test)
     own = {**_without(parameter, _TEST_AXES), **given}
     keywords = {**_without(inherited, _OF_TEST), **own}
     of_the_run = of_run(node.config)
@@ -215,7 +214,8 @@ def _merge(node: Node, parameter: Given, given: Given, where: str, running: Coll
         elif setting.relative_to == "cwd, then source" and getattr(of_the_run, name):
             # Look again, because the working directory may have changed since the run started.
             keywords[name] = options.value_of(node.config, name)
-    return Wanted(_update(of_the_run, keywords, where, _OF_TEST), is_fresh)
+    settings = _update(of_the_run, keywords, where, _OF_TEST)
+    return Wanted(settings, bool(of_test.get(FRESH)) or (settings.restore and _is_harmful(of_test)))
 
 
 def _without(given: Given, names: Collection[str]) -> dict[str, Any]:

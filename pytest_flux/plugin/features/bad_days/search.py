@@ -43,7 +43,7 @@ if TYPE_CHECKING:
     from pytest_flux.fault_injection.base import Fault
     from pytest_flux.faults import BadDay
     from pytest_flux.instance.settings import Settings
-    from pytest_flux.plugin.instances.sharing.pool import Held
+    from pytest_flux.plugin.instances.sharing.held import Held
 
 _ALONE = ("uri", "attach", "shared", "keep_alive")
 """Options with which a test would not have an instance of its own."""

@@ -19,7 +19,7 @@ from pytest_flux.plugin.session.state import state_of
 from pytest_flux.plugin.settings import options, resolve_settings
 
 if TYPE_CHECKING:
-    from pytest_flux.plugin.instances.sharing.pool import Held
+    from pytest_flux.plugin.instances.sharing.held import Held
 
 __tracebackhide__ = True
 

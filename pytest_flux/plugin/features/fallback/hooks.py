@@ -171,6 +171,8 @@ class Fallback:
 
     def _replaceable(self, item: pytest.Item) -> set[FluxInstance]:
         used = {*self._new, *(held.instance for held in run.of_fixtures(item))}
+        # A new instance would lack what earlier tests have done in one with restore=False.
+        used -= {held.instance for held in run.of_fixtures(item) if held.keeps_state}
         return {each for each in used if each in self._instances and each.settings.broker == "auto"}
 
     def _explain(self, phase: Phase, *, is_unmet: bool) -> None:

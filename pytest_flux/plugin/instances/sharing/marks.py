@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from functools import partial
 from typing import TYPE_CHECKING
+from weakref import WeakSet
 
 from pytest_flux.instance.started_by import Mark
 from pytest_flux.ownership.rule import STARTED_BY
@@ -19,21 +20,28 @@ if TYPE_CHECKING:
 
 
 class Marks:
-    """A mark for each fixture of wide scope, and one for the current test together with its other fixtures."""
+    """A mark for each fixture of wide scope, and one for the current test together with its other fixtures.
+
+    An instance with ``restore=False`` has a mark of its own, which everything gets that is started through it.
+    """
 
     def __init__(self, config: pytest.Config) -> None:
         self._config = config
         # The key None stands for the test.
-        self._marks: dict[pytest.FixtureRequest | None, Mark] = {}
+        self._marks: dict[pytest.FixtureRequest | Lifecycle | None, Mark] = {}
         self.of_session: str | None = None
         self._expired: list[Mark] = []
-        self._instances: set[Lifecycle] = set()
+        self._instances: WeakSet[Lifecycle] = WeakSet()
         self._keeps_programs: bool = options.value_of(config, "keep_programs")
 
     def add_instance(self, lifecycle: Lifecycle) -> None:
         """Mark the programs and jobs that are started through an instance from now on."""
-        self._instances = {lifecycle, *(each for each in self._instances if each.is_running)}
+        self._instances.add(lifecycle)
         lifecycle.started_by = partial(self._hand_out, lifecycle)
+
+    def keep_programs_of(self, lifecycle: Lifecycle, fixture: str) -> None:
+        """Let the programs and jobs of an instance outlive their tests, until the instance's own mark expires."""
+        self._marks[lifecycle] = Mark(f"the fixture {fixture}", keeps_programs=self._keeps_programs)
 
     def current(self) -> Mark | None:
         """The mark of the current test or fixture, if it has needed one."""
@@ -43,17 +51,20 @@ class Marks:
         return self._mark_for(current_request(self._config), [lifecycle])
 
     def _mark_for(self, request: pytest.FixtureRequest | None, instances: list[Lifecycle]) -> Mark:
-        owner = _owner_of(request)
+        owner = next((each for each in instances if each in self._marks), None) or self._with_mark(_owner_of(request))
+        for lifecycle in instances:
+            if lifecycle.is_running and lifecycle.pid is not None:
+                self._marks[owner].owner.add_instance(lifecycle.rundir, lifecycle.pid)
+        return self._marks[owner]
+
+    def _with_mark(self, owner: pytest.FixtureRequest | None) -> pytest.FixtureRequest | None:
         if owner not in self._marks:
             name = "the test" if owner is None else f"the fixture {owner.fixturename}"
             # Several threads of a test may start their first program together.
             self._marks.setdefault(owner, Mark(name, keeps_programs=self._keeps_programs))
             if owner is not None:
                 owner.addfinalizer(lambda: self.expire(owner))
-        for lifecycle in instances:
-            if lifecycle.is_running and lifecycle.pid is not None:
-                self._marks[owner].owner.add_instance(lifecycle.rundir, lifecycle.pid)
-        return self._marks[owner]
+        return owner
 
     def switch_to(self, request: pytest.FixtureRequest | None) -> None:
         """Update ``os.environ`` inside a block of ``environ()`` that spans several fixtures or tests."""
@@ -64,8 +75,8 @@ class Marks:
             entered = [each for each in self._instances if each.is_running and f"{each.rundir}/" in uri]
             os.environ[STARTED_BY] = self._mark_for(request, entered).value
 
-    def expire(self, owner: pytest.FixtureRequest | None) -> None:
-        """Record that a fixture, or the test, has been torn down."""
+    def expire(self, owner: pytest.FixtureRequest | Lifecycle | None) -> None:
+        """Record that a fixture or the test has been torn down, or that an instance is being stopped."""
         if owner in self._marks:
             self._expired.append(self._marks.pop(owner))
 

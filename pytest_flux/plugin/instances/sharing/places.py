@@ -6,7 +6,8 @@ something calls ``getfixturevalue()`` for it.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
+from contextlib import ExitStack
 from functools import partial
 
 import pytest
@@ -92,11 +93,16 @@ class Places:
         self._tear_down([place for place in self._places if place.name in names and not place.suits(item)])
         self._prepare(item, names)
 
-    def _tear_down(self, places: Iterable[Place]) -> None:
-        for place in places:
-            # A fixture has a place for each of its instances, and all of them go with it.
-            if place in self._places:
-                current.tear_down(place.request)
+    def _tear_down(self, places: list[Place]) -> None:
+        # Go on after an error, as pytest does.
+        with ExitStack() as stack:
+            for place in reversed(places):
+                stack.callback(self._tear_down_one, place)
+
+    def _tear_down_one(self, place: Place) -> None:
+        # A fixture has a place for each of its instances, and all of them go with it.
+        if place in self._places:
+            current.tear_down(place.request)
 
     def _before_lookup(self, request: pytest.FixtureRequest, name: str) -> None:
         item = current.current_item(self._config)

@@ -21,6 +21,8 @@ What must stay true:
 * A test that harms its instance on purpose (``recovery=``, ``fresh=True``) gets an instance that never becomes warm.
 * A fixture whose set-up has failed is a place as well: pytest caches the error, but the next test may need other
   settings.
+* An instance with ``restore=False`` becomes warm in any condition, but only its own fixture takes it back.
+* An error in restoring or stopping an instance is reported for a test that has used it, and affects no other.
 """
 
 from __future__ import annotations
@@ -36,6 +38,7 @@ import pytest
 
 from pytest_flux import findings
 from pytest_flux.findings.codes import ERROR
+from pytest_flux.instance.attached import AttachedLifecycle
 from pytest_flux.instance.errors import InstanceError
 from pytest_flux.instance.flux_instance import FluxInstance
 from pytest_flux.instance.job import JobList
@@ -43,13 +46,13 @@ from pytest_flux.instance.lifecycle import Lifecycle
 from pytest_flux.instance.settings import Settings
 from pytest_flux.plugin.instances import rundirs
 from pytest_flux.plugin.instances.broker_choice import with_broker_path
-from pytest_flux.plugin.instances.sharing.baseline import Baseline, Verdict
+from pytest_flux.plugin.instances.sharing.baseline import Baseline
 from pytest_flux.plugin.instances.sharing.command import command_of, remove_command
+from pytest_flux.plugin.instances.sharing.held import Held, Shape
 from pytest_flux.plugin.instances.sharing.idleness import is_idle, names_paths
 from pytest_flux.plugin.instances.sharing.leased import KeptLifecycle, SharedLifecycle
 from pytest_flux.plugin.instances.sharing.marks import Marks
 from pytest_flux.plugin.instances.sharing.places import Places
-from pytest_flux.plugin.session import pytest_private
 from pytest_flux.plugin.session.current import (
     add_finalizer,
     current_item,
@@ -63,7 +66,6 @@ from pytest_flux.plugin.session.tracebacks import is_plain
 from pytest_flux.plugin.settings import options, resolve_settings
 from pytest_flux.plugin.verdict import filters
 from pytest_flux.protocol.errors import FluxError
-from pytest_flux.simtime.clock import ClockError
 from pytest_flux.system.unpatched import os
 
 __tracebackhide__ = is_plain
@@ -71,64 +73,6 @@ __tracebackhide__ = is_plain
 _MAX_STOPPING = 4
 
 Maker = Callable[[Settings], FluxInstance]
-
-
-class Held:
-    """An instance that a fixture holds, or that is warm.
-
-    ``mark`` is the position in the log at which the current test began. If the instance has a virtual clock,
-    ``since`` is the time at which the test began. ``user`` is the current test if it uses the instance. ``last`` is
-    the previous test that used the instance; ``is_new`` says that there was none. ``request`` belongs to the fixture
-    that holds the instance. A warm instance stops at the end of the collection node ``node``; None means that the
-    instance never becomes warm. ``shape`` are the settings by which a warm instance is found.
-    """
-
-    def __init__(self, name: str, instance: FluxInstance, scope: str, nodeid: str) -> None:
-        self.name = name
-        self.instance = instance
-        self.scope = scope
-        self.nodeid = nodeid
-        self.mark = 0
-        self.since = None if instance.settings.clock is None else 0.0
-        self.broken = ""
-        self.failed = False
-        # Whether the error of its shutdown, which quotes the log, has been reported.
-        self.is_log_shown = False
-        self.baseline: Baseline | None = None
-        self.user: pytest.Item | None = None
-        self.last: pytest.Item | None = None
-        self.is_new = True
-        self.request: pytest.FixtureRequest | None = None
-        self.node: resolve_settings.Node | None = None
-        self.shape: Settings | None = None
-
-    def is_used_by(self, item: pytest.Item) -> bool:
-        """Whether a test uses the instance, through its fixtures or with ``getfixturevalue``."""
-        if self.scope == "function" and self.user is item:
-            return True
-        return self.fixture in pytest_private.requested_fixtures(item)
-
-    @property
-    def fixture(self) -> str | None:
-        """The fixture through which tests get the instance. For ``flux_instance_factory``, that is its caller."""
-        return self.name if self.request is None else self.request.fixturename
-
-    @property
-    def needs_stop(self) -> bool:
-        """Whether this process must still stop the instance: it is not attached, and no test has stopped it."""
-        return self.instance.lifecycle.pid is not None
-
-    def begin_records(self) -> None:
-        """Leave the log and the jobs so far out of the reports of the test that begins."""
-        self.mark = self.instance.lifecycle.output.position()
-        self.instance.lifecycle.record_jobs(skip_existing=True)
-        if self.since is not None:
-            with contextlib.suppress(OSError, ClockError):
-                self.since = self.instance.clock.now().timestamp()
-
-    def end_use(self) -> None:
-        """Record that the current test has ended."""
-        self.last, self.user, self.is_new = self.user, None, False
 
 
 class Late(NamedTuple):
@@ -199,18 +143,21 @@ class Pool:
     ) -> Held:
         """Start an instance, or take one that was started in advance. Raises InstanceError."""
         instance = self._take_ready(settings, item) if make is None else make(settings)
-        held = Held(name, instance, scope, nodeid)
-        held.user = item
+        baseline = None
         instance.lifecycle.add_finalizer = partial(add_finalizer, self.config)
         if isinstance(instance.lifecycle, KeptLifecycle):
-            held.baseline = self._restore_kept(instance, instance.lifecycle, nodeid)
+            baseline = self._restore_kept(instance, instance.lifecycle, nodeid)
         else:
             self._start(instance, nodeid)
+        held = Held(name, instance, scope, nodeid)
+        held.user, held.baseline = item, baseline
         if isinstance(instance.lifecycle, SharedLifecycle) and not instance.lifecycle.lease.is_new:
-            held.mark = instance.lifecycle.output.position()
+            held.mark_log()
+        if held.keeps_state:
+            self.marks.keep_programs_of(instance.lifecycle, held.name)
         self.held.append(held)
         if scope != "function":
-            self._remember(held)
+            held.remember()
         return held
 
     def add_finalizer(self, finalizer: Callable[[], None]) -> None:
@@ -250,13 +197,14 @@ class Pool:
         make: Maker | None,
     ) -> Held:
         """Restore and return a warm instance with these settings, or start a new one. Raises InstanceError."""
-        shape = _shape_of(settings)
+        shape = _shape_of(settings, name)
         held = _find(self._idle, shape, node)
         if held is None:
             self._make_room()
             held = self.acquire(name, settings, scope, node.nodeid or name, item, make)
             # A shared instance belongs to other processes too, and a named path must be free after the teardown.
-            held.node = node if held.instance.lifecycle.can_be_restored and not names_paths(settings) else None
+            can_wait = held.instance.lifecycle.can_be_restored and not names_paths(settings)
+            held.node = node if can_wait or held.keeps_state else None
             held.shape = shape
             self._has_grown = make is None
             if node not in self._nodes:
@@ -272,19 +220,33 @@ class Pool:
 
     def _make_room(self) -> None:
         """Stop warm instances until there is room for one more."""
-        while self._idle and not self._has_room():
-            self._stop(self._idle.pop(0), None)
+        for held in [held for held in self._idle if not held.keeps_state]:
+            if not self._has_room():
+                self._stop_warm(held, None)
 
     def _has_room(self) -> bool:
         """Whether the limit allows another instance of wide scope."""
-        return len(self._idle) + sum(held.scope != "function" for held in self.held) < self._limit
+        return sum(held.scope != "function" and not held.is_stopped for held in self.everything()) < self._limit
 
     def _cool(self, node: resolve_settings.Node) -> None:
         """Stop the warm instances of a collection node that is being torn down."""
         self._nodes.discard(node)
         for held in [held for held in self._idle if held.node is node]:
-            self._idle.remove(held)
-            self._stop(held, current_item(self.config))
+            self._stop_warm(held, current_item(self.config))
+
+    def _stop_warm(self, held: Held, item: pytest.Item | None) -> None:
+        self._idle.remove(held)
+        with self._reporting_late(held, held.last or item):
+            self._stop(held, item)
+
+    @contextlib.contextmanager
+    def _reporting_late(self, held: Held, item: pytest.Item | None, preface: str = "") -> Iterator[None]:
+        """Report an error as one of the teardown of ``item``, instead of raising it in the current test."""
+        try:
+            yield
+        except (Exception, pytest.fail.Exception) as error:  # noqa: BLE001 - of hooks and fixtures as well
+            held.is_log_shown = isinstance(error, InstanceError) and not preface
+            self._late.append(Late(item, held.nodeid, f"{preface}{type(error).__name__}: {error}"))
 
     def _start(self, instance: FluxInstance, nodeid: str) -> None:
         hook = self.config.hook
@@ -355,7 +317,7 @@ class Pool:
         if not self._has_room():
             return
         for settings, node in upcoming():
-            if _find(self.everything(), _shape_of(settings), node) is None:
+            if _find(self.everything(), _shape_of(settings, resolve_settings.FIXTURE), node) is None:
                 self.prestart([settings])
                 return
 
@@ -382,10 +344,13 @@ class Pool:
         self.places.begin_test(item)
 
     def _prepare_fixtures(self, item: pytest.Item, names: set[str]) -> None:
-        for held in self._wide_of(names):
-            if (held.broken or held.instance.lifecycle.has_ended) and held in self.held:
-                self._replace(held, item.nodeid)
-                self._set_up_again(held)
+        # Replace all before the first teardown, which may use several instances.
+        with contextlib.ExitStack() as afterwards:
+            for held in self._wide_of(names):
+                held.notice_stop()
+                if not held.suits(item):
+                    self._replace(held, item.nodeid)
+                    afterwards.callback(self._set_up_again, held)
         for held in self._wide_of(names):
             self.prepare(held, item)
             self.config.hook.pytest_flux_provided(held=held)
@@ -397,25 +362,32 @@ class Pool:
     def prepare(self, held: Held, item: pytest.Item | None) -> None:
         """Replace an instance that an earlier test has broken. Record where the log of this test begins."""
         held.user = item
-        if held.broken:
+        if not held.is_usable:
             self._replace(held, held.nodeid if item is None else item.nodeid)
         elif not held.is_new:
             held.begin_records()
-        self._remember(held)
+        held.remember()
 
     def _replace(self, held: Held, nodeid: str) -> None:
-        """Start a new instance in place of a broken one. Raises InstanceError."""
+        """Start a new instance in place of one that does not suit a test. Raises InstanceError."""
+        lifecycle = held.instance.lifecycle
+        if held.is_stopped and isinstance(lifecycle, AttachedLifecycle) and not held.broken:
+            # stop() has only disconnected, and another run may have leased the instance since then.
+            return
         self.config.hook.pytest_flux_before_stop(config=self.config, held=held)
         held.baseline = None
         held.instance.keep = self._is_kept(held)
-        held.instance.lifecycle.renew()
-        held.failed = False
+        if not held.broken:
+            with self._reporting_late(held, held.last):
+                lifecycle.stop()
+        # If the start fails, the next test tries again.
+        held.broken = held.broken or "it could not be replaced"
+        lifecycle.renew()
+        self._settle_files(held)
+        held.failed = held.is_log_shown = False
         self._start(held.instance, nodeid)
-        held.broken = ""
-        # Reset the marks: the next test sees the log and the jobs from the start of the instance.
-        held.is_new, held.mark = True, 0
-        held.since = None if held.since is None else 0.0
-        self._remember(held)
+        held.reset()
+        held.remember()
 
     def _set_up_again(self, held: Held) -> None:
         """Tear down the fixture of a replaced instance, and the fixtures that depend on it.
@@ -423,21 +395,20 @@ class Pool:
         pytest then sets them up again, so that they prepare the new instance as they had prepared the old one. If a
         fixture cannot clean up in the new instance, the test that broke the old instance gets the error.
         """
+        if held not in self.held:
+            return
         assert held.request is not None
         if held.baseline is not None:
             held.baseline.is_due = True
-        try:
+        culprit = held.last or current_item(self.config)
+        with self._reporting_late(held, culprit, "fixture teardown failed because this test broke the instance: "):
             tear_down(held.request)
-        except Exception as error:  # noqa: BLE001 - of any fixture
-            culprit = held.last or current_item(self.config)
-            text = f"fixture teardown failed because this test broke the instance: {type(error).__name__}: {error}"
-            self._late.append(Late(culprit, held.nodeid, text))
 
-    @staticmethod
-    def _remember(held: Held) -> None:
-        """Record the state to which the instance is restored after each test."""
-        if held.baseline is None and held.instance.lifecycle.can_be_restored:
-            held.baseline = Baseline(held.instance)
+    def attribute_stops(self, request: pytest.FixtureRequest | None) -> None:
+        """Look for stops and restarts by the fixture whose code has just run, or by the test if that is None."""
+        for held in self.held:
+            if held.scope != "function":
+                held.attribute_stops(None if request is None or request.scope == "function" else request)
 
     def adopt(self, request: pytest.FixtureRequest) -> None:
         """After the set-up of a fixture of wide scope, make the present state the baseline."""
@@ -446,23 +417,32 @@ class Pool:
             # Skip the fixture that provides the instance: the baseline already includes its work.
             if held.scope == "function" or (held.request is request and held.name == request.fixturename):
                 continue
-            if held.instance.is_running and not is_subtest(self.config):
-                # The fixture's jobs are not the test's. But if the test is already running, keep its jobs.
-                held.instance.lifecycle.record_jobs(skip_existing=True)
-            if held.baseline is not None:
-                with contextlib.suppress(FluxError, OSError):
-                    request.addfinalizer(partial(self._go_back, held, held.baseline.adopt()))
+            if held.is_usable and held.is_alive and not held.keeps_state:
+                with held.breaking_on_error():
+                    self._adopt(held, request)
 
-    def _go_back(self, held: Held, go_back: Callable[[], None]) -> None:
+    def _adopt(self, held: Held, request: pytest.FixtureRequest) -> None:
+        if held.instance.is_running and not is_subtest(self.config):
+            # The fixture's jobs are not the test's. But if the test is already running, keep its jobs.
+            held.instance.lifecycle.record_jobs(skip_existing=True)
+        if held.baseline is not None:
+            with contextlib.suppress(FluxError, OSError):
+                go_back = held.baseline.adopt()
+                # The work of the fixture that has started the instance stays, for example in its statedir.
+                request.addfinalizer(partial(self._go_back, held, None if held.request is request else go_back))
+
+    def _go_back(self, held: Held, go_back: Callable[[], None] | None) -> None:
         """When a fixture of wide scope ends, report leftovers, and return to the baseline from before its set-up."""
         if held.user is not None and is_teardown(self.config):
             self.announce_release(held)
             self._leaks += self._check(held)
             held.end_use()
-        go_back()
+        if go_back is not None:
+            go_back()
 
     def clear(self, request: pytest.FixtureRequest) -> None:
         """Restore instances after one fixture of wide scope has ended, before another one is set up in its place."""
+        self.attribute_stops(current_request(self.config))
         for held in [held for held in self.held if held.scope != "function"]:
             self._check_after_fixtures(held)
         self.marks.end_expired()
@@ -490,24 +470,28 @@ class Pool:
                 held.end_use()
             else:
                 self._check_after_fixtures(held)
-        self.places.end_test()
-        self._after_teardown.close()
+        with self._after_teardown:
+            self.places.end_test()
         return leaks
 
     def _check_after_fixtures(self, held: Held) -> None:
         """Remove what fixtures of wide scope have left behind since the last test. No test is to blame for that."""
+        held.notice_stop()
         if held.baseline is not None and held.baseline.is_due:
             self._check(held)
 
     def _check(self, held: Held) -> list[str]:
-        if held.baseline is None:
+        held.notice_stop()
+        if held.baseline is None or not held.is_usable:
             return []
-        self.config.hook.pytest_flux_before_restore(held=held)
-        # Do not archive the jobs that the restoration purges.
-        held.instance.lifecycle.history.close()
-        verdict: Verdict = held.baseline.check()
-        held.broken = verdict.broken
-        return [f"{held.name}: {leak}" for leak in verdict.leaks]
+        with held.breaking_on_error():
+            self.config.hook.pytest_flux_before_restore(held=held)
+            # Do not archive the jobs that the restoration purges.
+            held.instance.lifecycle.history.close()
+            verdict = held.baseline.check()
+            held.broken = verdict.broken
+            return [f"{held.name}: {leak}" for leak in verdict.leaks]
+        return [f"{held.name}: {held.broken}"]
 
     def report_leaks(self, leaks: list[str]) -> None:
         """Report what the current test has left behind. With ``--flux-strict``, that is an error."""
@@ -536,7 +520,15 @@ class Pool:
         # After a second ^C has interrupted the teardown, close() has already stopped the instance.
         if held not in self.held:
             return
-        self.announce_release(held)
+        if is_teardown(self.config):
+            self.announce_release(held)
+            self._release(held)
+        else:
+            # The fixture makes way for another one, during the set-up of a test that may never have used it.
+            with self._reporting_late(held, held.last or current_item(self.config)):
+                self._release(held)
+
+    def _release(self, held: Held) -> None:
         leaks: list[str] = []
         if held.user is not None and held.scope != "function":
             leaks = self._check(held)
@@ -544,7 +536,8 @@ class Pool:
         else:
             self._check_after_fixtures(held)
         self.held.remove(held)
-        if held.node in self._nodes and not held.broken and not held.instance.lifecycle.failed_brokers():
+        is_sound = held.is_usable and not held.instance.lifecycle.failed_brokers()
+        if held.node in self._nodes and (is_sound or held.keeps_state):
             held.instance.lifecycle.release_command()
             self._idle.append(held)
         else:
@@ -555,7 +548,13 @@ class Pool:
 
     def _stop(self, held: Held, item: pytest.Item | None, *, is_reported: bool = False) -> None:
         instance = held.instance
-        self.config.hook.pytest_flux_before_stop(config=self.config, held=held)
+        self.marks.expire(instance.lifecycle)
+        try:
+            self.config.hook.pytest_flux_before_stop(config=self.config, held=held)
+        except BaseException:
+            # The instance is in no list any more.
+            self._kill(held)
+            raise
         died = instance.lifecycle.failed_brokers()
         if held.broken or (died and is_reported):
             # Do not report the failure again: it was reported for the test that caused it.
@@ -582,6 +581,11 @@ class Pool:
     def _kill(self, held: Held) -> None:
         held.instance.keep = self._is_kept(held)
         held.instance.kill()
+        self._settle_files(held)
+
+    def _settle_files(self, held: Held) -> None:
+        """Decide on the directories of the user's own stops, which came before the outcome of the test was known."""
+        held.instance.lifecycle.settle_kept(keep=self._kept != "failed" or held.failed)
 
     def _finish(self, held: Held) -> None:
         instance, nodeid = held.instance, held.nodeid
@@ -591,6 +595,7 @@ class Pool:
         except InstanceError as error:
             self._call_stopped(instance, nodeid, error)
             raise
+        self._settle_files(held)
         self._call_stopped(instance, nodeid, None)
 
     def _call_stopped(self, instance: FluxInstance, nodeid: str, error: Exception | None) -> None:
@@ -599,7 +604,6 @@ class Pool:
 
     def collect(self, *, everything: bool = False) -> list[Late]:
         """Finish the stops that have completed, or all stops, and return their errors."""
-        late, self._late = self._late, []
         must_wait = len(self._stopping) > _MAX_STOPPING
         for entry in list(self._stopping):
             held, item = entry
@@ -608,17 +612,16 @@ class Pool:
                 continue
             # Remove the entry first, so that it is finished only once even if a hook raises an error.
             self._stopping.remove(entry)
-            try:
+            with self._reporting_late(held, item):
                 self._finish(held)
-            except (Exception, pytest.fail.Exception) as error:  # noqa: BLE001 - of hooks as well
-                held.is_log_shown = isinstance(error, InstanceError)
-                late.append(Late(item, held.nodeid, f"{type(error).__name__}: {error}"))
+        late, self._late = self._late, []
         return late
 
     def _awaits_outcome(self, held: Held) -> bool:
         """Whether the outcome of the current teardown decides if the directory of a stopped instance is kept."""
         has_failed = held.failed or any(held.instance.lifecycle.failed_brokers().values())
-        return self._kept == "failed" and held.needs_stop and held in self.released and not has_failed
+        has_files = held.needs_stop or held.instance.kept_at is not None
+        return self._kept == "failed" and has_files and held in self.released and not has_failed
 
     def stop_enclosing(self) -> None:
         """Shut down the instance that the tests ran inside, if there is one. Raises InstanceError."""
@@ -651,11 +654,11 @@ def _base_directory(config: pytest.Config) -> str | None:
     return os.path.realpath(os.path.join(config.invocation_params.dir, given)) if given else None
 
 
-def _find(among: Iterable[Held], shape: Settings, node: resolve_settings.Node) -> Held | None:
+def _find(among: Iterable[Held], shape: Shape, node: resolve_settings.Node) -> Held | None:
     """Find an instance that has these settings and belongs to this collection node."""
     return next((held for held in among if held.node is node and held.shape == shape), None)
 
 
-def _shape_of(settings: Settings) -> Settings:
+def _shape_of(settings: Settings, fixture: str) -> Shape:
     """The settings that distinguish instances: without the time limit, and with the path of the broker."""
-    return dataclasses.replace(with_broker_path(settings), timeout=0.0)
+    return Shape(dataclasses.replace(with_broker_path(settings), timeout=0.0), "" if settings.restore else fixture)
