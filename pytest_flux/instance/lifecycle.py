@@ -23,7 +23,8 @@ from pytest_flux.instance.job_history import History as JobHistory
 from pytest_flux.instance.log import InstanceLog, LogText, last_words, progress, tail, without_shutdown
 from pytest_flux.instance.old_releases import report_recovery_risk, report_unsupported
 from pytest_flux.instance.ownership import mark
-from pytest_flux.instance.preparation import Preparation, prepare, recovery_advice
+from pytest_flux.instance.preparation import Preparation, prepare
+from pytest_flux.instance.recovery import check_restored, recovery_advice
 from pytest_flux.instance.settings import Settings
 from pytest_flux.launcher.detached import DetachedSession
 from pytest_flux.launcher.engine import find_engine
@@ -109,6 +110,7 @@ class Lifecycle:
         self.history.find_sandbox = lambda: self.sandbox
         self.findings = FindingLog()
         self.programs: list[Program] = []
+        self.is_of_fixture = False
         self._host = _host.current()
         # The source of the mark for new programs, if a test or fixture owns them.
         self.started_by: Callable[[], started_by.Mark] | None = None
@@ -171,6 +173,7 @@ class Lifecycle:
             if made is not None and self._preparation is not None:
                 mark(made, self._session.pid, kept=self.keep)
             self.client.rpc("state-machine.wait").get(max(deadline - time.monotonic(), 0))
+            check_restored(self.settings, self.client)
         except (LaunchError, FluxError, OSError) as error:
             reason = str(error)
             if isinstance(error, TimeoutError):
@@ -393,11 +396,6 @@ class Lifecycle:
         return 0 not in self.dead_brokers()
 
     # -- properties
-
-    @property
-    def is_of_fixture(self) -> bool:
-        """Whether a fixture holds the instance."""
-        return hasattr(self, "add_finalizer")
 
     @property
     def fixture_host(self) -> _host.Host:

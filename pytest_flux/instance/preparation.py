@@ -18,8 +18,6 @@ from pytest_flux.protocol.release_features import CONF, HOST_NAMES, MODPROBE
 from pytest_flux.system import following
 from pytest_flux.system.directories import (
     KEPT_STATE,
-    SYSTEM_STATEDIR,
-    find_statedir,
     make_socket_directory,
     make_temporary_directory,
 )
@@ -139,19 +137,6 @@ def _make_statedir(path: str) -> None:
         raise LaunchError(f"statedir={path!r}: cannot create a directory: {error.strerror}") from None
     if os.stat(path).st_mode & stat.S_ISVTX:
         raise LaunchError(f"statedir={path!r}: Flux keeps no state in a sticky directory; use a subdirectory")
-
-
-def recovery_advice(settings: Settings) -> str:
-    """A line for the error of a start, if ``recovery=`` leads to no state. The launcher's own errors are Flux's."""
-    if not settings.recovery:
-        return ""
-    if isinstance(settings.recovery, bool):
-        path, note = SYSTEM_STATEDIR, "recovery=True opens the state of this machine's system instance"
-    else:
-        path, note = find_statedir(os.fspath(settings.recovery)), "recovery= takes a dump or a statedir, not a rundir"
-    if os.path.isfile(path) or os.path.exists(f"{path}/content.sqlite"):
-        return ""
-    return f"{note}; to recover an instance of your own, start it with statedir=DIR, then pass recovery=DIR\n"
 
 
 def _with_sandbox(settings: Settings, spec: LaunchSpec, environ: Mapping[str, str]) -> LaunchSpec:

@@ -72,6 +72,20 @@ def read_archive(file: IO[bytes], size_limit: int = SIZE_MAX) -> Iterator[Item]:
     decoder.close()
 
 
+def may_be_archive(path: str) -> bool:
+    """Whether a file has the signature of an archive, even a damaged one or one that only Flux can read."""
+    start = b""
+    try:
+        with open(path, "rb") as file:
+            for piece in Pieces(file):
+                if len(start := start + piece) >= PIECE:
+                    break
+    except (OSError, ProtocolError):
+        return True
+    # Look beyond the first header of tar, which may be the damaged part. The digits are the signature of cpio.
+    return b"ustar\0" in start or b"ustar  \0" in start or start.startswith(b"0707")
+
+
 class Restored(NamedTuple):
     """The result of restoring an archive. ``timestamp`` is that of the archive's newest member.
 

@@ -108,20 +108,12 @@ def _holding(
         nodeid = node.nodeid or (item.nodeid if item is not None and scope == "function" else name)
         held = pool.acquire(name, settings, scope, nodeid, item, make)
     held.request = request
-    held.instance.lifecycle.factory = partial(_start_another, pool)
     try:
         with config.hook.pytest_flux_holding(config=config, held=held) or contextlib.nullcontext():
             config.hook.pytest_flux_provided(held=held)
             yield held.instance
     finally:
         pool.release(held)
-
-
-def _start_another(pool: Pool, size: int | None, /, **given: Unpack[SettingsKeywords]) -> FluxInstance:
-    """Serve a call of a fixture's instance, such as ``flux_instance(size=4)``."""
-    instance = FluxInstanceFactory(pool, pool.config)(size, **given)
-    pool.config.hook.pytest_flux_started_another(config=pool.config, instance=instance)
-    return instance
 
 
 @contextlib.contextmanager

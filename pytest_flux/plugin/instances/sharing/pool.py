@@ -41,7 +41,6 @@ from pytest_flux.findings.codes import ERROR
 from pytest_flux.instance.attached import AttachedLifecycle
 from pytest_flux.instance.errors import InstanceError
 from pytest_flux.instance.flux_instance import FluxInstance
-from pytest_flux.instance.job import JobList
 from pytest_flux.instance.lifecycle import Lifecycle
 from pytest_flux.instance.settings import Settings
 from pytest_flux.plugin.instances import rundirs
@@ -66,7 +65,6 @@ from pytest_flux.plugin.session.tracebacks import is_plain
 from pytest_flux.plugin.settings import options, resolve_settings
 from pytest_flux.plugin.verdict import filters
 from pytest_flux.protocol.errors import FluxError
-from pytest_flux.system.unpatched import os
 
 __tracebackhide__ = is_plain
 # The maximum number of instances that stop in the background at a time. More would slow down the running tests.
@@ -102,7 +100,6 @@ class Pool:
 
     def __init__(self, config: pytest.Config) -> None:
         self.config = config
-        JobList.base_directory = _base_directory(config)
         self.held: list[Held] = []
         # The instance that all tests run inside. No fixture holds it, and it is neither restored nor replaced.
         self.enclosing: Held | None = None
@@ -144,7 +141,7 @@ class Pool:
         """Start an instance, or take one that was started in advance. Raises InstanceError."""
         instance = self._take_ready(settings, item) if make is None else make(settings)
         baseline = None
-        instance.lifecycle.add_finalizer = partial(add_finalizer, self.config)
+        instance.lifecycle.is_of_fixture = True
         if isinstance(instance.lifecycle, KeptLifecycle):
             baseline = self._restore_kept(instance, instance.lifecycle, nodeid)
         else:
@@ -646,12 +643,6 @@ class Pool:
         self._stopping.clear()
         self.marks.close()
         remove_command(self.config)
-
-
-def _base_directory(config: pytest.Config) -> str | None:
-    """The value of ``--basetemp``, resolved as pytest resolves it."""
-    given = getattr(config.option, "basetemp", None)
-    return os.path.realpath(os.path.join(config.invocation_params.dir, given)) if given else None
 
 
 def _find(among: Iterable[Held], shape: Shape, node: resolve_settings.Node) -> Held | None:

@@ -1,0 +1,65 @@
+"""Mistakes around ``recovery=`` and restarts."""
+
+from __future__ import annotations
+
+import gzip
+from pathlib import Path
+
+import pytest
+
+import pytest_flux
+from pytest_flux.storage.dump_archive import may_be_archive
+
+DUMP = (Path(__file__).parent.parent / "conformance" / "data" / "flux-0.88.0" / "dump.tar").read_bytes()
+POINTER = b"version https://git-lfs.github.com/spec/v1\noid sha256:4d7a\nsize 12345\n"
+CONTENTS = {
+    "text": (POINTER, False),
+    "long text": (b"mustard\n" * 1000, False),
+    "compressed text": (gzip.compress(POINTER), False),
+    "tar": (DUMP, True),
+    "truncated tar": (DUMP[:300], True),
+    "damaged first header": (b"x" * 512 + DUMP[512:], True),
+    "truncated gzip": (gzip.compress(DUMP)[:20], True),
+    "zstd": (b"\x28\xb5\x2f\xfd...", True),
+}
+
+
+@pytest.mark.parametrize("kind", CONTENTS)
+def test_signatures(tmp_path, kind):
+    content, is_archive = CONTENTS[kind]
+    (tmp_path / "dump").write_bytes(content)
+    assert may_be_archive(str(tmp_path / "dump")) == is_archive
+
+
+def test_a_file_that_is_no_archive(engine, tmp_path):
+    (dump := tmp_path / "dump.tar").write_bytes(POINTER)
+    with pytest.raises(pytest_flux.InstanceError, match=r"recovery='.*dump\.tar' is not an archive"):
+        pytest_flux.start(broker=engine, recovery=dump).stop()
+
+
+@pytest.mark.parametrize("length", [0, len(DUMP) // 2 + 77])
+def test_a_truncated_archive_opens(engine, tmp_path, length):
+    (dump := tmp_path / "dump.tar").write_bytes(DUMP[:length])
+    flux = pytest_flux.start(broker=engine, recovery=dump)
+    try:
+        assert flux.getattr("size") == "1"
+    finally:
+        flux.kill()
+
+
+@pytest.mark.slow
+def test_a_wait_in_a_recovered_instance_leads_to_a_restart(engine, tmp_path):
+    with pytest_flux.start(broker=engine, statedir=tmp_path / "state") as flux:
+        flux.dump(tmp_path / "dump.tar")
+        flux.stop_queue()
+        job = flux.submit(["true"])
+        assert "statedir" not in job.story()
+        job.cancel()
+    with pytest_flux.start(broker=engine, recovery=tmp_path / "state") as flux:
+        job = flux.submit(["true"])
+        job.wait("SCHED")
+        with pytest.raises(pytest_flux.JobTimeout, match=r"recovered instance runs no jobs.*statedir="):
+            job.check(timeout=0.5)
+    # The remedy for a dump works.
+    with pytest_flux.start(broker=engine, attrs={"content.restore": str(tmp_path / "dump.tar")}) as flux:
+        flux.submit(["true"]).check()
