@@ -5,6 +5,7 @@ from __future__ import annotations
 from pytest_flux.protocol.base_error import PytestFluxError
 from pytest_flux.protocol.hostlist import decode_hostlist, encode_hostlist
 from pytest_flux.protocol.idset import decode_idset, encode_idset
+from pytest_flux.protocol.limits import limit_note
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -57,8 +58,8 @@ class HostMap:
         """The ranks on the hosts of a hostlist. Raises LookupError, as :meth:`lookup` does."""
         try:
             hosts = decode_hostlist(target)
-        except ValueError:
-            raise InvalidTargetError("target must be a valid idset or hostlist") from None
+        except ValueError as error:
+            raise InvalidTargetError(f"target must be a valid idset or hostlist{limit_note(error)}") from None
         ranks = []
         for host in hosts:
             rank = self.rank_of(host)

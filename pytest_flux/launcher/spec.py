@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from pytest_flux.protocol.base_error import PytestFluxError
+from pytest_flux.protocol.limits import limit_note
 from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.protocol.schedulers import SCHEDULERS
 
@@ -112,8 +113,8 @@ def hostnames(hosts: str) -> tuple[str, ...]:
         _decoded.clear()
         try:
             _decoded[hosts] = tuple(decode_hostlist(hosts))
-        except ValueError:
-            raise LaunchError("could not decode --test-hosts hostlist") from None
+        except ValueError as error:
+            raise LaunchError(f"could not decode --test-hosts hostlist{limit_note(error)}") from None
     return _decoded[hosts]
 
 

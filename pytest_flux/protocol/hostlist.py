@@ -22,7 +22,7 @@ from itertools import chain, groupby, islice
 
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.idset import in_ranges, merge_ranges
-from pytest_flux.protocol.limits import MAX_HOSTS, check_limit
+from pytest_flux.protocol.limits import MAX_HOSTS, LimitError, check_limit
 from pytest_flux.protocol.record import NamedTuple
 
 TYPE_CHECKING = False
@@ -201,7 +201,7 @@ _FEW = 16
 
 def _check_length(name: str) -> None:
     if len(name) > MAX_NAME:
-        raise ProtocolError(f"host name longer than {MAX_NAME} characters", name[:80])
+        raise LimitError(f"host name longer than {MAX_NAME} characters", name[:80])
 
 
 def host_order(host: str) -> tuple[str, int, int]:

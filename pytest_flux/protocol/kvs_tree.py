@@ -13,7 +13,7 @@ from collections import deque
 from pytest_flux.protocol import treeobj
 from pytest_flux.protocol.blobref import MAX_STRING_SIZE
 from pytest_flux.protocol.errors import FluxError, ProtocolError
-from pytest_flux.protocol.limits import MAX_TREE_DEPTH
+from pytest_flux.protocol.limits import MAX_TREE_DEPTH, TOO_DEEP
 from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.protocol.treeobj import DIR, DIRREF, VALREF, TreeObject, load_treeobj
 
@@ -99,7 +99,7 @@ def _open(load: Load, path: tuple[str, ...], entry: TreeObject) -> TreeObject | 
     if len(entry.data) != 1:
         return Found(path, entry, problem="dirref blobref count is not 1")
     if len(path) > MAX_TREE_DEPTH:
-        return Found(path, entry, problem="directories are nested too deeply")
+        return Found(path, entry, problem=TOO_DEEP)
     blob = _try(load, entry.data[0])
     if isinstance(blob, FluxError):
         return Found(path, entry, problem="could not load content", errnum=blob.errnum)
@@ -182,7 +182,7 @@ class TreeBuilder:
         if not names or ".." in names:
             raise ProtocolError("not a key", ascii(path)[:200])
         if len(names) > MAX_TREE_DEPTH:
-            raise ProtocolError("directories are nested too deeply", ascii(path)[:200])
+            raise ProtocolError(TOO_DEEP, ascii(path)[:200])
         try:
             path.encode()
         except UnicodeEncodeError:

@@ -35,6 +35,8 @@ MAX_RESOURCE_DEPTH = 16
 MAX_TREE_DEPTH = 200
 """Levels of directories in the key-value store. Only damaged or malicious trees are deeper."""
 
+TOO_DEEP = f"directories are nested too deeply, more than {MAX_TREE_DEPTH} levels"
+
 MAX_STEPS = 1 << 17
 """Steps of a transaction: the names in all its keys, plus the entries of directories that it puts."""
 
@@ -177,10 +179,19 @@ SUBSCRIPTIONS_OF_CLIENT = 1 << 12
 """Topics that one client may subscribe to. Further ones are refused."""
 
 
+class LimitError(ProtocolError):
+    """Input that is well formed, but too large."""
+
+
 def check_limit(what: str, value: int, limit: int) -> None:
-    """Raise ProtocolError, which names value and limit, if the value exceeds the limit."""
+    """Raise LimitError, which names value and limit, if the value exceeds the limit."""
     if value > limit:
-        raise ProtocolError(f"{what}: {_short(value)} exceeds the limit of {limit}")
+        raise LimitError(f"{what}: {_short(value)} exceeds the limit of {limit}")
+
+
+def limit_note(error: Exception) -> str:
+    """The suffix for a message of flux-core that replaces ``error``. It is empty unless a limit was exceeded."""
+    return f" ({error.what})" if isinstance(error, LimitError) else ""
 
 
 def _short(value: int) -> str:

@@ -12,7 +12,15 @@ from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.hostlist import HostRange, decode_host_ranges, encode_hostlist, expand
 from pytest_flux.protocol.idset import decode_idset, decode_ranges, encode_idset
 from pytest_flux.protocol.json_value import unpack
-from pytest_flux.protocol.limits import MAX_CORES, MAX_IDS, MAX_NODES, MAX_RESOURCE_BITS, Budget, check_limit
+from pytest_flux.protocol.limits import (
+    MAX_CORES,
+    MAX_IDS,
+    MAX_NODES,
+    MAX_RESOURCE_BITS,
+    Budget,
+    check_limit,
+    limit_note,
+)
 from pytest_flux.protocol.record import NamedTuple
 
 TYPE_CHECKING = False
@@ -393,8 +401,8 @@ def _read_entry(entry: Any) -> tuple[list[HostRange], int, int, list[str]]:  # n
     unpack(entry, _CONFIG_KINDS, required=("hosts",))
     try:
         host_ranges = decode_host_ranges(entry["hosts"])
-    except ProtocolError:
-        raise ProtocolError(f"invalid hostlist '{entry['hosts'][:80]}'") from None
+    except ProtocolError as error:
+        raise ProtocolError(f"invalid hostlist '{entry['hosts'][:80]}'{limit_note(error)}") from None
     if not host_ranges:
         raise ProtocolError("empty hostlist specified")
     cores, gpus, names = _config_ids(entry, "cores"), _config_ids(entry, "gpus"), entry.get("properties", [])
@@ -496,5 +504,5 @@ def _config_ids(entry: dict[str, Any], name: str) -> int:
     text = _text(entry.get(name, ""), name)
     try:
         return mask_of(text)
-    except ProtocolError:
-        raise ProtocolError(f"invalid idset {name}='{text[:80]}'") from None
+    except ProtocolError as error:
+        raise ProtocolError(f"invalid idset {name}='{text[:80]}'{limit_note(error)}") from None

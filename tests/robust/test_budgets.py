@@ -262,7 +262,7 @@ def test_sets_of_more_ranks_than_there_are(client: Client, topic: str, payload: 
 def test_masks_of_cpus(text: str) -> None:
     with pytest.raises(ShellFailure) as caught:
         cpu_map(text, 4)
-    assert "contains no cores or is invalid" in str(caught.value.messages)
+    assert "exceeds the limit of" in str(caught.value.messages)
 
 
 def test_ranks_are_counted_before_they_are_read() -> None:

@@ -13,6 +13,7 @@ from pytest_flux.embedded.broker.core.config import Config, ConfigError
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.hostlist import decode_hostlist
 from pytest_flux.protocol.json_value import unpack
+from pytest_flux.protocol.limits import limit_note
 from pytest_flux.protocol.record import NamedTuple
 
 TYPE_CHECKING = False
@@ -106,8 +107,8 @@ def _collect_hosts(entry: Config, hosts: dict[str, dict[str, Any]]) -> None:
     unpack(entry, {"host": str}, required=("host",), strict=False)
     try:
         names = decode_hostlist(entry["host"])
-    except ProtocolError:
-        raise ConfigError("host key is not a valid RFC 29 hostlist") from None
+    except ProtocolError as error:
+        raise ConfigError(f"host key is not a valid RFC 29 hostlist{limit_note(error)}") from None
     for name in names:
         hosts[name] = {**entry, **hosts.get(name, {"host": name})}
 

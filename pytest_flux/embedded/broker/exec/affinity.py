@@ -9,9 +9,8 @@ from pytest_flux.embedded.broker.exec.options import (
     ShellFailure,
     plugin_failure,
 )
-from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.idset import decode_idset, encode_idset
-from pytest_flux.protocol.limits import MAX_CORES, Budget, check_limit
+from pytest_flux.protocol.limits import MAX_CORES, Budget, LimitError, check_limit
 from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.protocol.resource_set import Node, ids_of
 
@@ -164,7 +163,9 @@ def _cpu_set(text: str, budget: Budget) -> Cpus:
                 ids = decode_idset(word, limit=MAX_CORES - budget.spent)
                 budget.spend(len(ids) + 1)
                 cpus.update(ids)
-    except (ProtocolError, ValueError):
+    except LimitError as error:
+        raise _affinity_failure(f"cpuset {text[:80]} is too large: {error}") from None
+    except ValueError:
         return frozenset()
     return frozenset(cpus)
 

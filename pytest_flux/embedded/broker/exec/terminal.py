@@ -21,7 +21,7 @@ from pytest_flux.embedded.broker.exec.options import ShellFailure
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.idset import decode_idset
 from pytest_flux.protocol.ioencode import decode_data, encode_data
-from pytest_flux.protocol.limits import MAX_TASKS
+from pytest_flux.protocol.limits import MAX_TASKS, limit_note
 from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.reactor.pipe import PipeWriter
 from pytest_flux.system.optional_features import terminals_hang_up
@@ -79,8 +79,8 @@ def terminal_options(options: dict[str, Any]) -> TerminalOptions | None:
     ranks = _ranks_of(value)
     try:
         chosen = None if ranks == "all" else frozenset(decode_idset(ranks, limit=MAX_TASKS))
-    except ProtocolError:
-        raise ShellFailure(f"invalid shell pty option: ranks={ranks}", component="pty") from None
+    except ProtocolError as error:
+        raise ShellFailure(f"invalid shell pty option: ranks={ranks}{limit_note(error)}", component="pty") from None
     if chosen is not None and interactive:
         chosen |= {0}
     return TerminalOptions(chosen, bool(value.get("capture", not interactive)), interactive)

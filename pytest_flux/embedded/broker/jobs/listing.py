@@ -26,7 +26,7 @@ from pytest_flux.protocol.job_state import (
     STATES,
     TIMEOUT,
 )
-from pytest_flux.protocol.limits import MAX_CONSTRAINT_DEPTH, MAX_CONSTRAINT_TERMS, Budget, check_limit
+from pytest_flux.protocol.limits import MAX_CONSTRAINT_DEPTH, MAX_CONSTRAINT_TERMS, Budget, check_limit, limit_note
 from pytest_flux.protocol.message import USERID_UNKNOWN
 
 TYPE_CHECKING = False
@@ -341,8 +341,8 @@ def _hostlist(most: int, values: list[object]) -> Matcher:
     for value in _strings("host", values):
         try:
             ranges += decode_host_ranges(value)
-        except ProtocolError:
-            raise ProtocolError("host value not in valid Hostlist format") from None
+        except ProtocolError as error:
+            raise ProtocolError(f"host value not in valid Hostlist format{limit_note(error)}") from None
     if sum(found.size for found in ranges) > most:
         raise ProtocolError("too many hosts specified")
     wanted = frozenset(expand(ranges))

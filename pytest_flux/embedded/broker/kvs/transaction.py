@@ -14,7 +14,7 @@ from pytest_flux.embedded.broker.kvs.tree import only_ref
 from pytest_flux.protocol import treeobj
 from pytest_flux.protocol.blobref import MAX_STRING_SIZE
 from pytest_flux.protocol.errors import FluxError, ProtocolError
-from pytest_flux.protocol.limits import MAX_TREE_DEPTH
+from pytest_flux.protocol.limits import MAX_TREE_DEPTH, TOO_DEEP
 from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.protocol.treeobj import DIR, DIRREF, ROOT, SYMLINK, VAL, TreeObject, decode_treeobj, normalize_key
 
@@ -32,7 +32,6 @@ APPEND = 32
 """The flag of an operation that appends to a value."""
 
 _MAX_LINKS = 10
-_TOO_DEEP = "directories are nested too deeply"
 # Every 256 characters of a key count as one step (see MAX_STEPS), because long keys make the event for a new root
 # longer.
 _LONG_KEY = 256
@@ -237,7 +236,7 @@ class Change:
         except ProtocolError as error:
             raise FluxError(errno.EPROTO, str(error)) from None
         except RecursionError:
-            raise FluxError(errno.EINVAL, _TOO_DEEP) from None
+            raise FluxError(errno.EINVAL, TOO_DEEP) from None
         return ref
 
     def succeed(self) -> None:
@@ -248,7 +247,7 @@ class Change:
     def _store(self, draft: _Draft, depth: int = 0) -> str:
         if depth >= MAX_TREE_DEPTH:
             # Refuse trees that are too deep for `flux dump` and `flux restore`.
-            raise FluxError(errno.EINVAL, _TOO_DEEP)
+            raise FluxError(errno.EINVAL, TOO_DEEP)
         changes = {
             name: None if entry is None else self._finished(entry, depth) for name, entry in draft.changes.items()
         }

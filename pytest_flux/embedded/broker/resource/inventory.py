@@ -14,6 +14,7 @@ from pytest_flux.embedded.broker.resource.journal import EVENTLOG, Journal
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.hostlist import decode_host_ranges, decode_hostlist, encode_hostlist, expand
 from pytest_flux.protocol.idset import decode_idset, decode_ranges, encode_idset
+from pytest_flux.protocol.limits import limit_note
 from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.protocol.resource_set import Node, ResourceSet
 from pytest_flux.protocol.stdlog import LOG_ERR, LOG_INFO
@@ -128,8 +129,8 @@ _MANY_MISSING = 1 << 12
 def _ranks_of_hosts(text: str, resources: ResourceSet) -> set[int]:
     try:
         ranges = decode_host_ranges(text)
-    except ProtocolError:
-        raise FluxError(errno.EINVAL, "invalid targets: Hostlist cannot be decoded") from None
+    except ProtocolError as error:
+        raise FluxError(errno.EINVAL, f"invalid targets: Hostlist cannot be decoded{limit_note(error)}") from None
     known: dict[str, set[int]] = {}
     for rank, node in resources.nodes.items():
         known.setdefault(node.hostname, set()).add(rank)

@@ -20,6 +20,7 @@ from pytest_flux.protocol.idset import decode_idset, encode_idset
 from pytest_flux.protocol.ioencode import decode_io, encode_io
 from pytest_flux.protocol.job_state import CLEANUP, INACTIVE
 from pytest_flux.protocol.json_value import compact
+from pytest_flux.protocol.limits import limit_note
 from pytest_flux.protocol.options import Option
 from pytest_flux.protocol.wait_status import describe_failure, exit_code
 from pytest_flux.reactor.reactor import Reactor
@@ -570,8 +571,10 @@ def _stdin_ranks(options: Options) -> str:
     if text != "all":
         try:
             decode_idset(text)
-        except ValueError:
-            raise CommandError(f"Invalid value '{text}' for --stdin-ranks: Invalid argument") from None
+        except ValueError as error:
+            raise CommandError(
+                f"Invalid value '{text}' for --stdin-ranks: Invalid argument{limit_note(error)}"
+            ) from None
     return text
 
 

@@ -19,6 +19,7 @@ from pytest_flux.protocol.job_state import (
     parse_result,
     parse_state,
 )
+from pytest_flux.protocol.limits import limit_note
 from pytest_flux.protocol.options import Option
 
 TYPE_CHECKING = False
@@ -175,8 +176,8 @@ def _include(text: str) -> dict[str, Any]:
     except ValueError:
         try:
             return {"hostlist": [encode_hostlist(decode_hostlist(text))]}
-        except ValueError:
-            raise ValueError(f"-i/--include: invalid targets: {text}") from None
+        except ValueError as error:
+            raise ValueError(f"-i/--include: invalid targets: {text}{limit_note(error)}") from None
 
 
 def fetch(flux: Flux, query: Query, ids: list[int], names: Sequence[str] = ()) -> tuple[list[JobRecord], list[str]]:

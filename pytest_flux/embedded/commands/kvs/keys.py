@@ -420,7 +420,13 @@ def _put(transaction: Transaction, key: str, value: bytes, options: Options) -> 
 
 def _commit(transaction: Transaction, options: Options, flags: int = 0) -> None:
     with naming("flux_kvs_commit"):
-        root = transaction.commit(flags)
+        try:
+            root = transaction.commit(flags)
+        except FluxError as error:
+            if error.errnum == errno.EINVAL and error.text:
+                # Only the text of the response names a limit that the transaction exceeds.
+                raise CommandError(f"flux_kvs_commit: {os.strerror(error.errnum)} ({error.text})") from None
+            raise
     if options.has("treeobj-root"):
         print(treeobj.dirref(root.ref).encode().decode())
     elif options.has("blobref"):

@@ -26,6 +26,7 @@ from pytest_flux.embedded.commands.stdio import MAX_READ, Stdin, outlive_readers
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.idset import decode_idset, encode_idset
 from pytest_flux.protocol.ioencode import decode_io
+from pytest_flux.protocol.limits import limit_note
 from pytest_flux.protocol.message import NODEID_ANY
 from pytest_flux.protocol.options import Option, parse_integer
 from pytest_flux.protocol.release_features import STDIN_CREDITS
@@ -341,14 +342,14 @@ def select_ranks(size: int, include: str, exclude: str | None) -> list[int]:
     invalid = os.strerror(errno.EINVAL)
     try:
         ranks = list(range(size)) if include == "all" else decode_idset(include)
-    except ValueError:
-        raise CommandError(f"failed to decode idset '{include}': {invalid}") from None
+    except ValueError as error:
+        raise CommandError(f"failed to decode idset '{include}': {invalid}{limit_note(error)}") from None
     if not ranks or ranks[-1] >= size:
         raise CommandError(f"One or more invalid --ranks specified: {include}")
     try:
         excluded = frozenset(decode_idset(exclude or ""))
-    except ValueError:
-        raise CommandError(f"error decoding --exclude idset: {invalid}") from None
+    except ValueError as error:
+        raise CommandError(f"error decoding --exclude idset: {invalid}{limit_note(error)}") from None
     ranks = [rank for rank in ranks if rank not in excluded]
     if not ranks:
         raise CommandError("No targets specified")

@@ -8,6 +8,7 @@ import time
 
 from pytest_flux.embedded.commands.command import Command, CommandError, Context
 from pytest_flux.protocol.idset import decode_idset
+from pytest_flux.protocol.limits import limit_note
 from pytest_flux.protocol.options import Option
 
 TYPE_CHECKING = False
@@ -141,8 +142,8 @@ def get(options: Options, context: Context) -> int:
     text = options.get("ranks", "0") or ""
     try:
         ranks = None if text == "all" else decode_idset(text)
-    except ValueError:
-        raise CommandError("could not decode --ranks argument") from None
+    except ValueError as error:
+        raise CommandError(f"could not decode --ranks argument{limit_note(error)}") from None
     client = open_client(context.general, context)
     if ranks is None or client.store.rank in ranks:
         for key in options.arguments:

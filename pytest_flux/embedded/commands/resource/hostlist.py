@@ -15,6 +15,7 @@ from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.fluid import parse_fluid
 from pytest_flux.protocol.hostlist import decode_host_lines, decode_hostlist, encode_hostlist, host_order
 from pytest_flux.protocol.idset import decode_idset
+from pytest_flux.protocol.limits import limit_note
 from pytest_flux.protocol.options import Option
 
 TYPE_CHECKING = False
@@ -85,8 +86,8 @@ class _Sources:
             pass
         try:
             return decode_hostlist(source)
-        except ProtocolError:
-            raise CommandError(f"Invalid jobid or hostlist {source}") from None
+        except ProtocolError as error:
+            raise CommandError(f"Invalid jobid or hostlist {source}{limit_note(error)}") from None
 
     def _of_job(self, text: str) -> list[str]:
         """Return the hosts of a job. Raises ProtocolError if the text is not a job id."""
@@ -159,8 +160,8 @@ def _combined(lists: list[list[str]], options: Options) -> list[str]:
 def _excluded(hosts: list[str], text: str) -> list[str]:
     try:
         unwanted = set(decode_hostlist(text))
-    except ProtocolError:
-        raise CommandError(f"Invalid hostlist {text}") from None
+    except ProtocolError as error:
+        raise CommandError(f"Invalid hostlist {text}{limit_note(error)}") from None
     left = [host for host in hosts if host not in unwanted]
     if len(left) < len(hosts):
         return left
@@ -175,8 +176,8 @@ def _nth(hosts: list[str], text: str) -> list[str]:
     from_end = text.startswith("-")
     try:
         indices = decode_idset(text.removeprefix("-"))
-    except ProtocolError:
-        raise CommandError(f"IDset(): Invalid argument: {text.removeprefix('-')}") from None
+    except ProtocolError as error:
+        raise CommandError(f"IDset(): Invalid argument: {text.removeprefix('-')}{limit_note(error)}") from None
     if from_end:
         # -1 is the last host, but -0 is the first one, like 0.
         indices = [len(hosts) - index if index else 0 for index in reversed(indices)]

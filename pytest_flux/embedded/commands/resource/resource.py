@@ -20,6 +20,7 @@ from pytest_flux.protocol.duration import parse_duration
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.hostlist import decode_hostlist, encode_hostlist, host_order
 from pytest_flux.protocol.idset import decode_idset, encode_idset
+from pytest_flux.protocol.limits import limit_note
 from pytest_flux.protocol.options import Option, OptionExit
 from pytest_flux.protocol.resource_set import ResourceSet
 
@@ -364,8 +365,8 @@ class _Targets:
         except ValueError:
             try:
                 self._hosts = frozenset(decode_hostlist(text))
-            except ValueError:
-                raise ValueError(f"invalid targets {text}") from None
+            except ValueError as error:
+                raise ValueError(f"invalid targets {text}{limit_note(error)}") from None
             for host in self._hosts.difference(hosts):
                 raise ValueError(f"host '{host}' not found") from None
             self._ranks = frozenset(rank for rank, host in enumerate(hosts) if host in self._hosts)

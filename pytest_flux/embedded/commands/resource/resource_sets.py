@@ -13,7 +13,7 @@ from pytest_flux.protocol.constraint import compile_constraint
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.hostlist import decode_hostlist
 from pytest_flux.protocol.idset import decode_idset, encode_idset
-from pytest_flux.protocol.limits import MAX_NODES
+from pytest_flux.protocol.limits import MAX_NODES, limit_note
 from pytest_flux.protocol.options import Option
 from pytest_flux.protocol.resource_set import Node, ResourceSet, is_property, mask_of, resources_from_config
 from pytest_flux.protocol.verification import STRICT
@@ -77,15 +77,15 @@ def _ranks_and_hosts(options: Options) -> tuple[list[int], list[str]]:
     text, hostlist = options.get("ranks"), options.get("hosts")
     try:
         hosts = decode_hostlist(hostlist, limit=MAX_NODES) if hostlist is not None else []
-    except ProtocolError:
-        raise CommandError(f"invalid hostlist '{hostlist}'") from None
+    except ProtocolError as error:
+        raise CommandError(f"invalid hostlist '{hostlist}'{limit_note(error)}") from None
     if text is None:
         hosts = hosts if hostlist is not None else [socket.gethostname()]
         return list(range(len(hosts))), hosts
     try:
         ranks = decode_idset(text, limit=MAX_NODES)
-    except ProtocolError:
-        raise CommandError(f"Failed to decode ranks='{text}' as idset") from None
+    except ProtocolError as error:
+        raise CommandError(f"Failed to decode ranks='{text}' as idset{limit_note(error)}") from None
     if hostlist is None:
         hosts = [socket.gethostname()] * len(ranks)
     if len(hosts) != len(ranks):
@@ -246,8 +246,8 @@ def decode(options: Options, context: Context) -> int:
 def _ranks(text: str, complaint: str) -> list[int]:
     try:
         return decode_idset(text, limit=MAX_NODES)
-    except ProtocolError:
-        raise CommandError(complaint) from None
+    except ProtocolError as error:
+        raise CommandError(complaint + limit_note(error)) from None
 
 
 def verify(options: Options, context: Context) -> int:

@@ -12,6 +12,7 @@ from pytest_flux.embedded.commands.command import CommandError
 from pytest_flux.embedded.commands.programs.env import become
 from pytest_flux.embedded.text_file import read_text
 from pytest_flux.protocol.idset import decode_idset
+from pytest_flux.protocol.limits import limit_note
 from pytest_flux.protocol.options import Option
 from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.protocol.text import numbered_lines, split_words
@@ -46,8 +47,8 @@ def parse_line(text: str, number: int) -> Line | None:
         return None
     try:
         ranks = None if words[0] == "*" else tuple(decode_idset(words[0]))
-    except ValueError:
-        raise ValueError(f"line {number}: invalid idset: {words[0]}") from None
+    except ValueError as error:
+        raise ValueError(f"line {number}: invalid idset: {words[0]}{limit_note(error)}") from None
     return Line(ranks, words[1:]) if words[1:] else None
 
 
@@ -96,8 +97,10 @@ def _ranks(options: Options, context: Context) -> Iterable[int] | None:
         return None
     try:
         return decode_idset(text)
-    except ValueError:
-        raise context.command.parser().usage_error(f"argument -n/--dry-run: invalid IDset value: '{text}'") from None
+    except ValueError as error:
+        raise context.command.parser().usage_error(
+            f"argument -n/--dry-run: invalid IDset value: '{text}'{limit_note(error)}"
+        ) from None
 
 
 def _print(configuration: Configuration, ranks: Iterable[int]) -> None:

@@ -25,6 +25,7 @@ from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.fluid import f58
 from pytest_flux.protocol.idset import decode_idset
 from pytest_flux.protocol.job_state import SUBMISSION_FLAGS, URGENCIES
+from pytest_flux.protocol.limits import limit_note
 from pytest_flux.protocol.options import Option, OptionExit
 
 TYPE_CHECKING = False
@@ -90,8 +91,8 @@ def copies_of(request: Request) -> list[int | None]:
         return [None]
     try:
         return list(decode_idset(text))
-    except ValueError:
-        raise ValueError(f"IDset(): Invalid argument: {text}") from None
+    except ValueError as error:
+        raise ValueError(f"IDset(): Invalid argument: {text}{limit_note(error)}") from None
 
 
 class SubmitSession:
