@@ -35,6 +35,32 @@ def test_the_first_block_of_a_process_keeps_no_mock():
     assert subprocess.check_output([sys.executable, "-c", SCRIPT], timeout=60) == b"2\n"
 
 
+FIRST_IMPORT = """
+import datetime, sys, time
+from contextlib import ExitStack
+from unittest import mock
+import pytest_flux
+
+with pytest_flux.start(broker="embedded", clock="manual") as flux:
+    assert "time_machine" not in sys.modules
+    with ExitStack() as stack:
+        stack.enter_context(mock.patch("time.time", return_value=1000.0))
+        stack.enter_context(mock.patch("time.gmtime", spec=True))
+        stack.enter_context(mock.patch("time.strftime", lambda *_: "now"))
+        stack.enter_context(mock.patch("datetime.datetime"))
+        with flux.clock.follow():
+            time.sleep(3600)
+            print(time.time(), time.strftime("%H"), isinstance(datetime.datetime, mock.Mock))
+    with flux.clock.follow():
+        print(time.time() % 86400, time.gmtime().tm_hour, datetime.datetime.now(datetime.timezone.utc).hour)
+"""
+
+
+def test_time_machine_can_be_imported_under_mocks():
+    output = subprocess.check_output([sys.executable, "-c", FIRST_IMPORT], timeout=60)
+    assert output == b"1000.0 now True\n3600.0 1 1\n"
+
+
 @pytest.mark.flux(broker="embedded", clock="manual")
 @pytest.mark.parametrize(("start", "hour"), [(lambda _: None, 1), (lambda thread: thread.run(), 2)])
 def test_a_thread_that_a_fake_never_starts_holds_nothing(flux_instance, monkeypatch, start, hour):

@@ -10,7 +10,7 @@ from __future__ import annotations
 import sys
 import warnings
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, contextmanager, nullcontext, suppress
 from typing import TYPE_CHECKING, Any
 
 from pytest_flux import _host
@@ -23,6 +23,7 @@ from pytest_flux.simtime.following.current import active_follower, current, foll
 from pytest_flux.simtime.following.interruption import allow_interruption
 from pytest_flux.simtime.patching import joining, pool_tasks
 from pytest_flux.simtime.patching.date_patches import complete_time_machine
+from pytest_flux.simtime.patching.mocked_clocks import without_mocks
 from pytest_flux.simtime.patching.replacements import Replacements
 from pytest_flux.simtime.patching.saved_clocks import find_holders, replace_saved
 from pytest_flux.simtime.patching.time_patches import replace_clocks, restore_clocks
@@ -80,7 +81,8 @@ def _instance_state(uri: str) -> object:
 def find_time_machine() -> Any:  # noqa: ANN401 - a module
     """Import time-machine. Raises ImportError, which says how to install it."""
     try:
-        import time_machine
+        with nullcontext() if "time_machine" in sys.modules else without_mocks():
+            import time_machine
     except ImportError:
         raise ImportError("clock.follow() needs time-machine: pip install 'pytest-flux[clock]'") from None
     return time_machine
