@@ -9,6 +9,7 @@ from pytest_flux.system.login_node import SYSTEM_URI
 from pytest_flux.system.optional_features import forbids_programs
 from pytest_flux.system.unpatched import open, os
 from pytest_flux.system.user_coverage import IMPORT_SITE
+from pytest_flux.system.user_debugger import follows_scripts
 
 # The longest first line of a script before Linux 5.1. The kernel cuts longer lines without an error.
 _MAX_FIRST_LINE = 127
@@ -130,7 +131,8 @@ def flux_script(python: str, preamble: str = "") -> bytes:
     package = os.path.dirname(os.path.dirname(os.path.abspath(__file__)))
     program = _PROGRAM.format(parent=ascii(os.path.dirname(package)), preamble=preamble, import_site=IMPORT_SITE)
     first_line = f"#!{python} -S\n"
-    if len(os.fsencode(first_line)) <= _MAX_FIRST_LINE and not any(letter.isspace() for letter in python):
+    fits = len(os.fsencode(first_line)) <= _MAX_FIRST_LINE and not any(letter.isspace() for letter in python)
+    if fits and not follows_scripts():
         return os.fsencode(first_line + program)
     # The first line of a script cannot contain a long path, or one with blanks. So let a shell execute Python.
     argument = program.replace("import sys\n", "import sys\ndel sys.argv[0]\n", 1)

@@ -48,6 +48,7 @@ from pytest_flux.system.current_process import surroundings, take_surroundings
 from pytest_flux.system.optional_features import name_process, wake_with_parent
 from pytest_flux.system.sockets import receive_descriptors, send_descriptors, socket, socketpair
 from pytest_flux.system.unpatched import os, select, signal
+from pytest_flux.system.user_debugger import through_shell
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -73,7 +74,7 @@ class ForkServer:
         self._socket, theirs = socketpair()
         try:
             self._process = subprocess.Popen(
-                warm_python.command(__name__, "serve", theirs.fileno(), _guardian),
+                through_shell(warm_python.command(__name__, "serve", theirs.fileno(), _guardian)),
                 stdin=subprocess.DEVNULL,
                 pass_fds=(theirs.fileno(),),
                 env=warm_python.environ(),

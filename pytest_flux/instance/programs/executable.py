@@ -13,6 +13,7 @@ from pytest_flux.system import stand_in
 from pytest_flux.system.child_environment import SHELL_RC_PATH, contribute, withdraw
 from pytest_flux.system.login_shell import keep_directories, kept_directories
 from pytest_flux.system.unpatched import open, os
+from pytest_flux.system.user_debugger import follows_scripts
 
 # Linux before 5.1 cuts a longer first line of a script.
 _MAX_FIRST_LINE = 127
@@ -86,7 +87,7 @@ def _make_script(path: str, main: str, python: str) -> str:
         for_shells = _FOR_SHELLS.format(path=escaped.decode())
     # Avoid sh if possible: it drops variables such as BASH_FUNC_module%%, and adds others.
     first_line = f"#!{python} -IS\n"
-    if len(os.fsencode(first_line)) <= _MAX_FIRST_LINE and len(first_line.split()) == 2:
+    if len(os.fsencode(first_line)) <= _MAX_FIRST_LINE and len(first_line.split()) == 2 and not follows_scripts():
         return first_line + for_shells + main
     start = f'exec {shlex.join([python, "-IS", "-c", main])} "$@"'
     if for_shells:

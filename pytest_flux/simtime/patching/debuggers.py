@@ -103,8 +103,17 @@ def _announcing(debugger: type, name: str) -> list[Place]:
     return [(debugger, name, announce_prompt)]
 
 
+def _script_places(_: object) -> list[Place]:
+    """In a child process, pydevd runs as the main script. Under that name, its threads would follow the clock."""
+    script = sys.modules["__main__"]
+    # pydevd takes this name too, but only after it has started its threads.
+    return [*_announcing(script.PyDB, "do_wait_suspend"), (script, "__name__", "pydevd")]
+
+
 DEBUGGER_PLACES: Places = {
     "pdb": lambda module: _announcing(module.Pdb, "interaction"),
     "pudb.debugger": lambda module: _announcing(module.Debugger, "interaction"),
     "pydevd": lambda module: _announcing(module.PyDB, "do_wait_suspend"),
+    # The first module that the script imports after it has defined its classes.
+    "_pydevd_bundle.pydevd_command_line_handling": _script_places,
 }
