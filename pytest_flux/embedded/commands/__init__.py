@@ -105,6 +105,8 @@ TABLE = (
     Entry("broker", "lifecycle.start_stop", "run a broker (normally started by flux start)", OTHER),
     Entry("relay", "programs.proxy", "relay an ssh connection to a broker", OTHER),
     Entry("pmi", "programs.pmi", "test the process management interface", OTHER),
+    Entry("job-validator", "jobs.ingest", "try plugins that check submitted jobs", OTHER),
+    Entry("job-frobnicator", "jobs.ingest", "try plugins that modify submitted jobs", OTHER),
     Entry("python", "programs.env", "run Python in the flux command environment", OTHER),
     Entry("lptest", "utilities", "print a ripple pattern, for testing standard I/O", OTHER),
     Entry("keygen", "utilities", "generate a certificate (requires flux-core)", OTHER),

@@ -137,6 +137,12 @@ def _run(name: str, arguments: Sequence[str], *, verbose: bool) -> int:
         # This command is not part of flux-core, so flux-accounting's own, or a test's substitute, comes first.
         entry = None
     if entry is not None:
+        if entry.module == "jobs.ingest" and "--help" not in arguments:
+            from pytest_flux.system.cli_plugins import has_bindings
+
+            # An installed Flux brings its own bindings.
+            if not has_bindings():
+                _try_next_flux(name, arguments, verbose)
         if "FLUX_CLI_PLUGINPATH" in os.environ or "FLUX_CLI_PLUGINPATH_OVERRIDE" in os.environ:
             _try_site_plugins(name, arguments)
         return run_command(entry.load(), arguments)

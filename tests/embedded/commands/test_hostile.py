@@ -18,7 +18,19 @@ from pytest_flux.embedded.commands.flux import main
 from pytest_flux.embedded.commands.jobs.job import TABLE as JOB_TABLE
 
 # These start other programs, or need no instance.
-_LEFT_OUT = ("broker", "start", "relay", "pmi", "env", "version", "help", "fsck", "python")
+_LEFT_OUT = (
+    "broker",
+    "start",
+    "relay",
+    "pmi",
+    "env",
+    "version",
+    "help",
+    "fsck",
+    "python",
+    "job-validator",
+    "job-frobnicator",
+)
 # Command lines that need no instance, with their exit code and whether they print something. Stdin is empty.
 _OFFLINE = {
     **dict.fromkeys(("R encode", "R encode f1", "R encode f1 x", "R encode a=1", "hostlist a=1"), (0, True)),

@@ -41,8 +41,8 @@ class Frobnicator(FrobnicatorPlugin):
     def __init__(self, parser):
         pass
 
-    def frob(self, jobspec, user, flags, urgency):
-        jobspec.setattr("system.bank", "one")
+    def frob(self, jobspec, userid, urgency, flags):
+        jobspec.setattr("system.bank", f"urgency {urgency}")
 """
 
 
@@ -63,7 +63,7 @@ def test_plugins_of_the_user_complete_and_refuse_jobs(tmp_path: Path) -> None:
         job_id = jobs.submit(from_command(["true"]))
         assert jobs.result(job_id, timeout=DEADLINE).exit_code == 0
         jobspec = instance.run(["flux", "job", "info", str(job_id), "jobspec"]).stdout
-        assert json.loads(jobspec)["attributes"]["system"]["bank"] == "one"
+        assert json.loads(jobspec)["attributes"]["system"]["bank"] == "urgency 16"
         with pytest.raises(FluxError, match="false is forbidden here"):
             jobs.submit(from_command(["false"]))
         instance.rpc("config.load", {"ingest": {"validator": {"plugins": ["/no/such.py"]}}})
