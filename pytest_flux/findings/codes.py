@@ -189,6 +189,9 @@ CODES = {
     "output-protected": _cause(
         "A job's output file lies in a directory that the sandbox protects, such as the project."
     ),
+    "race-lost": _cause(
+        "`Pedantic mode <pedantic.rst>`_ has failed a request that came too early, or given it an outdated answer."
+    ),
     "job-failed": _cause("A job of the test has failed."),
     "rejected-submission": _cause("A submission was rejected, and so left no job."),
     "shell-error": _cause(

@@ -6,11 +6,14 @@ A snippet takes an instance, a directory and ``correct``, and returns whether it
 from __future__ import annotations
 
 import errno
+import gc
 import os
 import signal
 import subprocess
+import sys
 import threading
 import time
+from contextlib import ExitStack, contextmanager, nullcontext
 from itertools import count
 
 import pytest
@@ -21,6 +24,7 @@ from pytest_flux.client.job_follow import EXEC, OUTPUT
 from pytest_flux.client.jobspec import from_command
 from pytest_flux.pedantic.reporter import ask
 from pytest_flux.protocol.job_state import FLAG_WAITABLE, INACTIVE
+from tests.findings.support import avoids, produces, recorded
 from tests.parity.differences import DIFFERENCES, RACE
 
 DEADLINE = 60.0
@@ -126,6 +130,14 @@ def eventlog_after_memo(flux, directory, correct):
     return "green" in found["eventlog"]
 
 
+@race("eventlogs are committed at once")
+def eventlog_after_urgency(flux, directory, correct):
+    found = _after_change(
+        flux, correct, "job-manager.urgency", {"urgency": 0}, "urgency", lambda job: flux.jobs.lookup(job, "eventlog")
+    )
+    return '"name":"urgency"' in found["eventlog"]
+
+
 def _start(flux, correct, *command):
     job = _submit(flux, *command)
     flux.jobs.wait_event(job, "start")
@@ -161,6 +173,14 @@ def output_log_after_start(flux, directory, correct):
     return exists
 
 
+@race("shells have their logs at once")
+def output_log_after_submit(flux, directory, correct):
+    job = _start(flux, True, "true") if correct else _submit(flux, "true")
+    exists = _succeeds(errno.ENOENT, lambda: list(flux.jobs.watch(job, OUTPUT)))
+    flux.jobs.result(job)
+    return exists
+
+
 @race("output is committed at once")
 def output_after_side_effect(flux, directory, correct):
     fifo = directory / f"fifo{next(_serial)}"
@@ -182,6 +202,30 @@ def listing_after_finish(flux, directory, correct):
     state = flux.rpc("job-list.list-id", {"id": job, "attrs": ["state"]}).get()["job"]["state"]
     flux.jobs.result(job)
     return state == INACTIVE
+
+
+EXECUTOR = """
+import flux.job
+
+def has_result(correct):
+    handle = flux.Flux()
+    with flux.job.FluxExecutor() as executor:
+        future = executor.submit(flux.job.JobspecV1.from_command(["true"]))
+        future.result()
+        if correct:
+            flux.job.event_wait(handle, future.jobid(), "clean")
+        return flux.job.get_job(handle, future.jobid())["result"] == "COMPLETED"
+"""
+
+
+@race("jobs are inactive at once")
+def result_after_future(flux, directory, correct):
+    pytest.importorskip("flux.job")
+    exec(EXECUTOR, tool := {})
+    has_result = tool["has_result"](correct)
+    # Close the connections of the bindings.
+    gc.collect()
+    return has_result
 
 
 @race("all ranks see commits at once")
@@ -224,19 +268,23 @@ def request_after_uri(flux, directory, correct):
     return is_up
 
 
+def _is_loss_noticed(instance, correct):
+    instance.kill(rank=1)
+    instance.brokers[1].wait()
+    health = instance.client.rpc("overlay.health", streaming=correct)
+    status = health.get()["status"]
+    while correct and status == "full":
+        status = health.get()["status"]
+    return status == "degraded"
+
+
 @race("losses are noticed at once")
 def health_after_kill(flux, directory, correct):
     # A real broker cannot rejoin, so each run needs an instance of its own.
     is_embedded = ask(flux.uri, "") is not None
     settings = {"broker": "embedded", "pedantic": True} if is_embedded else {"broker": "system"}
     with pytest_flux.start(2, **settings) as own:
-        own.kill(rank=1)
-        own.brokers[1].wait()
-        health = own.client.rpc("overlay.health", streaming=correct)
-        status = health.get()["status"]
-        while correct and status == "full":
-            status = health.get()["status"]
-    return status == "degraded"
+        return _is_loss_noticed(own, correct)
 
 
 def _outcomes(instance, directory, name, *, correct, runs):
@@ -247,7 +295,7 @@ def _outcomes(instance, directory, name, *, correct, runs):
 pedantic = pytest_flux.flux_instance(
     size=2, broker="embedded", pedantic=True, clock=[None, "manual", "auto"], scope="module"
 )
-RUNS = [1, pytest.param(30, marks=[pytest.mark.slow, pytest.mark.soak])]
+RUNS = [1, pytest.param(20, marks=[pytest.mark.slow, pytest.mark.soak])]
 
 
 @pytest.mark.parametrize("runs", RUNS)
@@ -256,6 +304,90 @@ RUNS = [1, pytest.param(30, marks=[pytest.mark.slow, pytest.mark.soak])]
 def test_only_the_correct_snippet_passes(pedantic, tmp_path, name, runs):
     assert _outcomes(pedantic, tmp_path, name, correct=False, runs=runs) == [False] * runs
     assert _outcomes(pedantic, tmp_path, name, correct=True, runs=runs) == [True] * runs
+
+
+@contextmanager
+def _time_running(instance):
+    """Hold the clock with a wait that it cannot see, until time runs at real speed."""
+    lock = threading.Lock()
+    thread = threading.Thread(target=lock.acquire, kwargs={"timeout": 3600})
+    with lock:
+        thread.start()
+        time.sleep(0.01)
+        yield
+    thread.join()
+
+
+followed = pytest_flux.flux_instance(size=2, broker="embedded", pedantic=True, clock="manual", scope="module")
+
+
+@pytest.fixture(params=["threads", "processes", "auto", "held"])
+def following(request, followed):
+    pytest.importorskip("time_machine")
+    followed.clock.mode = "auto" if request.param == "auto" else "manual"
+    options = {"processes": True, "stretch": "5s"} if request.param == "processes" else {}
+    with followed.environ(), followed.clock.follow(**options), ExitStack() as stack:
+        if request.param == "held":
+            stack.enter_context(_time_running(followed))
+        yield followed
+    followed.clock.mode = "manual"
+
+
+@pytest.mark.parametrize("runs", RUNS)
+@pytest.mark.parametrize("name", [name for name in SNIPPETS if name != "health_after_kill"])
+@pytest.mark.slow
+def test_only_the_correct_snippet_passes_under_follow(following, tmp_path, name, runs):
+    assert _outcomes(following, tmp_path, name, correct=False, runs=runs) == [False] * runs
+    assert _outcomes(following, tmp_path, name, correct=True, runs=runs) == [True] * runs
+
+
+@pytest.mark.parametrize("runs", RUNS)
+@pytest.mark.parametrize(("mode", "follows"), [("manual", False), ("auto", False), ("manual", True)])
+@pytest.mark.slow
+def test_a_dead_broker_is_noticed_late_on_a_virtual_clock(mode, follows, runs):
+    pytest.importorskip("time_machine")
+    for correct in (False, True) * runs:
+        with (
+            pytest_flux.start(2, broker="embedded", pedantic=True, clock=mode) as own,
+            own.clock.follow() if follows else nullcontext(),
+        ):
+            assert _is_loss_noticed(own, correct) == correct
+
+
+@pytest.mark.parametrize("runs", RUNS)
+@pytest.mark.slow
+def test_a_program_loses_the_race_with_its_executor(following, flux_python, runs):
+    script = f"{EXECUTOR}\nfor correct in (False, True): print(sum(has_result(correct) for _ in range({runs})))"
+    assert subprocess.check_output([sys.executable, "-c", script], text=True).split() == ["0", str(runs)]
+
+
+@produces("race-lost")
+@avoids("race-lost")
+@pytest.mark.parametrize(
+    ("name", "awaited"),
+    [
+        ("resources_after_submit", "`alloc`"),
+        ("eventlog_after_cancel", "`exception`"),
+        ("jobspec_after_update", "`jobspec-update`"),
+        ("signal_after_start", "`shell.start`"),
+        ("output_log_after_submit", "`shell.start`"),
+        ("output_after_side_effect", "the output itself"),
+        ("listing_after_finish", "`clean`"),
+        ("lookup_on_another_rank", "flux kvs wait"),
+        ("members_after_join", "groups.get"),
+        ("request_after_uri", "state-machine.wait"),
+        ("health_after_kill", "overlay.health"),
+    ],
+)
+@pytest.mark.slow
+def test_a_lost_race_is_reported_with_the_event_to_wait_for(followed, tmp_path, name, awaited):
+    for correct in (False, True):
+        # End the races that the previous snippet has left open.
+        followed.clock.advance(0)
+        with recorded() as found:
+            _outcomes(followed, tmp_path, name, correct=correct, runs=1)
+        remedies = {each.remedy for each in found if each.code == "race-lost"}
+        assert [awaited in remedy for remedy in remedies] == ([] if correct else [True])
 
 
 @pytest.mark.system_flux

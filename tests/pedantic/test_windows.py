@@ -14,6 +14,7 @@ from pytest_flux.embedded.broker.races import clients
 from pytest_flux.embedded.broker.races.steps import GROUPS, LOSS, OUTPUT, RELEASE, SCHEDULE, SERVICES, START
 from pytest_flux.protocol.message import CONTROL, FLAG_NORESPONSE, FLAG_STREAMING, REQUEST, RESPONSE, Message
 from pytest_flux.system.process_table import has_proc
+from tests.findings.support import avoids, recorded
 from tests.pedantic.scripted_broker import CLIENT, OTHER, QUICK, ScriptedBroker
 
 WATCH = "job-info.eventlog-watch"
@@ -85,6 +86,29 @@ def test_a_window_closes_soon_after_all_waiters_are_asleep(broker, topic):
     assert broker.taken == [START]
 
 
+@pytest.mark.parametrize("topic", ["clock.hold", "clock.stretch", "clock.look"])
+def test_our_own_requests_to_the_clock_are_not_a_waiting_client(broker, topic):
+    _hold(broker, START)
+    broker.wait(topic, OTHER, keep_delays=True)
+    broker.asleep = {OTHER}
+    broker.advance(0.29)
+    assert not broker.taken
+
+
+@pytest.mark.parametrize(("other", "seconds"), [(None, 0.3), ("clock.look", 0.3), ("clock.advance", 0.015)])
+def test_under_a_driver_sleeping_clients_count_only_during_an_advance(broker, other, seconds):
+    broker.wait("clock.drive")
+    broker.wait(WATCH, id=1)
+    if other:
+        broker.wait(other, **{"driver": CLIENT} if other == "clock.look" else {})
+    broker.hold(START, 1)
+    broker.asleep = {CLIENT}
+    broker.advance(seconds - 0.01)
+    assert not broker.taken
+    broker.advance(0.02)
+    assert broker.taken == [START]
+
+
 def test_a_delay_uses_a_tenth_of_the_time_limit(broker):
     broker.wait(WATCH, id=1)
     broker.hold(START, 1, time_limit=1)
@@ -125,6 +149,8 @@ def test_the_second_look_closes_a_window(broker, step, topic, payload):
         ("job-list.list-id", {"id": 1, "state": 64, "pid": OTHER}),
         ("kvs.lookup", {"key": "other"}),
         ("clock.now", {"pid": OTHER}),
+        ("clock.holds", {}),
+        ("clock.look", {"keep_delays": True}),
     ],
 )
 def test_other_requests_leave_a_window_open(broker, topic, payload):
@@ -142,6 +168,7 @@ def test_other_requests_leave_a_window_open(broker, topic, payload):
         (SERVICES, "state-machine.wait", 0),
         (GROUPS, "groups.get", FLAG_STREAMING),
         (START, "clock.advance", 0),
+        (START, "clock.look", 0),
         (LOSS, "module.load", 0),
     ],
 )
@@ -194,6 +221,18 @@ def test_components_reach_the_races_only_in_pedantic_mode(broker, monkeypatch):
         races.delay(OUTPUT, 1, lambda: broker.taken.append(OUTPUT))
         races.hide_event(1, "memo")
         assert (broker.taken, _visible_events(broker)) == ([OUTPUT], 3 if active else 4)
+
+
+@avoids("race-lost")
+def test_a_client_that_polls_has_lost_no_race(broker):
+    with recorded() as found:
+        broker.submit(1)
+        broker.send("job-info.lookup", id=2, keys=["R"])
+        broker.send("job-list.list")
+        broker.hold(RELEASE, 1)
+        broker.send("job-list.list")
+    assert broker.races.holds_step(RELEASE, 1)
+    assert found == []
 
 
 # -- catching up

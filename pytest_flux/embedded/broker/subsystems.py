@@ -14,7 +14,6 @@ import errno
 import os
 from collections.abc import Callable, Mapping
 
-from pytest_flux.embedded.broker import races
 from pytest_flux.embedded.broker.boot.recovery import discards_changes, is_in_place, is_recovery, place, restore
 from pytest_flux.embedded.broker.core import defaults
 from pytest_flux.embedded.broker.modules.table import Arguments, ModuleConfig, Modules
@@ -490,8 +489,6 @@ class Subsystems:
     @property
     def is_settled(self) -> bool:
         """Whether no job is being started or killed at the moment."""
-        if races.active is not None and races.active.holds_steps:
-            return False
         return self._executor is None or self._executor.is_settled
 
     def has_active_jobs(self) -> bool:

@@ -219,7 +219,8 @@ class Driver(Follower):
         """Allow local jumps up to ``due``, unless a request or a program may start another timer."""
         if self._effects is not None:
             self._effects.ignore_writes()
-        if (self.members is not None or not self.programs.may_exist) and requests == self.requests:
+        is_quiet = requests == self.requests and not self.link.is_delaying
+        if is_quiet and (self.members is not None or not self.programs.may_exist):
             self.due = due
 
     def list_programs(self) -> list[int]:
@@ -232,11 +233,19 @@ class Driver(Follower):
         return pids
 
     def look(
-        self, goal: int = 0, *, is_event: bool = False, is_deadline: bool = False, wakes: bool = False
+        self,
+        goal: int = 0,
+        *,
+        is_event: bool = False,
+        is_deadline: bool = False,
+        wakes: bool = False,
+        keeps_delays: bool = False,
     ) -> tuple[float, list[Hold]]:
         """As ``Link.look``, but to our time if that is later. ``is_event``: something happens at the goal."""
         self.link.last_event = self.shared_event
-        due, holds = self.link.look(max(goal, self.now), self.list_programs, is_deadline=is_deadline, wakes=wakes)
+        due, holds = self.link.look(
+            max(goal, self.now), self.list_programs, is_deadline=is_deadline, wakes=wakes, keeps_delays=keeps_delays
+        )
         self.set_time(self.link.reached)
         self._see_shared_event(self.link.last_event)
         if is_event and self.stretch_limit:

@@ -44,6 +44,8 @@ class Link:
         """Whether the last look has found any processes."""
         self.has_jobs = False
         """Whether the last look has found active jobs."""
+        self.is_delaying = False
+        """Whether the last look has found that pedantic mode is holding something back."""
         self.last_event = now
         """The time of the last shared event (``stretch.py``). Each look sends it to rank 0, and updates it."""
         self.poller = 0
@@ -57,12 +59,13 @@ class Link:
         self._watch: ProcessWatch | None = None
 
     def look(
-        self, goal: int, list_programs: Callable[[], list[int]], *, is_deadline: bool, wakes: bool = False
+        self, goal: int, list_programs: Callable[[], list[int]], *, is_deadline: bool, wakes: bool, keeps_delays: bool
     ) -> tuple[float, list[Hold]]:
         """Move the instance to ``goal``. Return its next timer, and the holds of its processes and the programs.
 
         ``is_deadline`` means that a thread wakes at the goal. The instance stops early if a fault happens on the way.
-        With ``wakes``, the next process that is due takes its turn first.
+        With ``wakes``, the next process that is due takes its turn first. The delays of pedantic mode end first,
+        unless the look ``keeps_delays``.
         """
         # This comes first: a member that blocks later may have started a program that the lists lack.
         blocked = {} if self.members is None else self.members.find_blocked()
@@ -75,6 +78,7 @@ class Link:
                 **request,
                 **blocked,
                 "wake": wakes,
+                "keep_delays": keeps_delays,
                 "event": self.last_event / MICROSECONDS,
                 "programs": programs,
                 "members": joined,
@@ -82,6 +86,7 @@ class Link:
             }
         )
         self.is_busy = state["busy"] or bool(programs or joined)
+        self.is_delaying = state.get("delaying", False)
         if polling := state.get("polling"):
             self.last_event = round(polling["event"] * MICROSECONDS)
             self.has_jobs, self.poller = polling["has_jobs"], polling["script"]

@@ -150,6 +150,11 @@ class Members:
         """When the first member is due."""
         return min(self._deadlines(), default=(math.inf, 0))[0]
 
+    @property
+    def has_released_thread(self) -> bool:
+        """Whether a thread of a member is due because another one has released it."""
+        return any(self._declared[pid].is_released for _, pid in self._deadlines())
+
     def check_polled_waits(self, progress: object) -> bool:
         """Let members check the waits that have no descriptor. Return False if nothing has changed since they did."""
         state = (progress, {pid: each.waits for pid, each in self._declared.items()})

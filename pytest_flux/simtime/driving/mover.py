@@ -7,6 +7,8 @@ The mover collects the holds of threads and processes, asks ``arbiter.py`` how f
 that are due. The instance's events come first. Then the test's threads wake one at a time, in the order in which they
 were started, so that their order does not depend on the OS. Processes that sleep on the instance follow
 (``embedded/broker/clock/turns.py``), and members come last. Nothing must hold time before each of these steps.
+
+A step that pedantic mode holds back is due before all of these. Until then, racy code has its chance to fail.
 """
 
 from __future__ import annotations
@@ -170,7 +172,7 @@ class Mover:
             must_ask = due <= driver.now or self._members is not None or step is not self._no_step
             if must_ask or any(thread.asked for thread in driver.threads[:]):
                 driver.link.own_holds += threads
-                due, holds = driver.look()
+                due, holds = driver.look(keeps_delays=True)
             if running and not threads and not holds:
                 threads = self._look_at_threads(running, progress)
             return self._apply_rule(step, holds + threads, due, requests, progress)
@@ -195,6 +197,9 @@ class Mover:
             if not holds and members is None and step is self._no_step:
                 driver.allow_local_jumps(due, requests)
             holds = [*holds, Hold(CHANGED)]
+        if driver.link.is_delaying and self._is_nothing_racing(holds):
+            driver.look()
+            return SHORTEST_PAUSE
         how, goal = self.arbiter.move(holds, driver.now, min(due, deadline, step.horizon), due, step.force)
         if how == JUMP:
             for thread in driver.threads[:]:
@@ -213,6 +218,22 @@ class Mover:
         if how == RUN and goal >= min(due, deadline):
             return SHORTEST_PAUSE
         return self.arbiter.pause
+
+    def _is_nothing_racing(self, holds: list[Hold]) -> bool:
+        """Whether the delays of pedantic mode must end, because nothing is on its way to a racy request."""
+        # The result of a FluxExecutor's future reaches the thread that waits for it only when that thread is woken.
+        if any(wait.is_released for wait in self.driver.open_waits()):
+            return False
+        if self._members is not None and self._members.has_released_thread:
+            return False
+        if not holds:
+            return True
+        # A wait that we cannot see may be for the delayed step, but one look is no proof of such a wait. A job that
+        # has outlasted its grace period is computing, and must not make the other jobs late.
+        earlier, is_running = self.arbiter.holds, self.arbiter.is_running
+        return bool(earlier) and all(
+            each.kind == WAITING or (is_running and each.in_job) for each in (*earlier, *holds)
+        )
 
     @property
     def _is_early(self) -> bool:
@@ -277,7 +298,7 @@ class Mover:
         driver, link = self.driver, self.driver.link
         if driver.members is None or goal == due or link.has_ended:
             due, holds = driver.look(goal, is_event=goal == due, is_deadline=is_deadline)
-            return due, not holds
+            return due, not (holds or link.is_delaying)
         # No timer expires, so only a fault could wake a process. With members, a look precedes the next jump anyway.
         is_same = link.move_quietly(goal) == due
         driver.set_time(link.reached)
@@ -294,7 +315,7 @@ class Mover:
         if not has_news and due <= driver.now < driver.next_deadline():
             if driver.link.poller:
                 self.crawl.note_waking(driver.link.poller)
-            driver.look(is_event=True, wakes=True)
+            driver.look(is_event=True, wakes=True, keeps_delays=True)
             return 0.0
         if self._members is None or (not has_news and driver.next_deadline() <= driver.now):
             reach = driver.now + self._step.reach
@@ -304,7 +325,8 @@ class Mover:
             return SHORTEST_PAUSE if has_running else LONGEST_PAUSE
         if has_news:
             return 0.0
-        is_woken = self._members.wake_first(driver.now, min(due, driver.next_deadline(), self._step.horizon))
+        limit = driver.now if driver.link.is_delaying else min(due, driver.next_deadline(), self._step.horizon)
+        is_woken = self._members.wake_first(driver.now, limit)
         self._last_look = (driver.now, *self._last_look[1:])
         if is_woken:
             self.crawl.note_waking(self._members.last_woken)
@@ -330,9 +352,9 @@ class Mover:
             if goal > driver.now:
                 self._prepare_move(goal)
                 driver.link.own_holds += [each for each in self.arbiter.holds if each.pid == os.getpid()]
-                due, _ = driver.look(goal, is_event=True)
+                due, _ = driver.look(goal, is_event=True, keeps_delays=True)
             while due <= driver.now:
-                due, _ = driver.look(is_event=True, wakes=True)
+                due, _ = driver.look(is_event=True, wakes=True, keeps_delays=True)
             driver.wake_due(most=None)
             if self._members is not None:
                 self._members.wake_all(driver.now)

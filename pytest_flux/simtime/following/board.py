@@ -35,7 +35,7 @@ STRETCH_LIMIT = 11  # The duration of ``stretch``; 0 for True and False.
 EVENT = 12  # The time of the last shared event (``stretch.py``).
 _FIELDS = 13
 
-_HEADER = struct.Struct("8q")
+_HEADER = struct.Struct("9q")
 _MOST_THREADS = 500
 _TABLE_SIZE = _HEADER.size + 8 * _MOST_THREADS
 
@@ -69,9 +69,8 @@ class Declaration:
     """What a member has declared about its threads."""
 
     def __init__(self, data: bytes) -> None:
-        deadline, event, after_event, waits, is_polled, is_busy, has_socket_timeouts, count = _HEADER.unpack_from(
-            data
-        )
+        deadline, event, after_event, waits, *flags, count = _HEADER.unpack_from(data)
+        is_polled, is_busy, is_released, has_socket_timeouts = flags
         self.deadline: float = math.inf if deadline in (0, NEVER) else deadline
         """The earliest deadline of its threads."""
         self._event: int = event
@@ -82,6 +81,8 @@ class Declaration:
         """Whether a thread only notices the end of its wait if the member is asked to check."""
         self.is_busy = bool(is_busy)
         """Whether a thread is starting, or expects a prompt answer from a broker."""
+        self.is_released = bool(is_released)
+        """Whether a thread has been released by another one, and is due for that reason."""
         self.has_socket_timeouts = bool(has_socket_timeouts)
         """Whether it has set SO_RCVTIMEO or SO_SNDTIMEO, so that a blocking call may have a real timeout."""
         self.running: Sequence[int] = struct.unpack_from(f"{count}q", data, _HEADER.size)
@@ -110,6 +111,7 @@ class Table:
         *,
         is_polled: bool,
         is_busy: bool,
+        is_released: bool = False,
         event: int = 0,
         after_event: float = math.inf,
     ) -> None:
@@ -122,6 +124,7 @@ class Table:
             waits,
             is_polled,
             is_busy,
+            is_released,
             self.has_socket_timeouts,
             len(running),
             *running,

@@ -117,6 +117,7 @@ class Member(Follower):
         while changes != self.changes:
             changes, deadline, running, is_polled, is_busy = self.changes, math.inf, [], False, False
             event, after_event = self.shared_event, math.inf
+            is_released = False
             for thread in self.threads[:]:
                 wait = thread.wait
                 if wait is None or wait.is_over:
@@ -126,12 +127,14 @@ class Member(Follower):
                     deadline = min(deadline, self._stretcher.deadline_of(wait, event))
                     after_event = min(after_event, self._stretcher.deadline_of(wait, math.inf))
                     is_polled = is_polled or wait.is_done is not None
+                    is_released = is_released or wait.is_released
             self._table.declare(
                 deadline,
                 self._waits,
                 running,
                 is_polled=is_polled,
                 is_busy=is_busy,
+                is_released=is_released,
                 event=event,
                 after_event=after_event,
             )

@@ -148,7 +148,7 @@ class Timeline:
 
     def wake_next(self, wait: Wait) -> None:
         """End a wait as soon as all threads are waiting."""
-        wait.deadline, wait.events = self.now, -1
+        wait.deadline, wait.events, wait.is_released = self.now, -1, True
         self.note_change()
 
     def wake_due(self, most: int | None) -> bool:

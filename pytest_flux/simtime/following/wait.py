@@ -87,6 +87,8 @@ class Wait:
     """
 
     is_over = has_real_timeout = False
+    is_released = False
+    """Whether another thread has ended the wait, which only lasts until all threads are waiting."""
     descriptors: Collection[int] = ()
     """The descriptors that the thread waits to read, or a dictionary with the poll() flags of each."""
     waker: Waker | None = None

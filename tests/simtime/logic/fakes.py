@@ -47,15 +47,16 @@ class Instance:
     def __init__(self):
         self.now, self.barrier = 0.0, math.inf
         self.timers, self.looks = [], []
-        self.holds, self.is_busy = [], False
+        self.holds, self.is_busy, self.is_delaying = [], False, False
         self.on_look = lambda: None
 
     def look(self, payload):
         self.looks.append(payload)
+        self.is_delaying = self.is_delaying and payload.get("keep_delays", False)
         self.on_look()
         self.now = max(self.now, min(payload.get("to", 0), self.barrier))
         due = min((timer for timer in self.timers if timer > self.now), default=None)
-        processes = {"busy": self.is_busy, "holds": self.holds, "inferred": []}
+        processes = {"busy": self.is_busy, "holds": self.holds, "inferred": [], "delaying": self.is_delaying}
         return {"now": self.now, "next": due, **processes}
 
     def rpc(self, _topic, payload, nodeid):

@@ -66,6 +66,30 @@ def test_events_come_before_threads(driver, instance, mover):
     assert ([wait.is_over for wait in waits], driver.due, len(instance.looks)) == ([True, False], 99 * S, 3)
 
 
+def test_pedantic_delays_end_before_a_thread_that_is_due_wakes(driver, instance, mover):
+    wait, instance.is_delaying = begin(driver, 0, driver.leader), True
+    mover._move()
+    assert (instance.is_delaying, wait.is_over) == (False, False)
+    mover._move()
+    assert wait.is_over
+
+
+def test_a_thread_that_an_executor_has_released_races_with_pedantic_delays(driver, instance, mover):
+    wait, instance.is_delaying = begin(driver, None, driver.leader), True
+    driver.wake_next(wait)
+    mover._move()
+    assert (instance.is_delaying, wait.is_over, driver.due) == (True, True, -math.inf)
+
+
+@pytest.mark.parametrize(("kind", "delaying"), [(WORKING, [True, True]), (WAITING, [True, False])])
+def test_pedantic_delays_last_while_something_is_working(driver, instance, mover, kind, delaying):
+    begin(driver, 10, driver.leader)
+    instance.holds, instance.is_delaying = [Hold(kind, 7)], True
+    for expected in delaying:
+        mover._move()
+        assert (instance.is_delaying, driver.now) == (expected, 0)
+
+
 @pytest.mark.parametrize(("timer", "deadline"), [(0.5, 1), (99, 10)])
 def test_an_event_of_the_instance_ends_stretching(driver, instance, mover, timer, deadline):
     instance.timers = [100 + timer]

@@ -12,6 +12,7 @@ import math
 from collections import deque
 from collections.abc import Callable
 
+from pytest_flux.embedded.broker import races
 from pytest_flux.embedded.broker.clock.advance import Advance
 from pytest_flux.embedded.broker.clock.auto import AutoHolds
 from pytest_flux.embedded.broker.clock.inspection import Inspections, Leadership
@@ -273,7 +274,7 @@ class LeadingTimekeeper(RootTimekeeper):
         elif self._requests:
             self._requests.pass_next()
         elif self._calls:
-            if not self._workload.unsettled():
+            if not self._is_unsettled():
                 self._make_calls()
         elif self.stops:
             return
@@ -291,12 +292,12 @@ class LeadingTimekeeper(RootTimekeeper):
 
     def _move_by_itself(self) -> None:
         # The test is not on this clock, so event logs vary anyway, and time runs without standing still first.
-        is_held = self.is_busy and (self._workload.unsettled() or not self._is_worth_a_look())
+        is_held = self.is_busy and (self._is_unsettled() or not self._is_worth_a_look())
         if is_held or not self._may_jump(self._look(Look()), self.next_timer(), over_none):
             self._let_run()
             return
         self._halt()
-        if (due := self.next_timer()) is not None and not self._workload.unsettled() and not self.auto.find():
+        if (due := self.next_timer()) is not None and not self._is_unsettled() and not self.auto.find():
             self._step(due)
 
     def _may_jump(self, holds: list[Hold], deadline: int | None, force: Force) -> bool:
@@ -333,7 +334,7 @@ class LeadingTimekeeper(RootTimekeeper):
         self._halt()
         if advance.by is not None:
             advance.goal, advance.by = self.clock.state[0] + advance.by, None
-        if self._workload.unsettled() or (advance.look is None and not self._may_advance(advance)):
+        if self._must_settle_first(advance) or (advance.look is None and not self._may_advance(advance)):
             return
         self.polling.collect_events()
         now, due = self.clock.state[0], self.next_timer()
@@ -356,6 +357,13 @@ class LeadingTimekeeper(RootTimekeeper):
                 due = self.stops.lead_into_guard(due)
             state = {**self.describe(), "next": self.to_seconds(due)}
             self._take_advance().respond(state | processes)
+
+    def _must_settle_first(self, advance: Advance) -> bool:
+        look, is_moving = advance.look, (advance.goal or 0) > self.clock.state[0]
+        if look is not None and look.driver and (look.keeps_delays or not is_moving):
+            # The test's threads stand still until the driver has its answer, so they could never lose a race.
+            return self._workload.unsettled()
+        return self._is_unsettled()
 
     def _may_advance(self, advance: Advance) -> bool:
         if self._next_look is not None:
@@ -388,7 +396,7 @@ class LeadingTimekeeper(RootTimekeeper):
         if self._has_passed_holds:
             # The holds have had their grace period, so waiting for them again would be in vain.
             how = RUN
-        elif self._workload.unsettled() or self._next_look is not None:
+        elif self._is_unsettled() or self._next_look is not None:
             return
         else:
             now = self.clock.state[0]
@@ -445,7 +453,7 @@ class LeadingTimekeeper(RootTimekeeper):
             "script": self.polling.last_poller,
             "has_jobs": self._workload.has_jobs(),
         }
-        return {"holds": holds, "inferred": self._table.inferred, "polling": polling}
+        return {"holds": holds, "inferred": self._table.inferred, "polling": polling, "delaying": races.is_delaying()}
 
     def _look(self, look: Look) -> list[Hold]:
         holds = []

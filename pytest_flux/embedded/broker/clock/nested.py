@@ -112,7 +112,7 @@ class NestedTimekeeper(Timekeeper):
         # The outermost instance sees this broker as a task of a job. The report already shows that the broker only
         # waits, and its CPU time must be ignored because the survey itself wakes it.
         report, pid = super()._own_report(), os.getpid()
-        is_settled = self._is_on and not self._workload.unsettled()
+        is_settled = self._is_on and not self._is_unsettled()
         return report._replace(
             unsettled=not is_settled, clients=[pid, *report.clients], ignored=[pid, *report.ignored]
         )

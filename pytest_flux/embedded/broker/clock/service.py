@@ -127,6 +127,8 @@ class ClockService(Service):
         a request with ``wake`` begins the next turn.
         If it has just seen the process ``blocked`` with the CPU seconds ``cpu``, that saves a second look.
         With ``quiet``, only the clock moves, and the answer does not describe the processes.
+        The answer's ``delaying`` says that pedantic mode is holding something back. A look ends these delays, unless
+        it has ``keep_delays``.
         ``event`` and the answer's ``polling`` exchange the time of the last event for ``polling.py``.
         """
         if (event := request.field("event", float, None)) is not None:
@@ -142,7 +144,8 @@ class ClockService(Service):
             raise ProtocolError("expected a list of holds", request.topic) from None
         members = _process_ids(request, "members")
         is_quiet, wakes = request.field("quiet", bool, False), request.field("wake", bool, False)
-        look = Look(programs, passive, members, driver, holds, is_first, blocked, is_quiet, wakes)
+        keeps_delays = request.field("keep_delays", bool, False)
+        look = Look(programs, passive, members, driver, holds, is_first, blocked, is_quiet, wakes, keeps_delays)
         return self._add(request, goal, look=look)
 
     @method("drive", waits=True)

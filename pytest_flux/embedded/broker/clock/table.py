@@ -51,6 +51,7 @@ class Look(NamedTuple):
     blocked: tuple[int, float] | None = None
     skips_processes: bool = False
     wakes: bool = False
+    keeps_delays: bool = False
 
 
 class HoldTable:

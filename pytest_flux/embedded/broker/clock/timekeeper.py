@@ -27,6 +27,7 @@ import os
 from collections.abc import Callable, Sequence
 from functools import partial
 
+from pytest_flux.embedded.broker import races
 from pytest_flux.embedded.broker.clock.start import set_start
 from pytest_flux.embedded.broker.overlay.peers import HEARTBEAT, Child
 from pytest_flux.protocol.message import CONTROL, Message
@@ -140,6 +141,10 @@ class Timekeeper:
     def _children(self) -> list[int]:
         """The timekeepers that get their time from this one."""
         return list(self._overlay.online)
+
+    def _is_unsettled(self) -> bool:
+        """Whether a job is being started or killed, or pedantic mode is holding back a step."""
+        return self._workload.unsettled() or races.holds_steps()
 
     # -- the time
 

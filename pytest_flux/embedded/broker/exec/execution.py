@@ -182,8 +182,8 @@ class Execution:
 
     @property
     def is_settled(self) -> bool:
-        """Whether no shell is starting or ending: either all tasks are running, or everything has ended."""
-        return self._state in (State.RUNNING, State.OVER)
+        """Whether no shell is starting or ending: all tasks are running, have ended, or are being held back."""
+        return self._state in (State.RUNNING, State.OVER) or races.holds_step(races.steps.START, self._work.job_id)
 
     @property
     def is_recoverable(self) -> bool:

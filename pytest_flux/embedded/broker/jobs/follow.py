@@ -12,6 +12,7 @@ from pytest_flux.embedded.broker.core.flow import WIDE, Flow
 from pytest_flux.embedded.broker.kvs.namespace import PRIMARY
 from pytest_flux.embedded.broker.kvs.tree import STREAM, WAITCREATE, WATCH, WATCH_APPEND, WATCH_INITIAL_SENTINEL
 from pytest_flux.embedded.broker.kvs.watch import Watch
+from pytest_flux.embedded.broker.races.reports import report_lost
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.eventlog import decode_event
 from pytest_flux.protocol.fluid import kvs_key
@@ -223,6 +224,9 @@ class GuestFollower(Follower):
             # The job's namespace was removed, and its content is now in the job's directory.
             self._leave()
             return
+        is_missing = error is not None and error.errnum == errno.ENOENT
+        if is_missing and self.path in _OF_SHELLS and not self._is_complete and races.active is not None:
+            report_lost(races.steps.START, self.request.topic, self.job.id)
         super()._ended(error)
 
     def _complete(self) -> None:

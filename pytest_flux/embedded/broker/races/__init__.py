@@ -6,6 +6,7 @@ Components call :func:`delay` wherever flux-core takes a step later than we do.
 * ``requests``: what each request can learn about a race.
 * ``windows``: how long a race stays open. ``clients``: whether a client has paused.
 * ``catch_up``: why a delay gives no request an advantage. ``stale``: the outdated KVS views.
+* ``reports``: what the user is told about a lost race.
 
 Every broker imports this file, but only rank 0 of a pedantic instance imports the tracker.
 """
@@ -20,7 +21,7 @@ if TYPE_CHECKING:
 
     from pytest_flux.embedded.broker.races.tracker import Races
 
-__all__ = ["active", "delay", "hide_event", "steps"]
+__all__ = ["active", "delay", "hide_event", "holds_step", "holds_steps", "is_delaying", "steps"]
 
 active: Races | None = None
 """The races of this process, if it is rank 0 of a pedantic instance."""
@@ -35,6 +36,21 @@ def delay(step: str, job_id: int, proceed: Callable[[], None], time_limit: float
         proceed()
     else:
         active.delay(step, job_id, proceed, time_limit)
+
+
+def holds_step(step: str, job_id: int) -> bool:
+    """Whether this step of a job is being held back."""
+    return active is not None and active.holds_step(step, job_id)
+
+
+def holds_steps() -> bool:
+    """Whether any step is overdue, so that a virtual clock must not jump."""
+    return active is not None and active.holds_steps
+
+
+def is_delaying() -> bool:
+    """Whether a step or an answer is being held back."""
+    return active is not None and active.is_delaying
 
 
 def hide_event(job_id: int, name: str) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from pytest_flux.embedded.broker.races.steps import GROUPS, LOSS, OUTPUT, RELEASE, SCHEDULE, START
 from pytest_flux.protocol.errors import ProtocolError
 
 TYPE_CHECKING = False
@@ -23,6 +24,28 @@ AFTER_COMMIT = frozenset(
 WAITS = frozenset((*AFTER_COMMIT, "job-manager.wait", "groups.get"))
 """Requests that wait for jobs."""
 
+_RACES_OF_TOPICS = {
+    "job-manager.kill": (SCHEDULE, START),
+    "job-manager.raise": (START,),
+    "job-info.update-lookup": (SCHEDULE,),
+    "job-list.list": (RELEASE,),
+    "job-list.list-id": (RELEASE,),
+    "groups.get": (GROUPS,),
+    "overlay.health": (LOSS,),
+    "resource.status": (LOSS,),
+    "resource.sched-status": (LOSS,),
+}
+_RACES_OF_KEYS = {"R": (SCHEDULE,), "eventlog": (RELEASE,), "guest.output": (SCHEDULE, START, OUTPUT)}
+
+
+def races_of(message: Message) -> tuple[str, ...]:
+    """The steps whose delay makes a request fail, or gives it an outdated answer."""
+    if message.topic == "job-info.lookup" and isinstance(keys := payload_of(message).get("keys"), list):
+        return tuple(step for key, steps in _RACES_OF_KEYS.items() if key in keys for step in steps)
+    steps = _RACES_OF_TOPICS.get(message.topic or "", ())
+    is_waiting = message.is_streaming or (message.topic == "job-list.list-id" and is_wait(message))
+    return () if is_waiting else steps
+
 
 def sees_commit(message: Message, job_id: int) -> bool:
     """Whether a waiting request would reveal a job's hidden event. Watchers of the main eventlog are held instead."""
@@ -36,6 +59,13 @@ def is_wait(message: Message) -> bool:
     if message.topic == "job-list.list-id":
         return bool(payload_of(message).get("state"))
     return message.topic in WAITS
+
+
+def moves_time(message: Message) -> bool:
+    """Whether a request to the clock expects everything that is due to have happened. The others only watch it."""
+    if message.topic == "clock.look":
+        return not payload_of(message).get("keep_delays")
+    return message.topic in ("clock.advance", "clock.next")
 
 
 def payload_of(message: Message) -> dict[str, Any]:

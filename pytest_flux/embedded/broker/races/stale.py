@@ -8,6 +8,7 @@ answers them from the previous root.
 
 from __future__ import annotations
 
+from pytest_flux.embedded.broker.races.reports import report_lost
 from pytest_flux.embedded.broker.races.steps import KVS
 from pytest_flux.protocol.message import CONTROL, ROLE_OWNER, encode_json
 
@@ -44,6 +45,7 @@ class StaleKvs:
         elif payload.get("namespace") == self._namespace and message.rolemask & ROLE_OWNER:
             self._windows.look((KVS,))
             if self._windows.get(KVS) is not None:
+                report_lost(KVS, "kvs.lookup")
                 root = {"ver": 1, "type": "dirref", "data": [self._root]}
                 message.payload = encode_json({"rootdir": root, **payload})
 

@@ -35,6 +35,7 @@ import errno
 
 from pytest_flux.embedded.broker.races.catch_up import CatchUp, overdue_steps
 from pytest_flux.embedded.broker.races.clients import LatestClient, starts_quickly
+from pytest_flux.embedded.broker.races.reports import report_lost
 from pytest_flux.embedded.broker.races.requests import (
     ABOUT_BROKERS,
     ABOUT_JOBS,
@@ -45,7 +46,9 @@ from pytest_flux.embedded.broker.races.requests import (
     WATCHES,
     is_wait,
     job_of,
+    moves_time,
     payload_of,
+    races_of,
     sees_commit,
 )
 from pytest_flux.embedded.broker.races.stale import StaleKvs
@@ -97,7 +100,7 @@ class Races:
         self._held = held
         self._pid_of = pid_of
         self._client = LatestClient(reactor.monotonic)
-        self._windows = Windows(reactor, self._waiters, self._client)
+        self._windows = Windows(reactor, self._waiters, self._is_driven, self._client)
         self._catch_up = CatchUp(reactor, router.request)
         self.kvs = StaleKvs(router, self._windows)
         self._is_running = False
@@ -108,8 +111,17 @@ class Races:
 
     @property
     def holds_steps(self) -> bool:
-        """Whether a step is overdue, so that a virtual clock must not move."""
+        """Whether a step is overdue, so that a virtual clock must not jump."""
         return self._windows.holds_steps or self._catch_up.is_active
+
+    @property
+    def is_delaying(self) -> bool:
+        """Whether a step or an answer is being held back."""
+        return bool(self._windows) or self._catch_up.is_active
+
+    def holds_step(self, step: str, job_id: int) -> bool:
+        """Whether this step of a job is being held back."""
+        return self._windows.get(step, job_id) is not None
 
     def state_changed(self, state: str) -> None:
         """Follow the broker's state. Jobs only race while it is "run", so that a shutdown is never delayed."""
@@ -163,8 +175,14 @@ class Races:
         return (request for request in self._held() if request.topic in topics)
 
     def _waiters(self) -> set[int]:
-        waiting = (each for each in self._held() if each.topic in WAITS or each.topic.startswith("clock."))
+        waiting = (each for each in self._held() if each.topic in WAITS or moves_time(each.message))
         return {self._pid_of(request.message) for request in waiting}
+
+    def _is_driven(self) -> bool:
+        """Whether the clock has a driver, and no other client is moving it. The driver's looks would queue up."""
+        held = [each.message for each in self._held() if each.topic.startswith("clock.")]
+        is_moved = any(moves_time(each) and "driver" not in payload_of(each) for each in held)
+        return not is_moved and any(each.topic == "clock.drive" for each in held)
 
     # -- the eventlog
 
@@ -193,7 +211,11 @@ class Races:
         if window is None or job_id != lagging or window not in map(self._windows.get, (SCHEDULE, EVENTLOG)):
             return text
         position = text.rfind(f'"name":"{name}"')
-        return text if position < 0 else text[: text.rfind("\n", 0, position) + 1]
+        if position < 0:
+            return text
+        if window is self._windows.get(EVENTLOG):
+            report_lost(EVENTLOG, "job-info.lookup", job_id, name)
+        return text[: text.rfind("\n", 0, position) + 1]
 
     # -- requests of clients
 
@@ -205,12 +227,18 @@ class Races:
             return True
         if not message.wants_response:
             return False
-        self._client.note_request(self._pid_of(message))
         topic, windows = message.topic or "", self._windows
         service = topic.partition(".")[0]
+        if service == "clock" and topic != "clock.now":
+            # These requests are our own, and say nothing about the client that may be racing.
+            if windows and moves_time(message):
+                windows.close_all()
+            return False
+        self._client.note_request(self._pid_of(message))
         if service in LOADED_BY_RC1:
             windows.look((SERVICES,))
             if windows.get(SERVICES) is not None:
+                report_lost(SERVICES, topic)
                 self._router.refuse(message, errno.ENOSYS, f"No service matching {topic} is registered")
                 return True
         if service in ABOUT_BROKERS:
@@ -221,8 +249,8 @@ class Races:
             if message.is_streaming:
                 windows.close(GROUPS)
             windows.look((GROUPS,))
-        elif service in ("clock", "module") and topic != "clock.now":
-            # Both expect everything that is due to have happened.
+        elif service == "module":
+            # A module expects everything that is due to have happened.
             windows.close_all()
         elif topic == "job-ingest.submit" and self._is_running:
             windows.open(SCHEDULE)
@@ -233,7 +261,20 @@ class Races:
                 self._look(topic, 0)
         elif service in JOB_SERVICES or topic in WAITS:
             self._look(topic, job_of(payload_of(message)), waits=is_wait(message))
+        if windows:
+            self._report_lost_races(message)
         return False
+
+    def _report_lost_races(self, message: Message) -> None:
+        if not (steps := races_of(message)):
+            return
+        job_id = job_of(payload_of(message))
+        for (step, held_id), window in self._windows.about(job_id):
+            # A client that polls finds jobs in CLEANUP as a matter of course.
+            is_expected = step == RELEASE and not window.was_awaited
+            is_other_job = step == SCHEDULE and job_id != self._latest
+            if step in steps and not (is_expected or is_other_job):
+                report_lost(step, message.topic or "", held_id or job_id)
 
     def _release_overdue_steps(self, message: Message) -> float:
         """Close the windows that would help a request. Return the longest time for which one has held a step."""

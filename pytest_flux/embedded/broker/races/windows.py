@@ -11,6 +11,10 @@ and too long for correct code. So the clients decide. A window closes:
 * before a request that it would help (see ``catch_up``).
 * at its time limit, because a client may be waiting for something that we cannot see, such as a file. On an
   overloaded machine the racy command starts more slowly, so the limit grows with the load, as flux-core's windows do.
+* when a client moves a virtual clock. Merely looking at the clock or its holds does not count.
+
+Under ``follow()``, a client that is asleep may only be waiting for the clock's driver to wake it. So the driver
+closes the windows when nothing is working (``simtime/driving/mover.py``), and we do not judge by sleeping processes.
 
 The times are real, whatever the instance's clock: they are about the clients' processes.
 """
@@ -52,14 +56,16 @@ def slowdown() -> float:
 class Window:
     """An open race. ``steps`` are called in order when it closes.
 
-    ``witnesses`` are the process ids of the clients that were active when it opened.
+    ``witnesses`` are the process ids of the clients that were active when it opened. It ``was_awaited`` if any
+    of them was waiting then, rather than polling.
     """
 
-    __slots__ = ("deadline", "looks", "opened", "quiet", "steps", "witnesses")
+    __slots__ = ("deadline", "looks", "opened", "quiet", "steps", "was_awaited", "witnesses")
 
-    def __init__(self, opened: float, deadline: float, witnesses: set[int]) -> None:
+    def __init__(self, opened: float, deadline: float, client: int, waiters: set[int]) -> None:
         self.opened = opened
-        self.witnesses = witnesses
+        self.witnesses = {client, *waiters}
+        self.was_awaited = bool(waiters)
         self.deadline = deadline
         self.looks = 0
         self.quiet = 0
@@ -70,9 +76,13 @@ class Windows:
     """The open windows, by kind and job id (0 if the window is not about one job).
 
     ``waiters`` returns the process ids of the clients that are waiting, with 0 for those on other ranks.
+    ``is_driven`` returns whether the driver of a virtual clock tells us when the clients are idle.
     """
 
-    def __init__(self, reactor: Reactor, waiters: Callable[[], set[int]], client: LatestClient) -> None:
+    def __init__(
+        self, reactor: Reactor, waiters: Callable[[], set[int]], is_driven: Callable[[], bool], client: LatestClient
+    ) -> None:
+        self._is_driven = is_driven
         self._client = client
         self._reactor = reactor
         self._waiters = waiters
@@ -82,6 +92,9 @@ class Windows:
     def get(self, kind: str, job_id: int = 0) -> Window | None:
         """Return a window if it is open."""
         return self._open.get((kind, job_id))
+
+    def __bool__(self) -> bool:
+        return bool(self._open)
 
     @property
     def holds_steps(self) -> bool:
@@ -95,7 +108,7 @@ class Windows:
             now = self._reactor.monotonic()
             # flux-core batches output by a timer, which the load does not affect.
             deadline = now + (BRIEF_LIMIT if kind in _BRIEF else limit) * (1 if kind == OUTPUT else slowdown())
-            window = self._open[kind, job_id] = Window(now, deadline, {self._client.pid, *self._waiters()})
+            window = self._open[kind, job_id] = Window(now, deadline, self._client.pid, self._waiters())
             self._plan_tick()
         return window
 
@@ -130,8 +143,9 @@ class Windows:
     def _tick(self) -> None:
         self._is_ticking = False
         waiters = self._waiters()
-        are_asleep = not any(map(is_runnable, waiters - {0}))
-        has_paused = self._client.has_paused()
+        is_driven = self._is_driven()
+        are_asleep = not is_driven and not any(map(is_runnable, waiters - {0}))
+        has_paused = not is_driven and self._client.has_paused()
         now = self._reactor.monotonic()
         for key, window in list(self._open.items()):
             is_quiet = are_asleep and (bool(waiters) or (has_paused and key[0] in _BRIEF))
