@@ -47,6 +47,16 @@ CODES = {
         "may not pass on a real Flux (try --flux-pedantic)",
         "The embedded broker has accepted something that flux-core rejects or handles differently.",
     ),
+    "beyond-personality": Code(
+        NOTICE,
+        "may not pass on a real Flux (try --flux-pedantic)",
+        "The test has used a service of the embedded broker that flux-core does not load with its ``personality``.",
+    ),
+    "module-left-loaded": Code(
+        NOTICE,
+        "may not pass on a real Flux (try --flux-pedantic)",
+        "A custom broker module was still loaded when its instance stopped. flux-core then exits with an error.",
+    ),
     "site-setting": Code(
         NOTICE,
         "may not pass on a real Flux (try --flux-pedantic)",
@@ -143,6 +153,18 @@ CODES = {
         "tests that ran again on the embedded broker",
         'A test with ``broker="auto"`` started on the installed Flux, and then used a feature that only the embedded '
         "broker has.",
+    ),
+    "job-never-ran": Code(
+        NOTICE,
+        "jobs that real brokers could not run",
+        "An installed Flux has failed a job only because its nodes are fake, so the test has not exercised the job's "
+        "program. See `Which broker runs <instances.rst#which-broker-runs>`_.",
+    ),
+    "enclosing-instance": Code(
+        NOTICE,
+        "tests that may have used the enclosing instance",
+        "pytest runs inside a Flux instance, and a test has passed without using its own. Any job that it has "
+        "submitted outside ``environ()`` went to the enclosing instance.",
     ),
     "unused-instance": Code(
         NOTICE,

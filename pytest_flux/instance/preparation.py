@@ -179,6 +179,8 @@ def _with_attributes(spec: LaunchSpec, attributes: Mapping[str, str]) -> LaunchS
 def _with_services(settings: Settings, spec: LaunchSpec, rundir: str, environ: dict[str, str]) -> LaunchSpec:
     engine = find_engine(settings.broker, environ, dry_run=True)
     if engine.kind == "embedded":
+        if not settings.recovery:
+            spec = _with_attributes(spec, {"broker.personality": settings.personality})
         return _with_fake_cores(settings, spec, rundir) if settings.personality == "job" else spec
     if settings.personality == "minimal":
         return _with_attributes(spec, {"broker.rc1_path": "", "broker.rc3_path": ""})

@@ -44,13 +44,13 @@ def is_enabled() -> bool:
 
 def check(name: str, **values: object) -> None:
     """Report the leniency ``name``, whose message contains ``values``. In pedantic mode, raise FluxError instead."""
-    from pytest_flux.pedantic.leniencies import LENIENCIES, is_adopted
+    from pytest_flux.pedantic.leniencies import LENIENCIES, code_of, is_adopted
 
     if is_adopted(name):
         return
     errnum, template = LENIENCIES[name]
     text = template.format(**values)
-    if not allows(text):
+    if not allows(text, code_of(name)):
         raise FluxError(errnum, f"{text} (pedantic mode)")
     relied_on.add(name)
 
@@ -77,13 +77,13 @@ def tolerate(name: str, **values: object) -> bool:
     return True
 
 
-def allows(text: str) -> bool:
+def allows(text: str, code: str = "not-portable") -> bool:
     """Report ``text`` and return True, or return False in pedantic mode."""
     if is_enabled():
         return False
     if report is not None:
-        report(text)
+        report(text, code)
         return True
     from pytest_flux.pedantic.reporter import ask
 
-    return ask(login_node.instance_uri(os.environ), text) is not False
+    return ask(login_node.instance_uri(os.environ), text, code=code) is not False

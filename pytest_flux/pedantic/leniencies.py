@@ -5,7 +5,7 @@ The names are those of ``tests/parity/differences.py``. The errno is that of the
 
 from __future__ import annotations
 
-from errno import EBUSY, EEXIST, EINVAL, ENOENT, ENOSPC, ENOTSUP, EPIPE
+from errno import EBUSY, EEXIST, EINVAL, ENOENT, ENOSPC, ENOSYS, ENOTSUP, EPIPE
 
 from pytest_flux.protocol.release import parse_release
 from pytest_flux.system import site_environ
@@ -76,11 +76,22 @@ LENIENCIES = {
         "`flux archive create --mmap` copied the files; flux-core maps them, so they must not change afterwards",
     ),
     "mock jobs can be killed": (EINVAL, "a mock job was ended by {cause}, which flux-core's mock jobs ignore"),
+    "modules may stay loaded": (
+        EBUSY,
+        (
+            "the module {module} was still loaded on rank {rank} at shutdown, so flux-core exits with an error; "
+            "run `flux module remove {module}` first"
+        ),
+    ),
     "numbers in the environment": (
         EINVAL,
         "the variable {variable} in a jobspec is {value!r}, not a string; flux-core sets it to '(null)'",
     ),
     "output of exec is whole": (EINVAL, "`flux exec` printed a NUL byte; flux-core drops the rest of that line"),
+    "personalities have all services": (
+        ENOSYS,
+        "the service {service} was used, which flux-core lacks with personality={personality!r}; use 'full'",
+    ),
     "pstree counts": (EINVAL, "`flux pstree --count` limited the jobs; flux-core ignores the option"),
     "recovery shows all jobs": (
         EINVAL,
@@ -126,8 +137,16 @@ LENIENCIES = {
     "wrong types in a jobspec": (EINVAL, "in a jobspec, {mistake}; flux-core {effect}"),
 }
 
+_CODES = {"modules may stay loaded": "module-left-loaded", "personalities have all services": "beyond-personality"}
+"""The filter ``error`` covers ``not-portable``, so a leniency that 0.4.0 did not report needs another code."""
+
 ADOPTED = {"logs are followed to their end": "0.89", "virtual queues": "0.89"}
 """The leniencies that flux-core has adopted, with the first release that behaves as embedded brokers do."""
+
+
+def code_of(name: str) -> str:
+    """The code of the finding that reports a leniency."""
+    return _CODES.get(name, "not-portable")
 
 
 def is_adopted(name: str) -> bool:

@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from pytest_flux.client.connection import Connection
 
 TOPIC = "connector-local.lenient"
-"""``{text, forwarded?}`` → empty, or EINVAL in pedantic mode. flux-core has no such request.
+"""``{text, forwarded?, code?}`` → empty, or EINVAL in pedantic mode. flux-core has no such request.
 
 An empty text is not reported. A ``forwarded`` one was allowed by a nested instance, so pedantic mode reports it too.
 """
@@ -23,7 +23,7 @@ An empty text is not reported. A ``forwarded`` one was allowed by a nested insta
 _TIMEOUT = 5.0
 
 
-def ask(uri: str | None, text: str, *, is_forwarded: bool = False) -> bool | None:
+def ask(uri: str | None, text: str, *, is_forwarded: bool = False, code: str = "not-portable") -> bool | None:
     """Report ``text`` to a broker and return whether it allows that; None if no embedded broker answers."""
     if not uri or not uri.startswith("local://"):
         return None
@@ -31,7 +31,7 @@ def ask(uri: str | None, text: str, *, is_forwarded: bool = False) -> bool | Non
 
     try:
         with Connection(uri, timeout=_TIMEOUT) as connection:
-            connection.rpc(TOPIC, {"text": text, "forwarded": is_forwarded}).get()
+            connection.rpc(TOPIC, {"text": text, "forwarded": is_forwarded, "code": code}).get()
     except FluxError as error:
         return False if error.errnum == errno.EINVAL else None
     except (OSError, ValueError):

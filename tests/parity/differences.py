@@ -352,6 +352,14 @@ DIFFERENCES = {
     "a bad table is named before anything is loaded": Difference(
         COSMETIC, "An invalid configuration table is reported before rc1 runs.", "Reported by rc1.", lost="t0025 9"
     ),
+    "personalities have all services": Difference(
+        LENIENT,
+        "The services that ``personality=`` leaves out work, so jobs run with ``kvs`` and ``minimal``.",
+        "Requests to them fail with ENOSYS.",
+    ),
+    "modules may stay loaded": Difference(
+        LENIENT, "A custom module may still be loaded at shutdown.", "The broker exits with an error."
+    ),
     "services are there without rc1": Difference(
         LENIENT, "A running built-in module can be loaded a second time.", "Loading it again fails.", lost="t2100 32"
     ),

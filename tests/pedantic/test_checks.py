@@ -77,7 +77,7 @@ def reports(monkeypatch):
     for name in (pedantic.VARIABLE, "SHELL", *ignored.VARIABLES):
         monkeypatch.delenv(name, raising=False)
     reported = []
-    monkeypatch.setattr(pedantic, "report", reported.append)
+    monkeypatch.setattr(pedantic, "report", lambda text, *_: reported.append(text))
     return reported
 
 

@@ -279,7 +279,9 @@ def test_every_lenient_difference_is_detected_and_tested():
         "arguments that resemble options",
         "local URIs work across nodes",
     }
-    assert lenient == {case.difference for case in CASES.values()} | tested_above | tested_with_a_site
+    in_test_modules = {"personalities have all services", "modules may stay loaded"}
+    tested_elsewhere = tested_above | tested_with_a_site | in_test_modules
+    assert lenient == {case.difference for case in CASES.values()} | tested_elsewhere
 
 
 def _flux_start(*arguments, **variables):
@@ -312,6 +314,6 @@ def test_tuning_is_only_reported_and_defaults_are_not():
 @pytest.mark.parametrize("config", [{"exec": 1}, {"queues": []}, {"queues": {"a": None}}, {"tbon": {"zmqdebug": 0}}])
 def test_malformed_tables_are_left_to_their_modules(monkeypatch, config):
     reports = []
-    monkeypatch.setattr("pytest_flux.pedantic.report", reports.append)
+    monkeypatch.setattr("pytest_flux.pedantic.report", lambda text, *_: reports.append(text))
     ignored.check_config(config, {})
     assert reports == []

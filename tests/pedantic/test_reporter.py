@@ -40,7 +40,7 @@ def test_only_a_fixture_repeats_its_reports(monkeypatch, capfd, attributes, rank
 @pytest.mark.parametrize("text", ["", "text"])
 def test_a_broker_answers_a_report(monkeypatch, text):
     request, reports = SimpleNamespace(field=lambda name, *_: {"text": text}.get(name)), []
-    monkeypatch.setattr(pedantic, "report", reports.append)
+    monkeypatch.setattr(pedantic, "report", lambda text, *_: reports.append(text))
     monkeypatch.setenv(pedantic.VARIABLE, "0")
     leniency_reports.answer_report(request)
     monkeypatch.setenv(pedantic.VARIABLE, "1")

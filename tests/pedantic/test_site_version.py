@@ -23,7 +23,7 @@ def flux(monkeypatch, capsys):
 
     def run(version, command):
         reports = []
-        monkeypatch.setattr(pedantic, "report", reports.append)
+        monkeypatch.setattr(pedantic, "report", lambda text, *_: reports.append(text))
         monkeypatch.setenv(site_environ.VERSION, version)
         code = main(command.split())
         return code, "".join(capsys.readouterr()), reports

@@ -75,7 +75,8 @@ class LazyServices:
         if was_implicit:
             if name in FLUXION:
                 raise FluxError(errno.EEXIST)
-            pedantic.check("services are there without rc1", module=name)
+            if name not in self._modules.surplus:
+                pedantic.check("services are there without rc1", module=name)
             if not decoded:
                 self._modules.keep(name)
                 return

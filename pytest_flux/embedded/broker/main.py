@@ -54,6 +54,7 @@ if TYPE_CHECKING:
     from typing import Any, NoReturn, Protocol
 
     from pytest_flux.embedded.broker.boot.boot import Boot
+    from pytest_flux.embedded.broker.modules.personality import Personality
 
     class Lifeline(Protocol):
         """The connection by which a forked broker notices that its launcher is dead."""
@@ -255,7 +256,10 @@ def _make(
         create_directories(attributes, boot.rank, log, cleanup)
         publish_hosts(attributes, config)
         publish_id_style(attributes)
+        personality = _apply_personality(attributes, modules)
         broker = Broker(reactor, attributes, config, log, boot, modules)
+        if personality is not None and boot.rank == 0:
+            broker.router.on_client_request = personality.check
         attach(broker)
     except FluxError as error:
         raise StartError(str(error.text or error.strerror)) from None
@@ -265,6 +269,14 @@ def _make(
     if "SLURM_JOB_ID" in os.environ and not modules.is_explicit:
         _follow_slurm(broker, cleanup)
     return broker
+
+
+def _apply_personality(attributes: Attributes, modules: Modules) -> Personality | None:
+    if (name := attributes.get("broker.personality")) is None:
+        return None
+    from pytest_flux.embedded.broker.modules.personality import Personality
+
+    return Personality(name, modules)
 
 
 def _follow_slurm(broker: Broker, cleanup: Cleanups) -> None:

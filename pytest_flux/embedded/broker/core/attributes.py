@@ -106,6 +106,8 @@ _REGISTERED = {
     # See boot/recovery.py.
     "broker.recovery-in-place": 0,
     "broker.recovery-rollback": 0,
+    # See modules/personality.py.
+    "broker.personality": IMMUTABLE,
     # See guests/role.py.
     "guests.mode": IMMUTABLE,
 }

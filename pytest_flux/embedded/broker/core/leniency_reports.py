@@ -22,10 +22,14 @@ _LONGEST = 500
 
 def answer_report(request: Request) -> None:
     """Handle a request for ``pedantic.reporter.TOPIC``."""
-    text = request.field("text", str)
+    from pytest_flux.findings.codes import CODES
+
+    text, code = request.field("text", str), request.field("code", str, "not-portable")
+    if code not in CODES:
+        raise FluxError(errno.EPROTO, f"unknown code {code!r}")
     if request.field("forwarded", bool, False) and pedantic.report is not None:
-        pedantic.report(text)
-    elif pedantic.is_enabled() or (text and not pedantic.allows(text)):
+        pedantic.report(text, code)
+    elif pedantic.is_enabled() or (text and not pedantic.allows(text, code)):
         raise FluxError(errno.EINVAL)
 
 
@@ -55,7 +59,7 @@ class Reporter:
         # A fixture may serve several tests, each of which needs its own report.
         if not is_fixture(self._attributes):
             self._seen.add(text)
-            if ask(self._outer_uri, text, is_forwarded=True):
+            if ask(self._outer_uri, text, is_forwarded=True, code=code):
                 return
         record(self._attributes, Finding(code, text))
         try:

@@ -289,6 +289,7 @@ class ModuleProcesses:
             # running now.
             self._reactor.call_soon(lambda: self._end(module))
         elif status == RUNNING and module.load is not None:
+            self._announce()
             module.load.respond()
             module.load = None
 
@@ -313,6 +314,7 @@ class ModuleProcesses:
 
     def _end(self, module: ModuleProcess) -> None:
         del self._modules[module.name]
+        self._announce()
         module.end()
         if module.client is not None:
             module.client.connection.close()
@@ -334,11 +336,30 @@ class ModuleProcesses:
         if not self._modules:
             self._ended()
 
+    def _list_custom(self) -> list[str]:
+        """The running modules, except those of an installed Flux, whose own rc3 probably removes them."""
+        flux = find_flux(self._environ())
+        installed = "" if flux is None else _module_path_of(flux)
+        running = [module for module in self if module.status == RUNNING and not module.is_unwanted]
+        return [module.name for module in running if not (installed and _search(module.name, installed))]
+
+    def _announce(self) -> None:
+        from pytest_flux.embedded.broker.modules import left_loaded
+
+        # The timer exists only during the shutdown, which ends all modules.
+        if self._timer is None:
+            left_loaded.announce(self._list_custom(), self._attributes, self._router.rank)
+
     def shut_down(self, done: Callable[[], None]) -> None:
         """End all modules, kill those that take too long, and then call ``done``."""
         if not self._modules:
             done()
             return
+        from pytest_flux.embedded.broker.modules import left_loaded
+
+        for name in left_loaded.check(self._list_custom(), self._attributes, self._router.rank):
+            self._log.write(LOG_ERR, f"broker module '{name}' was not properly shut down (pedantic mode)")
+            self._panic()
         self._ended = done
         self._timer = self._reactor.call_later(_PATIENCE, self.destroy)
         for module in self:

@@ -144,7 +144,8 @@ class Modules:
 
     ``is_explicit`` is set if the user has chosen the script rc1, ``has_rc3`` if the user has chosen rc3. With
     ``has_fluxion``, Fluxion's modules are built in and are loaded instead of sched-simple. ``builtin`` contains all
-    modules that are built in, loaded or not.
+    modules that are built in, loaded or not. ``surplus`` contains the implicit ones that flux-core would not have
+    loaded (personality.py).
     """
 
     def __init__(
@@ -155,6 +156,7 @@ class Modules:
         self._has_rc3 = has_rc3
         self._loaded: dict[str, Arguments] = {}
         self._implicit: set[str] = set()
+        self.surplus: set[str] = set()
         if not self.is_explicit:
             self._implicit = {name for name, module in self.builtin.items() if rank == 0 or not module.only_rank_0}
             if has_fluxion:
@@ -184,6 +186,7 @@ class Modules:
     def keep(self, name: str) -> None:
         """Make an implicit module explicit, because a client has asked to load it."""
         self._implicit.discard(name)
+        self.surplus.discard(name)
 
     def restore(self, name: str) -> None:
         """Make a module implicit again."""
@@ -204,6 +207,7 @@ class Modules:
             raise FluxError(errno.ENOENT)
         del self._loaded[name]
         self._implicit.discard(name)
+        self.surplus.discard(name)
 
     def left_behind(self) -> list[str]:
         """At the end of the broker, the modules that scripts have loaded and not removed."""

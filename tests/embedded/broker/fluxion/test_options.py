@@ -19,7 +19,7 @@ def said(monkeypatch):
     for name in (*OPTIONS_VARIABLES.values(), VARIABLE, pedantic.VARIABLE):
         monkeypatch.delenv(name, raising=False)
     texts = []
-    monkeypatch.setattr(pedantic, "report", texts.append)
+    monkeypatch.setattr(pedantic, "report", lambda text, *_: texts.append(text))
     return texts
 
 
