@@ -40,6 +40,7 @@ WITH_INSTANCES = (
     "reports.dumping",
     "reports.failure_report",
     "features.debugger",
+    "features.enclosing_instance",
     "features.environ.dead_values",
     "features.fallback.hooks",
     "features.stuck.hooks",

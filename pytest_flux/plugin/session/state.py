@@ -36,6 +36,7 @@ class State:
     def __init__(self) -> None:
         # Tests patch os, not posix. Using unpatched.os would make every run build the copies.
         self.process = posix.getpid()
+        self.inherited_uri = posix.environ.get(b"FLUX_URI", b"").decode(errors="surrogateescape")
         # The fixtures that are being set up, the innermost last.
         self.requests: list[pytest.FixtureRequest] = []
         self.definitions: WeakKeyDictionary[pytest.FixtureRequest, pytest.FixtureDef[object]] = WeakKeyDictionary()
