@@ -163,7 +163,7 @@ def pytest_flux_replacement_remedy(config: pytest.Config) -> str | None:
     """Return how the user gets that replacement."""
 
 
-# -- the verdict on a setup, call or teardown; the first three take no wrappers (``verdict/isolation.py``)
+# -- the verdict on a setup, call or teardown; the first four take no wrappers (``verdict/isolation.py``)
 
 
 def pytest_flux_phase_ended(phase: Phase) -> None:
@@ -172,6 +172,10 @@ def pytest_flux_phase_ended(phase: Phase) -> None:
 
 def pytest_flux_add_facts(phase: Phase) -> None:
     """Add to ``phase`` what may affect its outcome."""
+
+
+def pytest_flux_before_failure(phase: Phase) -> None:
+    """The facts are about to fail a phase that pytest has not failed. The run may still be abandoned."""
 
 
 def pytest_flux_add_evidence(phase: Phase, evidence: Evidence) -> None:

@@ -57,8 +57,8 @@ SOURCE = """
     """
 
 
-def rerun_tests(result):
-    return set(re.findall(r"::test_(\w+): the test needs the embedded broker .*broker=", result.stdout.str()))
+def rerun_tests(result, remedy="broker="):
+    return set(re.findall(rf"::test_(\w+): the test needs the embedded broker .*{remedy}", result.stdout.str()))
 
 
 @produces("needs-embedded")
@@ -120,7 +120,7 @@ def test_needs_beside_a_real_flux(run, pytester, system_flux, monkeypatch):
     result = run(source, "--flux-broker=auto", "--flux-cluster=site.toml", "--flux-scope=session")
     result.assert_outcomes(passed=4, failed=1)
     result.stdout.fnmatch_lines(["FAILED *test_wrong*"])
-    assert rerun_tests(result) == {"right", "wrong", "fault", "users"}
+    assert rerun_tests(result, "flux_embed_sites") == {"right", "wrong", "fault", "users"}
 
 
 @pytest.mark.slow
@@ -155,10 +155,12 @@ def test_a_second_run_must_submit_to_its_own_instance(pytester, run_pytest, scop
     result.stdout.fnmatch_lines(["*_ test_stale _*", '*kept a handle or URI*broker="embedded"*'])
 
 
+@produces("job-never-ran")
+@avoids("job-never-ran")
 @pytest.mark.slow
 @pytest.mark.system_flux
 @pytest.mark.since("0.86", "fake nodes")
-def test_tasks_on_fake_nodes_neither_hang_nor_pass(run, pytester, system_flux, monkeypatch):
+def test_tasks_on_fake_nodes_never_go_unnoticed(run, pytester, system_flux, monkeypatch):
     monkeypatch.delenv("FLUX_EXEC_PATH")
     monkeypatch.setenv("PATH", os.path.dirname(system_flux), prepend=os.pathsep)
     pytester.makefile(".toml", site='[[resource.config]]\nhosts = "node[1-8]"\ncores = "0-3"')
@@ -170,24 +172,63 @@ def test_tasks_on_fake_nodes_neither_hang_nor_pass(run, pytester, system_flux, m
                 yield flux
 
         own, wide = pytest.fixture(site, name="own"), pytest.fixture(site, name="wide", scope="module")
+        fake = pytest_flux.flux_instance(conf={"fake-resources": {"nnodes": 8}})
 
-        def wait_for_file(flux, path):
-            flux.submit(["touch", str(path)], nodes=2)
-            while not path.exists():
+        @pytest.mark.flux(cluster="site.toml")
+        def test_waits(flux_instance, tmp_path):
+            flux_instance.submit(["touch", str(tmp_path / "done")], nodes=2)
+            while not (tmp_path / "done").exists():
                 time.sleep(0.1)
 
-        def test_waits(flux_instance, tmp_path): wait_for_file(flux_instance, tmp_path / "done")
-        def test_wrong(own): assert own.run("flux run -N2 true").returncode
-        def test_wide_waits(wide, tmp_path): wait_for_file(wide, tmp_path / "done")
-        def test_wide_wrong(wide): assert wide.run("flux run -N2 true").returncode
-        def test_wide_mock(wide): assert wide.submit_mock(0.01, nodes=4).wait()
         def test_right(own): own.run("flux run -N2 true", check=True)
+        def test_wrong(own): assert own.run("flux run -N2 true").returncode
+        def test_wide_mock(wide): assert wide.submit_mock(0.01, nodes=4).wait()
+        def test_wide_fails(wide): wide.run("flux run -N2 true", check=True)
+        def test_fake_right(fake): fake.submit(["true"], nodes=2).check()
+
+        def test_wide_slow(wide):
+            wide.run("flux run -N2 true")
+            time.sleep(6)
+
+        def test_fake_restart(fake):
+            fake.submit(["true"], nodes=2).wait()
+            fake.stop()
+            fake.start()
+
+        @pytest.mark.flux(findings="error:stand-in-unused")
+        def test_fake_finding(fake):
+            fake.program("solver")
+            fake.submit(["solver"], nodes=2).wait()
         """
-    result = run(source, "--flux-broker=auto", "--flux-cluster=site.toml", "-v", "-rs")
-    result.assert_outcomes(passed=3, skipped=3)
-    assert set(re.findall(r"::test_(\w+) SKIPPED", result.stdout.str())) == {"wrong", "wide_waits", "wide_wrong"}
-    assert rerun_tests(result) == {"waits", "right"}
-    result.stdout.fnmatch_lines(["SKIPPED *need broker='embedded'"])
+    result = run(source, "--flux-broker=auto")
+    result.assert_outcomes(passed=8, failed=1)
+    assert rerun_tests(result, "flux_embed_sites") == {"waits", "right", "fake_right", "fake_finding"}
+    noticed = re.findall(r"::test_(\w+): .*a job never ran.*flux_embed_sites", result.stdout.str())
+    assert set(noticed) == {"wrong", "wide_fails", "wide_slow", "fake_restart"}
+    result.stdout.fnmatch_lines(["FAILED *test_wide_fails*"])
+
+
+@pytest.mark.slow
+def test_a_second_run_may_restart_its_instance(pytester, run_pytest):
+    pytester.makepyfile("""
+        import pytest
+
+        def restart(flux):
+            flux.stop()
+            flux.start()
+
+        def reload(flux):
+            flux.run("flux module reload job-ingest", check=True)
+
+        @pytest.mark.parametrize("reset", [restart, reload])
+        def test_it(flux_instance, reset):
+            flux_instance.submit(["false"]).wait()
+            assert not flux_instance.rejections
+            reset(flux_instance)
+        """)
+    result = run_pytest()
+    result.assert_outcomes(passed=2)
+    assert "needs the embedded broker" in result.stdout.str()
 
 
 @pytest.mark.slow

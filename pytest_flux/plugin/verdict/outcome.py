@@ -39,7 +39,10 @@ def make_report(
     phase.outcome, phase.stderr = report.outcome, report.capstderr
 
     crashes |= call_each(hook.pytest_flux_add_facts, phase=phase)
-    _decide(phase, register.describe_errors(phase), report, evidence)
+    errors = register.describe_errors(phase)
+    if (errors or phase.failures) and not phase.failed:
+        crashes |= call_each(hook.pytest_flux_before_failure, phase=phase)
+    _decide(phase, errors, report, evidence)
     if not phase.is_abandoned:
         _fail_without_facts(register.first_seen(crashes), report, evidence)
     if report.outcome != phase.outcome:

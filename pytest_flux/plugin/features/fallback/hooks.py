@@ -7,9 +7,9 @@ Invariants:
 
 * Nothing changes for a test without such a fact, or one that has provided for it with a skip or a specific
   ``xfail``.
-* A test is rerun only if ``broker="auto"`` has chosen a real instance that we can replace. Otherwise, a test whose
-  tasks could not run is skipped rather than passed.
-* A test that calls ``start()`` itself is rerun only after a failure, because it may not be safe to repeat.
+* A test is rerun only if ``broker="auto"`` has chosen a real instance that we can replace.
+* A test that passes although its tasks could not run stays passed, with a notice, because it may not be safe to
+  repeat. The exception is a fixture with ``cluster=``: its test is rerun, or else skipped.
 * A test is rerun at most once, and a failure that pytest has already received stays a failure.
 * Later tests get the installed Flux again (``plugin/instances/sharing/places.py``).
 """
@@ -37,6 +37,7 @@ from pytest_flux.system.embedded_need import find_need
 
 if TYPE_CHECKING:
     from pytest_flux.instance.flux_instance import FluxInstance
+    from pytest_flux.instance.log import InstanceLog
     from pytest_flux.plugin.verdict.phase import Phase
 
 _NAME = "flux-fallback"
@@ -52,6 +53,10 @@ def pytest_flux_after_start(config: pytest.Config, instance: FluxInstance) -> No
         if plugin is None:
             config.pluginmanager.register(plugin := Fallback(config), _NAME)
         plugin.add(instance)
+
+
+def _end_of_log(instance: FluxInstance) -> tuple[InstanceLog, int]:
+    return instance.lifecycle.output, instance.lifecycle.output.position()
 
 
 def _is_expected(item: pytest.Item, error: BaseException | None) -> bool:
@@ -80,19 +85,19 @@ class Fallback:
         self._state = state_of(config)
         item = current.current_item(config)
         self._rerunner = None if item is None else Rerunner(item, has_started=True)
-        # The real instances, each with the position in its log at which the current run started.
-        self._instances: dict[FluxInstance, int] = {}
+        # The real instances, each with its logs since the current run started. A restart begins a new log.
+        self._instances: dict[FluxInstance, list[tuple[InstanceLog, int]]] = {}
         # Those that were started for this run, and would be started again for another.
         self._new: list[FluxInstance] = []
         self._logged_call: pytest.TestReport | None = None
-        self._need = ""
+        self._need = self._remedy = ""
         self._abandoned: tuple[AbandonedRun, StaleConnections] | None = None
         self._is_second_run = False
         self._watch: ExitStack | None = None
 
     def add(self, instance: FluxInstance) -> None:
         """Record an instance that has just started. It may have stopped again when a report is made."""
-        self._instances = {**self._instances, instance: instance.lifecycle.output.position()}
+        self._instances = {**self._instances, instance: [*self._instances.get(instance, ()), _end_of_log(instance)]}
         if instance.lifecycle.is_of_fixture or not current.is_in_wide_fixture(self._config):
             self._new.append(instance)
         item = self._state.item
@@ -104,7 +109,7 @@ class Fallback:
         """Save the state of a test before it runs."""
         if not self._is_second_run:
             self._rerunner, self._logged_call = Rerunner(item), None
-        self._instances = {each: each.lifecycle.output.position() for each in self._instances if each.is_running}
+        self._instances = {each: [_end_of_log(each)] for each in self._instances if each.is_running}
         self._new = []
         return (yield)
 
@@ -117,11 +122,11 @@ class Fallback:
 
     def _with_lost_tasks(self, item: pytest.Item) -> list[FluxInstance]:
         """The instances of a test that could not run one of its jobs."""
-        lost = [each for each, start in self._instances.items() if fake_nodes.has_lost_tasks(each, start)]
+        lost = [each for each, logs in self._instances.items() if fake_nodes.has_lost_tasks(each, logs)]
         return [each for each in lost if each in self._new or each in users.instances_of(item)]
 
     def _start_watch(self, item: pytest.Item) -> None:
-        if self._watch is None and any(each.settings.cluster for each in self._instances):
+        if self._watch is None and any(each.settings.has_fake_nodes for each in self._instances):
             self._watch = ExitStack()
             self._watch.enter_context(fake_nodes.interrupting(partial(self._with_lost_tasks, item)))
 
@@ -150,16 +155,27 @@ class Fallback:
         self._abandon_if_needed(phase, lost)
         if self._is_second_run:
             self._explain(phase, is_unmet=find_need(phase.error) is not None)
-        if lost and not phase.is_abandoned:
+        if phase.is_abandoned or not lost:
+            return
+        if any(map(fake_nodes.voids_a_pass, lost)):
             _discount(phase, is_auto=all(each.settings.broker == "auto" for each in lost))
+        else:
+            fake_nodes.report(lost)
 
-    def _abandon_if_needed(self, phase: Phase, lost: list[FluxInstance]) -> None:
+    def pytest_flux_before_failure(self, phase: Phase) -> None:
+        """Do the same for a test that we are about to fail, unless the user has asked for that with a filter."""
+        if not any(each.code == fake_nodes.CODE for each in phase.listed):
+            self._abandon_if_needed(phase, self._with_lost_tasks(phase.item), is_failing=True)
+
+    def _abandon_if_needed(self, phase: Phase, lost: list[FluxInstance], *, is_failing: bool = False) -> None:
         need = find_need(phase.error)
-        lost = [each for each in lost if each.lifecycle.is_of_fixture or _has_own_error(phase)]
+        lost = [each for each in lost if is_failing or phase.error is not None or fake_nodes.voids_a_pass(each)]
         if (need or lost) and not self._is_second_run and self._may_rerun(phase):
             replaceable = self._replaceable(phase.item)
             if replaceable and (need or replaceable.intersection(lost)):
                 self._need, self._state.is_hidden = need or fake_nodes.NEED, True
+                is_of_sites = all(each.settings.has_fake_nodes for each in (replaceable if need else lost))
+                self._remedy = fake_nodes.EMBED_SITES if is_of_sites else _REMEDY
                 self._abandoned = AbandonedRun(phase.item), StaleConnections(phase.item, replaceable)
         phase.is_abandoned = self._abandoned is not None
 
@@ -181,7 +197,7 @@ class Fallback:
             self._need = ""
         elif self._need and (phase.when, phase.outcome) != ("setup", "passed"):
             fact = f"the test needs the embedded broker for {self._need}, so its result is from a second run there"
-            findings.report(findings.Finding("needs-embedded", fact, _REMEDY))
+            findings.report(findings.Finding("needs-embedded", fact, self._remedy))
 
     def pytest_flux_after_protocol(self, item: pytest.Item, nextitem: pytest.Item | None) -> None:
         """Replace an abandoned run."""
@@ -203,10 +219,6 @@ class Fallback:
             recording.drop([report for report in recording.reports if report.when == "call" and not report.failed])
         recording.replay()
         item.ihook.pytest_runtest_logfinish(nodeid=item.nodeid, location=item.location)
-
-
-def _has_own_error(phase: Phase) -> bool:
-    return phase.error is not None and not fake_nodes.is_interruption(phase.error)
 
 
 def _discount(phase: Phase, *, is_auto: bool) -> None:

@@ -15,6 +15,7 @@ if TYPE_CHECKING:
     import pytest
 
     from pytest_flux.instance.flux_instance import FluxInstance
+    from pytest_flux.plugin.instances.sharing.pool import Held
     from pytest_flux.plugin.verdict.phase import Phase
 
 _TIMEOUT = 2.0
@@ -33,6 +34,8 @@ class StaleConnections:
         self._earlier = [each for each in instances if each.lifecycle.can_be_restored]
         # The submissions to each earlier instance that stays running, at the moment when no fixture holds it.
         self._counts: dict[FluxInstance, int | None] = {}
+        # The process of rank 0 with which each instance of the second run has started.
+        self._leaders: dict[FluxInstance, str | None] = {}
         # The tested code may cache the result of a completed job, and rightly not submit it again.
         self._must_submit = any(map(_has_incomplete_submissions, self._own()))
 
@@ -40,9 +43,10 @@ class StaleConnections:
         """The instances that end with the test."""
         return [held.instance for held in run.of_fixtures(self._item) if held.scope == "function"]
 
-    def pytest_flux_provided(self) -> None:
+    def pytest_flux_provided(self, held: Held) -> None:
         """Start counting only now, because the teardown of wide fixtures may rightly submit to their instance."""
-        in_use = [held.instance for held in run.pool_of(self._item.config).held]
+        self._leaders[held.instance] = _leader_of(held.instance)
+        in_use = [each.instance for each in run.pool_of(self._item.config).held]
         for instance in self._earlier:
             if instance not in in_use and instance not in self._counts:
                 self._counts[instance] = _count_submissions(instance)
@@ -53,11 +57,26 @@ class StaleConnections:
             return
         if any(old is not None and (_count_submissions(each) or 0) > old for each, old in self._counts.items()):
             fact = "the second run submitted jobs to the instance of the first run"
-        elif phase.outcome == "passed" and self._must_submit and set(map(_count_submissions, self._own())) == {0}:
+        elif phase.outcome == "passed" and self._must_submit and set(map(self._is_untouched, self._own())) == {True}:
             fact = "the first run submitted jobs, but none reached the instance of the second run"
         else:
             return
         phase.failures.append(("flux: second run", f"flux: {fact}\n{_ADVICE}"))
+
+    def _is_untouched(self, instance: FluxInstance) -> bool:
+        """Whether nothing was submitted. A restart of the broker or of job-ingest resets the count."""
+        if _count_submissions(instance) != 0 or _leader_of(instance) != self._leaders.get(instance):
+            return False
+        with suppress(OSError), instance.lifecycle.history.answering_within(_TIMEOUT):
+            return not instance.jobs
+        return False
+
+
+def _leader_of(instance: FluxInstance) -> str | None:
+    """The process id of rank 0; None if the instance does not tell."""
+    with suppress(Exception):
+        return str(instance.lifecycle.client.rpc("attr.get", {"name": "broker.pid"}).get(_TIMEOUT)["value"])
+    return None
 
 
 def _has_incomplete_submissions(instance: FluxInstance) -> bool:
