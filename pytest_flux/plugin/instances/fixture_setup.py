@@ -244,7 +244,8 @@ class FluxInstanceFactory:
         self._config = config
 
     def __repr__(self) -> str:
-        running = [f"({describe(held.instance.settings)})" for held in self._pool.held if held.name == NAME]
+        instances = [held.instance for held in self._pool.held if held.name == NAME]
+        running = [f"({describe(each.settings)})" for each in instances if each.is_running]
         return f"<FluxInstanceFactory, running: {', '.join(running) or 'none'}>"
 
     def __call__(self, size: int | None = None, /, **given: Unpack[SettingsKeywords]) -> FluxInstance:

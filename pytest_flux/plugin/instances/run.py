@@ -141,9 +141,9 @@ def pytest_flux_before_wide_fixture(request: pytest.FixtureRequest) -> None:
 
 
 def pytest_flux_wide_fixture_ran(request: pytest.FixtureRequest) -> None:
-    """Find out which instances the fixture has stopped or restarted."""
+    """Find out what the fixture has done to the instances that it has started or stopped."""
     if pool := pool_if_any(request.config):
-        pool.attribute_stops(request)
+        pool.after_fixture_ran(request)
 
 
 def pytest_flux_after_wide_fixture(request: pytest.FixtureRequest) -> None:

@@ -22,6 +22,7 @@ if TYPE_CHECKING:
     from pytest_flux.plugin.instances.sharing.held import Held
 
 __tracebackhide__ = True
+_NOWHERE = "local:///dev/null/the-instance-has-stopped"
 
 
 def pytest_flux_first_request(config: pytest.Config) -> None:
@@ -57,14 +58,21 @@ class EnvironOfTests:
         """Enter an instance, unless the test is inside a better one, or this is not the test's own code."""
         state = state_of(self._config)
         is_better = not self._entered or (held.name == resolve_settings.FIXTURE and held not in self._entered)
-        if not is_better or not held.instance.is_running or state.is_teardown:
+        if not is_better or state.is_teardown:
             return
         # A test may request a wide fixture while it runs. The block then belongs to the caller.
         requests = list(takewhile(lambda request: request.scope == "function", state.requests))
         owner = requests[-1] if requests else state.item if state.is_called else None
-        if owner is not None:
+        if owner is None:
+            return
+        is_alive = held.instance.is_running and held.is_alive()
+        if is_alive or held.keeps_state:
             block = ExitStack()
-            block.enter_context(held.instance.environ())
+            if is_alive:
+                block.enter_context(held.instance.environ())
+            else:
+                # The commands of the remaining steps must fail, and not reach an enclosing instance.
+                block.enter_context(pytest.MonkeyPatch.context()).setenv("FLUX_URI", _NOWHERE)
             self._entered.append(held)
             block.callback(self._entered.remove, held)
             owner.addfinalizer(block.close)

@@ -151,9 +151,13 @@ class Held:
         return self.instance.lifecycle.output.is_closed
 
     @property
+    def is_finished(self) -> bool:
+        """Whether rank 0 had exited at the last call of :meth:`attribute_stops`."""
+        return self._life.dead_ranks is None
+
     def is_alive(self) -> bool:
-        """Whether rank 0 was running at the last call of :meth:`attribute_stops`."""
-        return self._life.dead_ranks is not None
+        """Whether rank 0 is running. This takes a request."""
+        return _life_of(self.instance.lifecycle).dead_ranks is not None
 
     @property
     def is_usable(self) -> bool:
@@ -200,7 +204,7 @@ class Held:
     def remember(self) -> None:
         """Record the state to which the instance is restored after each test."""
         is_restored = self.instance.lifecycle.can_be_restored and not self.keeps_state
-        if self.baseline is None and is_restored and self.is_alive:
+        if self.baseline is None and is_restored and not self.is_finished:
             self.baseline = Baseline(self.instance)
 
     @contextlib.contextmanager

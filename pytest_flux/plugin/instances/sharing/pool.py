@@ -401,32 +401,39 @@ class Pool:
         with self._reporting_late(held, culprit, "fixture teardown failed because this test broke the instance: "):
             tear_down(held.request)
 
-    def attribute_stops(self, request: pytest.FixtureRequest | None) -> None:
+    def after_fixture_ran(self, request: pytest.FixtureRequest) -> None:
+        """Let a fixture of wide scope define the state of its own instances, even if its set-up has failed."""
+        self._attribute_stops(request)
+        for held in self.held:
+            # Skip the fixtures that only provide an instance: the baseline already includes their work.
+            if held.request is request and held.name != request.fixturename:
+                self._adopt(held, request)
+
+    def _attribute_stops(self, request: pytest.FixtureRequest | None) -> None:
         """Look for stops and restarts by the fixture whose code has just run, or by the test if that is None."""
         for held in self.held:
             if held.scope != "function":
                 held.attribute_stops(None if request is None or request.scope == "function" else request)
 
     def adopt(self, request: pytest.FixtureRequest) -> None:
-        """After the set-up of a fixture of wide scope, make the present state the baseline."""
+        """After the set-up of a fixture of wide scope, add its changes to the baselines of other instances."""
         self.marks.switch_to(current_request(self.config))
         for held in self.held:
-            # Skip the fixture that provides the instance: the baseline already includes its work.
-            if held.scope == "function" or (held.request is request and held.name == request.fixturename):
-                continue
-            if held.is_usable and held.is_alive and not held.keeps_state:
-                with held.breaking_on_error():
-                    self._adopt(held, request)
+            if held.request is not request:
+                self._adopt(held, request)
 
     def _adopt(self, held: Held, request: pytest.FixtureRequest) -> None:
-        if held.instance.is_running and not is_subtest(self.config):
-            # The fixture's jobs are not the test's. But if the test is already running, keep its jobs.
-            held.instance.lifecycle.record_jobs(skip_existing=True)
-        if held.baseline is not None:
-            with contextlib.suppress(FluxError, OSError):
-                go_back = held.baseline.adopt()
-                # The work of the fixture that has started the instance stays, for example in its statedir.
-                request.addfinalizer(partial(self._go_back, held, None if held.request is request else go_back))
+        if held.scope == "function" or held.keeps_state or not held.is_usable or held.is_finished:
+            return
+        with held.breaking_on_error():
+            if held.instance.is_running and not is_subtest(self.config):
+                # The fixture's jobs are not the test's. But if the test is already running, keep its jobs.
+                held.instance.lifecycle.record_jobs(skip_existing=True)
+            if held.baseline is not None:
+                with contextlib.suppress(FluxError, OSError):
+                    go_back = held.baseline.adopt()
+                    # The work of the fixture that has started the instance stays, for example in its statedir.
+                    request.addfinalizer(partial(self._go_back, held, None if held.request is request else go_back))
 
     def _go_back(self, held: Held, go_back: Callable[[], None] | None) -> None:
         """When a fixture of wide scope ends, report leftovers, and return to the baseline from before its set-up."""
@@ -439,7 +446,7 @@ class Pool:
 
     def clear(self, request: pytest.FixtureRequest) -> None:
         """Restore instances after one fixture of wide scope has ended, before another one is set up in its place."""
-        self.attribute_stops(current_request(self.config))
+        self._attribute_stops(current_request(self.config))
         for held in [held for held in self.held if held.scope != "function"]:
             self._check_after_fixtures(held)
         self.marks.end_expired()
