@@ -2,13 +2,18 @@
 
 from __future__ import annotations
 
+import os
 import re
 import shutil
+import subprocess
+import sys
 import textwrap
 from pathlib import Path
 
+import psutil
 import pytest
 
+from tests import leaks
 from tests.capabilities import lacks
 from tests.conftest import WITHOUT_RETRIES
 from tests.plugin.conftest import Run
@@ -79,6 +84,29 @@ def test_starter(pytester):
     result.stdout.no_fnmatch_line("=* flux: *")
 
 
+@pytest.mark.slow
+@pytest.mark.since("0.88", "the manual describes that release")
+def test_instance_for_several_ci_steps(pytester, engine, monkeypatch):
+    write_snippets(ROOT / "docs" / "developing.rst", pytester.path)
+    pytester.makepyfile("def test(flux_instance): assert flux_instance.run('flux job last').returncode == 0")
+    # The steps choose their broker by PATH.
+    places = [os.path.dirname(sys.executable), os.environ["PATH"] if engine == "system" else os.defpath]
+    monkeypatch.setenv("PATH", os.pathsep.join(places))
+
+    def step(name):
+        return subprocess.run(["sh", f"{name}_flux.sh"], capture_output=True, text=True, timeout=120, check=False)
+
+    earlier = set(psutil.pids())
+    assert step("start").returncode == 0
+    try:
+        used = step("use")
+    finally:
+        stopped = step("stop")
+    assert (used.returncode, stopped.returncode) == (0, 0), used.stdout + used.stderr + stopped.stderr
+    assert used.stdout.startswith("hello\nhello\n")
+    assert not leaks.wait_for_end(leaks.find_our_processes(set(psutil.pids()) - earlier), 60.0)
+
+
 def _pages():
     """The tutorial works with every supported Flux."""
     as_followed = pytest.mark.since("0.88", "the manual describes that release")
@@ -95,9 +123,11 @@ def test_snippets(pytester, run_pytest, page, engine, monkeypatch, tmp_path_fact
         return
     if any("sandbox=" in text for text in files.values()) and lacks("bubblewrap"):
         pytest.skip("this system lacks bubblewrap")
-    # Modules of brokers are loaded by a test.
+    # Modules and plugins of brokers are loaded by a test.
     scripts = [
-        file for file, text in files.items() if not file.startswith(("test_", "conftest")) and "mod_main" not in text
+        file
+        for file, text in files.items()
+        if not file.startswith(("test_", "conftest")) and not re.search("mod_main|ValidatorPlugin", text)
     ]
     for script in scripts:
         assert pytester.runpython(pytester.path / script).ret == 0
