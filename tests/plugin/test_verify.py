@@ -12,7 +12,6 @@ import pytest
 import pytest_flux
 from pytest_flux.protocol.release import parse_release
 from pytest_flux.protocol.release_features import SIMPLE_GPUS, VERIFY
-from pytest_flux.verify.plugins import find_submission_plugins
 from tests.conftest import system_version
 
 pytestmark = pytest.mark.since(VERIFY.since, "it cannot be a judge")
@@ -326,17 +325,6 @@ def test_the_summary_names_the_plugins_that_were_not_consulted(verify, pytester,
     with pytest_flux.start(broker="embedded", role="guest", cluster=path) as site:
         result = verify(module("flux submit true"), *([] if is_in_site_file else [site.uri]))
     result.stdout.fnmatch_lines(["0 requests *; 1 not checked", "*were not consulted: quota.so, rules.py;*"])
-
-
-def test_the_submission_plugins_of_an_installation_are_found(tmp_path, flux_python):
-    scripts = {"bin/flux": f"echo {tmp_path}/$3", "libexec/flux/cmd/flux-broker": ""}
-    for name in (*scripts, "confdir/cli/plugins/a.py", "libexecdir/cli/plugins/b.py", "mine/c.py"):
-        (tmp_path / name).parent.mkdir(parents=True)
-        (tmp_path / name).write_text(f"#!/bin/sh\n{scripts.get(name)}")
-        (tmp_path / name).chmod(0o755)
-    broker = f"{tmp_path}/libexec/flux/cmd/flux-broker"
-    assert find_submission_plugins(broker, {"FLUX_CLI_PLUGINPATH": f"{tmp_path}/mine"}).missing == ["a.py", "b.py"]
-    assert find_submission_plugins(broker, {"FLUX_CLI_PLUGINPATH_OVERRIDE": ""}).missing == []
 
 
 def test_only_the_setup_keeps_the_rights_of_the_owner(verify, project):

@@ -2,17 +2,12 @@
 
 from __future__ import annotations
 
-import json
-
 import pytest
 
-from pytest_flux.client.jobspec import from_command
 from pytest_flux.protocol.resource_set import resources_from_config
-from pytest_flux.protocol.signed_jobspec import sign_none
 from pytest_flux.verify.judge import ALLOCATED, DENIED, REJECTED, Answer
-from pytest_flux.verify.site import Site
-from pytest_flux.verify.submissions import Submission
 from pytest_flux.verify.verdict import Comparison
+from tests.verify.submissions import make_submission
 
 TOO_LARGE = Answer(DENIED, {}, reason="unsatisfiable request")
 
@@ -36,9 +31,6 @@ def allocated(cores):
     ],
 )
 def test_a_difference_is_a_disagreement_or_not_checked(minor, policy, ours, theirs, disagrees):
-    site = Site({}, None, "a", policy, has_banks=False)
-    request = {"J": sign_none(json.dumps(from_command(["true"])).encode(), 0), "urgency": 16, "flags": 0}
-    entry = {"request": json.dumps(request), "role": "owner", "leniencies": [], "age": 0, "time_left": 0}
-    submission = Submission(json.dumps({**entry, "error": "", "parents": "", "log": "", "jobid": 1}), site)
-    verdict = Comparison("flux-core", False, []).verdict(submission, site, ours, theirs, (0, minor, 0))
+    submission = make_submission(policy=policy)
+    verdict = Comparison("flux-core", False, []).verdict(submission, submission.site, ours, theirs, (0, minor, 0))
     assert (bool(verdict.disagreement), bool(verdict.unchecked)) == (disagrees, not disagrees)
