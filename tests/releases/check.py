@@ -1,4 +1,4 @@
-"""Check a release, for ``tox -e release``: build it, and run the README and the tests with each real Flux.
+"""Check a release, for ``tox -e release``: build it, compare it with the last one, and run the README and the tests.
 
 PYTEST_FLUX_SYSTEM may name several `flux` commands here, separated by colons.
 """
@@ -14,6 +14,7 @@ import textwrap
 from pathlib import Path
 
 from pytest_flux.protocol.release import FOLLOWED, parse_release
+from tests.releases.comparison.installing import last_release
 
 ROOT = Path(__file__).parents[2]
 VARIABLE = "PYTEST_FLUX_SYSTEM"
@@ -82,6 +83,12 @@ def run_readme(wheel, directory, path):
     run_tests("test_tool.py", IMPORTS + second)
 
 
+def compare_with_last_release(wheel, installations):
+    argv = [sys.executable, "-m", "tests.releases.comparison", last_release(), wheel]
+    done = subprocess.run([*argv, *(f"--flux={flux}" for flux in installations)], cwd=ROOT)
+    require(done.returncode == 0, "tests that pass with the last release would break")
+
+
 def run_tox(name, flux, *arguments):
     argv = [sys.executable, "-m", "tox", "run", "--skip-missing-interpreters=false", "-e", name]
     # A bare `--` would replace the default arguments by none.
@@ -104,6 +111,7 @@ def main():
         wheel = build(Path(outside, "dist"))
         for number, search in enumerate([path, *(f"{os.path.dirname(flux)}:{path}" for flux in versions)]):
             run_readme(wheel, Path(outside, str(number)), search)
+        compare_with_last_release(wheel, versions)
     run_tox("oldest", next(iter(versions)))
     for flux, version in versions.items():
         run_system_tests(flux, version)

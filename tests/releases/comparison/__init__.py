@@ -1,1 +1,1 @@
-"""Compare the plugin with an earlier release on generated projects. ``__main__.py`` describes the command."""
+"""Compare the plugin with an earlier release. ``__main__.py`` describes the command."""
