@@ -1,0 +1,181 @@
+"""The planted bugs, by kind, and what each setting makes of them. ``docs/proof.rst`` shows the same table."""
+
+from typing import NamedTuple
+
+FAILS = "fails"
+NOTICE = "notice"
+"""The test passes, but the terminal summary names it."""
+MISSED = "missed"
+CHANCE = "chance"
+CANNOT_RUN = "n/a"
+
+
+class Bug(NamedTuple):
+    """One replacement in a file of the project, and the test that should catch it.
+
+    `symptom` is a pattern for the text of the failure, so that a bug does not count as caught for another reason.
+    """
+
+    name: str
+    file: str
+    correct: str
+    wrong: str
+    test: str
+    symptom: str
+
+
+class Row(NamedTuple):
+    """The outcome with one setting at a time. On real brokers, it is that of the tests that can run there."""
+
+    default: str
+    pedantic: str
+    stretch: str
+    verify: str
+    real: str
+
+
+class Kind(NamedTuple):
+    title: str
+    row: Row
+    bugs: list[Bug]
+
+
+# fmt: off
+KINDS = [
+    Kind("Wrong request or command that the test asserts on", Row(FAILS, FAILS, FAILS, FAILS, FAILS), [
+        Bug("minutes_for_hours", "commands.py", "{hours}h", "{hours}", "test_request", "job.time_limit =="),
+        Bug("gpus_forgotten", "commands.py", ', "--gpus-per-task=1"', "", "test_request", "job.gpus"),
+        Bug("name_split_at_space", "commands.py", '["convert-mesh", name]', 'f"convert-mesh {name}".split()',
+            "test_convert", "call.argv =="),
+        Bug("variable_not_passed", "commands.py", '"--env=THREADS=4", ', "", "test_convert", "THREADS"),
+    ]),
+    Kind("Request that the site rejects or cannot satisfy", Row(FAILS, FAILS, FAILS, FAILS, FAILS), [
+        Bug("too_long_for_default_queue", "commands.py", '"--queue=batch", ', "",
+            "test_request", "CalledProcessError"),
+        Bug("queue_of_another_site", "commands.py", "--queue=batch", "--queue=pbatch",
+            "test_simulate", "CalledProcessError"),
+        Bug("more_cores_than_a_node_has", "commands.py", "--cores-per-task=8", "--cores-per-task=16",
+            "test_simulate", r"assert commands.simulate\(\)"),
+    ]),
+    Kind("Mishandled failure, timeout or outage that the test causes", Row(FAILS, FAILS, FAILS, FAILS, CANNOT_RUN), [
+        Bug("timeout_taken_for_success", "commands.py", 'wait(submit()) == "COMPLETED"', 'wait(submit()) != "FAILED"',
+            "test_time_limit", r"assert not commands.simulate\(\)"),
+        Bug("no_retry", "commands.py", "range(2)", "range(1)", "test_node_failure", r"assert commands.simulate\(\)"),
+        Bug("running_taken_for_result", "commands.py", '"{result}"', '"{status}"',
+            "test_simulate", r"assert commands.simulate\(\)"),
+        Bug("outage_taken_for_failure", "commands.py", "pass  # Flux is down.", 'return "FAILED"',
+            "test_outage", "CalledProcessError"),
+        Bug("plot_after_any_result", "commands.py", "afterok", "afterany", "test_no_plot_after_failure",
+            "plot.calls"),
+    ]),
+    Kind("Lost exit code of a job on fake nodes", Row(FAILS, FAILS, FAILS, FAILS, NOTICE), [
+        Bug("exit_code_swallowed", "commands.py", '["convert-mesh", name]',
+            '["sh", "-c", f"convert-mesh {name}; echo done"]', "test_failed_conversion", "assert not"),
+        Bug("exit_code_swallowed_without_fixture", "commands.py", '["convert-mesh", name]',
+            '["sh", "-c", f"convert-mesh {name}; echo done"]', "test_failed_conversion_without_fixture",
+            "assert not"),
+    ]),
+    Kind("Giving up after a number of polls or retries", Row(FAILS, FAILS, NOTICE, FAILS, CANNOT_RUN), [
+        Bug("polls_are_counted", "api.py", "_poll in itertools.count()", "_poll in range(150)",
+            "test_long_job", "gave up polling"),
+        Bug("retries_are_counted", "api.py", "_attempt in itertools.count()", "_attempt in range(150)",
+            "test_long_outage", "gave up connecting"),
+    ]),
+    Kind("Needing the owner's rights or ``FLUX_URI``, tested as a guest",
+         Row(FAILS, FAILS, FAILS, FAILS, CANNOT_RUN), [
+        Bug("high_urgency", "commands.py", "*options, ", '"--urgency=20", ', "test_simulate", "CalledProcessError"),
+        Bug("waitable_job", "api.py", "submit(handle, request())", "submit(handle, request(), waitable=True)",
+            "test_run", "owner"),
+        Bug("uri_expected_on_login_node", "api.py", "flux.Flux()", 'flux.Flux(os.environ["FLUX_URI"])',
+            "test_long_job", "KeyError"),
+    ]),
+    Kind("Needing the owner's rights, tested as the owner", Row(NOTICE, NOTICE, NOTICE, NOTICE, CANNOT_RUN), [
+        Bug("high_urgency_as_owner", "commands.py", "*options, ", '"--urgency=20", ',
+            "test_simulate_as_owner", "needs-owner"),
+    ]),
+    Kind("Race: not waiting for the right event", Row(CHANCE, FAILS, CHANCE, CHANCE, CHANCE), [
+        Bug("result_after_finish", "api.py", '"clean", raiseJobException', '"finish", raiseJobException',
+            "test_run", "api.run"),
+        Bug("result_after_future", "api.py", 'flux.job.event_wait(handle, future.jobid(), "clean")', "",
+            "test_executor", "api.run_in_executor"),
+        Bug("hosts_after_submit", "api.py", 'flux.job.event_wait(handle, job, "alloc")', "",
+            "test_hosts", "FileNotFoundError"),
+        Bug("output_after_submit", "api.py", "wait_for_shell(handle, job)\n    return", "return",
+            "test_output", "FileNotFoundError"),
+        Bug("output_after_start", "api.py", '"shell.start", eventlog="guest.exec.eventlog"', '"start"',
+            "test_output", "FileNotFoundError"),
+        Bug("output_after_submit_in_real_time", "api.py", "wait_for_shell(handle, job)\n    return", "return",
+            "test_output_in_real_time", "FileNotFoundError"),
+    ]),
+    Kind("Relying on what only the embedded broker allows", Row(NOTICE, FAILS, NOTICE, NOTICE, FAILS), [
+        Bug("removed_command", "commands.py", '"cancel", job', '"job", "cancel", job',
+            "test_cancel", "CalledProcessError"),
+        Bug("iso_begin_time", "commands.py", "%d %H", "%dT%H", "test_begin_time", "localtime"),
+        Bug("null_directory", "api.py", "jobspec.cwd = os.getcwd()", 'jobspec.setattr("system.cwd", None)',
+            "test_run", "api.run"),
+        Bug("dev_stderr", "commands.py", ">&2", ">/dev/stderr", "test_log", "CalledProcessError"),
+        Bug("jobs_without_job_services", "checks.py", 'personality="job"', 'personality="kvs"',
+            "test_small_instance", "CalledProcessError"),
+        Bug("module_left_loaded", "commands.py", 'flux("module", "remove", "monitor")', "",
+            "test_monitoring", "monitor"),
+        Bug("wait_trusted_in_outage", "commands.py", 'wait(done.stdout.strip()) == "COMPLETED"',
+            "done.returncode == 0", "test_outage_while_waiting", r"jobs\[0\].status"),
+    ]),
+    Kind("Option that the site's ``flux-version`` lacks", Row(NOTICE, FAILS, NOTICE, NOTICE, CANNOT_RUN), [
+        Bug("option_too_new", "commands.py", "afterok", "afterstart", "test_plot", "CalledProcessError"),
+    ]),
+    Kind("Script: missing command or file, failed or abandoned step", Row(FAILS, FAILS, FAILS, FAILS, CANNOT_RUN), [
+        Bug("misspelled_command", "job.sh", "module load", "modul load", "test_script", "modul: command not found"),
+        Bug("error_in_emptied_log", "job.sh", "module load", "exec >run.log 2>&1\nmodul load",
+            "test_script", "modul: command not found"),
+        Bug("step_larger_than_job", "job.sh", "run -N1", "run -N2", "test_script", "unsatisfiable"),
+        Bug("step_not_waited_for", "job.sh", "flux run", "flux submit", "test_script", "solver"),
+        Bug("write_in_read_only_directory", "job.sh", "seq 100", "seq 100 >reference/steps.txt\necho finished",
+            "test_script_in_checkout", "Permission denied"),
+    ]),
+    Kind("Script: failed command, with ``check(strict=True)``", Row(FAILS, FAILS, FAILS, FAILS, CANNOT_RUN), [
+        Bug("copy_fails", "job.sh", "cp energy.txt", "cp energy.dat", "test_script_strictly", "cp energy.dat"),
+    ]),
+    Kind("Script: the same inside ``bash -c`` or ``bash <<EOF``", Row(NOTICE, NOTICE, NOTICE, NOTICE, CANNOT_RUN), [
+        Bug("copy_fails_in_inline_shell", "job.sh", "cp energy.txt saved.txt",
+            "bash <<EOF\ncp energy.dat saved.txt\necho saved\nEOF", "test_script_strictly", ""),
+    ]),
+    Kind("Script: the same before a pipe, or with plain ``check()``",
+         Row(MISSED, MISSED, MISSED, MISSED, CANNOT_RUN), [
+        Bug("copy_fails_before_pipe", "job.sh", "cp energy.txt saved.txt", "cat energy.dat | tee saved.txt",
+            "test_script_strictly", ""),
+        Bug("copy_fails_without_strict", "job.sh", "cp energy.txt", "cp energy.dat", "test_script", ""),
+    ]),
+    Kind("Script: here-document that never ends", Row(NOTICE, NOTICE, NOTICE, NOTICE, CANNOT_RUN), [
+        Bug("indented_end_marker", "job.sh", "\nEOF\n", "\n  EOF\n", "test_script", "here-document"),
+    ]),
+    Kind("Script: step with the time limit of its batch job", Row(MISSED, MISSED, MISSED, FAILS, CANNOT_RUN), [
+        Bug("step_as_long_as_job", "job.sh", "--time-limit=150m", "--time-limit=3h", "test_script", "disagrees"),
+    ]),
+    Kind("Job whose working directory does not exist", Row(NOTICE, NOTICE, NOTICE, NOTICE, MISSED), [
+        Bug("directory_not_created", "commands.py", "os.makedirs(directory)", "", "test_convert", "ran-in-tmp"),
+    ]),
+    Kind("Job that runs the real program instead of its stand-in", Row(NOTICE, NOTICE, NOTICE, NOTICE, CANNOT_RUN), [
+        Bug("program_called_by_path", "commands.py", '"gzip"', '"/bin/gzip"', "test_compress", "stand-in-bypassed"),
+    ]),
+    Kind("Test whose planned fault never happens", Row(NOTICE, NOTICE, NOTICE, NOTICE, CANNOT_RUN), [
+        Bug("fault_after_the_job", "checks.py", 'job=1, at="20m"', 'job=1, at="20h"',
+            "test_node_failure", "missed-fault"),
+    ]),
+    Kind("Test that forgets ``environ()``", Row(FAILS, FAILS, FAILS, FAILS, FAILS), [
+        Bug("environ_forgotten", "checks.py", "    with flux_instance.environ():\n        commands.log",
+            "    commands.log", "test_log", r"FileNotFoundError|CalledProcessError|environ\(\)"),
+    ]),
+    Kind("Valid but wrong request that the test does not assert on", Row(MISSED, MISSED, MISSED, MISSED, MISSED), [
+        Bug("misspelled_shell_option", "commands.py", "*options, ", '*options, "-o", "cpu-afinity=off", ',
+            "test_request", ""),
+        Bug("misspelled_directive", "job.sh", "#flux: --output", "#flux --output", "test_script", ""),
+    ]),
+    Kind("Using ``localhost`` to reach another node", Row(MISSED, MISSED, MISSED, MISSED, CANNOT_RUN), [
+        Bug("server_on_localhost", "commands.py", '"client", host', '"client", "localhost"', "test_client", ""),
+    ]),
+]
+# fmt: on
+
+BUGS = {bug.name: bug for kind in KINDS for bug in kind.bugs}
+KIND_OF = {bug.name: kind for kind in KINDS for bug in kind.bugs}

@@ -1,0 +1,1 @@
+"""A project as a user would write it. ``running.py`` makes a copy for each bug."""

@@ -1,0 +1,71 @@
+"""Wrong tests fail in every place, and the manual says which settings catch them."""
+
+import re
+import textwrap
+from pathlib import Path
+
+import pytest
+
+from tests.conftest import find_system_flux
+from tests.corpus import running
+from tests.corpus.bugs import BUGS, KINDS
+from tests.corpus.setups import EXCEPTIONS, RECOMMENDED, SETUPS, allowed_outcomes
+from tests.verdicts import Session
+
+PAGE = Path(__file__).parents[2] / "docs" / "proof.rst"
+WITH_FLUX = [pytest.mark.system_flux, pytest.mark.since("0.88", "the outcomes were measured with that release")]
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("flux_python")
+@pytest.mark.parametrize(
+    "name", [pytest.param(name, marks=WITH_FLUX if setup.has_flux else ()) for name, setup in SETUPS.items()]
+)
+def test_verdicts(name, tmp_path):
+    if SETUPS[name].plugin:
+        pytest.importorskip(SETUPS[name].plugin)
+    bugs = running.runnable(BUGS.values())
+    session = running.run(name, bugs, tmp_path, find_system_flux().path)
+    print(session.output)
+    assert list(running.find_problems(name, bugs, session)) == []
+
+
+def test_every_bug_can_be_planted(tmp_path):
+    assert len(BUGS) == sum(len(kind.bugs) for kind in KINDS), "two bugs have the same name"
+    assert EXCEPTIONS.keys() <= BUGS.keys()
+    for bug in BUGS.values():
+        running.write_copy(tmp_path / bug.name, bug)
+        if bug.file.endswith(".py"):
+            compile((tmp_path / bug.name / bug.file).read_text(), bug.file, "exec")
+
+
+@pytest.mark.parametrize(
+    ("verdict", "failure", "exit_code", "problem"),
+    [
+        ("failed", "assert job.gpus", 1, None),
+        ("passed", None, 0, "expected fails, got missed"),
+        ("skipped", None, 0, "expected fails, got n/a"),
+        (None, None, 0, "expected fails, got vanished"),
+        ("failed", "NameError", 1, "does not match"),
+        ("failed", "assert job.gpus", 0, "exited with 0"),
+    ],
+)
+def test_only_the_right_failure_counts(verdict, failure, exit_code, problem):
+    bug = BUGS["gpus_forgotten"]
+    test, [correct] = running.id_of(bug), running.correct_tests("flaky", [bug])
+    verdicts = {correct: "passed", **({test: verdict} if verdict else {})}
+    session = Session(verdicts, {test: failure} if failure else {}, {}, exit_code, "")
+    assert [problem in line for line in running.find_problems("flaky", [bug], session)] == ([True] if problem else [])
+
+
+def test_the_manual_shows_the_outcomes():
+    def row_of(kind):
+        [recommended] = set().union(*(allowed_outcomes(bug, "no-flux") for bug in kind.bugs))
+        return [kind.title, recommended, *kind.row]
+
+    _before, _header, table, _after = re.split(r"(?m)^=+(?: +=+)+\n", PAGE.read_text(encoding="utf-8"))
+    assert [re.split(r"  +", line) for line in table.splitlines()] == list(map(row_of, KINDS))
+
+
+def test_the_manual_recommends_the_settings_of_the_corpus():
+    assert textwrap.indent(RECOMMENDED, "    ") in PAGE.read_text(encoding="utf-8")
