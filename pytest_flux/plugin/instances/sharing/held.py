@@ -173,9 +173,12 @@ class Held:
 
     def notice_stop(self) -> None:
         """Find out whether a test or a teardown has stopped or restarted the instance."""
+        if self.keeps_state:
+            return
         log = self.instance.lifecycle.output
-        if not self.keeps_state and (log, log.is_closed) != (self._life.log, self._life.is_stopped):
-            self.is_spent = True
+        # The baseline notices changes of single brokers, but a finished instance has none.
+        is_revived = self.is_finished and self.is_alive()
+        self.is_spent |= is_revived or (log, log.is_closed) != (self._life.log, self._life.is_stopped)
 
     def attribute_stops(self, request: pytest.FixtureRequest | None) -> None:
         """Look for stops and restarts by the wide fixture of ``request``, or by a test if that is None."""

@@ -374,7 +374,8 @@ class Pool:
         self.config.hook.pytest_flux_before_stop(config=self.config, held=held)
         held.baseline = None
         held.instance.keep = self._is_kept(held)
-        if not held.broken:
+        if held.needs_stop and not held.broken:
+            # A kill could lose what the instance has not yet written to its statedir.
             with self._reporting_late(held, held.last):
                 lifecycle.stop()
         # If the start fails, the next test tries again.

@@ -1,0 +1,22 @@
+"""A few seeded projects on each broker. ``python -m tests.lifetimes`` runs many more."""
+
+import pytest
+
+from tests.lifetimes.judge import judge
+from tests.lifetimes.projects import Generator
+
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("pytester")]
+
+
+@pytest.mark.parametrize("number", range(8))
+def test_on_embedded_brokers(template, number):
+    wrong, output = judge(Generator(f"1/{number}").project(), template, "embedded")
+    assert not wrong, output
+
+
+@pytest.mark.system_flux
+@pytest.mark.since("0.88", "the projects restart and recover instances")
+@pytest.mark.parametrize("engine", ["system"], indirect=True)
+def test_on_real_brokers(template, engine):
+    wrong, output = judge(Generator("1/0").project(), template, engine)
+    assert not wrong, output
