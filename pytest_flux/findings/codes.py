@@ -47,6 +47,12 @@ CODES = {
         "may not pass on a real Flux (try --flux-pedantic)",
         "The embedded broker has accepted something that flux-core rejects or handles differently.",
     ),
+    "wait-cut-short": Code(
+        NOTICE,
+        "may not pass on a real Flux (try --flux-pedantic)",
+        "A command such as ``flux submit --wait`` has failed because it lost its broker. flux-core's command `exits "
+        "as if its jobs had finished <faults.rst#outages>`_, usually with 0.",
+    ),
     "beyond-personality": Code(
         NOTICE,
         "may not pass on a real Flux (try --flux-pedantic)",

@@ -5,7 +5,7 @@ The names are those of ``tests/parity/differences.py``. The errno is that of the
 
 from __future__ import annotations
 
-from errno import EBUSY, EEXIST, EINVAL, ENOENT, ENOSPC, ENOSYS, ENOTSUP, EPIPE
+from errno import EBUSY, ECONNRESET, EEXIST, EINVAL, ENOENT, ENOSPC, ENOSYS, ENOTSUP, EPIPE
 
 from pytest_flux.protocol.release import parse_release
 from pytest_flux.system import site_environ
@@ -134,6 +134,10 @@ LENIENCIES = {
         "the KVS was synced after its disk had been full; flux-core hangs there until it is restarted",
     ),
     "virtual queues": (EINVAL, "queues.{queue}.parent defines a virtual queue, which flux-core rejects before 0.89"),
+    "waits fail without their broker": (
+        ECONNRESET,
+        "`{command}` lost its broker while it was waiting, and exited with 1; flux-core exits with {exit_code}",
+    ),
     "wrong types in a jobspec": (EINVAL, "in a jobspec, {mistake}; flux-core {effect}"),
 }
 

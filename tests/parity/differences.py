@@ -240,6 +240,11 @@ DIFFERENCES = {
         "`flux submit --wait` keeps working if the reader of its stdout closes the pipe.",
         "It may exit with code 1 or 120.",
     ),
+    "waits fail without their broker": Difference(
+        LENIENT,
+        "`flux submit`, `bulksubmit`, `watch`, `alloc --bg` and `pkill` fail if they lose their broker.",
+        "They usually exit with 0.",
+    ),
     "mapped files are copied": Difference(
         LENIENT,
         "`flux archive create --mmap` copies the file.",

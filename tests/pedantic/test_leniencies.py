@@ -280,7 +280,8 @@ def test_every_lenient_difference_is_detected_and_tested():
         "local URIs work across nodes",
     }
     in_test_modules = {"personalities have all services", "modules may stay loaded"}
-    tested_elsewhere = tested_above | tested_with_a_site | in_test_modules
+    tested_with_faults = {"waits fail without their broker"}
+    tested_elsewhere = tested_above | tested_with_a_site | in_test_modules | tested_with_faults
     assert lenient == {case.difference for case in CASES.values()} | tested_elsewhere
 
 

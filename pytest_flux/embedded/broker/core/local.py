@@ -121,6 +121,10 @@ class Delay:
 
     def deliver(self, receive: Callable[[Message], None], message: Message) -> None:
         """Pass a message to ``receive`` after the delay."""
+        if message.topic == reporter.TOPIC:
+            # This request is ours. A command needs the answer even if it loses the connection during the delay.
+            receive(message)
+            return
         self._late.append((self._clock.call_later(self.seconds, self._next), partial(receive, message)))
 
     def _next(self) -> None:

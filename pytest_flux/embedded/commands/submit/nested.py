@@ -12,6 +12,7 @@ from pytest_flux.client import jobspec as make
 from pytest_flux.embedded.commands.argument_values import integer, json_or_text, set_dotted
 from pytest_flux.embedded.commands.arguments import ArgumentCommand, connect
 from pytest_flux.embedded.commands.command import CommandError
+from pytest_flux.embedded.commands.lost_broker import LostBroker
 from pytest_flux.embedded.commands.submit.request import (
     COMMON,
     NEST,
@@ -248,11 +249,11 @@ def alloc(options: Options, context: Context) -> int:
     with connect() as flux:
         jobid = submit_one(flux, request, jobspec, context)
         if background:
-            return _wait_until_ready(flux, jobid, request)
+            return _wait_until_ready(flux, jobid, request, LostBroker(flux, context))
         return attach(flux, jobid, request)
 
 
-def _wait_until_ready(flux: Flux, jobid: int, request: Request) -> int:
+def _wait_until_ready(flux: Flux, jobid: int, request: Request, lost_broker: LostBroker) -> int:
     name, verbose, zero = f58(jobid), request.has("verbose"), 0.0
     if verbose:
         _log(name, 0.0, "waiting for resources")
@@ -278,6 +279,12 @@ def _wait_until_ready(flux: Flux, jobid: int, request: Request) -> int:
         sys.stderr.write(f"\r{name}: Interrupt: canceling job\n")
         flux.jobs.cancel(jobid)
         return 1
+    except ConnectionError as error:
+        if error.filename != flux.uri:
+            raise
+        lost_broker.overlook(error)
+        print(name)
+        return 0
     # The job ended before the instance was ready. Print the job's output to stderr, because it explains the error.
     sys.stdout.flush()
     os.dup2(2, 1)

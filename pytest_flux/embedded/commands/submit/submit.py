@@ -9,6 +9,7 @@ from pytest_flux import pedantic
 from pytest_flux.client.jobs import signed_request, submit_again
 from pytest_flux.embedded.commands.arguments import ArgumentCommand, connect
 from pytest_flux.embedded.commands.command import CommandError
+from pytest_flux.embedded.commands.lost_broker import LostBroker
 from pytest_flux.embedded.commands.stdio import buffer_stderr, outlive_readers
 from pytest_flux.embedded.commands.submit.request import (
     BULK,
@@ -98,8 +99,9 @@ def copies_of(request: Request) -> list[int | None]:
 class SubmitSession:
     """Submits jobs without waiting for each response, prints their ids, and watches the jobs if asked to."""
 
-    def __init__(self, request: Request, total: int) -> None:
-        self.exit_code = 0
+    def __init__(self, request: Request, total: int, context: Context) -> None:
+        self._context = context
+        self._lost_broker: LostBroker | None = None
         self._flux: Flux | None = None
         self._logs: dict[str, TextIO] = {}
         self._watch: WatchSession | None = None
@@ -149,6 +151,7 @@ class SubmitSession:
     def _connect(self) -> Flux:
         if self._flux is None:
             self._flux = connect()
+            self._lost_broker = LostBroker(self._flux, self._context)
             progress = Progress(
                 self._total,
                 shown=self._progress,
@@ -186,7 +189,7 @@ class SubmitSession:
             jobid = int(rpc.get()["id"])
         except FluxError as error:
             destination.error(f"{label}[Errno {error.errnum}] {error.text or os.strerror(error.errnum)}\n")
-            self.exit_code = 1
+            self._watch.exit_code = max(self._watch.exit_code, 1)
             self._watch.progress.failed_to_submit()
             return
         if not request.has("quiet"):
@@ -198,15 +201,20 @@ class SubmitSession:
 
     def finish(self) -> int:
         """Wait for all responses and, if the options say so, for all jobs. Return the exit code."""
-        if self._flux is None or self._watch is None:
-            return self.exit_code
+        if self._flux is None or self._watch is None or self._lost_broker is None:
+            return 0
+        self._context.has_submitted = True
         with self._flux:
-            while self._outstanding:
-                self._flux.dispatch(None)
-            code = self._watch.run()
+            try:
+                while self._outstanding:
+                    self._flux.dispatch(None)
+            except ConnectionError as error:
+                self._lost_broker.overlook(error, self._watch.exit_code)
+            else:
+                self._watch.run(self._lost_broker)
         for log in self._logs.values():
             log.close()
-        return max(self.exit_code, code)
+        return self._watch.exit_code
 
 
 SUBMIT_OPTIONS = (*COMMON, *TASKS, *BULK)
@@ -215,7 +223,7 @@ SUBMIT_OPTIONS = (*COMMON, *TASKS, *BULK)
 def submit(options: Options, context: Context) -> int:
     """Submit a job, or several copies. With --wait or --watch, return the highest exit code of the jobs."""
     request = Request.of(options, SUBMIT_OPTIONS)
-    session = SubmitSession(request, len(copies_of(request)))
+    session = SubmitSession(request, len(copies_of(request)), context)
     session.submit(request)
     return session.finish()
 
@@ -252,7 +260,7 @@ def bulksubmit(options: Options, context: Context) -> int:
     dry = request.has("dry-run")
     if dry and request.has("progress"):
         print(f"bulksubmit: submitting a total of {total} jobs")
-    session = SubmitSession(request, total)
+    session = SubmitSession(request, total, context)
     for each in requests:
         if dry or request.has("verbose"):
             print(f"bulksubmit: submit {each}")

@@ -12,6 +12,7 @@ from pytest_flux.embedded.commands.argument_values import integer, job_ids
 from pytest_flux.embedded.commands.arguments import ArgumentCommand, connect, warn
 from pytest_flux.embedded.commands.command import CommandError
 from pytest_flux.embedded.commands.jobs.common import format_shell_log
+from pytest_flux.embedded.commands.lost_broker import LostBroker
 from pytest_flux.embedded.commands.stdio import honour_pythonunbuffered
 from pytest_flux.protocol.fluid import f58
 from pytest_flux.protocol.ioencode import decode_io
@@ -189,6 +190,7 @@ class WatchSession:
         self._log_events = log_events
         self._active: set[int] = set()
         self._zero: float | None = started
+        self._has_just_ended = False
 
     def add(self, jobid: int, destination: Destination, wait_event: str | None = None) -> None:
         """Watch another job until it ends, or only until its event ``wait_event``."""
@@ -196,12 +198,18 @@ class WatchSession:
         self.progress.begin(jobid)
         _WatchedJob(self, jobid, destination, wait_event).start(self._flux)
 
-    def run(self) -> int:
+    def run(self, lost_broker: LostBroker) -> int:
         """Wait for all jobs, and return the highest exit code."""
         self.progress.draw()
-        while self._active:
-            self._flux.dispatch(self.progress.interval)
-            self.progress.draw()
+        try:
+            while self._active:
+                self._flux.dispatch(self.progress.interval)
+                self.progress.draw()
+        except ConnectionError as error:
+            if self._has_just_ended:
+                # flux-core fails too, by accident: the end of a job's stream has left errno set.
+                raise
+            lost_broker.overlook(error, self.exit_code)
         self.progress.end()
         return self.exit_code
 
@@ -214,6 +222,7 @@ class WatchSession:
     def ended(self, jobid: int) -> None:
         """Count a job as done."""
         self._active.discard(jobid)
+        self._has_just_ended = True
         self.progress.done()
 
 
@@ -243,6 +252,7 @@ class _WatchedJob:
 
     def _event(self, event: Event) -> None:
         session, name = self._session, event["name"]
+        session._has_just_ended = False
         self._log_event(event, "")
         session.progress.event(self._jobid, event)
         context = event.get("context", {})
@@ -279,6 +289,7 @@ class _WatchedJob:
 
     def _output(self, event: Event) -> None:
         name, context = event["name"], event.get("context", {})
+        self._session._has_just_ended = False
         if name == "data":
             self._data(context)
         elif name == "redirect":
@@ -332,7 +343,7 @@ def watch(options: Options, context: Context) -> int:
         sys.stderr.write("Try 'flux watch --help' for more information.\n")
         return 1
     with connect() as flux:
-        started = None
+        lost_broker, started = LostBroker(flux, context), None
         if every or options.has("since"):
             # The instance may have its own clock: convert its start time to the system's clock.
             started = time.time() - instance_time(flux) + float(flux.getattr("broker.starttime"))
@@ -360,7 +371,7 @@ def watch(options: Options, context: Context) -> int:
         honour_pythonunbuffered()
         for record in records:
             session.add(record.id, Destination(), "clean")
-        return session.run()
+        return session.run(lost_broker)
 
 
 def _query_of(options: Options, context: Context) -> tuple[Query, bool]:
