@@ -43,7 +43,10 @@ _flux_find_functions() {
     while [[ $places ]]; do
         place=${places%%:*} places=${places#*:}
         if [[ $place && -r $place/.name ]] && IFS= builtin read -r name < "$place/.name"; then
-            if [[ -e $place/.inherited ]] || shopt -q login_shell || ! declare -F -- "$name" >/dev/null; then
+            # In a login shell, only the origin of a function tells whether the profile has defined it.
+            if [[ -e $place/.inherited ]] || ! declare -F -- "$name" >/dev/null || {
+                shopt -q login_shell && [[ $(shopt -s extdebug; declare -F -- "$name") != *" environment" ]]
+            }; then
                 _flux_functions+=("$place/$name")
             fi
         fi
@@ -69,9 +72,8 @@ unset -f _flux_find_functions
             fi
         done
         unset _flux_functions _flux_path _flux_name _flux_call _flux_body
-        # Watch the script files of jobs. With a trap, `bash -c` would no longer replace itself with its last command.
-        # A task has a job id, and a batch script has an instance of its own.
-        if [[ -d ${PYTEST_FLUX_SPOOL-} && $- != *[cs]* &&
+        # Watch the scripts of jobs. A task has a job id, and a batch script has an instance of its own.
+        if [[ -d ${PYTEST_FLUX_SPOOL-} &&
             (${FLUX_JOB_ID-} || ${FLUX_URI-} == ?* && $FLUX_URI != "local://${PYTEST_FLUX_SPOOL%/*}"/local-*) ]]; then
             eval "$(. "${BASH_SOURCE%/*}/watch.bash" "$-$_flux_flags" "$(trap -p ERR DEBUG RETURN CHLD)" || :)"
         fi

@@ -10,7 +10,8 @@ builtin set +aeu
 ((BASH_VERSINFO[0] * 100 + BASH_VERSINFO[1] >= 404)) || builtin exit 0
 functions=$(builtin declare -f)
 # An inherited function may have the name of a builtin.
-[[ $functions ]] && builtin unset -f -- $(builtin compgen -A function)
+function_names=${functions:+$(builtin compgen -A function)}
+builtin unset -f -- $function_names
 shopt -s extglob
 LC_ALL=C
 options=$1 traps=$2
@@ -61,8 +62,23 @@ find_script() {
     name=$1
 }
 
+# A batch script has no job id on older releases of Flux, but it has an instance of its own.
+owner=${FLUX_JOB_ID:-${FLUX_URI#local://}}
+file=$PYTEST_FLUX_SPOOL/bash-${owner//\//%}-$$
+
+# With a trap, `bash -c` would no longer replace itself with its last command. Input cannot be read in advance.
+if [[ $options == *c* ]]; then
+    # The rc1 and rc3 of a real batch job run such shells too.
+    [[ $FLUX_RC_USE_MODPROBE ]] && exit 0
+    printf '%s\0' unwatched "$FLUX_JOB_ID_PATH" -c "$BASH_EXECUTION_STRING" "$function_names" >> "$file"
+    exit 0
+fi
 find_script
-[[ -f $name && $name != /dev/* ]] || exit 0
+if [[ $options == *s* || ! $name || $name == /dev/* || -p $name ]]; then
+    printf '%s\0' unwatched "$FLUX_JOB_ID_PATH" input '' '' >> "$file"
+    exit 0
+fi
+[[ -f $name ]] || exit 0
 # Installed programs count as one command, whatever their language.
 [[ $name == /* && (:$PATH: == *:"${name%/*}":* || $name == */libexec/* || $name == */etc/flux/*) ]] && exit 0
 
@@ -96,9 +112,6 @@ elif [[ $code =~ $has_blocks && ! $code =~ $has_parentheses|$shows_options|$sour
     depth=deep
 fi
 
-# A batch script has no job id on older releases of Flux, but it has an instance of its own.
-owner=${FLUX_JOB_ID:-${FLUX_URI#local://}}
-file=$PYTEST_FLUX_SPOOL/bash-${owner//\//%}-$$
 printf '%s\0' script "$name" "$FLUX_JOB_ID_PATH" "$depth" "$reason" "$script" >> "$file" || exit 0
 [[ $reason ]] && exit 0
 

@@ -22,11 +22,13 @@ from pytest_flux.instance.history.scripts.languages import languages_of, transla
 from pytest_flux.instance.history.scripts.records import Records
 from pytest_flux.instance.history.shared_files import SharedFiles
 from pytest_flux.instance.history.shell_errors import (
+    ENDLESS_HERE_DOCUMENT,
     ShellError,
     parse_shell_error,
     possible_errors,
     shell_of,
     unlabeled_lines,
+    without_directory,
 )
 from pytest_flux.instance.history.stderr import lineage, read_stderr, unopened_files
 from pytest_flux.protocol.job_request import counted
@@ -40,6 +42,8 @@ _MAX_STORIES = 5
 _NOT_FOUND = 127
 _READ_ONLY = "Read-only file system"
 _KEEP_FILE = "send it to a file that stays in place, with --error=PATH"
+_END_DOCUMENT = "any later commands did not run: put the end marker alone on a line, without spaces"
+_USE_FILE = "to check its commands, put them in a script file"
 
 _CANNOT_START = re.compile(r"start failed: (.+): (?:No such file or directory|(Permission denied))")
 """The note of the exception that a job shell raises for a missing program."""
@@ -156,6 +160,7 @@ class _Search:
                 "stderr-ambiguous", job, f"{shell} may have translated its messages", "submit it with LC_ALL=C.UTF-8"
             )
         english = translate(text, lines, environ)
+        self._report_here_documents(job, lines, english)
         suspects = possible_errors(lines, shell) | english.keys()
         suspects.update(filter(_FLUX_ERROR.match, lines), (line for line in lines if _READ_ONLY in line))
         for line in dict.fromkeys(filter(suspects.__contains__, lines)) if suspects else ():
@@ -168,6 +173,14 @@ class _Search:
                     yield finding
             elif _READ_ONLY in line and self._source.find_sandbox() is not None:
                 self.doubts.append(Finding("write-refused", f"job {job} printed `{line}`", READ_ONLY_REMEDY, job.id))
+
+    def _report_here_documents(self, job: JobDetails, lines: list[str], english: dict[str, list[str]]) -> None:
+        translated = (line for line, forms in english.items() if any(map(ENDLESS_HERE_DOCUMENT.search, forms)))
+        for line in (*filter(ENDLESS_HERE_DOCUMENT.search, lines), *translated):
+            if line not in self._seen and self._files.has_printed(job, line, "") is not False:
+                self._seen.add(line)
+                fact = f"job {job} printed `{without_directory(line)}`"
+                self.doubts.append(Finding("endless-here-document", fact, _END_DOCUMENT, job.id))
 
     def _doubt(self, code: str, job: JobDetails, reason: str, remedy: str) -> None:
         fact = f"check() may have missed errors in the stderr of job {job} ({reason})"
@@ -211,6 +224,9 @@ class _Search:
         if self._is_strict:
             scripts = self._scripts_of(job)
             self.gaps += [f"in job {job}, {gap}" for gap in scripts.gaps()]
+            for shell in dict.fromkeys(scripts.inline_shells()):
+                fact = f"in job {job}, {shell} was not watched"
+                self.doubts.append(Finding("shell-unwatched", fact, _USE_FILE, job.id))
             for failure, place in scripts.unhandled():
                 if (failure.path, failure.line) not in self._reported:
                     yield Finding("shell-error", f"job {job} got exit code {failure.status} from {place}")

@@ -44,6 +44,9 @@ _HARMLESS = re.compile(
 ``export -f module`` fails only because a stand-in is a program.
 """
 
+ENDLESS_HERE_DOCUMENT = re.compile(r": here-document at line \d+ delimited by end-of-file")
+"""Bash only warns, and a correct script may also end with such a document."""
+
 
 def _messages(prefix: str, *messages: str) -> list[tuple[str, str]]:
     return [(prefix, message) for message in messages]
@@ -169,6 +172,11 @@ def unlabeled_lines(text: str) -> list[str]:
     return [line[-_MAX_LINE:] for line in lines if line]
 
 
+def without_directory(line: str) -> str:
+    """Remove the directory of the script from the start of a message."""
+    return re.sub(r"^/[^ :]*/", "", line)
+
+
 def shell_of(command: Sequence[str], script: str | None = None) -> str:
     """Return csh or zsh if a command or the first line of its script names that shell, and otherwise ''."""
     words = " ".join(command) if script is None else script.partition("\n")[0]
@@ -204,7 +212,7 @@ def parse_shell_error(line: str, shell: str) -> ShellError | None:
     # Without a slash, a command would have been searched in PATH, so the name is that of a file.
     missing = groups["path"] if "/" in groups.get("path", "") else groups.get("program", "")
     # The messages of csh begin with their subject instead of the script.
-    shown = line if (prefix, message) in _CSH + _PLAIN_CSH else re.sub(r"^/[^ :]*/", "", line)
+    shown = line if (prefix, message) in _CSH + _PLAIN_CSH else without_directory(line)
     paths = _ABSOLUTE_PATH.findall(shown)
     error = ShellError(shown.replace("\r", r"\r"), missing, paths[-1] if paths else "")
     if place := _PLACE.match(line):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import shlex
 from collections.abc import Iterator
 from contextlib import suppress
 from functools import cache, cached_property
@@ -10,13 +11,14 @@ from itertools import pairwise
 from typing import TYPE_CHECKING
 
 from pytest_flux.instance.history.scripts.outline import Command, Outline
+from pytest_flux.instance.history.scripts.records import InlineShell, Run
 from pytest_flux.instance.history.stderr import lineage
 from pytest_flux.system.login_shell import keep_directories
 from pytest_flux.system.unpatched import open, os
 
 if TYPE_CHECKING:
     from pytest_flux.instance.history.details import JobDetails
-    from pytest_flux.instance.history.scripts.records import Failure, Records, Run
+    from pytest_flux.instance.history.scripts.records import Failure, Records
     from pytest_flux.instance.history.shell_errors import ShellError
 
 _MAX_SCRIPT = 256 << 10
@@ -46,8 +48,12 @@ class JobScripts:
         self._parse = cache(Outline)
 
     @cached_property
-    def _runs(self) -> list[Run]:
+    def _shells(self) -> list[Run | InlineShell]:
         return self._records.of(self._job)
+
+    @cached_property
+    def _runs(self) -> list[Run]:
+        return [each for each in self._shells if isinstance(each, Run)]
 
     @cached_property
     def _main(self) -> tuple[str, str] | None:
@@ -190,6 +196,18 @@ class JobScripts:
                 for command in _hidden_commands(outline):
                     place = _place(run.path, outline, command.first)
                     yield f"{place} is in a function or subshell, which this script shows only under `set -E`"
+
+    def inline_shells(self) -> Iterator[str]:
+        """Name each bash without a script file in which a command may have failed without a record."""
+        for shell in (each for each in self._shells if isinstance(each, InlineShell)):
+            if shell.text is None:
+                yield "a bash that read its commands from a here-document or pipe"
+            # The job's own command is one of the gaps.
+            elif self._main is None or shell.text != self._main[1]:
+                names = [each.name for each in self._parse(shell.text).commands]
+                # The status of a single program is that of the shell.
+                if len(names) > 1 or {"source", ".", "eval", *shell.functions}.intersection(names):
+                    yield f"`bash -c {shlex.quote(' '.join(shell.text.split())[:_MAX_QUOTE])}`"
 
     def place_of_exit(self, status: int, *, may_guess: bool = True) -> str:
         """Say where the job's script has exited with ``status``; empty if we do not know."""

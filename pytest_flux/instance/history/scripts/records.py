@@ -1,14 +1,15 @@
 """Read the records that ``embedded/libexec/watch.bash`` writes for each run of a bash script in a job.
 
 They lie with the spools of nested instances, in files named ``bash-OWNER-PID``. The owner is the id of a task's job,
-or the socket of a batch script's instance. A record has six fields, each of which ends with a null byte.
+or the socket of a batch script's instance. A record has a kind and fields, which each end with a null byte.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass
+from itertools import islice
 from typing import TYPE_CHECKING
 
 from pytest_flux.client.job_archive import nested_uri
@@ -23,7 +24,7 @@ if TYPE_CHECKING:
     from pytest_flux.instance.history.details import JobDetails
 
 _PREFIX = "bash-"
-_FIELDS = 6
+_FIELDS = {"script": 5, "failure": 5, "unwatched": 4}
 
 
 class Failure(NamedTuple):
@@ -48,7 +49,18 @@ class Run:
     is_deep: bool
     gap: str
     text: str
-    failures: list[Failure] = field(default_factory=list)
+    failures: list[Failure]
+
+
+class InlineShell(NamedTuple):
+    """A bash that got its commands from ``-c`` or from its input, and so was not watched.
+
+    ``text`` is the argument of ``-c``, or None. ``functions`` are the names of the functions that it has inherited.
+    """
+
+    job_path: str
+    text: str | None
+    functions: list[str]
 
 
 class Records:
@@ -62,8 +74,8 @@ class Records:
                     owner = name.removeprefix(_PREFIX).rpartition("-")[0]
                     self._files.setdefault(owner, []).append(f"{directory}/{name}")
 
-    def of(self, job: JobDetails) -> list[Run]:
-        """The runs in a job, without those in its steps."""
+    def of(self, job: JobDetails) -> list[Run | InlineShell]:
+        """The shells of a job, without those in its steps."""
         if not self._files:
             return []
         owners = {f58(job.id), f58plain(job.id)}
@@ -75,21 +87,26 @@ class Records:
         return [run for run in runs if not run.job_path or run.job_path.replace("ƒ", "f").endswith(job_path)]
 
 
-def _read(path: str) -> list[Run]:
-    runs: list[Run] = []
-    for kind, script, *values in _records(path):
+def _read(path: str) -> Iterator[Run | InlineShell]:
+    failures: list[Failure] = []
+    for kind, *values in _records(path):
         if kind == "script":
-            job_path, depth, gap, text = values
-            runs.append(Run(script, job_path, depth == "deep", gap, text))
-        elif runs and kind == "failure":
-            line, status, options, level = values
+            script, job_path, depth, gap, text = values
+            failures = []
+            yield Run(script, job_path, depth == "deep", gap, text, failures)
+        elif kind == "unwatched":
+            job_path, origin, text, functions = values
+            yield InlineShell(job_path, text if origin == "-c" else None, functions.split())
+        else:
+            script, line, status, options, level = values
             if line.isdecimal():
-                runs[-1].failures.append(Failure(script, int(line), int(status), "e" in options, level != "0"))
-    return runs
+                failures.append(Failure(script, int(line), int(status), "e" in options, level != "0"))
 
 
 def _records(path: str) -> Iterator[list[str]]:
     with suppress(OSError), open(path, "rb") as file:
-        fields = file.read().decode(errors="replace").split("\0")
-        for start in range(0, len(fields) - _FIELDS, _FIELDS):
-            yield fields[start : start + _FIELDS]
+        fields = iter(file.read().decode(errors="replace").split("\0")[:-1])
+        for kind in fields:
+            # The last record may still be incomplete.
+            if kind in _FIELDS and len(values := list(islice(fields, _FIELDS[kind]))) == _FIELDS[kind]:
+                yield [kind, *values]

@@ -85,6 +85,45 @@ def test_a_job_writes_directly_to_the_file_that_it_appends_to(site, engine, tmp_
         assert found == ["earlier"] * (engine == "system" and name == "first") + [name]
 
 
+def test_a_job_empties_or_replaces_the_file_that_it_appends_to(site, tmp_path):
+    for log, first in {"emptied": "true", "replaced": "rm replaced", "same": "true"}.items():
+        text = f"{first}; exec >{log} 2>&1; absent; seq 1000"
+        (tmp_path / log).write_text("earlier\n" * 20)
+        if log == "same":
+            subprocess.run(["sh", "-c", text], check=True)
+        site.run(f"flux run --output={log} -o output.mode=append sh -c '{text}'", check=True)
+        [problem] = problems_of(site.jobs[-1])
+        assert re.search("absent: (command )?not found", problem)
+
+
+@produces("endless-here-document")
+@avoids("endless-here-document")
+def test_a_here_document_that_never_ends(site, tmp_path):
+    (tmp_path / "task").write_text("cat <<END\nEND \n")
+    texts = {"cat <<END\n  END\nflux run true": 1, "cat <<END\nEND\nflux run true": 0, "flux run bash task": 1}
+    for text, count in texts.items():
+        with recorded() as found:
+            run_script(site, text).check()
+        assert [each.code for each in found] == ["endless-here-document"] * count
+    with recorded() as found:
+        site.submit(["bash", "task"], env={"LC_ALL": "C.UTF-8", "LANGUAGE": "de"}).check(strict=True)
+        site.submit(["bash", "task"]).check(ignore="here-document")
+    assert [each.code for each in found] == ["endless-here-document"]
+
+
+@produces("shell-unwatched")
+@avoids("shell-unwatched")
+def test_an_inline_shell_gets_a_notice(site):
+    job = run_script(site, "bash -c 'false; true'\nflux run bash -c true")
+    with recorded() as found:
+        job.check()
+        job.check(strict=True, ignore="false; true")
+        assert not found
+        job.check(strict=True)
+    fact = f"in job {job}, `bash -c 'false; true'` was not watched"
+    assert [(each.code, each.fact) for each in found] == [("shell-unwatched", fact)]
+
+
 def test_a_stand_in_replaces_a_function_of_the_login(site, tmp_path, monkeypatch):
     (tmp_path / "init").write_text("module() { : module; echo real; }; export -f module; ml() { echo real; }\n")
     monkeypatch.setenv("BASH_ENV", str(tmp_path / "init"))
@@ -97,6 +136,16 @@ def test_a_stand_in_replaces_a_function_of_the_login(site, tmp_path, monkeypatch
     assert site.run(["bash", "--posix", "-c", "module"]).stdout == "ours\n"
     assert subprocess.check_output(["bash", "-c", "module"], stdin=subprocess.DEVNULL) == b"ours\n"
     assert "BASH_FUNC_module%%" in os.environ
+
+
+def test_a_login_shell_keeps_a_function_that_the_script_exports(site, tmp_path):
+    for name in ("own", "redefined", "of_profile"):
+        site.program(name, stdout="ours\n")
+    profile = f"BASH_ENV={site.env['BASH_ENV']}; of_profile() {{ echo real; }}; redefined() {{ echo real; }}\n"
+    (tmp_path / ".bash_profile").write_text(profile)
+    text = "own() { echo mine; }; redefined() { :; }; export -f own redefined; bash -lc 'own; redefined; of_profile'"
+    job = site.submit(["bash", "-c", text], env={"HOME": str(tmp_path)})
+    assert job.output(text=True).stdout.split()[-3:] == ["mine", "ours", "ours"]
 
 
 def test_a_wrapper_function_calls_the_stand_in(site, monkeypatch):

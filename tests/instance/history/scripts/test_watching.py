@@ -80,6 +80,7 @@ OBSERVERS = [
     "ulimit -f 0",
     "rm -rf ./the*",
     "kill $$",
+    "bash -c 'echo $- $_ $?; trap; compgen -v'; echo 'echo $- $?; cat' | bash",
     "x=$(sh -c 'kill -9 $$'); echo $?",
     "echo $(printenv SHLVL); (printenv SHLVL); (true; printenv SHLVL)",
 ]
@@ -180,6 +181,22 @@ def test_unhandled_failures(run, text, lines):
 def test_a_failure_that_cannot_be_seen_is_a_gap(run, text, lib, shell, reason):
     [gap] = run(f"{text}\ntrue", lib, shell)[1].gaps()
     assert reason in gap
+
+
+@pytest.mark.parametrize(
+    ("text", "count"),
+    [
+        ("bash <<END\nfalse\ntrue\nEND", 1),
+        ("echo true | bash -s job; bash /dev/stdin <lib; bash <(echo true)", 3),
+        ("bash -c 'false; true'; bash -c '. ./lib'", 2),
+        ("f() { false; true; }; export -f f; bash -c f; bash -c true", 1),
+        ("bash lib; bash -c 'bash lib'; x=$(bash -c 'echo a')", 0),
+    ],
+)
+def test_inline_shells_are_listed(run, text, count):
+    results, scripts = run(text)
+    assert (len(list(scripts.inline_shells())), list(scripts.gaps())) == (count, [])
+    assert results == run(text, is_watched=False)[0]
 
 
 @pytest.mark.parametrize(
