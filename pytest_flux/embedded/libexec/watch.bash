@@ -23,7 +23,8 @@ start='[^[:alnum:]_./-]'
 word="('[^']*'|\"([^\"\\]|[\\].)*\"|[\\].|[^[:space:];&|'\"])+"
 rest="[^$newline;&|]*"
 end="[[:blank:]]*([$newline;&|)#\`]|[0-9]?>)"
-set_option="${start}set$blank($rest$blank)?[-+][[:alpha:]]*"
+set_command="${start}set$blank($rest$blank)?"
+set_option="$set_command[-+][[:alpha:]]*"
 command_start="([$newline;&|({\`]|([)!]|then|else|do|if|while|until|time|builtin|command)$blank|eval$blank[\"']?)"
 command_start+="[[:blank:]]*([[:alnum:]_]+=[^[:space:]]*$blank)*"
 # Skip the word in the middle of a message: from there, `word` would pair the wrong quotes up to the end of the script.
@@ -32,7 +33,10 @@ trap="($command_start|[\"'\\][[:blank:]]*)trap"
 # A variable may name any signal.
 sets_trap="$trap($blank$word)*$blank[\"']?(ERR|err|DEBUG|debug|RETURN|return|(SIG)?CHLD)[\"']?($blank|$end)"
 sets_trap+="|$trap($blank$word)+$blank\"?[\$]"
-shows_traps="$trap($blank-[pP]|$end)|$set_option([vT]|o${blank}verbose)|functrace|extdebug"
+# A helper such as `on() { trap "$@"; }` gets the signal from its callers.
+forwards_trap="$trap$blank\"?[\$]([{]?[@*]|[^([:space:];&|]*(\[[@*]]|$end))"
+names_trap="$blank[\"']?(ERR|err|DEBUG|RETURN|(SIG)?CHLD)[\"']?($blank|$end)"
+shows_traps="$trap($blank-[pP]|$end)|$set_command-[[:alpha:]]*([vT]|o${blank}verbose)|functrace|extdebug"
 computes_option="${command_start}(set|shopt)($blank[-+]?[[:alpha:]]+)*$blank[-+\"[:alpha:]]*[\$\`]"
 # Without an option, ulimit sets the size of files.
 limits_files="${start}ulimit(($blank$rest)?$blank-[[:alpha:]]*(f|n$blank[0-9]{1,2}$end)|($blank-[SH]+)*$blank[0-9\"\$])"
@@ -88,7 +92,7 @@ read_script "$name"
 script=$text
 read_sourced_files
 
-if [[ $traps || $code$functions =~ $sets_trap ]]; then
+if [[ $traps || $code$functions =~ $sets_trap || ($code$functions =~ $forwards_trap && $code =~ $names_trap) ]]; then
     reason="it may set its own ERR, DEBUG, RETURN or CHLD trap"
 elif [[ $options == *[vTr]* || $code$functions =~ $shows_traps || $code =~ $computes_option ]]; then
     reason="it may show our trap, as with \`trap -p\` or \`set -v\`"
@@ -115,14 +119,18 @@ fi
 printf '%s\0' script "$name" "$FLUX_JOB_ID_PATH" "$depth" "$reason" "$script" >> "$file" || exit 0
 [[ $reason ]] && exit 0
 
-# A seventh value is not printed; it preserves $_.
+# The last value is not printed; it preserves $_. Bash writes each line separately, so a record must not have two.
 printf -v append '>>%q' "$file"
-record='builtin printf "%s\0%s\0%s\0%s\0%s\0%s\0%.0s" failure "${BASH_SOURCE-}" "$LINENO" "$?" "$-"'
+record='builtin printf "%s\0%s\0%s\0%s\0%s\0%s\0%.200s\0%.0s" failure "${BASH_SOURCE-}" "$LINENO" "$?" "$-"'
+first_line="%%\$'\\n'*"
 if [[ $BASH_XTRACEFD || $code =~ BASH_XTRACEFD|$handles_signal ]]; then
     # Forking is slow, but only a subshell can hide such a trace, and keep our redirection from a signal handler.
-    handler="($record \"\$((BASH_SUBSHELL - 1))\" $append || ((1))) 2>/dev/null {BASH_XTRACEFD}>/dev/null"
+    # There, the first command replaces BASH_COMMAND, but only after `for` has read it.
+    handler="(for _flux_command in \"\${BASH_COMMAND$first_line}\"; do"
+    handler+=" $record \"\$((BASH_SUBSHELL - 1))\" \"\$_flux_command\" $append; done || ((1)))"
+    handler+=" 2>/dev/null {BASH_XTRACEFD}>/dev/null"
 else
-    handler="{ $record \"\$BASH_SUBSHELL\" \"\${_-}\" $append || ((1)); } 2>/dev/null"
+    handler="{ $record \"\$BASH_SUBSHELL\" \"\${BASH_COMMAND$first_line}\" \"\${_-}\" $append || ((1)); } 2>/dev/null"
 fi
 printf 'builtin trap %q ERR\n' "$handler"
 [[ $depth == deep ]] && echo 'builtin set -E'

@@ -139,7 +139,8 @@ class JobScripts:
             if is_unhandled(failure)
             and not (previous and is_unhandled(previous) and self._repeats(previous, failure))
         ]
-        for failure in dict.fromkeys(failures):
+        # Several commands of one line may have failed.
+        for failure in dict.fromkeys(each._replace(command="") for each in failures):
             yield failure, _place(failure.path, self._parse(self._text_of(failure.path)), failure.line)
 
     def _is_unhandled(self, failure: Failure) -> bool:
@@ -149,7 +150,8 @@ class JobScripts:
         commands = outline.at(failure.line)
         if failure.is_in_subshell and _is_in_substitution(outline, commands):
             return False
-        # A line may have several commands, and bash does not say which of them has failed.
+        # A line may have several commands, and for most of them we cannot tell which has failed.
+        commands = _expressions(outline, failure) or commands
         excused = [each for each in commands if outline.is_status_read(each) or _ARITHMETIC.match(each.text)]
         return not excused or any(_may_fail_unnoticed(outline, each) for each in commands)
 
@@ -230,6 +232,17 @@ class JobScripts:
             if 0 < len(places) <= _MAX_EXITS:
                 return f"probably at {' or '.join(places)}"
         return ""
+
+
+def _expressions(outline: Outline, failure: Failure) -> list[Command]:
+    """The ``((...))`` or ``[[...]]`` commands that a failure may come from; empty if it comes from another kind.
+
+    Older releases of bash, such as 4.4, give them the line of a block around them.
+    """
+    if not failure.command.startswith(("((", "[[")):
+        return []
+    text, places = "".join(failure.command.split()), set(outline.at(failure.line))
+    return [each for each in outline.commands if each.text.replace(" ", "") == text and places & set(each.lineage())]
 
 
 def _is_in_substitution(outline: Outline, commands: list[Command]) -> bool:

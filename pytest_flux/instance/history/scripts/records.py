@@ -24,17 +24,21 @@ if TYPE_CHECKING:
     from pytest_flux.instance.history.details import JobDetails
 
 _PREFIX = "bash-"
-_FIELDS = {"script": 5, "failure": 5, "unwatched": 4}
+_FIELDS = {"script": 5, "failure": 6, "unwatched": 4}
 
 
 class Failure(NamedTuple):
-    """A command at which ``set -e`` stops, or would have stopped."""
+    """A command at which ``set -e`` stops, or would have stopped.
+
+    ``command`` is the start of its text. After a function or a sourced file, it is the last command inside that.
+    """
 
     path: str
     line: int
     status: int
     has_errexit: bool
     is_in_subshell: bool
+    command: str
 
 
 @dataclass
@@ -98,9 +102,9 @@ def _read(path: str) -> Iterator[Run | InlineShell]:
             job_path, origin, text, functions = values
             yield InlineShell(job_path, text if origin == "-c" else None, functions.split())
         else:
-            script, line, status, options, level = values
+            script, line, status, options, level, command = values
             if line.isdecimal():
-                failures.append(Failure(script, int(line), int(status), "e" in options, level != "0"))
+                failures.append(Failure(script, int(line), int(status), "e" in options, level != "0", command))
 
 
 def _records(path: str) -> Iterator[list[str]]:

@@ -58,6 +58,9 @@ OBSERVERS = [
     "trap 'echo $? $BASH_COMMAND' EXIT; set -e; false",
     "trap 'echo $BASH_COMMAND' DEBUG",
     "trap 'echo child' CHLD",
+    """on() { trap "$@"; }; on 'echo own' ERR""",
+    """on() { local words=("$@"); builtin trap "${words[@]}" EXIT; }; on 'echo own' err""",
+    "set +v -v",
     "trap 'false; echo $?' USR1; kill -USR1 $$",
     "trap 'false; exit' EXIT",
     'end() { false; exit $1; }; trap "end" EXIT',
@@ -129,6 +132,53 @@ def test_a_status_that_is_passed_on_is_listed_once(run, text, lines):
     assert [failure.line for failure, _ in scripts.unhandled()] == lines
 
 
+COUNTERS = """\
+for i in a; do
+    ((a++))
+    ls; ((b++))
+    [[ -e absent ]]
+    status=$?
+done
+while :; do
+    if ls; then
+        (( c += 0 ))
+    fi
+    break
+done
+f()
+{
+    ((d++))
+    {FAILURE}
+    ls
+}
+f
+"""
+
+
+@pytest.mark.parametrize("shell", ["bash", *filter(None, [os.environ.get("BASH44")])])
+@pytest.mark.parametrize("first", ["", "BASH_XTRACEFD=2"])
+def test_expressions_inside_blocks(run, shell, first):
+    for failure, statuses in {":": [], "[[ -d absent ]]": [1], "sh -c 'exit 3'; ((e++))": [3]}.items():
+        scripts = run(f"{first}\n{COUNTERS.replace('{FAILURE}', failure)}", shell=shell)[1]
+        assert ([each.status for each, _ in scripts.unhandled()], list(scripts.gaps())) == (statuses, [])
+
+
+# The shape of the helper of `module` that Environment Modules 4 exports.
+MODULE_RAW = """() {
+    unset debug
+    if [ "${MODULES_SILENT_SHELL_DEBUG:-0}" = 1 ]; then
+        case "$-" in *v*x*) set +vx; debug=vx ;; *v*) set +v; debug=v ;; *x*) set +x; debug=x ;; esac
+    fi
+    eval `echo true`
+    if [ -n "${debug:-}" ]; then set -$debug; fi
+}"""
+
+
+def test_a_function_of_the_login_may_turn_tracing_off(run):
+    scripts = run("_module_raw load\nfalse\ntrue", **{"BASH_FUNC__module_raw%%": MODULE_RAW})[1]
+    assert ([failure.line for failure, _ in scripts.unhandled()], list(scripts.gaps())) == ([2], [])
+
+
 def test_options_and_traps_from_outside_the_script(run):
     for how in (
         *({"shell": f"bash -{flags}"} for flags in ("x", "v", "eu", "f", "C")),
@@ -156,6 +206,9 @@ def test_options_and_traps_from_outside_the_script(run):
         ("false || true\nif false; then :; fi\n! true\nfalse && true\n((i++))\nf() { :; }\necho $(false)", []),
         ("false\nif [ $? != 0 ]; then :; fi\nfalse; status=$?", []),
         ("module load a\nf() { :; }", []),
+        ("quiet() { set +vx; set +o verbose; }\nfalse", [2]),
+        ('on() { trap "$@"; }; on : EXIT\nfalse', [2]),
+        ('bye=:; trap "$bye" EXIT; echo ERR\nfalse', [2]),
     ],
 )
 def test_unhandled_failures(run, text, lines):
@@ -168,6 +221,7 @@ def test_unhandled_failures(run, text, lines):
     [
         ("false", "", "sh", "must be a file that bash"),
         ("trap - ERR; false", "", "bash", "its own ERR"),
+        (". ./lib; on : ERR; false", "on() { trap $*; }", "bash", "its own ERR"),
         (". $(echo lib); false", "trap : ERR", "bash", "a file that it sources"),
         ("x=job; x=lib; . ./$x; f; false", "f() { trap : ERR; }", "bash", "a file that it sources"),
         (". ./lib\nf() {\nfalse\ntrue; }; f", "", "bash", "line 3 of ./job (`false`) is in a function"),
