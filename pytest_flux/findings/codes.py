@@ -144,6 +144,18 @@ CODES = {
         "``check()`` has passed, but may have missed errors in the job's stderr. Either csh or zsh ran in a language "
         "other than English, or an error on real brokers is in a file that several jobs share.",
     ),
+    "endless-here-document": Code(
+        NOTICE,
+        "here-documents that never ended",
+        "``check()`` has passed, but bash did not find the end marker of a here-document. So it took the rest of the "
+        "script for the document's text. This is harmless if no commands follow the document.",
+    ),
+    "shell-unwatched": Code(
+        NOTICE,
+        "shells that check(strict=True) could not watch",
+        "``check(strict=True)`` has passed, but the job ran commands with ``bash -c``, or gave them to bash as its "
+        "input. A failure among these commands counts only if it becomes the exit status of that bash.",
+    ),
     "unsupported-flux": Code(
         NOTICE,
         "the installed Flux is too old",
