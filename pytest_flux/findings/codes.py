@@ -257,6 +257,9 @@ CODES = {
     ),
     "mpi-mismatch": _cause("A job's Open MPI cannot use the PMI that the instance offers."),
     "outside-environ": _cause("The test has used ``flux`` or ``FLUX_URI`` outside ``run()`` and ``environ()``."),
+    "stale-handle": _cause(
+        "The test has used a ``flux.Flux`` handle that is connected to an earlier test's instance."
+    ),
     "no-bindings": _cause("``import flux`` has failed. See `Python bindings <python.rst>`_."),
     "blocked-bindings": _cause("A guest's program has imported the bindings of an installed Flux."),
     "unsplit-command": _cause("A whole command line was taken as the name of a program."),

@@ -43,6 +43,7 @@ WITH_INSTANCES = (
     "features.enclosing_instance",
     "features.environ.dead_values",
     "features.fallback.hooks",
+    "features.stale_handles",
     "features.stuck.hooks",
     "features.unused_instance",
 )

@@ -22,7 +22,7 @@ from pytest_flux.protocol.message import (
 from pytest_flux.system import waiting
 from pytest_flux.system.optional_features import epoll
 from pytest_flux.system.sockets import socket
-from pytest_flux.system.unpatched import os, select
+from pytest_flux.system.unpatched import os, select, time
 from pytest_flux.system.waiting import followed_time
 
 _CHUNK = 1 << 16
@@ -32,6 +32,9 @@ LONGEST_POLL = 1e6
 
 _FEW = 50
 """Unwanted responses are searched for only if more than this number of messages wait."""
+
+last_uses: dict[str, tuple[float, float]] = {}
+"""For each URI, when its last message was sent, and when the connection that sent it was opened."""
 
 
 class _Connection(socket):
@@ -51,6 +54,7 @@ class Wire:
 
     def __init__(self, uri: str) -> None:
         self._init_state()
+        self._uri, self._opened = uri, time.time()
         self._decoder = FrameDecoder()
         self._userid = int(os.environ.get("FLUX_HANDLE_USERID", USERID_UNKNOWN))
         self._rolemask = int(os.environ.get("FLUX_HANDLE_ROLEMASK", str(ROLE_NONE)), 0)
@@ -172,6 +176,7 @@ class Wire:
             message = message.copy()
             message.userid, message.rolemask = self._userid, self._rolemask
         data = encode_frame(message)
+        last_uses[self._uri] = time.time(), self._opened
         waiting.before_request(message.topic or "")
         while data:
             try:
