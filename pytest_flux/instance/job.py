@@ -209,8 +209,8 @@ class Job(JobDetails):
         line. The message lists these problems, with the script's stderr and the stories of the steps.
 
         With ``strict``, it also fails for a command of a bash script whose failure nothing has handled, and raises
-        RuntimeError if it could not watch a script. ``ignore`` has regular expressions for expected problems, which
-        are searched in each line of the list.
+        RuntimeError if it could not watch a script, as with ``watch_scripts=False``. ``ignore`` has regular
+        expressions for expected problems, which are searched in each line of the list.
         """
         from pytest_flux.instance.history.problems import check, compile_patterns
 

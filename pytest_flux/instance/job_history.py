@@ -25,6 +25,7 @@ if TYPE_CHECKING:
     from pytest_flux.instance.job import Job
 
 _RC_EXTRA = os.path.join(os.path.dirname(EMBEDDED_BROKER), "archive")
+_UNWATCHED = "PYTEST_FLUX_UNWATCHED"
 
 
 class History(JobSource):
@@ -100,7 +101,10 @@ class History(JobSource):
         return list(listed.values())
 
     def add_to(self, environ: dict[str, str]) -> None:
-        """Add the variables that make nested instances save their jobs."""
+        """Add the variables that make nested instances save their jobs, and that turn off the watching of scripts."""
+        environ.pop(_UNWATCHED, None)
+        if not self.watches_scripts():
+            environ[_UNWATCHED] = "1"
         if self._own is not None:
             environ[own_jobs.VARIABLE] = self._own.mark
         if self.spools is not None:

@@ -108,6 +108,7 @@ class Lifecycle:
         self.is_reused = False
         self.history = JobHistory(lambda: self.client, lambda: [program.name for program in self.programs])
         self.history.find_sandbox = lambda: self.sandbox
+        self.history.watches_scripts = lambda: self.settings.watch_scripts
         self.findings = FindingLog()
         self.programs: list[Program] = []
         self.is_of_fixture = False

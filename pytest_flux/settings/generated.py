@@ -61,6 +61,8 @@ class SettingsFields:
       original stays unchanged. It implies a sandbox, even with ``sandbox=False``.
     * ``restore``: whether an instance that several tests use is restored after each test. With False, the tests build
       on each other: the state stays for the scope of the fixture, and the instance is never replaced.
+    * ``watch_scripts``: record the failed commands of bash scripts in jobs, which ``check(strict=True)`` needs. With
+      False, scripts get neither an ERR trap nor ``set -E``.
     """
 
     size: int = 1
@@ -87,6 +89,7 @@ class SettingsFields:
     sandbox: bool | Path | tuple[Path, ...] = False
     sandbox_copy: tuple[str, ...] = ()
     restore: bool = True
+    watch_scripts: bool = True
 
 
 class SettingsKeywords(TypedDict, total=False):
@@ -116,6 +119,7 @@ class SettingsKeywords(TypedDict, total=False):
     sandbox: bool | Path | tuple[Path, ...]
     sandbox_copy: Path | tuple[Path, ...]
     restore: bool
+    watch_scripts: bool
 
 
 class MarkerKeywords(TypedDict, total=False):
@@ -145,6 +149,7 @@ class MarkerKeywords(TypedDict, total=False):
     sandbox: bool | Path | tuple[Path, ...] | Sequence[bool | Path | tuple[Path, ...]]
     sandbox_copy: Path | tuple[Path, ...] | Sequence[Path | tuple[Path, ...]]
     restore: bool | list[bool]
+    watch_scripts: bool | list[bool]
     fresh: bool | list[bool]
     stall_timeout: Timeout | None
     findings: str | Sequence[str]
@@ -177,3 +182,4 @@ class FixtureKeywords(TypedDict, total=False):
     sandbox: bool | Path | tuple[Path, ...] | Sequence[bool | Path | tuple[Path, ...]] | Callable[[Any], bool | Path | tuple[Path, ...]]
     sandbox_copy: Path | tuple[Path, ...] | Sequence[Path | tuple[Path, ...]] | Callable[[Any], Path | tuple[Path, ...]]
     restore: bool | list[bool] | Callable[[Any], bool]
+    watch_scripts: bool | list[bool] | Callable[[Any], bool]

@@ -86,6 +86,13 @@ class Flag(Kind):
         return value
 
 
+class Switch(Flag):
+    """A flag that is on by default, so its option takes a value."""
+
+    metavar = "true|false"
+    argparse: Mapping[str, Any] = {}
+
+
 class Truth(Flag):
     """Any object, of which only the truth value matters."""
 

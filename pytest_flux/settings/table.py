@@ -233,6 +233,16 @@ OF_INSTANCE = (
         "each other: the state stays for the scope of the fixture, and the instance is never replaced",
         is_defining=False,
     ),
+    Setting(
+        "watch_scripts",
+        kinds.Switch(),
+        True,
+        "site",
+        "record the failed commands of bash scripts in jobs, for check(strict=True)",
+        doc="record the failed commands of bash scripts in jobs, which ``check(strict=True)`` needs. With False, "
+        "scripts get neither an ERR trap nor ``set -E``",
+        is_defining=False,
+    ),
 )
 
 # Keywords of the marker that do not configure an instance. Read one with ``markers.value_for(item, NAME)``.

@@ -61,6 +61,7 @@ INTERNAL = {
         "PYTEST_FLUX_PATH": "The directories that a login shell puts back on ``PATH``.",
         "PYTEST_FLUX_BASH_ENV": "Your own value of ``BASH_ENV``.",
         "PYTEST_FLUX_LOGIN": "Our value of ``BASH_ENV``, which is restored after Lmod's profile has replaced it.",
+        "PYTEST_FLUX_UNWATCHED": "Set by ``watch_scripts=False``, so that the scripts of jobs get no ERR trap.",
     },
 }
 """The variables that we set, by topic."""

@@ -10,7 +10,7 @@ SETTINGS = {
     "size": {"one": {}, "two": {"size": 2}},
     "launch": {
         "usual": {},
-        "options": {"exit_mode": "leader", "broker_opts": "-Slog-level=7"},
+        "options": {"exit_mode": "leader", "broker_opts": "-Slog-level=7", "watch_scripts": False},
         "clique": {"pmi_clique": "per-broker"},
     },
     "broker": {"auto": {}, "embedded": {"broker": "embedded"}},

@@ -35,6 +35,10 @@ def _check_strictly(flux, directory):
     script.write_text("false\necho done\n")
     job = flux.submit(["bash", str(script)])
     flux.wait_all()
+    if not flux.settings.watch_scripts:
+        with pytest.raises(RuntimeError, match="watch_scripts=False"):
+            job.check(strict=True)
+        return
     with pytest.raises(JobFailed, match="line 1 "):
         job.check(strict=True)
     job.check(strict=True, ignore="false")

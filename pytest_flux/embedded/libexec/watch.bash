@@ -2,8 +2,9 @@
 # login.bash reads this file in a subshell; instance/history/scripts/records.py reads the records.
 # $1 has the options of the script's shell, and $2 the traps that are already set.
 #
-# Every script is watched before we know whether its test will ask, so the script must not notice. We set a trap or an
+# Every script is watched before we know whether its test will ask, so the script should not notice. We set a trap or an
 # option only if the script's text has nothing that could show it or be affected by it. Otherwise, we record the reason.
+# Patterns cannot prove that. Rather than add more, list a new effect in docs/scripts.rst; watch_scripts=False avoids all.
 # There is no EXIT trap, which would change how bash handles signals, and no DEBUG trap, which would slow every command.
 
 builtin set +aeu

@@ -79,6 +79,11 @@ def compile_patterns(ignore: object) -> list[re.Pattern[str]]:
 
 def check(job: JobDetails, result: JobResult, *, strict: bool, ignore: Sequence[re.Pattern[str]]) -> None:
     """Raise JobFailed if a finished job has problems. Otherwise report any reasons to doubt its success."""
+    if strict and not job._source.watches_scripts():
+        raise RuntimeError(
+            "check(strict=True) cannot see failed commands with watch_scripts=False (--flux-watch-scripts=false): "
+            "pass watch_scripts=True to the marker or fixture, or call check() without strict=True"
+        )
     search = _Search(job, is_strict=strict, ignore=ignore)
     if problems := list(search.of(job)):
         error = JobFailed(result, _describe(job, problems))

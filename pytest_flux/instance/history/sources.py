@@ -56,6 +56,7 @@ class JobSource:
         # The directory in which nested instances record their jobs, in case they are killed.
         self.spools: str | None = None
         self.find_sandbox: Callable[[], Sandbox | None] = lambda: None
+        self.watches_scripts: Callable[[], bool] = lambda: True
         self._listed_by: Flux | None = None
 
     def connect(self) -> Flux:
@@ -178,6 +179,7 @@ class NestedJobs(JobSource):
         self.has_ascii_ids = parent.has_ascii_ids
         self.spools = parent.spools
         self.find_sandbox = parent.find_sandbox
+        self.watches_scripts = parent.watches_scripts
         self._parent = parent
         self._jobid = jobid
         self._uri: str | None = None

@@ -52,6 +52,22 @@ def test_strict_and_ignore(site, tmp_path):
     unwatched.check(strict=True, ignore="not watched")
 
 
+def test_watching_can_be_turned_off(engine, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    # A watched script exits with 1.
+    (tmp_path / "task").write_text("trap 'false; exit $status' EXIT\n")
+    with pytest_flux.start(broker=engine, watch_scripts=False) as site:
+        site.submit(["bash", "task"]).check()
+        job = run_script(site, "set -e; bash task; flux run bash task")
+        job.check()
+        for each in (job, *job.jobs):
+            with pytest.raises(RuntimeError, match="watch_scripts=False"):
+                each.check(strict=True)
+        assert "absent: command not found" in problems_of(run_script(site, "absent; true"))[0]
+        with site.environ(), pytest_flux.start(broker="embedded") as other:
+            assert other.submit(["bash", "task"]).wait() == 1
+
+
 def test_a_failed_job_names_its_line_or_file(site):
     job = run_script(site, "set -e\nx=$(command -v absent)\ntrue")
     [problem] = problems_of(job, ignore="command -v")
