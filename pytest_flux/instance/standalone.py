@@ -20,7 +20,10 @@ if TYPE_CHECKING:
     from pytest_flux.instance.settings import SettingsKeywords
 
 _REMEDIES = {
-    "not-portable": "pytest_flux.start() ignores pytest's options, so pass it pedantic=True",
+    **dict.fromkeys(
+        ("not-portable", "beyond-personality", "module-left-loaded"),
+        "pytest_flux.start() ignores pytest's options, so pass it pedantic=True",
+    ),
     "needs-owner": "pytest_flux.start() ignores pytest's options, so pass it role='guest'",
 }
 

@@ -39,7 +39,7 @@ def test_only_a_fixture_repeats_its_reports(monkeypatch, capfd, attributes, rank
 
 @pytest.mark.parametrize("text", ["", "text"])
 def test_a_broker_answers_a_report(monkeypatch, text):
-    request, reports = SimpleNamespace(field=lambda name, *_: {"text": text}.get(name)), []
+    request, reports = SimpleNamespace(field=lambda name, _, default=None: {"text": text}.get(name, default)), []
     monkeypatch.setattr(pedantic, "report", lambda text, *_: reports.append(text))
     monkeypatch.setenv(pedantic.VARIABLE, "0")
     leniency_reports.answer_report(request)
