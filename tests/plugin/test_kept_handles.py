@@ -59,7 +59,8 @@ def test_a_handle_of_an_earlier_test(run):
     result.assert_outcomes(passed=1, failed=4)
     report = result.stdout.str().partition("short test summary")[0]
     stale, correct = report.split("_ test_same_instance _")
-    assert stale.count("belongs to the instance of an earlier test (test_it.py::test_first)") == 2
+    assert stale.count("belongs to the instance of an earlier test") == 2
+    assert stale.count("started for test_it.py::test_first") == 2
     assert stale.count("--flux-scope") == 2
     assert "earlier test" not in correct
 

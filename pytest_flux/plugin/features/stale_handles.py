@@ -58,7 +58,7 @@ def pytest_flux_add_facts(phase: Phase) -> None:
             start = config.stash.get(_STARTS, {}).get(os.path.dirname(uri.removeprefix("local://")))
             if start is not None and _is_stale(start, opened, phase.item):
                 # If the directory has been reused, we no longer know the earlier test.
-                origin = f" ({start.nodeid})" if start.time <= opened else ""
+                origin = f"\nthat instance was started for {start.nodeid}" if start.time <= opened else ""
                 fact = f"the test has used a Flux handle that belongs to the instance of an earlier test{origin}"
                 phase.findings.append(Finding("stale-handle", fact, _REMEDY, is_blamed=True))
 
