@@ -99,6 +99,12 @@ CODES = {
         "seconds for each busy thread or program of the test, and then move time anyway. In total, they wait "
         "for at most a quarter of the instance's timeout.",
     ),
+    "waits-stretched": Code(
+        NOTICE,
+        "waits that were stretched",
+        "``follow(stretch=...)`` has lengthened at least one wait. A tool that gives up after a number of polls or "
+        "retries may have passed only for that reason. See `tools that poll often <clock.rst#tools-that-poll-often>`_.",
+    ),
     "output-omitted": Code(
         NOTICE,
         "output() left out output that went to a file",

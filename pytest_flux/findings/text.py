@@ -89,7 +89,9 @@ def summary_sections(
     """The titles and lines of the terminal summary. If the output ``has_reports``, those have shown the causes."""
     by_code = _group(findings, lambda each: each.code)
     for group in (by_code[code] for code in CODES if code in by_code):
-        if is_notice(group[0]):
+        if group[0].code == "waits-stretched":
+            yield CODES[group[0].code].title, [*_once(group, is_verbose=is_verbose), _codes(group)]
+        elif is_notice(group[0]):
             text = "\n".join(_by_text(group, None if is_verbose else _MOST_TESTS))
             text = shorten(text, _MOST_LINES_OF_A_NOTICE, is_verbose=is_verbose)
             yield CODES[group[0].code].title, [text, _codes(group)]
@@ -103,6 +105,16 @@ def _count(group: list[Finding], has_reports: bool) -> str:
     first, count = group[0], len({each.test for each in group})
     tests = first.test if count == 1 else f"{count} tests (-v lists them), such as {first.test}"
     return f"[{first.code}] {tests}" if has_reports else f"{tests}: {line(first, is_verbose=False)}"
+
+
+def _once(group: list[Finding], *, is_verbose: bool) -> list[str]:
+    """The lines for a notice that has the same text in every test, and may concern a whole suite."""
+    tests = list(dict.fromkeys(each.test for each in group))
+    if len(tests) == 1:
+        return [f"1 test ({tests[0]}): {group[0]}"]
+    if is_verbose:
+        return [f"{len(tests)} tests: {group[0]}", *(f"  {test}" for test in tests)]
+    return [f"{len(tests)} tests (-v lists them): {group[0]}"]
 
 
 def _group(findings: list[Finding], key: Callable[[Finding], str]) -> dict[str, list[Finding]]:

@@ -147,8 +147,8 @@ class InstanceClock:
         subprocesses, daemons, and the tasks of jobs.
 
         With a duration such as ``stretch="5s"``, repeated waits of up to that length grow while nothing happens, in
-        Python and in shell loops. That speeds up tools that poll, but makes their sleeps inexact. ``stretch=True``
-        lengthens only Python's waits of less than a second.
+        Python and in shell loops. That speeds up tools that poll, but can hide that a tool gives up after a number of
+        polls, so pytest reports it. ``stretch=True`` lengthens only Python's waits of less than a second.
         """
         from pytest_flux.simtime.driving.patches import follow_dates
 

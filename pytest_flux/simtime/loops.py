@@ -12,7 +12,7 @@ from pytest_flux.simtime import thresholds
 
 _LONGEST = thresholds.LONGEST_STRETCH * 1_000_000
 
-_ROUNDING = 100
+ROUNDING = 100
 """A timeout that is computed from a deadline varies in its last digits."""
 
 
@@ -25,7 +25,7 @@ def lengthen(length: float, quiet: float) -> float:
 
 def is_within(length: float, limit: int) -> bool:
     """Whether a wait is short enough to be lengthened."""
-    return limit > 0 and length < limit + _ROUNDING
+    return limit > 0 and length < limit + ROUNDING
 
 
 class Loop:
@@ -49,7 +49,7 @@ class Loop:
 
     def stretch(self, length: float, now: int, last_event: float, limit: int) -> float:
         """The length that a new wait gets. It only grows if the wait continues the series."""
-        is_repeated = now - self._end <= limit and self._shortest - _ROUNDING < length < self._longest + _ROUNDING
+        is_repeated = now - self._end <= limit and self._shortest - ROUNDING < length < self._longest + ROUNDING
         if not is_repeated or not is_within(length, limit):
             return length
         return lengthen(length, now - max(last_event, self._start))

@@ -8,6 +8,14 @@ import sys
 from pytest_flux import findings
 from pytest_flux.simtime.holds import Hold
 
+STRETCH_HIDES = "can hide that a tool gives up after a number of polls or retries"
+
+STRETCHED = findings.Finding(
+    "waits-stretched",
+    "follow(stretch=...) has lengthened waits, so loops polled less often than they would on a cluster",
+    f"that {STRETCH_HIDES}, so test such limits without stretch",
+)
+
 
 def report_jump(hold: Hold) -> None:
     """Report a jump over a hold that has its description."""

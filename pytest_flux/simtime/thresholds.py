@@ -175,8 +175,8 @@ CRAWLING_JUMPS = 50
 CRAWLING_DESPITE_STRETCH = 200
 """The same under ``stretch``, with which a wait needs fewer polls than this to grow to its full length."""
 
-CRAWLING_GAP = 2.0
-"""A loop that has not polled for this long is no longer the reason why time is slow."""
+STUCK_POLLS = 10
+"""The explanation of a stuck test names a loop after this number of polls."""
 
 SUGGESTED_STRETCH = 5
 """The smallest value of ``stretch``, in virtual seconds, that an explanation suggests."""

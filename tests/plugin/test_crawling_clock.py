@@ -1,4 +1,4 @@
-"""The explanation of a test whose polling loop makes virtual time crawl."""
+"""What pytest says about polling loops: that they make virtual time crawl, or have been stretched."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from pytest_flux.simtime import thresholds
 
 @pytest.mark.flux(clock="manual", stall_timeout=2)
 def test_it(flux_instance, monkeypatch):
-    monkeypatch.setattr(thresholds, "CRAWLING_JUMPS", 3)
+    monkeypatch.setattr(thresholds, "STUCK_POLLS", 3)
     job = flux_instance.submit_mock({duration!r})
     with flux_instance.clock.follow():
         while True:
@@ -37,3 +37,37 @@ def test_a_loop_that_has_missed_the_end_of_its_job_is_not_merely_slow(run):
     result = run(SOURCE.format(duration="1s"))
     result.stdout.fnmatch_lines(["*seems stuck*"])
     result.stdout.no_fnmatch_line("*clock-crawls*")
+
+
+STRETCHED = """
+import time, pytest
+
+@pytest.fixture
+def block(flux_instance):
+    with flux_instance.clock.follow(stretch="5s"):
+        yield
+
+@pytest.mark.flux(clock="manual")
+@pytest.mark.parametrize(
+    "polls", [3, 150, 151, 152, pytest.param(153, marks=pytest.mark.flux(findings=["ignore:waits-stretched"]))]
+)
+def test_it(block, polls):
+    for _ in range(polls):
+        time.sleep(1)
+    assert polls != 152
+"""
+
+
+@pytest.mark.slow
+def test_stretching_is_counted_in_the_summary_and_shown_in_a_failure(run):
+    result = run(STRETCHED, "--flux-findings=error")
+    result.assert_outcomes(passed=4, failed=1)
+    result.stdout.fnmatch_lines(
+        [
+            "*_ test_it?152? _*",
+            "?waits-stretched? follow(*",
+            "=* flux: *stretched*",
+            "3 tests (-v lists them): follow(*",
+        ]
+    )
+    assert result.stdout.str().count("has lengthened waits") == 2

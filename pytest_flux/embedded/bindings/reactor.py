@@ -121,6 +121,10 @@ class Reactor:
                 if idle_watcher in self.idles:
                     idle_watcher.fire(0)
 
+    def now(self) -> float:
+        """The time to which the deadlines of timers refer."""
+        return followed_time().monotonic()
+
     def add_timer(self, deadline: float, token: int, watcher: TimerWatcher) -> None:
         """Call a timer at ``deadline``. Stopping the timer changes its ``token``, which cancels the call."""
         if len(self.timers) > 2 * self.armed + _STOPPED_TIMERS:
@@ -135,7 +139,7 @@ class Reactor:
         if not self.timers:
             return None
         # Round up, so that the timer is due after the wait.
-        return min(max(self.timers[0][0] - followed_time().monotonic(), 0), LONGEST_POLL) * 1000 + 1
+        return min(max(self.timers[0][0] - self.now(), 0), LONGEST_POLL) * 1000 + 1
 
     def _wait(self, timeout: float | None) -> list[DescriptorWatcher]:
         poll = select.poll()
@@ -176,7 +180,7 @@ class Reactor:
 
     def _fire_timers(self) -> bool:
         """Call the timers that are due. Returns whether there was one."""
-        now = followed_time().monotonic()
+        now = self.now()
         due: list[TimerWatcher] = []
         # expire() never sets the next deadline of a periodic timer into the past, so that a late timer is not due
         # twice in one iteration.

@@ -3,84 +3,83 @@
 from __future__ import annotations
 
 import math
-import sys
-from traceback import walk_stack
+from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
 from pytest_flux.findings import Finding
-from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.simtime import thresholds
-from pytest_flux.simtime.following.current import is_real
-from pytest_flux.simtime.following.wait import MICROSECONDS, FollowedThread
+from pytest_flux.simtime.following.polls import Polls
+from pytest_flux.simtime.following.wait import MICROSECONDS
 from pytest_flux.simtime.inspection.descriptions import name_process
+from pytest_flux.simtime.reports import STRETCH_HIDES
 from pytest_flux.system.unpatched import time
 
 if TYPE_CHECKING:
     from pytest_flux.simtime.driving.driver import Driver
 
 
-class _Polls(NamedTuple):
-    """The polls of one loop. Times are in microseconds, except for the real time ``seen_at``."""
-
-    number: int
-    last: int
-    longest_interval: int
-    seen_at: float
-
-
 class Crawl:
-    """Counts how often the mover has woken each loop since the last event."""
+    """Compares the polls of the test's threads, of members and of shell scripts since the last event."""
 
     def __init__(self, driver: Driver) -> None:
         self._driver = driver
         self.reset()
 
     def reset(self) -> None:
-        """Forget the polls so far."""
+        """Start counting real time anew."""
         self._event, self._began_at = self._driver.shared_event, time.monotonic()
-        self._polls: dict[int | str, _Polls] = {}
+        self._scripts: dict[int, Polls] = {}
+
+    def note_jump(self) -> None:
+        """Called before each jump, and so soon after each event."""
+        if self._event != self._driver.shared_event:
+            self.reset()
 
     @property
     def duration(self) -> float:
         """The real seconds that the polls have taken."""
         return time.monotonic() - self._began_at
 
-    def note_waking(self, waiter: FollowedThread | int) -> None:
-        """Record that the wait of a thread of the test, or of the process with this id, has expired."""
-        if self._event != self._driver.shared_event:
-            self.reset()
-        loop, now = waiter if isinstance(waiter, int) else _name_loop(waiter), self._driver.now
-        number, last, interval, _ = self._polls.get(loop, (0, now, 0, 0.0))
-        self._polls[loop] = _Polls(number + 1, now, max(interval, now - last), time.monotonic())
+    def note_script(self, pid: int, length: int) -> None:
+        """Record that a ``sleep`` of a shell script has expired."""
+        polls, now = self._scripts.setdefault(pid, Polls()), self._driver.now
+        polls.is_stretched = now - polls.last > 2 * length
+        polls.add(length, now, self._driver.shared_event)
 
-    def explain(self) -> Finding | None:
-        """Describe the busiest loop, if it slows down time while jobs are active. Any thread may call this."""
-        driver, recently = self._driver, time.monotonic() - thresholds.CRAWLING_GAP
-        loops = {loop: polls for loop, polls in self._polls.copy().items() if polls.seen_at > recently}
-        if not loops or not driver.link.has_jobs or self._event != driver.shared_event:
+    def explain(self, *, is_stuck: bool) -> Finding | None:
+        """Describe the busiest loop, if it slows down time while jobs are active. Any thread may call this.
+
+        Unless the test ``is_stuck``, say nothing about a few polls, or about a loop that ``stretch`` takes care of.
+        """
+        driver = self._driver
+        event, now = driver.shared_event, driver.now
+        # A loop that has been silent for half of the time has ended.
+        loops = [(pid, each) for pid, each in self._loops() if each.event == event and 2 * each.last >= event + now]
+        if not loops or not driver.link.has_jobs:
             return None
-        loop, polls = max(loops.items(), key=lambda each: each[1].number)
-        seconds = math.ceil(polls.longest_interval / MICROSECONDS)
-        if polls.number < (
-            thresholds.CRAWLING_DESPITE_STRETCH if driver.is_stretching else thresholds.CRAWLING_JUMPS
-        ):
-            return None
-        if driver.is_stretching and seconds >= thresholds.LONGEST_STRETCH:
-            # The loop has already been stretched. More likely, it waits in vain.
-            return None
-        name = name_process(loop) if isinstance(loop, int) else loop
-        fact = f"time crawls because {name} has polled {polls.number:,} times while no job has changed"
-        if polls.longest_interval <= driver.stretch_limit:
-            remedy = "use a longer polling interval: stretch only helps while the process does nothing but poll"
+        pid, polls = max(loops, key=lambda each: each[1].number)
+        is_covered = polls.length <= driver.stretch_limit or (polls.is_stretched and driver.is_stretching)
+        if is_stuck:
+            fewest: float = thresholds.STUCK_POLLS
+        elif is_covered:
+            fewest = math.inf if polls.is_stretched else thresholds.CRAWLING_DESPITE_STRETCH
         else:
-            remedy = f'pass stretch="{max(seconds, thresholds.SUGGESTED_STRETCH)}s" to follow()'
-        return Finding("clock-crawls", fact, remedy)
+            fewest = thresholds.CRAWLING_JUMPS
+        if polls.number < fewest:
+            return None
+        name = " in ".join(filter(None, [polls.place and f"the loop at {polls.place}", pid and name_process(pid)]))
+        fact = f"time crawls because {name or 'a thread of the test'} has polled {polls.number:,} times"
+        remedy = "use a longer polling interval or shorter jobs"
+        if not is_covered:
+            seconds = max(math.ceil(round(polls.length / MICROSECONDS, 4)), thresholds.SUGGESTED_STRETCH)
+            remedy += f', or pass stretch="{seconds}s" to follow(), which {STRETCH_HIDES}'
+        elif not polls.is_stretched:
+            remedy += f": stretch only helps after {thresholds.EXACT_POLLS} polls in which nothing else happens"
+        return Finding("clock-crawls", f"{fact} while no job has changed", remedy)
 
-
-def _name_loop(thread: FollowedThread) -> str:
-    innermost = sys._current_frames().get(thread.ident)
-    for frame, line in walk_stack(innermost) if innermost else ():
-        package = str(frame.f_globals.get("__name__")).partition(".")[0]
-        if not is_real(package) and package not in sys.stdlib_module_names:
-            return f"the loop at {frame.f_code.co_filename}:{line}"
-    return "a thread of the test"
+    def _loops(self) -> Iterator[tuple[int, Polls]]:
+        """The polls of each loop, with the id of its process; 0 for the test's."""
+        yield from ((0, thread.polls) for thread in self._driver.threads[:])
+        yield from self._scripts.copy().items()
+        if (members := self._driver.members) is not None:
+            yield from members.read_polls()

@@ -3,18 +3,22 @@
 from __future__ import annotations
 
 import math
+import sys
 from collections.abc import Collection, Iterator
 from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING
 
+from pytest_flux import findings
+from pytest_flux.findings import log
 from pytest_flux.simtime.driving.earlier_threads import EarlierThreads
 from pytest_flux.simtime.following import board as shared
 from pytest_flux.simtime.following.collector import paused_collector
 from pytest_flux.simtime.following.follower import Follower
 from pytest_flux.simtime.following.late_waits import finish_in_real_time
 from pytest_flux.simtime.following.monotonic import continued
-from pytest_flux.simtime.following.wait import MICROSECONDS, Wait
+from pytest_flux.simtime.following.wait import MICROSECONDS, FollowedThread, Wait
 from pytest_flux.simtime.holds import CHANGED, Hold
+from pytest_flux.simtime.reports import STRETCHED
 from pytest_flux.simtime.thresholds import LONGEST_PAUSE, SHORTEST_PAUSE
 from pytest_flux.system import waiting
 from pytest_flux.system.sockets import peer_path
@@ -42,7 +46,7 @@ class Driver(Follower):
         self.all_waiting = _thread.allocate_lock()
         """Released when all threads wait."""
         self.all_waiting.acquire()
-        self._answers_late = False
+        self._answers_late = self._has_reported_stretching = False
         self.earlier_threads = EarlierThreads(self)
 
     @property
@@ -77,8 +81,27 @@ class Driver(Follower):
         if self.board is not None:
             self.board.fields[shared.STRETCHES], self.board.fields[shared.STRETCH_LIMIT] = is_on, limit
 
+    def _collect_stretching(self) -> None:
+        """Report the waits of other processes that have been lengthened since the last call."""
+        board = self.board
+        if self.link.has_stretched or (board is not None and board.fields[shared.HAS_STRETCHED]):
+            self.link.has_stretched = False
+            if board is not None:
+                board.fields[shared.HAS_STRETCHED] = False
+            self._report_stretching()
+
+    def _report_stretching(self) -> None:
+        # Under pytest this is repeated, because one block may serve many tests.
+        if not findings.report(STRETCHED) and not self._has_reported_stretching:
+            self._has_reported_stretching = True
+            # This may be `flux clock follow` in a test, which may assert on its stderr.
+            log.record(STRETCHED)
+            if os.isatty(2):
+                print(f"pytest-flux: {STRETCHED}", file=sys.stderr, flush=True)
+
     def share_with(self, members: Members | None) -> None:
         """Start or stop sharing time with other processes. The mover must not be running."""
+        self._collect_stretching()
         self.note_effect()
         if members is not None:
             now, fields = self.now, members.board.fields
@@ -144,6 +167,15 @@ class Driver(Follower):
             if thread.wait is None or thread.wait.is_over:
                 return
         self.wake_mover()
+
+    def _announce_poll(self, *, is_stretched: bool) -> None:
+        if is_stretched:
+            self._report_stretching()
+
+    def _end_wait(self, thread: FollowedThread, wait: Wait, outer: Wait | None) -> None:
+        super()._end_wait(thread, wait, outer)
+        # A member may have run to its end without a look, and the test may fail before the next one.
+        self._collect_stretching()
 
     def wake_mover(self) -> None:
         """Wake the thread that moves time."""
@@ -248,6 +280,7 @@ class Driver(Follower):
         )
         self.set_time(self.link.reached)
         self._see_shared_event(self.link.last_event)
+        self._collect_stretching()
         if is_event and self.stretch_limit:
             # The timer may be that of a shell loop. Rank 0 reports any other as a shared event.
             self._stretcher.note_activity(self.now)

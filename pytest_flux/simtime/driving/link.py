@@ -48,8 +48,10 @@ class Link:
         """Whether the last look has found that pedantic mode is holding something back."""
         self.last_event = now
         """The time of the last shared event (``stretch.py``). Each look sends it to rank 0, and updates it."""
-        self.poller = 0
-        """The id of a shell script whose poll was due at the last look, or 0."""
+        self.poller = self.poll_length = 0
+        """The id of a shell script whose poll was due at the last look, or 0, and the length of that poll."""
+        self.has_stretched = False
+        """Whether rank 0 has lengthened the ``sleep`` of a script. The driver resets it."""
         self.own_holds: list[Hold] = []
         """The holds that only the driver can see. The next look adds them to the table in rank 0."""
         self._holds: list[Hold] = []
@@ -89,7 +91,8 @@ class Link:
         self.is_delaying = state.get("delaying", False)
         if polling := state.get("polling"):
             self.last_event = round(polling["event"] * MICROSECONDS)
-            self.has_jobs, self.poller = polling["has_jobs"], polling["script"]
+            self.has_jobs, self.poller, self.poll_length = polling["has_jobs"], polling["script"], polling["length"]
+            self.has_stretched |= polling["has_stretched"]
         due, holds = self._note_time(state), [Hold(*each) for each in state["holds"]]
         self._holds = holds
         self.own_holds = [_ORPHAN] if self.members is None and self.programs.has_orphans else []

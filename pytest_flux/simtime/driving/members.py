@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Collection
+from collections.abc import Collection, Iterator
 from contextlib import suppress
 
 from pytest_flux.simtime import thresholds
 from pytest_flux.simtime.errors import ClockError
 from pytest_flux.simtime.following import board as shared
 from pytest_flux.simtime.following.member import CHECK, WAKE_ALL, WAKE_FIRST
+from pytest_flux.simtime.following.polls import Polls
 from pytest_flux.simtime.following.threads import ThreadWatch
 from pytest_flux.simtime.holds import CHANGED, Hold
 from pytest_flux.simtime.inspection import activity
@@ -128,6 +129,13 @@ class Members:
     def _read_declaration(self, pid: int) -> shared.Declaration | None:
         kept = self._kept.get(pid)
         return shared.read_declaration(self._directory, pid) if kept is None else shared.read_table(kept)
+
+    def read_polls(self) -> Iterator[tuple[int, Polls]]:
+        """The id and the present polls of each member. Any thread may call this."""
+        for pid in list(self._declared):
+            with suppress(OSError):
+                if (declared := self._read_declaration(pid)) is not None:
+                    yield pid, declared.read_polls()
 
     def find_holds(self, inferred: Collection[int]) -> list[Hold]:
         """Look at the threads that are not in one of our waits. The members and ``inferred`` must be blocked."""

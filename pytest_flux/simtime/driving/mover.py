@@ -314,7 +314,7 @@ class Mover:
         has_news = self._has_news(progress)
         if not has_news and due <= driver.now < driver.next_deadline():
             if driver.link.poller:
-                self.crawl.note_waking(driver.link.poller)
+                self.crawl.note_script(driver.link.poller, driver.link.poll_length)
             driver.look(is_event=True, wakes=True, keeps_delays=True)
             return 0.0
         if self._members is None or (not has_news and driver.next_deadline() <= driver.now):
@@ -328,8 +328,6 @@ class Mover:
         limit = driver.now if driver.link.is_delaying else min(due, driver.next_deadline(), self._step.horizon)
         is_woken = self._members.wake_first(driver.now, limit)
         self._last_look = (driver.now, *self._last_look[1:])
-        if is_woken:
-            self.crawl.note_waking(self._members.last_woken)
         return SHORTEST_PAUSE if is_woken else 0.0
 
     def _wake_thread(self) -> bool:
@@ -337,8 +335,6 @@ class Mover:
         driver = self.driver
         for thread in driver.threads[:]:
             if (wait := thread.open_wait) is not None and driver.deadline_of(wait) <= driver.now:
-                if not wait.is_idle_poll:
-                    self.crawl.note_waking(thread)
                 driver.wake(wait)
                 return True
         return False

@@ -15,6 +15,7 @@ from pytest_flux.simtime.following.wait import MICROSECONDS
 from pytest_flux.simtime.holds import FIRM, WAITING
 from pytest_flux.simtime.inspection import real_sleep
 from pytest_flux.simtime.inspection.descriptions import explain, name_process
+from pytest_flux.simtime.reports import STRETCH_HIDES
 from pytest_flux.system.unpatched import os, time
 
 if TYPE_CHECKING:
@@ -56,7 +57,9 @@ class SlowTime:
         driver, real = self._driver, time.monotonic()
         self._stuck_since, self._deadlines = None, 0
         self._short_jumps += 1
-        if self.crawl.duration > thresholds.NOTICE and _has_reader() and (finding := self.crawl.explain()):
+        self.crawl.note_jump()
+        is_slow = self.crawl.duration > thresholds.NOTICE and _has_reader()
+        if is_slow and (finding := self.crawl.explain(is_stuck=False)):
             self._arbiter.explain_delay(str(finding))
         if goal - driver.now >= MICROSECONDS or goal == due or driver.members is None:
             self._crawling_since, self._short_jumps = (real, driver.now), 0
@@ -64,7 +67,9 @@ class SlowTime:
         elapsed, passed = real - self._crawling_since[0], driver.now - self._crawling_since[1]
         is_hopeless = elapsed > self._timeout and thresholds.MOST_TIMEOUTS * passed < due - driver.now < math.inf
         if self._short_jumps >= thresholds.CRAWLING_JUMPS and (is_hopeless or elapsed > thresholds.NOTICE):
-            remedy = "use a longer polling interval" if driver.is_stretching else "pass stretch=True to follow()"
+            remedy = "use a longer polling interval"
+            if not driver.is_stretching:
+                remedy += f", or pass stretch=True to follow(), which {STRETCH_HIDES}"
             text = f"the clock has moved only {passed / MICROSECONDS:.0f} s in {elapsed:.0f} real seconds because"
             text += f" {name_process(driver.members.last_woken)} polls many times a second; {remedy}"
             (self._fail if is_hopeless else self._arbiter.explain_delay)(text)

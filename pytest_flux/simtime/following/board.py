@@ -11,6 +11,7 @@ import math
 import mmap
 import struct
 
+from pytest_flux.simtime.following import polls
 from pytest_flux.system.unpatched import os
 
 TYPE_CHECKING = False
@@ -33,11 +34,13 @@ ANSWERS_LATE = 9  # Whether a fault delays the instance's answers.
 DEBUGGED = 10  # The member that is stopped in a debugger.
 STRETCH_LIMIT = 11  # The duration of ``stretch``; 0 for True and False.
 EVENT = 12  # The time of the last shared event (``stretch.py``).
-_FIELDS = 13
+HAS_STRETCHED = 13  # Whether a member's wait has been lengthened. The driver resets it.
+_FIELDS = 14
 
 _HEADER = struct.Struct("9q")
 _MOST_THREADS = 500
-_TABLE_SIZE = _HEADER.size + 8 * _MOST_THREADS
+_POLLS = _HEADER.size + 8 * _MOST_THREADS
+_TABLE_SIZE = _POLLS + polls.SIZE
 
 
 def _map_file(path: str, size: int, flags: int) -> mmap.mmap:
@@ -87,6 +90,11 @@ class Declaration:
         """Whether it has set SO_RCVTIMEO or SO_SNDTIMEO, so that a blocking call may have a real timeout."""
         self.running: Sequence[int] = struct.unpack_from(f"{count}q", data, _HEADER.size)
         """The ids of the followed threads that are not in one of our waits."""
+        self._data = data
+
+    def read_polls(self) -> polls.Polls:
+        """The polls of its busiest thread."""
+        return polls.Polls.decode(self._data[_POLLS:])
 
     def deadline_after(self, event: int) -> float:
         """The earliest deadline, given the last shared event. A sleeping member cannot update its declaration."""
@@ -131,6 +139,10 @@ class Table:
         )
         data = struct.pack(f"{len(values)}q", *values)
         self._memory[: len(data)] = data
+
+    def share_polls(self, busiest: polls.Polls) -> None:
+        """See :meth:`Declaration.read_polls`."""
+        self._memory[_POLLS:] = busiest.encode()
 
     def remove(self) -> None:
         """Remove the file, so that this process no longer counts as a member."""

@@ -7,11 +7,14 @@ The test and its children share this class. They differ only in who moves time: 
 from __future__ import annotations
 
 import math
+import sys
 
 from pytest_flux.simtime import thresholds
 from pytest_flux.simtime.errors import ClockError
 from pytest_flux.simtime.following import board as shared
+from pytest_flux.simtime.following.current import is_real
 from pytest_flux.simtime.following.effects import Effects
+from pytest_flux.simtime.following.event_loops import calls, sleeping_task
 from pytest_flux.simtime.following.timeline import Timeline
 from pytest_flux.simtime.following.wait import FollowedThread, Wait
 from pytest_flux.system.unpatched import select
@@ -30,6 +33,19 @@ _READING = frozenset(
     }
 )
 """Requests that only read, and so cannot change when the next timer of the instance is due."""
+
+_LIBRARIES = frozenset({*sys.stdlib_module_names, "flux", "anyio", "trio", "zmq", "backoff", "tenacity"})
+"""Packages that wait on behalf of a tool."""
+
+
+def _find_loop() -> str:
+    """The innermost line of the tool's own code at which the current thread waits; empty if there is none."""
+    for call in calls():
+        for frame in (*sleeping_task(call), call):
+            package = str(frame.f_globals.get("__name__")).partition(".")[0]
+            if not is_real(package) and package not in _LIBRARIES:
+                return f"{frame.f_code.co_filename}:{frame.f_lineno}"
+    return ""
 
 
 class Follower(Timeline):
@@ -81,6 +97,10 @@ class Follower(Timeline):
         """Move the instance to the time of the last local jump."""
         raise NotImplementedError
 
+    def _announce_poll(self, *, is_stretched: bool) -> None:
+        """Tell the clock's driver that the wait of a thread has expired."""
+        raise NotImplementedError
+
     def _block(self, wait: Wait) -> None:
         wait.gate.acquire()
 
@@ -112,7 +132,9 @@ class Follower(Timeline):
         if moment <= self._now or changes != self.changes:
             return False
         self.changes += 1
-        self._now = moment
+        length, self._now = moment - self._now, moment
+        if thread.polls.add(length, moment, self._shared_event):
+            thread.polls.place = _find_loop()
         self._stretcher.note_event(moment)
         thread.clock_reads = thread.asked = 0
         thread.was_idle_poll = False
@@ -230,6 +252,12 @@ class Follower(Timeline):
             self.share_event()
         if is_change:
             self.note_change()
+        if 0 < wait.length <= (now := self.now) - wait.start and not wait.is_idle_poll:
+            polls = thread.polls
+            polls.is_stretched = wait.start + wait.length < min(wait.stretched, now) and wait.stretched != math.inf
+            if polls.add(int(wait.length), now, self.shared_event):
+                polls.place = _find_loop()
+            self._announce_poll(is_stretched=polls.is_stretched)
 
     # -- requests
 

@@ -139,6 +139,13 @@ class Member(Follower):
                 after_event=after_event,
             )
 
+    def _announce_poll(self, *, is_stretched: bool) -> None:
+        if is_stretched:
+            self.board.fields[shared.HAS_STRETCHED] = True
+        polls = [thread.polls for thread in self.threads[:]]
+        if polls:
+            self._table.share_polls(max(polls, key=lambda each: (each.event, each.number)))
+
     def wake_next(self, wait: Wait) -> None:
         """See Follower."""
         if not self._has_agent:

@@ -10,6 +10,8 @@ events, and get their own length back as soon as something happens. This applies
   event. Across processes each poll costs milliseconds, so a poll for input grows faster there: input ends it anyway.
 * With ``follow(stretch=DURATION)``, repeated waits of up to that length (``simtime/loops.py``).
 
+The last two end in time for the other timers of an event loop (``event_loops.py``).
+
 A *local* event concerns this process, as when one thread wakes another. A *shared* event concerns all processes, as
 when a job changes; rank 0 keeps the time of the last one (``embedded/broker/clock/polling.py``).
 """
@@ -20,6 +22,7 @@ import itertools
 import math
 
 from pytest_flux.simtime import loops, thresholds
+from pytest_flux.simtime.following.event_loops import until_timeout
 from pytest_flux.simtime.following.wait import MICROSECONDS, FollowedThread, Wait
 
 EXECUTOR = "flux.job.executor"
@@ -87,13 +90,15 @@ class Stretcher:
             wait.stretched, wait.events = now + max(length, longer), self._activities
         elif is_idle_poll or not self.stretches_all:
             self.note_event(now)
-        elif self._is_short(length):
-            self.note_activity(now)
-            wait.stretched = now + self._stretch(thread, wait, now, shared_event)
-            wait.events, wait.shared_event = self._events, shared_event
         else:
             self.note_activity(now)
-            self._note_long_wait(thread, length, now)
+            longest = length if length == math.inf else until_timeout(length, self._is_short)
+            if self._is_short(length):
+                stretched = min(self._stretch(thread, wait, now, shared_event), longest)
+                wait.stretched = now + (math.ceil(stretched) if stretched > length + loops.ROUNDING else length)
+                wait.events, wait.shared_event = self._events, shared_event
+            else:
+                self._note_long_wait(thread, length, now)
 
     def _is_short(self, length: float) -> bool:
         return loops.is_within(length, self.limit) if self.limit else length < _SHORT

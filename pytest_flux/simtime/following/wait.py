@@ -6,6 +6,7 @@ import math
 import threading
 from contextlib import suppress
 
+from pytest_flux.simtime.following.polls import Polls
 from pytest_flux.simtime.loops import Loop
 from pytest_flux.system import waiting
 from pytest_flux.system.sockets import MSG_DONTWAIT, socket, socketpair
@@ -161,6 +162,7 @@ class FollowedThread:
         self.last_long_wait = self.last_length = self.last_deadline = 0.0
         self.silent_polls = 0
         self.loop = Loop()
+        self.polls = Polls()
         # The number of unanswered requests, and the real milliseconds to wait for an answer before the thread counts
         # as waiting. ``is_asking`` is true during that time.
         self.asked = 0

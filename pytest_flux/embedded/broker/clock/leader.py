@@ -450,7 +450,7 @@ class LeadingTimekeeper(RootTimekeeper):
         self._was_resting = not holds
         polling = {
             "event": self.to_seconds(self.polling.last_event),
-            "script": self.polling.last_poller,
+            **self.polling.take_news(),
             "has_jobs": self._workload.has_jobs(),
         }
         return {"holds": holds, "inferred": self._table.inferred, "polling": polling, "delaying": races.is_delaying()}

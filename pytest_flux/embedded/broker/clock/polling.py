@@ -50,8 +50,9 @@ class Polling:
 
     def __init__(self, clock: VirtualClock, count_job_events: Callable[[], int]) -> None:
         self.last_event = 0
-        self.last_poller = 0
-        """The id of the script whose poll has expired since time last moved; 0 if there is none."""
+        # The id of the script whose poll has expired since time last moved, or 0, and the length of that poll.
+        self._poller = self._poll_length = 0
+        self._has_stretched = False
         self._clock = clock
         self._count_job_events = count_job_events
         self._job_events = 0
@@ -98,7 +99,7 @@ class Polling:
 
     def note_move(self, *, is_to_timer: bool) -> None:
         """Record that time is about to move."""
-        self._has_reached_timer, self.last_poller = is_to_timer, 0
+        self._has_reached_timer, self._poller = is_to_timer, 0
 
     def collect_events(self) -> None:
         """Called when all brokers are idle, before the next deadline is chosen."""
@@ -106,6 +107,11 @@ class Polling:
         if self._has_reached_timer or job_events != self._job_events:
             self._has_reached_timer, self._job_events = False, job_events
             self.note_event()
+
+    def take_news(self) -> dict[str, int]:
+        """What the driver learns about shell loops from a look. It learns of each stretched sleep once."""
+        has_stretched, self._has_stretched = self._has_stretched, False
+        return {"script": self._poller, "length": self._poll_length, "has_stretched": has_stretched}
 
     def pause(self, pid: int, seconds: float, then: Callable[[], None]) -> Pause:
         """Start the timer of the ``sleep`` command ``pid``. The sleeps of one parent process form a loop."""
@@ -116,8 +122,9 @@ class Polling:
 
         def expire() -> None:
             self._stretched.pop(pid, None)
+            self._has_stretched |= stretched > length and self._now > start + length
             if loop.note_expiry(length, start, self._now, self._limit):
-                self._has_reached_timer, self.last_poller = False, script
+                self._has_reached_timer, self._poller, self._poll_length = False, script, length
             else:
                 self.note_event()
             then()

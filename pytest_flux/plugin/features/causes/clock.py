@@ -47,7 +47,7 @@ def _with_own_view(state: dict[str, Any], uri: str) -> dict[str, Any]:
         for each in holds
         if each.kind != WORKING or not each.thread or thread_states.state_of(each.pid, each.thread) not in _BLOCKED
     ]
-    crawls = [finding for mover in patches.movers[:] if (finding := mover.crawl.explain())]
+    crawls = [finding for mover in patches.movers[:] if (finding := mover.crawl.explain(is_stuck=True))]
     return {
         **state,
         "crawls": crawls,
