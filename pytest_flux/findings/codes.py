@@ -103,7 +103,8 @@ CODES = {
         NOTICE,
         "waits that were stretched",
         "``follow(stretch=...)`` has lengthened at least one wait. A tool that gives up after a number of polls or "
-        "retries may have passed only for that reason. See `tools that poll often <clock.rst#tools-that-poll-often>`_.",
+        "retries may have passed only for that reason. See `tools that poll often "
+        "<clock.rst#tools-that-poll-often>`_.",
     ),
     "output-omitted": Code(
         NOTICE,
