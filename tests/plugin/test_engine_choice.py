@@ -215,3 +215,20 @@ def test_a_planned_fault_chooses_the_broker(run, monkeypatch, request, is_instal
     result.stdout.fnmatch_lines([f"*{line}" for line in lines])
     assert result.stdout.str().count("set up") == (3 if is_installed else 1)
     assert "ran again" not in result.stdout.str()
+
+
+def test_a_planned_fault_replaces_no_instance_that_keeps_its_state(run):
+    source = """
+        import pytest, pytest_flux
+        from pytest_flux.faults import slow
+
+        steps = pytest_flux.flux_instance(scope="module", restore=False)
+
+        def test_first(steps):
+            steps.kvs.put("key", "value")
+
+        @pytest.mark.flux_faults(slow())
+        def test_second(steps):
+            assert steps.kvs.get("key") == b"value"
+        """
+    run(source, "--flux-broker=auto").assert_outcomes(passed=2)

@@ -74,8 +74,11 @@ def _is_marked(settings: Settings, config: pytest.Config, item: pytest.Item | No
     """Whether a test's markers rule out the real brokers that the settings would get."""
     state = state_of(config)
     item = item or state.item
-    # Markers do not apply to the instances that the test function starts.
-    if item is None or state.is_called or not config.hook.pytest_flux_needs_embedded(item=item, settings=settings):
+    # Markers do not apply to the instances that the test function starts. And one with restore=False must stay,
+    # because another would lack what earlier tests have done.
+    if item is None or state.is_called or not settings.restore:
+        return False
+    if not config.hook.pytest_flux_needs_embedded(item=item, settings=settings):
         return False
     # Other settings would make a wide fixture start again, so change them only if that changes the broker.
     with contextlib.suppress(LaunchError):

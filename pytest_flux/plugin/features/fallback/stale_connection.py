@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     import pytest
 
     from pytest_flux.instance.flux_instance import FluxInstance
-    from pytest_flux.plugin.instances.sharing.pool import Held
+    from pytest_flux.plugin.instances.sharing.held import Held
     from pytest_flux.plugin.verdict.phase import Phase
 
 _TIMEOUT = 2.0
