@@ -137,7 +137,7 @@ def _run(name: str, arguments: Sequence[str], *, verbose: bool) -> int:
         # This command is not part of flux-core, so flux-accounting's own, or a test's substitute, comes first.
         entry = None
     if entry is not None:
-        if entry.module == "jobs.ingest" and "--help" not in arguments:
+        if entry.module == "programs.ingest" and "--help" not in arguments:
             from pytest_flux.system.cli_plugins import has_bindings
 
             # An installed Flux brings its own bindings.

@@ -7,7 +7,7 @@ import pytest
 
 import pytest_flux
 from pytest_flux.embedded.commands.flux import main
-from pytest_flux.embedded.commands.jobs import ingest
+from pytest_flux.embedded.commands.programs import ingest
 
 PLUGIN = """
 from flux.job.frobnicator import FrobnicatorPlugin
