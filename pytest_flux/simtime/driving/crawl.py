@@ -67,8 +67,7 @@ class Crawl:
             fewest = thresholds.CRAWLING_JUMPS
         if polls.number < fewest:
             return None
-        name = " in ".join(filter(None, [polls.place and f"the loop at {polls.place}", pid and name_process(pid)]))
-        fact = f"time crawls because {name or 'a thread of the test'} has polled {polls.number:,} times"
+        fact = f"time crawls because {_name_loop(pid, polls.place)} has polled {polls.number:,} times"
         remedy = "use a longer polling interval or shorter jobs"
         if not is_covered:
             seconds = max(math.ceil(round(polls.length / MICROSECONDS, 4)), thresholds.SUGGESTED_STRETCH)
@@ -83,3 +82,9 @@ class Crawl:
         yield from self._scripts.copy().items()
         if (members := self._driver.members) is not None:
             yield from members.read_polls()
+
+
+def _name_loop(pid: int, place: str) -> str:
+    if not place:
+        return name_process(pid) if pid else "a thread of the test"
+    return f"the loop at {place} in {name_process(pid)}" if pid else f"the loop at {place}"

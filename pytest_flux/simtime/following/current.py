@@ -16,26 +16,6 @@ if TYPE_CHECKING:
     from pytest_flux.simtime.following.follower import Follower
     from pytest_flux.simtime.following.wait import FollowedThread
 
-DEBUGGERS = ("debugpy", "pydevd", "_pydevd_bundle", "_pydev_bundle")
-
-TOOLS = (
-    "_pytest",
-    "pytest",
-    "pytest_timeout",
-    "pluggy",
-    "xdist",
-    "execnet",
-    "hypothesis",
-    "time_machine",
-    *DEBUGGERS,
-)
-"""Packages that run the test or debug it. Their clocks, waits and threads stay in real time."""
-
-_REAL = frozenset((*TOOLS, "pytest_flux"))
-
-BINDINGS = "pytest_flux.embedded.bindings"
-"""The one part of this package that uses virtual time: to the tested code, it is Flux's own Python bindings."""
-
 
 class _Here(_thread._local):
     followed: tuple[Follower, FollowedThread] | None = None
@@ -64,11 +44,6 @@ def active_follower() -> Follower | None:
         if not follower.is_over:
             return follower
     return None
-
-
-def is_real(module: str) -> bool:
-    """Whether the clocks of a module stay in real time."""
-    return module.partition(".")[0] in _REAL and not module.startswith(BINDINGS)
 
 
 def caller(depth: int) -> str:

@@ -1,4 +1,4 @@
-"""The timers of the event loop that the current thread runs.
+"""Read the stack of a waiting thread, to find the timers of its event loop and the line at which the tool waits.
 
 An event loop waits only for its first timer. If that is a poll and the wait is stretched, the loop would oversleep
 the others, such as that of ``asyncio.wait_for(..., 1800)``. No loop offers a public list of its timers.
@@ -10,7 +10,7 @@ import math
 import sys
 from weakref import WeakKeyDictionary
 
-from pytest_flux.simtime.following.current import BINDINGS
+from pytest_flux.simtime.following.packages import BINDINGS, is_real
 from pytest_flux.simtime.following.wait import MICROSECONDS
 from pytest_flux.simtime.loops import ROUNDING
 
@@ -57,6 +57,9 @@ _LOOPS: dict[tuple[object, str], Callable[[Variables], Timers]] = {
 
 _FUNCTIONS = {function for _, function in _LOOPS}
 
+_LIBRARIES = frozenset({*sys.stdlib_module_names, "flux", "anyio", "trio", "zmq", "backoff", "tenacity"})
+"""Packages that wait on behalf of a tool."""
+
 
 class _History:
     """The timers of one loop as of its last wait. Lengths are in microseconds."""
@@ -87,7 +90,7 @@ def until_timeout(length: float, is_short: Callable[[float], bool]) -> float:
     Call this before each wait that has a ``length``. A timer is a poll if it is no longer than a short one that has
     expired before, or than this wait.
     """
-    for frame in calls():
+    for frame in _calls():
         if frame.f_code.co_name in _FUNCTIONS and (find_timers := _LOOPS.get(_name_of(frame))):
             try:
                 loop, now, deadlines = find_timers(frame.f_locals)
@@ -98,7 +101,17 @@ def until_timeout(length: float, is_short: Callable[[float], bool]) -> float:
     return math.inf
 
 
-def calls() -> Iterator[FrameType]:
+def find_waiting_line() -> str:
+    """The innermost line of the tool's own code at which the current thread waits; empty if there is none."""
+    for call in _calls():
+        for frame in (*_sleeping_task(call), call):
+            package = str(frame.f_globals.get("__name__")).partition(".")[0]
+            if not is_real(package) and package not in _LIBRARIES:
+                return f"{frame.f_code.co_filename}:{frame.f_lineno}"
+    return ""
+
+
+def _calls() -> Iterator[FrameType]:
     """The frames of the current thread, from the innermost one."""
     frame: FrameType | None = sys._getframe(1)
     while frame is not None:
@@ -106,7 +119,7 @@ def calls() -> Iterator[FrameType]:
         frame = frame.f_back
 
 
-def sleeping_task(frame: FrameType) -> list[FrameType]:
+def _sleeping_task(frame: FrameType) -> list[FrameType]:
     """If the frame runs asyncio's loop, the frames of the task whose timer is first, from the innermost one."""
     frames: list[FrameType] = []
     if _name_of(frame) == _ASYNCIO and (loop := frame.f_locals["self"])._scheduled:

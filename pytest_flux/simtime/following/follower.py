@@ -7,14 +7,12 @@ The test and its children share this class. They differ only in who moves time: 
 from __future__ import annotations
 
 import math
-import sys
 
 from pytest_flux.simtime import thresholds
 from pytest_flux.simtime.errors import ClockError
 from pytest_flux.simtime.following import board as shared
-from pytest_flux.simtime.following.current import is_real
 from pytest_flux.simtime.following.effects import Effects
-from pytest_flux.simtime.following.event_loops import calls, sleeping_task
+from pytest_flux.simtime.following.event_loops import find_waiting_line
 from pytest_flux.simtime.following.timeline import Timeline
 from pytest_flux.simtime.following.wait import FollowedThread, Wait
 from pytest_flux.system.unpatched import select
@@ -33,19 +31,6 @@ _READING = frozenset(
     }
 )
 """Requests that only read, and so cannot change when the next timer of the instance is due."""
-
-_LIBRARIES = frozenset({*sys.stdlib_module_names, "flux", "anyio", "trio", "zmq", "backoff", "tenacity"})
-"""Packages that wait on behalf of a tool."""
-
-
-def _find_loop() -> str:
-    """The innermost line of the tool's own code at which the current thread waits; empty if there is none."""
-    for call in calls():
-        for frame in (*sleeping_task(call), call):
-            package = str(frame.f_globals.get("__name__")).partition(".")[0]
-            if not is_real(package) and package not in _LIBRARIES:
-                return f"{frame.f_code.co_filename}:{frame.f_lineno}"
-    return ""
 
 
 class Follower(Timeline):
@@ -134,7 +119,7 @@ class Follower(Timeline):
         self.changes += 1
         length, self._now = moment - self._now, moment
         if thread.polls.add(length, moment, self._shared_event):
-            thread.polls.place = _find_loop()
+            thread.polls.place = find_waiting_line()
         self._stretcher.note_event(moment)
         thread.clock_reads = thread.asked = 0
         thread.was_idle_poll = False
@@ -256,7 +241,7 @@ class Follower(Timeline):
             polls = thread.polls
             polls.is_stretched = wait.start + wait.length < min(wait.stretched, now) and wait.stretched != math.inf
             if polls.add(int(wait.length), now, self.shared_event):
-                polls.place = _find_loop()
+                polls.place = find_waiting_line()
             self._announce_poll(is_stretched=polls.is_stretched)
 
     # -- requests

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 
 from pytest_flux.simtime import thresholds
 from pytest_flux.simtime.following.collector import paused_collector
-from pytest_flux.simtime.following.current import is_real
+from pytest_flux.simtime.following.packages import is_real
 from pytest_flux.simtime.holds import CHANGED, WAITING, WORKING, Hold
 from pytest_flux.simtime.inspection.descriptions import USE_THE_CLOCK
 from pytest_flux.simtime.inspection.thread_states import (

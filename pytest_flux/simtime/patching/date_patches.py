@@ -11,8 +11,9 @@ import gc
 import time
 from types import BuiltinFunctionType
 
-from pytest_flux.simtime.following.current import Builtin, active_follower, caller, is_real
+from pytest_flux.simtime.following.current import Builtin, active_follower, caller
 from pytest_flux.simtime.following.monotonic import continued
+from pytest_flux.simtime.following.packages import is_real
 from pytest_flux.simtime.patching.time_patches import rebind, replace_gettime
 from pytest_flux.system import unpatched
 

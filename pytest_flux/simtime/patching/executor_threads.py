@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import threading
 
-from pytest_flux.simtime.following.current import BINDINGS
+from pytest_flux.simtime.following.packages import BINDINGS
 from pytest_flux.simtime.following.stretch import EXECUTOR
 
 TYPE_CHECKING = False

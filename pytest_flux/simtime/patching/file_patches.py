@@ -2,16 +2,9 @@
 
 from __future__ import annotations
 
-from pytest_flux.simtime.following.current import (
-    Builtin,
-    active_follower,
-    before_effect,
-    caller,
-    current,
-    followers,
-    is_real,
-)
+from pytest_flux.simtime.following.current import Builtin, active_follower, before_effect, caller, current, followers
 from pytest_flux.simtime.following.monotonic import continued
+from pytest_flux.simtime.following.packages import is_real
 from pytest_flux.system import waiting
 from pytest_flux.system.unpatched import os, time
 

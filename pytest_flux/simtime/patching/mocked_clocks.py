@@ -28,7 +28,7 @@ def without_mocks() -> Iterator[None]:
 
 def _find_originals() -> Iterator[tuple[object, str, object]]:
     # The mocks may be older than any of our modules. A second instance of a C module shares the first one's code.
-    spec = spec_from_loader("time", BuiltinImporter)  # type: ignore[arg-type]
+    spec = spec_from_loader("time", BuiltinImporter)
     assert spec is not None
     BuiltinImporter.exec_module(fresh := module_from_spec(spec))
     for name, function in vars(fresh).items():

@@ -5,8 +5,9 @@ from __future__ import annotations
 import sys
 
 from pytest_flux.simtime.following.board import Table
-from pytest_flux.simtime.following.current import Builtin, active_follower, before_effect, caller, current, is_real
+from pytest_flux.simtime.following.current import Builtin, active_follower, before_effect, caller, current
 from pytest_flux.simtime.following.monotonic import continued
+from pytest_flux.simtime.following.packages import is_real
 from pytest_flux.simtime.patching.io_patches import reject_overflow, wait_for_descriptors
 from pytest_flux.system import optional_features
 from pytest_flux.system.unpatched import select

@@ -15,7 +15,7 @@ from operator import is_not
 from types import FunctionType, ModuleType
 from typing import Any
 
-from pytest_flux.simtime.following.current import is_real
+from pytest_flux.simtime.following.packages import is_real
 
 
 def find_holders(clocks: list[object]) -> list[object]:

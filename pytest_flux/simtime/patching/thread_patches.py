@@ -6,7 +6,8 @@ import math
 import threading
 from types import FunctionType
 
-from pytest_flux.simtime.following.current import DEBUGGERS, TOOLS, caller, current, here
+from pytest_flux.simtime.following.current import caller, current, here
+from pytest_flux.simtime.following.packages import DEBUGGERS, TOOLS
 from pytest_flux.simtime.following.stretch import EXECUTOR
 from pytest_flux.simtime.following.wait import FollowedThread, Wait
 from pytest_flux.simtime.patching.executor_threads import stop_if_finished

@@ -8,8 +8,9 @@ import time
 from types import BuiltinFunctionType
 
 from pytest_flux.simtime import thresholds
-from pytest_flux.simtime.following.current import Builtin, caller, current, is_real
+from pytest_flux.simtime.following.current import Builtin, caller, current
 from pytest_flux.simtime.following.monotonic import continued
+from pytest_flux.simtime.following.packages import is_real
 from pytest_flux.simtime.following.stretch import EXECUTOR
 from pytest_flux.system import waiting
 from pytest_flux.system.acting_for import acting_for

@@ -22,7 +22,7 @@ from pytest_flux.instance.errors import of_failed_program
 from pytest_flux.plugin.features.causes import errors
 from pytest_flux.plugin.session.tracebacks import chain_of
 from pytest_flux.simtime.following.collector import paused_collector
-from pytest_flux.simtime.following.current import TOOLS
+from pytest_flux.simtime.following.packages import TOOLS
 from pytest_flux.system import process_table, unpatched
 from pytest_flux.system.unpatched import os, signal
 

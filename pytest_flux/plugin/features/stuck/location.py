@@ -15,7 +15,7 @@ from types import CoroutineType, FrameType, TracebackType
 import pytest
 
 from pytest_flux.simtime.following.collector import paused_collector
-from pytest_flux.simtime.following.current import TOOLS
+from pytest_flux.simtime.following.packages import TOOLS
 from pytest_flux.system.unpatched import open
 
 _NOT_THE_USERS = {*TOOLS, *sys.stdlib_module_names, "__main__", "__channelexec__", "anyio", "trio"}
