@@ -21,9 +21,10 @@ from unittest import mock
 
 import pytest
 
-from pytest_flux.simtime.following.current import Builtin, before_effect, current, followers, here, is_real
+from pytest_flux.simtime.following.current import Builtin, before_effect, current, followers, here
 from pytest_flux.simtime.following.member import Member
 from pytest_flux.simtime.following.monotonic import continued
+from pytest_flux.simtime.following.packages import is_real
 from pytest_flux.simtime.patching import date_patches, io_patches, joining, signal_patches
 from pytest_flux.simtime.patching.file_patches import _absolute_path, note_file_change
 from pytest_flux.simtime.patching.replacements import Replacements
