@@ -4,7 +4,7 @@
 #
 # Every script is watched before we know whether its test will ask, so the script should not notice. We set a trap or an
 # option only if the script's text has nothing that could show it or be affected by it. Otherwise, we record the reason.
-# Patterns cannot prove that. Rather than add more, list a new effect in docs/scripts.rst; watch_scripts=False avoids all.
+# Patterns cannot prove that: list a new effect in docs/scripts.rst instead of adding a pattern for it.
 # There is no EXIT trap, which would change how bash handles signals, and no DEBUG trap, which would slow every command.
 
 builtin set +aeu
@@ -120,9 +120,10 @@ fi
 printf '%s\0' script "$name" "$FLUX_JOB_ID_PATH" "$depth" "$reason" "$script" >> "$file" || exit 0
 [[ $reason ]] && exit 0
 
-# The last value is not printed; it preserves $_. Bash writes each line separately, so a record must not have two.
+# The last value is not printed; it preserves $_.
 printf -v append '>>%q' "$file"
 record='builtin printf "%s\0%s\0%s\0%s\0%s\0%s\0%.200s\0%.0s" failure "${BASH_SOURCE-}" "$LINENO" "$?" "$-"'
+# Bash writes each line separately, so the records of concurrent subshells would mix if they had several.
 first_line="%%\$'\\n'*"
 if [[ $BASH_XTRACEFD || $code =~ BASH_XTRACEFD|$handles_signal ]]; then
     # Forking is slow, but only a subshell can hide such a trace, and keep our redirection from a signal handler.

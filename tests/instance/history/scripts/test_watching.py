@@ -155,6 +155,7 @@ f
 """
 
 
+# Set BASH44 to the path of a bash 4.4, which numbers these commands differently.
 @pytest.mark.parametrize("shell", ["bash", *filter(None, [os.environ.get("BASH44")])])
 @pytest.mark.parametrize("first", ["", "BASH_XTRACEFD=2"])
 def test_expressions_inside_blocks(run, shell, first):
@@ -245,6 +246,8 @@ def test_a_failure_that_cannot_be_seen_is_a_gap(run, text, lib, shell, reason):
         ("bash -c 'false; true'; bash -c '. ./lib'", 2),
         ("f() { false; true; }; export -f f; bash -c f; bash -c true", 1),
         ("bash lib; bash -c 'bash lib'; x=$(bash -c 'echo a')", 0),
+        # The shell still replaces itself with its only command.
+        ("""bash -c 'sh -c "echo \\$PPID"' >pid; echo $(($(<pid) == $$))""", 0),
     ],
 )
 def test_inline_shells_are_listed(run, text, count):
