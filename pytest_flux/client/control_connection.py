@@ -14,10 +14,11 @@ SPARE = "connector-local.spare"
 """The request by which a client asks an embedded broker to exempt it from faults. Real brokers ignore the request."""
 
 
-def connect(uri: str, timeout: float | None = None, *, as_owner: bool = True) -> Flux:
+def connect(uri: str, timeout: float | None = None, *, as_owner: bool = True, is_observer: bool = False) -> Flux:
     """Connect to a broker. ``timeout`` is the limit of each wait for a response. Raises OSError.
 
     With ``as_owner``, use the owner's socket if the broker has one. The connection's ``uri`` is still ``uri``.
+    If it ``is_observer``, it runs beside the test, and its requests do not end the delays of pedantic mode.
     """
     from pytest_flux.client import Flux
 
@@ -29,7 +30,7 @@ def connect(uri: str, timeout: float | None = None, *, as_owner: bool = True) ->
     flux.uri = uri
     try:
         with waiting.real_time:
-            flux.post(SPARE)
+            flux.post(SPARE, {"observer": True} if is_observer else None)
     except BaseException:
         flux.close()
         raise

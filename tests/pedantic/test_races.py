@@ -23,6 +23,7 @@ from pytest_flux import Flux, FluxError, Kvs
 from pytest_flux.client.job_follow import EXEC, OUTPUT
 from pytest_flux.client.jobspec import from_command
 from pytest_flux.pedantic.reporter import ask
+from pytest_flux.plugin.features.stuck.progress import open_connection
 from pytest_flux.protocol.job_state import FLAG_WAITABLE, INACTIVE
 from tests.findings.support import avoids, produces, recorded
 from tests.parity.differences import DIFFERENCES, RACE
@@ -464,6 +465,13 @@ def test_polling_makes_progress_without_the_time_limit(pedantic):
     with Flux(pedantic.uri, timeout=DEADLINE) as flux:
         job = _submit(flux, "true", urgency=0)
         assert [flux.jobs.so_far(job).state for _ in range(2)] == ["NEW", "SCHED"]
+        _end(flux, job)
+
+
+def test_the_watch_for_stuck_tests_is_not_a_client_that_polls(followed):
+    with Flux(followed.uri, timeout=DEADLINE) as flux, open_connection(followed) as watch:
+        job = _submit(flux, "true", urgency=0)
+        assert [watch.jobs.so_far(job).state for _ in range(2)] == ["NEW", "NEW"]
         _end(flux, job)
 
 

@@ -80,10 +80,20 @@ def test_a_window_closes_soon_after_all_waiters_are_asleep(broker, topic):
     broker.asleep = {CLIENT}
     broker.advance(0.2)
     broker.asleep.add(OTHER)
-    broker.advance(0.009)
+    broker.advance(0.014)
     assert not broker.taken
     broker.advance(0.01)
     assert broker.taken == [START]
+
+
+def test_a_waiter_that_has_just_sent_a_request_has_not_paused(broker):
+    broker.wait(WATCH, id=1)
+    broker.hold(START, 1)
+    broker.asleep = {CLIENT}
+    broker.advance(0.016)
+    broker.send("attr.get")
+    broker.advance(0.016)
+    assert not broker.taken
 
 
 @pytest.mark.parametrize("topic", ["clock.hold", "clock.stretch", "clock.look"])
@@ -95,7 +105,7 @@ def test_our_own_requests_to_the_clock_are_not_a_waiting_client(broker, topic):
     assert not broker.taken
 
 
-@pytest.mark.parametrize(("other", "seconds"), [(None, 0.3), ("clock.look", 0.3), ("clock.advance", 0.015)])
+@pytest.mark.parametrize(("other", "seconds"), [(None, 0.3), ("clock.look", 0.3), ("clock.advance", 0.02)])
 def test_under_a_driver_sleeping_clients_count_only_during_an_advance(broker, other, seconds):
     broker.wait("clock.drive")
     broker.wait(WATCH, id=1)

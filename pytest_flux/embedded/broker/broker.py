@@ -193,6 +193,10 @@ class Broker:
         """Return the process id of a request's sender, or 0 if it is not a client of this broker."""
         return 0 if self._local is None else self._local.pid_of(request)
 
+    def is_from_observer(self, request: Message) -> bool:
+        """Whether the sender of a request only watches a test in the background."""
+        return self._local is not None and self._local.is_from_observer(request)
+
     def _service_names(self) -> set[str]:
         return {service.name for service in self._services} | {lazy.name for lazy in self._lazy.services}
 

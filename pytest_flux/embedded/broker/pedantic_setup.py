@@ -27,7 +27,10 @@ def attach(broker: Broker) -> None:
 
     def on_request(message: Message) -> bool:
         # A request that a virtual clock postpones comes here again, and must only be counted once.
-        return (postpones is not None and postpones(message)) or tracker.intercept(message)
+        if postpones is not None and postpones(message):
+            return True
+        # The plugin's watch for stuck tests must not count as a client that polls.
+        return tracker.refuse_if_early(message) if broker.is_from_observer(message) else tracker.intercept(message)
 
     router.on_request = on_request
     broker.overlay.tracers.append(tracker.kvs.sent)

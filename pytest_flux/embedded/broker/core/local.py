@@ -74,11 +74,13 @@ class Client:
 
     ``receive`` is called with requests to the client's services. If ``is_spared`` is set, the faults that tests cause
     on purpose do not affect the client. ``origin`` is its fake node and process id, until they have been checked.
+    A client ``is_observer`` if it is the plugin, watching a test in the background.
     """
 
     __slots__ = (
         "connection",
         "contacted",
+        "is_observer",
         "is_spared",
         "ledger",
         "named",
@@ -96,7 +98,7 @@ class Client:
         self.services: set[str] = set()
         self.contacted: set[tuple[str, int, int]] = set()
         self.named = 0
-        self.is_spared = False
+        self.is_spared = self.is_observer = False
         self.origin: tuple[str, int] | None = None
 
     def remember(self, name: str) -> None:
@@ -218,6 +220,11 @@ class LocalConnector:
         """Return the process id of a request's sender, or 0 if it is not a client of this broker."""
         client = self._clients.get((request.routes or [""])[0])
         return 0 if client is None else client.connection.pid
+
+    def is_from_observer(self, request: Message) -> bool:
+        """Whether the sender of a request only watches a test in the background."""
+        client = self._clients.get((request.routes or [""])[0])
+        return client is not None and client.is_observer
 
     def _authorize(self, uid: int) -> int:
         if self._connector.refuses(uid):
@@ -380,9 +387,10 @@ class LocalConnector:
     # -- faults that tests cause on purpose (pytest_flux/fault_injection/kinds/); flux-core has no such requests
 
     def _spare(self, client: Client, request: Request) -> None:
-        """``connector-local.spare``: exempt this client from faults. The plugin sends this on its own connections."""
+        """``connector-local.spare {observer?}``: exempt this client from faults. Only the plugin sends this."""
         _check_owner(request)
         client.is_spared = True
+        client.is_observer = bool(request.message.payload) and request.field("observer", bool, False)
         self._route(client)
 
     def _disconnect_all(self, _: Client, request: Request) -> None:

@@ -189,6 +189,8 @@ class Races:
     def submitted(self, job_id: int) -> None:
         """Leave only ``submit`` in a new job's eventlog, until the scheduler runs."""
         self._latest = job_id
+        # The client has slept while we were validating its job.
+        self._windows.note_activity(self._client.pid)
         self._lag = self._windows.get(SCHEDULE), job_id, "validate"
 
     def hide_event(self, job_id: int, name: str) -> None:
@@ -234,12 +236,11 @@ class Races:
             if windows and moves_time(message):
                 windows.close_all()
             return False
-        self._client.note_request(self._pid_of(message))
+        windows.note_activity(self._pid_of(message))
         if service in LOADED_BY_RC1:
             windows.look((SERVICES,))
-            if windows.get(SERVICES) is not None:
+            if self.refuse_if_early(message):
                 report_lost(SERVICES, topic)
-                self._router.refuse(message, errno.ENOSYS, f"No service matching {topic} is registered")
                 return True
         if service in ABOUT_BROKERS:
             windows.look((LOSS,))
@@ -264,6 +265,14 @@ class Races:
         if windows:
             self._report_lost_races(message)
         return False
+
+    def refuse_if_early(self, message: Message) -> bool:
+        """Reject a request to a service that rc1 has yet to load. Return whether it was rejected."""
+        topic = message.topic or ""
+        if self._windows.get(SERVICES) is None or topic.partition(".")[0] not in LOADED_BY_RC1:
+            return False
+        self._router.refuse(message, errno.ENOSYS, f"No service matching {topic} is registered")
+        return True
 
     def _report_lost_races(self, message: Message) -> None:
         if not (steps := races_of(message)):

@@ -42,7 +42,9 @@ BRIEF_LIMIT = 0.3
 _MAX_SLOWDOWN = 5.0
 
 _TICK = 0.005
-_QUIET_TICKS = 3
+_QUIET_TICKS = 4
+"""The event that opens a window may take two ticks to reach a client. At the third, the client may be asleep only
+because it has sent its racy request, which we read before the fourth."""
 
 
 def slowdown() -> float:
@@ -134,6 +136,13 @@ class Windows:
                 window.looks += 1
                 if window.looks > 1:
                     self.close(kind, own_id)
+
+    def note_activity(self, pid: int) -> None:
+        """Record that a client has just sent a request or is getting a response, so it has not paused."""
+        self._client.note_request(pid)
+        for window in self._open.values():
+            if pid in window.witnesses:
+                window.quiet = 0
 
     def _plan_tick(self) -> None:
         if self._open and not self._is_ticking:

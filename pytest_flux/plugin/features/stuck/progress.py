@@ -35,7 +35,7 @@ def open_connection(instance: FluxInstance) -> Flux:
     uri = instance.uri
     if 0 in instance.lifecycle.suspended or (uri.startswith("local://") and not _is_served(uri)):
         raise ConnectionError("rank 0 is suspended or has exited")
-    return connect(uri, _TIMEOUT)
+    return connect(uri, _TIMEOUT, is_observer=True)
 
 
 def own_jobs(instance: FluxInstance) -> dict[str, Any]:
@@ -71,7 +71,7 @@ def _latest_changes(flux: Flux, constraint: dict[str, Any]) -> Iterator[object]:
 def _nested_changes(uri: str, constraint: dict[str, Any]) -> Iterator[object]:
     with suppress(OSError, ValueError):
         if _is_served(local_uri(uri)):
-            with connect(local_uri(uri), _TIMEOUT) as nested:
+            with connect(local_uri(uri), _TIMEOUT, is_observer=True) as nested:
                 yield from _latest_changes(nested, constraint)
 
 
