@@ -23,8 +23,8 @@ jobs:
           python-version: ${{ matrix.python }}
       - name: Packages and user namespaces
         run: sudo bash .ci/prepare-runner
-      - name: All gates
-        run: bash .ci/run
+      - name: All gates on one Python, and the tests on the others
+        run: bash .ci/run ${{ matrix.python != '3.13' && 'tests' || '' }}
 
   coverage:
     runs-on: ubuntu-24.04
