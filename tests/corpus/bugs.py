@@ -47,6 +47,7 @@ KINDS = [
         Bug("gpus_forgotten", "commands.py", ', "--gpus-per-task=1"', "", "test_request", "job.gpus"),
         Bug("name_split_at_space", "commands.py", '["convert-mesh", name]', 'f"convert-mesh {name}".split()',
             "test_convert", "call.argv =="),
+        Bug("misspelled_program", "commands.py", '*options, "solver"', '*options, "solvr"', "test_submit", "solvr"),
         Bug("variable_not_passed", "commands.py", '"--env=THREADS=4", ', "", "test_convert", "THREADS"),
     ]),
     Kind("Request that the site rejects or cannot satisfy", Row(FAILS, FAILS, FAILS, FAILS, FAILS), [

@@ -14,6 +14,7 @@ RECOMMENDED = f"""\
 flux_embed_sites = true
 flux_findings =
     error:enclosing-instance
+    error:endless-here-document
     error:missed-fault
     error:needs-owner
     error:not-portable

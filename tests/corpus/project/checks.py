@@ -81,6 +81,13 @@ def test_request(flux):
     assert job.time_limit == timedelta(hours=3)
 
 
+@on_site
+def test_submit(flux):
+    flux.program("solver")
+    commands.submit()
+    flux.wait_all()[0].check()
+
+
 @pytest.mark.flux(conf={"fake-resources": {"nnodes": 8}})
 def test_failed_conversion(flux, tmp_path):
     flux.program("convert-mesh", status=1)
