@@ -161,7 +161,8 @@ CODES = {
         NOTICE,
         "shells that check(strict=True) could not watch",
         "``check(strict=True)`` has passed, but the job ran commands with ``bash -c``, or gave them to bash as its "
-        "input. A failure among these commands counts only if it becomes the exit status of that bash.",
+        "input. A failure among these commands counts only if it becomes the exit status of that bash. "
+        "The notice also names a script that may set its own ERR trap through a helper function.",
     ),
     "unsupported-flux": Code(
         NOTICE,

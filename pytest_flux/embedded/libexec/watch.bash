@@ -93,7 +93,7 @@ read_script "$name"
 script=$text
 read_sourced_files
 
-if [[ $traps || $code$functions =~ $sets_trap || ($code$functions =~ $forwards_trap && $code =~ $names_trap) ]]; then
+if [[ $traps || $code$functions =~ $sets_trap ]]; then
     reason="it may set its own ERR, DEBUG, RETURN or CHLD trap"
 elif [[ $options == *[vTr]* || $code$functions =~ $shows_traps || $code =~ $computes_option ]]; then
     reason="it may show our trap, as with \`trap -p\` or \`set -v\`"
@@ -116,6 +116,8 @@ elif [[ $code =~ $has_blocks && ! $code =~ $has_parentheses|$shows_options|$sour
     # the extra process would report a crash of the command differently.
     depth=deep
 fi
+# The script's own trap would replace ours, and must not be inherited because of our option.
+[[ $code$functions =~ $forwards_trap && $code =~ $names_trap ]] && depth=own-trap
 
 printf '%s\0' script "$name" "$FLUX_JOB_ID_PATH" "$depth" "$reason" "$script" >> "$file" || exit 0
 [[ $reason ]] && exit 0

@@ -232,6 +232,9 @@ class _Search:
             for shell in dict.fromkeys(scripts.inline_shells()):
                 fact = f"in job {job}, {shell} was not watched"
                 self.doubts.append(Finding("shell-unwatched", fact, _USE_FILE, job.id))
+            for script in dict.fromkeys(scripts.with_own_traps()):
+                fact = f"in job {job}, {script} was not fully watched, because it may set its own ERR trap"
+                self.doubts.append(Finding("shell-unwatched", fact, "add `set -e` to the script", job.id))
             for failure, place in scripts.unhandled():
                 if (failure.path, failure.line) not in self._reported:
                     yield Finding("shell-error", f"job {job} got exit code {failure.status} from {place}")

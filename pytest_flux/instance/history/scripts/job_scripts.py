@@ -194,10 +194,14 @@ class JobScripts:
             outline = self._parse(run.text)
             if run.gap:
                 yield f"{_short(run.path)} was not watched: {run.gap}"
-            elif not run.is_deep:
+            elif not (run.is_deep or run.has_own_trap):
                 for command in _hidden_commands(outline):
                     place = _place(run.path, outline, command.first)
                     yield f"{place} is in a function or subshell, which this script shows only under `set -E`"
+
+    def with_own_traps(self) -> list[str]:
+        """Name each script that may have replaced our trap. Earlier releases accepted these, so they are no gaps."""
+        return [_short(run.path) for run in self._runs if run.has_own_trap]
 
     def inline_shells(self) -> Iterator[str]:
         """Name each bash without a script file in which a command may have failed without a record."""

@@ -45,12 +45,14 @@ class Failure(NamedTuple):
 class Run:
     """One run of a script. If it ``is_deep``, its functions and subshells were watched too.
 
-    ``gap`` says why the script was not watched, and is empty if it was.
+    ``gap`` says why the script was not watched, and is empty if it was. If it ``has_own_trap``, a helper function
+    may have replaced our trap.
     """
 
     path: str
     job_path: str
     is_deep: bool
+    has_own_trap: bool
     gap: str
     text: str
     failures: list[Failure]
@@ -97,7 +99,7 @@ def _read(path: str) -> Iterator[Run | InlineShell]:
         if kind == "script":
             script, job_path, depth, gap, text = values
             failures = []
-            yield Run(script, job_path, depth == "deep", gap, text, failures)
+            yield Run(script, job_path, depth == "deep", depth == "own-trap", gap, text, failures)
         elif kind == "unwatched":
             job_path, origin, text, functions = values
             yield InlineShell(job_path, text if origin == "-c" else None, functions.split())

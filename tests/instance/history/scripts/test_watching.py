@@ -215,6 +215,14 @@ def test_options_and_traps_from_outside_the_script(run):
 def test_unhandled_failures(run, text, lines):
     scripts = run(f"{text}\ntrue", "\n\nfalse\ntrue", **{"BASH_FUNC_module%%": "() { false; true; }"})[1]
     assert ([failure.line for failure, _ in scripts.unhandled()], list(scripts.gaps())) == (lines, [])
+    assert not scripts.with_own_traps()
+
+
+@pytest.mark.parametrize("helper", ['on() { trap "$@"; }', ". ./lib"])
+def test_trap_that_a_helper_sets_is_no_reason_to_refuse(run, helper):
+    scripts = run(f"{helper}\nfalse\non : ERR\nf() {{ false; true; }}\nf", "on() { trap $*; }")[1]
+    assert ([failure.line for failure, _ in scripts.unhandled()], list(scripts.gaps())) == ([2], [])
+    assert len(scripts.with_own_traps()) == 1
 
 
 @pytest.mark.parametrize(
@@ -222,7 +230,6 @@ def test_unhandled_failures(run, text, lines):
     [
         ("false", "", "sh", "must be a file that bash"),
         ("trap - ERR; false", "", "bash", "its own ERR"),
-        (". ./lib; on : ERR; false", "on() { trap $*; }", "bash", "its own ERR"),
         (". $(echo lib); false", "trap : ERR", "bash", "a file that it sources"),
         ("x=job; x=lib; . ./$x; f; false", "f() { trap : ERR; }", "bash", "a file that it sources"),
         (". ./lib\nf() {\nfalse\ntrue; }; f", "", "bash", "line 3 of ./job (`false`) is in a function"),
