@@ -359,8 +359,13 @@ DIFFERENCES = {
     ),
     "personalities have all services": Difference(
         LENIENT,
-        "The services that ``personality=`` leaves out work, so jobs run with ``kvs`` and ``minimal``.",
+        "The services that `personality=` leaves out work, so jobs run with `kvs` and `minimal`.",
         "Requests to them fail with ENOSYS.",
+    ),
+    "the job personality reads R from a file": Difference(
+        STRICT,
+        'With `personality="job"`, reloading the `resource` module discards changes to the key `resource.R`.',
+        "The module reads that key again.",
     ),
     "modules may stay loaded": Difference(
         LENIENT, "A custom module may still be loaded at shutdown.", "The broker exits with an error."
