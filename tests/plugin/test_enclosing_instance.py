@@ -47,6 +47,10 @@ SOURCE = """
     def test_forgets_later(wide):
         tool()
 
+    def test_forgets_and_fails(flux_instance):
+        tool()
+        assert flux_instance.wait_all()
+
     def test_removes(flux_instance, monkeypatch):
         monkeypatch.delenv("FLUX_URI")
 
@@ -71,9 +75,10 @@ def noticed(result):
 def test_only_tests_that_ignore_their_instance_are_reported(run, enclosing):
     with enclosing.environ():
         result = run(SOURCE, "--flux-findings=error")
-    result.assert_outcomes(passed=10)
-    assert noticed(result) == ["forgets", "forgets_and_looks", "forgets_with_start", "forgets_later"]
-    assert len(enclosing.jobs) == 4
+    result.assert_outcomes(passed=10, failed=1)
+    names = ["forgets", "forgets_and_looks", "forgets_with_start", "forgets_later", "forgets_and_fails"]
+    assert noticed(result) == names
+    assert len(enclosing.jobs) == 5
 
 
 @pytest.mark.slow

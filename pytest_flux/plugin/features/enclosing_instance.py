@@ -66,8 +66,8 @@ class EnclosingInstance:
             self._has_used = True
 
     def pytest_flux_add_facts(self, phase: Phase) -> None:
-        """A test that fails gets the cause ``no-jobs`` instead."""
-        if not phase.is_test_call or phase.outcome != "passed" or self._has_used:
+        """Report a failed test too, because its jobs have still gone to the user's instance."""
+        if not phase.is_test_call or phase.outcome == "skipped" or self._has_used:
             return
         instances = users.instances_of(phase.item)
         is_exposed = os.environ.get("FLUX_URI") == self._uri and all(each.uri != self._uri for each in instances)
