@@ -245,6 +245,15 @@ def test_a_client_that_polls_has_lost_no_race(broker):
     assert found == []
 
 
+@pytest.mark.parametrize("flags", [0, FLAG_STREAMING])
+def test_a_list_of_jobs_loses_the_race_even_if_it_is_streamed(broker, flags):
+    broker.wait("job-info.eventlog-watch", id=1)
+    broker.hold(RELEASE, 1)
+    with recorded() as found:
+        broker.send("job-list.list", flags=flags)
+    assert [each.code for each in found] == ["race-lost"]
+
+
 # -- catching up
 
 

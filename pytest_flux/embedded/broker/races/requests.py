@@ -43,7 +43,9 @@ def races_of(message: Message) -> tuple[str, ...]:
     if message.topic == "job-info.lookup" and isinstance(keys := payload_of(message).get("keys"), list):
         return tuple(step for key, steps in _RACES_OF_KEYS.items() if key in keys for step in steps)
     steps = _RACES_OF_TOPICS.get(message.topic or "", ())
-    is_waiting = message.is_streaming or (message.topic == "job-list.list-id" and is_wait(message))
+    # The bindings stream a list of jobs only to get it in parts.
+    is_watching = message.is_streaming and message.topic != "job-list.list"
+    is_waiting = is_watching or (message.topic == "job-list.list-id" and is_wait(message))
     return () if is_waiting else steps
 
 
