@@ -21,6 +21,7 @@ from pytest_flux.embedded.broker.core.service import Service
 from pytest_flux.embedded.commands import LACKING
 from pytest_flux.embedded.commands.jobs import account
 from pytest_flux.embedded.commands.manual import ONLY_ERRORS, flux_topic
+from pytest_flux.environment import variables
 from pytest_flux.findings import codes
 from pytest_flux.pedantic import ignored
 from pytest_flux.plugin import hooks
@@ -28,7 +29,6 @@ from pytest_flux.plugin.settings import interface
 from pytest_flux.protocol import release_features
 from pytest_flux.protocol.release import parse_release
 from pytest_flux.settings.table import GROUPS, OF_INSTANCE, OF_TEST, OPTIONS
-from pytest_flux.system import variables
 
 DOCS = Path(__file__).parent
 DIFFERENCES = DOCS.parent / "tests/parity/differences.py"

@@ -8,6 +8,7 @@ from pytest_flux.client.job_follow import JobFailed, JobOutput, JobResult
 from pytest_flux.client.jobs import Jobs
 from pytest_flux.client.kvs import Kvs
 from pytest_flux.faults import BadDay, Broken, Faults, ImpossibleFault, NothingDue, bad_day, bad_days
+from pytest_flux.feature_support.rejection_log import Rejection
 from pytest_flux.instance.async_instance import AsyncFluxInstance, AsyncJob
 from pytest_flux.instance.brokers import BrokerHandle
 from pytest_flux.instance.errors import BindingsError, InstanceError, ProgramFailed, ProgramTimeout
@@ -30,7 +31,6 @@ from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.literals import JobState, JobStatus
 from pytest_flux.simtime.clock import ClockError, InstanceClock
 from pytest_flux.simtime.holds import Hold
-from pytest_flux.system.rejection_log import Rejection
 from pytest_flux.traces.api import replay
 from pytest_flux.traces.job import ReplayedJob, TraceJob
 from pytest_flux.traces.result import Replay

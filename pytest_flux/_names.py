@@ -47,7 +47,7 @@ PLACES = {
     "ProgramTimeout": "instance.errors",
     "ProtocolError": "protocol.errors",
     "PytestFluxError": "protocol.base_error",
-    "Rejection": "system.rejection_log",
+    "Rejection": "feature_support.rejection_log",
     "Replay": "traces.result",
     "ReplayedJob": "traces.job",
     "Rpc": "client.connection",

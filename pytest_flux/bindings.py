@@ -7,8 +7,8 @@ brokers through :mod:`pytest_flux.client`. Put this directory on PYTHONPATH, bef
 There were three ways. A package `flux` of our own would have to follow an API of a hundred modules. Changing the
 wheel's files would break with each of its releases, and they are LGPL, as flux-core is. The C API that the files use
 is small (about 110 functions), documented (flux-core's manual, section 3) and changes little. So we replace this API.
-The wheel's files are never changed or copied. Where the C module can be loaded too, ``system/bindings_choice.py``
-decides between the two.
+The wheel's files are never changed or copied. Where the C module can be loaded too,
+``feature_support/bindings_choice.py`` decides between the two.
 """
 
 from __future__ import annotations
@@ -20,8 +20,9 @@ import sys
 import warnings
 from importlib import import_module
 
+from pytest_flux.environment import child_environment, login_node, python_path
+from pytest_flux.feature_support import bindings_choice
 from pytest_flux.protocol.release import FOLLOWED, parse_release
-from pytest_flux.system import bindings_choice, child_environment, login_node, python_path
 from pytest_flux.system.unpatched import _thread, os
 
 TYPE_CHECKING = False

@@ -34,11 +34,11 @@ from pytest_flux.client.job_follow import (
     watch_request,
 )
 from pytest_flux.client.jobs import job_id, signal_number, signed_request, submit_again
+from pytest_flux.feature_support import waiting
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.eventlog import decode_eventlog
 from pytest_flux.protocol.job_state import URGENCY_DEFAULT
 from pytest_flux.protocol.message import MATCHTAG_NONE, NODEID_ANY, Message
-from pytest_flux.system import waiting
 from pytest_flux.system.sockets import SHUT_RDWR, socket
 
 TYPE_CHECKING = False

@@ -10,6 +10,9 @@ import errno
 
 from pytest_flux.client.core import NODEID_UPSTREAM, Call, ClientCore
 from pytest_flux.client.timeouts import optional_seconds
+from pytest_flux.environment import login_node
+from pytest_flux.feature_support import waiting
+from pytest_flux.feature_support.acting_for import acting_for
 from pytest_flux.protocol.containers import deque
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.message import (
@@ -22,8 +25,6 @@ from pytest_flux.protocol.message import (
     encode_frame,
     encode_json,
 )
-from pytest_flux.system import login_node, waiting
-from pytest_flux.system.acting_for import acting_for
 from pytest_flux.system.sockets import AF_UNIX, SOCK_STREAM, gethostname, socket, socketpair
 from pytest_flux.system.unpatched import os, select, time
 
@@ -117,7 +118,7 @@ def connect(uri: str, *, is_relay: bool = False) -> socket:
 
 
 def _introduce_node(sock: socket) -> None:
-    from pytest_flux.system import fake_node
+    from pytest_flux.environment import fake_node
 
     _introduce(sock, "connector-local.node", {"host": os.environ.get(fake_node.HOST, ""), "pid": os.getpid()})
 
@@ -147,7 +148,7 @@ def _retry_count() -> int:
 
 def _is_here(uri: str) -> bool:
     """Whether to connect without ssh: the host is a fake node, or it is this one and ``FLUX_SSH`` is not set."""
-    from pytest_flux.system.site_environ import names_fake_node
+    from pytest_flux.environment.site_environ import names_fake_node
 
     # Even if the socket is gone, as after a batch job: ssh would not find it either, and may ask for a password.
     return names_fake_node(uri) or (SSH_VARIABLE not in os.environ and uri.startswith(f"{_SSH}{gethostname()}/"))

@@ -6,11 +6,11 @@ import errno
 import itertools
 import sys
 
+from pytest_flux.environment import child_environment, login_node, python_path
+from pytest_flux.environment.login_shell import keep_directories, keep_our_flux, kept_directories
+from pytest_flux.feature_support.clock_socket import with_clock
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.rexec import FLAG_STDOUT
-from pytest_flux.system import child_environment, login_node, python_path
-from pytest_flux.system.clock_socket import with_clock
-from pytest_flux.system.login_shell import keep_directories, keep_our_flux, kept_directories
 from pytest_flux.system.unpatched import os, shutil
 
 TYPE_CHECKING = False

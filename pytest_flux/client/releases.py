@@ -64,8 +64,8 @@ def version_without(flux: Connection, feature: Feature) -> str:
 
 def require_journal(flux: Connection) -> None:
     """Raise FluxError if the job manager's journal has the old format, which never says where its backlog ends."""
+    from pytest_flux.feature_support.embedded_need import needs_embedded
     from pytest_flux.protocol.release_features import JOURNAL
-    from pytest_flux.system.embedded_need import needs_embedded
 
     if version := version_without(flux, JOURNAL):
         text = f"tracking jobs needs flux-core {JOURNAL.since} or the embedded broker, and this is {version}"

@@ -9,10 +9,10 @@ from __future__ import annotations
 import errno
 
 from pytest_flux.client.connection import Connection
+from pytest_flux.environment import login_node
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.fluid import parse_fluid
 from pytest_flux.protocol.job_state import SUBMISSION_FLAGS
-from pytest_flux.system import login_node
 from pytest_flux.system.unpatched import open, os, shutil, subprocess
 
 _UNSIGNED = ("sign-type=none", "mechanism=none")

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import errno
 
+from pytest_flux.environment.login_node import SYSTEM_URI
+from pytest_flux.environment.user_coverage import IMPORT_SITE
+from pytest_flux.environment.user_debugger import follows_scripts
 from pytest_flux.protocol.errors import FluxError
-from pytest_flux.system.login_node import SYSTEM_URI
 from pytest_flux.system.optional_features import forbids_programs
 from pytest_flux.system.unpatched import open, os
-from pytest_flux.system.user_coverage import IMPORT_SITE
-from pytest_flux.system.user_debugger import follows_scripts
 
 # The longest first line of a script before Linux 5.1. The kernel cuts longer lines without an error.
 _MAX_FIRST_LINE = 127
@@ -38,7 +38,7 @@ if not found:
     sys.path.append(sys.path.pop(0))
 from pytest_flux.system.direct_import import DirectFinder
 sys.meta_path.insert(0, DirectFinder)
-from pytest_flux.system.python_path import prefer_installed
+from pytest_flux.environment.python_path import prefer_installed
 prefer_installed()
 {preamble}from pytest_flux.embedded.commands.flux import main
 sys.exit(main())

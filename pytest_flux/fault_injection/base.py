@@ -10,10 +10,10 @@ from typing import TYPE_CHECKING, Any, ClassVar
 
 from pytest_flux.client.control_connection import SPARE
 from pytest_flux.fault_injection.target import Condition, Instance, Settings
+from pytest_flux.feature_support.embedded_need import needs_embedded
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.job_state import RUN
 from pytest_flux.simtime.clock import Delay, seconds_of
-from pytest_flux.system.embedded_need import needs_embedded
 
 if TYPE_CHECKING:
     from typing_extensions import Self

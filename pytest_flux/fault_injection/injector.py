@@ -20,9 +20,9 @@ from pytest_flux.fault_injection.journal import Journal
 from pytest_flux.fault_injection.plan import Broken, History, Plan
 from pytest_flux.fault_injection.target import Condition, Instance, has_clock, time_of
 from pytest_flux.fault_injection.watcher import Watcher
+from pytest_flux.feature_support import waiting
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.simtime.driving.patches import interrupt
-from pytest_flux.system import waiting
 
 __all__ = ["Broken", "Faults", "History", "tell"]
 

@@ -13,11 +13,11 @@ from typing import TYPE_CHECKING
 
 from pytest_flux.fault_injection.base import Fault, Lasting, OfJob, TooLate
 from pytest_flux.fault_injection.target import Condition, Instance, has_clock, time_of
+from pytest_flux.feature_support.conditions import is_true
 from pytest_flux.protocol.base_error import PytestFluxError
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.simtime.clock import seconds_of
 from pytest_flux.simtime.driving.patches import is_followed
-from pytest_flux.system.conditions import is_true
 
 if TYPE_CHECKING:
     from pytest_flux.fault_injection.journal import Journal, KnownJob

@@ -16,8 +16,8 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
+from pytest_flux.feature_support import waiting
 from pytest_flux.simtime.driving.patches import is_followed
-from pytest_flux.system import waiting
 from pytest_flux.system.unpatched import os, select, time
 
 if TYPE_CHECKING:

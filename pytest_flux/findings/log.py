@@ -9,9 +9,9 @@ from __future__ import annotations
 import json
 from contextlib import suppress
 
+from pytest_flux.environment.login_node import instance_uri
 from pytest_flux.findings import Finding, report
 from pytest_flux.protocol import job_spool
-from pytest_flux.system.login_node import instance_uri
 from pytest_flux.system.unpatched import _thread, open, os
 
 TYPE_CHECKING = False

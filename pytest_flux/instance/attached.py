@@ -6,6 +6,7 @@ from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING
 
 from pytest_flux.client.system_instance import is_default
+from pytest_flux.environment import login_node
 from pytest_flux.instance.errors import InstanceError
 from pytest_flux.instance.flux_instance import FluxInstance
 from pytest_flux.instance.lifecycle import Lifecycle
@@ -13,7 +14,6 @@ from pytest_flux.instance.log import InstanceLog, LogText
 from pytest_flux.instance.settings import Settings
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.stdlog import decode_entry, format_stderr, format_timestamp
-from pytest_flux.system import login_node
 from pytest_flux.system.unpatched import os, time
 
 if TYPE_CHECKING:

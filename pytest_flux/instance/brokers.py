@@ -7,11 +7,12 @@ from typing import TYPE_CHECKING, Any, Protocol, SupportsIndex, overload
 
 from pytest_flux.client.hints import Hinting
 from pytest_flux.client.jobs import signal_number
+from pytest_flux.feature_support import waiting
+from pytest_flux.feature_support.embedded_need import needs_embedded
 from pytest_flux.instance.log import LogText, by_writer
 from pytest_flux.launcher.engine import find_engine
 from pytest_flux.protocol.errors import FluxError
-from pytest_flux.system import process_table, waiting
-from pytest_flux.system.embedded_need import needs_embedded
+from pytest_flux.system import process_table
 from pytest_flux.system.unpatched import os, signal
 
 if TYPE_CHECKING:

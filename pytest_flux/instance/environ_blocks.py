@@ -11,10 +11,10 @@ from contextlib import ExitStack, contextmanager
 from typing import TYPE_CHECKING
 
 from pytest_flux import _host, bindings
+from pytest_flux.environment import environ_changes
+from pytest_flux.environment.site_environ import HOSTS_FILE
 from pytest_flux.instance.process_pools import watching_pools
 from pytest_flux.pedantic import host_names
-from pytest_flux.system import environ_changes
-from pytest_flux.system.site_environ import HOSTS_FILE
 from pytest_flux.system.unpatched import _thread, os
 
 if TYPE_CHECKING:

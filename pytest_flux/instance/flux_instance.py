@@ -14,6 +14,8 @@ from pytest_flux.client.control_connection import connect, find_spared_uri
 from pytest_flux.client.hints import Hinting, nearest
 from pytest_flux.client.kvs import PRIMARY
 from pytest_flux.client.timeouts import optional_seconds
+from pytest_flux.environment.login_node import SYSTEM_URI
+from pytest_flux.feature_support.embedded_need import needs_embedded
 from pytest_flux.instance import admin
 from pytest_flux.instance.brokers import BrokerHandle
 from pytest_flux.instance.errors import (
@@ -37,8 +39,6 @@ from pytest_flux.protocol.literals import OverlayStatus
 from pytest_flux.protocol.message import NODEID_ANY
 from pytest_flux.simtime.errors import MovingClock
 from pytest_flux.simtime.patching.debuggers import despite_pauses
-from pytest_flux.system.embedded_need import needs_embedded
-from pytest_flux.system.login_node import SYSTEM_URI
 from pytest_flux.system.unpatched import os, subprocess, time
 
 if TYPE_CHECKING:
@@ -54,6 +54,7 @@ if TYPE_CHECKING:
     from pytest_flux.client.nodes import Nodes
     from pytest_flux.client.timeouts import Timeout
     from pytest_flux.fault_injection.injector import Faults
+    from pytest_flux.feature_support.rejection_log import Rejection
     from pytest_flux.instance.other_users.users import OtherUsers
     from pytest_flux.instance.programs.outcome import ProgramKeywords
     from pytest_flux.instance.programs.program import Call, Program
@@ -62,7 +63,6 @@ if TYPE_CHECKING:
     from pytest_flux.instance.submission import Command, Submission, SubmitKeywords
     from pytest_flux.simtime.clock import InstanceClock
     from pytest_flux.simtime.driving.stalls import StallWatch
-    from pytest_flux.system.rejection_log import Rejection
 
 OVERLAY_STATUS = get_args(OverlayStatus)
 

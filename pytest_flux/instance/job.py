@@ -13,6 +13,7 @@ from pytest_flux.client.handle import own_time
 from pytest_flux.client.job_follow import JobText
 from pytest_flux.client.story import ClockDetail, clock_state, tell
 from pytest_flux.client.timeouts import to_seconds
+from pytest_flux.feature_support import waiting
 from pytest_flux.instance import job_sync
 from pytest_flux.instance.errors import named
 from pytest_flux.instance.history.details import JobDetails
@@ -21,7 +22,6 @@ from pytest_flux.protocol.base_error import PytestFluxError
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.simtime.errors import MOVE_THE_CLOCK, ClockError
 from pytest_flux.simtime.patching.debuggers import despite_pauses
-from pytest_flux.system import waiting
 from pytest_flux.system.unpatched import time
 
 if TYPE_CHECKING:

@@ -10,14 +10,14 @@ from typing import TYPE_CHECKING, Any
 
 from pytest_flux.client.handle import own_time
 from pytest_flux.client.system_instance import is_guest
+from pytest_flux.environment.site_environ import ASCII_ONLY_MARK
+from pytest_flux.feature_support import rejection_log
 from pytest_flux.instance.history import own_jobs
 from pytest_flux.instance.history.own_jobs import OwnJobs
 from pytest_flux.instance.history.purged import PurgedFile, PurgedRoots
 from pytest_flux.instance.history.sources import JobSource, in_order
 from pytest_flux.launcher.engine import EMBEDDED_BROKER
 from pytest_flux.protocol import job_spool
-from pytest_flux.system import rejection_log
-from pytest_flux.system.site_environ import ASCII_ONLY_MARK
 from pytest_flux.system.unpatched import os, shutil, time
 
 if TYPE_CHECKING:

@@ -17,9 +17,9 @@ from typing import TYPE_CHECKING, Any
 from pytest_flux.client.job_archive import record_of
 from pytest_flux.client.job_follow import EXEC
 from pytest_flux.client.jobs import signal_number
+from pytest_flux.feature_support import waiting
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.job_state import STATES, with_names
-from pytest_flux.system import waiting
 from pytest_flux.system.unpatched import time
 
 if TYPE_CHECKING:

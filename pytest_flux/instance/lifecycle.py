@@ -15,6 +15,8 @@ from typing import TYPE_CHECKING
 from pytest_flux import _host, findings
 from pytest_flux.client.control_connection import connect, find_owner_uri
 from pytest_flux.client.timeouts import to_seconds
+from pytest_flux.environment.login_node import SYSTEM_URI, log_out
+from pytest_flux.feature_support import waiting
 from pytest_flux.findings.log import FindingLog
 from pytest_flux.instance import started_by
 from pytest_flux.instance.brokers import BrokerHandle, Brokers
@@ -32,8 +34,6 @@ from pytest_flux.launcher.spec import LaunchError
 from pytest_flux.ownership.rule import STARTED_BY
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.fluid import write_ascii
-from pytest_flux.system import waiting
-from pytest_flux.system.login_node import SYSTEM_URI, log_out
 from pytest_flux.system.unpatched import os, select, time
 
 if TYPE_CHECKING:

@@ -9,19 +9,16 @@ import stat
 from collections.abc import Mapping
 
 from pytest_flux import _host
+from pytest_flux.environment import following
+from pytest_flux.environment.login_node import SYSTEM_URI
+from pytest_flux.environment.temporary_rundir import make_temporary_directory
 from pytest_flux.instance.settings import Settings, SettingsError
 from pytest_flux.launcher.engine import Engine, find_engine, system_sockets
 from pytest_flux.launcher.requirements import falls_back
 from pytest_flux.launcher.spec import LaunchError, LaunchSpec
 from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.protocol.release_features import CONF, HOST_NAMES, MODPROBE
-from pytest_flux.system import following
-from pytest_flux.system.directories import (
-    KEPT_STATE,
-    make_socket_directory,
-    make_temporary_directory,
-)
-from pytest_flux.system.login_node import SYSTEM_URI
+from pytest_flux.system.directories import KEPT_STATE, make_socket_directory
 from pytest_flux.system.sockets import gethostname
 from pytest_flux.system.unpatched import open, os, shutil, subprocess
 

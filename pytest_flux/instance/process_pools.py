@@ -19,11 +19,11 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from weakref import WeakKeyDictionary
 
 from pytest_flux.client.connection import SYSTEM_URI
+from pytest_flux.environment.child_environment import SHELL_RC_PATH, entries
+from pytest_flux.environment.login_node import instance_uri
+from pytest_flux.environment.site_environ import HOSTS_FILE
 from pytest_flux.findings import Finding, report
 from pytest_flux.simtime.patching.replacements import Replacements
-from pytest_flux.system.child_environment import SHELL_RC_PATH, entries
-from pytest_flux.system.login_node import instance_uri
-from pytest_flux.system.site_environ import HOSTS_FILE
 from pytest_flux.system.unpatched import _thread, os
 
 if TYPE_CHECKING:

@@ -11,12 +11,12 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from typing import Any
 
+from pytest_flux.environment.login_node import instance_uri
 from pytest_flux.instance.errors import ProgramStalled
 from pytest_flux.instance.started_by import end_and_report, given_up, report_programs
 from pytest_flux.ownership.process import Process, kill_each, with_descendants
 from pytest_flux.ownership.rule import BESIDE, Owner
 from pytest_flux.simtime.driving.stalls import StallWatch
-from pytest_flux.system.login_node import instance_uri
 from pytest_flux.system.unpatched import os, subprocess
 
 _REASON = given_up("because run() stopped waiting for its program")

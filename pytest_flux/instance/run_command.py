@@ -14,11 +14,11 @@ import sys
 from contextlib import suppress
 
 from pytest_flux.embedded.flux_script import flux_script, install_script
+from pytest_flux.environment.login_node import SYSTEM_URI
 from pytest_flux.instance.ownership import mark
 from pytest_flux.launcher import forkserver
 from pytest_flux.launcher.rundir import Rundir, remove_leftovers
 from pytest_flux.launcher.sweeper import Sweeper
-from pytest_flux.system.login_node import SYSTEM_URI
 from pytest_flux.system.unpatched import _thread, os, tempfile
 
 PREFIX = "pytest-flux-bin-"

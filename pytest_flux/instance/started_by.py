@@ -8,11 +8,12 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection
 
+from pytest_flux.environment import following
 from pytest_flux.findings import Finding, report
 from pytest_flux.ownership.of_instance import find_programs
 from pytest_flux.ownership.process import Process, end_all
 from pytest_flux.ownership.rule import BESIDE, INSIDE, STARTED_BY, Owner, is_part_of_flux, lineage
-from pytest_flux.system import following, process_table
+from pytest_flux.system import process_table
 from pytest_flux.system.unpatched import os
 
 # Seconds from SIGTERM to SIGKILL.

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import stat
 
+from pytest_flux.environment.login_node import unblock
 from pytest_flux.launcher.engine import EMBEDDED_BROKER
 from pytest_flux.launcher.spec import LaunchError, hostnames
 from pytest_flux.system.directories import SYSTEM_STATEDIR, find_statedir
-from pytest_flux.system.login_node import unblock
 from pytest_flux.system.unpatched import open, os
 
 TYPE_CHECKING = False
@@ -109,7 +109,7 @@ def broker_environ(
 
             environ[pedantic.VARIABLE] = "1"
     elif "PYTHONPATH" in environ:
-        from pytest_flux.system import python_path
+        from pytest_flux.environment import python_path
 
         # The brokers of an installed Flux have their own bindings.
         python_path.remove_bindings(environ)

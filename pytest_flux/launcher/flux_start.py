@@ -6,9 +6,9 @@ import errno
 import gc
 import sys
 
-from pytest_flux.system.python_path import prefer_installed
+from pytest_flux.environment.python_path import prefer_installed
+from pytest_flux.environment.user_coverage import stop_measuring
 from pytest_flux.system.unpatched import os
-from pytest_flux.system.user_coverage import stop_measuring
 
 if __name__ == "__main__" or os.path.basename(sys.argv[0]) == "flux-start":
     # Call this before the imports below: they must not find modules of the user's project.

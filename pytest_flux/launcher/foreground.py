@@ -7,8 +7,8 @@ signals only to this program, which passes them on to the command.
 
 from __future__ import annotations
 
+from pytest_flux.feature_support.initial_program import initial_program
 from pytest_flux.launcher.stderr import report
-from pytest_flux.system.initial_program import initial_program
 from pytest_flux.system.unpatched import os, signal, subprocess
 
 TYPE_CHECKING = False

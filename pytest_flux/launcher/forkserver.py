@@ -39,6 +39,7 @@ import sys
 import threading
 from collections.abc import Mapping
 
+from pytest_flux.environment.user_debugger import through_shell
 from pytest_flux.launcher import warm_python
 from pytest_flux.launcher.descendants import kill_marked, signal_each
 from pytest_flux.launcher.rundir import Rundir, remove_leftovers
@@ -48,7 +49,6 @@ from pytest_flux.system.current_process import surroundings, take_surroundings
 from pytest_flux.system.optional_features import name_process, wake_with_parent
 from pytest_flux.system.sockets import receive_descriptors, send_descriptors, socket, socketpair
 from pytest_flux.system.unpatched import os, select, signal
-from pytest_flux.system.user_debugger import through_shell
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

@@ -7,9 +7,9 @@ import sys
 import sysconfig
 from importlib.util import find_spec
 
+from pytest_flux.environment import python_path
 from pytest_flux.launcher.engine import EMBEDDED_BROKER, installed_flux
 from pytest_flux.launcher.spec import LaunchError
-from pytest_flux.system import python_path
 from pytest_flux.system.unpatched import os, shutil, subprocess
 
 REQUIREMENTS = os.path.join(os.path.dirname(__file__), "flux-python.txt")

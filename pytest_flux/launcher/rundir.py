@@ -7,18 +7,17 @@ from __future__ import annotations
 
 import stat
 
+from pytest_flux.environment.temporary_rundir import (
+    MAX_RUNDIR,
+    has_room_for_rundir,
+    make_temporary_directory,
+    temporary_parent,
+)
 from pytest_flux.launcher.command import CONF_FILE
 from pytest_flux.launcher.spec import LaunchError, LaunchSpec
 from pytest_flux.launcher.stderr import report
 from pytest_flux.protocol.record import NamedTuple
-from pytest_flux.system.directories import (
-    MAX_RUNDIR,
-    has_room_for_rundir,
-    make_directory,
-    make_temporary_directory,
-    remove_tree,
-    temporary_parent,
-)
+from pytest_flux.system.directories import make_directory, remove_tree
 from pytest_flux.system.unpatched import os
 
 TYPE_CHECKING = False

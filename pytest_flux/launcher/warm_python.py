@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import sys
 
+from pytest_flux.environment.user_coverage import unwanted_variables
 from pytest_flux.system.unpatched import os
-from pytest_flux.system.user_coverage import unwanted_variables
 
 _PROGRAM = """\
 import gc, sys
@@ -65,7 +65,7 @@ def compile_commands() -> None:
     import compileall
 
     if not sys.dont_write_bytecode and os.access(f"{_PACKAGE}/__pycache__", os.W_OK):
-        for folder in ("embedded/commands", "client", "system", "protocol"):
+        for folder in ("embedded/commands", "client", "feature_support", "environment", "system", "protocol"):
             compileall.compile_dir(f"{_PACKAGE}/{folder}", quiet=2)
 
 

@@ -16,8 +16,8 @@ each process is one broker or one command. Every broker imports this file, so it
 
 from __future__ import annotations
 
+from pytest_flux.environment import login_node
 from pytest_flux.protocol.errors import FluxError
-from pytest_flux.system import login_node
 from pytest_flux.system.unpatched import os
 
 TYPE_CHECKING = False

@@ -1,7 +1,7 @@
 """Give Python code the host name of its fake node, and resolve the names of all fake nodes to loopback.
 
 The replacements read the environment on each call, as the ``hostname`` command of fake nodes does, so the two always
-agree, and a reference that outlives ``environ()`` is harmless. ``system/site_environ.py`` sets the variables.
+agree, and a reference that outlives ``environ()`` is harmless. ``environment/site_environ.py`` sets the variables.
 
 The start-up module loads this file by its path into any Python from 3.8 on, so it imports nothing of the package.
 """

@@ -8,10 +8,10 @@ may belong to a module or a plugin.
 from __future__ import annotations
 
 from pytest_flux import pedantic
+from pytest_flux.environment.login_shell import kept_directories
+from pytest_flux.feature_support.stand_in import LINK_SUFFIX
 from pytest_flux.protocol import schedulers
 from pytest_flux.protocol.json_value import value_at
-from pytest_flux.system.login_shell import kept_directories
-from pytest_flux.system.stand_in import LINK_SUFFIX
 from pytest_flux.system.unpatched import os
 
 TYPE_CHECKING = False

@@ -7,8 +7,8 @@ from __future__ import annotations
 
 from errno import EBUSY, ECONNRESET, EEXIST, EINVAL, ENOENT, ENOSPC, ENOSYS, ENOTSUP, EPIPE
 
+from pytest_flux.environment import site_environ
 from pytest_flux.protocol.release import parse_release
-from pytest_flux.system import site_environ
 
 LENIENCIES = {
     "Fluxion reads jobspecs strictly": (EINVAL, "a jobspec has {what}, for which Fluxion denies the job"),

@@ -6,8 +6,8 @@
 from __future__ import annotations
 
 from pytest_flux import pedantic
+from pytest_flux.environment import site_environ
 from pytest_flux.protocol.release import parse_release
-from pytest_flux.system import site_environ
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

@@ -93,7 +93,7 @@ def wants_ascii(environ: Mapping[str, str]) -> bool:
 
     flux-core asks the C library for the locale (src/common/libutil/fluid.c). The C library uses the first of LC_ALL,
     LC_CTYPE and LANG that is not empty. A locale whose name has no character set is not UTF-8 (setlocale(3)).
-    A modelled site may have a Flux that was built never to write ``ƒ`` (``system/site_environ.py``).
+    A modelled site may have a Flux that was built never to write ``ƒ`` (``environment/site_environ.py``).
     """
     locale = next(filter(None, (environ.get(name) for name in ("LC_ALL", "LC_CTYPE", "LANG"))), "C")
     has_utf8 = locale.upper().partition(".")[2].partition("@")[0] in ("UTF-8", "UTF8")

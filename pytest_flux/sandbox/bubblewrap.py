@@ -6,6 +6,7 @@ import sys
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
 
+from pytest_flux.environment.child_environment import SHELL_RC_PATH, entries
 from pytest_flux.sandbox import SandboxError
 from pytest_flux.sandbox.mounts import (
     CROWDED,
@@ -21,7 +22,6 @@ from pytest_flux.sandbox.mounts import (
     REBUILT,
     Mounts,
 )
-from pytest_flux.system.child_environment import SHELL_RC_PATH, entries
 from pytest_flux.system.unpatched import open, os, shutil
 
 _FALLBACK = 'see "Without bubblewrap" in docs/sandbox.rst'

@@ -10,14 +10,15 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from pytest_flux.client.timeouts import suggest_duration, to_seconds
+from pytest_flux.environment import following
+from pytest_flux.feature_support import waiting
+from pytest_flux.feature_support.conditions import is_true
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.simtime import thresholds
 from pytest_flux.simtime.driving.stepping import TOO_LATE, Stepper
 from pytest_flux.simtime.errors import ClockError, MovingClock, clock_error
 from pytest_flux.simtime.holds import Hold
 from pytest_flux.simtime.patching.debuggers import despite_pauses
-from pytest_flux.system import following, waiting
-from pytest_flux.system.conditions import is_true
 from pytest_flux.system.unpatched import _thread, os
 
 if TYPE_CHECKING:

@@ -8,16 +8,11 @@ from __future__ import annotations
 import errno
 import stat
 
-from pytest_flux.system.site_environ import HOSTS_FILE, RUNDIR_PREFIX
 from pytest_flux.system.unpatched import os
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Mapping
-
-#: The longest path of a run directory: with ``/local-9999`` and a NUL it fills sockaddr_un.sun_path. flux-core's
-#: brokers have the same limit.
-MAX_RUNDIR = (104 if os.uname().sysname == "Darwin" else 108) - len("/local-9999") - 1
+    from collections.abc import Callable
 
 _LOCAL_FILE_SYSTEMS = "apfs bcachefs btrfs ext2 ext3 ext4 f2fs hfs overlay ramfs rootfs tmpfs xfs zfs".split()
 
@@ -29,63 +24,8 @@ KEPT_STATE = "state"
 
 # The longest TMPDIR that leaves room for the names of sockets. pytest's tmp_path can be longer.
 _LONGEST_PARENT = 60
-_LETTERS = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789"
 _ATTEMPTS = 100
 _OPEN = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
-
-
-def temporary_parent(environ: Mapping[str, str]) -> str:
-    """The parent for new run directories: the directory of the enclosing job or instance, else $TMPDIR.
-
-    If an instance is killed with all its processes, it cannot clean up. Its directory is then removed together with
-    that of the enclosing job or instance. The job's directory (FLUX_JOB_TMPDIR) is the best place, because it is
-    removed when the job ends. If its path is too long for sockets, one of its parent directories may be short enough.
-    """
-    for place in _enclosing(environ):
-        if has_room_for_rundir(place, environ) and _is_ours(place):
-            return place
-    # Return an absolute path: programs may change their working directory.
-    return os.path.abspath(environ.get("TMPDIR") or "/tmp")
-
-
-def has_room_for_rundir(parent: str, environ: Mapping[str, str]) -> bool:
-    """Whether the path of a temporary directory in ``parent`` would be short enough for sockets."""
-    return len(os.fsencode(parent)) + len(f"/{_prefix(environ)}XXXXXX") <= MAX_RUNDIR
-
-
-def _prefix(environ: Mapping[str, str]) -> str:
-    return RUNDIR_PREFIX if HOSTS_FILE in environ else "flux-"
-
-
-def _enclosing(environ: Mapping[str, str]) -> Iterator[str]:
-    uri = environ.get("FLUX_START_URI", "")
-    rundir = os.path.dirname(uri.removeprefix("local://")) if uri.startswith("local:///") else ""
-    for place in (environ.get("FLUX_JOB_TMPDIR", ""), rundir):
-        while os.path.isabs(place) and os.path.basename(place).startswith(("flux-", "jobtmp-")):
-            yield place
-            place = os.path.dirname(place)
-
-
-def _is_ours(path: str) -> bool:
-    """Whether the path is a directory, not a link, that belongs to our user and that others cannot write to."""
-    try:
-        status = os.lstat(path)
-    except OSError:
-        return False
-    return stat.S_ISDIR(status.st_mode) and status.st_uid == os.geteuid() and not status.st_mode & 0o022
-
-
-def make_temporary_directory(parent: str) -> str:
-    """Make a new directory ``parent/flux-XXXXXX`` with mode 0700. Raises OSError, which names the path."""
-    path = ""
-    for _ in range(_ATTEMPTS):
-        path = f"{parent}/{_prefix(os.environ)}" + "".join(_LETTERS[byte % len(_LETTERS)] for byte in os.urandom(6))
-        try:
-            make_directory(path)
-        except FileExistsError:
-            continue
-        return path
-    raise FileExistsError(errno.EEXIST, os.strerror(errno.EEXIST), path)
 
 
 def find_statedir(path: str) -> str:

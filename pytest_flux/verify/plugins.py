@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import NamedTuple
 
+from pytest_flux.feature_support.cli_plugins import find_cli_plugins, has_bindings
 from pytest_flux.launcher.engine import find_engine
 from pytest_flux.protocol.config_tables import has_own_plugins
 from pytest_flux.protocol.json_value import value_at
-from pytest_flux.system.cli_plugins import find_cli_plugins, has_bindings
 from pytest_flux.system.unpatched import os, subprocess
 from pytest_flux.verify.site import Site
 

@@ -323,7 +323,7 @@ def test_a_broker_that_is_just_starting(monkeypatch: pytest.MonkeyPatch) -> None
             if len(delays) == 3:
                 os.rename(hidden, f"{broker.directory}/local")
 
-        monkeypatch.setattr("pytest_flux.system.waiting.sleep", appear_on_third_try)
+        monkeypatch.setattr("pytest_flux.feature_support.waiting.sleep", appear_on_third_try)
         with Flux(broker.uri) as flux:
             assert flux.size == 4
     assert delays == [0.016, 0.032, 0.064]

@@ -7,8 +7,8 @@ import pytest
 
 from pytest_flux import FluxError
 from pytest_flux.client import system_instance
+from pytest_flux.environment.login_node import BLOCKED, RETRIES
 from pytest_flux.protocol.job_state import FLAG_DEBUG
-from pytest_flux.system.login_node import BLOCKED, RETRIES
 
 
 @pytest.fixture

@@ -11,7 +11,7 @@ import pytest
 import scenarios
 
 import pytest_flux
-from pytest_flux.system.login_node import instance_uri
+from pytest_flux.environment.login_node import instance_uri
 
 ROW, SETTINGS = ast.literal_eval(Path("row.txt").read_text())
 

@@ -6,7 +6,7 @@ import pytest
 
 import pytest_flux
 from pytest_flux.faults import Broken, drain, preempt
-from pytest_flux.system.conditions import is_true
+from pytest_flux.feature_support.conditions import is_true
 
 SITE = {"broker": "embedded", "clock": "manual", "conf": {"fake-resources": {"nnodes": 2}}}
 

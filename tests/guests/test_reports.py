@@ -7,7 +7,7 @@ import sys
 import pytest
 
 import pytest_flux
-from pytest_flux.system.login_node import NEEDS_OWNER
+from pytest_flux.environment.login_node import NEEDS_OWNER
 from tests.guests.sites import SITE, write_site
 
 HELD = "$(flux submit -q debug -t 10m --urgency=hold true)"

@@ -10,6 +10,7 @@ from pytest_flux import FluxError
 from pytest_flux.embedded.broker.core import owner_rights
 from pytest_flux.embedded.broker.core.attributes import Attributes
 from pytest_flux.embedded.broker.guests import login, role
+from pytest_flux.environment import fake_node, login_node, login_shell
 from pytest_flux.launcher import role as launcher_role
 from pytest_flux.launcher.spec import LaunchSpec
 from pytest_flux.protocol.message import (
@@ -24,7 +25,6 @@ from pytest_flux.protocol.message import (
     Message,
     encode_json,
 )
-from pytest_flux.system import fake_node, login_node, login_shell
 
 PROCESS, PARENT = 1 << 30, 1 << 29
 """Process ids that no system gives out."""

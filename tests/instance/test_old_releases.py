@@ -11,12 +11,12 @@ import pytest
 
 import pytest_flux
 from pytest_flux.client.connection import Connection
+from pytest_flux.feature_support.embedded_need import find_need
 from pytest_flux.instance.lifecycle import Lifecycle
 from pytest_flux.instance.preparation import with_capable_broker
 from pytest_flux.launcher.engine import EMBEDDED_BROKER, find_engine
 from pytest_flux.launcher.recovery_risk import find_recovery_risk
 from pytest_flux.launcher.spec import LaunchSpec
-from pytest_flux.system.embedded_need import find_need
 from tests.findings.support import avoids, produces, recorded
 from tests.releases.check import find_installations
 

@@ -15,10 +15,10 @@ from pathlib import Path
 import pytest
 
 import pytest_flux
+from pytest_flux.environment import python_path
 from pytest_flux.launcher import linking
 from pytest_flux.launcher.spec import LaunchError
 from pytest_flux.protocol.release import FOLLOWED
-from pytest_flux.system import python_path
 
 ROOT = Path(pytest_flux.__file__).parent.parent
 

@@ -9,10 +9,10 @@ from pathlib import Path
 
 import pytest
 
+from pytest_flux.environment.site_environ import HOSTS_FILE, RUNDIR_PREFIX
+from pytest_flux.environment.temporary_rundir import MAX_RUNDIR
 from pytest_flux.launcher.rundir import Rundir, prepare_rundir
 from pytest_flux.launcher.spec import LaunchError, LaunchSpec
-from pytest_flux.system.directories import MAX_RUNDIR
-from pytest_flux.system.site_environ import HOSTS_FILE, RUNDIR_PREFIX
 
 AS_ROOT = os.geteuid() == 0
 

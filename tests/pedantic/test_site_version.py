@@ -11,9 +11,9 @@ import pytest
 import pytest_flux
 from pytest_flux import pedantic
 from pytest_flux.embedded.commands.flux import main
+from pytest_flux.environment import site_environ
 from pytest_flux.pedantic.site_version import ADDED, FIRST_WITHOUT_ABBREVIATIONS
 from pytest_flux.protocol.release import FOLLOWED, parse_release
-from pytest_flux.system import site_environ
 from tests.pedantic.printed import find_reports
 
 

@@ -6,7 +6,7 @@ from xml.etree import ElementTree
 
 import pytest
 
-from pytest_flux.system.embedded_need import find_need, needs_embedded
+from pytest_flux.feature_support.embedded_need import find_need, needs_embedded
 from tests.findings.support import avoids, produces
 from tests.plugin.test_engine_choice import installed  # noqa: F401 - an autouse fixture
 

@@ -17,7 +17,7 @@ OTHER_PROCESSES = (
     "embedded/broker/",
     "embedded/commands/",
     "embedded/libexec/",
-    "system/stand_in.py",
+    "feature_support/stand_in.py",
 )
 
 PATCHES = {

@@ -2,7 +2,7 @@
 
 import pytest
 
-from pytest_flux.system.user_coverage import VARIABLES
+from pytest_flux.environment.user_coverage import VARIABLES
 
 coverage = pytest.importorskip("coverage")
 pytest.importorskip("pytest_cov")

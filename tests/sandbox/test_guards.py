@@ -7,11 +7,11 @@ from pathlib import Path
 
 import pytest
 
+from pytest_flux.environment.child_environment import SHELL_RC_PATH
 from pytest_flux.sandbox import MARKER, MIRROR, SandboxError, copies, read_only
 from pytest_flux.sandbox.bubblewrap import find_bubblewrap
 from pytest_flux.sandbox.mounts import COPIED, PRIVATE, READABLE, Mounts
 from pytest_flux.sandbox.policy import is_within, make_policy
-from pytest_flux.system.child_environment import SHELL_RC_PATH
 
 
 @pytest.fixture

@@ -12,8 +12,8 @@ from contextlib import contextmanager, nullcontext
 import pytest
 
 from pytest_flux import ClockError, _host, flux_instance
+from pytest_flux.feature_support import waiting
 from pytest_flux.simtime.inspection.thread_states import PASSIVE, state_of
-from pytest_flux.system import waiting
 from tests.parity.instances import eventually
 from tests.simtime.test_members import sees_timeouts
 

@@ -12,7 +12,8 @@ from pathlib import Path
 import pytest
 
 from pytest_flux import flux_instance, start
-from pytest_flux.system import following, unpatched
+from pytest_flux.environment import following
+from pytest_flux.system import unpatched
 from tests.simtime.test_members import HOUR, output_of
 
 pytest.importorskip("time_machine")

@@ -13,10 +13,11 @@ import time
 import pytest
 
 from pytest_flux import ClockError, flux_instance, start
+from pytest_flux.environment import following
 from pytest_flux.faults import kill
 from pytest_flux.simtime.commands.date import at_time
 from pytest_flux.simtime.inspection import real_sleep
-from pytest_flux.system import following, process_table, unpatched
+from pytest_flux.system import process_table, unpatched
 
 pytest.importorskip("time_machine")
 

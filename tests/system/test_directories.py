@@ -10,8 +10,9 @@ from unittest import mock
 
 import pytest
 
+from pytest_flux.environment.temporary_rundir import make_temporary_directory
 from pytest_flux.system import unpatched
-from pytest_flux.system.directories import make_temporary_directory, remove_tree
+from pytest_flux.system.directories import remove_tree
 
 AS_ROOT = os.geteuid() == 0
 

@@ -4,7 +4,7 @@ import os
 
 import pytest
 
-from pytest_flux.system.stderr_copy import StderrCopy
+from pytest_flux.feature_support.stderr_copy import StderrCopy
 
 OLD = "earlier\n" * 100_000
 

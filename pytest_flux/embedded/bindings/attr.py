@@ -11,9 +11,9 @@ from pytest_flux.embedded.bindings.ffi import NULL, chars, fail, put, set_error,
 from pytest_flux.embedded.bindings.handle import Handle
 from pytest_flux.embedded.bindings.library import core, function
 from pytest_flux.embedded.bindings.rpc import call_json, consume, get_attribute, response_member
+from pytest_flux.environment import site_environ
 from pytest_flux.protocol.hostlist import decode_hostlist
 from pytest_flux.protocol.release import parse_release
-from pytest_flux.system import site_environ
 from pytest_flux.system.unpatched import os
 
 

@@ -10,9 +10,9 @@ from pytest_flux.embedded.bindings.handle import Handle, send
 from pytest_flux.embedded.bindings.library import function
 from pytest_flux.embedded.bindings.message import request
 from pytest_flux.embedded.bindings.rpc import get_attribute
+from pytest_flux.feature_support.waiting import followed_time
 from pytest_flux.protocol.stdlog import LogEntry, encode_entry, format_timestamp, severity_name, split_text
 from pytest_flux.system.unpatched import os
-from pytest_flux.system.waiting import followed_time
 
 _USER = 0
 """The syslog facility "user-level": RFC 5424, section 6.2.1."""

@@ -24,8 +24,8 @@ from pytest_flux.embedded.bindings.library import function
 from pytest_flux.embedded.bindings.reactor import Reactor
 from pytest_flux.embedded.bindings.trace import describe
 from pytest_flux.embedded.bindings.wire import Wire
+from pytest_flux.feature_support.waiting import followed_time
 from pytest_flux.protocol.message import Message
-from pytest_flux.system.waiting import followed_time
 
 OPEN_FLAGS = 127
 

@@ -30,6 +30,8 @@ from pytest_flux.embedded.bindings.rpc import (
     response_json,
     response_member,
 )
+from pytest_flux.feature_support import bindings_choice
+from pytest_flux.feature_support.waiting import followed_time
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.eventlog import decode_event
 from pytest_flux.protocol.fluid import NoWordsError, dothex, encode_fluid, parse_fluid, wants_ascii
@@ -48,9 +50,7 @@ from pytest_flux.protocol.job_state import (
 from pytest_flux.protocol.json_value import decode_json
 from pytest_flux.protocol.signed_jobspec import sign_none, unwrap_none
 from pytest_flux.protocol.wait_status import describe_failure, exit_code
-from pytest_flux.system import bindings_choice
 from pytest_flux.system.unpatched import os
-from pytest_flux.system.waiting import followed_time
 
 # -- ids
 

@@ -13,7 +13,7 @@ import traceback
 from importlib import import_module
 
 from pytest_flux.embedded.bindings.core import ffi, lib
-from pytest_flux.system.python_path import NO_FLUX
+from pytest_flux.environment.python_path import NO_FLUX
 from pytest_flux.system.unpatched import os
 
 

@@ -26,9 +26,9 @@ from pytest_flux.embedded.bindings.constants import FLUX_POLLERR, FLUX_POLLIN, F
 from pytest_flux.embedded.bindings.ffi import NULL, Argument, ctype, fail, ffi
 from pytest_flux.embedded.bindings.library import function
 from pytest_flux.embedded.bindings.wire import LONGEST_POLL, Wire
-from pytest_flux.system import waiting
+from pytest_flux.feature_support import waiting
+from pytest_flux.feature_support.waiting import followed_time
 from pytest_flux.system.unpatched import os, select, signal
-from pytest_flux.system.waiting import followed_time
 
 FLUX_REACTOR_NOWAIT, FLUX_REACTOR_ONCE = 1, 2
 

@@ -13,6 +13,7 @@ from pytest_flux.embedded.bindings.future import Call, Future
 from pytest_flux.embedded.bindings.handle import Handle, send
 from pytest_flux.embedded.bindings.library import function
 from pytest_flux.embedded.bindings.message import as_payload, flux_msg_get_string, raw_payload, request
+from pytest_flux.feature_support.waiting import followed_time
 from pytest_flux.protocol.json_value import compact, decode_json
 from pytest_flux.protocol.message import (
     FLAG_NORESPONSE,
@@ -23,7 +24,6 @@ from pytest_flux.protocol.message import (
     RESPONSE,
     Message,
 )
-from pytest_flux.system.waiting import followed_time
 
 NORESPONSE, STREAMING = 1, 2
 _IMMUTABLE = 1

@@ -8,6 +8,8 @@ from contextlib import suppress
 
 from pytest_flux.client.connection import connect
 from pytest_flux.embedded.bindings.turns import Turns
+from pytest_flux.feature_support import waiting
+from pytest_flux.feature_support.waiting import followed_time
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.message import (
     RESPONSE,
@@ -19,11 +21,9 @@ from pytest_flux.protocol.message import (
     Message,
     encode_frame,
 )
-from pytest_flux.system import waiting
 from pytest_flux.system.optional_features import epoll
 from pytest_flux.system.sockets import socket
 from pytest_flux.system.unpatched import os, select, time
-from pytest_flux.system.waiting import followed_time
 
 _CHUNK = 1 << 16
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 
 from pytest_flux import pedantic
-from pytest_flux.system import fake_node, site_environ
+from pytest_flux.environment import fake_node, site_environ
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

@@ -11,7 +11,7 @@ import os
 from contextlib import suppress
 
 from pytest_flux.embedded.flux_script import is_flux_script
-from pytest_flux.system import login_node, python_path
+from pytest_flux.environment import login_node, python_path
 
 
 def bindings_directory() -> str:

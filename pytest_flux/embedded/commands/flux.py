@@ -9,9 +9,9 @@ from pytest_flux.embedded.commands import LACKING, find_entry
 from pytest_flux.embedded.commands.command import Command, run_command
 from pytest_flux.embedded.commands.help import FluxParser, similar_commands
 from pytest_flux.embedded.commands.stdio import ClosedInput, await_readers
+from pytest_flux.environment.child_environment import prefer_called_flux
 from pytest_flux.protocol.fluid import wants_ascii, write_ascii
 from pytest_flux.protocol.options import OptionExit
-from pytest_flux.system.child_environment import prefer_called_flux
 from pytest_flux.system.program_exit import end_program
 
 TYPE_CHECKING = False
@@ -138,7 +138,7 @@ def _run(name: str, arguments: Sequence[str], *, verbose: bool) -> int:
         entry = None
     if entry is not None:
         if entry.module == "programs.ingest" and "--help" not in arguments:
-            from pytest_flux.system.cli_plugins import has_bindings
+            from pytest_flux.feature_support.cli_plugins import has_bindings
 
             # An installed Flux brings its own bindings.
             if not has_bindings():
@@ -171,7 +171,7 @@ def _has_command(directory: str, name: str) -> bool:
 def _try_site_plugins(name: str, arguments: Sequence[str]) -> None:
     """If the site has plugins for this command, replace this process by a command that can load them."""
     from pytest_flux.embedded.commands.programs.env import become_python
-    from pytest_flux.system import cli_plugins
+    from pytest_flux.feature_support import cli_plugins
 
     plugins = cli_plugins.find_cli_plugins(os.environ) if name in cli_plugins.COMMANDS else []
     if (plugins or (name in cli_plugins.COMMANDS and "--list-plugins" in arguments)) and cli_plugins.has_bindings():
@@ -209,7 +209,7 @@ def _try_next_flux(name: str, arguments: Sequence[str], verbose: bool) -> None:
         except OSError:
             continue
         if not is_ours and os.access(path, os.X_OK):
-            from pytest_flux.system import login_node
+            from pytest_flux.environment import login_node
 
             if uri := login_node.instance_uri(os.environ):
                 # An installed Flux finds a guest's instance only through FLUX_URI.

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import sys
 
-from pytest_flux.system.login_node import SYSTEM_URI, instance_uri
+from pytest_flux.environment.login_node import SYSTEM_URI, instance_uri
 
 _SUBCOMMANDS = "/libexec/flux/cmd"
 

@@ -6,8 +6,8 @@ import os
 import sys
 
 from pytest_flux.embedded.commands.command import Command, CommandError, Context, naming
+from pytest_flux.environment import site_environ
 from pytest_flux.protocol.options import Option
-from pytest_flux.system import site_environ
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

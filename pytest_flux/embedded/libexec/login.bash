@@ -1,5 +1,5 @@
 { _flux_flags=${-//[!vx]}; set +vx; } 2>/dev/null
-# Bash reads this file through BASH_ENV, after the profile (see system/login_shell.py). The first line keeps the rest
+# Bash reads this file through BASH_ENV, after the profile (see environment/login_shell.py). The first line keeps the rest
 # out of the user's trace.
 
 _flux_restore_path() {

@@ -10,9 +10,9 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator, Mapping, Sequence
 
+from pytest_flux.environment.login_shell import keep_directories
 from pytest_flux.instance import run_command
 from pytest_flux.launcher.scheduler import SCHEDULER_VARIABLES
-from pytest_flux.system.login_shell import keep_directories
 from pytest_flux.system.unpatched import os
 
 _AUTOMATIC = re.compile(

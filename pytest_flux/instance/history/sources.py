@@ -17,6 +17,7 @@ from pytest_flux.client.control_connection import connect
 from pytest_flux.client.job_archive import archived_flux, end_of_run, nested_uri, read_key, submit_times
 from pytest_flux.client.releases import require_journal
 from pytest_flux.client.uri import local_uri
+from pytest_flux.feature_support import waiting
 from pytest_flux.instance.history.purged import PurgedFile, PurgedJobs
 from pytest_flux.protocol import job_archive
 from pytest_flux.protocol.errors import FluxError
@@ -24,15 +25,14 @@ from pytest_flux.protocol.eventlog import decode_event, decode_eventlog
 from pytest_flux.protocol.fluid import f58, f58plain
 from pytest_flux.protocol.job_spool import decode_spool, spool_path
 from pytest_flux.protocol.simulated_users import SIMULATED_USERIDS
-from pytest_flux.system import waiting
 from pytest_flux.system.sockets import is_served
 from pytest_flux.system.unpatched import open, os
 
 if TYPE_CHECKING:
     from pytest_flux.client import Flux
+    from pytest_flux.feature_support.rejection_log import Rejection
     from pytest_flux.protocol.eventlog import Event
     from pytest_flux.sandbox.view import Sandbox
-    from pytest_flux.system.rejection_log import Rejection
 
 _T = TypeVar("_T")
 _PROBE_TIMEOUT = 2.0

@@ -8,12 +8,12 @@ from typing import TYPE_CHECKING
 
 from pytest_flux.client.job_archive import read_key
 from pytest_flux.client.job_follow import OUTPUT, JobOutput, OutputLog
+from pytest_flux.feature_support.stderr_copy import StderrCopy
 from pytest_flux.instance.history.output_files import add_files, find_files
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.eventlog import decode_eventlog
 from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.sandbox.reports import report_lost_directory
-from pytest_flux.system.stderr_copy import StderrCopy
 from pytest_flux.system.unpatched import os
 
 if TYPE_CHECKING:

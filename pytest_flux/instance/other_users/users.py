@@ -11,6 +11,8 @@ from pytest_flux.client.control_connection import connect
 from pytest_flux.client.hints import nearest
 from pytest_flux.client.jobspec import set_mock
 from pytest_flux.client.resources import Resources
+from pytest_flux.feature_support import waiting
+from pytest_flux.feature_support.embedded_need import needs_embedded
 from pytest_flux.instance import job_sync
 from pytest_flux.instance.other_users.load import LoadPlanner, PlannedJob, read_policy, time_limit_for
 from pytest_flux.instance.submission import Submission
@@ -19,8 +21,6 @@ from pytest_flux.protocol.signed_jobspec import sign_none
 from pytest_flux.protocol.simulated_users import MAX_USERS, SIMULATED_USERIDS
 from pytest_flux.protocol.site_model import is_idle
 from pytest_flux.simtime.clock import seconds_of
-from pytest_flux.system import waiting
-from pytest_flux.system.embedded_need import needs_embedded
 
 if TYPE_CHECKING:
     from datetime import timedelta

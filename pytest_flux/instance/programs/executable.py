@@ -8,12 +8,12 @@ import sys
 from collections.abc import Iterable, MutableMapping
 from contextlib import suppress
 
+from pytest_flux.environment.child_environment import SHELL_RC_PATH, contribute, withdraw
+from pytest_flux.environment.login_shell import keep_directories, kept_directories
+from pytest_flux.environment.user_debugger import follows_scripts
+from pytest_flux.feature_support import stand_in
 from pytest_flux.launcher.engine import EMBEDDED_BROKER
-from pytest_flux.system import stand_in
-from pytest_flux.system.child_environment import SHELL_RC_PATH, contribute, withdraw
-from pytest_flux.system.login_shell import keep_directories, kept_directories
 from pytest_flux.system.unpatched import open, os
-from pytest_flux.system.user_debugger import follows_scripts
 
 # Linux before 5.1 cuts a longer first line of a script.
 _MAX_FIRST_LINE = 127

@@ -1,8 +1,9 @@
 """A stand-in for an executable.
 
 The executable is a small script in a directory at the front of PATH. Jobs inherit PATH from their submitter, so the
-script is found in jobs, batch scripts and nested instances alike. It runs ``system/stand_in.py``, a real process that
-Flux can signal and time out. That process asks the test what to do, so that the answer can come from a closure.
+script is found in jobs, batch scripts and nested instances alike. It runs ``feature_support/stand_in.py``, a real
+process that Flux can signal and time out. That process asks the test what to do, so that the answer can come from a
+closure.
 
 A stand-in for a path is started by the job shell instead (``embedded/broker/exec/task_command.py``).
 """
@@ -13,6 +14,8 @@ from collections.abc import Callable, Mapping, MutableMapping
 from typing import TYPE_CHECKING, Any, Protocol
 
 from pytest_flux.client.hints import Hinting
+from pytest_flux.feature_support import clock_socket, stand_in
+from pytest_flux.feature_support.embedded_need import needs_embedded
 from pytest_flux.instance.programs.call import Call
 from pytest_flux.instance.programs.executable import (
     add_to_path,
@@ -31,9 +34,7 @@ from pytest_flux.instance.programs.waits import sharing_waits
 from pytest_flux.sandbox.access import install_stand_in
 from pytest_flux.simtime.inspection.job_pipes import is_shell
 from pytest_flux.simtime.thresholds import LONGEST_KILL
-from pytest_flux.system import clock_socket, stand_in
 from pytest_flux.system.directories import make_socket_directory
-from pytest_flux.system.embedded_need import needs_embedded
 from pytest_flux.system.process_table import parent_of
 from pytest_flux.system.unpatched import _thread, os, shutil, tempfile, time
 

@@ -8,11 +8,11 @@ from collections.abc import Callable
 from contextlib import closing, suppress
 from typing import Any
 
+from pytest_flux.feature_support import stand_in
 from pytest_flux.findings import Finding
 from pytest_flux.findings.shortage import shortage_of
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.record import NamedTuple
-from pytest_flux.system import stand_in
 from pytest_flux.system.sockets import AF_UNIX, SOCK_STREAM, accept, receive_descriptors, socket, socketpair
 from pytest_flux.system.unpatched import _thread, os, select
 

@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from pytest_flux.client.releases import ask
+from pytest_flux.environment import login_node
 from pytest_flux.instance.attached import attached_instance
 from pytest_flux.instance.errors import InstanceError
 from pytest_flux.instance.flux_instance import FluxInstance
@@ -36,7 +37,6 @@ from pytest_flux.plugin.session.tracebacks import is_plain
 from pytest_flux.plugin.settings import options, resolve_settings
 from pytest_flux.plugin.settings.resolve_settings import Wanted
 from pytest_flux.protocol.schedulers import QMANAGER
-from pytest_flux.system import login_node
 from pytest_flux.system.unpatched import os
 
 if TYPE_CHECKING:

@@ -10,8 +10,9 @@ from contextlib import suppress
 
 import pytest
 
+from pytest_flux.environment.temporary_rundir import has_room_for_rundir
 from pytest_flux.plugin.settings import options
-from pytest_flux.system.directories import has_room_for_rundir, make_directory
+from pytest_flux.system.directories import make_directory
 from pytest_flux.system.unpatched import os
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sys
 
-from pytest_flux.system.clock_socket import SLEEP_DIRECTORY
+from pytest_flux.feature_support.clock_socket import SLEEP_DIRECTORY
 from pytest_flux.system.unpatched import open, os
 
 TYPE_CHECKING = False

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
+from pytest_flux.environment import following
+from pytest_flux.feature_support.clock_socket import read_clock
 from pytest_flux.simtime.following.file_times import FileTimes
-from pytest_flux.system import following
-from pytest_flux.system.clock_socket import read_clock
 from pytest_flux.system.unpatched import os, time
 
 _YEAR = 365 * 86400 * 10**9

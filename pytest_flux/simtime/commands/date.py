@@ -7,9 +7,9 @@ import re
 import sys
 from datetime import date, timedelta
 
+from pytest_flux.feature_support.clock_socket import read_clock
 from pytest_flux.simtime.commands.common import find_real_command, other_options, run_real_command
 from pytest_flux.simtime.commands.converter import Converter
-from pytest_flux.system.clock_socket import read_clock
 from pytest_flux.system.unpatched import open, os, subprocess, time
 
 TYPE_CHECKING = False

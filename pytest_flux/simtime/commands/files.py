@@ -7,10 +7,10 @@ import re
 import sys
 from contextlib import suppress
 
+from pytest_flux.environment import following
 from pytest_flux.simtime.commands.common import find_real_command, other_options, run_real_command
 from pytest_flux.simtime.commands.converter import Converter
 from pytest_flux.simtime.commands.date import parse_date
-from pytest_flux.system import following
 from pytest_flux.system.unpatched import os, subprocess, time
 
 TYPE_CHECKING = False

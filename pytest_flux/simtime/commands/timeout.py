@@ -12,8 +12,8 @@ import errno
 import math
 import sys
 
+from pytest_flux.feature_support.clock_socket import ORPHAN_RECHECK, is_abandoned, start_alarm
 from pytest_flux.simtime.commands.common import parse_duration, run_real_command, set_process_name
-from pytest_flux.system.clock_socket import ORPHAN_RECHECK, is_abandoned, start_alarm
 from pytest_flux.system.unpatched import os, select, signal, time
 
 TYPE_CHECKING = False

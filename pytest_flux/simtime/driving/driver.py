@@ -9,6 +9,7 @@ from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING
 
 from pytest_flux import findings
+from pytest_flux.feature_support import waiting
 from pytest_flux.findings import log
 from pytest_flux.simtime.driving.earlier_threads import EarlierThreads
 from pytest_flux.simtime.following import board as shared
@@ -20,7 +21,6 @@ from pytest_flux.simtime.following.wait import MICROSECONDS, FollowedThread, Wai
 from pytest_flux.simtime.holds import CHANGED, Hold
 from pytest_flux.simtime.reports import STRETCHED
 from pytest_flux.simtime.thresholds import LONGEST_PAUSE, SHORTEST_PAUSE
-from pytest_flux.system import waiting
 from pytest_flux.system.sockets import peer_path
 from pytest_flux.system.unpatched import _thread, os, time
 

@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any
 
+from pytest_flux.feature_support.waiting import real_time
 from pytest_flux.simtime.errors import clock_error
 from pytest_flux.simtime.following import board as shared
 from pytest_flux.simtime.following.wait import MICROSECONDS
@@ -16,7 +17,6 @@ from pytest_flux.simtime.holds import WAITING, Hold
 from pytest_flux.simtime.inspection.activity import ProcessWatch
 from pytest_flux.simtime.inspection.programs import Programs
 from pytest_flux.system.unpatched import _thread, os
-from pytest_flux.system.waiting import real_time
 
 if TYPE_CHECKING:
     from pytest_flux.client import Flux

@@ -6,6 +6,7 @@ import math
 from collections.abc import Collection, Iterator
 from contextlib import suppress
 
+from pytest_flux.environment import following
 from pytest_flux.simtime import thresholds
 from pytest_flux.simtime.errors import ClockError
 from pytest_flux.simtime.following import board as shared
@@ -15,7 +16,7 @@ from pytest_flux.simtime.following.threads import ThreadWatch
 from pytest_flux.simtime.holds import CHANGED, Hold
 from pytest_flux.simtime.inspection import activity
 from pytest_flux.simtime.inspection.outsiders import Outsiders
-from pytest_flux.system import following, process_table
+from pytest_flux.system import process_table
 from pytest_flux.system.sockets import AF_UNIX, SOCK_STREAM, accept, is_served, socket
 from pytest_flux.system.unpatched import os, shutil, time
 

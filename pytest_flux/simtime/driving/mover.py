@@ -17,6 +17,7 @@ import math
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
+from pytest_flux.feature_support.waiting import real_time
 from pytest_flux.simtime.arbiter import JUMP, RUN, Arbiter, over_none
 from pytest_flux.simtime.driving.slow_time import SlowTime
 from pytest_flux.simtime.following.collector import paused_collector
@@ -28,7 +29,6 @@ from pytest_flux.simtime.patching.debuggers import is_in_debugger
 from pytest_flux.simtime.thresholds import EARLY_HOLD, LEASE_PAUSE, LONGEST_PAUSE, SHORTEST_PAUSE
 from pytest_flux.system.process_table import is_runnable
 from pytest_flux.system.unpatched import _thread, os, time
-from pytest_flux.system.waiting import real_time
 
 if TYPE_CHECKING:
     from pytest_flux.simtime.driving.driver import Driver

@@ -15,6 +15,8 @@ from typing import TYPE_CHECKING, Any
 
 from pytest_flux import _host
 from pytest_flux.client.control_connection import connect
+from pytest_flux.environment import following
+from pytest_flux.feature_support import waiting
 from pytest_flux.simtime.driving.driver import Driver
 from pytest_flux.simtime.driving.link import Link
 from pytest_flux.simtime.driving.members import Members
@@ -27,7 +29,6 @@ from pytest_flux.simtime.patching.mocked_clocks import without_mocks
 from pytest_flux.simtime.patching.replacements import Replacements
 from pytest_flux.simtime.patching.saved_clocks import find_holders, replace_saved
 from pytest_flux.simtime.patching.time_patches import replace_clocks, restore_clocks
-from pytest_flux.system import following, waiting
 from pytest_flux.system.unpatched import os
 
 if TYPE_CHECKING:

@@ -13,6 +13,7 @@ from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Any
 
 from pytest_flux.client.control_connection import connect
+from pytest_flux.feature_support import waiting
 from pytest_flux.protocol.fluid import parse_fluid
 from pytest_flux.simtime import reports, thresholds
 from pytest_flux.simtime.arbiter import JUMP, Arbiter
@@ -20,7 +21,6 @@ from pytest_flux.simtime.errors import MOVE_THE_CLOCK, ClockError
 from pytest_flux.simtime.holds import UNASKED, Hold
 from pytest_flux.simtime.inspection.activity import find_passive
 from pytest_flux.simtime.patching.debuggers import is_in_debugger
-from pytest_flux.system import waiting
 from pytest_flux.system.unpatched import _thread, time
 
 if TYPE_CHECKING:

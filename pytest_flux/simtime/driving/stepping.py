@@ -10,6 +10,7 @@ import math
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
+from pytest_flux.feature_support import waiting
 from pytest_flux.findings import Finding
 from pytest_flux.simtime import reports, thresholds
 from pytest_flux.simtime.arbiter import JUMP, RUN, Arbiter, Force, over_all, over_none
@@ -19,7 +20,6 @@ from pytest_flux.simtime.holds import Hold
 from pytest_flux.simtime.inspection.activity import find_passive
 from pytest_flux.simtime.inspection.descriptions import explain
 from pytest_flux.simtime.patching.debuggers import is_in_debugger
-from pytest_flux.system import waiting
 from pytest_flux.system.unpatched import time
 
 if TYPE_CHECKING:

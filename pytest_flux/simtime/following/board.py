@@ -1,7 +1,7 @@
 """The memory that the processes of one ``follow(processes=True)`` block share.
 
-It is a directory beside the clock socket (``system/following.py``). The file ``board`` has the time, so every process
-reads the same time without sending a message. Each member has a file, named after its process id, in which it
+It is a directory beside the clock socket (``environment/following.py``). The file ``board`` has the time, so every
+process reads the same time without sending a message. Each member has a file, named after its process id, in which it
 declares its waits. Values are aligned 64-bit integers, and each has one writer at a time.
 """
 

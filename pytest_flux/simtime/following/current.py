@@ -5,7 +5,7 @@ from __future__ import annotations
 import sys
 import threading
 
-from pytest_flux.system import waiting
+from pytest_flux.feature_support import waiting
 from pytest_flux.system.unpatched import _thread
 
 TYPE_CHECKING = False

@@ -9,9 +9,9 @@ from __future__ import annotations
 
 import contextlib
 
+from pytest_flux.environment import following
 from pytest_flux.simtime import thresholds
 from pytest_flux.simtime.following.file_times import FileTimes, read_file_clock
-from pytest_flux.system import following
 from pytest_flux.system.unpatched import os, time
 
 _SECOND = 1_000_000

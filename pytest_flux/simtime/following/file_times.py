@@ -14,7 +14,7 @@ import struct
 from bisect import bisect_left, bisect_right
 from contextlib import suppress
 
-from pytest_flux.system import following
+from pytest_flux.environment import following
 from pytest_flux.system.unpatched import open, os, time
 
 _ENTRY = struct.Struct("3q")

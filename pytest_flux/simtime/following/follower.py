@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import math
 
+from pytest_flux.feature_support.waiting import GREETING
 from pytest_flux.simtime import thresholds
 from pytest_flux.simtime.errors import ClockError
 from pytest_flux.simtime.following import board as shared
@@ -16,7 +17,6 @@ from pytest_flux.simtime.following.event_loops import find_waiting_line
 from pytest_flux.simtime.following.timeline import Timeline
 from pytest_flux.simtime.following.wait import FollowedThread, Wait
 from pytest_flux.system.unpatched import select
-from pytest_flux.system.waiting import GREETING
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -146,7 +146,7 @@ class Follower(Timeline):
         is_real: bool,
         is_idle_poll: bool = False,
     ) -> list[tuple[int, int]]:
-        """See system/waiting.py."""
+        """See feature_support/waiting.py."""
         ready = self._wait_for_answer(thread, poll) if thread.asked and timeout != 0 else poll.poll(0)
         may_get_more = not thread.asked and any(each in descriptors for each in thread.answering)
         is_answer = may_get_more or bool(thread.asked)

@@ -13,6 +13,7 @@ import errno
 import math
 from _thread import start_new_thread
 
+from pytest_flux.environment import following
 from pytest_flux.simtime import thresholds
 from pytest_flux.simtime.following import board as shared
 from pytest_flux.simtime.following.collector import paused_collector
@@ -20,7 +21,6 @@ from pytest_flux.simtime.following.follower import Follower
 from pytest_flux.simtime.following.monotonic import continued
 from pytest_flux.simtime.following.wait import MICROSECONDS, FollowedThread, PrivateSocket, Wait
 from pytest_flux.simtime.inspection.thread_states import UNTIMED, state_of
-from pytest_flux.system import following
 from pytest_flux.system.sockets import AF_UNIX, SOCK_STREAM, socket
 from pytest_flux.system.unpatched import os, time
 

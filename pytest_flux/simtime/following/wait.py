@@ -6,9 +6,9 @@ import math
 import threading
 from contextlib import suppress
 
+from pytest_flux.feature_support import waiting
 from pytest_flux.simtime.following.polls import Polls
 from pytest_flux.simtime.loops import Loop
-from pytest_flux.system import waiting
 from pytest_flux.system.sockets import MSG_DONTWAIT, socket, socketpair
 from pytest_flux.system.unpatched import _thread, os, select
 

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+from pytest_flux.environment import following
+from pytest_flux.feature_support import clock_socket
 from pytest_flux.ownership.of_instance import find_marked
 from pytest_flux.ownership.process import Process, kill_each, with_descendants
-from pytest_flux.system import clock_socket, following, process_table
+from pytest_flux.system import process_table
 from pytest_flux.system.unpatched import os
 
 

@@ -1,4 +1,4 @@
-"""Stop a test that uses Flux's C module where only our replacement works (``system/bindings_choice.py``).
+"""Stop a test that uses Flux's C module where only our replacement works (``feature_support/bindings_choice.py``).
 
 The C module waits in real time, so a thread that follows the clock would hang in it. It cannot connect as a guest
 either. Only communication is refused: a test may have the module loaded, and use it for jobspecs or job ids.
@@ -11,9 +11,9 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any
 
+from pytest_flux.feature_support import bindings_choice
 from pytest_flux.protocol.base_error import PytestFluxError
 from pytest_flux.simtime.patching.replacements import Replacements
-from pytest_flux.system import bindings_choice
 
 Methods = dict[str, tuple[str, ...]]
 """For names of modules, the name of a class followed by names of its methods."""

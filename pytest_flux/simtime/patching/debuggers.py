@@ -9,10 +9,11 @@ import math
 import sys
 from _thread import get_ident
 
+from pytest_flux.feature_support import waiting
 from pytest_flux.simtime.following import board as shared
 from pytest_flux.simtime.following.collector import paused_collector
 from pytest_flux.simtime.following.current import active_follower
-from pytest_flux.system import process_table, waiting
+from pytest_flux.system import process_table
 from pytest_flux.system.unpatched import os, time
 
 TYPE_CHECKING = False

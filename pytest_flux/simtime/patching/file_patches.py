@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
+from pytest_flux.feature_support import waiting
 from pytest_flux.simtime.following.current import Builtin, active_follower, before_effect, caller, current, followers
 from pytest_flux.simtime.following.monotonic import continued
 from pytest_flux.simtime.following.packages import is_real
-from pytest_flux.system import waiting
 from pytest_flux.system.unpatched import os, time
 
 TYPE_CHECKING = False

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from types import BuiltinFunctionType
 
+from pytest_flux.environment import following
+from pytest_flux.feature_support import waiting
 from pytest_flux.simtime import thresholds
 from pytest_flux.simtime.following.current import (
     Builtin,
@@ -13,7 +15,7 @@ from pytest_flux.simtime.following.current import (
     caller,
     current,
 )
-from pytest_flux.system import following, process_table, unpatched, waiting
+from pytest_flux.system import process_table, unpatched
 from pytest_flux.system.unpatched import os, select
 
 TYPE_CHECKING = False

@@ -10,6 +10,8 @@ from __future__ import annotations
 import atexit
 import sys
 
+from pytest_flux.environment import following
+from pytest_flux.feature_support import waiting
 from pytest_flux.simtime.following.collector import paused_collector
 from pytest_flux.simtime.following.current import Builtin, active_follower, followers, here
 from pytest_flux.simtime.following.member import Member
@@ -24,7 +26,6 @@ from pytest_flux.simtime.patching.thread_patches import THREAD_PLACES
 from pytest_flux.simtime.patching.time_patches import replace_clocks
 from pytest_flux.simtime.patching.trio_patches import TRIO_PLACES
 from pytest_flux.simtime.patching.zmq_patches import ZMQ_PLACES
-from pytest_flux.system import following, waiting
 from pytest_flux.system.unpatched import os, time
 
 TYPE_CHECKING = False

@@ -13,12 +13,13 @@ import operator
 import sys
 import threading
 
+from pytest_flux.environment import following
 from pytest_flux.simtime.following.current import Builtin, active_follower, before_effect, caller, current
 from pytest_flux.simtime.following.member import Member
 from pytest_flux.simtime.following.packages import is_real
 from pytest_flux.simtime.patching.thread_patches import Thread
 from pytest_flux.simtime.patching.time_patches import rebind
-from pytest_flux.system import following, optional_features
+from pytest_flux.system import optional_features
 from pytest_flux.system.unpatched import os
 
 TYPE_CHECKING = False

@@ -6,13 +6,13 @@ import math
 import threading
 from types import FunctionType
 
+from pytest_flux.feature_support import waiting
 from pytest_flux.simtime.following.current import caller, current, here
 from pytest_flux.simtime.following.packages import DEBUGGERS, TOOLS
 from pytest_flux.simtime.following.stretch import EXECUTOR
 from pytest_flux.simtime.following.wait import FollowedThread, Wait
 from pytest_flux.simtime.patching.executor_threads import stop_if_finished
 from pytest_flux.simtime.thresholds import SHORTEST_PAUSE
-from pytest_flux.system import waiting
 from pytest_flux.system.unpatched import _thread, time
 
 TYPE_CHECKING = False

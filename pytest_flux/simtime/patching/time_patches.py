@@ -7,13 +7,13 @@ import sys
 import time
 from types import BuiltinFunctionType
 
+from pytest_flux.feature_support import waiting
+from pytest_flux.feature_support.acting_for import acting_for
 from pytest_flux.simtime import thresholds
 from pytest_flux.simtime.following.current import Builtin, caller, current
 from pytest_flux.simtime.following.monotonic import continued
 from pytest_flux.simtime.following.packages import is_real
 from pytest_flux.simtime.following.stretch import EXECUTOR
-from pytest_flux.system import waiting
-from pytest_flux.system.acting_for import acting_for
 from pytest_flux.system.unpatched import os
 
 TYPE_CHECKING = False

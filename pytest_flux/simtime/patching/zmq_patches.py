@@ -11,11 +11,11 @@ import math
 import sys
 import threading
 
+from pytest_flux.feature_support.waiting import real_time
 from pytest_flux.simtime import thresholds
 from pytest_flux.simtime.following.current import before_request, current
 from pytest_flux.system.process_table import is_runnable
 from pytest_flux.system.unpatched import os, select, time
-from pytest_flux.system.waiting import real_time
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

@@ -12,7 +12,7 @@ import sys
 
 _HERE = os.path.dirname(os.path.abspath(__file__))
 _PACKAGE = os.path.dirname(os.path.dirname(_HERE))
-_INTERNAL = ("cli.", "embedded.", "launcher.", "system.", "traces.parallel")
+_INTERNAL = ("cli.", "embedded.", "environment.", "feature_support.", "launcher.", "system.", "traces.parallel")
 """Each of our own ``python -c`` programs imports from one of these. A user's program imports the public names."""
 
 
@@ -43,13 +43,13 @@ def _join(directory):
     # If this process is pytest, it would warn that it has come too late to rewrite the plugin's assertions.
     package = sys.modules["pytest_flux"]
     package.__doc__ = (package.__doc__ or "") + "PYTEST_DONT_REWRITE"
-    from pytest_flux.system.python_path import prefer_installed
+    from pytest_flux.environment.python_path import prefer_installed
 
     # PYTHONPATH may contain modules with the names of standard modules.
     path = list(sys.path)
     prefer_installed()
     try:
-        from pytest_flux.system.following import report_off_clock
+        from pytest_flux.environment.following import report_off_clock
 
         join = report_off_clock
         if os.path.isdir(directory):

@@ -5,8 +5,8 @@ import pickle
 import pytest
 
 import pytest_flux
+from pytest_flux.feature_support.stderr_copy import MAX_SIZE
 from pytest_flux.instance.history.problems import find_problems
-from pytest_flux.system.stderr_copy import MAX_SIZE
 from tests.findings.support import avoids, produces, recorded
 
 

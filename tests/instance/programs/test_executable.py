@@ -8,10 +8,10 @@ import sys
 
 import pytest
 
+from pytest_flux.environment.login_shell import kept_directories
 from pytest_flux.instance.programs.executable import add_to_path, check_name, remove_from_path, write_executable
 from pytest_flux.instance.programs.server import Server
 from pytest_flux.system.directories import make_socket_directory
-from pytest_flux.system.login_shell import kept_directories
 
 
 @pytest.mark.parametrize("name", [None, "", ".", "..", "a\0b", "a/", "a/..", "flux", "/bin/flux"])

@@ -14,6 +14,7 @@ from unittest import mock
 import pytest
 
 from pytest_flux import ClockError
+from pytest_flux.feature_support import waiting
 from pytest_flux.simtime.driving import driver as driver_module
 from pytest_flux.simtime.following import board, effects, late_waits
 from pytest_flux.simtime.following.collector import paused_collector
@@ -22,7 +23,7 @@ from pytest_flux.simtime.following.wait import Wait, Waker
 from pytest_flux.simtime.holds import CHANGED, WAITING, Hold
 from pytest_flux.simtime.inspection import activity
 from pytest_flux.simtime.inspection.programs import Programs
-from pytest_flux.system import process_table, unpatched, waiting
+from pytest_flux.system import process_table, unpatched
 from tests.simtime.logic.fakes import S, begin, kind_of
 
 

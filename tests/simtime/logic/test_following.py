@@ -7,8 +7,8 @@ from unittest import mock
 
 import pytest
 
+from pytest_flux.environment import following
 from pytest_flux.simtime.inspection import real_sleep
-from pytest_flux.system import following
 
 
 @pytest.mark.parametrize("original", [{}, {"PYTHONPATH": "/mine"}])

@@ -17,6 +17,8 @@ from unittest import mock
 import pytest
 
 import pytest_flux
+from pytest_flux.environment import following
+from pytest_flux.feature_support import waiting
 from pytest_flux.simtime.driving import patches
 from pytest_flux.simtime.driving.mover import Mover
 from pytest_flux.simtime.following import threads
@@ -35,7 +37,6 @@ from pytest_flux.simtime.patching import (
     time_patches,
     trio_patches,
 )
-from pytest_flux.system import following, waiting
 from tests.simtime.logic.fakes import S, begin
 
 

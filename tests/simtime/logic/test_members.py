@@ -10,6 +10,7 @@ from unittest import mock
 import pytest
 
 from pytest_flux import ClockError
+from pytest_flux.environment import following
 from pytest_flux.simtime.driving.members import Members
 from pytest_flux.simtime.following import board as shared
 from pytest_flux.simtime.following import member as member_module
@@ -19,7 +20,7 @@ from pytest_flux.simtime.following.monotonic import continued
 from pytest_flux.simtime.holds import CHANGED, WAITING, WORKING
 from pytest_flux.simtime.inspection import activity, real_sleep
 from pytest_flux.simtime.inspection.thread_states import BLOCKED, NETWORK, PASSIVE, RUNNING, SOCKET, UNKNOWN
-from pytest_flux.system import following, process_table
+from pytest_flux.system import process_table
 from tests.simtime.logic.fakes import S, begin, kind_of
 
 PID = os.getpid()

@@ -21,6 +21,8 @@ from unittest import mock
 
 import pytest
 
+from pytest_flux.environment import following
+from pytest_flux.feature_support import waiting
 from pytest_flux.simtime.following.current import Builtin, before_effect, current, followers, here
 from pytest_flux.simtime.following.member import Member
 from pytest_flux.simtime.following.monotonic import continued
@@ -29,7 +31,6 @@ from pytest_flux.simtime.patching import date_patches, io_patches, joining, sign
 from pytest_flux.simtime.patching.file_patches import _absolute_path, note_file_change
 from pytest_flux.simtime.patching.replacements import Replacements
 from pytest_flux.simtime.patching.time_patches import replace_clocks, restore_clocks
-from pytest_flux.system import following, waiting
 from tests.simtime.logic.fakes import S
 
 

@@ -9,8 +9,8 @@ from __future__ import annotations
 import os
 
 from pytest_flux.embedded.broker.core.attributes import Attributes
+from pytest_flux.environment import fake_node
 from pytest_flux.protocol.hostlist import decode_hostlist
-from pytest_flux.system import fake_node
 
 
 def describe_condensed(attributes: Attributes) -> None:

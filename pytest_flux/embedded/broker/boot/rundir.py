@@ -13,9 +13,10 @@ import os
 import stat
 
 from pytest_flux.embedded.broker.core.attributes import Attributes
+from pytest_flux.environment.temporary_rundir import MAX_RUNDIR, make_temporary_directory
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.record import NamedTuple
-from pytest_flux.system.directories import MAX_RUNDIR, make_temporary_directory, remove_tree
+from pytest_flux.system.directories import remove_tree
 
 
 class Cleanup(NamedTuple):

@@ -13,11 +13,12 @@ from pytest_flux.embedded.broker.core import defaults
 from pytest_flux.embedded.broker.core.attributes import Attributes
 from pytest_flux.embedded.broker.core.log import BrokerLog
 from pytest_flux.embedded.flux_script import write_flux_script
+from pytest_flux.environment import fake_node, following
+from pytest_flux.environment.temporary_rundir import temporary_parent
+from pytest_flux.feature_support import clock_socket
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.options import Options
 from pytest_flux.protocol.stdlog import LOG_DEBUG, LOG_ERR, LOG_INFO
-from pytest_flux.system import clock_socket, fake_node, following
-from pytest_flux.system.directories import temporary_parent
 from pytest_flux.system.sockets import gethostname
 
 TYPE_CHECKING = False

@@ -1,6 +1,7 @@
 """The clock socket of rank 0, on which processes sleep and nested instances get the time.
 
-The client side is ``system/clock_socket.py``. Each message is a line of JSON, and the first one is a request:
+The client side is ``feature_support/clock_socket.py``. Each message is a line of JSON, and the first one is a
+request:
 
 ``{"now": true}``
     The answer is the time, in microseconds since the epoch.

@@ -11,11 +11,11 @@ from pytest_flux.embedded.broker.clock.root import RootTimekeeper
 from pytest_flux.embedded.broker.clock.sleepers import Sleepers
 from pytest_flux.embedded.broker.clock.table import HoldTable
 from pytest_flux.embedded.broker.clock.turns import Turn
+from pytest_flux.feature_support import clock_socket
 from pytest_flux.protocol.job_state import RUN
 from pytest_flux.protocol.message import USERID_UNKNOWN
 from pytest_flux.reactor.virtual_clock import MICROSECONDS
 from pytest_flux.simtime import thresholds
-from pytest_flux.system import clock_socket
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

@@ -30,9 +30,9 @@ from functools import partial
 from pytest_flux.embedded.broker import races
 from pytest_flux.embedded.broker.clock.start import set_start
 from pytest_flux.embedded.broker.overlay.peers import HEARTBEAT, Child
+from pytest_flux.feature_support import clock_socket
 from pytest_flux.protocol.message import CONTROL, Message
 from pytest_flux.protocol.record import NamedTuple
-from pytest_flux.system import clock_socket
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import os
 
+from pytest_flux.environment import child_environment, python_path
 from pytest_flux.protocol import schedulers
 from pytest_flux.protocol.release import FOLLOWED
-from pytest_flux.system import child_environment, python_path
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

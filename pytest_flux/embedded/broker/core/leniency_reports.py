@@ -6,10 +6,10 @@ import errno
 
 from pytest_flux import pedantic
 from pytest_flux.embedded.broker.core.findings import is_fixture, record
+from pytest_flux.environment import login_node
 from pytest_flux.findings import Finding
 from pytest_flux.pedantic.reporter import ask
 from pytest_flux.protocol.errors import FluxError
-from pytest_flux.system import login_node
 from pytest_flux.system.unpatched import os
 
 TYPE_CHECKING = False

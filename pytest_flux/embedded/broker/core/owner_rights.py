@@ -9,9 +9,9 @@ from __future__ import annotations
 import os
 
 from pytest_flux import findings
+from pytest_flux.environment.login_node import NEEDS_OWNER
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.job_state import FLAG_NOVALIDATE, FLAG_WAITABLE, URGENCY_DEFAULT
-from pytest_flux.system.login_node import NEEDS_OWNER
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

@@ -2,7 +2,8 @@
 
 A fake node has no broker, so rank 0 runs its job shells: one for each job and node, as on a cluster. Placement, PMI,
 output and signals therefore work as on any other node. Two things differ: a task must be told its host
-(system/fake_node.py), and all tasks share one machine, so this module limits their number and condenses large jobs.
+(environment/fake_node.py), and all tasks share one machine, so this module limits their number and condenses large
+jobs.
 """
 
 from __future__ import annotations

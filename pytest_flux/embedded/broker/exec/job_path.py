@@ -6,10 +6,10 @@ import os
 from functools import lru_cache
 
 from pytest_flux.embedded.broker.core import defaults
+from pytest_flux.environment import child_environment
+from pytest_flux.environment.login_shell import keep_directories, keep_our_commands, kept_directories
+from pytest_flux.feature_support.stand_in import LINK_SUFFIX
 from pytest_flux.protocol import job_spool
-from pytest_flux.system import child_environment
-from pytest_flux.system.login_shell import keep_directories, keep_our_commands, kept_directories
-from pytest_flux.system.stand_in import LINK_SUFFIX
 
 
 def with_our_flux(environ: dict[str, str], rundir: str) -> dict[str, str]:

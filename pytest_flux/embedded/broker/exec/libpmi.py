@@ -11,7 +11,7 @@ import os
 from functools import lru_cache
 
 from pytest_flux.embedded.broker.exec.job_path import first_on_path
-from pytest_flux.system import open_mpi
+from pytest_flux.feature_support import open_mpi
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

@@ -16,6 +16,7 @@ from functools import partial
 from pytest_flux.embedded.broker.exec.mustache import Tags, TagsOfTask
 from pytest_flux.embedded.broker.exec.options import ERROR, OutputOptions, ShellFailure, plugin_failure
 from pytest_flux.embedded.broker.exec.shell_process import ShellProcess
+from pytest_flux.feature_support.stderr_copy import StderrCopy
 from pytest_flux.pedantic.stdio import is_stream, shell_may_open
 from pytest_flux.protocol.eventlog import encode_event, make_event
 from pytest_flux.protocol.ioencode import decode_io
@@ -25,7 +26,6 @@ from pytest_flux.reactor.clock import Clock
 from pytest_flux.sandbox import is_inside
 from pytest_flux.sandbox.output_files import note_sandbox
 from pytest_flux.sandbox.reports import report_protected_output
-from pytest_flux.system.stderr_copy import StderrCopy
 
 _LEVELS = ("FATAL", "FATAL", "FATAL", "ERROR", " WARN", None, "DEBUG", "TRACE")
 

@@ -12,9 +12,9 @@ import shlex
 from collections.abc import Mapping, Sequence
 from itertools import dropwhile
 
+from pytest_flux.environment.login_shell import kept_directories
+from pytest_flux.feature_support.stand_in import BY_PATH_SUFFIX, REPLACES_SUFFIX
 from pytest_flux.sandbox.inside import find_original
-from pytest_flux.system.login_shell import kept_directories
-from pytest_flux.system.stand_in import BY_PATH_SUFFIX, REPLACES_SUFFIX
 
 _SHELLS = ("sh", "bash", "dash")
 _MORE_THAN_ONE_COMMAND = r"[$`;|()\n]|(?<![<>])&"

@@ -38,6 +38,13 @@ from pytest_flux.embedded.broker.exec.placement import Placement
 from pytest_flux.embedded.broker.exec.shell_process import ShellProcess
 from pytest_flux.embedded.broker.exec.task_command import with_path_stand_in
 from pytest_flux.embedded.broker.resource import discovery
+from pytest_flux.environment import following
+from pytest_flux.environment.fake_node import CONDENSED_HOSTS, node_environ
+from pytest_flux.environment.login_node import SYSTEM_URI, log_out
+from pytest_flux.environment.login_shell import lmod_hook
+from pytest_flux.feature_support import clock_socket
+from pytest_flux.feature_support.clock_socket import with_clock
+from pytest_flux.feature_support.stderr_copy import StderrCopy
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.fluid import f58_for, f58plain, parse_fluid
 from pytest_flux.protocol.hostlist import encode_hostlist
@@ -47,13 +54,7 @@ from pytest_flux.protocol.resource_set import ids_of, text_of
 from pytest_flux.reactor.clock import Clock
 from pytest_flux.reactor.program import Program
 from pytest_flux.sandbox.reports import report_lost_directory
-from pytest_flux.system import clock_socket, following
-from pytest_flux.system.clock_socket import with_clock
-from pytest_flux.system.fake_node import CONDENSED_HOSTS, node_environ
 from pytest_flux.system.limits import KINDS
-from pytest_flux.system.login_node import SYSTEM_URI, log_out
-from pytest_flux.system.login_shell import lmod_hook
-from pytest_flux.system.stderr_copy import StderrCopy
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

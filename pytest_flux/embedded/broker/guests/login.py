@@ -14,12 +14,13 @@ from functools import cached_property
 
 from pytest_flux.embedded.broker.core.service import Request
 from pytest_flux.embedded.broker.modules.table import FLUXION, MODULES
+from pytest_flux.environment import fake_node
+from pytest_flux.environment.site_environ import UNLISTED_LOGIN
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.hostlist import decode_hostlist
 from pytest_flux.protocol.idset import decode_idset, encode_idset
 from pytest_flux.protocol.message import FLAG_UPSTREAM, NODEID_ANY
-from pytest_flux.system import fake_node, process_table
-from pytest_flux.system.site_environ import UNLISTED_LOGIN
+from pytest_flux.system import process_table
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

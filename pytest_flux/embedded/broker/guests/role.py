@@ -15,9 +15,9 @@ import os
 
 from pytest_flux.embedded.broker.core.owner_rights import check_request
 from pytest_flux.embedded.broker.guests.login import LoginNode
+from pytest_flux.environment import login_node
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.message import ROLE_LOCAL, ROLE_OWNER, ROLE_USER, ROLE_WATCHED
-from pytest_flux.system import login_node
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

@@ -10,13 +10,13 @@ from collections import deque
 from functools import lru_cache, partial
 
 from pytest_flux import pedantic
+from pytest_flux.environment.fake_node import node_environ
 from pytest_flux.protocol.duration import parse_duration
 from pytest_flux.protocol.ioencode import decode_io
 from pytest_flux.protocol.resource_set import ResourceSet
 from pytest_flux.protocol.rexec import FLAGS_OUTPUT
 from pytest_flux.protocol.site_model import IDLE
 from pytest_flux.simtime.thresholds import SHORT_SCRIPT
-from pytest_flux.system.fake_node import node_environ
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

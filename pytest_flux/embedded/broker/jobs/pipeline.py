@@ -12,6 +12,7 @@ import errno
 import os
 from collections.abc import Callable, Collection, Mapping
 
+from pytest_flux.feature_support.cli_plugins import find_cli_plugins, has_bindings
 from pytest_flux.protocol.config_tables import has_own_plugins, queue_table, unpack_table
 from pytest_flux.protocol.duration import format_duration, parse_duration
 from pytest_flux.protocol.errors import FluxError, ProtocolError
@@ -20,7 +21,6 @@ from pytest_flux.protocol.job_state import FLAG_NOVALIDATE
 from pytest_flux.protocol.jobspec import all_resources, jobspec_counts, system_attributes, validate_jobspec
 from pytest_flux.protocol.json_value import value_at
 from pytest_flux.protocol.record import NamedTuple
-from pytest_flux.system.cli_plugins import find_cli_plugins, has_bindings
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

@@ -6,6 +6,7 @@ import os
 import shlex
 from contextlib import suppress
 
+from pytest_flux.feature_support import rejection_log
 from pytest_flux.protocol import job_spool
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.fluid import parse_fluid
@@ -13,7 +14,6 @@ from pytest_flux.protocol.job_request import command_of, name_of, script_of
 from pytest_flux.protocol.jobspec import decode_jobspec, system_attributes
 from pytest_flux.protocol.signed_jobspec import unwrap_none
 from pytest_flux.protocol.simulated_users import SIMULATED_USERIDS
-from pytest_flux.system import rejection_log
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

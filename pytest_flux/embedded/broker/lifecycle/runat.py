@@ -7,12 +7,12 @@ import os
 import signal
 from collections.abc import Callable, Mapping
 
+from pytest_flux.environment import login_node
+from pytest_flux.feature_support.initial_program import shell
 from pytest_flux.protocol.stdlog import LOG_ERR, LOG_INFO
 from pytest_flux.protocol.wait_status import exit_code, signal_text
 from pytest_flux.reactor.pipe import LineBuffer
 from pytest_flux.reactor.program import Process
-from pytest_flux.system import login_node
-from pytest_flux.system.initial_program import shell
 from pytest_flux.system.optional_features import restore_terminal
 
 TYPE_CHECKING = False

@@ -28,11 +28,11 @@ from pytest_flux.embedded.broker.boot.recovery import is_recovery
 from pytest_flux.embedded.broker.core.defaults import LIBEXEC
 from pytest_flux.embedded.broker.core.service import Request
 from pytest_flux.embedded.broker.overlay.peers import Pending
+from pytest_flux.environment.python_path import NO_FLUX
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.message import REQUEST, ROLE_OWNER, Message, encode_json, random_uuid
 from pytest_flux.protocol.stdlog import LOG_CRIT, LOG_DEBUG, LOG_ERR
 from pytest_flux.reactor.program import Program, find_program, spawn
-from pytest_flux.system.python_path import NO_FLUX
 from pytest_flux.system.sockets import MSG_DONTWAIT, MSG_PEEK, socket, socketpair
 
 TYPE_CHECKING = False

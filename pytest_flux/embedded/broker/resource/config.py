@@ -10,6 +10,7 @@ from itertools import chain
 
 from pytest_flux.embedded.broker.core.defaults import LIBEXEC
 from pytest_flux.embedded.broker.core.files import read_regular
+from pytest_flux.environment.python_path import add_bindings
 from pytest_flux.protocol.duration import parse_duration
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.hostlist import decode_host_ranges, encode_hostlist, expand
@@ -27,7 +28,6 @@ from pytest_flux.protocol.limits import (
 from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.protocol.resource_set import Node, ResourceSet, is_property, resources_from_config
 from pytest_flux.protocol.verification import Verification
-from pytest_flux.system.python_path import add_bindings
 from pytest_flux.system.sockets import gethostname
 
 TYPE_CHECKING = False

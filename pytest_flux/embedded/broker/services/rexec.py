@@ -8,11 +8,11 @@ import signal
 
 from pytest_flux.embedded.broker.core.service import LATER, Answer, Later, Request, Service, method
 from pytest_flux.embedded.broker.lifecycle.runat import owner_uri
+from pytest_flux.environment import fake_node
+from pytest_flux.feature_support.clock_socket import with_clock
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.message import ROLE_LOCAL
 from pytest_flux.protocol.stdlog import LOG_ERR
-from pytest_flux.system import fake_node
-from pytest_flux.system.clock_socket import with_clock
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

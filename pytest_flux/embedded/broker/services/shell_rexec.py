@@ -6,8 +6,8 @@ import errno
 
 from pytest_flux.embedded.broker.lifecycle.runat import Runat
 from pytest_flux.embedded.broker.services.rexec import RexecService
+from pytest_flux.environment import fake_node, login_node
 from pytest_flux.protocol.message import ROLE_LOCAL, ROLE_OWNER
-from pytest_flux.system import fake_node, login_node
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

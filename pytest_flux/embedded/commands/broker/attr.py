@@ -5,9 +5,9 @@ from __future__ import annotations
 import os
 
 from pytest_flux.embedded.commands.command import Command, Context, explaining, naming
+from pytest_flux.environment import fake_node
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.options import Option
-from pytest_flux.system import fake_node
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

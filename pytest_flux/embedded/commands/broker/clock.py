@@ -83,7 +83,8 @@ def _advance(flux: Flux, text: str) -> dict[str, Any]:
 
 def _sleep_if_followed(seconds: float) -> bool:
     """If processes follow the clock, let their driver move it, so that they miss no deadline. False if none do."""
-    from pytest_flux.system import clock_socket, following
+    from pytest_flux.environment import following
+    from pytest_flux.feature_support import clock_socket
 
     if not 0 < seconds < 1e11 or not following.is_followed(os.environ):
         return False

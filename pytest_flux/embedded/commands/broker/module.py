@@ -17,9 +17,9 @@ from pytest_flux.embedded.commands.argument_values import positional
 from pytest_flux.embedded.commands.arguments import ArgumentCommand
 from pytest_flux.embedded.commands.command import Command, CommandError, Context, explaining, naming, reason
 from pytest_flux.embedded.commands.event_format import TRACE_OPTIONS, trace
+from pytest_flux.environment import python_path
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.options import Option
-from pytest_flux.system import python_path
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

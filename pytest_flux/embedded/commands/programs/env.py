@@ -7,7 +7,7 @@ import sys
 
 from pytest_flux.embedded.commands.broker.attr import find_attribute
 from pytest_flux.embedded.commands.command import Command, CommandError, Context
-from pytest_flux.system import child_environment, python_path
+from pytest_flux.environment import child_environment, python_path
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

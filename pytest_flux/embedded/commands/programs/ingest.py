@@ -7,8 +7,8 @@ import sys
 
 from pytest_flux.embedded.commands.command import Command, CommandError, Context
 from pytest_flux.embedded.commands.programs.env import become_python
+from pytest_flux.feature_support.cli_plugins import has_bindings
 from pytest_flux.protocol.options import Option, Options
-from pytest_flux.system.cli_plugins import has_bindings
 
 _WORKER = os.path.join(os.path.dirname(os.path.dirname(os.path.dirname(__file__))), "libexec", "job-worker")
 _OPTIONS = (

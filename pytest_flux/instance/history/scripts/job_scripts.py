@@ -10,10 +10,10 @@ from functools import cache, cached_property
 from itertools import pairwise
 from typing import TYPE_CHECKING
 
+from pytest_flux.environment.login_shell import keep_directories
 from pytest_flux.instance.history.scripts.outline import Command, Outline
 from pytest_flux.instance.history.scripts.records import InlineShell, Run
 from pytest_flux.instance.history.stderr import lineage
-from pytest_flux.system.login_shell import keep_directories
 from pytest_flux.system.unpatched import open, os
 
 if TYPE_CHECKING:

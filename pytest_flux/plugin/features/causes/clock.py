@@ -9,6 +9,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 from pytest_flux.client.story import clock_state
+from pytest_flux.environment import following
 from pytest_flux.findings import Finding
 from pytest_flux.instance.errors import InstanceError
 from pytest_flux.plugin.features.causes.jobs import some_jobs, started
@@ -16,7 +17,6 @@ from pytest_flux.protocol.duration import format_duration
 from pytest_flux.simtime.errors import MOVE_THE_CLOCK
 from pytest_flux.simtime.holds import WORKING
 from pytest_flux.simtime.inspection import descriptions, thread_states
-from pytest_flux.system import following
 from pytest_flux.system.unpatched import os
 
 if TYPE_CHECKING:

@@ -35,7 +35,7 @@ _BLOCKED_BINDINGS = Finding(
 )
 _OF_MESSAGES = {
     r"Unable to connect to Flux: (broker socket|No such file)": _OUTSIDE,
-    # Our guard in system/login_node.py makes libflux fail in this way.
+    # Our guard in environment/login_node.py makes libflux fail in this way.
     r"Unable to connect to Flux: Invalid argument": _BLOCKED_BINDINGS,
     r"in _execute_child\n( .*\n)*FileNotFoundError: .*: 'flux'$|^KeyError: 'FLUX_URI'$": _OUTSIDE,
     r": flux: (command )?not found$": _OUTSIDE,

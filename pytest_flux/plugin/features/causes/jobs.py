@@ -10,12 +10,12 @@ from typing import TYPE_CHECKING
 
 from pytest_flux.client.mpi_mismatch import find_mismatch
 from pytest_flux.client.pending_reason import why_active
+from pytest_flux.feature_support import rejection_log
 from pytest_flux.findings import Finding
 from pytest_flux.instance.history.stderr import read_stderr
 from pytest_flux.plugin.features.causes import errors, processes
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.eventlog import decode_eventlog
-from pytest_flux.system import rejection_log
 
 if TYPE_CHECKING:
     from pytest_flux.instance.flux_instance import FluxInstance

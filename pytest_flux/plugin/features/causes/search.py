@@ -10,6 +10,7 @@ from types import FrameType
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from pytest_flux.client.job_follow import JobFailed
+from pytest_flux.environment.login_node import instance_uri
 from pytest_flux.findings import Finding
 from pytest_flux.findings.text import is_notice
 from pytest_flux.instance.job import Job
@@ -25,7 +26,6 @@ from pytest_flux.plugin.features.causes import (
     threads,
 )
 from pytest_flux.protocol.errors import FluxError
-from pytest_flux.system.login_node import instance_uri
 from pytest_flux.system.unpatched import os
 
 if TYPE_CHECKING:

@@ -16,11 +16,11 @@ from itertools import pairwise
 from string import Template
 from typing import TYPE_CHECKING
 
+from pytest_flux.feature_support import stand_in
 from pytest_flux.findings import Finding
 from pytest_flux.instance.history.missing_programs import only_tasks
 from pytest_flux.plugin.features.causes.jobs import find_problems, some_jobs, started
 from pytest_flux.plugin.features.causes.processes import END_THE_INPUT
-from pytest_flux.system import stand_in
 from pytest_flux.system.unpatched import open, os
 
 if TYPE_CHECKING:

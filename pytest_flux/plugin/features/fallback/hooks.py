@@ -1,7 +1,7 @@
 """The plugin that notices a need for the embedded broker, and reruns the test there.
 
 Settings reveal most needs before an instance starts (``plugin/instances/broker_choice.py``). Two facts reveal the
-others: a marked error (``system/embedded_need.py``), and real tasks on fake nodes (``fake_nodes.py``).
+others: a marked error (``feature_support/embedded_need.py``), and real tasks on fake nodes (``fake_nodes.py``).
 
 Invariants:
 
@@ -25,6 +25,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from pytest_flux import findings
+from pytest_flux.feature_support.embedded_need import find_need
 from pytest_flux.plugin.features.fallback import fake_nodes
 from pytest_flux.plugin.features.fallback.abandoned_run import AbandonedRun
 from pytest_flux.plugin.features.fallback.stale_connection import StaleConnections
@@ -33,7 +34,6 @@ from pytest_flux.plugin.instances.broker_choice import preferring_embedded
 from pytest_flux.plugin.session import current, skips
 from pytest_flux.plugin.session.rerun import Rerunner
 from pytest_flux.plugin.session.state import state_of
-from pytest_flux.system.embedded_need import find_need
 
 if TYPE_CHECKING:
     from pytest_flux.instance.flux_instance import FluxInstance

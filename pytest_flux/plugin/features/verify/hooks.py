@@ -13,6 +13,7 @@ from typing import Any
 import pytest
 
 from pytest_flux.client import Flux
+from pytest_flux.feature_support import waiting
 from pytest_flux.instance.lifecycle import Lifecycle
 from pytest_flux.launcher.engine import find_engine
 from pytest_flux.launcher.spec import LaunchError
@@ -25,7 +26,6 @@ from pytest_flux.plugin.settings import options, resolve_settings
 from pytest_flux.plugin.verdict.evidence import Evidence
 from pytest_flux.plugin.verdict.phase import Phase
 from pytest_flux.protocol.job_request import counted
-from pytest_flux.system import waiting
 from pytest_flux.system.unpatched import os
 from pytest_flux.verify.judge import Judge
 from pytest_flux.verify.plugins import find_submission_plugins

@@ -28,6 +28,7 @@ from pytest_flux.client.job_follow import JobFollower
 from pytest_flux.client.resources import ResourceList
 from pytest_flux.client.story import tell
 from pytest_flux.client.system_instance import is_guest
+from pytest_flux.environment import login_node
 from pytest_flux.instance.attached import attached_instance
 from pytest_flux.instance.errors import InstanceError
 from pytest_flux.instance.settings import Settings
@@ -40,7 +41,6 @@ from pytest_flux.protocol.fluid import f58
 from pytest_flux.protocol.hostlist import decode_hostlist
 from pytest_flux.protocol.idset import decode_idset
 from pytest_flux.protocol.ioencode import decode_io
-from pytest_flux.system import login_node
 from pytest_flux.system.unpatched import os, shutil, subprocess, time
 
 if TYPE_CHECKING:
@@ -54,7 +54,7 @@ __tracebackhide__ = is_plain
 _PROGRAM = (
     *(sys.executable, "-c"),
     (
-        "from pytest_flux.system.python_path import prefer_installed; prefer_installed(); "
+        "from pytest_flux.environment.python_path import prefer_installed; prefer_installed(); "
         "from pytest_flux.plugin.features.xdist.worker_task import main; raise SystemExit(main())"
     ),
 )

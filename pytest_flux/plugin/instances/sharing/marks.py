@@ -6,11 +6,11 @@ from functools import partial
 from typing import TYPE_CHECKING
 from weakref import WeakSet
 
+from pytest_flux.environment.login_node import instance_uri
 from pytest_flux.instance.started_by import Mark
 from pytest_flux.ownership.rule import STARTED_BY
 from pytest_flux.plugin.session.current import current_request
 from pytest_flux.plugin.settings import options
-from pytest_flux.system.login_node import instance_uri
 from pytest_flux.system.unpatched import os
 
 if TYPE_CHECKING:

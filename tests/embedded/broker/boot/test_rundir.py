@@ -12,8 +12,8 @@ import pytest
 
 from pytest_flux.embedded.broker.boot.rundir import Cleanup, create_directory
 from pytest_flux.embedded.broker.core.attributes import Attributes
+from pytest_flux.environment.temporary_rundir import MAX_RUNDIR
 from pytest_flux.protocol.errors import FluxError
-from pytest_flux.system.directories import MAX_RUNDIR
 
 unprivileged = pytest.mark.skipif(os.geteuid() == 0, reason="root may do it")
 

@@ -23,6 +23,8 @@ from pytest_flux.embedded.broker.clock.service import (
 )
 from pytest_flux.embedded.broker.clock.timekeeper import Report, Timekeeper, Workload, merge
 from pytest_flux.embedded.broker.overlay.peers import HEARTBEAT
+from pytest_flux.environment import following
+from pytest_flux.feature_support import clock_socket
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.message import CONTROL
 from pytest_flux.reactor.reactor import Reactor
@@ -30,7 +32,6 @@ from pytest_flux.reactor.virtual_clock import VirtualClock
 from pytest_flux.simtime import thresholds
 from pytest_flux.simtime.following import file_ages
 from pytest_flux.simtime.holds import WORKING, Hold
-from pytest_flux.system import clock_socket, following
 
 S = 1_000_000
 START = 1000

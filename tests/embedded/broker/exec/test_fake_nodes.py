@@ -12,8 +12,8 @@ import pytest
 
 import pytest_flux
 from pytest_flux import FluxError, FluxInstance, InstanceError
+from pytest_flux.environment import fake_node
 from pytest_flux.faults import lose
-from pytest_flux.system import fake_node
 from tests.embedded.broker.exec.fake_sites import WHERE, start, start_plain
 from tests.leaks import wait_for_end
 

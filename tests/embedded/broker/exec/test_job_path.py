@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from pytest_flux.embedded.broker.exec import job_path
-from pytest_flux.system import login_shell
+from pytest_flux.environment import login_shell
 
 
 @pytest.fixture

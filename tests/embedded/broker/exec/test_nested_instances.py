@@ -11,8 +11,8 @@ from pytest_flux.embedded.broker.core.topology import Topology
 from pytest_flux.embedded.broker.exec import limit_report
 from pytest_flux.embedded.broker.exec.condensing import representatives
 from pytest_flux.embedded.broker.exec.placement import Placement
+from pytest_flux.environment import fake_node
 from pytest_flux.protocol.taskmap import Block, Taskmap
-from pytest_flux.system import fake_node
 
 
 @pytest.mark.parametrize(

@@ -7,8 +7,8 @@ import pytest
 
 from pytest_flux.embedded.broker.services.rexec import RexecService
 from pytest_flux.embedded.broker.services.shell_rexec import ShellRexecService
+from pytest_flux.environment import login_node
 from pytest_flux.protocol.message import REQUEST, Message
-from pytest_flux.system import login_node
 
 
 def service_of(router, attributes):

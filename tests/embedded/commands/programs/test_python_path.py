@@ -12,10 +12,10 @@ import pytest
 
 import pytest_flux
 from pytest_flux import FluxInstance, bindings
+from pytest_flux.environment import python_path
 from pytest_flux.launcher.command import broker_environ
 from pytest_flux.launcher.engine import Engine
 from pytest_flux.launcher.spec import LaunchSpec
-from pytest_flux.system import python_path
 
 OURS = bindings.directory()
 WHICH = "import _flux._core as core, flux; print(core.__file__, flux.Flux().attr_get('size'))"

@@ -3,8 +3,8 @@
 This directory can be on PYTHONPATH of a Python that has no pytest-flux installed. Then `pytest_flux` is loaded from
 the directory that contains this file, and sys.path is not changed.
 
-If the C modules beside the Python files of `flux` can be loaded, ``system/bindings_choice.py`` decides whether they
-are used instead of this package. A Python that is too old for pytest-flux always uses them.
+If the C modules beside the Python files of `flux` can be loaded, ``feature_support/bindings_choice.py`` decides
+whether they are used instead of this package. A Python that is too old for pytest-flux always uses them.
 
 Modules that have no replacement here (`_rhwloc_treepool`, which needs hwloc and no Flux) come from the next `_flux`
 on sys.path, if there is one.
@@ -52,7 +52,7 @@ def _try_c_module() -> bool:
     if sys.version_info < (3, 10):  # noqa: UP036 - any Python may import this file
         return True
     _load()
-    from pytest_flux.system.bindings_choice import keeps_c_module
+    from pytest_flux.feature_support.bindings_choice import keeps_c_module
 
     return keeps_c_module()
 

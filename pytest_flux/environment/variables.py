@@ -1,7 +1,7 @@
 """The register of our environment variables, from which ``docs/environment.rst`` is generated.
 
 Features spell out the names that they use, because shell scripts and modules that import nothing need them too.
-``tests/system/test_child_environment.py`` fails for a name that is missing here, or that is no longer used.
+``tests/environment/test_child_environment.py`` fails for a name that is missing here, or that is no longer used.
 """
 
 FOR_USERS = {

@@ -7,8 +7,8 @@ directory exists, so it does not matter when or how the job was submitted.
 
 from __future__ import annotations
 
-from pytest_flux.system import site_environ
-from pytest_flux.system.child_environment import STARTUP, contribute, withdraw
+from pytest_flux.environment import site_environ
+from pytest_flux.environment.child_environment import STARTUP, contribute, withdraw
 from pytest_flux.system.sockets import AF_UNIX, SOCK_STREAM, socket
 from pytest_flux.system.unpatched import open, os
 

@@ -7,7 +7,7 @@ import subprocess
 import pytest
 
 import pytest_flux
-from pytest_flux.system import login_shell
+from pytest_flux.environment import login_shell
 
 pytestmark = pytest.mark.skipif(not shutil.which("bash"), reason="needs bash")
 

@@ -17,8 +17,8 @@ from __future__ import annotations
 
 import sys
 
+from pytest_flux.environment import child_environment
 from pytest_flux.protocol.release import FOLLOWED
-from pytest_flux.system import child_environment
 from pytest_flux.system.direct_import import DirectFinder  # noqa: F401 - earlier `flux` scripts import it from here
 from pytest_flux.system.unpatched import os
 

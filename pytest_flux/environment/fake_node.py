@@ -6,7 +6,7 @@ tasks. Nested brokers, ``flux getattr`` and the ``hostname`` command of fake nod
 
 from __future__ import annotations
 
-from pytest_flux.system import child_environment
+from pytest_flux.environment import child_environment
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

@@ -10,11 +10,11 @@ import json
 import shlex
 from contextlib import suppress
 
+from pytest_flux.environment.login_node import instance_uri
 from pytest_flux.protocol import job_spool
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.fluid import f58, parse_fluid
 from pytest_flux.protocol.record import NamedTuple
-from pytest_flux.system.login_node import instance_uri
 from pytest_flux.system.unpatched import open, os, time
 
 TYPE_CHECKING = False

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import sys
 
-from pytest_flux.system import child_environment, following, site_environ
+from pytest_flux.environment import child_environment, following, site_environ
 from pytest_flux.system.sockets import AF_UNIX, SOCK_STREAM, socket
 from pytest_flux.system.unpatched import os, time
 

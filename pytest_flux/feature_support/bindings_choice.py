@@ -13,9 +13,10 @@ from __future__ import annotations
 import sys
 
 from pytest_flux import _host
+from pytest_flux.environment import fake_node, login_node, site_environ
+from pytest_flux.feature_support import clock_socket
 from pytest_flux.protocol.release import parse_release
 from pytest_flux.protocol.release_features import PYPI_BINDINGS
-from pytest_flux.system import clock_socket, fake_node, login_node, site_environ
 from pytest_flux.system.unpatched import os
 
 TYPE_CHECKING = False

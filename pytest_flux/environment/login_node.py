@@ -33,8 +33,8 @@ NEEDS_OWNER = "flux-start: needs owner rights: "
 def log_in(environ: Mapping[str, str], inside: Mapping[str, str]) -> dict[str, str]:
     """Return ``environ`` as on a login node. ``inside`` is the environment of the broker's own programs."""
     # Every `flux` command imports this module, and few of them need these two.
-    from pytest_flux.system import fake_node
-    from pytest_flux.system.login_shell import keep_our_flux
+    from pytest_flux.environment import fake_node
+    from pytest_flux.environment.login_shell import keep_our_flux
 
     result = {name: value for name, value in environ.items() if name != "FLUX_URI" and not _is_of_job(name)}
     if IS_REAL in inside:
@@ -50,7 +50,7 @@ def log_in(environ: Mapping[str, str], inside: Mapping[str, str]) -> dict[str, s
 def log_out(environ: MutableMapping[str, str]) -> None:
     """If ``environ`` is that of a login node, make it usable elsewhere: in a job, or for another instance."""
     if is_blocked(environ):
-        from pytest_flux.system import fake_node
+        from pytest_flux.environment import fake_node
 
         unblock(environ)
         if environ.pop(fake_node.HOST, None) is not None and "HOSTNAME" in environ:

@@ -12,8 +12,14 @@ import pytest
 
 import pytest_flux
 from pytest_flux import bindings
-from pytest_flux.system import variables
-from pytest_flux.system.child_environment import CLOCK_COMMANDS, NODE_COMMANDS, SHELL_RC_PATH, STARTUP, contribute
+from pytest_flux.environment import variables
+from pytest_flux.environment.child_environment import (
+    CLOCK_COMMANDS,
+    NODE_COMMANDS,
+    SHELL_RC_PATH,
+    STARTUP,
+    contribute,
+)
 
 PACKAGE = Path(pytest_flux.__file__).parent
 SITE = {"conf": {"fake-resources": {"nnodes": 2, "cores-per-node": 2}}, "clock": "auto"}
@@ -82,11 +88,11 @@ def sources():
 
 
 def test_the_register_lists_our_variables(sources):
-    text = "".join(text for name, text in sources.items() if name != "system/variables.py")
+    text = "".join(text for name, text in sources.items() if name != "environment/variables.py")
     registered = {name.rstrip("*") for table in (variables.FOR_USERS, *variables.INTERNAL.values()) for name in table}
-    assert set(re.findall(r"PYTEST_FLUX_[A-Z_]+", text)) == registered, "update system/variables.py"
+    assert set(re.findall(r"PYTEST_FLUX_[A-Z_]+", text)) == registered, "update environment/variables.py"
 
 
 def test_one_module_edits_the_search_paths(sources):
     editing = [name for name, text in sources.items() if re.search(r'\["(PYTHON)?PATH"\] \+?= ', text)]
-    assert editing == ["system/child_environment.py"]
+    assert editing == ["environment/child_environment.py"]

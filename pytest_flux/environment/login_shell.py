@@ -10,7 +10,7 @@ file, which calls ``unalias``. So we export a function of that name, which makes
 
 from __future__ import annotations
 
-from pytest_flux.system.child_environment import CLOCK_COMMANDS, NODE_COMMANDS
+from pytest_flux.environment.child_environment import CLOCK_COMMANDS, NODE_COMMANDS
 from pytest_flux.system.unpatched import open, os
 
 TYPE_CHECKING = False

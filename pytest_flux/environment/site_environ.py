@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+from pytest_flux.environment import child_environment
 from pytest_flux.protocol.release import FOLLOWED
-from pytest_flux.system import child_environment
 from pytest_flux.system.unpatched import open, os
 
 TYPE_CHECKING = False

@@ -1,0 +1,1 @@
+"""The variables and search paths that the programs and jobs of an instance inherit."""
