@@ -1,6 +1,7 @@
 """Every use of pytest's private names, each with its reason, and a fallback for a pytest that lacks the name.
 
-An unused plugin does not import this module. ``tests/plugin/test_pytest_private.py`` rejects uses in other modules.
+An unused plugin does not import this module. ``tests/plugin/session/test_pytest_private.py`` rejects uses in other
+modules.
 """
 
 from __future__ import annotations

@@ -1,8 +1,9 @@
 """Generate small projects that combine configuration files, options, markers, fixtures and scopes.
 
-Inputs whose result has changed on purpose since 0.3.1 are not generated; ``tests/plugin/test_settings_sources.py``
-has those. They are TOML arrays for single values, a ``recovery`` outside the working directory, a marker's directory
-with a second instance, and keywords that are valid only together with another source.
+Inputs whose result has changed on purpose since 0.3.1 are not generated;
+``tests/plugin/settings/test_settings_sources.py`` has those. They are TOML arrays for single values, a ``recovery``
+outside the working directory, a marker's directory with a second instance, and keywords that are valid only together
+with another source.
 """
 
 from __future__ import annotations

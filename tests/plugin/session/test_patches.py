@@ -11,7 +11,7 @@ from unittest import mock
 
 import pytest
 
-PACKAGE = Path(__file__).parents[2] / "pytest_flux"
+PACKAGE = Path(__file__).parents[3] / "pytest_flux"
 OTHER_PROCESSES = (
     "sandbox/unshare.py",
     "embedded/broker/",

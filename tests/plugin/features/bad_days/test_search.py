@@ -17,7 +17,7 @@ pytest.importorskip("time_machine")
 @pytest.fixture(autouse=True)
 def storage(monkeypatch: pytest.MonkeyPatch) -> None:
     """Hypothesis reads all modules for interesting numbers. Share what it has found with the other tests."""
-    monkeypatch.setenv("HYPOTHESIS_STORAGE_DIRECTORY", str(Path(__file__).parents[3] / ".hypothesis"))
+    monkeypatch.setenv("HYPOTHESIS_STORAGE_DIRECTORY", str(Path(__file__).parents[4] / ".hypothesis"))
 
 
 TOOL = """

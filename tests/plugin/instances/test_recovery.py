@@ -14,7 +14,7 @@ import pytest
 from tests.launcher.sessions import DEADLINE
 from tests.plugin.conftest import Run
 
-RECORDED = Path(__file__).parent.parent / "conformance" / "data" / "flux-0.88.0" / "dump.tar"
+RECORDED = Path(__file__).parents[2] / "conformance" / "data" / "flux-0.88.0" / "dump.tar"
 
 LOOK = """
     jobs = flux_instance.client.rpc("job-list.list", {
@@ -83,7 +83,7 @@ def call(command: str) -> subprocess.CompletedProcess[str]:
     start = f"{sys.executable} -m pytest_flux.launcher.flux_start --broker=embedded"
     return subprocess.run(
         ["sh", "-c", f"{start} {command}"],
-        cwd=Path(__file__).parent.parent.parent,
+        cwd=Path(__file__).parents[3],
         env=os.environ,
         stdin=subprocess.DEVNULL,
         capture_output=True,

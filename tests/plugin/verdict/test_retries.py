@@ -4,7 +4,7 @@ import re
 
 import pytest
 
-from tests.plugin.test_verdicts import CONFTEST
+from tests.plugin.verdict.test_verdicts import CONFTEST
 
 SOURCE = """
     import collections, pytest
