@@ -150,8 +150,9 @@ KINDS = [
     Kind("Script: here-document that never ends", Row(NOTICE, NOTICE, NOTICE, NOTICE, CANNOT_RUN), [
         Bug("indented_end_marker", "job.sh", "\nEOF\n", "\n  EOF\n", "test_script", "here-document"),
     ]),
-    Kind("Script: step with the time limit of its batch job", Row(MISSED, MISSED, MISSED, FAILS, CANNOT_RUN), [
-        Bug("step_as_long_as_job", "job.sh", "--time-limit=150m", "--time-limit=3h", "test_script", "disagrees"),
+    Kind("Script: step with the time limit of its batch job", Row(CHANCE, CHANCE, CHANCE, FAILS, CANNOT_RUN), [
+        Bug("step_as_long_as_job", "job.sh", "--time-limit=150m", "--time-limit=3h", "test_script",
+            "remaining instance lifetime"),
     ]),
     Kind("Job whose working directory does not exist", Row(NOTICE, NOTICE, NOTICE, NOTICE, MISSED), [
         Bug("directory_not_created", "commands.py", "os.makedirs(directory)", "", "test_convert", "ran-in-tmp"),

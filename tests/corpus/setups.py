@@ -78,7 +78,7 @@ EXCEPTIONS = {
     "copy_fails_in_inline_shell": Escape(NOTICE, "such a shell cannot be watched, and correct scripts have them too"),
     "copy_fails_before_pipe": Escape(MISSED, "as for `set -e`, only the last command of a pipeline counts"),
     "copy_fails_without_strict": Escape(MISSED, "the test does not ask for strict=True"),
-    "step_as_long_as_job": Escape(MISSED, "no virtual time passes before the step; --flux-verify catches it"),
+    "step_as_long_as_job": Escape(CHANCE, "virtual time rarely passes before the step; --flux-verify catches it"),
     "misspelled_shell_option": Escape(MISSED, "flux-core also ignores unknown shell options"),
     "misspelled_directive": Escape(MISSED, "flux-core also takes the line for a comment"),
     "server_on_localhost": Escape(MISSED, "fake nodes share one network"),
@@ -91,13 +91,20 @@ EXCEPTIONS = {
 }
 
 
-def allowed_outcomes(bug, name):
-    """The outcomes that a bug may have in the setup with this name."""
-    escape = EXCEPTIONS.get(bug.name)
+def expected_outcome(bug, name):
+    """The outcome of a bug in the setup with this name."""
     if name in COLUMNS:
-        outcome = getattr(KIND_OF[bug.name].row, name)
-    elif escape is not None and (SETUPS[name].has_flux or not escape.only_with_flux):
-        outcome = escape.outcome
-    else:
-        return {FAILS, NOTICE} if name in REAL_SITES else {FAILS}
-    return {FAILS, MISSED} if outcome == CHANCE else {outcome}
+        return getattr(KIND_OF[bug.name].row, name)
+    escape = EXCEPTIONS.get(bug.name)
+    if escape is not None and (SETUPS[name].has_flux or not escape.only_with_flux):
+        return escape.outcome
+    return FAILS
+
+
+def allowed_outcomes(bug, name):
+    outcome = expected_outcome(bug, name)
+    if outcome == CHANCE:
+        return {FAILS, MISSED}
+    if outcome == FAILS and name in REAL_SITES:
+        return {FAILS, NOTICE}
+    return {outcome}

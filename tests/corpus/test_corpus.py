@@ -9,7 +9,7 @@ import pytest
 from tests.conftest import find_system_flux
 from tests.corpus import running
 from tests.corpus.bugs import BUGS, KINDS
-from tests.corpus.setups import EXCEPTIONS, RECOMMENDED, SETUPS, allowed_outcomes
+from tests.corpus.setups import EXCEPTIONS, RECOMMENDED, SETUPS, expected_outcome
 from tests.verdicts import Session
 
 PAGE = Path(__file__).parents[2] / "docs" / "proof.rst"
@@ -60,7 +60,7 @@ def test_only_the_right_failure_counts(verdict, failure, exit_code, problem):
 
 def test_the_manual_shows_the_outcomes():
     def row_of(kind):
-        [recommended] = set().union(*(allowed_outcomes(bug, "no-flux") for bug in kind.bugs))
+        [recommended] = {expected_outcome(bug, "no-flux") for bug in kind.bugs}
         return [kind.title, recommended, *kind.row]
 
     _before, _header, table, _after = re.split(r"(?m)^=+(?: +=+)+\n", PAGE.read_text(encoding="utf-8"))
