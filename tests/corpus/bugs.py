@@ -94,7 +94,7 @@ KINDS = [
         Bug("high_urgency_as_owner", "commands.py", "*options, ", '"--urgency=20", ',
             "test_simulate_as_owner", "needs-owner"),
     ]),
-    Kind("Race: not waiting for the right event", Row(CHANCE, FAILS, CHANCE, CHANCE, CHANCE), [
+    Kind("Race between two quick requests of one process", Row(CHANCE, FAILS, CHANCE, CHANCE, CHANCE), [
         Bug("result_after_finish", "api.py", '"clean", raiseJobException', '"finish", raiseJobException',
             "test_run", "api.run"),
         Bug("result_after_future", "api.py", 'flux.job.event_wait(handle, future.jobid(), "clean")', "",
@@ -125,7 +125,7 @@ KINDS = [
     Kind("Option that the site's ``flux-version`` lacks", Row(NOTICE, FAILS, NOTICE, NOTICE, CANNOT_RUN), [
         Bug("option_too_new", "commands.py", "afterok", "afterstart", "test_plot", "CalledProcessError"),
     ]),
-    Kind("Script: missing command or file, failed or abandoned step", Row(FAILS, FAILS, FAILS, FAILS, CANNOT_RUN), [
+    Kind("Script: the shell's own error, failed or abandoned step", Row(FAILS, FAILS, FAILS, FAILS, CANNOT_RUN), [
         Bug("misspelled_command", "job.sh", "module load", "modul load", "test_script", "modul: command not found"),
         Bug("error_in_emptied_log", "job.sh", "module load", "exec >run.log 2>&1\nmodul load",
             "test_script", "modul: command not found"),
@@ -137,11 +137,11 @@ KINDS = [
     Kind("Script: failed command, with ``check(strict=True)``", Row(FAILS, FAILS, FAILS, FAILS, CANNOT_RUN), [
         Bug("copy_fails", "job.sh", "cp energy.txt", "cp energy.dat", "test_script_strictly", "cp energy.dat"),
     ]),
-    Kind("Script: the same inside ``bash -c`` or ``bash <<EOF``", Row(NOTICE, NOTICE, NOTICE, NOTICE, CANNOT_RUN), [
+    Kind("Script: failed command inside ``bash -c`` or ``bash <<EOF``", Row(NOTICE, NOTICE, NOTICE, NOTICE, CANNOT_RUN), [
         Bug("copy_fails_in_inline_shell", "job.sh", "cp energy.txt saved.txt",
             "bash <<EOF\ncp energy.dat saved.txt\necho saved\nEOF", "test_script_strictly", ""),
     ]),
-    Kind("Script: the same before a pipe, or with plain ``check()``",
+    Kind("Script: failed command before a pipe, or without ``strict``",
          Row(MISSED, MISSED, MISSED, MISSED, CANNOT_RUN), [
         Bug("copy_fails_before_pipe", "job.sh", "cp energy.txt saved.txt", "cat energy.dat | tee saved.txt",
             "test_script_strictly", ""),
