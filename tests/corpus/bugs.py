@@ -137,7 +137,8 @@ KINDS = [
     Kind("Script: failed command, with ``check(strict=True)``", Row(FAILS, FAILS, FAILS, FAILS, CANNOT_RUN), [
         Bug("copy_fails", "job.sh", "cp energy.txt", "cp energy.dat", "test_script_strictly", "cp energy.dat"),
     ]),
-    Kind("Script: failed command inside ``bash -c`` or ``bash <<EOF``", Row(NOTICE, NOTICE, NOTICE, NOTICE, CANNOT_RUN), [
+    Kind("Script: failed command inside ``bash -c`` or ``bash <<EOF``",
+         Row(NOTICE, NOTICE, NOTICE, NOTICE, CANNOT_RUN), [
         Bug("copy_fails_in_inline_shell", "job.sh", "cp energy.txt saved.txt",
             "bash <<EOF\ncp energy.dat saved.txt\necho saved\nEOF", "test_script_strictly", ""),
     ]),
