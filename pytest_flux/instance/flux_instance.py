@@ -560,10 +560,14 @@ class FluxInstance(Hinting):
     def _submission(
         self, command: Command | Mapping[str, Any] | HasJobspec, more: Sequence[object], how: SubmitKeywords
     ) -> Submission:
-        """Check the arguments of :meth:`submit`, and build the request."""
+        """Check the arguments of :meth:`submit`, prepare the sandbox, and build the request."""
         from pytest_flux.instance.submission import Submission
 
         refuse_words("submit", command, more)
+        if self.settings.sandbox_copy:
+            from pytest_flux.sandbox.read_only import lock_all
+
+            lock_all()
         # A complete jobspec has its own environment.
         return Submission(command, how, {} if isinstance(command, dict) else self.lifecycle.job_environ(os.environ))
 

@@ -18,7 +18,6 @@ def path_for_test(sandbox: Sandbox | None, path: str) -> Path:
     """See ``FluxInstance.path``. The test is not confined, so a mistake must not give it the path of a real file."""
     if sandbox is None:
         raise ValueError(f"path({path!r}): this instance has no sandbox; use @pytest.mark.flux(sandbox=DIRECTORY)")
-    guard_links(sandbox)
     absolute = _absolute(os.path.expanduser(path))
     # The file may be a link that leads out of its directory.
     sandbox.make_private(os.path.dirname(absolute))
@@ -37,9 +36,10 @@ def path_for_test(sandbox: Sandbox | None, path: str) -> Path:
         raise ValueError(
             f"path({path!r}): {place} is not in a directory of the sandbox; add one to sandbox= or sandbox_copy="
         )
-    if not os.path.exists(place):
-        # The guard would do this when Python creates the file, but a subprocess or C library may create it.
-        _unlock_parent(sandbox, place)
+    guard_links(sandbox, place if os.path.isdir(place) else os.path.dirname(place))
+    # The guard does this for Python. But a subprocess or C library may create files too, such as SQLite's journal.
+    _unlock_parent(sandbox, place)
+    sandbox.unlock(place)
     return Path(place)
 
 

@@ -2,8 +2,9 @@
 
 Jobs create links such as ``latest -> PROJECT/results``. In the sandbox they lead to a copy, but the test runs
 outside, where they lead to the original. A subclass of Path could not prevent that, because shutil joins strings. So
-an audit hook (PEP 578) follows the path of each change as the kernel will. It refuses the change if a job's link
-leads to a place that jobs cannot change.
+an audit hook (PEP 578) follows the path of each change as the kernel will. It refuses the change if a link leads to
+a place that jobs cannot change. That concerns the links in the sandbox's own directory, and in those that ``path()``
+has returned. Elsewhere, as in the rest of ``tmp_path``, the test uses real names and links of its own.
 
 The hook also tells ``read_only.py`` when the test is about to change a directory.
 
@@ -27,6 +28,8 @@ from pytest_flux.sandbox.view import Sandbox
 from pytest_flux.system.unpatched import _thread, os
 
 _DESCRIPTORS = "/proc/self/fd"
+_WITHOUT_DIR_FD = ("pathlib", "tempfile")
+"""These call os.open() for the test, always relative to the working directory."""
 _WRITING = os.O_WRONLY | os.O_RDWR | os.O_CREAT | os.O_TRUNC
 
 
@@ -58,6 +61,7 @@ _CHANGES = {
     "shutil.rmtree": [_Operand(0)],
 }
 _CHANGES_OF_DIRECTORIES = ("os.remove", "os.rename", "os.rmdir")
+_REMOVALS = ("os.remove", "os.rmdir", "shutil.rmtree")
 _EVENTS = frozenset({*_CHANGES, "open", "os.chdir"})
 
 
@@ -86,15 +90,23 @@ class _Guard:
 
     def __init__(self) -> None:
         self._sandboxes: dict[str, Sandbox] = {}
+        # For each sandbox, the directories whose links are guarded.
+        self._tops: dict[str, tuple[str, ...]] = {}
         self._is_installed = False
         self._lock = _thread.allocate_lock()
         # Entering a real directory through a link is harmless, but later paths may be relative to it.
         self._working_directory = _Route("")
         self._opened: dict[str, _Route] = {}
 
-    def add(self, sandbox: Sandbox) -> None:
-        """Guard a sandbox for as long as its directory exists, which may be kept after the instance has stopped."""
+    def add(self, sandbox: Sandbox, directory: str) -> None:
+        """Guard the links in a sandbox and in a directory that it shares with the test.
+
+        That lasts as long as the sandbox's files, which may be kept after the instance has stopped.
+        """
         with self._lock:
+            tops = self._tops.get(sandbox.directory, (sandbox.directory,))
+            is_new = not any(is_within(directory, top) for top in tops)
+            self._tops[sandbox.directory] = (*tops, directory) if is_new else tops
             self._sandboxes[sandbox.directory] = sandbox
             if not self._is_installed:
                 self._is_installed = True
@@ -105,13 +117,12 @@ class _Guard:
             return
         self._forget_removed()
         try:
-            changed = self._routes_of(event, arguments)
-        except OSError:
-            # For example, the descriptor is closed. The operation will raise a better error.
+            changed = self._routes_of(event, arguments, sys._getframe().f_back)
+        except (OSError, TypeError):
+            # For example, the descriptor is closed, or the path is None. The operation has its own way to say so.
             return
         for route in changed:
-            # If the link leads nowhere on this machine, callers expect the usual FileNotFoundError.
-            if (link := self._escape(route)) and os.path.isdir(os.path.dirname(route.place)):
+            if (link := self._escape(route)) and _can_happen(event, route.place):
                 raise PermissionError(
                     errno.EACCES,
                     f"the link {link} leads out of the sandbox, to the real {route.place}; pass the file's full name "
@@ -121,6 +132,9 @@ class _Guard:
                 keep_permissions(route.place)
             elif event in _CHANGES_OF_DIRECTORIES or not os.path.lexists(route.place):
                 self._unlock(os.path.dirname(route.place))
+            if event == "os.rename":
+                # A directory that moves must be writable itself, because its entry ".." changes.
+                self._unlock(route.place)
 
     def _unlock(self, directory: str) -> None:
         for sandbox in [*self._sandboxes.values()]:
@@ -131,9 +145,10 @@ class _Guard:
             if os.path.isdir(directory):
                 return
             self._sandboxes.pop(directory, None)
+            self._tops.pop(directory, None)
         self._opened.clear()
 
-    def _routes_of(self, event: str, arguments: tuple[Any, ...]) -> list[_Route]:
+    def _routes_of(self, event: str, arguments: tuple[Any, ...], caller: FrameType | None) -> list[_Route]:
         """The routes to the files that an operation changes."""
         if event == "os.chdir":
             route = self._route(arguments[0], None, follows_link=True)
@@ -141,17 +156,17 @@ class _Guard:
                 self._working_directory = route if self._escape(route) else _Route("")
             return []
         if event == "open":
-            return self._routes_of_open(*arguments)
-        follows = not _is_copying_link(sys._getframe(1).f_back)
+            return self._routes_of_open(caller, *arguments)
+        follows = not _is_copying_link(caller)
         return [
             self._route(arguments[path], None if dir_fd is None else arguments[dir_fd], follows_link and follows)
             for path, dir_fd, follows_link in _CHANGES[event]
         ]
 
-    def _routes_of_open(self, path: str, mode: str | None, flags: int) -> list[_Route]:
+    def _routes_of_open(self, caller: FrameType | None, path: str, mode: str | None, flags: int) -> list[_Route]:
         follows_link = not flags & (os.O_NOFOLLOW | os.O_EXCL)
         routes = [self._route(path, None, follows_link)]
-        if mode is None and not os.path.isabs(path):
+        if mode is None and not os.path.isabs(path) and _package_of(caller) not in _WITHOUT_DIR_FD:
             # The event of os.open() omits dir_fd, so any open directory may be the start.
             for descriptor in map(int, os.listdir(_DESCRIPTORS)):
                 with suppress(OSError):
@@ -183,9 +198,16 @@ class _Guard:
     def _escape(self, route: _Route) -> str | None:
         """The link by which a route leaves a sandbox, if any."""
         for link in route.links:
-            if any(sandbox.leads_to_real_file(link, route.place) for sandbox in [*self._sandboxes.values()]):
-                return link
+            for sandbox in [*self._sandboxes.values()]:
+                tops = self._tops.get(sandbox.directory, ())
+                if any(is_within(link, top) for top in tops) and sandbox.protects(route.place):
+                    return link
         return None
+
+
+def _can_happen(event: str, place: str) -> bool:
+    """Whether a change finds the files that it needs. If not, callers expect the usual FileNotFoundError."""
+    return os.path.lexists(place) if event in _REMOVALS else os.path.isdir(os.path.dirname(place))
 
 
 def _is_irrelevant_open(path: object, mode: str | None, flags: int) -> bool:
@@ -193,10 +215,16 @@ def _is_irrelevant_open(path: object, mode: str | None, flags: int) -> bool:
     return isinstance(path, int) or (mode is not None and not flags & _WRITING)
 
 
+def _package_of(caller: FrameType | None) -> str:
+    return "" if caller is None else str(caller.f_globals.get("__name__")).partition(".")[0]
+
+
 def _is_copying_link(caller: FrameType | None) -> bool:
-    """Whether shutil is setting the attributes of a link itself. The events omit ``follow_symlinks=False``."""
-    if caller is None or caller.f_globals.get("__name__") != "shutil":
+    """Whether shutil or tarfile is setting the attributes of a link itself. The events omit ``follow_symlinks``."""
+    if caller is None or _package_of(caller) not in ("shutil", "tarfile"):
         return False
+    if caller.f_code.co_name == "chown" and (member := caller.f_locals.get("tarinfo")) is not None:
+        return bool(member.issym())
     variable = {"copystat": "follow", "_copyxattr": "follow_symlinks"}.get(caller.f_code.co_name)
     return variable is not None and caller.f_locals.get(variable) is False
 

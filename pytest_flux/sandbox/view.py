@@ -100,15 +100,9 @@ class Sandbox:
         """Whether programs in the sandbox may change a file."""
         return self._mounts.kind_of(self._mounts.resolve(path)) in (PRIVATE, WRITABLE, COPIED)
 
-    def leads_to_real_file(self, link: str, place: str) -> bool:
-        """Whether a job may have created ``link``, and cannot change ``place``. Both are real paths outside."""
-        if is_within(place, self.directory):
-            return False
-        kind = self._mounts.kind_of(place)
-        if is_within(link, self.directory):
-            return kind != WRITABLE
-        # tmp_path also has the test's own links, so only the originals of copies are protected there.
-        return self._mounts.kind_of(link) == WRITABLE and kind in (COPIED, LARGE)
+    def protects(self, place: str) -> bool:
+        """Whether jobs cannot change the file at a real path outside."""
+        return not is_within(place, self.directory) and self._mounts.kind_of(place) != WRITABLE
 
     def has_directory(self, path: str) -> bool:
         """Whether a directory exists in the sandbox, if only as the parent of a mount point."""

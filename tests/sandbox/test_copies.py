@@ -177,6 +177,7 @@ def test_impossible_directory(directory, message):
 def test_read_only_directory_refuses_only_jobs(tmp_path):
     reference = tmp_path / "reference"
     (reference / "env").mkdir(parents=True)
+    (reference / "movable").mkdir(0o555)
     for name in ("log", "old", "env/pyvenv.cfg"):
         (reference / name).touch()
     reference.chmod(0o555)
@@ -185,6 +186,9 @@ def test_read_only_directory_refuses_only_jobs(tmp_path):
         changes = [
             (place / "joined").touch,
             (place / "old").unlink,
+            lambda: (place / "movable").rename(place.parent / "moved"),
+            lambda: subprocess.run(["touch", "child"], cwd=site.path(reference), check=True),
+            lambda: subprocess.run(["mv", site.path(reference / "child"), place / "renamed"], check=True),
             lambda: subprocess.run(["mkdir", "-p", site.path(reference / "deep/new")], check=True),
             lambda: site.path(reference / "env/pyvenv.cfg").write_text("changed"),
             lambda: site.program(reference / "solver"),
@@ -200,7 +204,7 @@ def test_read_only_directory_refuses_only_jobs(tmp_path):
         site.run("rm new", cwd=reference, check=True)
         place.chmod(0o555)
     assert not place.exists()
-    assert sorted(os.listdir(reference)) == ["env", "log", "old"]
+    assert sorted(os.listdir(reference)) == ["env", "log", "movable", "old"]
 
 
 @needs_bubblewrap

@@ -3,6 +3,7 @@
 import os
 import random
 import shutil
+import tarfile
 import tempfile
 from contextlib import suppress
 from pathlib import Path
@@ -125,6 +126,31 @@ def test_links_can_be_read_copied_and_removed(work, real):
     assert sorted(os.listdir(work)) == ["dangling", "file"]
 
 
+def test_changes_that_cannot_happen_fail_as_usual(work):
+    (work / "latest/absent").unlink(missing_ok=True)
+    for path in (work / "latest/absent", None):
+        shutil.rmtree(path, ignore_errors=True)
+    with pytest.raises(FileNotFoundError):
+        (work / "latest/absent").rmdir()
+
+
+def test_tarfile_sets_the_owners_of_links(work, monkeypatch):
+    with tarfile.open(work / "all.tar", "w") as archive:
+        archive.add(work / "file", "file")
+    # Only root sets owners.
+    monkeypatch.setattr(os, "geteuid", lambda: 0)
+    with tarfile.open(work / "all.tar", errorlevel=2) as archive:
+        archive.extraction_filter = lambda member, _: member
+        archive.extractall(work / "out")
+    assert (work / "out/file").is_symlink()
+
+
+def test_open_directory_does_not_affect_relative_names(work, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    with_descriptor(work, lambda _: Path("file").touch())
+    assert os.listdir(tmp_path) == ["file"]
+
+
 def test_links_that_stay_inside_are_writable(site, work):
     site.run(f"ln -s mine same; ln -s {os.devnull} nothing; ln -s loop loop", cwd=work, check=True)
     (work / "same").write_text("changed")
@@ -160,8 +186,20 @@ def test_links_to_and_from_a_writable_directory(real, tmp_path):
         (site.path("/p/scratch") / "out/log").write_text("one")
         (tmp_path / "other/log").write_text("two")
         assert (tmp_path / "log").read_text() + Path(other, "log").read_text() == "onetwo"
-        with pytest.raises(PermissionError, match="leads out of the sandbox"):
-            (site.path(tmp_path) / "restart").write_text("lost")
+        for name in ("restart", "other/log"):
+            with pytest.raises(PermissionError, match="leads out of the sandbox"):
+                site.path(tmp_path / "log").parent.joinpath(name).write_text("lost")
+
+
+def test_own_link_to_an_original_is_writable(tmp_path):
+    (tmp_path / "work").mkdir()
+    (tmp_path / "project").mkdir()
+    (tmp_path / "work/link").symlink_to(tmp_path / "project")
+    settings = {"sandbox_copy": tmp_path / "project", "statedir": tmp_path / "work"}
+    with pytest_flux.start(broker="embedded", **settings) as site:
+        copy = site.path(tmp_path / "project")
+        (tmp_path / "work/link/report").touch()
+        assert (os.listdir(tmp_path / "project"), os.listdir(copy)) == (["report"], [])
 
 
 def test_removed_sandboxes_are_forgotten(tmp_path):
