@@ -15,6 +15,17 @@ def mod_main(h, *args):
     BrokerModule(h, *args).run()
 """
 
+SCHEDULER = """
+from flux.scheduler import Scheduler
+
+class Idle(Scheduler):
+    def schedule(self):
+        pass
+
+def mod_main(h, *args):
+    Idle(h, *args).run()
+"""
+
 
 def codes(found):
     return {finding.code for finding in found}
@@ -107,3 +118,13 @@ def test_a_module_that_stays_loaded_fails_pedantic_mode(engine, module, is_remov
     failure = pytest.raises(pytest_flux.InstanceError, match="rank 0 with exit code 1")
     with nullcontext() if is_removed else failure, pytest_flux.start(broker=engine, pedantic=True) as flux:
         flux.run(f"flux module load {module}" + " && flux module remove idle" * is_removed, check=True)
+
+
+@pytest.mark.slow
+@pytest.mark.since("0.84", "schedulers in Python")
+@pytest.mark.parametrize("pedantic", [False, True])
+def test_a_scheduler_may_stay_loaded(engine, module, pedantic):
+    module.write_text(SCHEDULER)
+    with recorded() as found, pytest_flux.start(broker=engine, scheduler="simple", pedantic=pedantic) as flux:
+        flux.run(f"flux module remove sched-simple && flux module load {module}", check=True)
+    assert not found

@@ -337,11 +337,15 @@ class ModuleProcesses:
             self._ended()
 
     def _list_custom(self) -> list[str]:
-        """The running modules, except those of an installed Flux, whose own rc3 probably removes them."""
+        """The running modules that would outlive flux-core's rc3.
+
+        It probably removes those of an installed Flux, and a scheduler exits when the resource module is removed.
+        """
         flux = find_flux(self._environ())
         installed = "" if flux is None else _module_path_of(flux)
         running = [module for module in self if module.status == RUNNING and not module.is_unwanted]
-        return [module.name for module in running if not (installed and _search(module.name, installed))]
+        names = [module.name for module in running if "sched" not in module.services]
+        return [name for name in names if not (installed and _search(name, installed))]
 
     def _announce(self) -> None:
         from pytest_flux.embedded.broker.modules import left_loaded
