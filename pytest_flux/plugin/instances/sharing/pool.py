@@ -487,6 +487,12 @@ class Pool:
 
     def _check(self, held: Held) -> list[str]:
         held.notice_stop()
+        if held.is_spent and not held.broken:
+            # A restart is no leak, but a crash after it is one, as in any shared instance.
+            died = sorted(held.instance.lifecycle.failed_brokers().items())
+            crashes = [f"broker {rank} exited with code {code}" for rank, code in died if code]
+            held.broken = "; ".join(crashes)
+            return [f"{held.name}: {crash}" for crash in crashes]
         if held.baseline is None or not held.is_usable:
             return []
         with held.breaking_on_error():

@@ -56,6 +56,27 @@ def test_a_broker_that_a_fixture_has_killed_is_no_leak(run):
     run(source, "--flux-strict").assert_outcomes(passed=2)
 
 
+@pytest.mark.slow
+def test_a_crash_after_a_restart_is_a_leak_like_any_other(run):
+    source = """
+        import os, signal, pytest_flux
+
+        flux = pytest_flux.flux_instance(scope="module", size=2, exit_mode="leader")
+
+        def test_crash(flux):
+            flux.stop()
+            flux.start()
+            os.kill(flux.brokers[1].pid, signal.SIGKILL)
+            flux.brokers[1].wait()
+
+        def test_next(flux):
+            assert flux.brokers[1].is_running
+    """
+    result = run(source)
+    result.assert_outcomes(passed=2)
+    result.stdout.fnmatch_lines(["*test_crash*broker 1 exited with code 137*"])
+
+
 def test_the_statedir_keeps_the_work_of_its_fixture_but_not_of_tests(run, pytester):
     source = """
         import pytest
