@@ -186,6 +186,9 @@ def test_tasks_on_fake_nodes_never_go_unnoticed(run, pytester, system_flux, monk
         def test_wide_fails(wide): wide.run("flux run -N2 true", check=True)
         def test_fake_right(fake): fake.submit(["true"], nodes=2).check()
 
+        @pytest.mark.xfail(strict=True)
+        def test_fake_known(fake): fake.submit(["true"], nodes=2).check()
+
         def test_wide_slow(wide):
             wide.run("flux run -N2 true")
             time.sleep(6)
@@ -201,10 +204,10 @@ def test_tasks_on_fake_nodes_never_go_unnoticed(run, pytester, system_flux, monk
             fake.submit(["solver"], nodes=2).wait()
         """
     result = run(source, "--flux-broker=auto")
-    result.assert_outcomes(passed=8, failed=1)
+    result.assert_outcomes(passed=8, failed=1, xfailed=1)
     assert rerun_tests(result, "flux_embed_sites") == {"waits", "right", "fake_right", "fake_finding"}
     noticed = re.findall(r"::test_(\w+): .*a job never ran.*flux_embed_sites", result.stdout.str())
-    assert set(noticed) == {"wrong", "wide_fails", "wide_slow", "fake_restart"}
+    assert set(noticed) == {"wrong", "wide_fails", "wide_slow", "fake_restart", "fake_known"}
     result.stdout.fnmatch_lines(["FAILED *test_wide_fails*"])
 
 

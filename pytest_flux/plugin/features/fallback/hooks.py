@@ -59,8 +59,8 @@ def _end_of_log(instance: FluxInstance) -> tuple[InstanceLog, int]:
     return instance.lifecycle.output, instance.lifecycle.output.position()
 
 
-def _is_expected(item: pytest.Item, error: BaseException | None) -> bool:
-    """Whether a test has provided for this error. A plain ``xfail`` is presumably about another one."""
+def _is_expected(item: pytest.Item, error: BaseException | None, *, trusts_plain: bool = False) -> bool:
+    """Whether a test has provided for this error. By default, a plain ``xfail`` is presumably about another one."""
     if isinstance(error, (pytest.skip.Exception, pytest.xfail.Exception)):
         return True
     if error is None or item.config.getoption("runxfail", default=True):
@@ -70,7 +70,7 @@ def _is_expected(item: pytest.Item, error: BaseException | None) -> bool:
         # Only pytest can evaluate a condition that is a string.
         is_met = any(each and not isinstance(each, str) for each in conditions)
         raises = marker.kwargs.get("raises")
-        if raises is None and is_met:
+        if raises is None and (is_met or (trusts_plain and not conditions)):
             return True
         if isinstance(raises, (type, tuple)) and isinstance(error, raises) and (is_met or not conditions):
             return True
@@ -170,6 +170,9 @@ class Fallback:
     def _abandon_if_needed(self, phase: Phase, lost: list[FluxInstance], *, is_failing: bool = False) -> None:
         need = find_need(phase.error)
         lost = [each for each in lost if is_failing or phase.error is not None or fake_nodes.voids_a_pass(each)]
+        if _is_expected(phase.item, phase.error, trusts_plain=True):
+            # With ``fake-resources``, only a failure leads to a second run, which a strict ``xfail`` could fail.
+            lost = [each for each in lost if each.settings.cluster is not None]
         if (need or lost) and not self._is_second_run and self._may_rerun(phase):
             replaceable = self._replaceable(phase.item)
             if replaceable and (need or replaceable.intersection(lost)):
