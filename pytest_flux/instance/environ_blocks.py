@@ -78,8 +78,7 @@ class _Blocks:
                     environ_changes.assign(name, inside.get(name))
                 _host.current().environ_changed(before, lambda: block.is_over)
                 lifecycle.update_command()
-                if block.has_fake_hosts and self._host_names is None:
-                    self._host_names = host_names.install()
+                self._update_host_names()
             with bindings.importable(inside), watching_pools(before):
                 yield
 
@@ -92,9 +91,16 @@ class _Blocks:
                 self._open[index].inherit(block)
             else:
                 block.restore()
-            if self._host_names is not None and not any(each.has_fake_hosts for each in self._open):
-                patches, self._host_names = self._host_names, None
-                patches.close()
+            self._update_host_names()
+
+    def _update_host_names(self) -> None:
+        if any(each.has_fake_hosts for each in self._open):
+            self._host_names = self._host_names or host_names.install()
+            # Each block may have its own name.
+            host_names.forget_uname()
+        elif self._host_names is not None:
+            patches, self._host_names = self._host_names, None
+            patches.close()
 
 
 entering = _Blocks().entering

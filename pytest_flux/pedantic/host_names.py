@@ -35,8 +35,8 @@ def install() -> ExitStack:
     stack = ExitStack()
     if _HOSTS_FILE not in os.environ:
         return stack
-    _forget_uname()
-    stack.callback(_forget_uname)
+    forget_uname()
+    stack.callback(forget_uname)
     _replace_globals(stack, {posix.uname: uname})
     for name in _PATCHES.keys() & sys.modules.keys():
         _PATCHES[name](stack, sys.modules[name])
@@ -183,6 +183,7 @@ def _replace(stack: ExitStack, owner: object, name: str, replacement: object) ->
     setattr(owner, name, replacement)
 
 
-def _forget_uname() -> None:
+def forget_uname() -> None:
+    """Make ``platform.node`` ask for the name again."""
     if "platform" in sys.modules:
         vars(sys.modules["platform"])["_uname_cache"] = None

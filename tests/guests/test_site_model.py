@@ -204,6 +204,15 @@ def test_name_in_the_process_of_the_test(start, monkeypatch):
         assert socket.gethostname() == "mine"
 
 
+def test_name_in_nested_blocks(start):
+    owner, guest = start(role="owner"), start()
+    with owner.environ():
+        outer = platform.node()
+        with guest.environ():
+            assert platform.node() == "peak1.invalid" != outer
+        assert platform.node() == outer
+
+
 @pytest.mark.parametrize("settings", [{"pedantic": False}, {"text": "[pytest-flux]\nhost-names = false"}])
 def test_real_name(start, settings):
     job = start(**settings).submit([sys.executable, "-c", "import socket; print(socket.gethostname())"])
