@@ -112,7 +112,7 @@ def named(what: str, ask: Callable[[], _T]) -> _T:
 
 def naming_rank(topic: str, rank: int, size: int) -> AbstractContextManager[None]:
     """Surround a request to ``rank``. If there is no such rank, the error says so."""
-    if not isinstance(rank, int):
+    if not hasattr(rank, "__index__"):
         raise TypeError(f"rank={rank!r}: expected an integer, as in rank=1")
     if rank == NODEID_ANY or rank < size:
         return nullcontext()

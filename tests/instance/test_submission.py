@@ -5,6 +5,7 @@ from __future__ import annotations
 import datetime
 import os
 from collections.abc import Iterator
+from fractions import Fraction
 from pathlib import Path
 from typing import Any
 
@@ -108,6 +109,17 @@ def test_mistakes_in_commands() -> None:
         Submission([], {})
     with pytest.raises(TypeError, match="nodes=: a complete jobspec only accepts"):
         Submission({"version": 1}, {"nodes": 1})
+
+
+def test_a_rank_may_be_any_kind_of_integer(flux: pytest_flux.FluxInstance) -> None:
+    class One(Fraction):
+        """Like NumPy's integers, this is no int."""
+
+        def __index__(self) -> int:
+            return 1
+
+    rank: Any = One(1)
+    assert flux.rpc("attr.get", {"name": "rank"}, rank=rank)["value"] == "1"
 
 
 def test_errors_name_what_they_are_about(flux: pytest_flux.FluxInstance) -> None:
