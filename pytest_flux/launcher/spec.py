@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from pytest_flux.protocol.base_error import PytestFluxError
-from pytest_flux.protocol.limits import limit_note
 from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.protocol.schedulers import SCHEDULERS
 
@@ -109,6 +108,7 @@ def hostnames(hosts: str) -> tuple[str, ...]:
     # Cache the result: this is called once per rank, and decoding takes long for a thousand names.
     if hosts not in _decoded:
         from pytest_flux.protocol.hostlist import decode_hostlist
+        from pytest_flux.protocol.limits import limit_note
 
         _decoded.clear()
         try:

@@ -10,6 +10,7 @@ from unittest import mock
 import pytest
 
 import pytest_flux
+from pytest_flux import Settings
 from pytest_flux.fault_injection import strategies
 from pytest_flux.fault_injection.base import REASON, TooLate
 from pytest_flux.fault_injection.catalog import Catalog
@@ -89,6 +90,7 @@ def test_job_list_is_asked_for_the_latest_event():
 )
 def test_only_a_missing_service_means_a_real_broker(errnum, text):
     flux = Instance()
+    flux.settings = Settings()
     flux.rpc.side_effect = pytest_flux.FluxError(errnum)
     with pytest.raises(pytest_flux.FluxError, match=text):
         slow(by="1s").validate(flux)
@@ -96,7 +98,7 @@ def test_only_a_missing_service_means_a_real_broker(errnum, text):
 
 def test_the_end_of_a_loss_waits_for_the_node():
     flux = Instance()
-    flux.settings, flux.lifecycle = SimpleNamespace(cluster=None, conf={}), SimpleNamespace(killed={2})
+    flux.settings, flux.lifecycle = Settings(), SimpleNamespace(killed={2})
     flux.brokers = [mock.Mock(is_running=rank == 0) for rank in range(3)]
     lose(rank="0-1").end(flux, [])
     assert [broker.start.call_count for broker in flux.brokers] == [0, 1, 0]
@@ -240,7 +242,7 @@ def test_an_expiry_waits_for_all_brokers():
 
 
 def test_a_loss_waits_for_the_brokers_that_it_kills():
-    flux = mock.Mock(settings=SimpleNamespace(cluster=None, conf={}))
+    flux = mock.Mock(settings=Settings())
     flux.brokers = [mock.Mock(is_running=rank != 2) for rank in range(3)]
     lose(rank="1-2").begin(flux)
     assert [broker.mock_calls for broker in flux.brokers] == [[], [mock.call.kill(), mock.call.wait()], []]
