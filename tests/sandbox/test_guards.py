@@ -1,6 +1,7 @@
 """The guards of the sandbox, called directly. Everything that a broken guard could change is below tmp_path."""
 
 import os
+import socket
 import stat
 import sys
 from pathlib import Path
@@ -8,10 +9,10 @@ from pathlib import Path
 import pytest
 
 from pytest_flux.environment.child_environment import SHELL_RC_PATH
-from pytest_flux.sandbox import MARKER, MIRROR, SandboxError, copies, read_only
+from pytest_flux.sandbox import MARKER, MIRROR, SandboxError, copies, read_only, unshare
 from pytest_flux.sandbox.bubblewrap import find_bubblewrap
-from pytest_flux.sandbox.mounts import COPIED, PRIVATE, READABLE, Mounts
-from pytest_flux.sandbox.policy import is_within, make_policy
+from pytest_flux.sandbox.mounts import COPIED, MASKED, PRIVATE, READABLE, REBUILT, Mounts, plan_mounts
+from pytest_flux.sandbox.policy import Policy, is_within, make_policy
 
 
 @pytest.fixture
@@ -47,6 +48,7 @@ def test_make_private_replaces_a_placeholder(project, storage):
     copies.copy_directory(str(project), storage, ())
     copies.make_private(f"{project}/.git/HEAD", storage)
     assert Path(f"{storage}{project}/.git/HEAD").read_text() == "precious"
+    assert os.listdir(os.path.dirname(storage)) == ["root"]
 
 
 def test_make_private_stops_at_a_link_of_a_job(project, storage, tmp_path):
@@ -128,3 +130,18 @@ def test_stand_in_is_not_taken_for_bubblewrap(tmp_path):
         (tmp_path / name / "bwrap").touch(0o700)
     environ = {"PATH": f"{tmp_path}/stand-ins:{tmp_path}/conda", SHELL_RC_PATH: f"{tmp_path}/stand-ins"}
     assert find_bubblewrap(environ) == f"{tmp_path}/conda/bwrap"
+
+
+def test_socket_is_masked_in_a_rebuilt_directory(project, storage, monkeypatch):
+    """bubblewrap 0.4 cannot mount anything on a socket, so the socket must not be in the view."""
+    monkeypatch.chdir(project)
+    with socket.socket(socket.AF_UNIX) as listener:
+        listener.bind("local")
+    kinds = plan_mounts(Policy((), (), (), (f"{project}/local",), (), ()), storage).kinds
+    assert [kinds[f"{project}{name}"] for name in ("", "/local", "/.git")] == [REBUILT, MASKED, READABLE]
+
+
+def test_failure_to_isolate_the_mounts_is_an_error():
+    unshare._check(0)
+    with pytest.raises(OSError, match="Errno"):
+        unshare._check(-1)
