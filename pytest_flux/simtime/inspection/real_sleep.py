@@ -27,6 +27,18 @@ _ABSOLUTE, _MONOTONIC = 1, 1  # TIMER_ABSTIME and CLOCK_MONOTONIC
 
 def seconds_left(pid: int) -> float | None:
     """The real seconds until a process wakes, at most; None unless it has one thread, which only sleeps."""
+    before = _progress_of(pid)
+    seconds = _read_sleep(pid)
+    # A process that has woken in the meantime uses the same memory for something else.
+    return seconds if seconds is not None and _progress_of(pid) == before else None
+
+
+def _progress_of(pid: int) -> tuple[bytes, bytes]:
+    """Something that changes when a process runs."""
+    return process_table.read_file(pid, "schedstat"), process_table.read_file(pid, "syscall")
+
+
+def _read_sleep(pid: int) -> float | None:
     call = process_table.read_file(pid, "syscall").split()
     if len(call) < 7 or process_table.read_status(pid)[17:18] != [b"1"]:
         return None

@@ -2,6 +2,10 @@
 
 from __future__ import annotations
 
+import signal
+import subprocess
+import sys
+import time
 from types import SimpleNamespace
 from unittest import mock
 
@@ -9,6 +13,7 @@ import pytest
 
 from pytest_flux.environment import following
 from pytest_flux.simtime.inspection import real_sleep
+from pytest_flux.simtime.inspection.thread_states import RUNNING, UNKNOWN, state_of
 
 
 @pytest.mark.parametrize("original", [{}, {"PYTHONPATH": "/mine"}])
@@ -67,3 +72,26 @@ def test_the_rest_of_a_real_sleep(monkeypatch, call, threads, expected):
     # The seconds at each address are the address, and address 0 cannot be read.
     system.pread = lambda _, __, address: real_sleep.struct.pack("qq", address - 1, 10**9) if address else b""
     assert (real_sleep.seconds_left(1), system.close.call_count) == (expected, system.open.call_count)
+
+
+def test_a_process_that_wakes_while_its_sleep_is_read_has_no_time_left(monkeypatch):
+    """Its memory then holds something else, and the clock would jump over what looks like a very long sleep."""
+    read_seconds = real_sleep._read_seconds
+
+    def wake_and_read(pid, address):
+        sleeper.send_signal(signal.SIGUSR1)
+        sleeper.stdout.readline()
+        return read_seconds(pid, address)
+
+    code = "import signal, time; signal.signal(signal.SIGUSR1, lambda *_: print()); print(); time.sleep(1000)"
+    with subprocess.Popen([sys.executable, "-ISuc", code], stdout=subprocess.PIPE) as sleeper:
+        try:
+            sleeper.stdout.readline()
+            while (state := state_of(sleeper.pid, sleeper.pid)) == RUNNING:
+                time.sleep(0.001)
+            if state == UNKNOWN or real_sleep.seconds_left(sleeper.pid) is None:
+                pytest.skip("this system does not show the length of a sleep")
+            monkeypatch.setattr(real_sleep, "_read_seconds", wake_and_read)
+            assert real_sleep.seconds_left(sleeper.pid) is None
+        finally:
+            sleeper.kill()
