@@ -373,6 +373,11 @@ DIFFERENCES = {
     "services are there without rc1": Difference(
         LENIENT, "A running built-in module can be loaded a second time.", "Loading it again fails.", lost="t2100 32"
     ),
+    "resources are known during rc1": Difference(
+        UNDETECTED,
+        "A startup script on rank 0 can drain another node by its host name.",
+        "That can fail, because the other brokers have not reported their resources yet.",
+    ),
     "guests share a user id with the broker": Difference(
         UNDETECTED,
         "A guest's programs and jobs run under the broker's user id, and jobs are not signed. Brokers run on "

@@ -124,6 +124,18 @@ def _rc1(instance: FluxInstance) -> None:
     assert instance.getattr("broker.rc1_path") == ""
 
 
+@_shows("resources are known during rc1")
+def _drain_in_rc1(_: FluxInstance, directory: Path) -> None:
+    script = directory / "rc1.d" / "drain"
+    script.parent.mkdir()
+    script.write_text('#!/bin/sh\n[ "$(flux getattr rank)" != 0 ] || flux resource drain b\n')
+    script.chmod(0o755)
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("FLUX_RC_EXTRA", str(directory))
+        with pytest_flux.start(2, broker="embedded", hosts="a,b") as instance:
+            assert instance.run("flux resource drain -no {nodelist}").stdout == "b\n"
+
+
 @_shows("no plugins of shells and brokers")
 def _shell_plugins(instance: FluxInstance) -> None:
     jobspec = from_command(["true"])

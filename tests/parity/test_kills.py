@@ -127,11 +127,10 @@ def kills(count: int) -> list[Kill]:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("count", [10, pytest.param(100, marks=pytest.mark.slow)])
-def test_nothing_is_left(engine: Engine, count: int, private_tmpdir: str) -> None:
+def test_nothing_is_left(engine: Engine, private_tmpdir: str) -> None:
     failures = []
-    for number, kill in enumerate(kills(count)):
-        directory = Path(private_tmpdir) / f"k{engine}-{count}-{number}"
+    for number, kill in enumerate(kills(100)):
+        directory = Path(private_tmpdir) / f"k{engine}-{number}"
         directory.mkdir()
         left = play(engine, kill, directory)
         if left:

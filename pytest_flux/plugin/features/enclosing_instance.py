@@ -2,7 +2,7 @@
 
 Outside ``environ()``, the tested code gets the FLUX_URI that pytest has inherited. On a laptop it fails; inside an
 allocation it submits real jobs, and passes. We cannot see that happen, because the enclosing instance is not ours to
-query. But we can see that the test has given nobody the address of its own instance.
+query. But we can see that the test has never passed on the address of its own instance.
 """
 
 from __future__ import annotations
