@@ -108,10 +108,11 @@ def test_instance_for_several_ci_steps(pytester, engine, monkeypatch):
 
 
 def _pages():
-    """The tutorial works with every supported Flux."""
+    """The pages with snippets. The tutorial works with every supported Flux."""
     as_followed = pytest.mark.since("0.88", "the manual describes that release")
     for page in sorted((ROOT / "docs").glob("*.rst")):
-        yield pytest.param(page, id=page.stem, marks=() if page.stem == "tutorial" else as_followed)
+        if SNIPPET.search(page.read_text(encoding="utf-8")):
+            yield pytest.param(page, id=page.stem, marks=() if page.stem == "tutorial" else as_followed)
 
 
 @pytest.mark.parametrize("page", list(_pages()))
@@ -119,8 +120,6 @@ def _pages():
 def test_snippets(pytester, run_pytest, page, engine, monkeypatch, tmp_path_factory):
     """The snippets of a page make up a project, whose tests pass on every engine or are skipped with a reason."""
     files = write_snippets(page, pytester.path)
-    if not files:
-        return
     if any("sandbox=" in text for text in files.values()) and lacks("bubblewrap"):
         pytest.skip("this system lacks bubblewrap")
     # Modules and plugins of brokers are loaded by a test.
