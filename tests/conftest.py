@@ -74,7 +74,7 @@ def pytester(pytester: pytest.Pytester, monkeypatch: pytest.MonkeyPatch) -> pyte
 
 @pytest.fixture(autouse=True)
 def _same_options() -> Iterator[None]:
-    """In pytest 7.0, `pytester` and `monkeypatch` undo their changes to PYTEST_ADDOPTS separately, in either order."""
+    """In pytest 7.0, `pytester` and `monkeypatch` undo their changes to PYTEST_ADDOPTS in either order."""
     options = os.environ["PYTEST_ADDOPTS"]
     yield
     os.environ["PYTEST_ADDOPTS"] = options
