@@ -1,9 +1,8 @@
 """Compare two releases of pytest-flux, and exit with 1 if the later one would break a user's suite.
 
 Correct tests that pass with OLD must pass with NEW, without Flux and with each ``--flux``. Generated projects must
-have the same test ids, settings, outcomes and exit codes, except for the failures of those listed in ``CORRECTED``.
-A release is a Git revision, a wheel, or a Python that has it installed with the extras ``bindings`` and ``clock``.
-Both need the same version of pytest.
+have the same test ids, settings, outcomes and exit codes. A release is a Git revision, a wheel, or a Python that has
+it installed with the extras ``bindings`` and ``clock``. Both need the same version of pytest.
 """
 
 from __future__ import annotations
@@ -25,8 +24,6 @@ from tests.releases.comparison.projects import Generator
 
 OBSERVE = Path(__file__).with_name("observe.py")
 LIVE_EVERY = 5
-CORRECTED = dict.fromkeys(("1/30", "1/200"), "in 0.4.0, a test that stopped a shared instance failed the later ones")
-"""The projects, as SEED/NUMBER, whose result was wrong in the last release."""
 
 
 def observe(python: str, projects: list[dict]) -> list[list[str]]:
@@ -50,12 +47,6 @@ def show(project: dict) -> None:
     print(f"cd {project['cwd']}; pytest", *project["arguments"])
 
 
-def loses_only_failures(before: list[str], after: list[str]) -> bool:
-    """Whether every observation that is not a failure is still made, in the same order."""
-    remaining = iter(after)
-    return all(line in remaining for line in before if not line.endswith(" failed"))
-
-
 def compare_projects(old_python: str, new_python: str, options: argparse.Namespace) -> bool:
     numbers = range(options.count) if options.only is None else [options.only]
     projects = [Generator(f"{options.seed}/{each}", is_live=each % LIVE_EVERY == 0).project() for each in numbers]
@@ -69,16 +60,12 @@ def compare_projects(old_python: str, new_python: str, options: argparse.Namespa
 
     different = 0
     for number, before, after in zip(numbers, old, new, strict=True):
-        if before == after:
-            continue
-        print(*difflib.unified_diff(before, after, f"project {number}", "now", n=1, lineterm=""), sep="\n")
-        if (fault := CORRECTED.get(f"{options.seed}/{number}")) and loses_only_failures(before, after):
-            print(f"project {number} is corrected: {fault}")
-        else:
+        if before != after:
             different += 1
+            print(*difflib.unified_diff(before, after, f"project {number}", "now", n=1, lineterm=""), sep="\n")
     endings = Counter(lines[-1] for lines in new)
     print(", ".join(f"{count} with {ending}" for ending, count in sorted(endings.items())))
-    print(f"{different} of {len(projects)} projects differ unexpectedly ({sum(map(len, new))} observations)")
+    print(f"{different} of {len(projects)} projects differ ({sum(map(len, new))} observations)")
     # Two sides that both crash are equal, but show nothing.
     return different == 0 and all(ending.startswith("exit code") for ending in endings)
 
