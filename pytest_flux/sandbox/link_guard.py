@@ -21,6 +21,7 @@ from types import FrameType
 from typing import Any
 
 from pytest_flux.protocol.record import NamedTuple
+from pytest_flux.sandbox.link_calls import acts_on_link, wrap_functions
 from pytest_flux.sandbox.mounts import MAX_LINKS
 from pytest_flux.sandbox.policy import is_within
 from pytest_flux.sandbox.read_only import keep_permissions
@@ -108,6 +109,7 @@ class _Guard:
             is_new = not any(is_within(directory, top) for top in tops)
             self._tops[sandbox.directory] = (*tops, directory) if is_new else tops
             self._sandboxes[sandbox.directory] = sandbox
+            wrap_functions()
             if not self._is_installed:
                 self._is_installed = True
                 sys.addaudithook(self._audit)
@@ -157,7 +159,7 @@ class _Guard:
             return []
         if event == "open":
             return self._routes_of_open(caller, *arguments)
-        follows = not _is_copying_link(caller)
+        follows = not acts_on_link(caller)
         return [
             self._route(arguments[path], None if dir_fd is None else arguments[dir_fd], follows_link and follows)
             for path, dir_fd, follows_link in _CHANGES[event]
@@ -217,16 +219,6 @@ def _is_irrelevant_open(path: object, mode: str | None, flags: int) -> bool:
 
 def _package_of(caller: FrameType | None) -> str:
     return "" if caller is None else str(caller.f_globals.get("__name__")).partition(".")[0]
-
-
-def _is_copying_link(caller: FrameType | None) -> bool:
-    """Whether shutil or tarfile is setting the attributes of a link itself. The events omit ``follow_symlinks``."""
-    if caller is None or _package_of(caller) not in ("shutil", "tarfile"):
-        return False
-    if caller.f_code.co_name == "chown" and (member := caller.f_locals.get("tarinfo")) is not None:
-        return bool(member.issym())
-    variable = {"copystat": "follow", "_copyxattr": "follow_symlinks"}.get(caller.f_code.co_name)
-    return variable is not None and caller.f_locals.get(variable) is False
 
 
 guard_links = _Guard().add

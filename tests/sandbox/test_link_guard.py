@@ -1,12 +1,15 @@
 """The test's own code cannot change a real file through a link in a sandbox."""
 
 import os
+import pickle
 import random
 import shutil
 import tarfile
 import tempfile
 from contextlib import suppress
+from os import lchown, utime
 from pathlib import Path
+from unittest import mock
 
 import pytest
 
@@ -80,6 +83,10 @@ CHANGES = {
     "touch": lambda work: (work / "file").touch(),
     "chmod": lambda work: (work / "file").chmod(0),
     "chown": lambda work: os.chown(work / "file", os.getuid(), -1),
+    "utime-following": lambda work: os.utime(work / "file", follow_symlinks=True),
+    "utime-below-a-link": lambda work: os.utime(work / "latest/restart", follow_symlinks=False),
+    "utime-with-slash": lambda work: os.utime(f"{work}/latest/", follow_symlinks=False),
+    "lchown-below-a-link": lambda work: os.lchown(work / "latest/restart", os.getuid(), -1),
     "setxattr": lambda work: os.setxattr(work / "file", "user.lost", b""),
     "removexattr": lambda work: os.removexattr(work / "file", "user.lost"),
     "copy": lambda work: shutil.copy(work / "mine", work / "latest"),
@@ -124,6 +131,34 @@ def test_links_can_be_read_copied_and_removed(work, real):
     (work / "previous").unlink()
     shutil.rmtree(f"{work}.copy")
     assert sorted(os.listdir(work)) == ["dangling", "file"]
+
+
+def test_the_attributes_of_a_link_itself_can_be_changed(work):
+    link = work / "file"
+    os.utime(link, (7, 7), follow_symlinks=False)
+    os.chown(link, os.getuid(), -1, follow_symlinks=False)
+    lchown(link, os.getuid(), -1)
+    os.link(link, work / "same", follow_symlinks=False)
+    shutil.copy2(link, work / "copy", follow_symlinks=False)
+    assert [(work / name).lstat().st_mtime for name in ("file", "same", "copy")] == [7, 7, 7]
+
+
+def test_wrapped_functions_work_like_the_originals(site, work):
+    assert os.utime in os.supports_follow_symlinks & os.supports_dir_fd & os.supports_fd
+    assert os.lchown not in os.supports_dir_fd
+    assert pickle.loads(pickle.dumps(os.chmod)) is os.chmod
+    before = os.chmod
+    with mock.patch("os.utime") as utime:
+        site.path("/p/scratch")
+        assert (os.utime, os.chmod) == (utime, before)
+
+
+@pytest.mark.usefixtures("work")
+def test_pyfakefs_replaces_a_wrapped_function():
+    with pytest.importorskip("pyfakefs.fake_filesystem_unittest").Patcher() as patcher:
+        patcher.fs.create_file("/only/faked")
+        utime("/only/faked", (7, 7))
+        assert os.stat("/only/faked").st_mtime == 7
 
 
 def test_changes_that_cannot_happen_fail_as_usual(work):
