@@ -12,11 +12,12 @@ import zlib
 from collections.abc import Iterable
 from contextlib import suppress
 
+from pytest_flux.system.truncation import TruncationWatch
 from pytest_flux.system.unpatched import open, os
 
 MAX_SIZE = 8 << 20
 _SAMPLE_SIZE = 128 << 10
-_INCOMPLETE, _OFFSET = ".incomplete", ".offset"
+_INCOMPLETE, _OFFSET, _INTACT = ".incomplete", ".offset", ".intact"
 
 
 class StderrCopy:
@@ -24,6 +25,7 @@ class StderrCopy:
 
     def __init__(self, directory: str, jobids: Iterable[int]) -> None:
         self._path = f"{directory}/stderr-{'-'.join(map(str, jobids))}"
+        self._watch: TruncationWatch | None = None
 
     def create(self) -> None:
         """Start the copy, if a test has created the directory."""
@@ -44,15 +46,23 @@ class StderrCopy:
             # A FIFO or device has no size, and must not be opened.
             if (status := os.stat(path)).st_size:
                 file.write(b"%d %d %d" % (status.st_size, status.st_mtime_ns, _checksum(path, status.st_size)))
+                self._watch = TruncationWatch(path)
+
+    def record_end(self) -> None:
+        """Record whether the finished job has neither emptied nor replaced the file that it appended to."""
+        watch, self._watch = self._watch, None
+        if watch is not None and watch.is_intact():
+            with suppress(OSError):
+                open(self._path + _INTACT, "wb").close()
 
     def read_offset(self, path: str) -> int:
         """Return the size of the content that the file had before the job; 0 if that has been removed or replaced."""
         with suppress(OSError, ValueError), open(self._path + _OFFSET, "rb") as file:
             size, modified, checksum = map(int, file.read().split())
             status = os.stat(path)
-            # A file that has changed without growing was rewritten, perhaps with the same error as in the last run.
+            # A file that has changed without growing was touched, or rewritten with the errors of the last run.
             is_appended = status.st_size > size or (status.st_size, status.st_mtime_ns) == (size, modified)
-            if is_appended and _checksum(path, size) == checksum:
+            if (is_appended or os.path.exists(self._path + _INTACT)) and _checksum(path, size) == checksum:
                 return size
         return 0
 

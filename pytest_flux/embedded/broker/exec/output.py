@@ -240,6 +240,8 @@ class Output:
 
     def close(self, done: Callable[[], None]) -> None:
         """When everything has been written, close the files, then call ``done``."""
+        if self._copy is not None:
+            self._copy.record_end()
         if self._opened:
             self._closed = done
             self._check_closed()
