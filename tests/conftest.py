@@ -72,7 +72,7 @@ def pytester(pytester: pytest.Pytester, monkeypatch: pytest.MonkeyPatch) -> pyte
     return pytester
 
 
-@pytest.fixture(autouse=True)
+@pytest.fixture(autouse=pytest.version_tuple < (7, 1))
 def _same_options() -> Iterator[None]:
     """In pytest 7.0, `pytester` and `monkeypatch` undo their changes to PYTEST_ADDOPTS in either order."""
     options = os.environ["PYTEST_ADDOPTS"]
