@@ -44,6 +44,20 @@ def test_blocks_end_in_any_order(instances, names):
         assert process_state() == before, order
 
 
+def test_a_generator_keeps_its_instance_after_the_block_around_it(instances):
+    def uris():
+        with instances["b"].environ():
+            while True:
+                yield os.environ.get("FLUX_URI")
+
+    before, generator = process_state(), uris()
+    with instances["b"].environ():
+        assert next(generator) == instances["b"].uri
+    assert next(generator) == instances["b"].uri
+    del generator
+    assert process_state() == before
+
+
 def test_stand_ins_of_a_block_that_ends_first(monkeypatch):
     monkeypatch.setenv("PATH", path := os.environ["PATH"])
     with pytest_flux.start(broker="embedded") as flux:
