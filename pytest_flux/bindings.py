@@ -112,25 +112,7 @@ def _release_path(places: Sequence[str]) -> None:
 
 
 def import_flux(places: Sequence[str]) -> ModuleType:
-    """Import `flux` from an instance's directories, or else on top of our ``_flux``.
-
-    Raises ImportError, and WrongBindingsError if the module is not Flux's.
-    """
-    flux = _import_flux(places)
-    # A mock invents attributes on demand, so do not use getattr().
-    core = getattr(flux, "__dict__", {}).get("core")
-    if not isinstance(getattr(core, "__dict__", {}).get("__file__"), str):
-        from pytest_flux.simtime.patching.c_bindings import WrongBindingsError
-
-        raise WrongBindingsError(
-            f"sys.modules['flux'] is {flux!r}, not Flux's Python bindings, so a handle would not reach the instance; "
-            "if another test file installs this mock, limit it to that file's tests with "
-            "monkeypatch.setitem(sys.modules, 'flux', ...)"
-        )
-    return flux
-
-
-def _import_flux(places: Sequence[str]) -> ModuleType:
+    """Import `flux` from an instance's directories, or else on top of our ``_flux``. Raises ImportError."""
     if "flux" not in sys.modules:
         if list(places) != python_path.directories(os.environ):
             sys.path[:0] = [place for place in places if place not in sys.path]
@@ -139,6 +121,24 @@ def _import_flux(places: Sequence[str]) -> ModuleType:
                 return import_module("flux")
         enable()
     return import_module("flux")
+
+
+def open_handle(flux: ModuleType, uri: str) -> object:
+    """Return ``flux.Flux(uri)``. Raises WrongBindingsError if neither the module nor the handle is Flux's."""
+    handle = flux.Flux(uri) if hasattr(flux, "Flux") else None
+    # A mock invents attributes on demand, so do not use getattr().
+    core = getattr(flux, "__dict__", {}).get("core")
+    is_real_module = isinstance(getattr(core, "__dict__", {}).get("__file__"), str)
+    # A spy in place of the module passes the call on to the real one.
+    if not is_real_module and all(each.__module__ != "flux.core.handle" for each in type(handle).__mro__):
+        from pytest_flux.simtime.patching.c_bindings import WrongBindingsError
+
+        raise WrongBindingsError(
+            f"sys.modules['flux'] is {flux!r}, not Flux's Python bindings, so a handle would not reach the instance; "
+            "if another test file installs this mock, limit it to that file's tests with "
+            "monkeypatch.setitem(sys.modules, 'flux', ...)"
+        )
+    return handle
 
 
 def check() -> str:

@@ -724,7 +724,7 @@ class FluxInstance(Hinting):
                 flux = bindings.import_flux(places)
         except ImportError as error:
             raise BindingsError(f"cannot import Flux's Python bindings: {error}") from None
-        return flux.Flux(self._endpoint)
+        return bindings.open_handle(flux, self._endpoint)
 
     def wait_status(self, status: OverlayStatus, *, rank: int = 0, timeout: Timeout | None = None) -> None:
         """Wait until the overlay network below ``rank`` is full, partial, degraded, lost or offline.

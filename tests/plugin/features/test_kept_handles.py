@@ -47,14 +47,19 @@ def test_new_handle(flux_instance):
 """
 
 
-@produces("stale-handle")
-@avoids("stale-handle")
-@pytest.mark.slow
-def test_a_handle_of_an_earlier_test(run):
+@pytest.fixture
+def has_bindings():
     try:
         bindings.check()
     except ImportError as error:
         pytest.skip(str(error))
+
+
+@produces("stale-handle")
+@avoids("stale-handle")
+@pytest.mark.slow
+@pytest.mark.usefixtures("has_bindings")
+def test_a_handle_of_an_earlier_test(run):
     result = run(KEPT, "--flux-bindings", "--tb=short")
     result.assert_outcomes(passed=1, failed=4)
     report = result.stdout.str().partition("short test summary")[0]
@@ -74,4 +79,20 @@ def test_a_fake_module_is_an_error(monkeypatch, fake):
     monkeypatch.setitem(sys.modules, "flux", fake)
     # An ImportError would skip the test.
     with pytest.raises(RuntimeError, match=r"sys\.modules\['flux'\] is .*not Flux's Python bindings"):
-        bindings.import_flux([])
+        bindings.open_handle(bindings.import_flux([]), "local:///nowhere")
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("has_bindings")
+def test_a_spy_gives_a_real_handle(run):
+    source = """
+        import sys
+        from unittest import mock
+
+        def test_it(flux_instance, monkeypatch):
+            flux_instance.handle()
+            monkeypatch.setitem(sys.modules, "flux", spy := mock.MagicMock(wraps=sys.modules["flux"]))
+            assert flux_instance.handle().attr_get("rank") == "0"
+            spy.Flux.assert_called_once()
+        """
+    run(source, "--flux-bindings").assert_outcomes(passed=1)
