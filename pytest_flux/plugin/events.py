@@ -74,6 +74,11 @@ def pytest_flux_before_call(item: pytest.Item) -> None:
     """The test function is about to run."""
 
 
+@pytest.hookspec(firstresult=True)
+def pytest_flux_stuck(item: pytest.Item) -> str | None:
+    """The test seems stuck. To interrupt it, return a sentence that says why. This is called in another thread."""
+
+
 def pytest_flux_after_call(item: pytest.Item) -> None:
     """The test function has returned without an exception."""
 

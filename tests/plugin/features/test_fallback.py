@@ -189,6 +189,12 @@ def test_tasks_on_fake_nodes_never_go_unnoticed(run, pytester, system_flux, monk
         @pytest.mark.xfail(strict=True)
         def test_fake_known(fake): fake.submit(["true"], nodes=2).check()
 
+        @pytest.mark.xfail("fake is not None", strict=True)
+        def test_fake_true_string(fake): fake.submit(["true"], nodes=2).check()
+
+        @pytest.mark.xfail("fake is None", strict=True)
+        def test_fake_false_string(fake): fake.submit(["true"], nodes=2).check()
+
         def test_wide_slow(wide):
             wide.run("flux run -N2 true")
             time.sleep(6)
@@ -203,12 +209,43 @@ def test_tasks_on_fake_nodes_never_go_unnoticed(run, pytester, system_flux, monk
             fake.program("solver")
             fake.submit(["solver"], nodes=2).wait()
         """
-    result = run(source, "--flux-broker=auto")
-    result.assert_outcomes(passed=8, failed=1, xfailed=1)
-    assert rerun_tests(result, "flux_embed_sites") == {"waits", "right", "fake_right", "fake_finding"}
+    result = run(source, "--flux-broker=auto", "-v")
+    result.assert_outcomes(passed=9, failed=1, xfailed=2)
+    repeated = {"waits", "right", "fake_right", "fake_finding", "fake_false_string"}
+    assert rerun_tests(result, "flux_embed_sites") == repeated
     noticed = re.findall(r"::test_(\w+): .*a job never ran.*flux_embed_sites", result.stdout.str())
-    assert set(noticed) == {"wrong", "wide_fails", "wide_slow", "fake_restart", "fake_known"}
+    assert set(noticed) == {"wrong", "wide_fails", "wide_slow", "fake_restart", "fake_known", "fake_true_string"}
     result.stdout.fnmatch_lines(["FAILED *test_wide_fails*"])
+
+
+@pytest.mark.slow
+@pytest.mark.system_flux
+@pytest.mark.since("0.86", "fake nodes")
+def test_a_test_of_start_does_not_wait_for_ever_for_a_lost_job(run, pytester, system_flux, monkeypatch):
+    monkeypatch.delenv("FLUX_EXEC_PATH")
+    monkeypatch.setenv("PATH", os.path.dirname(system_flux), prepend=os.pathsep)
+    pytester.makefile(".toml", site='[[resource.config]]\nhosts = "node[1-8]"\ncores = "0-3"')
+    source = """
+        import time, pytest, pytest_flux
+
+        def site():
+            with pytest_flux.start(cluster="site.toml", timeout=15) as flux:
+                yield flux
+
+        own, wide = pytest.fixture(site, name="own"), pytest.fixture(site, name="wide", scope="module")
+
+        def wait_for_result(flux, path):
+            flux.submit(["touch", str(path)], nodes=2)
+            while not path.exists():
+                time.sleep(0.1)
+
+        def test_own(own, tmp_path): wait_for_result(own, tmp_path / "done")
+        def test_wide(wide, tmp_path): wait_for_result(wide, tmp_path / "done")
+        """
+    result = run(source, "--flux-broker=auto")
+    result.assert_outcomes(passed=1, skipped=1)
+    assert rerun_tests(result, "flux_embed_sites") == {"own"}
+    assert (result.stdout.str() + result.stderr.str()).count("The test is interrupted: real brokers") == 2
 
 
 @pytest.mark.slow

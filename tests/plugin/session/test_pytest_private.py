@@ -50,8 +50,9 @@ def test_the_fallbacks_for_missing_attributes():
 
 def test_the_fallbacks_for_missing_modules(pytestconfig, monkeypatch):
     with monkeypatch.context() as patch:
-        for name in ("_code.code", "junitxml", "subtests"):
+        for name in ("_code.code", "junitxml", "skipping", "subtests"):
             patch.setitem(sys.modules, f"_pytest.{name}", None)
         assert pytest_private.failure_text("test_it.py", 1, "text") == "text"
         assert pytest_private.junit_writer(pytestconfig) is None
         assert pytest_private.failed_subtests(pytestconfig) == {}
+        assert not pytest_private.is_condition_true(None, None, "True")

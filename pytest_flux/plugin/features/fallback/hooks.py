@@ -31,7 +31,7 @@ from pytest_flux.plugin.features.fallback.abandoned_run import AbandonedRun
 from pytest_flux.plugin.features.fallback.stale_connection import StaleConnections
 from pytest_flux.plugin.instances import run, users
 from pytest_flux.plugin.instances.broker_choice import preferring_embedded
-from pytest_flux.plugin.session import current, skips
+from pytest_flux.plugin.session import current, pytest_private, skips
 from pytest_flux.plugin.session.rerun import Rerunner
 from pytest_flux.plugin.session.state import state_of
 
@@ -59,18 +59,24 @@ def _end_of_log(instance: FluxInstance) -> tuple[InstanceLog, int]:
     return instance.lifecycle.output, instance.lifecycle.output.position()
 
 
-def _is_expected(item: pytest.Item, error: BaseException | None, *, trusts_plain: bool = False) -> bool:
-    """Whether a test has provided for this error. By default, a plain ``xfail`` is presumably about another one."""
+def _is_expected(item: pytest.Item, error: BaseException | None, *, trusts_any: bool = False) -> bool:
+    """Whether a test has provided for this error.
+
+    A plain ``xfail`` is presumably about another error, so it counts only with ``trusts_any``. The same goes for a
+    condition that is a string: tests with one have always had their second run.
+    """
     if isinstance(error, (pytest.skip.Exception, pytest.xfail.Exception)):
         return True
     if error is None or item.config.getoption("runxfail", default=True):
         return False
     for marker in item.iter_markers("xfail"):
         conditions = [marker.kwargs["condition"]] if "condition" in marker.kwargs else marker.args
-        # Only pytest can evaluate a condition that is a string.
-        is_met = any(each and not isinstance(each, str) for each in conditions)
+        is_met = any(
+            trusts_any and pytest_private.is_condition_true(item, marker, each) if isinstance(each, str) else each
+            for each in conditions
+        )
         raises = marker.kwargs.get("raises")
-        if raises is None and (is_met or (trusts_plain and not conditions)):
+        if raises is None and (is_met or (trusts_any and not conditions)):
             return True
         if isinstance(raises, (type, tuple)) and isinstance(error, raises) and (is_met or not conditions):
             return True
@@ -94,6 +100,7 @@ class Fallback:
         self._abandoned: tuple[AbandonedRun, StaleConnections] | None = None
         self._is_second_run = False
         self._watch: ExitStack | None = None
+        self._is_stuck = False
 
     def add(self, instance: FluxInstance) -> None:
         """Record an instance that has just started. It may have stopped again when a report is made."""
@@ -127,10 +134,20 @@ class Fallback:
 
     def _start_watch(self, item: pytest.Item) -> None:
         if self._watch is None and any(each.settings.has_fake_nodes for each in self._instances):
-            self._watch = ExitStack()
-            self._watch.enter_context(fake_nodes.interrupting(partial(self._with_lost_tasks, item)))
+            self._watch, self._is_stuck = ExitStack(), False
+            self._watch.enter_context(fake_nodes.interrupting(partial(self._with_lost_tasks, item), self._must_end))
 
     pytest_flux_before_setup = pytest_flux_before_call = _start_watch
+
+    def _must_end(self, instance: FluxInstance) -> bool:
+        return self._is_stuck or fake_nodes.voids_a_pass(instance)
+
+    def pytest_flux_stuck(self, item: pytest.Item) -> str | None:
+        """Give up hope that a test of ``start(cluster=)`` passes without its job."""
+        if self._watch is None or all(each.settings.cluster is None for each in self._with_lost_tasks(item)):
+            return None
+        self._is_stuck = True
+        return f"The test is interrupted: {fake_nodes.REASON}."
 
     def _stop_watch(self) -> None:
         if self._watch is not None and not current.is_subtest(self._config):
@@ -157,7 +174,7 @@ class Fallback:
             self._explain(phase, is_unmet=find_need(phase.error) is not None)
         if phase.is_abandoned or not lost:
             return
-        if any(map(fake_nodes.voids_a_pass, lost)):
+        if any(map(fake_nodes.voids_a_pass, lost)) or fake_nodes.is_interruption(phase.error):
             _discount(phase, is_auto=all(each.settings.broker == "auto" for each in lost))
         else:
             fake_nodes.report(lost)
@@ -170,7 +187,7 @@ class Fallback:
     def _abandon_if_needed(self, phase: Phase, lost: list[FluxInstance], *, is_failing: bool = False) -> None:
         need = find_need(phase.error)
         lost = [each for each in lost if is_failing or phase.error is not None or fake_nodes.voids_a_pass(each)]
-        if _is_expected(phase.item, phase.error, trusts_plain=True):
+        if _is_expected(phase.item, phase.error, trusts_any=True):
             # With ``fake-resources``, only a failure leads to a second run, which a strict ``xfail`` could fail.
             lost = [each for each in lost if each.settings.cluster is not None]
         if (need or lost) and not self._is_second_run and self._may_rerun(phase):
