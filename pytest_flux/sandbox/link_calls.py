@@ -8,24 +8,60 @@ wrappers counts as following the link, which is the safe mistake. Like the hook,
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable
-from functools import wraps
+from functools import update_wrapper
 from types import BuiltinFunctionType, FrameType, ModuleType
 
 _FUNCTIONS = ("chmod", "chown", "lchown", "link", "removexattr", "setxattr", "utime")
-_CAPABILITIES = ("supports_dir_fd", "supports_fd", "supports_follow_symlinks")
+
+
+class _Wrapper:
+    """Stands in for a built-in function, also in later tests that have no sandbox.
+
+    A plain function would become a method inside a class, and get another kind of mock from ``autospec``.
+    """
+
+    # pyfakefs and inspect ask isinstance().
+    __class__ = BuiltinFunctionType  # type: ignore[assignment]
+
+    def __init__(self, function: BuiltinFunctionType) -> None:
+        self._function = function
+        update_wrapper(self, function)
+        # pickle expects to find us in this module.
+        self.__module__ = "os"
+
+    def __call__(self, /, *arguments: object, **options: object) -> object:
+        __tracebackhide__ = True
+        if options.get("follow_symlinks", self._function.__name__ != "lchown"):
+            return self._function(*arguments, **options)
+        return _call_on_link(self._function, *arguments, **options)
+
+    def __eq__(self, other: object) -> bool:
+        # shutil looks for us in sets such as os.supports_follow_symlinks.
+        return other is self or other is self._function
+
+    def __hash__(self) -> int:
+        return hash(self._function)
+
+    def __reduce__(self) -> str:
+        return self._function.__name__
+
+    def __getattr__(self, name: str) -> object:
+        return getattr(self._function, name)
+
+    def __repr__(self) -> str:
+        return repr(self._function)
+
+
+def _call_on_link(function: BuiltinFunctionType, /, *arguments: object, **options: object) -> object:
+    __tracebackhide__ = True
+    return function(*arguments, **options)
 
 
 def wrap_functions() -> None:
     """Wrap those functions that neither we nor the test have replaced, also where a module has imported them."""
-    namespace = vars(sys.modules["os"])
-    wrappers = {each: _wrap(each) for each in map(namespace.get, _FUNCTIONS) if type(each) is BuiltinFunctionType}
-    if not wrappers:
-        return
-    # shutil and others look up a function in these sets before they use its options.
-    for functions in (namespace[name] for name in _CAPABILITIES):
-        functions.update(wrapper for original, wrapper in wrappers.items() if original in functions)
-    for name, module in list(sys.modules.items()):
+    present = map(vars(sys.modules["os"]).get, _FUNCTIONS)
+    wrappers = {each: _Wrapper(each) for each in present if type(each) is BuiltinFunctionType}
+    for name, module in list(sys.modules.items()) if wrappers else ():
         # Any access to a lazy module, which has another type, would load it.
         if type(module) is ModuleType and name != "posix":
             for key, value in list(vars(module).items()):
@@ -36,21 +72,3 @@ def wrap_functions() -> None:
 def acts_on_link(caller: FrameType | None) -> bool:
     """Whether the operation that ``caller`` has started leaves the target of a link alone."""
     return caller is not None and caller.f_code is _call_on_link.__code__
-
-
-def _wrap(function: Callable[..., object]) -> Callable[..., object]:
-    @wraps(function)
-    def wrapper(*arguments: object, **options: object) -> object:
-        __tracebackhide__ = True
-        if options.get("follow_symlinks", function.__name__ != "lchown"):
-            return function(*arguments, **options)
-        return _call_on_link(function, *arguments, **options)
-
-    # pickle finds a function by its module and name.
-    wrapper.__module__ = "os"
-    return wrapper
-
-
-def _call_on_link(function: Callable[..., object], /, *arguments: object, **options: object) -> object:
-    __tracebackhide__ = True
-    return function(*arguments, **options)

@@ -118,6 +118,8 @@ class _Guard:
         if not self._sandboxes or event not in _EVENTS or (event == "open" and _is_irrelevant_open(*arguments)):
             return
         self._forget_removed()
+        # The test may have mocked a function while it called path().
+        wrap_functions()
         try:
             changed = self._routes_of(event, arguments, sys._getframe().f_back)
         except (OSError, TypeError):

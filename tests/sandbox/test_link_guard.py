@@ -1,9 +1,12 @@
 """The test's own code cannot change a real file through a link in a sandbox."""
 
+import inspect
 import os
 import pickle
+import posix
 import random
 import shutil
+import sys
 import tarfile
 import tempfile
 from contextlib import suppress
@@ -144,6 +147,13 @@ def test_the_attributes_of_a_link_itself_can_be_changed(work):
 
 
 def test_wrapped_functions_work_like_the_originals(site, work):
+    class Backend:
+        chmod = os.chmod
+
+    Backend().chmod(work, 0o700)
+    assert work.stat().st_mode & 0o777 == 0o700
+    assert (os.chown, inspect.signature(os.chown)) == (posix.chown, inspect.signature(posix.chown))
+    assert type(mock.create_autospec(os.chmod)).__mro__[1] is type(mock.create_autospec(posix.chmod)).__mro__[1]
     assert os.utime in os.supports_follow_symlinks & os.supports_dir_fd & os.supports_fd
     assert os.lchown not in os.supports_dir_fd
     assert pickle.loads(pickle.dumps(os.chmod)) is os.chmod
@@ -151,6 +161,14 @@ def test_wrapped_functions_work_like_the_originals(site, work):
     with mock.patch("os.utime") as utime:
         site.path("/p/scratch")
         assert (os.utime, os.chmod) == (utime, before)
+
+
+def test_a_function_is_wrapped_after_its_mock_has_ended(site, work, monkeypatch):
+    monkeypatch.setattr(os, "utime", posix.utime)
+    with mock.patch("os.utime"):
+        site.path("/p/scratch")
+    shutil.copy2(work / "file", work / "copy", follow_symlinks=False)
+    assert (work / "copy").lstat().st_mtime_ns == (work / "file").lstat().st_mtime_ns
 
 
 @pytest.mark.usefixtures("work")
@@ -163,8 +181,10 @@ def test_pyfakefs_replaces_a_wrapped_function():
 
 def test_changes_that_cannot_happen_fail_as_usual(work):
     (work / "latest/absent").unlink(missing_ok=True)
-    for path in (work / "latest/absent", None):
-        shutil.rmtree(path, ignore_errors=True)
+    shutil.rmtree(work / "latest/absent", ignore_errors=True)
+    # Later versions raise TypeError themselves.
+    if sys.version_info < (3, 13):
+        shutil.rmtree(None, ignore_errors=True)
     with pytest.raises(FileNotFoundError):
         (work / "latest/absent").rmdir()
 
