@@ -64,24 +64,30 @@ def _endless_wait(thread: threading.Thread, innermost: FrameType) -> str:
     """Describe a thread's wait if only another thread can end it."""
     stack = [(str(frame.f_globals.get("__name__")).partition(".")[0], frame) for frame, _ in walk_stack(innermost)]
     calls = [frame for package, frame in stack if package == "threading" and frame.f_code.co_name in ("wait", "join")]
-    # After a fork, Python may still have the parent's id for the main thread.
-    task = f"self/task/{os.getpid() if thread is threading.main_thread() else thread.native_id}"
     if calls:
         what, is_endless = "an event, queue, future or thread", calls[-1].f_locals.get("timeout") is None
     else:
-        # The fourth argument of futex() is its timeout. Our virtual waits have none either, and other processes
-        # share the locks of multiprocessing.
-        what, is_endless = (
-            "a lock that is already held",
-            (
-                stack[0][0] not in ("pytest_flux", "multiprocessing")
-                and b"futex" in process_table.read_file(task, "wchan")
-                and process_table.read_file(task, "syscall").split()[4:5] == [b"0x0"]
-            ),
-        )
+        # Our virtual waits have no timeout either, and other processes share the locks of multiprocessing.
+        is_foreign = stack[0][0] not in ("pytest_flux", "multiprocessing")
+        what, is_endless = "a lock that is already held", is_foreign and _waits_for_lock(thread, innermost)
     theirs = (
         frame for package, frame in stack if package not in sys.stdlib_module_names and package != "pytest_flux"
     )
     frame = next(theirs, None)
     wait = "is idle" if frame is None else f"waits for {what} at {frame.f_code.co_filename}:{frame.f_lineno}"
     return f"thread {thread.name!r} {wait}" if is_endless else ""
+
+
+def _waits_for_lock(thread: threading.Thread, innermost: FrameType) -> bool:
+    """Whether a thread waits in this frame for a lock, without a timeout."""
+    # After a fork, Python may still have the parent's id for the main thread.
+    task = f"self/task/{os.getpid() if thread is threading.main_thread() else thread.native_id}"
+    instruction = innermost.f_lasti
+    return (
+        b"futex" in process_table.read_file(task, "wchan")
+        # The fourth argument of futex() is its timeout.
+        and process_table.read_file(task, "syscall").split()[4:5] == [b"0x0"]
+        # The thread may run while we read, and then those files describe another wait.
+        and sys._current_frames().get(thread.ident or 0) is innermost
+        and innermost.f_lasti == instruction
+    )
