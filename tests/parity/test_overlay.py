@@ -196,15 +196,19 @@ def test_loss_of_an_internal_rank(engine: Engine, row: Running) -> None:
 
 @pytest.mark.slow
 def test_silence_of_rank_0(engine: Engine) -> None:
-    with engine.running("-s2", "--test-exit-timeout=1s", "-o,-v") as running:
+    # A module that stays loaded gives exit code 1 by itself. flux-core also cancels its thread, which can deadlock.
+    rc3 = "-Sbroker.rc3_path=flux module remove --force heartbeat"
+    with engine.running("-s2", "--test-exit-timeout=1s", "-o,-v", rc3) as running:
         flux = running.client()
         for rank in range(2):
             flux.rpc("state-machine.wait", nodeid=rank).get(WAIT)
             flux.rpc("module.load", {"path": "heartbeat", "args": []}, nodeid=rank).get(WAIT)
         flux.rpc("config.load", {"heartbeat": {"period": "0.1s", "timeout": "0.5s"}}).get(WAIT)
         flux.rpc("module.remove", {"name": "heartbeat"}).get(WAIT)
+        running.wait_for(r"overlay\.crit\[1\]: disconnecting: no heartbeat for <TIME>$")
         running.wait_for(r"flux-start: 1 \(pid <PID>\) exited with rc=1$")
         running.kill(0)
+        assert not [line for line in running.lines if "not properly shut down" in line]
 
 
 def test_loss_of_rank_0(engine: Engine, row: Running) -> None:
