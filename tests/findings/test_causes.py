@@ -55,3 +55,29 @@ def test_only_a_test_that_lists_active_jobs_is_told_about_the_others():
         assert has_hint_after(flux, "flux jobs | grep -a JOBID")
         assert not has_hint_after(flux, "flux jobs -a")
         assert not has_hint_after(flux, "flux uptime")
+
+
+def names_the_directory_of_the_test(flux):
+    [fact] = [each.fact for each in find_all(Scene({flux: "flux"}, 0.0, [])) if each.code == "all-jobs-completed"]
+    assert "it ran in" in fact
+    return "the test runs in" in fact
+
+
+def test_a_link_to_the_working_directory_is_not_another_directory(tmp_path, monkeypatch):
+    (tmp_path / "link").symlink_to(tmp_path)
+    with pytest_flux.start(broker="embedded") as flux:
+        flux.run(["flux", "run", f"--cwd={tmp_path}/link", "true"], check=True)
+        flux.wait_all()
+        assert names_the_directory_of_the_test(flux)
+        monkeypatch.chdir(tmp_path)
+        assert not names_the_directory_of_the_test(flux)
+
+
+@pytest.mark.needs("bubblewrap")
+def test_the_working_directory_in_a_sandbox_is_not_another_directory(monkeypatch):
+    with pytest_flux.start(broker="embedded", sandbox="/p/scratch") as flux, monkeypatch.context() as patch:
+        flux.run("flux run true", cwd="/p/scratch", check=True)
+        flux.wait_all()
+        assert names_the_directory_of_the_test(flux)
+        patch.chdir(flux.path("/p/scratch"))
+        assert not names_the_directory_of_the_test(flux)

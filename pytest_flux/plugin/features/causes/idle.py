@@ -55,8 +55,9 @@ def _describe_last(instance: FluxInstance, since: float, *, has_clock: bool) -> 
         yield f"it finished after printing `{line}`"
     with suppress(OSError):
         sandbox, directory = instance.lifecycle.sandbox, last.cwd or ""
-        files = _new_files(directory if sandbox is None else sandbox.locate(directory), since) or "none"
-        elsewhere = "" if directory == os.getcwd() else f"; the test runs in {os.getcwd()}"
+        place = directory if sandbox is None else sandbox.locate(directory)
+        files = _new_files(place, since) or "none"
+        elsewhere = "" if os.getcwd() in (directory, os.path.realpath(place)) else f"; the test runs in {os.getcwd()}"
         yield f"it ran in {directory} ({title}: {files}){elsewhere}"
 
 
