@@ -18,6 +18,7 @@ class _Wrapper:
     """Stands in for a built-in function, also in later tests that have no sandbox.
 
     A plain function would become a method inside a class, and get another kind of mock from ``autospec``.
+    A wrapper equals its original, but ``is`` and ``type()`` tell them apart.
     """
 
     # pyfakefs and inspect ask isinstance().
@@ -59,9 +60,13 @@ def _call_on_link(function: BuiltinFunctionType, /, *arguments: object, **option
 
 def wrap_functions() -> None:
     """Wrap those functions that neither we nor the test have replaced, also where a module has imported them."""
-    present = map(vars(sys.modules["os"]).get, _FUNCTIONS)
-    wrappers = {each: _Wrapper(each) for each in present if type(each) is BuiltinFunctionType}
-    for name, module in list(sys.modules.items()) if wrappers else ():
+    present = vars(sys.modules["os"])
+    built_in = [present[name] for name in _FUNCTIONS if type(present.get(name)) is BuiltinFunctionType]
+    # A test's replacement may be a built-in function too, such as print().
+    wrappers = {each: _Wrapper(each) for each in built_in if each.__name__ in _FUNCTIONS}
+    if not wrappers:
+        return
+    for name, module in list(sys.modules.items()):
         # Any access to a lazy module, which has another type, would load it.
         if type(module) is ModuleType and name != "posix":
             for key, value in list(vars(module).items()):

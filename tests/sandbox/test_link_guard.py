@@ -171,6 +171,13 @@ def test_a_function_is_wrapped_after_its_mock_has_ended(site, work, monkeypatch)
     assert (work / "copy").lstat().st_mtime_ns == (work / "file").lstat().st_mtime_ns
 
 
+def test_a_built_in_function_that_serves_as_a_mock_is_not_wrapped(site, monkeypatch):
+    record = [].append
+    monkeypatch.setattr(os, "utime", record)
+    site.path("/p/scratch/recorded").write_text("")
+    assert os.utime is record
+
+
 @pytest.mark.usefixtures("work")
 def test_pyfakefs_replaces_a_wrapped_function():
     with pytest.importorskip("pyfakefs.fake_filesystem_unittest").Patcher() as patcher:
