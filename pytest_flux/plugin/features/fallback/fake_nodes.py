@@ -63,11 +63,11 @@ def is_interruption(error: BaseException | None) -> bool:
 
 @contextmanager
 def interrupting(
-    find_lost: Callable[[], list[FluxInstance]], must_end: Callable[[FluxInstance], bool]
+    find_lost: Callable[[], list[FluxInstance]], must_end: Callable[[list[FluxInstance]], bool]
 ) -> Iterator[None]:
     """Interrupt the test soon after an instance has lost a job, because it may wait for ever for that job.
 
-    While ``must_end`` is false for all such instances, the test may still pass, so only print the reason.
+    While ``must_end`` is false for those instances, the test may still pass, so only print the reason.
     """
     deadline, is_over, lock = math.inf, False, _thread.allocate_lock()
     has_reported = False
@@ -80,7 +80,7 @@ def interrupting(
                 return
             if deadline == math.inf or is_in_debugger():
                 deadline = time.monotonic() + _GRACE
-            elif time.monotonic() > deadline and any(map(must_end, lost)):
+            elif time.monotonic() > deadline and must_end(lost):
                 # The test may catch the error, so start again.
                 deadline = math.inf
                 interruption.interrupt_test(threading.main_thread().ident or 0, pytest.fail.Exception(REASON))

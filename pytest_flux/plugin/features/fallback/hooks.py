@@ -10,6 +10,8 @@ Invariants:
 * A test is rerun only if ``broker="auto"`` has chosen a real instance that we can replace.
 * A test that passes although its tasks could not run stays passed, with a notice, because it may not be safe to
   repeat. The exception is a fixture with ``cluster=``: its test is rerun, or else skipped.
+* A test may wait for ever for a lost job. With ``cluster=``, it is interrupted: within seconds if the instance is a
+  fixture's, and once the test seems stuck if the instance is from ``start()``. It is then rerun, or else skipped.
 * A test is rerun at most once, and a failure that pytest has already received stays a failure.
 * Later tests get the installed Flux again (``plugin/instances/sharing/places.py``).
 """
@@ -71,10 +73,10 @@ def _is_expected(item: pytest.Item, error: BaseException | None, *, trusts_any: 
         return False
     for marker in item.iter_markers("xfail"):
         conditions = [marker.kwargs["condition"]] if "condition" in marker.kwargs else marker.args
-        is_met = any(
-            trusts_any and pytest_private.is_condition_true(item, marker, each) if isinstance(each, str) else each
-            for each in conditions
-        )
+        is_met = any(each for each in conditions if not isinstance(each, str))
+        if trusts_any and not is_met:
+            strings = [each for each in conditions if isinstance(each, str)]
+            is_met = any(pytest_private.is_condition_true(item, marker, each) for each in strings)
         raises = marker.kwargs.get("raises")
         if raises is None and (is_met or (trusts_any and not conditions)):
             return True
@@ -139,8 +141,8 @@ class Fallback:
 
     pytest_flux_before_setup = pytest_flux_before_call = _start_watch
 
-    def _must_end(self, instance: FluxInstance) -> bool:
-        return self._is_stuck or fake_nodes.voids_a_pass(instance)
+    def _must_end(self, lost: list[FluxInstance]) -> bool:
+        return self._is_stuck or any(map(fake_nodes.voids_a_pass, lost))
 
     def pytest_flux_stuck(self, item: pytest.Item) -> str | None:
         """Give up hope that a test of ``start(cluster=)`` passes without its job."""
