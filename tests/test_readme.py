@@ -22,7 +22,7 @@ PAGES = [README, *(ROOT / "docs" / f"{name}.rst" for name in ("flux-start", "fai
 _VARIES = (
     (re.compile(r"^[A-Z][a-z]{2} [ \d]\d \d\d:\d\d:\d\d\.\d{6} \S+ \d{4}", re.MULTILINE), "TIME"),
     (re.compile(r"pid \d+"), "pid PID"),
-    # A busy machine needs more than "0s" for a job.
+    # Both are real times since the submission, which exceed "0s" on a busy machine.
     (re.compile(r"ran from [\d.]+s to [\d.]+s"), "ran from START to END"),
     (re.compile(r"\d+\.\d+s$", re.MULTILINE), "SECONDS"),
     (re.compile(r"/tmp/flux-\w+"), "/tmp/flux-XXXXXX"),

@@ -18,7 +18,10 @@ if TYPE_CHECKING:
 
 
 class TruncationWatch:
-    """Watches a regular file that is not empty, until this object is dropped."""
+    """Watches a regular file that is not empty, until this object is dropped.
+
+    On other systems than Linux, or if the file cannot be mapped, it never counts as intact.
+    """
 
     def __init__(self, path: str) -> None:
         # Every broker imports this module, but few need it.
