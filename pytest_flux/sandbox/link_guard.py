@@ -32,6 +32,8 @@ _DESCRIPTORS = "/proc/self/fd"
 _WITHOUT_DIR_FD = ("pathlib", "tempfile")
 """These call os.open() for the test, always relative to the working directory."""
 _WRITING = os.O_WRONLY | os.O_RDWR | os.O_CREAT | os.O_TRUNC
+_SINKS = ("/dev/full", "/dev/null", "/dev/zero")
+_STREAMS = ("/dev/stderr", "/dev/stdout")
 
 
 class _Operand(NamedTuple):
@@ -177,7 +179,7 @@ class _Guard:
                     if stat.S_ISDIR(os.fstat(descriptor).st_mode):
                         routes.append(self._route(path, descriptor, follows_link))
         if flags & _WRITING:
-            return [route for route in routes if route.place != os.devnull]
+            return [route for route in routes if not _is_sink(route)]
         self._opened.update({route.place: route for route in routes if self._escape(route)})
         if os.path.isabs(path) and not routes[0].links:
             # Code that uses the real name means the real files.
@@ -212,6 +214,12 @@ class _Guard:
 def _can_happen(event: str, place: str) -> bool:
     """Whether a change finds the files that it needs. If not, callers expect the usual FileNotFoundError."""
     return os.path.lexists(place) if event in _REMOVALS else os.path.isdir(os.path.dirname(place))
+
+
+def _is_sink(route: _Route) -> bool:
+    """Whether writing changes nobody's file. Our output qualifies as a terminal, a pipe or pytest's unnamed file."""
+    is_stream = any(link in _STREAMS for link in route.links)
+    return route.place in _SINKS or (is_stream and not os.path.isfile(route.place))
 
 
 def _is_irrelevant_open(path: object, mode: str | None, flags: int) -> bool:

@@ -9,7 +9,7 @@ import shutil
 import sys
 import tarfile
 import tempfile
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from os import lchown, utime
 from pathlib import Path
 from unittest import mock
@@ -104,6 +104,7 @@ CHANGES = {
     "move": lambda work: shutil.move(work / "latest/results", work / "moved"),
     "symlink": lambda work: (work / "latest/link").symlink_to("restart"),
     "hard-link-from": lambda work: os.link(work / "latest/restart", work / "same"),
+    "hard-link-dir_fd": lambda work: with_descriptor(work, lambda fd: os.link("file", work / "same", src_dir_fd=fd)),
     "hard-link-to": lambda work: os.link(work / "mine", work / "latest/same"),
     "parent-of-target": lambda work: (work / "latest/../home/restart").unlink(),
     "relative": lambda work: (os.chdir(work), os.unlink("latest/restart")),
@@ -144,6 +145,37 @@ def test_the_attributes_of_a_link_itself_can_be_changed(work):
     os.link(link, work / "same", follow_symlinks=False)
     shutil.copy2(link, work / "copy", follow_symlinks=False)
     assert [(work / name).lstat().st_mtime for name in ("file", "same", "copy")] == [7, 7, 7]
+
+
+def test_a_hard_link_is_refused_only_if_it_would_share_the_real_file(work):
+    # Whether a plain os.link() follows its source depends on the version of Python.
+    (work / "harmless").symlink_to("mine")
+    posix.link(work / "harmless", work / "trial")
+    follows = not (work / "trial").is_symlink()
+    with pytest.raises(PermissionError) if follows else nullcontext():
+        os.link(work / "file", work / "same")
+    assert (work / "same").is_symlink() != follows
+
+
+def test_a_link_can_simulate_a_full_disk(work):
+    (work / "out").symlink_to("/dev/full")
+    with pytest.raises(OSError, match="No space left"):
+        (work / "out").write_text("result")
+
+
+def test_a_link_can_lead_to_the_captured_output(work, capfd):
+    (work / "log").symlink_to("/dev/stderr")
+    (work / "log").write_text("progress")
+    assert capfd.readouterr().err == "progress"
+
+
+def test_output_that_goes_to_a_real_file_is_guarded(work, real, capfd):
+    (work / "log").symlink_to("/dev/stderr")
+    with open(real / "home/restart") as file:
+        # capfd restores the descriptor.
+        os.dup2(file.fileno(), 2)
+    with pytest.raises(PermissionError, match="leads out of the sandbox"):
+        (work / "log").write_text("lost")
 
 
 def test_wrapped_functions_work_like_the_originals(site, work):
