@@ -208,13 +208,17 @@ def test_tasks_on_fake_nodes_never_go_unnoticed(run, pytester, system_flux, monk
         def test_fake_finding(fake):
             fake.program("solver")
             fake.submit(["solver"], nodes=2).wait()
+
+        @pytest.mark.flux(findings="error")
+        def test_fake_filtered(fake): fake.submit(["true"], nodes=2).check()
         """
     result = run(source, "--flux-broker=auto", "-v")
-    result.assert_outcomes(passed=9, failed=1, xfailed=2)
+    result.assert_outcomes(passed=9, failed=2, xfailed=2)
     repeated = {"waits", "right", "fake_right", "fake_finding", "fake_false_string"}
     assert rerun_tests(result, "flux_embed_sites") == repeated
     noticed = re.findall(r"::test_(\w+): .*a job never ran.*flux_embed_sites", result.stdout.str())
-    assert set(noticed) == {"wrong", "wide_fails", "wide_slow", "fake_restart", "fake_known", "fake_true_string"}
+    on_fake_resources = {"fake_restart", "fake_known", "fake_true_string", "fake_filtered"}
+    assert set(noticed) == {"wrong", "wide_fails", "wide_slow", *on_fake_resources}
     result.stdout.fnmatch_lines(["FAILED *test_wide_fails*"])
 
 

@@ -28,6 +28,7 @@ import pytest
 
 from pytest_flux import findings
 from pytest_flux.feature_support.embedded_need import find_need
+from pytest_flux.findings.codes import ERROR
 from pytest_flux.plugin.features.fallback import fake_nodes
 from pytest_flux.plugin.features.fallback.abandoned_run import AbandonedRun
 from pytest_flux.plugin.features.fallback.stale_connection import StaleConnections
@@ -36,6 +37,7 @@ from pytest_flux.plugin.instances.broker_choice import preferring_embedded
 from pytest_flux.plugin.session import current, pytest_private, skips
 from pytest_flux.plugin.session.rerun import Rerunner
 from pytest_flux.plugin.session.state import state_of
+from pytest_flux.plugin.verdict import filters
 
 if TYPE_CHECKING:
     from pytest_flux.instance.flux_instance import FluxInstance
@@ -83,6 +85,11 @@ def _is_expected(item: pytest.Item, error: BaseException | None, *, trusts_any: 
         if isinstance(raises, (type, tuple)) and isinstance(error, raises) and (is_met or not conditions):
             return True
     return False
+
+
+def _forbids_second_run(item: pytest.Item) -> bool:
+    """Whether a filter fails the test for having run again."""
+    return filters.kinds_of(item.config, item)["needs-embedded"] == ERROR
 
 
 class Fallback:
@@ -189,8 +196,9 @@ class Fallback:
     def _abandon_if_needed(self, phase: Phase, lost: list[FluxInstance], *, is_failing: bool = False) -> None:
         need = find_need(phase.error)
         lost = [each for each in lost if is_failing or phase.error is not None or fake_nodes.voids_a_pass(each)]
-        if _is_expected(phase.item, phase.error, trusts_any=True):
-            # With ``fake-resources``, only a failure leads to a second run, which a strict ``xfail`` could fail.
+        if lost and (_is_expected(phase.item, phase.error, trusts_any=True) or _forbids_second_run(phase.item)):
+            # With ``fake-resources``, only a failure leads to a second run. It must not fail a test that an ``xfail``
+            # or a plugin's retry would have saved.
             lost = [each for each in lost if each.settings.cluster is not None]
         if (need or lost) and not self._is_second_run and self._may_rerun(phase):
             replaceable = self._replaceable(phase.item)
