@@ -69,7 +69,7 @@ KINDS = [
         Bug("plot_after_any_result", "commands.py", "afterok", "afterany", "test_no_plot_after_failure",
             "plot.calls"),
     ]),
-    Kind("Wrapper that hides an expected failure, on a modelled site", Row(FAILS, FAILS, FAILS, FAILS, NOTICE), [
+    Kind("Job wrapper that drops a nonzero exit code, on fake nodes", Row(FAILS, FAILS, FAILS, FAILS, NOTICE), [
         Bug("exit_code_swallowed", "commands.py", '["convert-mesh", name]',
             '["sh", "-c", f"convert-mesh {name}; echo done"]', "test_failed_conversion", "assert not"),
         Bug("exit_code_swallowed_without_fixture", "commands.py", '["convert-mesh", name]',
