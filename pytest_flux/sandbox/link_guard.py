@@ -33,7 +33,7 @@ _WITHOUT_DIR_FD = ("pathlib", "tempfile")
 """These call os.open() for the test, always relative to the working directory."""
 _WRITING = os.O_WRONLY | os.O_RDWR | os.O_CREAT | os.O_TRUNC
 _SINKS = ("/dev/full", "/dev/null", "/dev/zero")
-_STREAMS = ("/dev/stderr", "/dev/stdout")
+_STREAMS = {"/dev/stdout": 1, "/dev/stderr": 2}
 
 
 class _Operand(NamedTuple):
@@ -217,9 +217,16 @@ def _can_happen(event: str, place: str) -> bool:
 
 
 def _is_sink(route: _Route) -> bool:
-    """Whether writing changes nobody's file. Our output qualifies as a terminal, a pipe or pytest's unnamed file."""
-    is_stream = any(link in _STREAMS for link in route.links)
-    return route.place in _SINKS or (is_stream and not os.path.isfile(route.place))
+    """Whether a route leads to a device or stream that can be written to without changing a real file."""
+    return route.place in _SINKS or any(_is_transient(_STREAMS[link]) for link in route.links if link in _STREAMS)
+
+
+def _is_transient(descriptor: int) -> bool:
+    """Whether a descriptor refers to a terminal, a pipe or an unnamed file, such as pytest's capture file."""
+    # The name in /proc proves nothing: the file may have another hard link, or be outside our mount namespace.
+    status = os.fstat(descriptor)
+    is_unnamed = stat.S_ISREG(status.st_mode) and status.st_nlink == 0
+    return is_unnamed or stat.S_ISFIFO(status.st_mode) or os.isatty(descriptor)
 
 
 def _is_irrelevant_open(path: object, mode: str | None, flags: int) -> bool:

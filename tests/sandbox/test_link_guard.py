@@ -178,6 +178,20 @@ def test_output_that_goes_to_a_real_file_is_guarded(work, real, capfd):
         (work / "log").write_text("lost")
 
 
+def test_output_is_guarded_if_its_file_has_another_name(work, capfd):
+    (work / "log").symlink_to("/dev/stderr")
+    with tempfile.TemporaryDirectory(dir="/var/tmp") as directory:
+        first, second = Path(directory, "first"), Path(directory, "second")
+        first.write_text("precious")
+        os.link(first, second)
+        with open(first) as file:
+            os.dup2(file.fileno(), 2)
+        first.unlink()
+        with pytest.raises(PermissionError, match="leads out of the sandbox"):
+            (work / "log").write_text("lost")
+        assert second.read_text() == "precious"
+
+
 def test_wrapped_functions_work_like_the_originals(site, work):
     class Backend:
         chmod = os.chmod
