@@ -99,8 +99,12 @@ def run_pytest(pytester: pytest.Pytester, template: Template) -> Callable[..., p
     return run
 
 
+@pytest.hookimpl(trylast=True)
 def pytest_configure() -> None:
     find_system_flux()
+    # Tests read the output of their programs, which must be formatted for a pipe rather than for our terminal.
+    for name in ("COLUMNS", "LINES", "FORCE_COLOR", "NO_COLOR", "PY_COLORS", "PYTHON_COLORS", "CLICOLOR_FORCE"):
+        os.environ.pop(name, None)
     # For the sessions that tests start without `pytester`.
     os.environ["PYTEST_ADDOPTS"] = f"{os.environ.get('PYTEST_ADDOPTS', '')} {WITHOUT_RETRIES}"
     # Whether the tests are started by a launcher or inside of an instance must not show in their results.

@@ -14,6 +14,7 @@ from pathlib import Path
 import pytest
 
 import pytest_flux
+from tests.shell import PYTHON_SHEBANG
 from tests.surface import of_help, surface
 
 RELEASES = sorted((Path(__file__).parent / "releases").glob("*.txt"))
@@ -23,7 +24,7 @@ PACKAGE = os.path.dirname(pytest_flux.__file__)
 
 # What `flux-start --link` of 0.1.0 wrote, without its comments.
 LINKED = """\
-#!{python}
+{shebang}
 import sys
 sys.path.insert(0, {parent!r})
 import pytest_flux
@@ -37,7 +38,7 @@ sys.exit(main())
 
 def test_a_linked_flux_starts_an_instance(tmp_path: Path) -> None:
     script = tmp_path / "flux"
-    script.write_text(LINKED.format(python=sys.executable, parent=os.path.dirname(PACKAGE), package=PACKAGE))
+    script.write_text(LINKED.format(shebang=PYTHON_SHEBANG, parent=os.path.dirname(PACKAGE), package=PACKAGE))
     script.chmod(0o755)
     environ = {**os.environ, "PATH": f"{tmp_path}:{os.environ['PATH']}"}
     command = [str(script), "start", "-s1", "flux", "getattr", "size"]

@@ -109,9 +109,9 @@ def test_each_kind_is_found_and_named(pytester: pytest.Pytester, shared: Path) -
     section = re.compile(r"^_+ ERROR at teardown of (\w+) _+\n(.+?)(?=^[_=]{5})", re.MULTILINE | re.DOTALL)
     errors = dict(section.findall(output))
     expected = {
-        "test_child": r"the test left behind:\n  process \d+ \(sleep 600\), \w+, child of \d+",
+        "test_child": r"the test left behind:\n  process \d+ \(sleep 600\), [\w-]+, child of \d+",
         "test_zombie": r"process \d+ \(.+\), zombie, child of \d+",
-        "test_orphan": r"(?s)process \d+ \(.+signal.pause.+\), \w+, child of \d+",
+        "test_orphan": r"(?s)process \d+ \(.+signal.pause.+\), [\w-]+, child of \d+",
         "test_descriptor": r"descriptor \d+ \(/\)",
         "test_directory": r"directory .+/flux-of-test-\w+",
         "test_shared_directory": re.escape(f"directory {shared}/flux-of-test"),

@@ -13,6 +13,7 @@ import pytest_flux
 from pytest_flux.embedded.broker.guests.login import choose_login_rank
 from pytest_flux.launcher.role import BESIDE_SYSTEM
 from tests.guests.sites import write_site
+from tests.shell import PYTHON
 
 WHERE = "echo ${FLUX_URI-unset} $(hostname) $(for a in hostname rank size; do flux getattr $a; done)"
 
@@ -42,7 +43,7 @@ def test_login_node_and_compute_node(guest):
     assert guest.submit(WHERE, queue="debug").output(text=True).stdout == f"{guest.uri} node1 node1 2 6\n"
 
 
-ASK = f"{sys.executable} -c \"import pytest_flux; print(pytest_flux.Flux().getattr('hostname'))\""
+ASK = f"{PYTHON} -c \"import pytest_flux; print(pytest_flux.Flux().getattr('hostname'))\""
 
 
 @pytest.mark.parametrize(

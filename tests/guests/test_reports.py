@@ -2,13 +2,13 @@
 
 import contextlib
 import re
-import sys
 
 import pytest
 
 import pytest_flux
 from pytest_flux.environment.login_node import NEEDS_OWNER
 from tests.guests.sites import SITE, write_site
+from tests.shell import PYTHON
 
 HELD = "$(flux submit -q debug -t 10m --urgency=hold true)"
 RUNNING = "$(flux submit -t 10m --wait-event=start sleep 600)"
@@ -29,7 +29,7 @@ FOR_OWNERS = {
     "flux queue start debug": "starting, stopping, enabling or disabling queues",
     f"flux update {HELD} duration=5h": "updating a job beyond the limits of its queue",
     f"flux update {RUNNING} duration=5m": "changing the duration of a running job",
-    f'{sys.executable} -c "{REGISTER.format("tool")}"': "registering a service",
+    f'{PYTHON} -c "{REGISTER.format("tool")}"': "registering a service",
     "flux run flux kvs put -N primary a=1": "the primary KVS namespace",
     "flux alloc -N1 flux --parent submit --flags=waitable true": "waitable jobs",
     "test $(flux run sh -c 'head -c 11000000 /dev/zero | tr \\\\0 x | fold -w 4000' | wc -c) -gt 11000000": (
@@ -43,7 +43,7 @@ FOR_EVERYBODY = [
     f"flux update {HELD} duration=1h && flux job urgency {HELD} 16 && flux cancel --all",
     "flux run sh -c 'flux kvs put a=1 && flux kvs get a'",
     f"flux exec --jobid={RUNNING} true && flux cancel --all",
-    f'{sys.executable} -c "{REGISTER.format("$(id -u)-tool")}"',
+    f'{PYTHON} -c "{REGISTER.format("$(id -u)-tool")}"',
     "flux alloc -N1 sh -c 'flux submit --flags=waitable --urgency=20 true && flux job wait --all && flux dmesg'",
 ]
 

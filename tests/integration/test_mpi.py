@@ -15,11 +15,12 @@ import pytest
 from filelock import FileLock
 
 from tests.integration import FLUX_START, run
+from tests.shell import PYTHON_SHEBANG
 
 pytestmark = pytest.mark.slow
 
 PROGRAM = """\
-#!{python}
+{shebang}
 import sys
 from mpi4py import MPI
 
@@ -66,7 +67,7 @@ def mpich() -> Iterator[None]:
 def brokers(directory: Path, code: int = 0) -> dict[str, str]:
     """An environment in which flux-start takes an MPI program for the broker."""
     program = directory / "flux-broker"
-    program.write_text(PROGRAM.format(python=sys.executable, code=code))
+    program.write_text(PROGRAM.format(shebang=PYTHON_SHEBANG, code=code))
     program.chmod(0o755)
     return {"FLUX_EXEC_PATH_PREPEND": str(directory)}
 

@@ -1,6 +1,7 @@
 """``python -m tests.lanes LANE [ARGUMENT OF PYTEST]...``: run the tests as on a system that is not this one.
 
 conda       the newest Python of conda-forge, by micromamba, with all that ``pip install '.[test]'`` brings
+elsewhere   another time zone, locale, shell and terminal, long paths with spaces, one busy core, and more
 gvisor      the sandbox of cloud services, by Debian's runsc, as root; slow, so give it a few files at a time
 user        an ordinary user: root becomes `nobody`, who must be able to read the checkout and its environment
 NAME        this Python without what ``NAME.txt`` lists: oldkernel, macos-like, musl-like, conda-like
@@ -12,28 +13,24 @@ from __future__ import annotations
 
 import os
 import pwd
-import shutil
 import site
 import subprocess
 import sys
 import tempfile
-from collections.abc import Callable
 from pathlib import Path
 
+from tests.lanes.elsewhere import elsewhere
+from tests.lanes.support import ROOT, SYSTEM_PATH, Missing, as_nobody, find, pythons
+
 HERE = Path(__file__).parent
-ROOT = HERE.parent.parent
 IMITATED = sorted(path.stem for path in HERE.glob("*.txt"))
-
-
-class Missing(Exception):
-    """A program that a lane needs is not here."""
 
 
 def conda(directory: Path) -> list[str]:
     """Make an environment of conda-forge with the newest Python."""
     place = f"{directory}/conda"
     python = f"{place}/bin/python"
-    create = [_find("micromamba"), "create", "--quiet", "--yes", "--prefix", place, "--channel=conda-forge"]
+    create = [find("micromamba"), "create", "--quiet", "--yes", "--prefix", place, "--channel=conda-forge"]
     subprocess.run([*create, "python", "pip"], check=True, stdin=subprocess.DEVNULL)
     subprocess.run([python, "-m", "pip", "install", "--quiet", "--editable", f"{ROOT}[test]"], check=True)
     return [python]
@@ -41,7 +38,7 @@ def conda(directory: Path) -> list[str]:
 
 def gvisor(_: Path) -> list[str]:
     """Run this Python in gVisor. It sees our files; what it writes is gone afterwards."""
-    program = _find("runsc")
+    program = find("runsc")
     if os.geteuid() != 0:
         raise Missing("runsc needs root")
     sandbox = [program, "--platform=ptrace", "--network=none", "--ignore-cgroups", "do", "-cwd", str(ROOT)]
@@ -66,15 +63,12 @@ def user(directory: Path) -> list[str]:
     directory.chmod(0o755)
     home.mkdir()
     os.chown(home, nobody.pw_uid, nobody.pw_gid)
-    become = [_find("setpriv"), f"--reuid={nobody.pw_uid}", f"--regid={nobody.pw_gid}", "--clear-groups", "env", "-i"]
-    become += [f"HOME={home}", f"TMPDIR={home}", "LANG=C.UTF-8", "PATH=/usr/local/bin:/usr/bin:/bin"]
-    # Our Python may be in root's home directory. The system's can use our packages if it has the same version.
-    pythons = [sys.executable, f"/usr/bin/python3.{sys.version_info.minor}"]
-    for number, python in enumerate(filter(os.path.exists, pythons)):
+    become = [*as_nobody(), "env", "-i", f"HOME={home}", f"TMPDIR={home}", "LANG=C.UTF-8", f"PATH={SYSTEM_PATH}"]
+    for number, python in enumerate(pythons()):
         command = [*become, _share_packages(python, directory / f"venv{number}")]
         if subprocess.run([*command, "-c", "import pytest, tests"], cwd=ROOT, capture_output=True).returncode == 0:
             return command
-    raise Missing(f"the user nobody cannot import pytest and {ROOT}/tests with {' or '.join(pythons)}")
+    raise Missing(f"the user nobody cannot import pytest and {ROOT}/tests with {' or '.join(pythons())}")
 
 
 def _share_packages(python: str, place: Path, *startup: str) -> str:
@@ -86,18 +80,13 @@ def _share_packages(python: str, place: Path, *startup: str) -> str:
     return f"{place}/bin/python"
 
 
-def _find(program: str) -> str:
-    path = shutil.which(program)
-    if path is None:
-        raise Missing(f"no {program} on PATH")
-    return path
-
-
 def main(lane: str, *arguments: str) -> int:
     """Run pytest in a lane, and print its result."""
-    makers: dict[str, Callable[[Path], list[str]]] = {"conda": conda, "gvisor": gvisor, "user": user}
+    makers = {"conda": conda, "elsewhere": elsewhere, "gvisor": gvisor, "user": user}
     if lane not in makers and lane not in IMITATED:
         sys.exit(f"{lane}: no such lane; there are {', '.join([*makers, *IMITATED])}")
+    if lane == "elsewhere":
+        arguments = ("-p", elsewhere.__module__, *arguments)
     with tempfile.TemporaryDirectory(prefix="lane-") as directory:
         try:
             python = makers[lane](Path(directory)) if lane in makers else imitate(lane, Path(directory))

@@ -6,12 +6,12 @@ import os
 import re
 import resource
 import signal
-import sys
 from pathlib import Path
 
 import pytest
 
 from tests.launcher.sessions import Start, start
+from tests.shell import PYTHON
 
 __all__ = ["start"]
 
@@ -72,7 +72,7 @@ def test_broker_finds_its_surroundings_as_the_user_had_them(start: Start) -> Non
 sh -c 'echo /proc/self/fd/*'
 echo $PMI_FD
 ulimit -n
-{sys.executable} -c 'import os, signal
+{PYTHON} -c 'import os, signal
 print(signal.pthread_sigmask(signal.SIG_BLOCK, ()))
 print([number for number in signal.valid_signals() if signal.getsignal(number) == signal.SIG_IGN])
 print(os.getpgrp())'

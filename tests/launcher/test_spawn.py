@@ -125,7 +125,7 @@ module.main = lambda argv, lifeline: print(os.getpgrp() == os.getpgid(os.getppid
 spawner = Spawner(Engine("embedded", "/flux-broker", {}), 1, 0, lifeline, wrap=False, at_once=1)
 start(spawner, 0, [""], {})
 spawner = Spawner(Engine("system", "/bin/sh", {}), 1, 0, lifeline, wrap=False, at_once=1)
-start(spawner, 0, ["sh", "-c", f"exec {sys.executable} -c 'import os; print(os.getpgrp())'"], os.environ)
+start(spawner, 0, ["sh", "-c", 'exec "$0" -c "import os; print(os.getpgrp())"', sys.executable], os.environ)
 """
     output, errors = run(code)
     same, group = output.split()

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import resource
+import shlex
 import subprocess
 import sys
 import tempfile
@@ -132,8 +133,8 @@ def test_few_open_files() -> None:
 
 @pytest.mark.slow
 def test_an_instance_around_it() -> None:
-    inner = f"FLUX_URI=local:///nowhere {sys.executable} -I -c '{START.format(ROOT)}' -s2 sh -c '{PROGRAM}'"
-    done = run(program=inner.replace(f"'{ROOT}'", f'"{ROOT}"'))
+    inner = shlex.join([sys.executable, "-I", "-c", START.format(ROOT), "-s2", "sh", "-c", PROGRAM])
+    done = run(program=f"FLUX_URI=local:///nowhere {inner}")
     assert (done.stdout, done.stderr) == (EXPECTED, "")
 
 

@@ -18,6 +18,7 @@ import pytest
 
 from tests.launcher.sessions import DEADLINE, PROMPT
 from tests.leaks import wait_for_end
+from tests.shell import PYTHON_SHEBANG
 
 FLUX_START = [sys.executable, "-m", "pytest_flux.launcher.flux_start"]
 
@@ -105,7 +106,7 @@ def on_terminal() -> Iterator[OpenTerminals]:
 @pytest.mark.needs("signals of terminals")
 def test_interrupt_key_is_not_passed_on_to_who_has_got_it(on_terminal: OpenTerminals, tmp_path: Path) -> None:
     # Not a shell, whose `read` misses a signal that arrives just before it.
-    broker = f"""#!{sys.executable}
+    broker = f"""{PYTHON_SHEBANG}
 import signal
 signals = signal.SIGINT, signal.SIGTERM
 signal.pthread_sigmask(signal.SIG_BLOCK, signals)

@@ -9,7 +9,6 @@ import os
 import re
 import shutil
 import subprocess
-import sys
 from collections.abc import Iterator
 from pathlib import Path
 from typing import NamedTuple
@@ -18,6 +17,7 @@ import pytest
 
 import pytest_flux
 from pytest_flux import FluxInstance
+from tests.shell import PYTHON
 
 pytestmark = [pytest.mark.system_flux, pytest.mark.slow]
 
@@ -137,7 +137,7 @@ def instance(system_flux: str, tmp_path_factory: pytest.TempPathFactory) -> Iter
     place = tmp_path_factory.mktemp("commands")
     ours = place / "bin"
     ours.mkdir()
-    script = f'#!/bin/sh\nexec {sys.executable} -m pytest_flux.embedded.commands.flux "$@"\n'
+    script = f'#!/bin/sh\nexec {PYTHON} -m pytest_flux.embedded.commands.flux "$@"\n'
     (ours / "flux").write_text(script)
     (ours / "flux").chmod(0o755)
     with pytest_flux.start(size=4, broker="embedded", conf=CONFIG) as running:

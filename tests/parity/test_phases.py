@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import os
-import sys
 from pathlib import Path
 
 import pytest
 
 from tests.parity.instances import Engine
+from tests.shell import PYTHON
 
 TRANSITIONS = [
     "builtins-success: load-builtins->join",
@@ -151,7 +151,7 @@ def test_a_script_without_an_interpreter_is_no_initial_program(engine: Engine, t
 def test_one_word_is_for_the_shell_unless_it_is_a_program(engine: Engine, tmp_path: Path) -> None:
     script = tmp_path / "script"
     parent = "import os, psutil; print(*psutil.Process(os.getppid()).cmdline())"
-    script.write_text(f"#!/bin/sh\nexec {sys.executable} -c '{parent}'\n")
+    script.write_text(f"#!/bin/sh\nexec {PYTHON} -c '{parent}'\n")
     script.chmod(0o755)
     shell = tmp_path / "shell"
     shell.write_text('#!/bin/sh\necho "shell $*"\n')
@@ -223,7 +223,7 @@ def test_cleanup_runs_what_was_pushed_last_first(engine: Engine, tmp_path: Path)
         "from pytest_flux.client import Flux; "
         "Flux().rpc('runat.push', {'name': 'cleanup', 'commands': ['echo 1', 'false', 'echo 3']}).get()"
     )
-    outcome = engine.run("-s1", "-o,-v", "sh", "-c", f'{sys.executable} -c "{push}"')
+    outcome = engine.run("-s1", "-o,-v", "sh", "-c", f'{PYTHON} -c "{push}"')
     assert outcome.code == 1
     assert [line for line in outcome.log if "cleanup." in line] == [
         "<6>broker.info[0]: cleanup.0: 3",

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import shlex
 from pathlib import Path
 
 import pytest
@@ -19,7 +20,7 @@ assert _PARTS is not None
 @pytest.mark.slow
 @pytest.mark.parametrize("part", _PARTS[1].split(", "))
 def test_the_same_answers(system_flux: str, part: str) -> None:
-    script = f"flux python {SCRIPT} {part}; echo exit code $?"
+    script = f"flux python {shlex.quote(str(SCRIPT))} {part}; echo exit code $?"
     expected = on_real(system_flux, script)
     assert expected[-1] == "exit code 0", expected
     assert hide_varying(on_embedded(system_flux, script)) == hide_varying(expected)

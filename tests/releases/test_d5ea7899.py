@@ -10,6 +10,7 @@ import pytest
 
 import pytest_flux
 from pytest_flux.faults import bad_day, drain, kill, preempt, refuse
+from tests.shell import PYTHON
 
 SITE = """
 [access]
@@ -119,7 +120,7 @@ def test_follow_leaves_child_processes_in_real_time(site):
         time.sleep(3600)
         assert time.time() - start == pytest.approx(3600, abs=1)
         years = subprocess.check_output(
-            f"{sys.executable} -c 'import time; print(time.gmtime().tm_year)'; date +%Y", shell=True, text=True
+            f"{PYTHON} -c 'import time; print(time.gmtime().tm_year)'; date +%Y", shell=True, text=True
         )
     assert [int(year) > 2020 for year in years.split()] == [True, True]
 

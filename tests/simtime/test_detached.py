@@ -11,6 +11,7 @@ import pytest
 
 from pytest_flux import flux_instance
 from pytest_flux.simtime.inspection import job_pipes
+from tests.shell import PYTHON
 
 pytest.importorskip("time_machine")
 
@@ -23,7 +24,7 @@ flux = flux_instance(broker="embedded", clock="manual")
 def test_a_watchdog_acts_after_its_sleep(flux, move):
     job = flux.submit_mock("1h")
     end = flux.clock.next_event()
-    script = f"sleep 5m; sleep 5m; {shlex.quote(sys.executable)} -c pass; flux cancel {job}"
+    script = f"sleep 5m; sleep 5m; {PYTHON} -c pass; flux cancel {job}"
     flux.run(f"(sh -c {shlex.quote(script)} <{os.devnull} >{os.devnull} 2>&1 &)", check=True)
     while flux.clock.next_event() == end:
         time.sleep(0.01)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import shlex
 import shutil
 import signal
 import subprocess
@@ -18,6 +17,7 @@ from pytest_flux import ClockError, start
 from pytest_flux.simtime.inspection import real_sleep
 from pytest_flux.system import process_table
 from tests.leaks import wait_for_end
+from tests.shell import PYTHON
 
 pytest.importorskip("time_machine")
 
@@ -57,7 +57,7 @@ def impatient(flux, monkeypatch):
 @pytest.mark.parametrize("python", ["PYTHONPATH=$PWD/lib {}", "env -u PYTHONPATH {}", "{} -I", "{} -E"])
 def test_python_joins_without_our_pythonpath(flux, python):
     with flux.clock.follow(processes=True):
-        job = flux.submit(f"{python.format(shlex.quote(sys.executable))} driver.py", cwd=os.getcwd())
+        job = flux.submit(f"{python.format(PYTHON)} driver.py", cwd=os.getcwd())
         flux.wait_all()
     assert (job.result().exit_code, job.runtime.total_seconds()) == (3, pytest.approx(600, abs=60))
 
@@ -76,7 +76,7 @@ def test_python_that_cannot_join_holds_the_clock(impatient):
 
 def test_python_of_an_earlier_job_holds_the_clock(impatient, tmp_path):
     os.mkfifo("started")
-    impatient.submit(f"echo > started; exec {shlex.quote(sys.executable)} driver.py", cwd=tmp_path)
+    impatient.submit(f"echo > started; exec {PYTHON} driver.py", cwd=tmp_path)
     (tmp_path / "started").read_text()
     with impatient.clock.follow(processes=True), pytest.raises(ClockError, match=r"driver.py.*inside this block"):
         time.sleep(7200)
@@ -153,7 +153,7 @@ def test_a_wait_for_a_lock_with_a_timeout_holds_the_clock(impatient):
 def test_an_instance_that_a_tool_starts_shares_the_clock(flux, launcher):
     with flux.clock.follow(processes=True):
         begin = time.time()
-        result = flux.run(f"{launcher} flux run {shlex.quote(sys.executable)} driver.py")
+        result = flux.run(f"{launcher} flux run {PYTHON} driver.py")
         assert (result.returncode, time.time() - begin) == (3, pytest.approx(600, abs=90))
 
 
@@ -197,14 +197,14 @@ def test_a_daemon_is_killed_when_the_instance_stops():
 def test_timeout_without_the_environment_of_the_instance_is_reported(impatient):
     impatient.program("solver", takes="1h")
     # Without its environment, `timeout` is only killed after the error if it is our own child.
-    command = f'exec env -i PATH="$PATH" PYTEST_FLUX_PYTHON={shlex.quote(sys.executable)} timeout 10m solver'
+    command = f'exec env -i PATH="$PATH" PYTEST_FLUX_PYTHON={PYTHON} timeout 10m solver'
     with impatient.clock.follow(processes=True), pytest.raises(ClockError, match="keep PYTEST_FLUX_CLOCK"):
         impatient.run(command)
 
 
 def test_python_without_the_environment_of_the_instance_is_reported(flux):
     flux.program("solver", takes="1h")
-    command = f'env -i PATH="$PATH" {shlex.quote(sys.executable)} -c "import os; os.system(\'solver\')"; true'
+    command = f'env -i PATH="$PATH" {PYTHON} -c "import os; os.system(\'solver\')"; true'
     with pytest.warns(UserWarning, match="sees the real time"), flux.clock.follow(processes=True):
         flux.run(command)
 

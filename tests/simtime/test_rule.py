@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import os
 import subprocess
-import sys
 import threading
 import time
 from contextlib import nullcontext
@@ -18,6 +17,7 @@ from pytest_flux.simtime.holds import WORKING, Hold
 from pytest_flux.system import unpatched
 from tests.findings.support import avoids, produces
 from tests.parity.instances import eventually
+from tests.shell import PYTHON
 from tests.simtime.test_members import python, sees_timeouts
 
 pytest.importorskip("time_machine")
@@ -192,7 +192,7 @@ def test_a_story_does_not_blame_the_thread_that_asks_for_it(flux):
 def test_python_joins_before_the_users_sitecustomize(flux, tmp_path):
     (tmp_path / "sitecustomize.py").write_text("import time; print(time.gmtime().tm_year)")
     with flux.clock.follow(processes=True):
-        assert flux.run(f"PYTHONPATH={tmp_path}:$PYTHONPATH {sys.executable} -c pass").stdout == "2000\n"
+        assert flux.run(f"PYTHONPATH={tmp_path}:$PYTHONPATH {PYTHON} -c pass").stdout == "2000\n"
 
 
 def test_a_timeout_command_that_expires_is_reported(flux, told):

@@ -16,6 +16,7 @@ from pytest_flux.embedded.commands import TABLE
 from pytest_flux.embedded.commands.command import Command
 from pytest_flux.embedded.commands.flux import main
 from pytest_flux.embedded.commands.jobs.job import TABLE as JOB_TABLE
+from tests.shell import PYTHON
 
 # These start other programs, or need no instance.
 _LEFT_OUT = (
@@ -146,7 +147,7 @@ def test_any_command_line(seed: int, capfd: pytest.CaptureFixture[str]) -> None:
 @pytest.mark.parametrize("streams", ["| true", ">&-", ">&- 2>&-", "<&-", ">/dev/full"])
 def test_unkind_streams(words: str, streams: str) -> None:
     """Who does not read, or has no room, gets no story of our insides."""
-    command = f"{sys.executable} -m pytest_flux.embedded.commands.flux {words} {streams}"
+    command = f"{PYTHON} -m pytest_flux.embedded.commands.flux {words} {streams}"
     buffered = {name: value for name, value in os.environ.items() if name != "PYTHONUNBUFFERED"}
     done = subprocess.run(
         ["bash", "-c", command], env=buffered, capture_output=True, text=True, timeout=60, cwd=_ROOT, check=False
@@ -157,7 +158,7 @@ def test_unkind_streams(words: str, streams: str) -> None:
 
 @pytest.mark.parametrize("words", ["job id", "R decode", "hostlist -", "bulksubmit --dry-run true"])
 def test_a_closed_stdin_is_no_empty_file(words: str) -> None:
-    command = f"{sys.executable} -m pytest_flux.embedded.commands.flux {words} <&-"
+    command = f"{PYTHON} -m pytest_flux.embedded.commands.flux {words} <&-"
     done = subprocess.run(["sh", "-c", command], capture_output=True, text=True, timeout=60, cwd=_ROOT, check=False)
     assert (done.returncode, done.stdout) == (1, "")
     assert "Traceback" not in done.stderr

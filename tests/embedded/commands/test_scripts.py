@@ -9,13 +9,13 @@ import os
 import pwd
 import re
 import subprocess
-import sys
 from pathlib import Path
 
 import pytest
 
 from tests.embedded.commands.jobs.commands import mask
 from tests.embedded.commands.jobs.conftest import Instance, instance  # noqa: F401, a fixture
+from tests.shell import PYTHON
 
 _SCRIPTS = Path(__file__).parent / "data" / "scripts"
 _ROOT = Path(__file__).parents[3]
@@ -63,7 +63,7 @@ def ours(tmp_path: Path) -> str:
     place = tmp_path / "bin"
     place.mkdir()
     script = place / "flux"
-    script.write_text(f'#!/bin/sh\nexec {sys.executable} -m pytest_flux.embedded.commands.flux "$@"\n')
+    script.write_text(f'#!/bin/sh\nexec {PYTHON} -m pytest_flux.embedded.commands.flux "$@"\n')
     script.chmod(0o755)
     return str(place)
 

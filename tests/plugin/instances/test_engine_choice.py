@@ -1,5 +1,6 @@
 """An installed Flux does not switch tests off, and a run says what it has not tested."""
 
+import shlex
 import socket
 import subprocess
 import sys
@@ -8,6 +9,7 @@ import pytest
 
 import pytest_flux
 from pytest_flux.launcher.engine import EMBEDDED_BROKER
+from tests.shell import PYTHON
 
 SOURCE = """
     import pytest, pytest_flux
@@ -41,7 +43,7 @@ SOURCE = """
 def installed(tmp_path, monkeypatch):
     """A broker that passes for an installed one."""
     broker = tmp_path / "flux-broker"
-    broker.write_text(f'#!/bin/sh\nexec {sys.executable} {EMBEDDED_BROKER} "$@"\n')
+    broker.write_text(f'#!/bin/sh\nexec {PYTHON} {shlex.quote(EMBEDDED_BROKER)} "$@"\n')
     broker.chmod(0o755)
     monkeypatch.setenv("FLUX_EXEC_PATH", str(tmp_path))
 

@@ -13,6 +13,7 @@ import pytest
 
 from tests.launcher.sessions import DEADLINE
 from tests.plugin.conftest import Run
+from tests.shell import PYTHON
 
 RECORDED = Path(__file__).parents[2] / "conformance" / "data" / "flux-0.88.0" / "dump.tar"
 
@@ -80,7 +81,7 @@ def commands(result: pytest.RunResult) -> list[str]:
 
 def call(command: str) -> subprocess.CompletedProcess[str]:
     """Do as a report says."""
-    start = f"{sys.executable} -m pytest_flux.launcher.flux_start --broker=embedded"
+    start = f"{PYTHON} -m pytest_flux.launcher.flux_start --broker=embedded"
     return subprocess.run(
         ["sh", "-c", f"{start} {command}"],
         cwd=Path(__file__).parents[3],

@@ -6,7 +6,6 @@ import contextlib
 import os
 import signal
 import subprocess
-import sys
 import time
 
 import psutil
@@ -15,6 +14,7 @@ import pytest
 from pytest_flux.simtime.holds import CHANGED, WAITING, WORKING
 from pytest_flux.simtime.inspection.activity import ProcessWatch, blocked_cpu
 from pytest_flux.system import process_table
+from tests.shell import PYTHON
 from tests.simtime.logic.fakes import kind_of
 
 
@@ -32,7 +32,7 @@ def system(request, monkeypatch):
 @contextlib.contextmanager
 def shell(script):
     """Run a script in which a client of the instance prints its process id."""
-    script = script.replace("CLIENT", f"{sys.executable} -uc 'import os, signal; print(os.getpid()); signal.pause()'")
+    script = script.replace("CLIENT", f"{PYTHON} -uc 'import os, signal; print(os.getpid()); signal.pause()'")
     with subprocess.Popen(script, shell=True, stdout=subprocess.PIPE, start_new_session=True) as process:
         try:
             yield process.pid, int(process.stdout.readline())
