@@ -63,6 +63,12 @@ CODES = {
         "may not pass on a real Flux (try --flux-pedantic)",
         "A custom broker module was still loaded when its instance stopped. flux-core then exits with an error.",
     ),
+    "step-too-long": Code(
+        NOTICE,
+        "may not pass on a real Flux (try --flux-pedantic)",
+        "A step has requested all the time that its batch job or allocation has left. That fits only on a virtual "
+        "clock. flux-core rejects the step, because some of that time passes before the request arrives.",
+    ),
     "site-setting": Code(
         NOTICE,
         "may not pass on a real Flux (try --flux-pedantic)",
