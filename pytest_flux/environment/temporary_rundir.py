@@ -17,27 +17,29 @@ if TYPE_CHECKING:
 #: brokers have the same limit.
 MAX_RUNDIR = (104 if os.uname().sysname == "Darwin" else 108) - len("/local-9999") - 1
 
+_NESTED_ROOM = len(f"/{RUNDIR_PREFIX}XXXXXX")
+"""The bytes that a run directory inside another one adds to the path."""
+
 _LETTERS = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789"
 _ATTEMPTS = 100
 
 
-def temporary_parent(environ: Mapping[str, str]) -> str:
-    """The parent for new run directories: the directory of the enclosing job or instance, else $TMPDIR.
+def temporary_parent(environ: Mapping[str, str], spare: int = 0) -> str:
+    """The parent for new run directories: the directory of the enclosing job or instance, else $TMPDIR, else /tmp.
 
     If an instance is killed with all its processes, it cannot clean up. Its directory is then removed together with
     that of the enclosing job or instance. The job's directory (FLUX_JOB_TMPDIR) is the best place, because it is
     removed when the job ends. If its path is too long for sockets, one of its parent directories may be short enough.
+    So the outermost directory must have room for the others. The caller may ask for room for ``spare`` more bytes.
     """
+    longest = MAX_RUNDIR - len(f"/{_prefix(environ)}XXXXXX")
     for place in _enclosing(environ):
-        if has_room_for_rundir(place, environ) and _is_ours(place):
+        if len(os.fsencode(place)) + spare <= longest and _is_ours(place):
             return place
     # Return an absolute path: programs may change their working directory.
-    return os.path.abspath(environ.get("TMPDIR") or "/tmp")
-
-
-def has_room_for_rundir(parent: str, environ: Mapping[str, str]) -> bool:
-    """Whether the path of a temporary directory in ``parent`` would be short enough for sockets."""
-    return len(os.fsencode(parent)) + len(f"/{_prefix(environ)}XXXXXX") <= MAX_RUNDIR
+    place = os.path.abspath(environ.get("TMPDIR") or "/tmp")
+    has_room = len(os.fsencode(place)) + max(spare, _NESTED_ROOM) <= longest
+    return place if has_room or not os.access("/tmp", os.W_OK) else "/tmp"
 
 
 def _prefix(environ: Mapping[str, str]) -> str:

@@ -270,7 +270,7 @@ class FluxInstance(Hinting):
     @property
     def rundir(self) -> str:
         """The directory that contains the instance's sockets."""
-        return self.lifecycle.rundir
+        return self.lifecycle.long_rundir
 
     @property
     def uri(self) -> str:

@@ -30,6 +30,7 @@ from pytest_flux.instance.recovery import check_restored, recovery_advice
 from pytest_flux.instance.settings import Settings
 from pytest_flux.launcher.detached import DetachedSession
 from pytest_flux.launcher.engine import find_engine
+from pytest_flux.launcher.rundir import is_short_link
 from pytest_flux.launcher.spec import LaunchError
 from pytest_flux.ownership.rule import STARTED_BY
 from pytest_flux.protocol.errors import FluxError
@@ -170,9 +171,11 @@ class Lifecycle:
         deadline = time.monotonic() + self.settings.timeout
         try:
             self._wait_for_clients(self._session, deadline)
-            made = self.rundir if self.settings.rundir is None else self.directory
+            made = self.long_rundir if self.settings.rundir is None else self.directory
             if made is not None and self._preparation is not None:
                 mark(made, self._session.pid, kept=self.keep)
+            if is_short_link(self.rundir) and self._preparation is not None:
+                mark(os.path.dirname(self.rundir), self._session.pid, kept=False)
             self.client.rpc("state-machine.wait").get(max(deadline - time.monotonic(), 0))
             check_restored(self.settings, self.client)
         except (LaunchError, FluxError, OSError) as error:
@@ -435,10 +438,16 @@ class Lifecycle:
 
     @property
     def rundir(self) -> str:
-        """The directory of the instance's sockets."""
+        """The directory of the instance's sockets, as URIs name it. This is a link if the path is too long."""
         if self._session is None or self._session.rundir is None:
             raise InstanceError("the instance is not running")
         return self._session.rundir
+
+    @property
+    def long_rundir(self) -> str:
+        """The same directory, as the user knows it."""
+        rundir = self.rundir
+        return os.readlink(rundir) if is_short_link(rundir) else rundir
 
     @property
     def sandbox(self) -> Sandbox | None:

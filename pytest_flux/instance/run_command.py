@@ -40,7 +40,7 @@ class RunCommand:
         self._system_uri: str | None = None
         self._lock = _thread.allocate_lock()
         self._directories: list[Rundir] = []
-        self._sweeper = Sweeper()
+        self._sweeper = Sweeper(may_fork=False)
         # A forked child that survives us must not keep the sweeper waiting.
         os.register_at_fork(after_in_child=self._sweeper.close)
         try:

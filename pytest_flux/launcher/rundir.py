@@ -1,18 +1,15 @@
 """The run directory of an instance. It contains the sockets, and is removed with the instance.
 
-Its path must be short, because the path of a UNIX socket has at most 107 bytes, and less on macOS.
+Its path must be short, because the path of a UNIX socket has at most 107 bytes, and less on macOS. If the user's
+path is too long, the instance reaches the directory through a symbolic link in a private temporary directory.
+Brokers, URIs and the marks of processes then know only the path of the link.
 """
 
 from __future__ import annotations
 
 import stat
 
-from pytest_flux.environment.temporary_rundir import (
-    MAX_RUNDIR,
-    has_room_for_rundir,
-    make_temporary_directory,
-    temporary_parent,
-)
+from pytest_flux.environment.temporary_rundir import MAX_RUNDIR, make_temporary_directory, temporary_parent
 from pytest_flux.launcher.command import CONF_FILE
 from pytest_flux.launcher.spec import LaunchError, LaunchSpec
 from pytest_flux.launcher.stderr import report
@@ -24,6 +21,9 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
+LINK = "flux-long-rundir"
+"""The name of the link. The prefix lets nested instances move up into its directory (see temporary_parent)."""
+
 
 class Rundir(NamedTuple):
     """An existing directory. ``cleanup`` says whether we must remove it.
@@ -31,6 +31,8 @@ class Rundir(NamedTuple):
     ``path`` is the path as the user wrote it; ``location`` is absolute and without links. ``identity`` is the device
     and inode number, so that another directory at the same path is not removed. The value can be sent to another
     process, which may then remove the directory for us. If it ``had_bin`` before we came, that is the user's.
+
+    If ``path`` is our link instead, ``link_parent`` is the location and identity of the directory that contains it.
     """
 
     path: str
@@ -38,14 +40,20 @@ class Rundir(NamedTuple):
     location: str
     identity: tuple[int, int]
     had_bin: bool = False
+    link_parent: tuple[str, tuple[int, int]] | None = None
+
+    def trees(self) -> list[tuple[str, tuple[int, int]]]:
+        """The location and identity of each directory that we must remove."""
+        trees = [self.link_parent] if self.link_parent else []
+        return [*trees, (self.location, self.identity)] if self.cleanup else trees
 
     def remove(self) -> None:
-        """Remove the directory with its content if ``cleanup`` is set. LaunchError if something cannot be removed."""
-        if self.cleanup:
+        """Remove the :meth:`trees`. LaunchError if something cannot be removed."""
+        for location, identity in self.trees():
             try:
-                remove_tree(self.location, self.identity)
+                remove_tree(location, identity)
             except OSError as error:
-                raise LaunchError(f"cannot remove {self.path}: {error.strerror}") from None
+                raise LaunchError(f"cannot remove {location}: {error.strerror}") from None
 
     def claim(self) -> None:
         """Lock the directory for this session until this process ends. LaunchError if another session uses it."""
@@ -84,9 +92,30 @@ def prepare_rundir(spec: LaunchSpec) -> Rundir:
     )
 
 
+def with_short_path(rundir: Rundir) -> Rundir:
+    """Replace a path that is too long for sockets by a new link. Raises LaunchError or OSError, after cleaning up."""
+    if len(os.fsencode(rundir.path)) <= MAX_RUNDIR:
+        return rundir
+    target = rundir.path if os.path.isabs(rundir.path) else rundir.location
+    try:
+        parent = _make_temporary(spare=len(f"/{LINK}"))
+        status = os.stat(parent)
+        link_parent = (os.path.realpath(parent), (status.st_dev, status.st_ino))
+        rundir = rundir._replace(path=f"{parent}/{LINK}", link_parent=link_parent)
+        os.symlink(target, rundir.path)
+    except (LaunchError, OSError):
+        rundir.remove()
+        raise
+    return rundir
+
+
+def is_short_link(path: str) -> bool:
+    """Whether the path of a run directory is a link that :func:`with_short_path` has created."""
+    return os.path.basename(path) == LINK and os.path.islink(path)
+
+
 def _make_missing(path: str) -> bool:
     """Create a directory unless its name exists. Return whether it was created."""
-    _check_length(path)
     try:
         make_directory(path)
     except FileExistsError:
@@ -96,17 +125,14 @@ def _make_missing(path: str) -> bool:
     return True
 
 
-def _make_temporary() -> str:
-    """Create a directory ``flux-XXXXXX`` (see temporary_parent); in /tmp if $TMPDIR is too long for sockets."""
+def _make_temporary(spare: int = 0) -> str:
+    """Create a directory ``flux-XXXXXX`` (see temporary_parent)."""
     environ = dict(os.environ)
     if "PYTEST_FLUX_STARTED_BY" in environ:
         # A fixture may have started us beside a test's instance, whose directory is removed while we still run.
         environ.pop("FLUX_START_URI", None)
-    parent = temporary_parent(environ)
-    if not has_room_for_rundir(parent, os.environ):
-        parent = "/tmp"
     try:
-        return make_temporary_directory(parent)
+        return make_temporary_directory(temporary_parent(environ, spare))
     except OSError as error:
         raise LaunchError(f"mkdtemp {error.filename}: {error.strerror}") from None
 
@@ -118,15 +144,6 @@ def _check(path: str, status: os.stat_result) -> None:
         raise LaunchError(f"{path}: not owned by you")
     if status.st_mode & stat.S_IRWXU != stat.S_IRWXU:
         raise LaunchError(f"{path}: no access")
-    _check_length(path)
-
-
-def _check_length(path: str) -> None:
-    length = len(os.fsencode(path))
-    if length > MAX_RUNDIR:
-        raise LaunchError(
-            f"{path}: a path of {length} bytes is too long for a run directory: UNIX sockets limit it to {MAX_RUNDIR}"
-        )
 
 
 def remove_leftovers(directories: Iterable[Rundir]) -> None:
@@ -145,7 +162,7 @@ def remove_leftovers(directories: Iterable[Rundir]) -> None:
 
 
 def _remove_files_of_brokers(directory: Rundir) -> None:
-    rundir = directory.path
+    rundir = directory.location
     try:
         for name in os.listdir(rundir):
             path = f"{rundir}/{name}"

@@ -54,8 +54,12 @@ class SandboxSpawner(Spawner):
             # The user's own rundir may stay.
             status = os.stat(directory)
             found(Rundir(directory, True, directory, (status.st_dev, status.st_ino)))
+        policy = Policy(*spec.sandbox)
+        if lifeline.rundir.link_parent:
+            # Nested instances may put their sockets beside the link.
+            policy = policy._replace(writable=(*policy.writable, os.path.dirname(lifeline.rundir.path)))
         try:
-            self._sandbox = create_sandbox(lifeline.rundir.path, Policy(*spec.sandbox))
+            self._sandbox = create_sandbox(lifeline.rundir.path, policy)
         except SandboxError as error:
             raise LaunchError(f"sandbox: {error}") from None
         self._check_outputs()

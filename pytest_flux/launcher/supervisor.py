@@ -37,7 +37,7 @@ from pytest_flux.launcher.brokers import Brokers
 from pytest_flux.launcher.descendants import end_descendants, end_orphans, kill_descendants, kill_marked, reap
 from pytest_flux.launcher.engine import Engine
 from pytest_flux.launcher.lifeline import Lifeline
-from pytest_flux.launcher.rundir import Rundir, prepare_rundir, remove_leftovers
+from pytest_flux.launcher.rundir import Rundir, prepare_rundir, remove_leftovers, with_short_path
 from pytest_flux.launcher.signal_pipe import STOP_SIGNALS, Debounce, Links, decode_signals
 from pytest_flux.launcher.spec import LaunchError, LaunchSpec
 from pytest_flux.launcher.stderr import report
@@ -75,6 +75,7 @@ class Supervisor:
                 # Lock the rundir before the front records it for removal: if another session uses the rundir, its
                 # sockets must not be removed.
                 rundir.claim()
+                rundir = with_short_path(rundir)
             self._remember(rundir)
             self._links.sweeper.mark(rundir.path)
             if not self._notify(f"rundir {rundir.path}"):

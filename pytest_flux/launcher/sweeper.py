@@ -33,16 +33,17 @@ from pytest_flux.system.unpatched import os
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Mapping, Sequence
     from typing import Any
 
 _SHELL = "/bin/sh"
 _DISMISSAL = b"end\n"
 # The inner shell reads lines until the pipe ends, then executes the command in its arguments, with the lines as
-# further arguments. The outer shell exits at once. The pipe is descriptor 3, because background processes have
+# further arguments. The outer shell exits at once. The pipe moves to descriptor 3, because background processes have
 # /dev/null as standard input.
 _SCRIPT = """\
 cd /
+exec 3<&0
 (
     while IFS= read -r line; do
         [ "$line" = end ] && exit
@@ -66,29 +67,23 @@ _PATIENCE = 0.5
 class Sweeper:
     """A running sweeper. It acts when this process, and all processes that are forked from it later, have ended.
 
-    Create it before becoming a subreaper, which would adopt it.
+    Create it before becoming a subreaper, which would adopt it. ``may_fork`` must be false in the user's process,
+    which may have threads and fork handlers.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, *, may_fork: bool = True) -> None:
         reader, self._pipe = os.pipe()
-        actions: list[tuple[Any, ...]] = [(os.POSIX_SPAWN_DUP2, reader, 3)]
-        actions += [(os.POSIX_SPAWN_OPEN, stream, os.devnull, os.O_RDWR, 0) for stream in (0, 1, 2)]
         environ = {name: os.environ[name] for name in _INHERITED if name in os.environ}
         package = os.path.dirname(os.path.dirname(os.path.abspath(__file__)))
         command = (sys.executable, "-I", "-c", _PYTHON.format(path=os.path.dirname(package)))
         argv = ["flux-sweeper", "-c", _SCRIPT, "flux-sweeper", *command]
         try:
-            outer_shell = posix_spawn(_SHELL, argv, environ, actions, session=True)
+            (_run_shell if may_fork else _run_shell_without_fork)(argv, environ, reader)
         except OSError:
             # Continue without a sweeper: there is no /bin/sh, or no process can be started.
             return
         finally:
             os.close(reader)
-        try:
-            os.waitpid(outer_shell, 0)
-        except ChildProcessError:
-            # This process ignores SIGCHLD.
-            return
 
     def mark(self, rundir: str) -> None:
         """Tell the sweeper to kill the processes of the instance in this run directory."""
@@ -97,8 +92,8 @@ class Sweeper:
 
     def remove(self, directory: Rundir) -> None:
         """Tell the sweeper to remove this directory, unless it must be kept."""
-        if directory.cleanup:
-            self._tell(b"remove %d %d " % directory.identity + os.fsencode(directory.location))
+        for location, identity in directory.trees():
+            self._tell(b"remove %d %d " % identity + os.fsencode(location))
 
     def dismiss(self) -> None:
         """End the sweeper, because everything has been removed."""
@@ -120,6 +115,26 @@ class Sweeper:
                 os.write(self._pipe, line)
         except BrokenPipeError:
             return
+
+
+def _run_shell(argv: list[str], environ: Mapping[str, str], stdin: int) -> None:
+    """Run the outer shell without importing subprocess, which would delay flux-start."""
+    actions: list[tuple[Any, ...]] = [(os.POSIX_SPAWN_DUP2, stdin, 0)]
+    actions += [(os.POSIX_SPAWN_OPEN, stream, os.devnull, os.O_RDWR, 0) for stream in (1, 2)]
+    try:
+        os.waitpid(posix_spawn(_SHELL, argv, environ, actions, session=True), 0)
+    except ChildProcessError:
+        # This process ignores SIGCHLD.
+        return
+
+
+def _run_shell_without_fork(argv: list[str], environ: Mapping[str, str], stdin: int) -> None:
+    from pytest_flux.system.unpatched import subprocess
+
+    null = subprocess.DEVNULL
+    subprocess.call(
+        argv, executable=_SHELL, env=environ, stdin=stdin, stdout=null, stderr=null, start_new_session=True
+    )
 
 
 def main(instructions: Sequence[str]) -> None:

@@ -25,6 +25,10 @@ def listen(path: str) -> socket:
         listener.listen(_BACKLOG)
     except OSError as error:
         listener.close()
+        if error.errno is None:
+            # Python checks the length itself, and gives no error number.
+            text = f"a path of {len(os.fsencode(path))} bytes is too long for a UNIX socket; use a shorter directory"
+            raise OSError(errno.ENAMETOOLONG, text, path) from None
         raise OSError(error.errno, error.strerror, path) from None
     listener.setblocking(False)
     return listener

@@ -47,13 +47,20 @@ def is_local(path: str) -> bool:
 
 
 def make_socket_directory() -> str:
-    """Make a new directory in $TMPDIR, or in /tmp if the paths of sockets would not fit. Raises OSError."""
+    """Make a new directory in :func:`socket_parent`. Raises OSError."""
+    from pytest_flux.system.unpatched import tempfile
+
+    return tempfile.mkdtemp(prefix="flux-", dir=socket_parent())
+
+
+def socket_parent() -> str:
+    """Return $TMPDIR, or /tmp if the paths of sockets would not fit."""
     from pytest_flux.system.unpatched import tempfile
 
     parent = os.fsencode(tempfile.gettempdir())
     # The path must be valid UTF-8, because configuration files contain it.
     is_fit = len(parent) <= _LONGEST_PARENT and parent.decode(errors="ignore").encode() == parent
-    return tempfile.mkdtemp(prefix="flux-", dir=os.fsdecode(parent) if is_fit else "/tmp")
+    return os.fsdecode(parent) if is_fit else "/tmp"
 
 
 def make_directory(path: str) -> None:

@@ -40,10 +40,10 @@ def pytest_flux_after_start(config: pytest.Config, instance: FluxInstance) -> No
     """Record which test has started an instance."""
     item, pid = current.current_item(config), instance.lifecycle.pid
     if item is not None and pid is not None and instance.is_running:
-        starts = config.stash.setdefault(_STARTS, {})
+        starts, rundir = config.stash.setdefault(_STARTS, {}), instance.lifecycle.rundir
         # A `with` statement starts a running instance again.
-        if instance.rundir not in starts or starts[instance.rundir].pid != pid:
-            starts[instance.rundir] = _Start(weakref.ref(instance), pid, time.time(), item.nodeid)
+        if rundir not in starts or starts[rundir].pid != pid:
+            starts[rundir] = _Start(weakref.ref(instance), pid, time.time(), item.nodeid)
 
 
 def pytest_flux_add_facts(phase: Phase) -> None:

@@ -15,6 +15,7 @@ import pytest
 
 from pytest_flux.instance import run_command
 from pytest_flux.instance.ownership import MARKER, Owner, decode_owner
+from pytest_flux.launcher.rundir import LINK
 from pytest_flux.ownership.of_instance import find_processes
 from pytest_flux.ownership.process import Process, end_all
 from pytest_flux.plugin.instances.sharing.registry import Store, kept_directory
@@ -106,7 +107,7 @@ def _kill_processes(rundir: str) -> list[tuple[int, str]]:
     spared = set(process_table.ancestors_of(os.getpid()))
 
     def find() -> list[Process]:
-        found = [process for process in find_processes([rundir]) if process.pid not in spared]
+        found = [process for process in find_processes([rundir, f"{rundir}/{LINK}"]) if process.pid not in spared]
         for process in found:
             names.setdefault(process.pid, process_table.name_of(process.pid))
         return found

@@ -10,7 +10,6 @@ from contextlib import suppress
 
 import pytest
 
-from pytest_flux.environment.temporary_rundir import has_room_for_rundir
 from pytest_flux.plugin.settings import options
 from pytest_flux.system.directories import make_directory
 from pytest_flux.system.unpatched import os
@@ -27,8 +26,6 @@ def make_parent(config: pytest.Config) -> None:
     if path is None:
         return
     where = f"--flux-rundir, flux_rundir: {path}"
-    if not has_room_for_rundir(path, os.environ):
-        raise pytest.UsageError(f"{where}: too long for the paths of UNIX sockets; choose a shorter path")
     try:
         make_directory(path)
     except OSError as error:

@@ -17,6 +17,7 @@ from pytest_flux.embedded.commands.command import Command, CommandError, Context
 from pytest_flux.pedantic.reporter import is_pedantic
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.options import Option
+from pytest_flux.system.directories import socket_parent
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -80,7 +81,7 @@ def _run(flux: Flux, words: list[str], context: Context, *, stays: bool) -> int:
     command = [os.environ.get("SHELL") or "/bin/sh"]
     if words:
         command += ["-c", " ".join(words)]
-    temporary = TemporaryDirectory(prefix="flux-proxy-")
+    temporary = TemporaryDirectory(prefix="flux-proxy-", dir=socket_parent())
     with temporary as directory, _cleaning(temporary.cleanup):
         path = os.path.join(directory, "local")
         _listen(path, flux.uri)

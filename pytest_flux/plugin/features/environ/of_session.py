@@ -148,7 +148,7 @@ class EnvironOfSession:
             raise pytest.UsageError(f"{_OPTION}: {error}") from None
         # The programs of an attached instance may outlive pytest, as the instance does.
         if instance.lifecycle.pid is not None:
-            self._mark.owner.add_instance(instance.rundir, instance.lifecycle.pid)
+            self._mark.owner.add_instance(instance.lifecycle.rundir, instance.lifecycle.pid)
             instance.lifecycle.started_by = lambda: self._mark
         return instance
 

@@ -1,0 +1,1 @@
+"""Instances on machines that differ from ours: paths, time zones, locales, shells and users."""
