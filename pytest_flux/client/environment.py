@@ -6,7 +6,7 @@ import errno
 import itertools
 import sys
 
-from pytest_flux.environment import child_environment, login_node, python_path
+from pytest_flux.environment import child_environment, login_node, python_path, topology
 from pytest_flux.environment.login_shell import keep_directories, keep_our_flux, kept_directories
 from pytest_flux.feature_support.clock_socket import with_clock
 from pytest_flux.protocol.errors import FluxError
@@ -67,6 +67,7 @@ def enter(
         if name in inside:
             result[name] = _join(inside[name], environ.get(name), separator)
     _add_command(result, inside)
+    topology.adopt(result, inside)
     if _is_embedded(inside):
         python_path.add_bindings(result)
     else:
@@ -80,7 +81,8 @@ def enter(
 
 
 def complete_for_real_brokers(environ: dict[str, str], inside: Mapping[str, str]) -> None:
-    """Add what embedded brokers give to every program and job: `flux`, also in login shells, and ``import flux``."""
+    """Add what embedded brokers give every job: the topology, `flux`, also in login shells, and ``import flux``."""
+    topology.adopt(environ, inside)
     # Only a guest on a cluster lacks the variable. Our bindings cannot sign jobs, and the nodes may lack our files.
     if _is_embedded(inside) or "FLUX_MODULE_PATH" not in inside:
         return

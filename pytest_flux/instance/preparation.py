@@ -9,13 +9,14 @@ import stat
 from collections.abc import Mapping
 
 from pytest_flux import _host
-from pytest_flux.environment import following
+from pytest_flux.environment import following, topology
 from pytest_flux.environment.login_node import SYSTEM_URI
 from pytest_flux.environment.temporary_rundir import make_temporary_directory
-from pytest_flux.instance.settings import Settings, SettingsError
+from pytest_flux.instance.settings import Settings, SettingsError, check_counts
 from pytest_flux.launcher.engine import Engine, find_engine, system_sockets
 from pytest_flux.launcher.requirements import falls_back
 from pytest_flux.launcher.spec import LaunchError, LaunchSpec
+from pytest_flux.protocol.idset import encode_idset
 from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.protocol.release_features import CONF, HOST_NAMES, MODPROBE
 from pytest_flux.system.directories import KEPT_STATE, make_socket_directory
@@ -86,6 +87,7 @@ def prepare(
     Unless the settings name a run directory, it is created in ``parent``, by default in the temporary directory.
     ``commands`` is a directory whose `flux` embedded brokers put on PATH instead of their own.
     """
+    check_counts(settings)
     if settings.statedir is not None:
         _make_statedir(os.fspath(settings.statedir))
     spec, directory = settings.spec(), None
@@ -94,6 +96,7 @@ def prepare(
     environ.pop("FLUX_START_URI", None)
     # Inside follow(processes=True), this instance would share the clock of the other one.
     following.uninvite(environ)
+    topology.withdraw(environ)
     environ.pop(_COMMANDS, None)
     if commands is not None:
         environ[_COMMANDS] = commands
@@ -175,16 +178,19 @@ def _with_attributes(spec: LaunchSpec, attributes: Mapping[str, str]) -> LaunchS
 
 def _with_services(settings: Settings, spec: LaunchSpec, rundir: str, environ: dict[str, str]) -> LaunchSpec:
     engine = find_engine(settings.broker, environ, dry_run=True)
+    has_fake_cores = settings.personality == "job" and not spec.has_counts
+    if settings.personality == "job" and spec.has_counts:
+        spec = spec._replace(cores=spec.cores or CORES_PER_RANK)
     if engine.kind == "embedded":
         if not settings.recovery:
             spec = _with_attributes(spec, {"broker.personality": settings.personality})
-        return _with_fake_cores(settings, spec, rundir) if settings.personality == "job" else spec
+        return _with_fake_cores(settings, spec, rundir) if has_fake_cores else spec
     if settings.personality == "minimal":
         return _with_attributes(spec, {"broker.rc1_path": "", "broker.rc3_path": ""})
     if os.path.isfile(spec.recovery_target or ""):
         # Only Flux's own rc1 restores a dump.
         return spec
-    environ["PYTEST_FLUX_CORES"] = str(CORES_PER_RANK)
+    environ["PYTEST_FLUX_CORES"] = str(CORES_PER_RANK) if has_fake_cores else ""
     if engine.lacks(MODPROBE, environ):
         script, what = f"{_SCRIPTS}/rc-without-modprobe", settings.personality
         return _with_attributes(
@@ -223,7 +229,7 @@ def _bootstrap_from_file(settings: Settings, spec: LaunchSpec, rundir: str, envi
         f'hosts = [{{ host = "{hosts}" }}]',
     ]
     _write(f"{directory}/bootstrap.toml", *bootstrap)
-    _write(f"{rundir}/R", json.dumps(_resources(hosts, settings.size)))
+    _write(f"{rundir}/R", json.dumps(_resources(hosts, settings.size, spec.cores or 1, spec.gpus or 0)))
     _write(f"{directory}/resource.toml", "[resource]", f'path = "{rundir}/R"', "noverify = true")
     attributes = {
         "broker.quorum": "1" if settings.start_mode == "leader" else str(settings.size),
@@ -250,10 +256,10 @@ def _make_certificate(engine: Engine, rundir: str, environ: Mapping[str, str]) -
     return path
 
 
-def _resources(hosts: str, size: int, cores: int = 1) -> dict[str, object]:
-    """R (RFC 20) with this many cores on each host."""
-    ranks = f"0-{size - 1}" if size > 1 else "0"
-    lite = [{"rank": ranks, "children": {"core": f"0-{cores - 1}" if cores > 1 else "0"}}]
+def _resources(hosts: str, size: int, cores: int, gpus: int = 0) -> dict[str, object]:
+    """R (RFC 20) with this many cores and GPUs on each host."""
+    children = {name: encode_idset(range(count)) for name, count in (("core", cores), ("gpu", gpus)) if count}
+    lite = [{"rank": encode_idset(range(size)), "children": children}]
     execution = {"R_lite": lite, "starttime": 0, "expiration": 0, "nodelist": [hosts]}
     return {"version": 1, "execution": execution}
 

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import functools
+import itertools
 import json
 import re
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any, TypeVar
 
@@ -24,6 +25,10 @@ __all__ = ["FixtureKeywords", "MarkerKeywords", "Path", "Settings", "SettingsErr
 NAMES = tuple(setting.name for setting in OF_INSTANCE)
 DEFINING = tuple(setting.name for setting in OF_INSTANCE if setting.is_defining)
 """The settings that an existing instance must match for a test to run on it."""
+
+COUNTS = ("cores", "gpus")
+_RESOURCE_SOURCES = ("cluster", "recovery", "conf", "broker_opts", "statedir", "attrs")
+"""The settings that can determine the resources in another way."""
 
 _T = TypeVar("_T")
 _PLAIN_NAME = re.compile(r"[^.=]+")
@@ -145,7 +150,9 @@ _OTHER_NAMES = {
     "'broker'": "engine backend kind",
     "'role'": "user guest owner",
     "'hosts'": "hostnames nodelist",
-    "'cluster'": "site machine cores gpus resources",
+    "'cluster'": "site machine resources",
+    "'cores'": "cpus ncpus cores_per_node",
+    "'gpus'": "gpus_per_node",
     "pytest.mark.flux_faults(...), or flux_instance.faults": "faults fault",
     **{f"pytest.mark.flux({each.name}=...), which applies to a whole test": each.name for each in OF_TEST},
 }
@@ -175,9 +182,46 @@ def update(settings: Settings, given: Mapping[str, Any], where: str, others: tup
     """
     values = _checked(given, settings.size, where, others)
     try:
-        return replace(settings, **values)
+        result = replace(settings, **values)
+        check_counts(result)
     except SettingsError as error:
         raise SettingsError(f"{where}: {error}") from None
+    return result
+
+
+def counts_in(given: Mapping[str, Any]) -> dict[str, Any]:
+    """The keywords that set a number of cores or GPUs."""
+    return {name: given[name] for name in COUNTS if given.get(name) is not None}
+
+
+def check_counts(settings: Settings) -> None:
+    """Raise SettingsError if the counts would have no effect. Unlike other conflicts, this one depends on files."""
+    if not (counts := counts_in(vars(settings))):
+        return
+    from pytest_flux.launcher.counts import find_other_source
+
+    if source := find_other_source(settings.spec(), os.environ):
+        given = ", ".join(f"{name}={count}" for name, count in counts.items())
+        raise SettingsError(f"{given}: the resources already come from {source.description}; remove one of the two")
+
+
+def overridden_counts(values: Mapping[str, Any], places: Sequence[Mapping[str, Any]]) -> dict[str, Any]:
+    """New values for inherited counts if a nearer place determines the resources in another way; otherwise empty.
+
+    ``places`` are the keywords of each place that gives settings, the nearest last. ``values`` are the merged ones.
+    """
+    nearer = itertools.takewhile(lambda place: not counts_in(place), reversed(places))
+    sources = {name: values[name] for place in nearer for name in _RESOURCE_SOURCES if name in place}
+    if not sources or not (counts := counts_in(values)):
+        return {}
+    from pytest_flux.launcher.counts import find_other_source
+
+    try:
+        source = find_other_source(Settings(**counts, **sources).spec(), {})
+    except SettingsError:
+        # The caller reports this when it applies the values.
+        return {}
+    return {"cores": source.cores, "gpus": source.gpus} if source else {}
 
 
 def conflicts_of(given: Mapping[str, Any], where: str, others: tuple[str, ...] = ()) -> list[Conflict]:

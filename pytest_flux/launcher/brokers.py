@@ -63,6 +63,10 @@ class Brokers:
         notify: Callable[[str], object],
     ) -> None:
         spec = with_conf_file(spec, engine, rundir)
+        if spec.has_counts:
+            from pytest_flux.launcher.counts import write_topology
+
+            write_topology(spec, engine, rundir)
         size = spec.size or 0
         # Create the spawner first: it checks whether the limit of open files is high enough for all brokers.
         at_once = size if spec.start_mode == "all" else 1

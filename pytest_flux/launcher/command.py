@@ -143,6 +143,10 @@ def broker_environ(
         environ.pop("PYTEST_FLUX_STARTED_BY", None)
         if spec.hosts is not None:
             environ["FLUX_FAKE_HOSTNAME"] = hostnames(spec.hosts)[rank]
+        if spec.has_counts:
+            from pytest_flux.environment import topology
+
+            environ |= topology.variables_for(os.path.abspath(f"{rundir}/{topology.FILE}"))
     return environ
 
 

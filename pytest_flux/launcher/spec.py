@@ -12,6 +12,10 @@ PMI_CLIQUES = ("single", "per-broker", "none")
 CLOCK_MODES = ("manual", "auto")
 ROLES = ("owner", "guest")
 
+# The limits per broker. The generated topology grows with the square of the cores, and each real job shell parses it.
+MAX_TEST_CORES = 1024
+MAX_TEST_GPUS = 64
+
 #: The end of error messages about a process that could not be forked.
 PROCESS_LIMITS = "(limits of processes: ulimit -u, pids.max of the cgroup)"
 
@@ -37,6 +41,7 @@ class LaunchSpec(NamedTuple):
     ``role`` is one of ROLES. ``admits_guests`` says that the users of the modelled site are guests.
     ``notes`` name the parts of the site's files that the instance does not use.
     ``sandbox`` has the fields of a ``sandbox/policy.py:Policy``. It is empty until the launch has been prepared.
+    ``cores`` and ``gpus`` are the counts that each broker offers. If both are None, it offers those of the machine.
 
     ``test_options`` names the given options that need a ``size``, in Flux's order. Without a ``size``, these
     options are rejected, even if they repeat a default.
@@ -72,6 +77,13 @@ class LaunchSpec(NamedTuple):
     admits_guests: bool = False
     notes: tuple[str, ...] = ()
     sandbox: tuple[tuple[str, ...], ...] | None = None
+    cores: int | None = None
+    gpus: int | None = None
+
+    @property
+    def has_counts(self) -> bool:
+        """Whether the brokers get a generated topology."""
+        return self.cores is not None or self.gpus is not None
 
 
 def validate(spec: LaunchSpec) -> None:
@@ -101,6 +113,10 @@ def validate(spec: LaunchSpec) -> None:
     check_clique(spec.pmi_clique)
     if spec.hosts is not None and len(hostnames(spec.hosts)) != spec.size:
         raise LaunchError("--test-hosts hostlist has incorrect size")
+    if spec.cores is not None and not 1 <= spec.cores <= MAX_TEST_CORES:
+        raise LaunchError(f"invalid --test-cores={spec.cores}: expected an integer from 1 to {MAX_TEST_CORES}")
+    if spec.gpus is not None and not 0 <= spec.gpus <= MAX_TEST_GPUS:
+        raise LaunchError(f"invalid --test-gpus={spec.gpus}: expected an integer from 0 to {MAX_TEST_GPUS}")
 
 
 def hostnames(hosts: str) -> tuple[str, ...]:

@@ -81,3 +81,45 @@ def _devices(within: Element, address: str) -> Iterator[tuple[str, Element]]:
         if one.get("type") == "OSDev":
             yield address, one
         yield from _devices(one, one.get("pci_busid", address))
+
+
+def encode_topology(cores: int, gpus: int) -> str:
+    """The XML of a node with one package, one CPU per core, and CUDA devices."""
+    everything = (1 << cores) - 1
+    allowed = f'allowed_cpuset="{_bitmap(everything)}" allowed_nodeset="0x1"'
+    lines = [
+        '<?xml version="1.0" encoding="UTF-8"?>',
+        '<!DOCTYPE topology SYSTEM "hwloc2.dtd">',
+        '<topology version="2.0">',
+        f"<object {_attributes('Machine', 0, everything)} {allowed}>",
+        f"<object {_attributes('Package', 0, everything)}>",
+        f"<object {_attributes('NUMANode', 0, everything)}/>",
+    ]
+    for core in range(cores):
+        lines += (
+            f"<object {_attributes('Core', core, 1 << core)}>",
+            f"<object {_attributes('PU', core, 1 << core)}/>",
+            "</object>",
+        )
+    lines.append("</object>")
+    for gpu in range(gpus):
+        # The PCI class 0302 is a 3D controller, and the device type 5 is a coprocessor.
+        lines += (
+            f'<object type="PCIDev" pci_busid="0000:{gpu + 1:02x}:00.0" pci_type="0302 [10de:0000] [10de:0000] 00">',
+            f'<object type="OSDev" name="cuda{gpu}" subtype="CUDA" osdev_type="5">',
+            '<info name="Backend" value="CUDA"/>',
+            "</object>",
+            "</object>",
+        )
+    return "\n".join((*lines, "</object>", "</topology>", ""))
+
+
+def _attributes(kind: str, index: int, cpus: int) -> str:
+    cpuset = _bitmap(cpus)
+    sets = f'cpuset="{cpuset}" complete_cpuset="{cpuset}" nodeset="0x1" complete_nodeset="0x1"'
+    return f'type="{kind}" os_index="{index}" {sets}'
+
+
+def _bitmap(mask: int) -> str:
+    """Format a set as hwloc does: in words of 32 bits, the highest first."""
+    return ",".join(hex(mask >> shift & 0xFFFFFFFF) for shift in reversed(range(0, mask.bit_length(), 32)))

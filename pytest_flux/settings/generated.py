@@ -63,6 +63,10 @@ class SettingsFields:
       on each other: the state stays for the scope of the fixture, and the instance is never replaced.
     * ``watch_scripts``: record the failed commands of bash scripts in jobs, which ``check(strict=True)`` needs. With
       False, scripts get neither an ERR trap nor ``set -E``.
+    * ``cores``: the number of cores that each broker offers, whatever the machine has; at most 1024. Tasks are not
+      bound to them. Without ``gpus``, there are no GPUs.
+    * ``gpus``: the number of GPUs that each broker offers, whatever the machine has; at most 64. Tasks are not bound.
+      Without ``cores``, the number of cores is unchanged.
     """
 
     size: int = 1
@@ -90,6 +94,8 @@ class SettingsFields:
     sandbox_copy: tuple[str, ...] = ()
     restore: bool = True
     watch_scripts: bool = True
+    cores: int | None = None
+    gpus: int | None = None
 
 
 class SettingsKeywords(TypedDict, total=False):
@@ -120,6 +126,8 @@ class SettingsKeywords(TypedDict, total=False):
     sandbox_copy: Path | tuple[Path, ...]
     restore: bool
     watch_scripts: bool
+    cores: int | None
+    gpus: int | None
 
 
 class MarkerKeywords(TypedDict, total=False):
@@ -150,6 +158,8 @@ class MarkerKeywords(TypedDict, total=False):
     sandbox_copy: Path | tuple[Path, ...] | Sequence[Path | tuple[Path, ...]]
     restore: bool | list[bool]
     watch_scripts: bool | list[bool]
+    cores: int | None | Sequence[int | None]
+    gpus: int | None | Sequence[int | None]
     fresh: bool | list[bool]
     stall_timeout: Timeout | None
     findings: str | Sequence[str]
@@ -183,3 +193,5 @@ class FixtureKeywords(TypedDict, total=False):
     sandbox_copy: Path | tuple[Path, ...] | Sequence[Path | tuple[Path, ...]] | Callable[[Any], Path | tuple[Path, ...]]
     restore: bool | list[bool] | Callable[[Any], bool]
     watch_scripts: bool | list[bool] | Callable[[Any], bool]
+    cores: int | None | Sequence[int | None] | Callable[[Any], int | None]
+    gpus: int | None | Sequence[int | None] | Callable[[Any], int | None]

@@ -101,13 +101,14 @@ class Truth(Flag):
 
 
 class Count(Kind):
-    """An integer of at least ``minimum``."""
+    """An integer of at least ``minimum``, and at most ``maximum`` if that is given."""
 
     annotation = ini_type = "int"
     metavar = "N"
 
-    def __init__(self, minimum: int = 0) -> None:
+    def __init__(self, minimum: int = 0, maximum: int | None = None) -> None:
         self.minimum = minimum
+        self.maximum = maximum
 
     def parse(self, text: Any) -> int:
         try:
@@ -121,6 +122,8 @@ class Count(Kind):
     def check(self, value: Any) -> int:
         if type(value) is not int or value < self.minimum:
             raise ValueError(f"expected an integer >= {self.minimum}")
+        if self.maximum is not None and value > self.maximum:
+            raise ValueError(f"expected an integer <= {self.maximum}")
         return value
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import get_args
 
+from pytest_flux.launcher.spec import MAX_TEST_CORES, MAX_TEST_GPUS
 from pytest_flux.protocol import literals
 from pytest_flux.settings import kinds, path_kinds
 from pytest_flux.settings.kinds import Choice, Count, Flag, Seconds, Text
@@ -242,6 +243,24 @@ OF_INSTANCE = (
         doc="record the failed commands of bash scripts in jobs, which ``check(strict=True)`` needs. With False, "
         "scripts get neither an ERR trap nor ``set -E``",
         is_defining=False,
+    ),
+    Setting(
+        "cores",
+        Count(1, MAX_TEST_CORES),
+        None,
+        "common",
+        "number of cores that each broker offers, whatever the machine has",
+        doc=f"the number of cores that each broker offers, whatever the machine has; at most {MAX_TEST_CORES}. "
+        "Tasks are not bound to them. Without ``gpus``, there are no GPUs",
+    ),
+    Setting(
+        "gpus",
+        Count(0, MAX_TEST_GPUS),
+        None,
+        "common",
+        "number of GPUs that each broker offers, whatever the machine has",
+        doc=f"the number of GPUs that each broker offers, whatever the machine has; at most {MAX_TEST_GPUS}. "
+        "Tasks are not bound. Without ``cores``, the number of cores is unchanged",
     ),
 )
 

@@ -46,6 +46,7 @@ from pytest_flux.feature_support.clock_socket import with_clock
 from pytest_flux.protocol.duration import format_duration
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.idset import encode_idset
+from pytest_flux.protocol.json_value import value_at
 from pytest_flux.protocol.message import USERID_UNKNOWN, Message, random_uuid
 from pytest_flux.protocol.stdlog import LOG_CRIT, LOG_DEBUG, LOG_ERR, LOG_INFO
 from pytest_flux.reactor.reactor import Reactor
@@ -90,6 +91,7 @@ class Broker:
         self._local: LocalConnector | None = None
         self._timekeeper: Timekeeper | None = None
         attributes.setdefault("hostname", gethostname())
+        self._configure_binding(config)
         self.router = Router(random_uuid(), boot.rank, self._configured_topology(), reactor.call)
         self.router.has_fake_nodes = attributes.has_fake_nodes
         self.router.condensed_size = attributes.condensed_size
@@ -207,6 +209,10 @@ class Broker:
             raise FluxError(error.errnum, f"error updating overlay: {error.text}") from None
         self._connector.configure(config)
         self.subsystems.configure(config)
+        self._configure_binding(config)
+
+    def _configure_binding(self, config: dict[str, Any]) -> None:
+        self.attributes.norestrict = value_at(config, "resource", "norestrict") is True
 
     def _connect_child(self, sock: socket, pid: int) -> Client:
         assert self._local is not None, "requests come from clients"

@@ -32,6 +32,9 @@ def make_up_resources(context: Any) -> None:  # noqa: ANN401
     """
     from socket import gethostname
 
+    if not os.environ["PYTEST_FLUX_CORES"]:
+        # The brokers discover the counts of cores= and gpus=.
+        return
     size = int(context.attr_get("size"))
     ranks = f"0-{size - 1}" if size > 1 else "0"
     lite = {"rank": ranks, "children": {"core": f"0-{int(os.environ['PYTEST_FLUX_CORES']) - 1}"}}

@@ -10,6 +10,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator, Mapping, Sequence
 
+from pytest_flux.environment import topology
 from pytest_flux.environment.login_shell import keep_directories
 from pytest_flux.instance import run_command
 from pytest_flux.launcher.scheduler import SCHEDULER_VARIABLES
@@ -43,6 +44,7 @@ def changes(
     for each in (inherited, environ):
         # Compare the user's BASH_ENV, not ours.
         keep_directories(each, [])
+        topology.withdraw(each)
     ours = tuple(f"{directory}/" for directory in (_PACKAGE, *rundirs))
     old, new = (
         {name: kept for name, value in each.items() if is_chosen(name) and (kept := _without(name, value, ours))}

@@ -15,8 +15,14 @@ from pytest_flux.settings.table import OF_INSTANCE, OPTIONS
 
 def shape_of(config: pytest.Config) -> dict[str, Any]:
     """The settings of instances that options and ini files set, under the names of Settings."""
-    names = [each.name for each in OF_INSTANCE if each.group and options.origin(config, each)[1] != "default"]
-    return {name: options.value_of(config, name) for name in names}
+    sources = {each.name: options.origin(config, each)[1] for each in OF_INSTANCE if each.group}
+    shape = {name: options.value_of(config, name) for name, source in sources.items() if source != "default"}
+    if "ini" in (sources["cores"], sources["gpus"]):
+        from pytest_flux.instance.settings import overridden_counts
+
+        of_command_line = {name: shape[name] for name, source in sources.items() if source == "command line"}
+        shape |= overridden_counts(shape, [of_command_line])
+    return shape
 
 
 def check(config: pytest.Config) -> None:
@@ -27,9 +33,9 @@ def check(config: pytest.Config) -> None:
                 setting.check(options.value_of(config, name))
         if shape := shape_of(config):
             # Many runs have an option but start no instance, and need not pay for this import.
-            from pytest_flux.instance.settings import Settings
+            from pytest_flux.instance.settings import Settings, check_counts
 
-            Settings(**shape)
+            check_counts(Settings(**shape))
     except ValueError as error:
         raise pytest.UsageError(f"flux: settings: {error}") from None
 

@@ -214,6 +214,8 @@ def _merge(node: Node, parameter: Given, given: Given, where: str, running: Coll
         elif setting.relative_to == "cwd, then source" and getattr(of_the_run, name):
             # Look again, because the working directory may have changed since the run started.
             keywords[name] = options.value_of(node.config, name)
+    places = [*(marker.kwargs for marker in reversed(list(node.iter_markers("flux")))), parameter, given]
+    keywords |= instance_settings.overridden_counts({**vars(of_the_run), **keywords}, places)
     settings = _update(of_the_run, keywords, where, _OF_TEST)
     return Wanted(settings, bool(of_test.get(FRESH)) or (settings.restore and _is_harmful(of_test)))
 

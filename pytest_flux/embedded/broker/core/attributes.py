@@ -133,11 +133,13 @@ class Attributes:
     ``has_fake_nodes`` says that the instance's hosts and cores are not those of this machine: it has
     ``[fake-resources]``, or runs on the fake nodes of an enclosing instance. ``condensed_size`` is the number
     of nodes if this broker acts for all ranks of a nested instance (boot/condensed.py), and otherwise 0.
+    ``norestrict`` is the value of ``resource.norestrict`` in the configuration.
     """
 
     def __init__(self) -> None:
         self.has_fake_nodes = False
         self.condensed_size = 0
+        self.norestrict = False
         self._values: dict[str, str | None] = {}
         self._hostlist = ""
         self._hosts: list[str] = []

@@ -94,7 +94,6 @@ def _run_broker(main: Callable[[Sequence[str]], int], program: Program) -> int:
     _brokers.clear()
     _environs.clear()
     races.active = pedantic.report = None
-    discovery.cores.cache_clear()
-    discovery.described_node.cache_clear()
+    discovery.forget()
     keep_to_ourselves()
     return main(program.argv[2:])

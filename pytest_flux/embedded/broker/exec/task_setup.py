@@ -38,7 +38,7 @@ from pytest_flux.embedded.broker.exec.placement import Placement
 from pytest_flux.embedded.broker.exec.shell_process import ShellProcess
 from pytest_flux.embedded.broker.exec.task_command import with_path_stand_in
 from pytest_flux.embedded.broker.resource import discovery
-from pytest_flux.environment import following
+from pytest_flux.environment import following, topology
 from pytest_flux.environment.fake_node import CONDENSED_HOSTS, node_environ
 from pytest_flux.environment.login_node import SYSTEM_URI, log_out
 from pytest_flux.environment.login_shell import lmod_hook
@@ -195,20 +195,21 @@ class TaskSetup:
             if chosen.tells or chosen.option.startswith("map:"):
                 lines = describe_fake_affinity(chosen, self._node, self._placement.tasks(self._shell))
                 # Another machine's topology may have several CPUs per core, so these lines could be wrong for it.
-                if self._attributes.has_fake_nodes:
+                if self._attributes.has_fake_nodes or topology.variables_in(os.environ):
                     self._messages += [(NOTICE, line, "cpu-affinity") for line in lines]
             return
+        usable = discovery.cores(norestrict=self._attributes.norestrict)
         try:
-            self.cpus = bind_tasks(chosen, self._node, discovery.cores(), ntasks)
+            self.cpus = bind_tasks(chosen, self._node, usable, ntasks)
             if chosen.option != "off":
-                self.job_cpus = processors(self._node, discovery.cores())
+                self.job_cpus = processors(self._node, usable)
             if chosen.tells and self.job_cpus is not None:
                 for line in describe_affinity(chosen, self.job_cpus, self.cpus, [task.rank for task in self.tasks]):
                     self._messages.append((NOTICE, line, "cpu-affinity"))
         except LookupError:
             # The tasks cannot be bound, because the configuration lists cores that this machine does not have.
             cores = self._placement.describe(self._shell, "")["resources"]["cores"]
-            lacking = next(core for core in ids_of(self._node.cores) if core >= len(discovery.cores()))
+            lacking = next(core for core in ids_of(self._node.cores) if core >= len(usable))
             text = f"affinity: failed to get cpuset for cores: {cores}: core {lacking} not found in node topology"
             self._messages.append((ERROR, text, "cpu-affinity"))
             text = f"unable to get cpuset for cores {cores}. Disabling affinity"
@@ -306,6 +307,8 @@ def job_environ(
     environ = with_clock(with_our_flux(environ, attributes.get("rundir") or ""), os.environ)
     environ.pop("FLUX_PROXY_REMOTE", None)
     log_out(environ)
+    topology.withdraw(environ)
+    environ = topology.variables_in(os.environ) | environ
     if attributes.get("guests.mode") == "enforce":
         # A task that unsets FLUX_URI must find this instance, not the machine's system instance.
         environ[SYSTEM_URI] = attributes.get("local-uri") or ""

@@ -100,14 +100,22 @@ class Enclosing:
 
     def offline_ranks(self) -> list[int]:
         """Our ranks of the job's nodes that the enclosing instance has lost. Waits for a limited time."""
+        offline = set(decode_idset(self._resource_status().get("offline", "")))
+        return [rank for rank, outer_rank in enumerate(self.resources() or ()) if outer_rank in offline]
+
+    def all_resources(self) -> ResourceSet | None:
+        """The resources of the enclosing instance itself; None if unknown. Waits for a limited time."""
+        status = self._resource_status()
+        return ResourceSet.decode(status["R"]) if status else None
+
+    def _resource_status(self) -> dict[str, Any]:
         from pytest_flux.client.connection import Connection
 
         try:
             with Connection(self._attributes.get("parent-uri") or "", timeout=_PATIENCE) as outer:
-                offline = set(decode_idset(outer.rpc("resource.status", nodeid=0).get()["offline"]))
+                return dict(outer.rpc("resource.status", nodeid=0).get())
         except OSError:
-            return []
-        return [rank for rank, outer_rank in enumerate(self.resources() or ()) if outer_rank in offline]
+            return {}
 
     def resources(self) -> ResourceSet | None:
         """The resources of the job in which this instance runs; None if unknown. Waits for a limited time."""

@@ -1,4 +1,7 @@
-"""Find the resources of this machine: usable cores and gpus."""
+"""Find the resources of this machine: usable cores and gpus.
+
+Only the CPUs that this process is bound to count, unless ``norestrict`` is set (flux-config-resource(5)).
+"""
 
 from __future__ import annotations
 
@@ -9,31 +12,46 @@ import os
 from pytest_flux.embedded.broker.core.files import read_regular
 from pytest_flux.embedded.broker.resource import cgroup
 from pytest_flux.embedded.text_file import note
+from pytest_flux.environment.topology import THIS_SYSTEM, XML_FILE
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.idset import decode_idset
 from pytest_flux.protocol.limits import MAX_CONFIG_FILE
 from pytest_flux.protocol.resource_set import Node
 from pytest_flux.protocol.text import decode_text
-from pytest_flux.system.optional_features import allowed_cpus
-from pytest_flux.system.sockets import gethostname
+from pytest_flux.system.optional_features import allowed_cpus, use_cpus
 
 _CPUS = "/sys/devices/system/cpu"
 _NOT_THIS_SYSTEM = "FLUX_HWLOC_XMLFILE_NOT_THISSYSTEM"
 
 
+def forget() -> None:
+    """Discard the cached results, which a fork with another binding or environment must not inherit."""
+    cores.cache_clear()
+    described_node.cache_clear()
+
+
 @functools.cache
-def cores() -> tuple[frozenset[int], ...]:
+def cores(*, norestrict: bool = False) -> tuple[frozenset[int], ...]:
     """The usable cores in flux-core's order. Each is the set of its processors.
 
     This is the order of hwloc: by package, where packages are sorted by their first processor.
     """
-    allowed = allowed_cpus()
+    allowed = _all_cpus() if norestrict else allowed_cpus()
     found: dict[frozenset[int], int] = {}
     for cpu in sorted(allowed):
         siblings = _idset_file(f"{_CPUS}/cpu{cpu}/topology/thread_siblings_list", [cpu])
         package = _idset_file(f"{_CPUS}/cpu{cpu}/topology/package_cpus_list", [0])
         found.setdefault(frozenset(siblings) & allowed, min(package, default=0))
     return tuple(sorted(found, key=lambda core: (found[core], min(core))))
+
+
+def _all_cpus() -> frozenset[int]:
+    """The CPUs that this process could bind itself to. The kernel leaves out those that its cgroup forbids."""
+    bound = allowed_cpus()
+    use_cpus(bound.union(_idset_file(f"{_CPUS}/online", list(range(os.cpu_count() or 1)))))
+    found = allowed_cpus()
+    use_cpus(bound)
+    return found
 
 
 def _idset_file(path: str, default: list[int]) -> list[int]:
@@ -44,48 +62,52 @@ def _idset_file(path: str, default: list[int]) -> list[int]:
         return default
 
 
-def core_count() -> int:
-    """The number of cores that a broker offers: the usable ones, but no more than its cgroup's quota."""
-    if (described := described_node()) is not None:
+def core_count(*, norestrict: bool = False, obeys_quota: bool = True) -> int:
+    """The number of cores that a broker offers. Embedded brokers obey their cgroup's quota; flux-core does not."""
+    if (described := described_node(norestrict=norestrict)) is not None:
         return described.cores.bit_count()
-    quota = cgroup.processors()
-    count = len(cores())
+    quota = cgroup.processors() if obeys_quota else 0
+    count = len(cores(norestrict=norestrict))
     return min(count, max(1, int(quota))) if quota else count
 
 
 def is_foreign() -> bool:
     """Whether the cores are those of another machine's topology, so that tasks cannot be bound to them."""
-    return _NOT_THIS_SYSTEM in os.environ and described_node() is not None
+    return _is_other_system() and described_node(norestrict=False) is not None
+
+
+def _is_other_system() -> bool:
+    return _NOT_THIS_SYSTEM in os.environ or os.environ.get(THIS_SYSTEM) == "0"
 
 
 @functools.cache
-def described_node() -> Node | None:
-    """The node in the topology that FLUX_HWLOC_XMLFILE names (flux-environment(7)).
+def described_node(*, norestrict: bool) -> Node | None:
+    """The node in the topology that FLUX_HWLOC_XMLFILE names (flux-environment(7)). Its host name may be empty.
 
     As in flux-core, a file that cannot be used is ignored, and a topology of this system is restricted to the CPUs
     that this process may use.
     """
-    path = os.environ.get("FLUX_HWLOC_XMLFILE")
+    path = os.environ.get(XML_FILE)
     if not path:
         return None
     from pytest_flux.protocol.hwloc import Topology
 
     try:
         topology = Topology(decode_text(read_regular(path, MAX_CONFIG_FILE), path))
-        node = topology.node(topology.hostname() or gethostname())
-        count = node.cores.bit_count() if _NOT_THIS_SYSTEM in os.environ else topology.cores_with(allowed_cpus())
+        node = topology.node(topology.hostname() or "")
+        count = node.cores.bit_count() if norestrict or _is_other_system() else topology.cores_with(allowed_cpus())
         if count:
             return node._replace(cores=(1 << count) - 1)
         reason = f"it has none of this machine's CPUs; set {_NOT_THIS_SYSTEM}=1"
     except (OSError, ProtocolError) as error:
         reason = str(getattr(error, "strerror", error))
-    note(f"FLUX_HWLOC_XMLFILE={path}", f"using the resources of this machine instead: {reason}")
+    note(f"{XML_FILE}={path}", f"using the resources of this machine instead: {reason}")
     return None
 
 
-def gpu_count() -> int:
+def gpu_count(*, norestrict: bool = False) -> int:
     """The number of gpus that the drivers report."""
-    if (described := described_node()) is not None:
+    if (described := described_node(norestrict=norestrict)) is not None:
         return described.gpus.bit_count()
     nvidia = len(glob.glob("/proc/driver/nvidia/gpus/*")) or len(glob.glob("/dev/nvidia[0-9]*"))
     return nvidia + _rocm_count()

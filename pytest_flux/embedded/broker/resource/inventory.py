@@ -333,18 +333,19 @@ class Inventory:
 
     def _discover(self) -> ResourceSet:
         """Use the resources of this host for every broker. As in flux-core, each broker offers all of them."""
-        if (node := described_node()) is not None:
-            return ResourceSet(dict.fromkeys(range(self._size), node))
-        if (modelled := self._modelled()) is not None:
-            return modelled
-        cores, gpus = (1 << core_count()) - 1, (1 << gpu_count()) - 1
-        return ResourceSet({rank: Node(self._attributes.host_of(rank), cores, gpus) for rank in range(self._size)})
+        norestrict = self._attributes.norestrict
+        if (node := described_node(norestrict=norestrict)) is None:
+            if (modelled := self._modelled()) is not None:
+                return modelled
+            node = Node("", (1 << core_count(norestrict=norestrict)) - 1, (1 << gpu_count(norestrict=norestrict)) - 1)
+        hosts = (node.hostname or self._attributes.host_of(rank) for rank in range(self._size))
+        return ResourceSet({rank: node._replace(hostname=host) for rank, host in enumerate(hosts)})
 
     def _modelled(self) -> ResourceSet | None:
-        """What the brokers of a job find on fake nodes: the cores and gpus that they are bound to; otherwise None."""
+        """What the brokers of a job find on fake nodes: their part, or with norestrict all; otherwise None."""
         if not self._attributes.has_fake_nodes or self._enclosing is None:
             return None
-        given = self._enclosing.resources()
+        given = self._enclosing.all_resources() if self._attributes.norestrict else self._enclosing.resources()
         nodes = {} if given is None else {node.hostname: _as_bound(node) for node in given.nodes.values()}
         hosts = [self._attributes.host_of(rank) for rank in range(self._size)]
         return ResourceSet(dict(enumerate(nodes[host] for host in hosts))) if nodes.keys() >= set(hosts) else None

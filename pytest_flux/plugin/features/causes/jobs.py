@@ -32,7 +32,7 @@ _USE_A_CLOCK = (
     "@pytest.mark.flux(clock='manual'), and wait with wait_all() or inside `with flux_instance.clock.follow():`"
 )
 _OF_EXCEPTIONS = {
-    "alloc": ("unsatisfiable", "request less, or get more nodes, cores or GPUs with size= or cluster= in the marker"),
+    "alloc": ("unsatisfiable", "request less, or get more with cores=, gpus=, size= or cluster= in the marker"),
     "timeout": ("time-limit", ""),
     "dependency": ("dependency-failed", ""),
     "cancel": ("job-canceled", ""),

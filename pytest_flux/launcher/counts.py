@@ -1,0 +1,112 @@
+"""``--test-cores`` and ``--test-gpus``: make each broker offer these counts, whatever the machine has.
+
+Brokers discover their resources in a generated topology (see ``environment/topology.py``). They prefer configured
+and saved resources to discovered ones, so the counts cannot be combined with those.
+"""
+
+from __future__ import annotations
+
+import contextlib
+
+from pytest_flux.embedded.broker.resource import discovery
+from pytest_flux.environment import topology
+from pytest_flux.launcher.spec import LaunchError
+from pytest_flux.protocol.hwloc import encode_topology
+from pytest_flux.protocol.json_value import value_at
+from pytest_flux.protocol.options import Option, OptionExit, OptionParser
+from pytest_flux.protocol.record import NamedTuple
+from pytest_flux.protocol.resource_set import ResourceSet
+from pytest_flux.system.unpatched import open, os
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Mapping
+    from typing import Any
+
+    from pytest_flux.launcher.engine import Engine
+    from pytest_flux.launcher.spec import LaunchSpec
+
+_BROKER_OPTIONS = (
+    Option("verbose", "v", "[LEVEL]", optional=True),
+    Option("setattr", "S", "ATTR=VAL"),
+    Option("config-path", "c", "PATH"),
+    Option("conf", argument="VALUE"),
+)
+_RESOURCE_KEYS = ("fake-resources", "resource.config", "resource.path")
+
+
+class Source(NamedTuple):
+    """Something else that determines the resources, and the counts that a broker must find in order to use them."""
+
+    description: str
+    cores: int | None = None
+    gpus: int | None = None
+
+
+def write_topology(spec: LaunchSpec, engine: Engine, rundir: str) -> None:
+    """Write the topology for the counts of a spec into the rundir. Raises OSError."""
+    cores = spec.cores or discovery.core_count(obeys_quota=engine.kind == "embedded")
+    # Embedded brokers are forks of this process, and must not inherit what it has found.
+    discovery.forget()
+    with open(f"{rundir}/{topology.FILE}", "w", encoding="utf-8") as file:
+        file.write(encode_topology(cores, spec.gpus or 0))
+
+
+def check_counts(spec: LaunchSpec, environ: Mapping[str, str]) -> None:
+    """Raise LaunchError if the counts on the command line of `flux-start` would have no effect."""
+    if source := find_other_source(spec, environ):
+        counts = {"cores": spec.cores, "gpus": spec.gpus}
+        given = " ".join(f"--test-{name}={count}" for name, count in counts.items() if count is not None)
+        raise LaunchError(f"{given}: the resources already come from {source.description}; remove one of the two")
+
+
+def find_other_source(spec: LaunchSpec, environ: Mapping[str, str]) -> Source | None:
+    """What would override the counts of a spec. Invalid options and files are left for the broker to report."""
+    if spec.recovery:
+        return Source("the state that the recovery opens")
+    if spec.sysconfig:
+        return Source("the configuration of the system instance")
+    try:
+        options = OptionParser("flux-broker", _BROKER_OPTIONS, "").parse(spec.broker_opts)
+    except OptionExit:
+        return None
+    path = spec.config_path or options.get("config-path") or environ.get("FLUX_CONF_DIR")
+    config = _read_config(path, (*options.all("conf"), *spec.conf))
+    for key in _RESOURCE_KEYS:
+        if value_at(config, *key.split(".")) is not None:
+            return Source(f"the cluster or the configuration ({key})")
+    attributes = dict(setting.partition("=")[::2] for setting in (*spec.setattrs, *options.all("setattr")))
+    # An archive replaces the database of the statedir.
+    name = "statedir" if attributes.get("content.restore", "auto") == "auto" else "content.restore"
+    for node in _saved_resources(attributes.get(name, "")).nodes.values():
+        cores, gpus = node.cores.bit_count(), node.gpus.bit_count()
+        if (cores, gpus) != (spec.cores or cores, spec.gpus or 0):
+            return Source(f"{name}={attributes[name]}, which was saved with cores={cores}, gpus={gpus}", cores, gpus)
+    return None
+
+
+def _read_config(path: str | None, values: Iterable[str]) -> dict[str, Any]:
+    from pytest_flux.embedded.broker.core.config import ConfigError, load_config, update_config
+
+    config: dict[str, Any] = {}
+    with contextlib.suppress(ConfigError):
+        if path and not _is_stream(path):
+            config = load_config(path)
+        for value in values:
+            if not _is_stream(value):
+                update_config(config, value)
+    return config
+
+
+def _saved_resources(path: str) -> ResourceSet:
+    if os.path.exists(path) and not _is_stream(path):
+        from pytest_flux.postmortem.dump import open_dump
+
+        with contextlib.suppress(OSError, ValueError), open_dump(path) as dump:
+            return ResourceSet.decode(dump.kvs.get_json("resource.R"))
+    return ResourceSet()
+
+
+def _is_stream(path: str) -> bool:
+    """Whether reading this file would take its content away from the broker."""
+    return os.path.exists(path) and not (os.path.isfile(path) or os.path.isdir(path))
