@@ -11,8 +11,9 @@ from pytest_flux.instance.errors import InstanceError
 from pytest_flux.instance.flux_instance import FluxInstance
 from pytest_flux.instance.lifecycle import Lifecycle
 from pytest_flux.instance.log import InstanceLog, LogText
-from pytest_flux.instance.settings import Settings
+from pytest_flux.instance.settings import COUNTS, Settings
 from pytest_flux.protocol.errors import FluxError, ProtocolError
+from pytest_flux.protocol.resource_set import ResourceSet
 from pytest_flux.protocol.stdlog import decode_entry, format_stderr, format_timestamp
 from pytest_flux.system.unpatched import os, time
 
@@ -137,6 +138,16 @@ class AttachedLifecycle(Lifecycle):
                 continue
             if entry.timestamp >= first:
                 yield format_stderr(entry, local=True)
+
+
+def offered_counts(instance: FluxInstance) -> dict[str, int]:
+    """The ``cores`` and ``gpus`` of each node of an instance; empty if its nodes differ, or it does not tell."""
+    try:
+        nodes = ResourceSet.decode(instance.client.rpc("resource.status", nodeid=0).get()["R"]).nodes.values()
+    except (FluxError, ProtocolError):
+        return {}
+    counts = {(node.cores.bit_count(), node.gpus.bit_count()) for node in nodes}
+    return dict(zip(COUNTS, counts.pop(), strict=True)) if len(counts) == 1 else {}
 
 
 def attached_instance(uri: str, settings: Settings) -> FluxInstance:
