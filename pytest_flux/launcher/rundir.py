@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import stat
 
+from pytest_flux.environment import topology
 from pytest_flux.environment.temporary_rundir import MAX_RUNDIR, make_temporary_directory, temporary_parent
 from pytest_flux.launcher.command import CONF_FILE
 from pytest_flux.launcher.spec import LaunchError, LaunchSpec
@@ -168,7 +169,7 @@ def _remove_files_of_brokers(directory: Rundir) -> None:
             path = f"{rundir}/{name}"
             kind, _, rank = name.partition("-")
             is_named_by_us = name == "start" or kind == "tbon" or (kind == "local" and rank[:1].isdecimal())
-            if (is_named_by_us and stat.S_ISSOCK(os.lstat(path).st_mode)) or name == CONF_FILE:
+            if (is_named_by_us and stat.S_ISSOCK(os.lstat(path).st_mode)) or name in (CONF_FILE, topology.FILE):
                 os.unlink(path)
         # Remove the directory bin, which brokers create for a link to the flux command.
         if not directory.had_bin and os.path.islink(f"{rundir}/bin/flux"):
