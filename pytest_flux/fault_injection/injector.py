@@ -32,7 +32,7 @@ _SETTLE_TIMEOUT = 5.0
 
 def tell(history: History) -> str:
     """Format a history, with one line for each entry."""
-    return "\n".join(f"{time:%d %H:%M:%S} {what}" for time, what in history)
+    return "\n".join(f"{time:%Y-%m-%d %H:%M:%S} {what}" for time, what in history)
 
 
 class Faults:

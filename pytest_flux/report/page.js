@@ -487,7 +487,7 @@ function showDepth(instance) {
     const box = inner.getBoundingClientRect();
     const time = view.origin + view.from + (event.clientX - box.left) / box.width * (view.to - view.from);
     const at = found => (found.filter(step => step[0] <= time).pop() || [0, 0])[1];
-    tip(event, `${at(waiting)} waiting, ${at(running)} running`);
+    tip(event, `${at(waiting)} pending, ${at(running)} running`);
   });
   inner.addEventListener("pointerleave", hideTip);
 }

@@ -6,7 +6,7 @@
 "use strict";
 (() => {
 const data = JSON.parse(document.getElementById("data").textContent);
-const AXIS = 18, GUTTER = 70;
+const AXIS = 18, GUTTER = 70, NAMED_USERS = 10;
 const count = data.start.length;
 const whole = {from: 0, to: Math.max(data.end.reduce((a, b) => Math.max(a, b), 0), 1e-6)};
 let view = {...whole};
@@ -172,13 +172,13 @@ function drawCurve(id, curve, most, name) {
 function drawSchedule() {
   const plot = begin("schedule"), {context, width, height} = plot;
   const across = width / (view.to - view.from), down = height / data.processors;
-  const gap = down > 4 ? 1 : 0;
+  const gap = down > 4 ? 1 : 0, otherColour = colour("--idle");
   context.save();
   context.rect(GUTTER, 0, width, height);
   context.clip();
   for (const [job, low, high] of parts) {
     if (data.end[job] < view.from || data.start[job] > view.to) continue;
-    context.fillStyle = colours[data.user[job]];
+    context.fillStyle = colours.get(data.user[job]) ?? otherColour;
     const long = (data.end[job] - data.start[job]) * across;
     context.fillRect(GUTTER + (data.start[job] - view.from) * across, height - high * down, long > 4 ? long - 0.5 : long,
       (high - low) * down - gap);
@@ -191,6 +191,25 @@ function draw() {
   drawCurve("busy", busy, data.processors, "--run");
   drawCurve("waiting", waiting, waiting.most, "--wait");
   drawSchedule();
+}
+
+// -- the legend
+
+function userColours() {  // only for the users with the most processor time, because more colours would look alike
+  const used = data.users.map(() => 0);
+  data.user.forEach((user, job) => { used[user] += data.size[job] * (data.end[job] - data.start[job]); });
+  const users = [...used.keys()].sort((one, other) => used[other] - used[one]).slice(0, NAMED_USERS);
+  // With the golden angle between their hues, successive users get very different colours.
+  return new Map(users.map((user, index) =>
+    [user, `hsl(${Math.round(210 + index * 137.5) % 360} 55% ${index < NAMED_USERS / 2 ? 60 : 38}%)`]));
+}
+
+function addToLegend(text, background) {
+  const key = document.createElement("span"), swatch = document.createElement("i");
+  swatch.className = "swatch";
+  swatch.style.background = background;
+  key.append(swatch, text);
+  byId("legend").append(key);
 }
 
 // -- zoom
@@ -251,8 +270,9 @@ if (data.refused.length) {
 }
 const busy = steps(data.start, data.end, job => data.size[job]);
 const waiting = steps(data.submit, data.start, () => 1);
-// With the golden angle between their hues, successive users get very different colours.
-const colours = data.users.map((_, user) => `hsl(${Math.round(210 + user * 137.5) % 360} 55% 55%)`);
+const colours = userColours();
+for (const [user, background] of colours) addToLegend(`user ${data.users[user] || "unknown"}`, background);
+if (data.users.length > colours.size) addToLegend("other users", "var(--idle)");
 const parts = place();
 for (const canvas of document.querySelectorAll("canvas")) steer(canvas);
 byId("schedule").addEventListener("pointermove", showTip);

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import math
 import re
 
 import pytest
@@ -30,6 +31,7 @@ REPORT = """
       faults: texts(".fault-label"), outline: getComputedStyle(document.querySelector("#timeline .k-timeout")).stroke,
       facts: Object.fromEntries(texts("#facts dt").map((name, index) => [name, texts("#facts dd")[index]])),
       colours: [fill("#timeline .k-timeout"), fill("#legend .k-timeout")],
+      pending: fill("#depth .waiting"), running: fill("#depth .running"),
     }));
 """
 
@@ -50,4 +52,6 @@ def test_a_large_fake_cluster(pytester, run_pytest, tmp_path):
     assert {"3 h 30 min", "4 h 10 min", "solver '<b>a b</b>'"} <= set(shown["cells"])
     assert {"completed", "timeout", "fault"} <= set(shown["legend"])
     assert shown["depth"] == ["pending", "running"]
+    pending, running = ([int(part) for part in re.findall(r"\d+", shown[name])] for name in ("pending", "running"))
+    assert math.dist(pending, running) > 150
     assert shown["colours"][0] == shown["colours"][1]

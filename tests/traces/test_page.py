@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from pathlib import Path
 
 import pytest
@@ -65,3 +66,12 @@ def test_a_page_in_a_browser(tmp_path: Path) -> None:
         )
         == 1
     )
+
+
+@pytest.mark.slow
+def test_the_legend_names_the_largest_users(tmp_path: Path) -> None:
+    jobs = [TraceJob(str(size), 0.0, 10.0, size, 10.0, f"<b>{size}") for size in range(1, 13)]
+    pytest_flux.replay(jobs, 16).write_html(tmp_path / "page.html")
+    shown = open_page(tmp_path / "page.html", tmp_path / "profile", screenshot=Path("legend.png"))
+    names = dict(re.findall(r'<i class="swatch" style="([^"]+)"></i>([^<]+)', shown.dom))
+    assert list(names.values()) == [*(f"user &lt;b&gt;{size}" for size in range(12, 2, -1)), "other users"]

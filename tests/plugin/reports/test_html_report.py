@@ -206,7 +206,7 @@ def test_times_are_by_the_clock_of_the_instance(run: Run, pytester: pytest.Pytes
     spans = {name.rpartition("::")[2]: span for name, span in (first["spans"] | last["spans"]).items()}
     assert spans == {"test_one": [start, start + 3600], "test_two": [start + before, last["ended"]]}
     assert last["faults"] == [[start + before + 4800, 'refuse(at="80m") begins']]
-    result.stdout.fnmatch_lines(["*flux: faults (flux_instance)*", '01 0?:20:00 refuse(at="80m") begins'])
+    result.stdout.fnmatch_lines(["*flux: faults (flux_instance)*", '2000-01-01 0?:20:00 refuse(at="80m") begins'])
     assert "refuse(" in data["tests"][-1]["text"]
 
 
