@@ -157,25 +157,20 @@ Causes
 
 These are shown if a test fails or seems stuck: first the events in the order in which they happened, then the
 conditions that still last. They did not necessarily cause the failure: for example, the list includes jobs that the
-test made fail on purpose. See `Failures <failures.rst#remedies>`_ for when a remedy is suggested.
+test made fail on purpose. See `Failures <failure-details.rst#remedies>`_ for when a remedy is suggested.
 
 {cause}"""
 SUPPORTED = """\
-Supported commands and services
-===============================
-
-This page is generated from the embedded broker's tables. See also the `differences from flux-core <embedded.rst>`_.
-
-Commands
---------
+Supported commands
+------------------
 
 {commands}
 ``flux clock`` and ``flux replay`` exist only in pytest-flux, not in flux-core. ``flux account`` needs a
 site with `banks <banks.rst>`_.
 Not implemented: {lacking}.
 
-Services
---------
+Supported services
+------------------
 
 Every service also implements ``disconnect`` and ``stats-get``, and services that are modules in flux-core implement
 {common}. Other requests fail, usually with ``ENOSYS``.
@@ -186,29 +181,15 @@ The embedded broker
 ===================
 
 When Flux is not installed, tests run on the embedded broker, which is written in Python. It runs on one host and
-speaks flux-core's protocols, so flux-core's tools, its Python bindings and MPI programs work with it. Driven by the
-commands of flux-core 0.88, it passes {passed:,} of the {tests:,} tests in {files} files of flux-core's own suite.
+speaks flux-core's protocols, so flux-core's tools, its Python bindings and MPI programs work with it. It passes
+most of `flux-core's own tests <#compatible-test-suites>`_.
 
 This page groups the known differences by their effect on a test (the classification is model-labelled). A difference
 is *lenient* if the embedded broker is more forgiving than flux-core, and *strict* if it is less so. Differences
 in wording and statistics are listed only in ``tests/parity/differences.py``.
 
-What an owner's test cannot show
---------------------------------
-
-By default a test owns its instance, on either broker. On a cluster, the same code runs as a guest of the system
-instance. A guest has fewer rights than the owner. So a test can pass, even in pedantic mode, although the code would
-fail on a cluster because it:
-
-* submits waitable jobs or jobs with an urgency above 16, or uses ``flux job wait`` or ``flux queue drain``;
-* uses the primary KVS namespace, ``flux exec``, ``flux dmesg``, the job manager's journal or a service of its own;
-* extends a running job, or updates a job beyond the limits of its queue;
-* expects more than 10 MiB of a job's output in the KVS;
-* needs ``FLUX_URI``, or takes that variable as a sign that it runs inside an allocation, or assumes that it runs on
-  rank 0.
-
-Run the test `as a guest <guests.rst>`_ to find these faults. If the site's configuration allows guests, the terminal
-summary names the tests that ran as the owner and did any of these things. It cannot detect those in the last item.
+On either broker, a test has more rights than a user of a cluster, even in pedantic mode, unless it runs
+`as a guest <guests.rst>`_.
 
 Lenient and undetected
 ----------------------
@@ -233,7 +214,82 @@ Strict
 
 A test that runs into one of these differences fails on the embedded broker, although it can pass on a cluster.
 
-{strict}"""
+{strict}
+{supported}
+Compatible test suites
+----------------------
+
+The embedded broker of pytest-flux 0.5.1 passes {passed:,} of the {tests:,} tests in {files} files of
+flux-core 0.88's suite. For this figure, only the broker is replaced. The tests use flux-core's own commands, so the
+figure says nothing about our ``flux`` command.
+
+The following suites run unmodified on the embedded broker with the ``bindings`` extra. Every test has the same
+outcome as it does on flux-core 0.88 with flux-core's own bindings, so the failures below occur there too.
+
+.. list-table::
+   :header-rows: 1
+   :widths: 20 12 68
+
+   * - Suite
+     - Passed
+     - Command (in its repository)
+   * - Parsl
+     - 10 of 10
+     - ``flux-start -s1 pytest parsl/tests/test_flux.py --config local``
+   * - executorlib
+     - 37 of 37
+     - ``flux-start -s1 python -m pytest FILE`` for ``test_spawner_flux.py``, ``test_flux_job.py``,
+       ``test_flux_job_plot.py`` and ``test_flux_cluster.py``
+   * - pysqa
+     - 11 of 11
+     - ``cd tests && flux-start -s1 pytest integration/test_flux_integration.py unit/wrapper/test_flux.py``
+   * - flux-accounting
+     - 818 of 820
+     - ``cd t && flux-start -s1 flux python python/t1001_db.py``, and so on; ``flux-start -s1
+       ./t1007-flux-account-users.t`` and the other 35 scripts that do not load its C plugin. Two tests fail if the
+       user is called ``root``
+   * - flux-schedbench
+     - 226 of 226
+     - ``cd t && flux-start -s1 ./t6020-schedbench.t``; ``flux-start -s1 sh -c 'FLUX=$(which flux) flux python
+       python/t6000-schedbench-bulkrun.py'``, and so on
+   * - maestrowf
+     - 3 of 4
+     - See below
+   * - flux-restful-api
+     - 4 of 5
+     - ``flux-start -s1 pytest tests/test_api.py``
+   * - ReFrame
+     - 1 of 1
+     - ``flux-start -s1 reframe -C examples/howto/flux/settings.py -c examples/howto/flux -r``
+   * - flux-batch
+     - 1 of 1
+     - ``flux-start -s1 python -m pytest tests``
+   * - flux-mcp
+     - 18 of 26
+     - The same command as for flux-batch, while ``python -m flux_mcp.server.fastmcp`` runs in the instance
+   * - psij-python
+     - 0 of 17
+     - ``PYTHONPATH=src:tests/plugins1:tests/plugins2 flux-start -s1 python -m pytest tests --executors=flux``;
+       flux-core 0.88 rejects the default task count; pass
+       ``ResourceSpecV1(process_count=1, cpu_cores_per_process=1)``
+
+With ``--pedantic``, five more tests fail. Four pysqa tests have races: they expect a job to be running just after
+submitting it, or cancel a job after canceling its dependency. One flux-schedbench test configures the
+``[modules]`` table, which embedded brokers ignore.
+
+maestrowf needs a queue named ``pdebug``, and named queues must be started explicitly:
+
+.. code-block:: console
+
+    $ flux-start -s2 --conf='queues.pdebug={{}}' --conf='policy.jobspec.defaults.system.queue="pdebug"' \\
+        sh -c 'flux queue start --all && pytest tests/integration/test_flux.py'
+
+flux-accounting and flux-schedbench must be configured first (``./configure`` looks for flux-core). They also need the
+``PYTHONPATH`` from their ``t/Makefile.am``.
+
+Some suites have extra requirements: ``'pytest<8'`` (Parsl), ``pytest-cov`` (maestrowf), ``'fastmcp<3'`` (flux-mcp),
+and ``mpi4py mpich pysqa==0.4.4 h5py pygraphviz networkx ipython`` (executorlib).
+"""
 
 
 def render() -> dict[str, str]:
@@ -242,10 +298,9 @@ def render() -> dict[str, str]:
         "../pytest_flux/settings/generated.py": TYPED_SETTINGS["render"](),
         "reference.rst": _reference(),
         "findings.rst": _findings(),
-        "supported.rst": _supported(),
         "embedded.rst": _embedded(),
         "environment.rst": _environment(),
-        "versions.rst": _versions(),
+        "install.rst": _versions(),
     }
 
 
@@ -275,7 +330,7 @@ def _versions() -> str:
         f"   * - {each.title}\n     - {each.since}\n     - {each.otherwise}\n"
         for each in sorted(features, key=lambda each: parse_release(each.since))
     )
-    start, header, rest = (DOCS / "versions.rst").read_text(encoding="utf-8").partition("- With older releases\n")
+    start, header, rest = (DOCS / "install.rst").read_text(encoding="utf-8").partition("- With older releases\n")
     return start + header + rows + rest[rest.index("\n\n") + 1 :]
 
 
@@ -294,6 +349,7 @@ def _embedded() -> str:
         files=known["FILES"],
         tests=known["TESTS"],
         passed=known["PASSED"],
+        supported=_supported(),
         undetected=table("undetected"),
         lenient=table("lenient"),
         ignored="".join(

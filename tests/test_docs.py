@@ -50,6 +50,18 @@ def _links(page: Path) -> set[str]:
     return {found[1] or found[2] for found in _LINK.finditer(page.read_text(encoding="utf-8"))}
 
 
+def _anchor(title: str) -> str:
+    return "-".join(re.findall(r"[a-z0-9]+", title.lower()))
+
+
+def _exists(page: Path, section: str) -> bool:
+    """Whether there is such a page, with a section of this title or anchor if one is given."""
+    if not page.exists():
+        return False
+    titles = re.findall(r"^(.+)\n[-=~]+$", page.read_text(encoding="utf-8"), re.MULTILINE)
+    return not section or _anchor(section) in map(_anchor, titles)
+
+
 def _find(path: str) -> Path | None:
     return next((place / path for place in (PACKAGE, ROOT) if (place / path).exists()), None)
 
@@ -88,14 +100,15 @@ def _problem(reference: str) -> str | None:
     return f"{reference}: {reason}; {wanted} is in {', '.join(moved) or 'no file'}"
 
 
-@pytest.mark.parametrize("page", ["reference.rst", "supported.rst", "embedded.rst", "versions.rst"])
+@pytest.mark.parametrize("page", ["reference.rst", "embedded.rst", "install.rst"])
 def test_written_pages_are_current(page: str) -> None:
     pages = runpy.run_path(str(DOCS / "reference.py"))["render"]()
     assert (DOCS / page).read_text(encoding="utf-8") == pages[page], "run: python docs/reference.py"
 
 
 def test_only_what_works_is_listed_as_supported() -> None:
-    listed = set(re.findall(r"[\w-]+", (DOCS / "supported.rst").read_text(encoding="utf-8")))
+    _, _, supported = (DOCS / "embedded.rst").read_text(encoding="utf-8").partition("Supported commands\n")
+    listed = set(re.findall(r"[\w-]+", supported))
     assert {"view-user", "view_user", "undrain"} <= listed
     assert listed & {"add-bank", "show-usage", "topo-get", "register-backing"} == set()
 
@@ -157,6 +170,19 @@ def test_index_leads_to_the_map_and_to_contributing() -> None:
 )
 def test_links_lead_somewhere(page: Path) -> None:
     assert [link for link in _links(page) if not (page.parent / link).exists()] == []
+    sections = re.findall(r"<([\w./-]*)#([\w-]+)>`_", page.read_text(encoding="utf-8"))
+    assert [(file, anchor) for file, anchor in sections if not _exists(page.parent / (file or page), anchor)] == []
+
+
+def test_messages_and_comments_name_pages_and_sections_that_exist() -> None:
+    mention = re.compile(r'(?:"([^"\n]+)" in )?docs/([\w/-]+\.rst)(?:#([\w-]+))?')
+    named = {
+        (page, title or anchor)
+        for path in [*PACKAGE.rglob("*.py"), *PACKAGE.rglob("*.bash")]
+        for title, page, anchor in mention.findall(path.read_text(encoding="utf-8"))
+    }
+    assert ("sandbox.rst", "Without bubblewrap") in named
+    assert [(page, section) for page, section in named if not _exists(DOCS / page, section)] == []
 
 
 def test_modules_name_files_that_exist() -> None:

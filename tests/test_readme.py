@@ -17,7 +17,7 @@ from tests.conftest import LEFT_OUT
 
 ROOT = Path(__file__).parent.parent
 README = ROOT / "README.rst"
-PAGES = [README, *(ROOT / "docs" / f"{name}.rst" for name in ("flux-start", "failures"))]
+PAGES = [README, *(ROOT / "docs" / f"{name}.rst" for name in ("flux-start", "failure-details"))]
 
 _VARIES = (
     (re.compile(r"^[A-Z][a-z]{2} [ \d]\d \d\d:\d\d:\d\d\.\d{6} \S+ \d{4}", re.MULTILINE), "TIME"),
@@ -80,7 +80,7 @@ def test_command_prints_what_it_says(command: str, output: str) -> None:
     path = f"{os.path.dirname(sys.executable)}:{os.environ.get('PATH', os.defpath)}"
     if shutil.which(program, path=path) is None:
         pytest.skip(f"{program} is not installed")
-    environ = {**os.environ, "PATH": path, "SHELL": "/bin/bash", "PYTEST_ADDOPTS": _as_on_a_laptop()}
+    environ = {**os.environ, "PATH": path, "COLUMNS": "80", "SHELL": "/bin/bash", "PYTEST_ADDOPTS": _as_on_a_laptop()}
     # With the last two pytest tells more.
     for name in ("TMPDIR", "CI", "BUILD_NUMBER"):
         environ.pop(name, None)
@@ -98,11 +98,10 @@ def test_command_prints_what_it_says(command: str, output: str) -> None:
 
 
 @pytest.mark.slow
-def test_first_screen_shows_the_fixture_and_it_works(pytester, tmp_path_factory):
-    first_screen = "\n".join(README.read_text(encoding="utf-8").splitlines()[:27])
+def test_first_screen_shows_the_fixture_and_it_works(pytester):
+    first_screen = "\n".join(README.read_text(encoding="utf-8").splitlines()[:24])
+    assert first_screen.count("python3 -m venv") == 2
     (code,) = (block for block in _blocks(first_screen + "\n\n") if "def test" in block)
     assert "flux_instance" in code
     pytester.makepyfile(code)
-    # Below pytester's own directory, tmp_path would be too long for a run directory.
-    basetemp = f"--basetemp={tmp_path_factory.mktemp('t')}"
-    pytester.runpytest_subprocess("--flux-broker=embedded", basetemp).assert_outcomes(passed=code.count("def test"))
+    pytester.runpytest_subprocess("--flux-broker=embedded").assert_outcomes(passed=1)

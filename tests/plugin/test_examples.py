@@ -87,7 +87,7 @@ def test_starter(pytester):
 @pytest.mark.slow
 @pytest.mark.since("0.88", "the manual describes that release")
 def test_instance_for_several_ci_steps(pytester, engine, monkeypatch):
-    write_snippets(ROOT / "docs" / "developing.rst", pytester.path)
+    write_snippets(ROOT / "docs" / "ci.rst", pytester.path)
     pytester.makepyfile("def test(flux_instance): assert flux_instance.run('flux job last').returncode == 0")
     # The steps choose their broker by PATH.
     places = [os.path.dirname(sys.executable), os.environ["PATH"] if engine == "system" else os.defpath]

@@ -1,4 +1,4 @@
-"""The settings that only work on the site itself. docs/cluster.rst lists them for users."""
+"""The settings that only work on the site itself. docs/limits.rst lists them for users."""
 
 from __future__ import annotations
 
