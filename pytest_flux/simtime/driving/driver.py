@@ -212,14 +212,17 @@ class Driver(Follower):
         is_known = self.due > self.now and not self.link.is_busy and not self._answers_late
         return (self.rounds, self.requests, self.due) if is_known else None
 
+    def finish_jumps(self) -> None:
+        """End local jumps, and let the instance catch up. If it has ended, the test finds out for itself."""
+        self.note_effect()
+        if self.failure is None:
+            with suppress(OSError):
+                self._catch_up()
+
     def close(self) -> None:
         """Return to real time."""
-        self.note_effect()
         try:
-            # The last jumps may have been local. If the instance has ended, the test finds out for itself.
-            if self.failure is None:
-                with suppress(OSError):
-                    self._catch_up()
+            self.finish_jumps()
         finally:
             # A thread that outlives the block may be inside a function such as Queue.get().
             clocks = self.monotonic.remembered | ({"monotonic"} if len(self.threads) > 1 else set())

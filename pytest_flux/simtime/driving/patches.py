@@ -174,6 +174,8 @@ def invite_processes(driver: Driver, directory: str, timeout: float) -> Iterator
     with ExitStack() as stack:
         members = Members(directory)
         stack.callback(_dismiss, members, driver.link.uri, timeout)
+        # Once the members have been dismissed, those in jobs forbid the instance to move.
+        stack.callback(driver.finish_jumps)
         share_with(members)
         stack.callback(share_with, None)
         # A former member still has its patches.
