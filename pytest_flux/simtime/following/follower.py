@@ -8,29 +8,19 @@ from __future__ import annotations
 
 import math
 
-from pytest_flux.feature_support.waiting import GREETING
 from pytest_flux.simtime import thresholds
 from pytest_flux.simtime.errors import ClockError
 from pytest_flux.simtime.following import board as shared
 from pytest_flux.simtime.following.effects import Effects
 from pytest_flux.simtime.following.event_loops import find_waiting_line
 from pytest_flux.simtime.following.timeline import Timeline
+from pytest_flux.simtime.following.topics import LOOKUPS, only_reads
 from pytest_flux.simtime.following.wait import FollowedThread, Wait
 from pytest_flux.system.unpatched import select
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection
-
-
-_READING = frozenset(
-    {
-        *("attr.get", "attr.list", "clock.now", "config.get", "job-info.lookup", "job-list.job-stats"),
-        *("job-list.list", "job-list.list-id", "job-manager.queue-list", "job-manager.queue-status", "kvs.getroot"),
-        *("kvs.lookup", "kvs.lookup-plus", "resource.status", "sched.resource-status", GREETING),
-    }
-)
-"""Requests that only read, and so cannot change when the next timer of the instance is due."""
 
 
 class Follower(Timeline):
@@ -253,17 +243,18 @@ class Follower(Timeline):
 
     def before_request(self, thread: FollowedThread | None, topic: str) -> None:
         """Prepare the instance for a request; ``thread`` is None if the current thread is not followed."""
-        is_reading = topic in _READING and not self.is_answered_late
+        is_lookup = topic in LOOKUPS and not self.is_answered_late
         if thread is not None:
             if isinstance(thread.error, ClockError):
                 # A thread that polls without a pause has no other wait.
                 thread.check()
             thread.asked += 1
-            thread.patience = round(1000 * (thresholds.PROMPT_RESPONSE if is_reading else thresholds.OTHER_RESPONSE))
-        if is_reading:
+            thread.patience = round(1000 * (thresholds.PROMPT_RESPONSE if is_lookup else thresholds.OTHER_RESPONSE))
+        if is_lookup:
             self.readings += 1
         else:
             self.note_effect()
+        if self.is_answered_late or not only_reads(topic):
             self.note_event()
-        if thread is not None and (not is_reading or topic == "clock.now"):
+        if thread is not None and (not is_lookup or topic == "clock.now"):
             self._catch_up()
