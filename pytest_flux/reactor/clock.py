@@ -28,12 +28,14 @@ from pytest_flux.system.unpatched import time
 class Timer:
     """A callback that is due at a certain time, unless it is cancelled. With a ``period`` it is called repeatedly."""
 
-    __slots__ = ("callback", "period", "when")
+    __slots__ = ("callback", "period", "userid", "when")
 
     def __init__(self, when: float, callback: Callable[[], object], period: float = 0.0) -> None:
         self.when = when
         self.callback: Callable[[], object] | None = callback
         self.period = period
+        self.userid: int | None = None
+        """The owner of the job that this timer changes; USERID_UNKNOWN if it may change any job that is waiting."""
 
     def cancel(self) -> None:
         """Forget the callback. This does nothing if the callback has already run."""
@@ -53,9 +55,9 @@ class Timers:
         """Whether there is any timer, cancelled or not."""
         return bool(self._heap)
 
-    def count(self) -> int:
-        """The number of timers that are not cancelled."""
-        return sum(timer.callback is not None for _, _, timer in self._heap)
+    def pending(self) -> list[Timer]:
+        """The timers that are not cancelled, in no particular order."""
+        return [timer for _, _, timer in self._heap if timer.callback is not None]
 
     def add(self, timer: Timer) -> Timer:
         """Add a new timer, or put back one that :meth:`take` has removed."""

@@ -114,9 +114,9 @@ class VirtualClock(Clock):
         due = self._timers.due()
         return None if due is None else max(int(due), self._goal)
 
-    def count_timers(self) -> int:
-        """The number of pending timers without a period."""
-        return self._timers.count()
+    def pending_timers(self) -> list[Timer]:
+        """The pending timers without a period."""
+        return self._timers.pending()
 
     def call_later(self, delay: float, callback: Callable[[], None]) -> Timer:
         """See Clock."""

@@ -22,6 +22,7 @@ from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.idset import encode_idset
 from pytest_flux.protocol.job_state import CLEANUP
 from pytest_flux.protocol.schedulers import FLUXION_MODULES, QMANAGER
+from pytest_flux.protocol.simulated_users import SIMULATED_USERIDS
 from pytest_flux.protocol.stdlog import LOG_DEBUG, LOG_ERR, LOG_INFO
 
 TYPE_CHECKING = False
@@ -499,6 +500,11 @@ class Subsystems:
         """The ids of the jobs that have yet to reach the state CLEANUP."""
         jobs = () if self._manager is None else self._manager.table.active.values()
         return [job.id for job in jobs if job.state < CLEANUP]
+
+    def waits_for_site(self) -> bool:
+        """Whether a job, other than those of simulated users, is waiting for resources, a prolog or an epilog."""
+        jobs = () if self._manager is None else self._manager.table.active.values()
+        return any(job.is_queued or job.perilogs for job in jobs if job.userid not in SIMULATED_USERIDS)
 
     def count_job_events(self) -> int:
         """The number of events that all jobs have had so far."""

@@ -10,11 +10,13 @@ pytest.importorskip("time_machine")
 
 SOURCE = """
 import subprocess, time, pytest
+from pytest_flux.plugin.features.stuck import watch
 from pytest_flux.simtime import thresholds
 
 @pytest.mark.flux(clock="manual", stall_timeout=2)
 def test_it(flux_instance, monkeypatch):
     monkeypatch.setattr(thresholds, "STUCK_POLLS", 3)
+    monkeypatch.setattr(watch, "_MOST_STALL_TIMEOUTS", 1.5)
     job = flux_instance.submit_mock({duration!r})
     with flux_instance.clock.follow():
         while True:
@@ -27,7 +29,11 @@ def test_it(flux_instance, monkeypatch):
 @produces("clock-crawls")
 def test_the_loop_and_the_option_are_named(run):
     run(SOURCE.format(duration="30d")).stdout.fnmatch_lines(
-        ["*clock-crawls*the loop at *test_it.py:11 *", '*likely remedy: *stretch="5s"*']
+        [
+            "*for 2 s (stall_timeout), plus 1 s in which*",
+            "*clock-crawls*the loop at *test_it.py:13 *",
+            '*likely remedy: *stretch="5s"*',
+        ]
     )
 
 
@@ -35,7 +41,7 @@ def test_the_loop_and_the_option_are_named(run):
 @avoids("clock-crawls")
 def test_a_loop_that_has_missed_the_end_of_its_job_is_not_merely_slow(run):
     result = run(SOURCE.format(duration="1s"))
-    result.stdout.fnmatch_lines(["*seems stuck*"])
+    result.stdout.fnmatch_lines(["*seems stuck* for 2 s (stall_timeout)"])
     result.stdout.no_fnmatch_line("*clock-crawls*")
 
 

@@ -57,7 +57,7 @@ class AutoHolds:
         is_idle = (
             self.planned and not self._workload.has_jobs() and all(each.due is None for each in keeper.child_reports)
         )
-        since = [clock.time()] if is_idle and clock.count_timers() <= len(self.planned) else []
+        since = [clock.time()] if is_idle and len(clock.pending_timers()) <= len(self.planned) else []
         # A test may also do nothing but wait for the fault, which is then listed as missed.
         has_lapsed = self._table.has_lapsed("fault", since, thresholds.PLANNED_FAULT_LAPSE)
         return [_PLANNED] if since and not has_lapsed else []

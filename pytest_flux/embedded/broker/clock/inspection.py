@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 
+from pytest_flux.embedded.broker.clock.job_times import JobTimes
 from pytest_flux.embedded.broker.clock.outliving import OutlivingJobs
 from pytest_flux.embedded.broker.clock.root import RootTimekeeper
 from pytest_flux.embedded.broker.clock.sleepers import Sleepers
@@ -45,6 +46,7 @@ class Inspections:
         sleepers: Sleepers,
         table: HoldTable,
         outliving: OutlivingJobs,
+        job_times: JobTimes,
         ask_leader: Callable[[], Leadership],
     ) -> None:
         self.queries = 0
@@ -54,6 +56,7 @@ class Inspections:
         self._sleepers = sleepers
         self._table = table
         self._outliving = outliving
+        self._job_times = job_times
         self._ask_leader = ask_leader
         self._waiting: dict[Request, Sequence[int]] = {}
 
@@ -96,6 +99,7 @@ class Inspections:
             "is_stopped": not leader.is_driven,
             "graced": (leader.graced or 0.0) + (thresholds.LONGEST_GRACE if is_in_grace else 0.0),
             "job_events": keeper.count_job_events(),
+            "job_times": self._job_times.describe(look.members),
             "queries": self.queries,
             "sleeps": [(end, pid not in of_programs.cpu) for pid, end in self._sleepers.real_ends.items()],
             "has_client": not of_programs.cpu.keys().isdisjoint((*report.clients, *self._sleepers.pids)),

@@ -16,6 +16,7 @@ from pytest_flux.embedded.broker import races
 from pytest_flux.embedded.broker.clock.advance import Advance
 from pytest_flux.embedded.broker.clock.auto import AutoHolds
 from pytest_flux.embedded.broker.clock.inspection import Inspections, Leadership
+from pytest_flux.embedded.broker.clock.job_times import JobTimes
 from pytest_flux.embedded.broker.clock.outliving import OutlivingJobs
 from pytest_flux.embedded.broker.clock.polling import Polling
 from pytest_flux.embedded.broker.clock.request_queue import RequestQueue
@@ -86,7 +87,8 @@ class LeadingTimekeeper(RootTimekeeper):
         processes = self._sleepers, self._table, self.outliving
         self.socket = SocketService(self, router, *processes, lambda: bool(self._drivers))
         self.auto = AutoHolds(self, workload, *processes)
-        self.inspections = Inspections(self, reactor, *processes, self._describe_leadership)
+        job_times = JobTimes(self, self._sleepers, self.outliving.directory, workload.waits_for_site)
+        self.inspections = Inspections(self, reactor, *processes, job_times, self._describe_leadership)
         self.stops = Stops(self, self._sleepers, self._halt_for_client)
         self._turn_arbiter = Arbiter()
         # Whether the last look has found holds, and whether time has last moved in spite of them.

@@ -32,6 +32,12 @@ _REASON = (
 )
 
 
+def job_path_of(pid: int) -> str:
+    """The ids of the job of a process and of the jobs around it; empty outside jobs."""
+    variables = environment_of(pid).decode(errors="replace").split("\0")
+    return following.job_path(dict(each.partition("=")[::2] for each in variables))
+
+
 class OutlivingJobs:
     """``live_jobs`` lists the jobs that have yet to reach the state CLEANUP."""
 
@@ -55,9 +61,7 @@ class OutlivingJobs:
 
     def note_off_clock(self, pid: int) -> None:
         """Record that a Python process no longer follows the clock."""
-        variables = environment_of(pid).decode(errors="replace").split("\0")
-        id_path = following.job_path(dict(each.partition("=")[::2] for each in variables))
-        for key in self._jobs.keys() & map(following.job_key, id_path.split("/")):
+        for key in self._jobs.keys() & map(following.job_key, job_path_of(pid).split("/")):
             self._off_clock.add(self._jobs[key])
         if self._has_jumped:
             self.end_jobs()

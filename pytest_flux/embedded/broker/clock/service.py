@@ -13,7 +13,7 @@ from pytest_flux.embedded.broker.clock.table import Look
 from pytest_flux.embedded.broker.clock.timekeeper import FOLLOW, Timekeeper, Workload
 from pytest_flux.embedded.broker.core.service import ALL, LATER, Answer, Later, Request, Service, method
 from pytest_flux.protocol.errors import FluxError, ProtocolError
-from pytest_flux.protocol.message import Message, encode_json
+from pytest_flux.protocol.message import USERID_UNKNOWN, Message, encode_json
 from pytest_flux.protocol.stdlog import LOG_ERR, format_timestamp
 from pytest_flux.reactor.virtual_clock import MICROSECONDS, VirtualClock
 from pytest_flux.simtime.holds import Hold
@@ -223,6 +223,7 @@ class ClockService(Service):
                 self._keeper.call_at_rest(lambda: self._stop_time(request))
 
             self._timers[request] = clock.call_later(max(time - clock.time(), 0.0), due)
+            self._timers[request].userid = USERID_UNKNOWN
             if request.field("passive", bool, False):
                 self._keeper.auto.planned[request] = request.field("until_submission", bool, False)
         if after is not None:

@@ -9,6 +9,7 @@ from collections.abc import Callable, Collection
 
 from pytest_flux.embedded.broker.clock.turns import Turn, Turns
 from pytest_flux.protocol.record import NamedTuple
+from pytest_flux.reactor.virtual_clock import MICROSECONDS
 from pytest_flux.simtime import thresholds
 from pytest_flux.system.process_table import ancestors_of, start_time
 
@@ -22,6 +23,7 @@ if TYPE_CHECKING:
 
 class _Sleep(NamedTuple):
     pid: int
+    job: str
     timers: dict[str, Timer]
 
 
@@ -71,6 +73,8 @@ class Sleepers:
         """The processes whose time has passed."""
         # The number of sleeps so far.
         self.count = 0
+        self.job_woken_at = 0
+        """When a sleep in a job last expired, in microseconds since the start of the clock."""
 
     @property
     def pids(self) -> list[int]:
@@ -92,6 +96,13 @@ class Sleepers:
     def has_deadline(self) -> bool:
         """Whether any process sleeps for a finite time."""
         return bool(self._work) or any(sleep.timers for sleep in self._sleeps.values())
+
+    @property
+    def job_deadlines(self) -> list[float]:
+        """When the sleeps in jobs expire, in microseconds since the start of the clock."""
+        return [
+            each.timers["virtual"].when for each in self._sleeps.values() if each.job and "virtual" in each.timers
+        ]
 
     @property
     def real_ends(self) -> dict[int, float]:
@@ -155,6 +166,8 @@ class Sleepers:
 
         def expire() -> None:
             self._work.pop(channel, None)
+            if turn.job:
+                self.job_woken_at = round(self._reactor.clock.monotonic() * MICROSECONDS)
             if pause is None:
                 self._polling.note_event()
             if or_real:
@@ -179,7 +192,7 @@ class Sleepers:
                 timers["real"] = self._reactor.call_later(seconds, overdue)
             elif not seconds:
                 timers["real"] = self._reactor.call_later(thresholds.INSTANT_TASK_DELAY, wake)
-        self._sleeps[channel] = _Sleep(pid, timers)
+        self._sleeps[channel] = _Sleep(pid, turn.job, timers)
         if turn.is_limit:
             self._watched[channel] = pid, ancestors_of(pid)
 

@@ -93,6 +93,8 @@ class Workload(NamedTuple):
     """The ids of the jobs that have yet to reach the state CLEANUP."""
     initial_program: Callable[[], int]
     """The process id of the initial program, or 0."""
+    waits_for_site: Callable[[], bool] = bool
+    """Whether a job of the test is waiting for resources, a prolog or an epilog."""
 
 
 class Timekeeper:

@@ -168,6 +168,7 @@ class MockExecution:
             self._timer = self._reactor.clock.call_later(
                 self._duration, lambda: self._complete(self._test.get("wait_status", 0))
             )
+            self._timer.userid = self._work.userid
         self._work.callbacks.started(lambda: None)
         self._guest.log("recoverable")
 

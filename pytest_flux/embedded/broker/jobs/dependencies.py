@@ -180,6 +180,7 @@ class Dependencies:
         self._add(job, description)
         delay = max(0.0, begin - self._reactor.clock.time())
         timer = self._reactor.clock.call_later(delay, lambda: self._remove(job, description))
+        timer.userid = job.userid
         self._timers.setdefault(job.id, []).append(timer)
 
     # -- singleton

@@ -13,6 +13,7 @@ from pytest_flux import pedantic
 from pytest_flux.environment.fake_node import node_environ
 from pytest_flux.protocol.duration import parse_duration
 from pytest_flux.protocol.ioencode import decode_io
+from pytest_flux.protocol.message import USERID_UNKNOWN
 from pytest_flux.protocol.resource_set import ResourceSet
 from pytest_flux.protocol.rexec import FLAGS_OUTPUT
 from pytest_flux.protocol.site_model import IDLE
@@ -229,6 +230,7 @@ class IdleCommand(NodeCommand):
         self._start_times = dict.fromkeys(self.hosts, self._clock.time())
         seconds = parse_duration(self._command[1])
         self._timer = self._clock.call_later(seconds, self.skip)
+        self._timer.userid = USERID_UNKNOWN
         if 0 < seconds <= SHORT_SCRIPT:
             # Pedantic mode adds such scripts to tests that have no reason to move their manual clock.
             self._clock.expire_if_unattended(self._timer, seconds)

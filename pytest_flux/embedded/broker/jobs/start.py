@@ -185,6 +185,7 @@ class Start:
         if expiration:
             left = expiration + self._extension(running, expiration) - self._reactor.clock.time()
             running.timer = self._reactor.clock.call_later(max(0.0, left), lambda: self._expired(running.job))
+            running.timer.userid = running.job.userid
 
     def _extension(self, running: Callbacks, expiration: float) -> float:
         """The start delay, if it is a large part of the time limit, and otherwise 0 (flux-config-exec(5)).

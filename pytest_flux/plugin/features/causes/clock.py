@@ -21,6 +21,7 @@ from pytest_flux.system.unpatched import os
 
 if TYPE_CHECKING:
     from pytest_flux.instance.flux_instance import FluxInstance
+    from pytest_flux.simtime.driving.driver import Driver
 
 _BLOCKED = (thread_states.PASSIVE, thread_states.POLLING)
 _PYTHON = re.compile(r"python[\d.]*")
@@ -35,11 +36,18 @@ def state_of(instance: FluxInstance) -> dict[str, Any]:
     return {}
 
 
+def driver_of(uri: str) -> Driver | None:
+    """The driver of this process, if it follows the clock of the instance at ``uri``."""
+    patches = sys.modules.get("pytest_flux.simtime.driving.patches")
+    return None if patches is None else patches.driver_of(uri)
+
+
 def _with_own_view(state: dict[str, Any], uri: str) -> dict[str, Any]:
     """Under ``follow()``, this process may be ahead of the instance, and knows the holds of its own threads."""
-    patches = sys.modules.get("pytest_flux.simtime.driving.patches")
-    if patches is None or (driver := patches.driver_of(uri)) is None:
+    if (driver := driver_of(uri)) is None:
         return state
+    from pytest_flux.simtime.driving import patches
+
     holds = [hold for mover in patches.movers[:] if mover.arbiter.is_running for hold in mover.arbiter.holds]
     # The mover's last look may be older than the wait in which a thread is now.
     holds = [

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterator
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, NamedTuple
@@ -9,6 +10,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from pytest_flux.client.control_connection import connect
 from pytest_flux.client.story import clock_state
 from pytest_flux.client.uri import local_uri
+from pytest_flux.plugin.features.causes.clock import driver_of
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.system.sockets import is_served
 from pytest_flux.system.unpatched import os
@@ -20,14 +22,31 @@ if TYPE_CHECKING:
 _TIMEOUT = 2.0
 _MOST_JOBS = 100
 
+_JUMPING = 2.0
+"""A clock that is this many times as fast as real time is jumping, and not just running beside a hold."""
+
 
 class Progress(NamedTuple):
     """The result of one look at an instance."""
 
     jobs: object
     """A value that changes when a job is submitted or changes state, also in a nested instance."""
-    now: float | None
-    """The virtual time; None without a virtual clock."""
+    now: float = 0.0
+    """The virtual time, if there is a virtual clock."""
+    woken: float = 0.0
+    """When a process in a job of the test last reached the end of a wait."""
+    due: float = math.inf
+    """The next event of such a job."""
+
+    def has_advanced(self, before: Progress, elapsed: float, left: float) -> bool:
+        """Whether the clock has reached or approached a job's event in the ``elapsed`` real seconds since ``before``.
+
+        Beside a job that hangs, time runs towards the job's limit at real speed. So a clock that is this slow counts
+        only if it will arrive within the real seconds that are ``left``.
+        """
+        speed = (self.now - before.now) / elapsed
+        is_approaching = self.due < math.inf and (speed > _JUMPING or self.now + speed * left >= self.due)
+        return speed > 0 and (self.woken > before.now or is_approaching)
 
 
 def open_connection(instance: FluxInstance) -> Flux:
@@ -47,11 +66,15 @@ def measure(instance: FluxInstance) -> Progress | None:
     """Look at an instance. Return None if it does not respond, or runs no jobs."""
     # The test may break or stop the instance at any moment.
     with suppress(Exception), open_connection(instance) as flux:
-        with suppress(FluxError):
+        # An instance that an earlier release has kept alive does not report the times of jobs.
+        with suppress(FluxError, KeyError):
             # Do not ask job-list here: simtime/driving/stalls.py would take that for the polls of a stuck program.
             clock = clock_state(flux)
-            return Progress(clock["job_events"], clock["now"])
-        return Progress(list(_latest_changes(flux, own_jobs(instance))), None)
+            times = clock["job_times"]
+            # This process is ahead of the instance while it has a lease.
+            now = times["now"] if (driver := driver_of(flux.uri)) is None else driver.now / 1e6
+            return Progress(clock["job_events"], now, times["woken"], times["due"] or math.inf)
+        return Progress(list(_latest_changes(flux, own_jobs(instance))))
     return None
 
 

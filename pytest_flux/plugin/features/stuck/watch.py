@@ -4,6 +4,9 @@ There are too many ways to wait for us to recognize them all, so the watch looks
 while none of its instances has a job that is submitted or changes state. That may also be true of a correct, slow
 test. So by default we only explain, and a failure needs ``stall_timeout``.
 
+A test whose virtual clock is on its way to the next event of a job is only slow, usually because it polls. It gets
+the same explanation, but more time. That time is limited too, because a job may sleep in an endless loop.
+
 Endless retries change jobs all the time. They get the explanation, too, but never fail the test.
 """
 
@@ -43,6 +46,9 @@ _LOOKS, _LOOKS_AT_CLUSTER = 20, 4
 _RETRIES = 5
 """This many failures in a row, in a test that has outlasted the timeout, look like endless retries."""
 
+_MOST_STALL_TIMEOUTS = 10
+"""A test fails after this many times its ``stall_timeout`` without a change of a job, whatever its clock does."""
+
 _MOST_ERRORS = 2
 
 _INTERRUPTION_PATIENCE = 1.0
@@ -76,9 +82,10 @@ class Watch:
         self._stall_timeout = stall_timeout or math.inf
         self._thread = _thread.get_ident()
         self._looked_at = self._stuck_since = self._retries_checked_at = time.monotonic()
-        self._jobs: dict[FluxInstance, object] = {}
-        # The virtual time of each instance at the last look, and the instances in which it had moved.
-        self._times: dict[FluxInstance, float | None] = {}
+        # The real seconds after `_stuck_since` at which a clock was last seen on its way to the event of a job.
+        self._extension = 0.0
+        # The last look at each instance with the time when it began, and the instances whose clocks had moved.
+        self._seen: dict[FluxInstance, tuple[progress.Progress, float]] = {}
         self._moving: set[FluxInstance] = set()
         # A look may outlast the phase, and must then leave the next one alone.
         self._lock = _thread.allocate_lock()
@@ -125,13 +132,14 @@ class Watch:
             timeout = math.inf
         looks = _LOOKS_AT_CLUSTER if any(each.lifecycle.history.is_foreign for each in instances) else _LOOKS
         limit, now = min(timeout, self._stall_timeout), time.monotonic()
-        if instances and now < min(self._looked_at + limit / looks, self._stuck_since + limit):
+        if instances and now < min(self._looked_at + limit / looks, self._stuck_since + min(timeout, self._patience)):
             return
         if not instances or is_in_debugger():
-            self._stuck_since = self._retries_checked_at = now
+            self._restart()
+            self._retries_checked_at = now
             return
         self._look(instances)
-        if now - self._stuck_since >= self._stall_timeout:
+        if now - self._stuck_since >= self._patience:
             self._fail(instances)
         elif now - self._stuck_since >= timeout:
             self._explain(instances, timeout)
@@ -140,21 +148,40 @@ class Watch:
             self._retries_checked_at = now
             self._explain_retries(instances)
 
+    @property
+    def _patience(self) -> float:
+        """The real seconds without a change of a job after which the test fails."""
+        return min(self._stall_timeout + self._extension, self._stall_timeout * _MOST_STALL_TIMEOUTS)
+
+    def _restart(self) -> None:
+        self._stuck_since, self._extension = time.monotonic(), 0.0
+
     def _look(self, instances: dict[FluxInstance, str]) -> None:
         self._moving.clear()
         for instance in instances:
+            began = time.monotonic()
             if (seen := progress.measure(instance)) is None:
                 continue
-            if seen.jobs != self._jobs.get(instance):
-                self._stuck_since = time.monotonic()
-            if seen.now != self._times.get(instance, seen.now):
+            before, seen_at = self._seen.get(instance, (None, began))
+            self._seen[instance], now = (seen, began), time.monotonic()
+            left = self._stuck_since + self._stall_timeout * _MOST_STALL_TIMEOUTS - now
+            if before is None or seen.jobs != before.jobs:
+                self._restart()
+            elif not self.failure and seen.has_advanced(before, now - seen_at, left):
+                self._extension = now - self._stuck_since
+            if before is not None and seen.now != before.now:
                 self._moving.add(instance)
-            self._jobs[instance], self._times[instance] = seen
         self._looked_at = time.monotonic()
 
     def _explain(self, instances: dict[FluxInstance, str], timeout: float) -> None:
         text = self._describe_stall(f"{timeout:g} s", instances)
         fails_later = f"The test goes on, and fails after {self._stall_timeout:g} s without a change (stall_timeout)."
+        if self._extension:
+            fails_later = (
+                "The test goes on while virtual time approaches a job's next event, but fails after "
+                f"{self._stall_timeout * _MOST_STALL_TIMEOUTS:g} s without a change "
+                f"({_MOST_STALL_TIMEOUTS} times stall_timeout)."
+            )
         with self._lock:
             if not self._is_closed:
                 self._item.stash[_IS_EXPLAINED] = True
@@ -173,7 +200,10 @@ class Watch:
 
     def _fail(self, instances: dict[FluxInstance, str]) -> None:
         """Interrupt the test. This is repeated: the test may catch the error, or hang again in its cleanup."""
-        text = self.failure or self._describe_stall(f"{self._stall_timeout:g} s (stall_timeout)", instances)
+        duration = f"{self._stall_timeout:g} s (stall_timeout)"
+        if extension := round(self._patience - self._stall_timeout, 1):
+            duration += f", plus {extension:g} s in which virtual time approached a job's next event"
+        text = self.failure or self._describe_stall(duration, instances)
         with self._lock:
             if self._is_closed:
                 return
@@ -191,7 +221,7 @@ class Watch:
             with self.programs.ending():
                 interruption.interrupt_test(self._thread, pytest.fail.Exception(text))
                 _await_interruption()
-        self._stuck_since = time.monotonic()
+        self._restart()
 
     def _describe_stall(self, duration: str, instances: dict[FluxInstance, str]) -> str:
         problem = f"seems stuck: no job has been submitted or changed state for {duration}"

@@ -62,7 +62,7 @@ class Broker:
         self.overlay = SimpleNamespace(online=[], tracers=[], on_change=[])
         self.attributes = Attributes({"clock.mode": "manual", "rundir": rundir})
         self.work = SimpleNamespace(busy=False, unsettled=False, helpers=set(), job_events=0, has_jobs=False)
-        vars(self.work).update(roots=[], spares=[], clients=[], live_jobs=[], initial_program=0)
+        vars(self.work).update(roots=[], spares=[], clients=[], live_jobs=[], initial_program=0, waits_for_site=False)
         workload = Workload(*(lambda name=name: getattr(self.work, name) for name in Workload._fields))
         self.keeper = kind(self.clock, self, self.router, self.overlay, self.attributes, workload)
         self.holds = []
