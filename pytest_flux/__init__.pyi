@@ -1,5 +1,7 @@
 # The public names, for type checkers and editors. `__init__.py` imports each one on first use.
 
+from pytest_flux import bindings as bindings
+from pytest_flux import faults as faults
 from pytest_flux._version import __version__ as __version__
 from pytest_flux.client.aio import AsyncFlux
 from pytest_flux.client.connection import Connection, Rpc

@@ -69,6 +69,8 @@ PLACES = {
 
 _PUBLIC = [name for name in PLACES if name != "__version__"]
 
+_PUBLIC_MODULES = ("bindings", "faults")
+
 _OTHER_NAMES = {
     "'start'": "run launch instance cluster connect broker",
     "'JobFailed'": "JobError JobException JobFailure",
@@ -81,10 +83,12 @@ def find_name(name: str) -> object:
     """Return an attribute of the package. Raises AttributeError."""
     if name == "__all__":
         return _PUBLIC
-    if name not in PLACES:
+    if name not in PLACES and name not in _PUBLIC_MODULES:
         raise AttributeError(f"module 'pytest_flux' has no attribute {name!r}{_hint(name)}")
     from importlib import import_module
 
+    if name in _PUBLIC_MODULES:
+        return import_module(f"pytest_flux.{name}")
     module, _, attribute = PLACES[name].partition(":")
     return getattr(import_module(f"pytest_flux.{module}"), attribute or name)
 
