@@ -13,8 +13,8 @@ import re
 import sys
 from datetime import date, datetime, time
 
-from pytest_flux.embedded.broker.core.files import read_regular
-from pytest_flux.embedded.text_file import checked_text, read_text
+from pytest_flux.embedded.broker.core.files import read_bounded, read_regular
+from pytest_flux.embedded.text_file import checked_text
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.json_value import json_integer, json_real, merge_tables
 from pytest_flux.protocol.limits import MAX_CONFIG_FILE
@@ -95,8 +95,9 @@ class _ParserError(Exception):
 
 
 def _read(path: str, *, waits: bool) -> Config:
+    read = read_bounded if waits else read_regular
     try:
-        text = read_text(path) if waits else checked_text(read_regular(path, MAX_CONFIG_FILE), path)
+        text = checked_text(read(path, MAX_CONFIG_FILE), path)
     except OSError as error:
         raise ConfigError(f"{path}: {error.strerror}") from None
     except ProtocolError as error:

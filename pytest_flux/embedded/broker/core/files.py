@@ -18,7 +18,12 @@ def open_regular(path: str) -> int:
 
 def read_regular(path: str, limit: int) -> bytes:
     """The content of a regular file. Raises OSError; EFBIG if it is longer than ``limit`` bytes."""
-    with open(open_regular(path), "rb") as file:
+    return read_bounded(open_regular(path), limit)
+
+
+def read_bounded(source: str | int, limit: int) -> bytes:
+    """As :func:`read_regular`, for any path or descriptor. This may block, so it is only for the broker's start."""
+    with open(source, "rb") as file:
         data = file.read(limit + 1)
     if len(data) > limit:
         raise OSError(errno.EFBIG, f"longer than the limit of {limit} bytes")
