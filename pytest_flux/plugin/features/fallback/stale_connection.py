@@ -10,6 +10,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from pytest_flux.plugin.instances import run
+from pytest_flux.plugin.instances.sharing.reloads import read_loads, request_log
 
 if TYPE_CHECKING:
     import pytest
@@ -34,8 +35,8 @@ class StaleConnections:
         self._earlier = [each for each in instances if each.lifecycle.can_be_restored]
         # The submissions to each earlier instance that stays running, at the moment when no fixture holds it.
         self._counts: dict[FluxInstance, int | None] = {}
-        # The process of rank 0 with which each instance of the second run has started.
-        self._leaders: dict[FluxInstance, str | None] = {}
+        # The state in which each instance of the second run has started.
+        self._states: dict[FluxInstance, tuple[str, int] | None] = {}
         # The tested code may cache the result of a completed job, and rightly not submit it again.
         self._must_submit = any(map(_has_incomplete_submissions, self._own()))
 
@@ -45,7 +46,7 @@ class StaleConnections:
 
     def pytest_flux_provided(self, held: Held) -> None:
         """Start counting only now, because the teardown of wide fixtures may rightly submit to their instance."""
-        self._leaders[held.instance] = _leader_of(held.instance)
+        self._states[held.instance] = _state_of(held.instance)
         in_use = [each.instance for each in run.pool_of(self._item.config).held]
         for instance in self._earlier:
             if instance not in in_use and instance not in self._counts:
@@ -65,18 +66,30 @@ class StaleConnections:
 
     def _is_untouched(self, instance: FluxInstance) -> bool:
         """Whether nothing was submitted. A restart of the broker or of job-ingest resets the count."""
-        if _count_submissions(instance) != 0 or _leader_of(instance) != self._leaders.get(instance):
+        if _count_submissions(instance) != 0 or _state_of(instance) != self._states.get(instance):
             return False
         with suppress(OSError), instance.lifecycle.history.answering_within(_TIMEOUT):
-            return not instance.jobs
+            return not instance.jobs and not _has_uncounted_rejections(instance)
         return False
 
 
-def _leader_of(instance: FluxInstance) -> str | None:
-    """The process id of rank 0; None if the instance does not tell."""
+def _state_of(instance: FluxInstance) -> tuple[str, int] | None:
+    """The process id of rank 0 and the newest job id, which outlasts a purge; None if the instance does not tell."""
     with suppress(Exception):
-        return str(instance.lifecycle.client.rpc("attr.get", {"name": "broker.pid"}).get(_TIMEOUT)["value"])
+        client = instance.lifecycle.client
+        pid = client.rpc("attr.get", {"name": "broker.pid"}).get(_TIMEOUT)["value"]
+        return pid, client.rpc("job-manager.getinfo", {}).get(_TIMEOUT)["max_jobid"]
     return None
+
+
+def _has_uncounted_rejections(instance: FluxInstance) -> bool:
+    """Whether job-ingest may have rejected a submission before a reload.
+
+    A rejection alone proves nothing: a command that cannot connect to the earlier instance records one too.
+    """
+    if not instance.lifecycle.history.rejections():
+        return False
+    return "job-ingest" in read_loads(request_log(instance.lifecycle.client), _TIMEOUT).values()
 
 
 def _has_incomplete_submissions(instance: FluxInstance) -> bool:
