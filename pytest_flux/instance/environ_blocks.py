@@ -24,7 +24,12 @@ if TYPE_CHECKING:
 class _Block:
     """The change from ``before`` to ``inside``, and what it takes to undo it."""
 
-    def __init__(self, lifecycle: Lifecycle, before: Mapping[str, str], inside: Mapping[str, str]) -> None:
+    def __init__(
+        self, lifecycle: Lifecycle, before: Mapping[str, str], inside: Mapping[str, str], stack: ExitStack
+    ) -> None:
+        self.lifecycle = lifecycle
+        # Closing this stack ends the block. Closing it again does nothing.
+        self.stack = stack
         self.is_over = False
         self.has_fake_hosts = HOSTS_FILE in inside
         self.original = {name: before.get(name) for name, _ in before.items() ^ inside.items()}
@@ -72,15 +77,30 @@ class _Blocks:
         with ExitStack() as stack:
             with self._lock:
                 before, inside = dict(os.environ), make_environ()
-                self._open.append(block := _Block(lifecycle, before, inside))
+                self._open.append(block := _Block(lifecycle, before, inside, stack))
                 stack.callback(self._leave, block)
                 for name in block.original:
                     environ_changes.assign(name, inside.get(name))
                 _host.current().environ_changed(before, lambda: block.is_over)
                 lifecycle.update_command()
                 self._update_host_names()
-            with bindings.importable(inside), watching_pools(before):
-                yield
+            stack.enter_context(bindings.importable(inside))
+            stack.enter_context(watching_pools(before))
+            yield
+
+    def make_finalizer(self, lifecycle: Lifecycle) -> Callable[[], None]:
+        """Return a function that ends the blocks of an instance which are opened from now on, and left open.
+
+        A suspended generator would otherwise keep the instance's variables set until it is garbage collected.
+        """
+        earlier = list(self._open)
+
+        def end_blocks() -> None:
+            for block in self._open[::-1]:
+                if block.lifecycle is lifecycle and block not in earlier:
+                    block.stack.close()
+
+        return end_blocks
 
     def _leave(self, block: _Block) -> None:
         with self._lock:
@@ -103,4 +123,6 @@ class _Blocks:
             patches.close()
 
 
-entering = _Blocks().entering
+_blocks = _Blocks()
+entering = _blocks.entering
+make_finalizer = _blocks.make_finalizer
